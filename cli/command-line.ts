@@ -1,11 +1,11 @@
 // Runs the command in `process.argv`, flushes stdout and exits the process. `kvctl.ts` loads this
 // module, either directly or as the entry point of the prebuilt bundle.
 
-import { dataFlushed, note } from './output/output.js';
+import { flushStdout, note } from './output/output.js';
 import { runCommand } from './run-command.js';
 import { EXIT } from './output/failure.js';
 
-process.stdout.on('error', endOnOutputError);
+process.stdout.on('error', exitOnOutputError);
 // Progress messages and errors go to stderr. A closed stderr must affect neither the command nor
 // its exit code.
 process.stderr.on('error', () => {});
@@ -15,7 +15,7 @@ void runAndExit();
 
 async function runAndExit(): Promise<never> {
   await runCommand(process.argv);
-  await dataFlushed();
+  await flushStdout();
   // Exit explicitly. Otherwise, a connection that closes slowly would keep the process alive and
   // delay the calling script.
   process.exit();
@@ -26,7 +26,7 @@ async function runAndExit(): Promise<never> {
  * may close the pipe once it has read enough, as in `kvctl scan | head`. Any other error, such as a
  * full disk, means that the output is incomplete.
  */
-function endOnOutputError(error: NodeJS.ErrnoException): void {
+function exitOnOutputError(error: NodeJS.ErrnoException): void {
   if (error.code === 'EPIPE') process.exit(EXIT.ok);
   note(`error: the output is not complete: ${error.message} [${error.code ?? 'INTERNAL'}]`);
   process.exit(EXIT.error);

@@ -9,7 +9,16 @@ import { runBundle } from './run-bundle.js';
  * steady load. Every command works in that mode, so it is harmless if one of these words is
  * actually a key or another argument.
  */
-const LONG = new Set(['serve', 'dev', 'cert', 'bench', 'echo-server', 'import', 'export', 'ui']);
+const UNBUNDLED_COMMANDS = new Set([
+  'serve',
+  'dev',
+  'cert',
+  'bench',
+  'echo-server',
+  'import',
+  'export',
+  'ui',
+]);
 
 // The kernel does not terminate PID 1, as in a container, on a signal that has no handler. Exit
 // explicitly, unless the command has installed its own handler.
@@ -21,7 +30,7 @@ if (process.pid === 1) {
 // Both branches run the command and exit the process. An error reaches the `catch` only if the code
 // cannot be loaded.
 try {
-  if (process.argv.some((word) => LONG.has(word))) {
+  if (process.argv.some((word) => UNBUNDLED_COMMANDS.has(word))) {
     // V8 is tuned first, because loading the other modules causes the first garbage collection.
     (await import('./tune-v8.js')).tuneV8();
     // The next import can use up all file handles, so the code that reports errors is loaded first.
@@ -31,7 +40,7 @@ try {
     runBundle(new URL('../bundle/kvctl.js', import.meta.url));
   }
 } catch (error) {
-  const { errorLines, errorView } = await import('./output/failure.js');
-  process.stderr.write(`${errorLines(errorView(error)).join('\n')}\n`);
+  const { formatErrorLines, errorView } = await import('./output/failure.js');
+  process.stderr.write(`${formatErrorLines(errorView(error)).join('\n')}\n`);
   process.exit(1);
 }

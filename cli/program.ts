@@ -36,7 +36,7 @@ import { watchCommand } from './commands/keys/watch.js';
 import { serveCommand } from './commands/serve/serve.js';
 import { addGlobalOptions } from './options/settings.js';
 import { refuseUrlsAsPaths } from './options/path-arguments.js';
-import { refuseLateVersion } from './options/typed-words.js';
+import { refuseVersionAfterCommand } from './options/usage-mistakes.js';
 import { backupCommand } from './commands/backup/backup.js';
 import { restoreCommand } from './commands/backup/restore.js';
 import { doctorCommand } from './commands/diagnose/doctor.js';
@@ -50,7 +50,7 @@ import { echoServerCommand } from './commands/bench/echo-server.js';
 import { versionCommand } from './commands/meta/version.js';
 
 /** The command factories, grouped by their headings in the help. */
-const GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
+const COMMAND_GROUPS: Readonly<Record<string, readonly (() => Command)[]>> = {
   'Keys:': [
     getCommand,
     putCommand,
@@ -108,7 +108,7 @@ export function createProgram(): Command {
   const program = addGlobalOptions(new Command('kvctl'))
     .description('Command-line client and administration tool for Quorate.')
     .hook('preAction', refuseUrlsAsPaths)
-    .on('option:version', () => refuseLateVersion(program, process.argv.slice(2)))
+    .on('option:version', () => refuseVersionAfterCommand(program, process.argv.slice(2)))
     .version(RELEASE, '-V, --version', 'print the version')
     .addHelpText(
       'after',
@@ -125,7 +125,7 @@ Examples:
   kvctl import cities.json --key 'city/{country}/{name}/{lat},{lng}'
   kvctl cluster status --endpoints 10.0.0.1:7101`,
     );
-  for (const [title, commands] of Object.entries(GROUPS)) {
+  for (const [title, commands] of Object.entries(COMMAND_GROUPS)) {
     program.commandsGroup(title);
     for (const create of commands) program.addCommand(create());
   }
@@ -133,7 +133,7 @@ Examples:
   program.addCommand(completionCommand()).addCommand(versionCommand());
   program.addCommand(completeCommand(program), { hidden: true });
   program.addCommand(echoServerCommand(), { hidden: true });
-  behaveAlike(program, program.options);
+  configureCommandTree(program, program.options);
   return program;
 }
 
@@ -141,15 +141,15 @@ Examples:
  * Commands whose help lists all global options. Most other commands do not use --consistency or
  * --zone.
  */
-const WITH_LEVELS = new Set(
+const COMMANDS_WITH_ALL_OPTIONS = new Set(
   'get put del scan watch batch saga import export bench trace'.split(' '),
 );
 /** The global options that the help of other commands lists by default. */
-const TO_NODES = ['--endpoints', '--identity', '--timeout', '--output'];
+const BASIC_OPTIONS = ['--endpoints', '--identity', '--timeout', '--output'];
 /** The global options that the help lists for specific commands, at any nesting level. */
-const FEWER_OPTIONS: Readonly<Record<string, readonly string[]>> = {
+const OPTIONS_BY_COMMAND: Readonly<Record<string, readonly string[]>> = {
   // This entry also applies to `trace cas`, which would otherwise inherit all options from `trace`.
-  cas: TO_NODES,
+  cas: BASIC_OPTIONS,
   ui: ['--endpoints', '--identity', '--timeout'],
   version: ['--output'],
   dev: [],
@@ -162,21 +162,23 @@ const FEWER_OPTIONS: Readonly<Record<string, readonly string[]>> = {
  * commander does not propagate settings through `addCommand`. `globalOptions` are the ones to list
  * in the help.
  */
-function behaveAlike(command: Command, globalOptions: readonly Option[]): void {
+function configureCommandTree(command: Command, globalOptions: readonly Option[]): void {
   command
     .exitOverride()
     .configureHelp({
       showGlobalOptions: true,
       visibleGlobalOptions: ({ parent }) => (parent === null ? [] : [...globalOptions]),
-      styleTitle: (text) => stdoutColours.bold(text),
+      styleTitle: (text) => stdoutColors.bold(text),
     })
     // `run-command.ts` prints errors, in the format of --output.
     .configureOutput({ outputError: () => undefined });
   for (const sub of command.commands) {
-    const isNarrow = command.parent === null && !WITH_LEVELS.has(sub.name());
-    const names = FEWER_OPTIONS[sub.name()] ?? (isNarrow ? TO_NODES : undefined);
+    const hasBasicOptionsOnly =
+      command.parent === null && !COMMANDS_WITH_ALL_OPTIONS.has(sub.name());
+    const names =
+      OPTIONS_BY_COMMAND[sub.name()] ?? (hasBasicOptionsOnly ? BASIC_OPTIONS : undefined);
     const isShown = ({ long }: Option) => names === undefined || names.includes(long ?? '');
-    behaveAlike(sub, globalOptions.filter(isShown));
+    configureCommandTree(sub, globalOptions.filter(isShown));
   }
 }
 
@@ -184,11 +186,11 @@ function behaveAlike(command: Command, globalOptions: readonly Option[]): void {
  * Returns color functions that are enabled only if the stream is a terminal and NO_COLOR is not
  * set.
  */
-function coloursOf(stream: { readonly fd: number }): ReturnType<typeof pc.createColors> {
+function createStreamColors(stream: { readonly fd: number }): ReturnType<typeof pc.createColors> {
   // Use `isatty`, because `isTTY` is undefined for a pipe. Given undefined, picocolors would apply
   // its own detection, which enables colors in CI.
   return pc.createColors(isatty(stream.fd) && (process.env['NO_COLOR'] ?? '') === '');
 }
 
-const stdoutColours = coloursOf(process.stdout);
-export const stderrColours = coloursOf(process.stderr);
+const stdoutColors = createStreamColors(process.stdout);
+export const stderrColors = createStreamColors(process.stderr);

@@ -16,9 +16,9 @@ const { Script } = process.getBuiltinModule('node:vm');
 export function runBundle(bundle: URL): void {
   // V8 validates a cache only against the length of the source, so the file name must identify the
   // build.
-  const built = fs.statSync(bundle).mtimeMs;
-  const cache = new URL(`${process.version}-${process.arch}-${built}.cache`, bundle);
-  const cachedData = ignoringErrors(() => fs.readFileSync(cache));
+  const builtAtMs = fs.statSync(bundle).mtimeMs;
+  const cacheUrl = new URL(`${process.version}-${process.arch}-${builtAtMs}.cache`, bundle);
+  const cachedData = ignoreErrors(() => fs.readFileSync(cacheUrl));
   const script = new Script(fs.readFileSync(bundle, 'latin1'), {
     filename: bundle.href,
     ...(cachedData && { cachedData }),
@@ -29,7 +29,7 @@ export function runBundle(bundle: URL): void {
     // V8 compiles a function on its first call. The cache is therefore saved only after a run that
     // has made a request, because other runs compile too little.
     process.once('exit', (code) => {
-      if (code === 0 && hasConnected) ignoringErrors(() => save(cache, script));
+      if (code === 0 && hasConnected) ignoreErrors(() => saveCodeCache(cacheUrl, script));
     });
   }
   const load = createRequire(bundle);
@@ -45,14 +45,14 @@ export function runBundle(bundle: URL): void {
 /**
  * Writes the cache atomically through a temporary file, because V8 may crash on a partial cache.
  */
-function save(cache: URL, script: InstanceType<typeof Script>): void {
-  fs.accessSync(new URL('.', cache), fs.constants.W_OK);
-  const draft = new URL(`${cache.href}.${process.pid}`);
+function saveCodeCache(cacheUrl: URL, script: InstanceType<typeof Script>): void {
+  fs.accessSync(new URL('.', cacheUrl), fs.constants.W_OK);
+  const tempUrl = new URL(`${cacheUrl.href}.${process.pid}`);
   try {
-    fs.writeFileSync(draft, script.createCachedData(), { flush: true });
-    fs.renameSync(draft, cache);
+    fs.writeFileSync(tempUrl, script.createCachedData(), { flush: true });
+    fs.renameSync(tempUrl, cacheUrl);
   } finally {
-    fs.rmSync(draft, { force: true });
+    fs.rmSync(tempUrl, { force: true });
   }
 }
 
@@ -60,7 +60,7 @@ function save(cache: URL, script: InstanceType<typeof Script>): void {
  * Cache errors are harmless: without a cache, as in a read-only directory, kvctl just starts more
  * slowly.
  */
-function ignoringErrors<T>(action: () => T): T | undefined {
+function ignoreErrors<T>(action: () => T): T | undefined {
   try {
     return action();
   } catch {

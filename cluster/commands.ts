@@ -9,16 +9,16 @@ import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/options/settings.js';
 import type { ConsoleFlags } from '../cli/ui/start-console.js';
 import { withConsoleOptions } from '../cli/commands/diagnose/ui.js';
-import { demo } from './demo/demo.js';
+import { runPartitionDemo } from './demo/demo.js';
 import { parseDelayMs, parseSkewMs } from './faults.js';
-import { growthDemo } from './demo/growth-demo.js';
+import { runGrowthDemo } from './demo/growth-demo.js';
 import {
   DEFAULT_LAYOUT,
   endpointsOf,
   identitiesFolder,
   identityFile,
   MAX_NODES,
-  placesOf,
+  listNodeSpecs,
   REGIONS,
   type LocalLayout,
 } from './state/layout.js';
@@ -40,9 +40,9 @@ import { Problem } from './problem.js';
 import { withStateLock } from './state/state-lock.js';
 import { readState, type ClusterState } from './state/state.js';
 import { showStatus, watchStatus } from './status.js';
-import { existingState, SCRIPT, type Workplace } from './state/workplace.js';
+import { requireState, SCRIPT, type ClusterContext } from './state/context.js';
 
-type NodesAction = (at: Workplace, ids: readonly string[]) => Promise<void> | void;
+type NodesAction = (context: ClusterContext, ids: readonly string[]) => Promise<void> | void;
 
 interface UpOptions {
   readonly nodes?: number;
@@ -65,7 +65,7 @@ Without a command: up. Examples:
   ${SCRIPT} wipe`;
 
 /** Defines the command line. Actions throw `Problem` or `KvError`, or set the exit code. */
-export function clusterProgram(): Command {
+export function createClusterProgram(): Command {
   const program = new Command(SCRIPT)
     .description('run a local cluster, with fault injection')
     .option('--state-dir <folder>', 'folder for data, logs and state', DEFAULT_STATE_FOLDER)
@@ -73,9 +73,9 @@ export function clusterProgram(): Command {
     .hook('preAction', refuseUrlsAsPaths)
     .addHelpText('after', EXAMPLES)
     .exitOverride();
-  addLifecycle(program);
-  addViews(program);
-  addFaults(program);
+  addLifecycleCommands(program);
+  addInspectionCommands(program);
+  addFaultCommands(program);
   return program;
 }
 
@@ -87,16 +87,18 @@ export function withDefaultCommand(program: Command, args: readonly string[]): r
   return isHelp || startsWithCommand || args.some((arg) => names.has(arg)) ? args : ['up', ...args];
 }
 
-function define(program: Command, name: string, description: string): Command {
+function defineCommand(program: Command, name: string, description: string): Command {
   return program.command(name).description(description);
 }
 
-function addLifecycle(program: Command): void {
-  const forNodes = (name: string, description: string, act: NodesAction) =>
-    define(program, name, description)
+function addLifecycleCommands(program: Command): void {
+  const defineNodesCommand = (name: string, description: string, action: NodesAction) =>
+    defineCommand(program, name, description)
       .argument('<nodes...>', 'node ids such as n2, or a region such as west')
-      .action((ids: string[]) => change(program, async (at) => act(at, ids)));
-  define(program, 'up', 'start all nodes that are not running, and wait until all are ready')
+      .action((ids: string[]) =>
+        withLockedCluster(program, async (context) => action(context, ids)),
+      );
+  defineCommand(program, 'up', 'start all nodes that are not running, and wait until all are ready')
     .option(
       '--nodes <n>',
       `number of nodes, 1 to ${MAX_NODES} (default: 3)`,
@@ -117,20 +119,20 @@ function addLifecycle(program: Command): void {
     )
     .option('--secure', 'enable TLS, and create node and admin identities')
     .action(async (options: UpOptions) => {
-      const at = workplaceOf(program);
-      const wanted: Partial<LocalLayout> = {
+      const context = createContext(program);
+      const requested: Partial<LocalLayout> = {
         ...(options.nodes !== undefined && { nodeCount: options.nodes }),
         ...(options.regions !== undefined && { regions: options.regions }),
         ...(options.basePort !== undefined && { basePort: options.basePort }),
-        ...(options.secure && { identities: identitiesFolder(at.stateFolder) }),
+        ...(options.secure && { identities: identitiesFolder(context.stateFolder) }),
       };
-      const state = await withStateLock(at.stateFolder, () => up(at, wanted));
-      at.say(summary(at, state));
+      const state = await withStateLock(context.stateFolder, () => up(context, requested));
+      context.print(formatUpSummary(context, state));
     });
-  define(program, 'down', 'stop all nodes and keep their data').action(() =>
-    changeIfThere(workplaceOf(program), down),
+  defineCommand(program, 'down', 'stop all nodes and keep their data').action(() =>
+    withLockedClusterIfExists(createContext(program), down),
   );
-  define(program, 'restart', 'stop nodes and start them again')
+  defineCommand(program, 'restart', 'stop nodes and start them again')
     .argument('[nodes...]', 'node ids, such as n2 (default: all)')
     .option('--rolling', 'restart one node at a time, so that the cluster stays available')
     .option(
@@ -140,30 +142,33 @@ function addLifecycle(program: Command): void {
       10,
     )
     .action(async (ids: string[], options: { rolling?: true; pause: number }) => {
-      await change(program, (at) =>
-        options.rolling ? restartRolling(at, ids, options.pause * 1_000) : restart(at, ids),
+      await withLockedCluster(program, (context) =>
+        options.rolling
+          ? restartRolling(context, ids, options.pause * 1_000)
+          : restart(context, ids),
       );
     });
-  define(program, 'add', 'start new nodes and add them to the cluster')
+  defineCommand(program, 'add', 'start new nodes and add them to the cluster')
     .argument('[count]', 'number of nodes to add', countArgument(1, MAX_NODES - 1), 1)
-    .action((count: number) => change(program, (at) => addNodes(at, count)));
-  forNodes('remove', 'remove nodes from the cluster and delete their data', removeNodes);
-  forNodes('replace', 'replace each node with a new one', replaceNodes);
-  forNodes('kill', 'crash nodes (SIGKILL)', kill);
-  forNodes('start', 'start nodes that are not running', start);
-  forNodes('pause', 'freeze nodes (SIGSTOP)', pause);
-  forNodes('resume', 'resume paused nodes (SIGCONT)', resume);
-  define(program, 'wipe', 'stop all nodes and delete their data, logs and state')
+    .action((count: number) => withLockedCluster(program, (context) => addNodes(context, count)));
+  defineNodesCommand('remove', 'remove nodes from the cluster and delete their data', removeNodes);
+  defineNodesCommand('replace', 'replace each node with a new one', replaceNodes);
+  defineNodesCommand('kill', 'crash nodes (SIGKILL)', kill);
+  defineNodesCommand('start', 'start nodes that are not running', start);
+  defineNodesCommand('pause', 'freeze nodes (SIGSTOP)', pause);
+  defineNodesCommand('resume', 'resume paused nodes (SIGCONT)', resume);
+  defineCommand(program, 'wipe', 'stop all nodes and delete their data, logs and state')
     .option('-y, --yes', 'skip the confirmation prompt')
     .action(async (options: { yes?: true }) => {
-      const at = workplaceOf(program);
-      if (options.yes !== true && readState(at.stateFolder) !== undefined) await confirmWipe(at);
-      await changeIfThere(at, wipe);
+      const context = createContext(program);
+      if (options.yes !== true && readState(context.stateFolder) !== undefined)
+        await confirmWipe(context);
+      await withLockedClusterIfExists(context, wipe);
     });
 }
 
-function addViews(program: Command): void {
-  define(program, 'status', 'show node status; exit with 5 unless all are serving')
+function addInspectionCommands(program: Command): void {
+  defineCommand(program, 'status', 'show node status; exit with 5 unless all are serving')
     .option('-w, --watch', 'refresh every second, until interrupted')
     .addOption(
       new Option('-o, --output <format>', 'output format')
@@ -171,125 +176,139 @@ function addViews(program: Command): void {
         .default('table'),
     )
     .action(async (options: { watch?: true; output: 'table' | 'json' }) => {
-      const at = workplaceOf(program);
-      if (options.watch === true) await watchStatus(at);
-      if (!(await showStatus(at, options.output))) process.exitCode = 5;
+      const context = createContext(program);
+      if (options.watch === true) await watchStatus(context);
+      if (!(await showStatus(context, options.output))) process.exitCode = 5;
     });
-  define(program, 'logs', 'show node logs, merged in time order')
+  defineCommand(program, 'logs', 'show node logs, merged in time order')
     .argument('[nodes...]', 'node ids, such as n2 (default: all)')
     .option('-f, --follow', 'keep printing new lines, until interrupted')
     .option('-n, --lines <n>', 'number of recent lines to show', countArgument(0, 1_000_000), 200)
-    .action((ids: string[], options: LogOptions) => showLogs(workplaceOf(program), ids, options));
+    .action((ids: string[], options: LogOptions) => showLogs(createContext(program), ids, options));
   withConsoleOptions(program.command('ui'))
     .description('serve the web console, with fault injection')
     .action(async (flags: ConsoleFlags) => {
       const { serveLocalConsole } = await import('./ui.js');
-      await serveLocalConsole(workplaceOf(program), flags);
+      await serveLocalConsole(createContext(program), flags);
     });
-  define(program, 'demo', 'isolate a node during writes, then watch it catch up')
+  defineCommand(program, 'demo', 'isolate a node during writes, then watch it catch up')
     .option('--growth', 'instead, grow from one node to five and shrink back, under load')
     .action(async ({ growth }: { growth?: true }) => {
-      const at = workplaceOf(program);
-      await (growth ? growthDemo(at) : withStateLock(at.stateFolder, () => demo(at)));
+      const context = createContext(program);
+      await (growth
+        ? runGrowthDemo(context)
+        : withStateLock(context.stateFolder, () => runPartitionDemo(context)));
     });
   const usage = `eval "$(${SCRIPT.replace('run', 'run -s')} env)"`;
-  const about = `print the variables that point kvctl at this cluster: ${usage}`;
-  define(program, 'env', about).action(async () => {
-    const state = existingState(workplaceOf(program));
+  const description = `print the variables that point kvctl at this cluster: ${usage}`;
+  defineCommand(program, 'env', description).action(async () => {
+    const state = requireState(createContext(program));
     await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state).join()}\n`);
     const quoted = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
     if (quoted !== undefined) await writeData(`export QUORATE_IDENTITY='${quoted}'\n`);
   });
 }
 
-function addFaults(program: Command): void {
-  define(program, 'partition', 'isolate nodes from the others; clients can still reach them')
+function addFaultCommands(program: Command): void {
+  defineCommand(program, 'partition', 'isolate nodes from the others; clients can still reach them')
     .argument('<nodes...>', 'node ids such as n1, or a region such as west')
     .option('--from <nodes>', 'disconnect them only from these nodes, for example n2,n3', (text) =>
       text.split(','),
     )
     .option('--one-way', 'block only the traffic to these nodes; they can still send')
-    .action((ids: string[], options) => change(program, (at) => partition(at, ids, options)));
-  define(program, 'heal', 'remove all network partitions and delays, but not clock skew').action(
-    () => change(program, heal),
-  );
-  define(program, 'skew', "offset a node's clock")
+    .action((ids: string[], options) =>
+      withLockedCluster(program, (context) => partition(context, ids, options)),
+    );
+  defineCommand(
+    program,
+    'heal',
+    'remove all network partitions and delays, but not clock skew',
+  ).action(() => withLockedCluster(program, heal));
+  defineCommand(program, 'skew', "offset a node's clock")
     .argument('<node>', 'node id, such as n2')
     .argument('<by>', 'clock offset, such as +800ms or -2s; 0ms removes it')
     // Otherwise commander would take -2s for an option.
     .allowUnknownOption()
     .action(async (id: string, by: string) => {
       const skewMs = parseSkewMs(by);
-      await change(program, (at) => skew(at, id, skewMs));
+      await withLockedCluster(program, (context) => skew(context, id, skewMs));
     });
-  define(program, 'delay', 'add network latency to a node')
+  defineCommand(program, 'delay', 'add network latency to a node')
     .argument('<node>', 'node id, such as n2')
     .argument('<by>', 'added latency, such as 50ms; 0ms removes it')
     .action(async (id: string, by: string) => {
       const delayMs = parseDelayMs(by);
-      await change(program, (at) => delay(at, id, delayMs));
+      await withLockedCluster(program, (context) => delay(context, id, delayMs));
     });
 }
 
-function workplaceOf(command: Command): Workplace {
+function createContext(command: Command): ClusterContext {
   const folder = command.optsWithGlobals<{ stateDir: string }>().stateDir;
   const stateFolder = resolve(folder);
-  const near = relative(process.cwd(), stateFolder);
-  const shownFolder = near.startsWith('..') || near === '' ? stateFolder : near;
+  const relativePath = relative(process.cwd(), stateFolder);
+  const displayFolder =
+    relativePath.startsWith('..') || relativePath === '' ? stateFolder : relativePath;
   const isDefault = stateFolder === resolve(DEFAULT_STATE_FOLDER);
   return {
     stateFolder,
-    shownFolder,
-    script: isDefault ? SCRIPT : `${SCRIPT} --state-dir ${shownFolder}`,
-    say: (line) => process.stdout.write(`${line}\n`),
+    displayFolder,
+    script: isDefault ? SCRIPT : `${SCRIPT} --state-dir ${displayFolder}`,
+    print: (line) => process.stdout.write(`${line}\n`),
   };
 }
 
 /** Runs `work` while holding the cluster's state lock. Throws if there is no cluster. */
-function change(command: Command, work: (at: Workplace) => Promise<void>): Promise<void> {
-  const at = workplaceOf(command);
+function withLockedCluster(
+  command: Command,
+  work: (at: ClusterContext) => Promise<void>,
+): Promise<void> {
+  const context = createContext(command);
   // Checked before locking, which would create files in a folder without a cluster.
-  existingState(at);
-  return withStateLock(at.stateFolder, () => work(at));
+  requireState(context);
+  return withStateLock(context.stateFolder, () => work(context));
 }
 
 /** Like `withLockedCluster`, but only prints a message if there is no cluster. */
-async function changeIfThere(at: Workplace, work: (at: Workplace) => Promise<void>): Promise<void> {
-  if (readState(at.stateFolder) === undefined) at.say(`There is no cluster in ${at.shownFolder}.`);
+async function withLockedClusterIfExists(
+  at: ClusterContext,
+  work: (context: ClusterContext) => Promise<void>,
+): Promise<void> {
+  if (readState(at.stateFolder) === undefined)
+    at.print(`There is no cluster in ${at.displayFolder}.`);
   else await withStateLock(at.stateFolder, () => work(at));
 }
 
-async function confirmWipe({ shownFolder }: Workplace): Promise<void> {
+async function confirmWipe({ displayFolder }: ClusterContext): Promise<void> {
   if (!process.stdin.isTTY) {
     throw new Problem(
-      `Nothing was deleted. This would delete all data in ${shownFolder}. To confirm, add --yes.`,
+      `Nothing was deleted. This would delete all data in ${displayFolder}. To confirm, add --yes.`,
       2,
     );
   }
   const terminal = createInterface({ input: process.stdin, output: process.stderr });
-  const answer = await terminal.question(`Delete all data in ${shownFolder}? [y/N] `);
+  const input = await terminal.question(`Delete all data in ${displayFolder}? [y/N] `);
   terminal.close();
-  if (!/^y(es)?$/i.test(answer.trim())) throw new Problem('Nothing was deleted.');
+  if (!/^y(es)?$/i.test(input.trim())) throw new Problem('Nothing was deleted.');
 }
 
 /** Formats what `up` prints: the nodes, and some commands to try. */
-function summary({ shownFolder, script }: Workplace, state: ClusterState): string {
+function formatUpSummary({ displayFolder, script }: ClusterContext, state: ClusterState): string {
   const isDefaultLayout =
     state.identities === undefined &&
     endpointsOf(state).join() === endpointsOf(DEFAULT_LAYOUT).join();
-  const find = `eval "$(${script.replace(/^npm run/, '$& --silent')} env)"`;
+  const envCommand = `eval "$(${script.replace(/^npm run/, '$& --silent')} env)"`;
   const hasRegions = state.regions !== undefined;
   const level = hasRegions ? ' --consistency LOCAL_QUORUM --zone east' : '';
   const nodeFault = state.nodeCount > 2 ? 'kill n2' : 'restart';
   return [
     '',
-    ...placesOf(state).map(
+    ...listNodeSpecs(state).map(
       ({ id, endpoint, zone }) => `  ${id}  ${endpoint}${hasRegions ? `  ${zone}` : ''}`,
     ),
-    `  data and logs in ${shownFolder}`,
+    `  data and logs in ${displayFolder}`,
     '',
     'Try:',
-    ...(isDefaultLayout ? [] : [`  ${find}`]),
+    ...(isDefaultLayout ? [] : [`  ${envCommand}`]),
     `  npx kvctl put greeting hello${level}`,
     `  ${script} ${hasRegions ? 'partition west' : nodeFault}`,
     `  npx kvctl get greeting${level}`,

@@ -6,7 +6,7 @@ import type { FaultSettings } from '../src/wire/messages/reports.js';
 import { Problem } from './problem.js';
 
 /** The peers to and from which one node drops messages during a network partition. */
-export type Cut = Pick<FaultSettings, 'dropTo' | 'dropFrom'>;
+export type DropRules = Pick<FaultSettings, 'dropTo' | 'dropFrom'>;
 
 const MAX_SKEW_MS = 24 * 60 * 60 * 1_000;
 const MAX_DELAY_MS = 60_000;
@@ -16,27 +16,28 @@ const MAX_DELAY_MS = 60_000;
  * only messages to the `isolated` nodes are lost. Both sides drop messages, because a node forgets
  * its faults when it restarts.
  */
-export function partitionCuts(
+export function computeDropRules(
   isolated: readonly string[],
   from: readonly string[],
   oneWay: boolean,
-): ReadonlyMap<string, Cut> {
-  const cuts = new Map<string, Cut>();
-  for (const id of isolated) cuts.set(id, { dropTo: oneWay ? [] : from, dropFrom: from });
-  for (const id of from) cuts.set(id, { dropTo: isolated, dropFrom: oneWay ? [] : isolated });
-  return cuts;
+): ReadonlyMap<string, DropRules> {
+  const rulesByNode = new Map<string, DropRules>();
+  for (const id of isolated) rulesByNode.set(id, { dropTo: oneWay ? [] : from, dropFrom: from });
+  for (const id of from)
+    rulesByNode.set(id, { dropTo: isolated, dropFrom: oneWay ? [] : isolated });
+  return rulesByNode;
 }
 
-export function withCut(faults: FaultSettings, cut: Cut): FaultSettings {
+export function withDropRules(faults: FaultSettings, rules: DropRules): FaultSettings {
   return {
     ...faults,
-    dropTo: [...new Set([...faults.dropTo, ...cut.dropTo])],
-    dropFrom: [...new Set([...faults.dropFrom, ...cut.dropFrom])],
+    dropTo: [...new Set([...faults.dropTo, ...rules.dropTo])],
+    dropFrom: [...new Set([...faults.dropFrom, ...rules.dropFrom])],
   };
 }
 
 /** Removes partitions and delays. Clock skew is not a network fault, so it remains. */
-export function healed(faults: FaultSettings): FaultSettings {
+export function withoutNetworkFaults(faults: FaultSettings): FaultSettings {
   return { ...faults, dropTo: [], dropFrom: [], delayMs: 0 };
 }
 

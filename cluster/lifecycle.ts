@@ -8,11 +8,11 @@ import {
   DEFAULT_LAYOUT,
   logFile,
   NODES_PER_REGION,
-  placesOf,
-  selectPlaces,
-  memberAt,
+  listNodeSpecs,
+  selectNodeSpecs,
+  toMember,
   type LocalLayout,
-  type NodePlace,
+  type LocalNodeSpec,
 } from './state/layout.js';
 import {
   findTakenPort,
@@ -21,20 +21,20 @@ import {
   stopProcess,
   type StartedNode,
 } from './node-process.js';
-import { notServing, processOf, isThere } from './node-view.js';
-import { signalOwn } from './state/own-process.js';
+import { notServingReason, readProcessState, hasLiveProcess } from './node-view.js';
+import { signalOwnProcess } from './state/own-process.js';
 import { Problem } from './problem.js';
 import { waitUntilReady } from './readiness.js';
 import {
   newState,
   readState,
-  recordOf,
+  nodeRecordOf,
   STATE_FILE,
-  withRecord,
+  withNodeRecord,
   writeState,
   type ClusterState,
 } from './state/state.js';
-import { existingState, SCRIPT, type Workplace } from './state/workplace.js';
+import { requireState, SCRIPT, type ClusterContext } from './state/context.js';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { idsOf } from '../src/core/members/member-list.js';
 
@@ -42,107 +42,120 @@ import { idsOf } from '../src/core/members/member-list.js';
  * Starts all nodes that are not running, and waits until the cluster is ready. Settings that
  * `requested` omits are taken from the existing cluster, or else from the defaults.
  */
-export async function up(at: Workplace, wanted: Partial<LocalLayout>): Promise<ClusterState> {
-  const nodeCount = NODES_PER_REGION * (wanted.regions ?? 1);
-  const state = readState(at.stateFolder) ?? newState({ ...DEFAULT_LAYOUT, nodeCount, ...wanted });
-  refuseOtherLayout(at, state, wanted);
-  for (const { id } of placesOf(state)) {
-    if (processOf(state, id) === 'paused') {
-      at.say(`${id} is paused, and stays paused. To continue it: \`${at.script} resume ${id}\`.`);
+export async function up(
+  context: ClusterContext,
+  requested: Partial<LocalLayout>,
+): Promise<ClusterState> {
+  const nodeCount = NODES_PER_REGION * (requested.regions ?? 1);
+  const state =
+    readState(context.stateFolder) ?? newState({ ...DEFAULT_LAYOUT, nodeCount, ...requested });
+  assertSameLayout(context, state, requested);
+  for (const { id } of listNodeSpecs(state)) {
+    if (readProcessState(state, id) === 'paused') {
+      context.print(
+        `${id} is paused, and stays paused. To continue it: \`${context.script} resume ${id}\`.`,
+      );
     }
   }
-  if (placesOf(state).every(({ id }) => isThere(state, id))) at.say('Already running.');
-  return startMissing(at, state, placesOf(state));
+  if (listNodeSpecs(state).every(({ id }) => hasLiveProcess(state, id)))
+    context.print('Already running.');
+  return startMissing(context, state, listNodeSpecs(state));
 }
 
 /** Starts those of the given nodes that are not running. Unless `wait` is false, waits for them. */
 export async function start(
-  at: Workplace,
+  context: ClusterContext,
   ids: readonly string[],
   { wait = true }: { readonly wait?: boolean } = {},
 ): Promise<void> {
-  const state = existingState(at);
-  const places = selectPlaces(state, ids);
+  const state = requireState(context);
+  const places = selectNodeSpecs(state, ids);
   for (const { id } of places) {
-    const process = processOf(state, id);
-    if (process === 'running') at.say(`${id} is already running.`);
+    const process = readProcessState(state, id);
+    if (process === 'running') context.print(`${id} is already running.`);
     if (process === 'paused') {
-      throw new Problem(`${id} is paused. To continue it: \`${at.script} resume ${id}\`.`);
+      throw new Problem(`${id} is paused. To continue it: \`${context.script} resume ${id}\`.`);
     }
   }
-  await startMissing(at, state, places, wait);
+  await startMissing(context, state, places, wait);
 }
 
 /** Kills nodes with SIGKILL, to simulate a crash. */
-export async function kill(at: Workplace, ids: readonly string[]): Promise<void> {
-  await endEach(at, ids, 'killed');
+export async function kill(context: ClusterContext, ids: readonly string[]): Promise<void> {
+  await terminateNodes(context, ids, 'killed');
 }
 
 /**
  * Stops nodes concurrently (default: all). Sends SIGTERM so that requests in flight can finish, and
  * SIGKILL after a grace period.
  */
-export async function down(at: Workplace, ids: readonly string[] = []): Promise<void> {
-  await endEach(at, ids, 'stopped');
+export async function down(context: ClusterContext, ids: readonly string[] = []): Promise<void> {
+  await terminateNodes(context, ids, 'stopped');
 }
 
 /** Stops nodes, all at the same time, and starts them again. */
-export async function restart(at: Workplace, ids: readonly string[]): Promise<void> {
-  await down(at, ids);
-  await start(at, ids);
+export async function restart(context: ClusterContext, ids: readonly string[]): Promise<void> {
+  await down(context, ids);
+  await start(context, ids);
 }
 
 /** Sends SIGSTOP. The node keeps its connections but does not respond, as if its machine hung. */
-export function pause(at: Workplace, ids: readonly string[]): void {
-  signalEach(at, ids, 'SIGSTOP', 'paused');
+export function pause(context: ClusterContext, ids: readonly string[]): void {
+  signalNodes(context, ids, 'SIGSTOP', 'paused');
 }
 
-export function resume(at: Workplace, ids: readonly string[]): void {
-  signalEach(at, ids, 'SIGCONT', 'resumed');
+export function resume(context: ClusterContext, ids: readonly string[]): void {
+  signalNodes(context, ids, 'SIGCONT', 'resumed');
 }
 
 /** Stops the nodes, and deletes their data and logs. Other files in the folder stay. */
-export async function wipe(at: Workplace): Promise<void> {
-  const state = existingState(at);
-  await down(at);
-  for (const { id } of placesOf(state)) removeFiles(at, id);
+export async function wipe(context: ClusterContext): Promise<void> {
+  const state = requireState(context);
+  await down(context);
+  for (const { id } of listNodeSpecs(state)) removeNodeFiles(context, id);
   if (state.identities !== undefined) rmSync(state.identities, { recursive: true, force: true });
   // The state file is deleted last, so that an interrupted wipe can be run again.
-  rmSync(`${at.stateFolder}/${STATE_FILE}`, { force: true });
-  at.say(`Deleted all data of the cluster in ${at.shownFolder}.`);
+  rmSync(`${context.stateFolder}/${STATE_FILE}`, { force: true });
+  context.print(`Deleted all data of the cluster in ${context.displayFolder}.`);
 }
 
-export function removeFiles({ stateFolder }: Workplace, id: string): void {
+export function removeNodeFiles({ stateFolder }: ClusterContext, id: string): void {
   const log = logFile(stateFolder, id);
   for (const path of [dataFolder(stateFolder, id), log, `${log}.1`])
     rmSync(path, { recursive: true, force: true });
 }
 
 /** Throws if the options of `up` contradict the existing cluster. */
-function refuseOtherLayout(at: Workplace, state: ClusterState, wanted: Partial<LocalLayout>): void {
-  const advice = `Delete it first (\`${at.script} wipe\`), or use another folder (\`--state-dir\`).`;
-  if (wanted.identities !== undefined && state.identities === undefined)
-    throw new Problem(`The cluster in ${at.shownFolder} was made without --secure. ${advice}`);
-  if (wanted.regions !== undefined && wanted.regions !== state.regions)
+function assertSameLayout(
+  context: ClusterContext,
+  state: ClusterState,
+  requested: Partial<LocalLayout>,
+): void {
+  const advice = `Delete it first (\`${context.script} wipe\`), or use another folder (\`--state-dir\`).`;
+  if (requested.identities !== undefined && state.identities === undefined)
     throw new Problem(
-      `The cluster in ${at.shownFolder} was not made with --regions ${wanted.regions}. ${advice}`,
+      `The cluster in ${context.displayFolder} was made without --secure. ${advice}`,
     );
-  const present = placesOf(state).length;
-  const { nodeCount = present, basePort = state.basePort } = wanted;
-  if (nodeCount === present && basePort === state.basePort) return;
+  if (requested.regions !== undefined && requested.regions !== state.regions)
+    throw new Problem(
+      `The cluster in ${context.displayFolder} was not made with --regions ${requested.regions}. ${advice}`,
+    );
+  const currentCount = listNodeSpecs(state).length;
+  const { nodeCount = currentCount, basePort = state.basePort } = requested;
+  if (nodeCount === currentCount && basePort === state.basePort) return;
   throw new Problem(
-    `The cluster in ${at.shownFolder} has ${present} node(s) from port ${state.basePort}. \`add\` and \`remove\` change its nodes; for other ports it must be re-created. ${advice}`,
+    `The cluster in ${context.displayFolder} has ${currentCount} node(s) from port ${state.basePort}. \`add\` and \`remove\` change its nodes; for other ports it must be re-created. ${advice}`,
   );
 }
 
 async function startMissing(
-  at: Workplace,
+  context: ClusterContext,
   before: ClusterState,
-  places: readonly NodePlace[],
+  places: readonly LocalNodeSpec[],
   wait = true,
 ): Promise<ClusterState> {
   let state = before;
-  const missing = places.filter(({ id }) => !isThere(state, id));
+  const missing = places.filter(({ id }) => !hasLiveProcess(state, id));
   const taken = await findTakenPort(missing);
   if (taken !== undefined) {
     throw new Problem(
@@ -154,19 +167,19 @@ async function startMissing(
   await issueIdentities(state);
   const started: StartedNode[] = [];
   for (const place of missing) {
-    const node = startNodeProcess(state, place, at.stateFolder, at.kvctl);
-    state = withRecord(state, place.id, { process: node.identity, ended: null });
+    const node = startNodeProcess(state, place, context.stateFolder, context.kvctl);
+    state = withNodeRecord(state, place.id, { process: node.identity, ended: null });
     // Written after each start, so that no node is forgotten if this process is killed now.
-    writeState(at.stateFolder, state);
+    writeState(context.stateFolder, state);
     started.push(node);
   }
-  const views = wait ? await waitUntilReady(state, at, started) : [];
-  for (const { place, identity } of started) {
-    at.say(`${place.id} runs at ${place.endpoint} (process ${identity.pid}).`);
+  const views = wait ? await waitUntilReady(state, context, started) : [];
+  for (const { spec, identity } of started) {
+    context.print(`${spec.id} runs at ${spec.endpoint} (process ${identity.pid}).`);
   }
   for (const view of views) {
-    const reason = notServing(view);
-    if (reason !== undefined) at.say(`${view.place.id} does not serve yet. It is ${reason}.`);
+    const reason = notServingReason(view);
+    if (reason !== undefined) context.print(`${view.spec.id} does not serve yet. It is ${reason}.`);
   }
   return state;
 }
@@ -178,46 +191,49 @@ async function startMissing(
 async function issueIdentities(layout: LocalLayout): Promise<void> {
   if (layout.identities === undefined || existsSync(layout.identities)) return;
   const { CaFolder } = await import('../cli/commands/cert/ca-folder.js');
-  const members = placesOf(layout).map(memberAt);
+  const members = listNodeSpecs(layout).map(toMember);
   await CaFolder.init(layout.identities, CLUSTER_NAME, members, 3_650 * 86_400_000);
 }
 
-async function endEach(
-  at: Workplace,
+async function terminateNodes(
+  context: ClusterContext,
   ids: readonly string[],
   ended: 'killed' | 'stopped',
 ): Promise<void> {
-  let state = existingState(at);
-  const endings = selectPlaces(state, ids).map(async ({ id }) => {
-    const { process } = recordOf(state, id);
-    if (process === null || !isThere(state, id)) {
-      at.say(`${id} is not running.`);
+  let state = requireState(context);
+  const terminations = selectNodeSpecs(state, ids).map(async ({ id }) => {
+    const { process } = nodeRecordOf(state, id);
+    if (process === null || !hasLiveProcess(state, id)) {
+      context.print(`${id} is not running.`);
       return;
     }
-    const how = await (ended === 'killed' ? killProcess(process) : stopProcess(process));
-    state = withRecord(state, id, { process: null, ended });
-    writeState(at.stateFolder, state);
-    const late = how === 'killed' && ended === 'stopped' ? ', because it did not stop in time' : '';
-    at.say(how === 'was gone' ? `${id} had already ended.` : `${id} ${how}${late}.`);
+    const outcome = await (ended === 'killed' ? killProcess(process) : stopProcess(process));
+    state = withNodeRecord(state, id, { process: null, ended });
+    writeState(context.stateFolder, state);
+    const timeoutNote =
+      outcome === 'killed' && ended === 'stopped' ? ', because it did not stop in time' : '';
+    context.print(
+      outcome === 'was gone' ? `${id} had already ended.` : `${id} ${outcome}${timeoutNote}.`,
+    );
   });
   // Wait for all nodes before reporting a failure of one.
-  for (const end of await Promise.allSettled(endings))
+  for (const end of await Promise.allSettled(terminations))
     if (end.status === 'rejected') throw end.reason;
 }
 
-function signalEach(
-  at: Workplace,
+function signalNodes(
+  context: ClusterContext,
   ids: readonly string[],
   signal: 'SIGSTOP' | 'SIGCONT',
-  done: string,
+  pastTenseVerb: string,
 ): void {
-  const state = existingState(at);
-  for (const { id } of selectPlaces(state, ids)) {
-    const { process } = recordOf(state, id);
-    if (process === null || signalOwn(process, signal) === 'gone') {
-      throw new Problem(`${id} is not running. Start it: \`${at.script} start ${id}\`.`, 5);
+  const state = requireState(context);
+  for (const { id } of selectNodeSpecs(state, ids)) {
+    const { process } = nodeRecordOf(state, id);
+    if (process === null || signalOwnProcess(process, signal) === 'gone') {
+      throw new Problem(`${id} is not running. Start it: \`${context.script} start ${id}\`.`, 5);
     }
-    at.say(`${id} ${done}.`);
+    context.print(`${id} ${pastTenseVerb}.`);
   }
 }
 
@@ -229,24 +245,26 @@ function signalEach(
  * restarted node. A watch without a position on any running node would have to start over.
  */
 export async function restartRolling(
-  at: Workplace,
+  context: ClusterContext,
   ids: readonly string[],
   pauseMs: number,
 ): Promise<void> {
-  const state = existingState(at);
-  const chosen = idsOf(selectPlaces(state, ids));
-  const away = idsOf(placesOf(state)).filter((id) => processOf(state, id) !== 'running');
-  for (const id of away.filter((one) => !chosen.includes(one))) {
-    at.say(`${id} does not run, so requests may fail while another node restarts.`);
+  const state = requireState(context);
+  const chosen = idsOf(selectNodeSpecs(state, ids));
+  const unavailable = idsOf(listNodeSpecs(state)).filter(
+    (id) => readProcessState(state, id) !== 'running',
+  );
+  for (const id of unavailable.filter((one) => !chosen.includes(one))) {
+    context.print(`${id} does not run, so requests may fail while another node restarts.`);
   }
-  const first = away.filter((id) => chosen.includes(id));
-  if (first.length > 0) await restart(at, first);
-  for (const [turn, id] of chosen.filter((one) => !away.includes(one)).entries()) {
-    if (pauseMs > 0 && turn + first.length > 0) {
-      at.say(`Waiting ${pauseMs / 1_000} s before ${id} is stopped (--pause).`);
+  const first = unavailable.filter((id) => chosen.includes(id));
+  if (first.length > 0) await restart(context, first);
+  for (const [index, id] of chosen.filter((one) => !unavailable.includes(one)).entries()) {
+    if (pauseMs > 0 && index + first.length > 0) {
+      context.print(`Waiting ${pauseMs / 1_000} s before ${id} is stopped (--pause).`);
       await sleep(pauseMs);
     }
-    await waitUntilReady(existingState(at), at, []);
-    await restart(at, [id]);
+    await waitUntilReady(requireState(context), context, []);
+    await restart(context, [id]);
   }
 }

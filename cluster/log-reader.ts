@@ -4,9 +4,9 @@
 import { closeSync, openSync, readSync, statSync } from 'node:fs';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { writeData } from '../cli/output/output.js';
-import { logFile, selectPlaces } from './state/layout.js';
-import { existingState, type Workplace } from './state/workplace.js';
-import { objectIn } from '../src/client/codec.js';
+import { logFile, selectNodeSpecs } from './state/layout.js';
+import { requireState, type ClusterContext } from './state/context.js';
+import { parseJsonFields } from '../src/client/codec.js';
 
 export interface LogLine {
   /** ISO 8601 in UTC. A line without a time, as in a stack trace, gets that of the line before. */
@@ -24,8 +24,8 @@ export class LogReader {
   /** Whether reading starts in the middle of a line, which is then skipped. */
   #skipsLine: boolean;
   /** The beginning of a line whose end is not written yet. */
-  #partial: Buffer = Buffer.alloc(0);
-  #time = '';
+  #partialLine: Buffer = Buffer.alloc(0);
+  #lastTime = '';
 
   /** Starts at `fromByte`, but at most {@link TAIL_BYTES} before the end. */
   constructor(
@@ -33,23 +33,23 @@ export class LogReader {
     private readonly file: string,
     fromByte = 0,
   ) {
-    const earliest = sizeOf(file) - TAIL_BYTES;
+    const earliest = readFileSize(file) - TAIL_BYTES;
     this.#offset = Math.max(fromByte, earliest);
     this.#skipsLine = earliest > fromByte;
   }
 
   /** The complete lines since the last call. A log that has shrunk is read again from its start. */
   read(): LogLine[] {
-    const size = sizeOf(this.file);
+    const size = readFileSize(this.file);
     if (size < this.#offset) {
       this.#offset = 0;
-      this.#partial = Buffer.alloc(0);
+      this.#partialLine = Buffer.alloc(0);
     }
     if (size === this.#offset) return [];
-    const bytes = Buffer.concat([this.#partial, readRange(this.file, this.#offset, size)]);
+    const bytes = Buffer.concat([this.#partialLine, readRange(this.file, this.#offset, size)]);
     this.#offset = size;
     const end = bytes.lastIndexOf(NEWLINE) + 1;
-    this.#partial = bytes.subarray(end);
+    this.#partialLine = bytes.subarray(end);
     if (end === 0) return [];
     const lines = bytes.toString('utf8', 0, end - 1).split('\n');
     if (this.#skipsLine) {
@@ -57,9 +57,9 @@ export class LogReader {
       this.#skipsLine = false;
     }
     return lines.map((line) => {
-      const shown = showLogLine(this.nodeId, line);
-      this.#time = shown.time || this.#time;
-      return { time: this.#time, text: shown.text };
+      const formatted = formatLogLine(this.nodeId, line);
+      this.#lastTime = formatted.time || this.#lastTime;
+      return { time: this.#lastTime, text: formatted.text };
     });
   }
 }
@@ -68,8 +68,8 @@ export class LogReader {
  * Formats a JSON line as `12:00:01.250Z n1 warn message field="value"`. Other lines only get the
  * node id as a prefix.
  */
-export function showLogLine(nodeId: string, line: string): LogLine {
-  const entry = objectIn<Record<string, unknown>>(Buffer.from(line));
+export function formatLogLine(nodeId: string, line: string): LogLine {
+  const entry = parseJsonFields<Record<string, unknown>>(Buffer.from(line));
   if (!('time' in entry && 'msg' in entry)) return { time: '', text: `${nodeId} ${line}` };
   const { level, time, node: _node, msg, ...fields } = entry;
   const details = Object.entries(fields).map(([key, value]) => ` ${key}=${JSON.stringify(value)}`);
@@ -83,7 +83,7 @@ export function mergeLogs(logs: readonly (readonly LogLine[])[]): LogLine[] {
   return logs.flat().sort((a, b) => (a.time < b.time ? -1 : a.time > b.time ? 1 : 0));
 }
 
-function sizeOf(file: string): number {
+function readFileSize(file: string): number {
   return statSync(file, { throwIfNoEntry: false })?.size ?? 0;
 }
 
@@ -97,7 +97,7 @@ function readRange(file: string, from: number, to: number): Buffer {
   }
 }
 
-const LOOK_EVERY_MS = 200;
+const POLL_INTERVAL_MS = 200;
 
 export interface LogOptions {
   /** How many of the last lines to show, counted over all logs. */
@@ -108,19 +108,19 @@ export interface LogOptions {
 
 /** Prints the logs of the given nodes, or of all, merged by time. */
 export async function showLogs(
-  at: Workplace,
+  context: ClusterContext,
   ids: readonly string[],
   { lines, follow }: LogOptions,
 ): Promise<void> {
-  const readers = selectPlaces(existingState(at), ids).map(
-    ({ id }) => new LogReader(id, logFile(at.stateFolder, id)),
+  const readers = selectNodeSpecs(requireState(context), ids).map(
+    ({ id }) => new LogReader(id, logFile(context.stateFolder, id)),
   );
   const readAll = (): LogLine[] => mergeLogs(readers.map((reader) => reader.read()));
   const past = readAll();
   await print(past.slice(Math.max(0, past.length - lines)));
   if (!follow) return;
   for (;;) {
-    await sleep(LOOK_EVERY_MS);
+    await sleep(POLL_INTERVAL_MS);
     await print(readAll());
   }
 }

@@ -2,9 +2,9 @@
 // on this machine.
 
 import { CommanderError } from 'commander';
-import { errorLines, errorView, exitCodeOf } from '../cli/output/failure.js';
+import { formatErrorLines, errorView, exitCodeOf } from '../cli/output/failure.js';
 import { note } from '../cli/output/output.js';
-import { clusterProgram, withDefaultCommand } from './commands.js';
+import { createClusterProgram, withDefaultCommand } from './commands.js';
 import { Problem } from './problem.js';
 
 // A reader may close the pipe once it has read enough, as in `npm run cluster -- logs | head`.
@@ -13,20 +13,20 @@ process.stdout.on('error', (error: NodeJS.ErrnoException) => {
 });
 
 try {
-  const program = clusterProgram();
+  const program = createClusterProgram();
   await program.parseAsync(withDefaultCommand(program, process.argv.slice(2)), { from: 'user' });
 } catch (error) {
-  process.exitCode = tell(error);
+  process.exitCode = reportError(error);
 }
 
 /** Prints an error, and returns the exit code for it. */
-function tell(error: unknown): number {
+function reportError(error: unknown): number {
   // Commander has printed its message. It is a usage error, unless help was asked for.
   if (error instanceof CommanderError) return error.exitCode === 0 ? 0 : 2;
   if (error instanceof Problem) {
     note(error.message);
     return error.exitCode;
   }
-  for (const line of errorLines(errorView(error))) note(line);
+  for (const line of formatErrorLines(errorView(error))) note(line);
   return exitCodeOf(error);
 }

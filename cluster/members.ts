@@ -2,145 +2,166 @@
 // membership change in the cluster with starting or deleting the node's local process.
 
 import { existsSync } from 'node:fs';
-import { ChangeClient } from '../cli/admin/follow-change.js';
+import { ChangeClient } from '../cli/admin/change-client.js';
 import type { Member } from '../src/core/cluster/placement.js';
 import type { MemberChange } from '../src/core/members/member-change.js';
 import { idsOf } from '../src/core/members/member-list.js';
 import type { ChangeProgress } from '../src/io/messages/member-rpcs.js';
-import { identityFile, MAX_NODES, placesOf, selectPlaces, memberAt } from './state/layout.js';
-import { down, start, removeFiles } from './lifecycle.js';
+import {
+  identityFile,
+  MAX_NODES,
+  listNodeSpecs,
+  selectNodeSpecs,
+  toMember,
+} from './state/layout.js';
+import { down, start, removeNodeFiles } from './lifecycle.js';
 import { findTakenPort } from './node-process.js';
-import { isThere, reachOf, viewNodes } from './node-view.js';
+import { hasLiveProcess, adminConnectionOptions, inspectNodes } from './node-view.js';
 import { Problem } from './problem.js';
-import { WaitingLine } from './progress.js';
+import { WaitProgressLine } from './progress.js';
 import { writeState, type ClusterState } from './state/state.js';
-import { existingState, type Workplace } from './state/workplace.js';
-import { holdsWithin } from '../cli/process/system.js';
+import { requireState, type ClusterContext } from './state/context.js';
+import { pollUntil } from '../cli/process/system.js';
 
-const START_MS = 30_000;
-const REPLICAS = 3;
+const START_TIMEOUT_MS = 30_000;
+const TARGET_REPLICATION = 3;
 
 /**
  * Starts nodes and adds them in one membership change. If the cluster was created with fewer than
  * three nodes, its replication factor is then raised to three.
  */
-export async function addNodes(at: Workplace, count: number): Promise<void> {
-  const { replication } = await withNewNodes(at, count, (nodes) => ({
+export async function addNodes(context: ClusterContext, count: number): Promise<void> {
+  const { replication } = await changeWithNewNodes(context, count, (nodes) => ({
     kind: 'add',
     nodes,
     absent: [],
   }));
-  if (replication < REPLICAS && replication === existingState(at).nodeCount)
-    await carryOut(at, { kind: 'replication', replication: REPLICAS, absent: [] });
+  if (replication < TARGET_REPLICATION && replication === requireState(context).nodeCount)
+    await runMemberChange(context, {
+      kind: 'replication',
+      replication: TARGET_REPLICATION,
+      absent: [],
+    });
 }
 
 /**
  * Removes nodes and deletes their data. A node without a process is declared dead, so that the
  * change does not wait for it.
  */
-export async function removeNodes(at: Workplace, ids: readonly string[]): Promise<void> {
-  for (const { id } of selectPlaces(existingState(at), ids)) {
+export async function removeNodes(context: ClusterContext, ids: readonly string[]): Promise<void> {
+  for (const { id } of selectNodeSpecs(requireState(context), ids)) {
     // With `true`, this returns the current report instead of following a change.
-    const { members } = await changeClientOf(at).progress(true);
+    const { members } = await createChangeClient(context).fetchProgress(true);
     if (idsOf(members).includes(id))
-      await carryOut(at, { kind: 'remove', id, absent: deadOf(at, id) });
-    else await changeClientOf(at).untilOver(0);
-    await deleteNode(at, id);
+      await runMemberChange(context, { kind: 'remove', id, absent: absentIfDown(context, id) });
+    else await createChangeClient(context).waitUntilComplete(0);
+    await deleteNode(context, id);
   }
 }
 
-export async function replaceNodes(at: Workplace, ids: readonly string[]): Promise<void> {
-  for (const { id } of selectPlaces(existingState(at), ids)) {
-    await withNewNodes(at, 1, ([by]) => ({
+export async function replaceNodes(context: ClusterContext, ids: readonly string[]): Promise<void> {
+  for (const { id } of selectNodeSpecs(requireState(context), ids)) {
+    await changeWithNewNodes(context, 1, ([by]) => ({
       kind: 'replace',
       id,
       by: by as Member,
-      absent: deadOf(at, id),
+      absent: absentIfDown(context, id),
     }));
-    await deleteNode(at, id);
+    await deleteNode(context, id);
   }
 }
 
-export function changeClientOf(at: Workplace): ChangeClient {
-  return new ChangeClient({ ...reachOf(existingState(at)), timeoutMs: 2_000 });
+export function createChangeClient(context: ClusterContext): ChangeClient {
+  return new ChangeClient({ ...adminConnectionOptions(requireState(context)), timeoutMs: 2_000 });
 }
 
 /** Starts nodes that are not members yet, and resolves once they respond. */
-export async function startSpares(at: Workplace, count: number): Promise<Member[]> {
-  const state = existingState(at);
-  const used = numbersOf(state);
+export async function startSpares(context: ClusterContext, count: number): Promise<Member[]> {
+  const state = requireState(context);
+  const used = nodeNumbersOf(state);
   const free = Array.from({ length: MAX_NODES }, (_, index) => index + 1).filter(
     (n) => !used.includes(n),
   );
   if (free.length < count) throw new Problem(`A local cluster has at most ${MAX_NODES} nodes.`, 2);
   const numbers = free.slice(0, count);
-  const places = placesOf({ ...state, numbers });
+  const places = listNodeSpecs({ ...state, numbers });
   const taken = await findTakenPort(places);
   if (taken !== undefined)
     throw new Problem(`Port ${taken.port}, which ${taken.id} needs, is in use by another process.`);
-  const nodes = places.map(memberAt);
+  const nodes = places.map(toMember);
   for (const node of nodes) {
     if (state.identities === undefined || existsSync(identityFile(state, node.id) ?? '')) continue;
     const { CaFolder } = await import('../cli/commands/cert/ca-folder.js');
     await CaFolder.open(state.identities).add(node.id, 'node', 3_650 * 86_400_000, node);
   }
-  writeState(at.stateFolder, { ...state, numbers: [...used, ...numbers].sort((a, b) => a - b) });
-  await start(at, idsOf(nodes), { wait: false });
-  const allAnswer = async () =>
-    (await viewNodes(existingState(at), places)).every(({ report }) => report !== undefined);
-  if (await holdsWithin(START_MS, 100, allAnswer)) return nodes;
-  throw new Problem(`A new node does not answer. See \`${at.script} logs\`.`, 5);
+  writeState(context.stateFolder, {
+    ...state,
+    numbers: [...used, ...numbers].sort((a, b) => a - b),
+  });
+  await start(context, idsOf(nodes), { wait: false });
+  const allRespond = async () =>
+    (await inspectNodes(requireState(context), places)).every(({ report }) => report !== undefined);
+  if (await pollUntil(START_TIMEOUT_MS, 100, allRespond)) return nodes;
+  throw new Problem(`A new node does not answer. See \`${context.script} logs\`.`, 5);
 }
 
 /** Starts new nodes, and runs the membership change that `buildChange` returns for them. */
-async function withNewNodes(
-  at: Workplace,
+async function changeWithNewNodes(
+  context: ClusterContext,
   count: number,
-  changeFor: (nodes: Member[]) => MemberChange,
+  buildChange: (nodes: Member[]) => MemberChange,
 ): Promise<ChangeProgress> {
   // No node is started until the cluster responds and has no other change in progress.
-  await changeClientOf(at).untilOver((await changeClientOf(at).progress(true)).listVersion);
-  const nodes = await startSpares(at, count);
+  await createChangeClient(context).waitUntilComplete(
+    (await createChangeClient(context).fetchProgress(true)).listVersion,
+  );
+  const nodes = await startSpares(context, count);
   try {
     // A dry run. If the cluster rejects the change, the new nodes are deleted again.
-    await changeClientOf(at).begin(changeFor(nodes), true);
+    await createChangeClient(context).begin(buildChange(nodes), true);
   } catch (error) {
-    for (const { id } of nodes) await deleteNode(at, id);
+    for (const { id } of nodes) await deleteNode(context, id);
     throw error;
   }
-  return carryOut(at, changeFor(nodes));
+  return runMemberChange(context, buildChange(nodes));
 }
 
 /** Runs a membership change to completion, and saves the members' zones in the state file. */
-async function carryOut(at: Workplace, change: MemberChange): Promise<ChangeProgress> {
-  const progress = new WaitingLine();
-  const changing = changeClientOf(at).carryOut(change, {
-    onBegun: (begun) => at.say(`Changing: ${begun.change}.`),
+async function runMemberChange(
+  context: ClusterContext,
+  change: MemberChange,
+): Promise<ChangeProgress> {
+  const progress = new WaitProgressLine();
+  const changing = createChangeClient(context).execute(change, {
+    onBegun: (begun) => context.print(`Changing: ${begun.change}.`),
     onProgress({ waits }) {
       const silent = waits.filter((wait) => wait.silent).map(({ node }) => node);
       if (silent.length > 0) progress.show(`waiting for ${silent.join(', ')}`);
     },
   });
-  const over = await changing.finally(() => progress[Symbol.dispose]());
-  const zones = Object.fromEntries(over.members.map(({ id, zone }) => [id, zone]));
-  writeState(at.stateFolder, { ...existingState(at), zones });
-  at.say('The change is over.');
-  return over;
+  const result = await changing.finally(() => progress[Symbol.dispose]());
+  const zones = Object.fromEntries(result.members.map(({ id, zone }) => [id, zone]));
+  writeState(context.stateFolder, { ...requireState(context), zones });
+  context.print('The change is over.');
+  return result;
 }
 
-async function deleteNode(at: Workplace, id: string): Promise<void> {
-  await down(at, [id]);
-  removeFiles(at, id);
-  const state = existingState(at);
-  writeState(at.stateFolder, { ...state, numbers: numbersOf(state).filter((n) => `n${n}` !== id) });
+async function deleteNode(context: ClusterContext, id: string): Promise<void> {
+  await down(context, [id]);
+  removeNodeFiles(context, id);
+  const state = requireState(context);
+  writeState(context.stateFolder, {
+    ...state,
+    numbers: nodeNumbersOf(state).filter((n) => `n${n}` !== id),
+  });
 }
 
 /** Returns the `absent` list (the nodes declared dead) for a change that removes this node. */
-function deadOf(at: Workplace, id: string): string[] {
-  return isThere(existingState(at), id) ? [] : [id];
+function absentIfDown(context: ClusterContext, id: string): string[] {
+  return hasLiveProcess(requireState(context), id) ? [] : [id];
 }
 
 /** Returns the numbers in the node ids: 1 for n1, and so on. */
-function numbersOf(state: ClusterState): number[] {
-  return placesOf(state).map(({ id }) => Number(id.slice(1)));
+function nodeNumbersOf(state: ClusterState): number[] {
+  return listNodeSpecs(state).map(({ id }) => Number(id.slice(1)));
 }

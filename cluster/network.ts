@@ -2,14 +2,14 @@
 // `delay`. They send fault settings to the running nodes, which simulate the faults themselves.
 
 import type { FaultSettings } from '../src/wire/messages/reports.js';
-import { formatSkew, healed, partitionCuts, withCut } from './faults.js';
-import { placesOf, selectPlaces } from './state/layout.js';
-import { processOf, withClient } from './node-view.js';
+import { formatSkew, withoutNetworkFaults, computeDropRules, withDropRules } from './faults.js';
+import { listNodeSpecs, selectNodeSpecs } from './state/layout.js';
+import { readProcessState, withClient } from './node-view.js';
 import { Problem } from './problem.js';
-import { existingState, type Workplace } from './state/workplace.js';
+import { requireState, type ClusterContext } from './state/context.js';
 import { idsOf } from '../src/core/members/member-list.js';
 
-type Change = (faults: FaultSettings) => FaultSettings;
+type FaultChange = (faults: FaultSettings) => FaultSettings;
 
 interface PartitionOptions {
   /** The nodes to cut off from. Default: all others. */
@@ -19,50 +19,52 @@ interface PartitionOptions {
 
 /** Creates a network partition between nodes. Clients can still reach all nodes. */
 export async function partition(
-  at: Workplace,
+  context: ClusterContext,
   ids: readonly string[],
   { from = [], oneWay = false }: PartitionOptions = {},
 ): Promise<void> {
-  const state = existingState(at);
-  const isolated = idsOf(selectPlaces(state, ids));
-  const others = idsOf(selectPlaces(state, from)).filter(
+  const state = requireState(context);
+  const isolated = idsOf(selectNodeSpecs(state, ids));
+  const others = idsOf(selectNodeSpecs(state, from)).filter(
     (id) => from.length > 0 || !isolated.includes(id),
   );
   const both = isolated.find((id) => others.includes(id));
   if (both !== undefined) throw new Problem(`${both} cannot be cut off from itself.`, 2);
   if (others.length === 0) throw new Problem('There is no other node to be cut off from.', 2);
-  const changes = new Map<string, Change>();
-  for (const [id, cut] of partitionCuts(isolated, others, oneWay)) {
-    changes.set(id, (faults) => withCut(faults, cut));
+  const changes = new Map<string, FaultChange>();
+  for (const [id, rules] of computeDropRules(isolated, others, oneWay)) {
+    changes.set(id, (faults) => withDropRules(faults, rules));
   }
-  await changeFaults(at, changes, isolated);
+  await changeFaults(context, changes, isolated);
   const names = isolated.join(', ');
   const rest = others.join(', ');
-  at.say(
+  context.print(
     oneWay
       ? `${names} receives nothing from ${rest}. The other direction works.`
       : `${names} and ${rest} cannot reach each other.`,
   );
-  at.say(`To end it: \`${at.script} heal\`. Restarting a node does not end it.`);
+  context.print(`To end it: \`${context.script} heal\`. Restarting a node does not end it.`);
 }
 
 /** Ends every network partition and delay. Clocks stay as they are. */
-export async function heal(at: Workplace): Promise<void> {
-  const changes = new Map(placesOf(existingState(at)).map(({ id }) => [id, healed]));
-  const now = await changeFaults(at, changes, []);
-  at.say('All partitions and delays are ended.');
-  for (const [id, { skewMs }] of now) {
+export async function heal(context: ClusterContext): Promise<void> {
+  const changes = new Map(
+    listNodeSpecs(requireState(context)).map(({ id }) => [id, withoutNetworkFaults]),
+  );
+  const current = await changeFaults(context, changes, []);
+  context.print('All partitions and delays are ended.');
+  for (const [id, { skewMs }] of current) {
     if (skewMs === 0) continue;
-    at.say(
-      `The clock of ${id} is still ${formatSkew(skewMs)} off. To correct it: \`${at.script} skew ${id} 0ms\`.`,
+    context.print(
+      `The clock of ${id} is still ${formatSkew(skewMs)} off. To correct it: \`${context.script} skew ${id} 0ms\`.`,
     );
   }
 }
 
 /** Makes the clock of a node differ from the machine's by `skewMs`. */
-export async function skew(at: Workplace, nodeId: string, skewMs: number): Promise<void> {
-  await setFaults(at, nodeId, { skewMs });
-  at.say(
+export async function skew(context: ClusterContext, nodeId: string, skewMs: number): Promise<void> {
+  await setFaults(context, nodeId, { skewMs });
+  context.print(
     skewMs === 0
       ? `The clock of ${nodeId} is right again.`
       : `The clock of ${nodeId} is ${formatSkew(skewMs)} off, until it starts again. See \`npx kvctl clock\`.`,
@@ -70,24 +72,28 @@ export async function skew(at: Workplace, nodeId: string, skewMs: number): Promi
 }
 
 /** Makes a node wait before every response, and before every call to another node. */
-export async function delay(at: Workplace, nodeId: string, delayMs: number): Promise<void> {
-  await setFaults(at, nodeId, { delayMs });
-  at.say(
+export async function delay(
+  context: ClusterContext,
+  nodeId: string,
+  delayMs: number,
+): Promise<void> {
+  await setFaults(context, nodeId, { delayMs });
+  context.print(
     delayMs === 0
       ? `${nodeId} is no longer delayed.`
-      : `All messages of ${nodeId} are delayed by ${delayMs} ms, until \`${at.script} heal\` or its next start.`,
+      : `All messages of ${nodeId} are delayed by ${delayMs} ms, until \`${context.script} heal\` or its next start.`,
   );
 }
 
 /** Sets faults on a node, or on all nodes of a region. */
 async function setFaults(
-  at: Workplace,
+  context: ClusterContext,
   name: string,
-  wanted: Partial<FaultSettings>,
+  settings: Partial<FaultSettings>,
 ): Promise<void> {
-  const change: Change = (faults) => ({ ...faults, ...wanted });
-  const places = selectPlaces(existingState(at), [name]);
-  await changeFaults(at, new Map(places.map(({ id }) => [id, change])));
+  const change: FaultChange = (faults) => ({ ...faults, ...settings });
+  const places = selectNodeSpecs(requireState(context), [name]);
+  await changeFaults(context, new Map(places.map(({ id }) => [id, change])));
 }
 
 /**
@@ -95,28 +101,28 @@ async function setFaults(
  * `required` is not running. Other nodes that are not running are skipped.
  */
 async function changeFaults(
-  at: Workplace,
-  changes: ReadonlyMap<string, Change>,
+  context: ClusterContext,
+  changes: ReadonlyMap<string, FaultChange>,
   required: readonly string[] = [...changes.keys()],
 ): Promise<ReadonlyMap<string, FaultSettings>> {
-  const state = existingState(at);
-  const reachable = selectPlaces(state, [...changes.keys()]).filter(({ id }) => {
-    const process = processOf(state, id);
+  const state = requireState(context);
+  const reachable = selectNodeSpecs(state, [...changes.keys()]).filter(({ id }) => {
+    const process = readProcessState(state, id);
     if (process === 'running') return true;
-    const cannot =
+    const message =
       process === 'paused'
-        ? `${id} is paused, so its faults cannot be changed. First continue it: \`${at.script} resume ${id}\`.`
-        : `${id} is not running. Start it first: \`${at.script} start ${id}\`.`;
-    if (required.includes(id)) throw new Problem(cannot, 5);
+        ? `${id} is paused, so its faults cannot be changed. First continue it: \`${context.script} resume ${id}\`.`
+        : `${id} is not running. Start it first: \`${context.script} start ${id}\`.`;
+    if (required.includes(id)) throw new Problem(message, 5);
     // A paused node keeps its faults, so the user must be warned. One that exited has lost them.
-    if (process === 'paused') at.say(cannot);
+    if (process === 'paused') context.print(message);
     return false;
   });
-  const now = reachable.map((place) =>
+  const updates = reachable.map((place) =>
     withClient(place, async (client) => {
-      const change = changes.get(place.id) as Change;
+      const change = changes.get(place.id) as FaultChange;
       return [place.id, await client.setFaults(change(await client.getFaults()))] as const;
     }),
   );
-  return new Map(await Promise.all(now));
+  return new Map(await Promise.all(updates));
 }

@@ -8,20 +8,20 @@ import { fileURLToPath } from 'node:url';
 import {
   identityFile,
   logFile,
-  serveArguments,
+  buildServeArguments,
   type LocalLayout,
-  type NodePlace,
+  type LocalNodeSpec,
 } from './state/layout.js';
 import {
   conditionOf,
-  seeProcess,
-  seeStarted,
-  signalOwn,
+  inspectProcess,
+  inspectSpawnedProcess,
+  signalOwnProcess,
   TOKEN_VARIABLE,
   type ProcessIdentity,
 } from './state/own-process.js';
 import { Problem } from './problem.js';
-import { holdsWithin } from '../cli/process/system.js';
+import { pollUntil } from '../cli/process/system.js';
 
 /** Relative to the compiled file in dist/cluster/. */
 const KVCTL_PATH = fileURLToPath(new URL('../cli/kvctl.js', import.meta.url));
@@ -30,10 +30,10 @@ const MAX_LOG_BYTES = 32 * 1024 * 1024;
 /** Must be longer than the time that a node has to finish its requests (`--grace-ms`, 10 s). */
 const STOP_GRACE_MS = 15_000;
 const KILL_GRACE_MS = 5_000;
-const LOOK_EVERY_MS = 25;
+const POLL_INTERVAL_MS = 25;
 
 export interface StartedNode {
-  readonly place: NodePlace;
+  readonly spec: LocalNodeSpec;
   readonly identity: ProcessIdentity;
   readonly child: ChildProcess;
   /** Offset in the log file at which the log of this run begins. */
@@ -43,24 +43,24 @@ export interface StartedNode {
 /** Starts a node that outlives this process and writes to its log. Does not wait for it. */
 export function startNodeProcess(
   layout: LocalLayout,
-  place: NodePlace,
+  spec: LocalNodeSpec,
   stateFolder: string,
   kvctl = KVCTL_PATH,
 ): StartedNode {
   const token = randomBytes(16).toString('hex');
-  const file = logFile(stateFolder, place.id);
+  const file = logFile(stateFolder, spec.id);
   mkdirSync(stateFolder, { recursive: true });
   const logOffset = prepareLog(file);
   const log = openSync(file, 'a');
   try {
-    const args = serveArguments(kvctl, layout, place, stateFolder);
+    const args = buildServeArguments(kvctl, layout, spec, stateFolder);
     const child = spawn(process.execPath, args, {
       detached: true,
       stdio: ['ignore', log, log],
       // The shell may have set a user's identity, which a node must not inherit.
       env: {
         ...process.env,
-        QUORATE_IDENTITY: identityFile(layout, place.id),
+        QUORATE_IDENTITY: identityFile(layout, spec.id),
         [TOKEN_VARIABLE]: token,
       },
     });
@@ -68,11 +68,11 @@ export function startNodeProcess(
     child.once('error', () => {});
     child.unref();
     const { pid } = child;
-    const seen = pid === undefined ? undefined : seeStarted(pid);
-    if (pid === undefined || seen === undefined) {
-      throw new Problem(`${place.id} could not be started with ${process.execPath}.`);
+    const info = pid === undefined ? undefined : inspectSpawnedProcess(pid);
+    if (pid === undefined || info === undefined) {
+      throw new Problem(`${spec.id} could not be started with ${process.execPath}.`);
     }
-    return { place, identity: { pid, startTime: seen.startTime, token }, child, logOffset };
+    return { spec, identity: { pid, startTime: info.startTime, token }, child, logOffset };
   } finally {
     closeSync(log);
   }
@@ -84,30 +84,35 @@ export function startNodeProcess(
 export async function stopProcess(
   identity: ProcessIdentity,
 ): Promise<'stopped' | 'killed' | 'was gone'> {
-  if (signalOwn(identity, 'SIGTERM') === 'gone') return 'was gone';
-  signalOwn(identity, 'SIGCONT');
-  if (await hasEnded(identity, STOP_GRACE_MS)) return 'stopped';
+  if (signalOwnProcess(identity, 'SIGTERM') === 'gone') return 'was gone';
+  signalOwnProcess(identity, 'SIGCONT');
+  if (await waitForExit(identity, STOP_GRACE_MS)) return 'stopped';
   await killProcess(identity);
   return 'killed';
 }
 
 /** Sends SIGKILL, so the process cannot finish anything. */
 export async function killProcess(identity: ProcessIdentity): Promise<'killed' | 'was gone'> {
-  if (signalOwn(identity, 'SIGKILL') === 'gone') return 'was gone';
-  if (await hasEnded(identity, KILL_GRACE_MS)) return 'killed';
+  if (signalOwnProcess(identity, 'SIGKILL') === 'gone') return 'was gone';
+  if (await waitForExit(identity, KILL_GRACE_MS)) return 'killed';
   throw new Problem(
     `Process ${identity.pid} is still there ${KILL_GRACE_MS / 1_000} s after SIGKILL. Usually this means that it waits for a disk that hangs; see \`dmesg\`.`,
   );
 }
 
 /** Returns the first of these nodes whose port is already in use. */
-export async function findTakenPort(places: readonly NodePlace[]): Promise<NodePlace | undefined> {
-  const taken = await Promise.all(places.map(isTaken));
-  return places.find((_, index) => taken[index]);
+export async function findTakenPort(
+  specs: readonly LocalNodeSpec[],
+): Promise<LocalNodeSpec | undefined> {
+  const taken = await Promise.all(specs.map(isPortTaken));
+  return specs.find((_, index) => taken[index]);
 }
 
 /** Whether a process accepts connections at this address. */
-export function isListening({ host, port }: Pick<NodePlace, 'host' | 'port'>): Promise<boolean> {
+export function isListening({
+  host,
+  port,
+}: Pick<LocalNodeSpec, 'host' | 'port'>): Promise<boolean> {
   return new Promise((resolve) => {
     const socket = connect(port, host, () => {
       socket.destroy();
@@ -117,7 +122,7 @@ export function isListening({ host, port }: Pick<NodePlace, 'host' | 'port'>): P
   });
 }
 
-function isTaken({ host, port }: NodePlace): Promise<boolean> {
+function isPortTaken({ host, port }: LocalNodeSpec): Promise<boolean> {
   return new Promise((resolve, reject) => {
     const server = createServer();
     server.once('error', (error: NodeJS.ErrnoException) => {
@@ -128,9 +133,9 @@ function isTaken({ host, port }: NodePlace): Promise<boolean> {
   });
 }
 
-function hasEnded(identity: ProcessIdentity, withinMs: number): Promise<boolean> {
-  const isGone = () => conditionOf(identity, seeProcess(identity.pid)) === 'gone';
-  return holdsWithin(withinMs, LOOK_EVERY_MS, isGone);
+function waitForExit(identity: ProcessIdentity, timeoutMs: number): Promise<boolean> {
+  const isGone = () => conditionOf(identity, inspectProcess(identity.pid)) === 'gone';
+  return pollUntil(timeoutMs, POLL_INTERVAL_MS, isGone);
 }
 
 /** Rotates the log if it is too large, and returns the offset at which new lines will start. */

@@ -4,14 +4,14 @@
 import type { NodeStatusReport } from '../src/wire/messages/reports.js';
 import { openUnaryClient, type UnaryClient } from '../src/wire/client/unary-client.js';
 import { IdentitySource } from '../src/wire/tls/identity-source.js';
-import { endpointsOf, identityFile, placesOf, type NodePlace } from './state/layout.js';
-import { conditionOf, seeProcess } from './state/own-process.js';
-import { recordOf, type ClusterState } from './state/state.js';
+import { endpointsOf, identityFile, listNodeSpecs, type LocalNodeSpec } from './state/layout.js';
+import { conditionOf, inspectProcess } from './state/own-process.js';
+import { nodeRecordOf, type ClusterState } from './state/state.js';
 import { withNode } from '../cli/admin/node-reports.js';
 
 /** The current state of a node: its process, and its own report. */
 export interface NodeView {
-  readonly place: NodePlace;
+  readonly spec: LocalNodeSpec;
   /** `died` means that the process exited without this script stopping or killing it. */
   readonly process: 'running' | 'paused' | 'died' | 'killed' | 'stopped' | 'never started';
   readonly pid: number | undefined;
@@ -21,73 +21,80 @@ export interface NodeView {
   readonly report: NodeStatusReport | undefined;
 }
 
-const ANSWER_WITHIN_MS = 1_000;
+const REQUEST_TIMEOUT_MS = 1_000;
 
 /** Reads the state of a node's process from the operating system, without contacting the node. */
-export function processOf(state: ClusterState, nodeId: string): NodeView['process'] {
-  const { process, ended } = recordOf(state, nodeId);
+export function readProcessState(state: ClusterState, nodeId: string): NodeView['process'] {
+  const { process, ended } = nodeRecordOf(state, nodeId);
   if (process === null) return ended ?? 'never started';
-  const condition = conditionOf(process, seeProcess(process.pid));
+  const condition = conditionOf(process, inspectProcess(process.pid));
   return condition === 'gone' ? 'died' : condition;
 }
 
-export function isThere(state: ClusterState, nodeId: string): boolean {
-  return ['running', 'paused'].includes(processOf(state, nodeId));
+export function hasLiveProcess(state: ClusterState, nodeId: string): boolean {
+  return ['running', 'paused'].includes(readProcessState(state, nodeId));
 }
 
 /**
  * Queries the running nodes concurrently. The others are not contacted, because their ports may now
  * belong to other processes.
  */
-export function viewNodes(state: ClusterState, places = placesOf(state)): Promise<NodeView[]> {
+export function inspectNodes(
+  state: ClusterState,
+  specs = listNodeSpecs(state),
+): Promise<NodeView[]> {
   return Promise.all(
-    places.map(async (place): Promise<NodeView> => {
-      const process = processOf(state, place.id);
+    specs.map(async (spec): Promise<NodeView> => {
+      const process = readProcessState(state, spec.id);
       const hasPid = process === 'running' || process === 'paused';
-      const pid = hasPid ? recordOf(state, place.id).process?.pid : undefined;
-      const view: NodeView = { place, process, pid, isHealthy: false, report: undefined };
-      return process === 'running' ? { ...view, ...(await askNode(place)) } : view;
+      const pid = hasPid ? nodeRecordOf(state, spec.id).process?.pid : undefined;
+      const view: NodeView = { spec, process, pid, isHealthy: false, report: undefined };
+      return process === 'running' ? { ...view, ...(await queryNode(spec)) } : view;
     }),
   );
 }
 
-async function askNode(place: NodePlace): Promise<Pick<NodeView, 'isHealthy' | 'report'>> {
-  return withClient(place, async (client) => {
+async function queryNode(spec: LocalNodeSpec): Promise<Pick<NodeView, 'isHealthy' | 'report'>> {
+  return withClient(spec, async (client) => {
     const [health, report] = await Promise.all([
       client.health('quorate.v1.Kv').catch(() => 'UNKNOWN' as const),
       client.status().catch(() => undefined),
     ]);
     // A node of another cluster may respond at the address of one that has just exited.
-    if (report?.nodeId !== place.id) return { isHealthy: false, report: undefined };
+    if (report?.nodeId !== spec.id) return { isHealthy: false, report: undefined };
     return { isHealthy: health === 'SERVING', report };
   });
 }
 
 /** Why a running node does not serve, according to its report. Undefined if it serves. */
-export function notServing({ process, report }: NodeView): string | undefined {
+export function notServingReason({ process, report }: NodeView): string | undefined {
   if (process !== 'running' || report === undefined || report.state === 'serving') return undefined;
   return report.reason === '' ? report.state : `${report.state}: ${report.reason}`;
 }
 
-export function openClient({ endpoint, adminFile }: NodePlace, timeoutMs: number): UnaryClient {
-  return openUnaryClient(endpoint, { timeoutMs, identity: identityIn(adminFile) });
+export function openClient({ endpoint, adminFile }: LocalNodeSpec, timeoutMs: number): UnaryClient {
+  return openUnaryClient(endpoint, { timeoutMs, identity: loadIdentity(adminFile) });
 }
 
 /** Returns the endpoints and identity with which a client connects as the cluster's admin. */
-export function reachOf(state: ClusterState) {
-  return { endpoints: endpointsOf(state), identity: identityIn(identityFile(state, 'admin')) };
+export function adminConnectionOptions(state: ClusterState) {
+  return { endpoints: endpointsOf(state), identity: loadIdentity(identityFile(state, 'admin')) };
 }
 
-function identityIn(file: string | undefined): IdentitySource | undefined {
+function loadIdentity(file: string | undefined): IdentitySource | undefined {
   return file === undefined ? undefined : new IdentitySource(file);
 }
 
 /** Runs `use` on a new connection. An existing one might be backing off after a failure. */
 export function withClient<T>(
-  { endpoint, adminFile }: NodePlace,
+  { endpoint, adminFile }: LocalNodeSpec,
   use: (client: UnaryClient) => Promise<T>,
 ): Promise<T> {
-  return withNode(endpoint, { timeoutMs: ANSWER_WITHIN_MS, identity: identityIn(adminFile) }, use);
+  return withNode(
+    endpoint,
+    { timeoutMs: REQUEST_TIMEOUT_MS, identity: loadIdentity(adminFile) },
+    use,
+  );
 }
 
 /**
@@ -103,13 +110,13 @@ export function unreadyReason(view: NodeView, all: readonly NodeView[]): string 
   if (!view.isHealthy && view.report.state === 'waiting') return 'waiting';
   if (!view.isHealthy) return view.report.reason || view.report.state;
   if (all.some(({ report }) => report !== undefined && report.faults.length > 0)) return undefined;
-  const { state: own } = view.report;
+  const { state: nodeState } = view.report;
   // A rebuild needs the other nodes. If one of them does not run, the rebuild may never end.
   const canRebuild = all.every(({ process }) => process === 'running');
-  if (canRebuild && (own === 'waiting' || own === 'refilling')) return own;
-  const apart = view.report.peers
+  if (canRebuild && (nodeState === 'waiting' || nodeState === 'refilling')) return nodeState;
+  const disconnected = view.report.peers
     .filter((peer) => peer.state !== 'connected')
-    .filter(({ nodeId }) => all.some((o) => o.place.id === nodeId && o.process === 'running'))
+    .filter(({ nodeId }) => all.some((o) => o.spec.id === nodeId && o.process === 'running'))
     .map(({ nodeId, state, reason }) => (state === 'refused' ? `${nodeId} (${reason})` : nodeId));
-  return apart.length === 0 ? undefined : `waits for ${apart.join(', ')}`;
+  return disconnected.length === 0 ? undefined : `waits for ${disconnected.join(', ')}`;
 }

@@ -2,14 +2,14 @@
  * Shows progress on stderr while the local cluster script waits. On a terminal, it redraws a single
  * line. Otherwise it prints a new line for each change.
  */
-export class WaitingLine {
+export class WaitProgressLine {
   #shown = '';
 
   show(line: string): void {
     if (line === this.#shown) return;
     // A line that wraps could not be cleared.
-    const fitting = line.slice(0, process.stderr.columns - 1);
-    process.stderr.write(process.stderr.isTTY ? `\r\u001B[2K${fitting}` : `${line}\n`);
+    const truncated = line.slice(0, process.stderr.columns - 1);
+    process.stderr.write(process.stderr.isTTY ? `\r\u001B[2K${truncated}` : `${line}\n`);
     this.#shown = line;
   }
 

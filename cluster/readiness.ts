@@ -2,14 +2,14 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { logFile } from './state/layout.js';
 import { LogReader } from './log-reader.js';
 import { isListening, type StartedNode } from './node-process.js';
-import { notServing, unreadyReason, viewNodes, type NodeView } from './node-view.js';
+import { notServingReason, unreadyReason, inspectNodes, type NodeView } from './node-view.js';
 import { Problem } from './problem.js';
-import { WaitingLine } from './progress.js';
+import { WaitProgressLine } from './progress.js';
 import type { ClusterState } from './state/state.js';
-import type { Workplace } from './state/workplace.js';
+import type { ClusterContext } from './state/context.js';
 
-const READY_WITHIN_MS = 60_000;
-const LOOK_EVERY_MS = 200;
+const READY_TIMEOUT_MS = 60_000;
+const POLL_INTERVAL_MS = 200;
 const SHOWN_LOG_LINES = 15;
 
 /**
@@ -18,56 +18,59 @@ const SHOWN_LOG_LINES = 15;
  */
 export async function waitUntilReady(
   state: ClusterState,
-  at: Workplace,
+  context: ClusterContext,
   started: readonly StartedNode[],
 ): Promise<readonly NodeView[]> {
-  using progress = new WaitingLine();
-  const giveUpAtMs = performance.now() + READY_WITHIN_MS;
+  using progress = new WaitProgressLine();
+  const deadlineMs = performance.now() + READY_TIMEOUT_MS;
   for (;;) {
     const dead = started.find(({ child }) => child.exitCode !== null || child.signalCode !== null);
-    if (dead !== undefined) throw diedAtStart(dead, at);
+    if (dead !== undefined) throw startupFailure(dead, context);
     // An inspection costs each node a connection and two calls, which its clients notice. So no
     // node is queried until all started nodes are listening.
-    const listening = await Promise.all(started.map(({ place }) => isListening(place)));
-    if (listening.includes(false) && performance.now() <= giveUpAtMs) {
-      progress.show(started.map(({ place }) => `${place.id} starting`).join(' · '));
-      await sleep(LOOK_EVERY_MS);
+    const listening = await Promise.all(started.map(({ spec }) => isListening(spec)));
+    if (listening.includes(false) && performance.now() <= deadlineMs) {
+      progress.show(started.map(({ spec }) => `${spec.id} starting`).join(' · '));
+      await sleep(POLL_INTERVAL_MS);
       continue;
     }
-    const views = await viewNodes(state);
-    const waiting = views
+    const views = await inspectNodes(state);
+    const statuses = views
       .filter((view) => view.process === 'running')
       .map((view) => ({
-        id: view.place.id,
-        says: view.report?.state,
-        why: notServing(view),
+        id: view.spec.id,
+        reportedState: view.report?.state,
+        detail: notServingReason(view),
         reason: unreadyReason(view, views),
       }));
     progress.show(
-      waiting
-        .map(({ id, says, reason }) => `${id} ${reason ?? (says === 'serving' ? 'ready' : says)}`)
+      statuses
+        .map(
+          ({ id, reportedState, reason }) =>
+            `${id} ${reason ?? (reportedState === 'serving' ? 'ready' : reportedState)}`,
+        )
         .join(' · '),
     );
-    const late = waiting.filter(({ reason }) => reason !== undefined);
-    if (late.length === 0) return views;
-    if (performance.now() > giveUpAtMs) {
+    const unready = statuses.filter(({ reason }) => reason !== undefined);
+    if (unready.length === 0) return views;
+    if (performance.now() > deadlineMs) {
       throw new Problem(
-        `Some nodes are not ready after ${READY_WITHIN_MS / 1_000} s: ${late.map(({ id, why, reason }) => `${id} ${why ?? reason ?? ''}`).join('; ')}. ` +
-          `They keep running; see \`${at.script} logs ${late.map(({ id }) => id).join(' ')}\`.`,
+        `Some nodes are not ready after ${READY_TIMEOUT_MS / 1_000} s: ${unready.map(({ id, detail, reason }) => `${id} ${detail ?? reason ?? ''}`).join('; ')}. ` +
+          `They keep running; see \`${context.script} logs ${unready.map(({ id }) => id).join(' ')}\`.`,
         5,
       );
     }
-    await sleep(LOOK_EVERY_MS);
+    await sleep(POLL_INTERVAL_MS);
   }
 }
 
-function diedAtStart({ place, child, logOffset }: StartedNode, at: Workplace): Problem {
-  const file = logFile(at.stateFolder, place.id);
-  const lines = new LogReader(place.id, file, logOffset).read().slice(-SHOWN_LOG_LINES);
-  const how = child.signalCode ?? `exit code ${child.exitCode ?? 'unknown'}`;
-  const shown = lines.map(({ text }) => `\n  ${text}`).join('');
+function startupFailure({ spec, child, logOffset }: StartedNode, context: ClusterContext): Problem {
+  const file = logFile(context.stateFolder, spec.id);
+  const lines = new LogReader(spec.id, file, logOffset).read().slice(-SHOWN_LOG_LINES);
+  const exitStatus = child.signalCode ?? `exit code ${child.exitCode ?? 'unknown'}`;
+  const logTail = lines.map(({ text }) => `\n  ${text}`).join('');
   return new Problem(
-    `${place.id} ended while it was starting (${how}). The end of its log, ${file}:${shown}\n` +
-      `Solve the problem, and run \`${at.script} up\` again. The other nodes keep running.`,
+    `${spec.id} ended while it was starting (${exitStatus}). The end of its log, ${file}:${logTail}\n` +
+      `Solve the problem, and run \`${context.script} up\` again. The other nodes keep running.`,
   );
 }

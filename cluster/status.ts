@@ -2,41 +2,50 @@
 // as JSON.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { connectedText, reported } from '../cli/admin/node-reports.js';
+import { formatConnectedPeers, reportColumn } from '../cli/admin/node-reports.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../cli/output/format.js';
-import { figure, printRows, renderTable, writeData, type Column } from '../cli/output/output.js';
-import { viewNodes, type NodeView } from './node-view.js';
-import { existingState, type Workplace } from './state/workplace.js';
+import {
+  numberColumn,
+  printRows,
+  renderTable,
+  writeData,
+  type Column,
+} from '../cli/output/output.js';
+import { inspectNodes, type NodeView } from './node-view.js';
+import { requireState, type ClusterContext } from './state/context.js';
 
 const REDRAW_EVERY_MS = 1_000;
 const CLEAR_SCREEN = '\u001B[H\u001B[2J\u001B[3J';
 
 const COLUMNS: readonly Column<NodeView>[] = [
-  { title: 'NODE', cell: ({ place }) => place.id },
+  { title: 'NODE', cell: ({ spec }) => spec.id },
   { title: 'STATE', cell: stateOf },
-  figure('PID', ({ pid }) => String(pid ?? '-')),
-  { title: 'ENDPOINT', cell: ({ place }) => place.endpoint },
-  reported('UPTIME', ({ uptimeMs }) => uptimeMs, formatDuration),
-  reported('PEERS', ({ peers }) => peers, connectedText),
-  reported('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
-  reported('KEYS', ({ contents }) => contents?.keys, formatCount),
-  reported('WRITES', ({ writes }) => writes, formatCount),
-  reported('READS', ({ reads }) => reads, formatCount),
-  reported('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
-  reported('FAULTS', ({ faults }) => faults.join('; ') || '-'),
+  numberColumn('PID', ({ pid }) => String(pid ?? '-')),
+  { title: 'ENDPOINT', cell: ({ spec }) => spec.endpoint },
+  reportColumn('UPTIME', ({ uptimeMs }) => uptimeMs, formatDuration),
+  reportColumn('PEERS', ({ peers }) => peers, formatConnectedPeers),
+  reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  reportColumn('KEYS', ({ contents }) => contents?.keys, formatCount),
+  reportColumn('WRITES', ({ writes }) => writes, formatCount),
+  reportColumn('READS', ({ reads }) => reads, formatCount),
+  reportColumn('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
+  reportColumn('FAULTS', ({ faults }) => faults.join('; ') || '-'),
 ];
 
 /** Prints the state of every node. Returns whether all of them are serving. */
-export async function showStatus(at: Workplace, format: 'table' | 'json'): Promise<boolean> {
-  const views = await viewNodes(existingState(at));
-  await printRows(format, COLUMNS, views, viewForMachines);
+export async function showStatus(
+  context: ClusterContext,
+  format: 'table' | 'json',
+): Promise<boolean> {
+  const views = await inspectNodes(requireState(context));
+  await printRows(format, COLUMNS, views, toJson);
   return views.every(({ isHealthy, report }) => isHealthy && report?.state === 'serving');
 }
 
 /** Prints the state of every node each second, until the process is ended. */
-export async function watchStatus(at: Workplace): Promise<never> {
+export async function watchStatus(context: ClusterContext): Promise<never> {
   for (;;) {
-    const table = renderTable(COLUMNS, await viewNodes(existingState(at)));
+    const table = renderTable(COLUMNS, await inspectNodes(requireState(context)));
     await writeData(process.stdout.isTTY ? `${CLEAR_SCREEN}${table}` : `${table}\n`);
     await sleep(REDRAW_EVERY_MS);
   }
@@ -47,12 +56,12 @@ function stateOf({ process, report }: NodeView): string {
   return report?.state ?? 'no answer';
 }
 
-function viewForMachines(view: NodeView): unknown {
-  const { place, process, pid, isHealthy, report } = view;
+function toJson(view: NodeView): unknown {
+  const { spec, process, pid, isHealthy, report } = view;
   return {
-    node: place.id,
-    endpoint: place.endpoint,
-    zone: place.zone,
+    node: spec.id,
+    endpoint: spec.endpoint,
+    zone: spec.zone,
     process,
     pid: pid ?? null,
     healthy: isHealthy,

@@ -7,8 +7,13 @@ import type {
   ExplainedReplica,
   ExplainReport,
 } from '../../src/wire/messages/reports.js';
-import { asKvError, differs, unavailable, type CommandFailure } from '../output/failure.js';
-import { askForMost, withMembers } from './node-reports.js';
+import {
+  asKvError,
+  replicasDifferError,
+  unavailableError,
+  type CommandFailure,
+} from '../output/failure.js';
+import { queryMostComplete, withMembers } from './node-reports.js';
 import type { Settings } from '../options/settings.js';
 
 /**
@@ -27,17 +32,17 @@ export interface KeyState {
  * delays both steps, so the first gets half of the timeout, and the second the remainder.
  */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
-  let endMs = Infinity;
-  const [report, cluster] = await askForMost(
+  let deadlineMs = Infinity;
+  const [report, cluster] = await queryMostComplete(
     settings,
     async (node) => {
-      endMs = Math.min(endMs, performance.now() + settings.timeoutMs);
+      deadlineMs = Math.min(deadlineMs, performance.now() + settings.timeoutMs);
       return Promise.all([node.explain(key, settings.timeoutMs / 2), node.describe()]);
     },
-    ([answer]) => silentReplicas(answer),
+    ([response]) => countUnresponsive(response),
   );
-  const leftMs = Math.max(Math.floor(endMs - performance.now()), 1);
-  const timeoutMs = silentReplicas(report) > 0 ? leftMs : settings.timeoutMs;
+  const leftMs = Math.max(Math.floor(deadlineMs - performance.now()), 1);
+  const timeoutMs = countUnresponsive(report) > 0 ? leftMs : settings.timeoutMs;
   const ids = report.replicas.map(({ node }) => node);
   const states = await withMembers(
     { ...settings, timeoutMs },
@@ -57,37 +62,37 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
  * Returns the failure that sets the exit code, or undefined if all replicas responded with the same
  * copy.
  */
-export function verdictOnCopies(report: ExplainReport): CommandFailure | undefined {
-  const answered = report.replicas.filter(isKnown);
-  const copies = new Set(answered.map(copyOf));
+export function checkCopies(report: ExplainReport): CommandFailure | undefined {
+  const responded = report.replicas.filter(hasReportedCopy);
+  const copies = new Set(responded.map(fingerprintCopy));
   if (copies.size > 1) {
-    return differs(
-      `${copies.size} different copies on ${answered.length} replicas`,
+    return replicasDifferError(
+      `${copies.size} different copies on ${responded.length} replicas`,
       'To repair the key now, read it at ALL: kvctl get KEY --consistency ALL.',
     );
   }
-  const silent = silentReplicas(report);
-  if (silent === 0) return undefined;
-  return unavailable(
-    `${silent} of ${report.replicas.length} replicas did not answer`,
+  const unresponsiveCount = countUnresponsive(report);
+  if (unresponsiveCount === 0) return undefined;
+  return unavailableError(
+    `${unresponsiveCount} of ${report.replicas.length} replicas did not answer`,
     '`kvctl cluster status` shows which nodes are down.',
   );
 }
 
 /** Whether the replica has reported what it stores. */
-export function isKnown({ result }: ExplainedReplica): boolean {
+export function hasReportedCopy({ result }: ExplainedReplica): boolean {
   return result === 'found' || result === 'absent';
 }
 
-function silentReplicas({ replicas }: ExplainReport): number {
-  return replicas.filter((replica) => !isKnown(replica)).length;
+function countUnresponsive({ replicas }: ExplainReport): number {
+  return replicas.filter((replica) => !hasReportedCopy(replica)).length;
 }
 
 /**
  * Returns a string that is equal for two replicas exactly if their copies are. A `hidden` copy is a
  * tombstone that is about to be dropped, and counts as absent.
  */
-function copyOf({ result, version, digest, hidden }: ExplainedReplica): string {
+function fingerprintCopy({ result, version, digest, hidden }: ExplainedReplica): string {
   if (hidden) return 'absent';
   return result === 'found' && version !== undefined
     ? `${formatVersion(version)} ${digest}`

@@ -1,7 +1,7 @@
 import { createHistogram } from 'node:perf_hooks';
 
 /** The histogram's upper bound: 10 minutes, in microseconds. Longer latencies are clamped to it. */
-const LONGEST_US = 600_000_000;
+const MAX_LATENCY_US = 600_000_000;
 
 /**
  * A histogram of the latencies of one kind of operation, with three significant digits. `kvctl
@@ -10,10 +10,10 @@ const LONGEST_US = 600_000_000;
 export class Latencies {
   /** How long the operations were run. The caller sets this. */
   durationMs = 0;
-  readonly #histogram = createHistogram({ lowest: 1, highest: LONGEST_US, figures: 3 });
+  readonly #histogram = createHistogram({ lowest: 1, highest: MAX_LATENCY_US, figures: 3 });
 
   record(latencyMs: number): void {
-    this.#histogram.record(Math.min(Math.max(Math.round(latencyMs * 1_000), 1), LONGEST_US));
+    this.#histogram.record(Math.min(Math.max(Math.round(latencyMs * 1_000), 1), MAX_LATENCY_US));
   }
 
   add(other: Latencies): void {
@@ -25,15 +25,15 @@ export class Latencies {
   }
 
   summary() {
-    const at = (percentile: number) => this.#histogram.percentile(percentile) / 1_000;
+    const percentileMs = (percentile: number) => this.#histogram.percentile(percentile) / 1_000;
     return {
       count: this.count,
       // The mean of an empty histogram is NaN.
       meanMs: this.count === 0 ? 0 : Math.round(this.#histogram.mean) / 1_000,
-      p50Ms: at(50),
-      p90Ms: at(90),
-      p99Ms: at(99),
-      p999Ms: at(99.9),
+      p50Ms: percentileMs(50),
+      p90Ms: percentileMs(90),
+      p99Ms: percentileMs(99),
+      p999Ms: percentileMs(99.9),
       maxMs: this.#histogram.max / 1_000,
     };
   }

@@ -9,7 +9,7 @@ import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import { formatDuration } from '../output/format.js';
 import type { Settings } from '../options/settings.js';
-import { hears } from './peers.js';
+import { isInContactWith } from './peers.js';
 
 /**
  * Once any node has responded, direct calls get this head start before other routes are tried (RFC
@@ -18,7 +18,7 @@ import { hears } from './peers.js';
 const HEAD_START_MS = 250;
 
 /** The status that an endpoint returned, or the reason why it returned none. */
-export interface StatusAnswer {
+export interface StatusResponse {
   /** `HOST:PORT`, or `HOST:PORT/ID` if the node at that address forwards to the member. */
   readonly endpoint: string;
   readonly report: NodeStatusReport | undefined;
@@ -32,7 +32,7 @@ export interface StatusAnswer {
 }
 
 /** A member, with the result of querying its status. */
-export interface NodeReport extends Member, StatusAnswer {
+export interface NodeReport extends Member, StatusResponse {
   /**
    * Set if other nodes reach the member but this machine does not, and their release is too old to
    * forward calls.
@@ -40,12 +40,12 @@ export interface NodeReport extends Member, StatusAnswer {
   readonly isOutOfReach?: true;
 }
 
-type Heard = StatusAnswer & { readonly report: NodeStatusReport };
+type SuccessfulResponse = StatusResponse & { readonly report: NodeStatusReport };
 
-const after = (ms: number) => sleep(ms, undefined, { ref: false });
+const sleepUnref = (ms: number) => sleep(ms, undefined, { ref: false });
 
 /** Builds the result of a failed status call. Rethrows anything but a KvError. */
-export function noAnswer(endpoint: string, error: unknown): StatusAnswer {
+export function toFailedResponse(endpoint: string, error: unknown): StatusResponse {
   if (!(error instanceof KvError)) throw error;
   const reason = error.message;
   return { endpoint, report: undefined, roundTripMs: undefined, reason, failure: error };
@@ -65,9 +65,9 @@ export function noAnswer(endpoint: string, error: unknown): StatusAnswer {
  */
 export class MemberSearch {
   /** The status calls that were started, by endpoint. */
-  readonly #asked = new Map<string, Promise<StatusAnswer>>();
+  readonly #calls = new Map<string, Promise<StatusResponse>>();
   /** The results of the calls that have finished, by endpoint. */
-  readonly #answers = new Map<string, StatusAnswer>();
+  readonly #responses = new Map<string, StatusResponse>();
   readonly #headStart: Promise<undefined>;
   readonly #statusTimeout: Promise<unknown>;
 
@@ -75,127 +75,137 @@ export class MemberSearch {
   constructor(
     private readonly cluster: Welcome,
     private readonly settings: Pick<Settings, 'endpoints' | 'statusTimeoutMs'>,
-    private readonly askStatus: (endpoint: string) => Promise<StatusAnswer>,
+    private readonly fetchStatus: (endpoint: string) => Promise<StatusResponse>,
   ) {
     const endpoints = [...cluster.members.map(({ address }) => address), ...settings.endpoints];
-    const first = firstFound(endpoints.map(async (each) => (await this.#answerAt(each)).report));
-    this.#headStart = first.then(() => after(HEAD_START_MS));
-    this.#statusTimeout = Promise.all([first, after(settings.statusTimeoutMs)]);
+    const first = firstDefined(endpoints.map(async (each) => (await this.#fetchOnce(each)).report));
+    this.#headStart = first.then(() => sleepUnref(HEAD_START_MS));
+    this.#statusTimeout = Promise.all([first, sleepUnref(settings.statusTimeoutMs)]);
   }
 
   async find(member: Member): Promise<NodeReport> {
     const { id, address, zone } = member;
-    let isOver = false;
-    const direct = this.#ask(address, id);
-    const detour = async (): Promise<Heard | undefined> => {
+    let isFinished = false;
+    const direct = this.#queryMember(address, id);
+    const tryOtherRoutes = async (): Promise<SuccessfulResponse | undefined> => {
       if (await Promise.race([direct, this.#headStart])) return direct;
-      const mapped = firstFound(this.settings.endpoints.map((each) => this.#ask(each, id)));
-      await Promise.race([mapped, this.#headStart]);
+      const viaEndpoints = firstDefined(
+        this.settings.endpoints.map((each) => this.#queryMember(each, id)),
+      );
+      await Promise.race([viaEndpoints, this.#headStart]);
       // The call names the member even at the member's own endpoint, because a load balancer may
       // pick another node next time.
-      const entry = this.#heardFrom(id) ?? this.#witnessOf(id) ?? this.#heard[0];
-      if (isOver || entry === undefined) return mapped;
-      return (await this.#ask(`${entry.endpoint}/${id}`, id)) ?? mapped;
+      const forwarder =
+        this.#findDirectResponse(id) ?? this.#findNodeInContactWith(id) ?? this.#directResponses[0];
+      if (isFinished || forwarder === undefined) return viaEndpoints;
+      return (await this.#queryMember(`${forwarder.endpoint}/${id}`, id)) ?? viaEndpoints;
     };
-    const search = firstFound([direct, detour()]);
-    const givenUp = this.#statusTimeout.then(() => this.#witnessOf(id) && search);
-    const found = (await Promise.race([search, givenUp])) ?? this.#heardFrom(id);
-    isOver = true;
-    return { ...(found ?? this.#whyNotFound(member)), id, address, zone };
+    const search = firstDefined([direct, tryOtherRoutes()]);
+    const afterTimeout = this.#statusTimeout.then(() => this.#findNodeInContactWith(id) && search);
+    const found = (await Promise.race([search, afterTimeout])) ?? this.#findDirectResponse(id);
+    isFinished = true;
+    return { ...(found ?? this.#explainNotFound(member)), id, address, zone };
   }
 
-  async #answerAt(endpoint: string): Promise<StatusAnswer> {
-    const asked = this.#asked.get(endpoint) ?? this.askStatus(endpoint);
-    this.#asked.set(endpoint, asked);
-    const answer = await asked;
-    this.#answers.set(endpoint, answer);
-    return answer;
+  async #fetchOnce(endpoint: string): Promise<StatusResponse> {
+    const call = this.#calls.get(endpoint) ?? this.fetchStatus(endpoint);
+    this.#calls.set(endpoint, call);
+    const response = await call;
+    this.#responses.set(endpoint, response);
+    return response;
   }
 
   /**
    * Resolves with the endpoint's status if it comes from member `id` of this cluster, and otherwise
    * with undefined.
    */
-  async #ask(endpoint: string, id: string): Promise<Heard | undefined> {
-    const answer = await this.#answerAt(endpoint);
-    return this.#isOfCluster(answer) && answer.report.nodeId === id ? answer : undefined;
+  async #queryMember(endpoint: string, id: string): Promise<SuccessfulResponse | undefined> {
+    const response = await this.#fetchOnce(endpoint);
+    return this.#isFromThisCluster(response) && response.report.nodeId === id
+      ? response
+      : undefined;
   }
 
   /** The nodes that have responded directly, without forwarding. */
-  get #heard(): Heard[] {
-    return [...this.#answers.values()]
-      .filter((answer) => this.#isOfCluster(answer))
+  get #directResponses(): SuccessfulResponse[] {
+    return [...this.#responses.values()]
+      .filter((response) => this.#isFromThisCluster(response))
       .filter(({ endpoint }) => !endpoint.includes('/'));
   }
 
-  #heardFrom(id: string): Heard | undefined {
-    return this.#heard.find(({ report }) => report.nodeId === id);
+  #findDirectResponse(id: string): SuccessfulResponse | undefined {
+    return this.#directResponses.find(({ report }) => report.nodeId === id);
   }
 
   /** Finds a responding node that is currently in contact with member `id`. */
-  #witnessOf(id: string): Heard | undefined {
-    return this.#heard.find((node) => hears(node, id));
+  #findNodeInContactWith(id: string): SuccessfulResponse | undefined {
+    return this.#directResponses.find((node) => isInContactWith(node, id));
   }
 
   /**
    * Two clusters may have the same id, so the random cluster identity decides. Old releases report
    * none.
    */
-  #isOfCluster(answer: StatusAnswer): answer is Heard {
+  #isFromThisCluster(response: StatusResponse): response is SuccessfulResponse {
     const { clusterId, clusterIdentity = '' } = this.cluster;
-    if (answer.report?.clusterId !== clusterId) return false;
-    const told = answer.report.clusterIdentity;
-    return told === '' || clusterIdentity === '' || told === clusterIdentity;
+    if (response.report?.clusterId !== clusterId) return false;
+    const reportedIdentity = response.report.clusterIdentity;
+    return (
+      reportedIdentity === '' || clusterIdentity === '' || reportedIdentity === clusterIdentity
+    );
   }
 
-  #whyNotFound({ id, address }: Member): Omit<NodeReport, keyof Member> {
-    const direct = this.#failureAt(address);
-    const forwarded = [...this.#answers.values()].find((each) => each.endpoint.endsWith(`/${id}`));
-    const witness = this.#witnessOf(id)?.report.nodeId;
+  #explainNotFound({ id, address }: Member): Omit<NodeReport, keyof Member> {
+    const direct = this.#describeFailureAt(address);
+    const forwarded = [...this.#responses.values()].find((each) =>
+      each.endpoint.endsWith(`/${id}`),
+    );
+    const contactId = this.#findNodeInContactWith(id)?.report.nodeId;
     const isTooOld = codeOf(forwarded) === 'INCOMPATIBLE';
-    if (witness !== undefined && isTooOld && codeOf(direct) !== 'UNAUTHENTICATED') {
-      const reason = `${direct.reason}. ${witness} does reach it, but nodes before 0.4.0 cannot forward calls`;
+    if (contactId !== undefined && isTooOld && codeOf(direct) !== 'UNAUTHENTICATED') {
+      const reason = `${direct.reason}. ${contactId} does reach it, but nodes before 0.4.0 cannot forward calls`;
       return { ...direct, reason, failure: undefined, isOutOfReach: true };
     }
     // If no address in the member list works from here, the direct failure means nothing. In that
     // case, report a responding node's view of the member.
     const addresses = new Map(this.cluster.members.map((each) => [each.id, each.address]));
-    const isInside = this.#heard.some(
+    const canUseMemberAddresses = this.#directResponses.some(
       (node) => node.endpoint === addresses.get(node.report.nodeId),
     );
-    const entry = this.#heard[0]?.report;
-    if ((isInside && address !== NO_ADDRESS) || entry === undefined) return direct;
-    const link = entry.peers.find(({ nodeId }) => nodeId === id);
+    const observer = this.#directResponses[0]?.report;
+    if ((canUseMemberAddresses && address !== NO_ADDRESS) || observer === undefined) return direct;
+    const link = observer.peers.find(({ nodeId }) => nodeId === id);
     const why =
       link?.reason || (codeOf(forwarded) === 'UNAVAILABLE' && forwarded?.reason) || 'no answer';
-    return { ...direct, reason: `as ${entry.nodeId} sees it: ${why}`, failure: undefined };
+    return { ...direct, reason: `as ${observer.nodeId} sees it: ${why}`, failure: undefined };
   }
 
-  #failureAt(address: string): StatusAnswer {
+  #describeFailureAt(address: string): StatusResponse {
     const waited = formatDuration(this.settings.statusTimeoutMs);
-    const answer =
-      this.#answers.get(address) ??
-      noAnswer(address, new KvError('TIMED_OUT', `${address}: no answer within ${waited}`));
-    if (answer.report === undefined) return answer;
-    const { nodeId, clusterName } = answer.report;
-    const isNamesake = clusterName === this.cluster.clusterName && !this.#isOfCluster(answer);
-    const reason = `${address} is ${nodeId} of ${isNamesake ? 'another cluster with the name' : 'cluster'} ${clusterName}`;
+    const response =
+      this.#responses.get(address) ??
+      toFailedResponse(address, new KvError('TIMED_OUT', `${address}: no answer within ${waited}`));
+    if (response.report === undefined) return response;
+    const { nodeId, clusterName } = response.report;
+    const isOtherClusterWithSameName =
+      clusterName === this.cluster.clusterName && !this.#isFromThisCluster(response);
+    const reason = `${address} is ${nodeId} of ${isOtherClusterWithSameName ? 'another cluster with the name' : 'cluster'} ${clusterName}`;
     const failure = 'other-node';
     return { endpoint: address, report: undefined, roundTripMs: undefined, reason, failure };
   }
 }
 
-function codeOf(answer: StatusAnswer | undefined): string | undefined {
-  return answer?.failure instanceof KvError ? answer.failure.code : undefined;
+function codeOf(response: StatusResponse | undefined): string | undefined {
+  return response?.failure instanceof KvError ? response.failure.code : undefined;
 }
 
 /** Resolves with the first result that is not undefined, or with undefined if there is none. */
-function firstFound<T>(searches: readonly Promise<T | undefined>[]): Promise<T | undefined> {
+function firstDefined<T>(searches: readonly Promise<T | undefined>[]): Promise<T | undefined> {
   return new Promise((resolve, reject) => {
-    const ends = searches.map(async (search) => {
+    const completions = searches.map(async (search) => {
       const found = await search;
       if (found !== undefined) resolve(found);
     });
-    Promise.all(ends).then(() => resolve(undefined), reject);
+    Promise.all(completions).then(() => resolve(undefined), reject);
   });
 }

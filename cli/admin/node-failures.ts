@@ -1,19 +1,22 @@
 // Turns unresponsive or non-serving nodes into the failure with which a status command exits after
 // printing its results.
 
-import { unavailable, type CommandFailure } from '../output/failure.js';
-import { adviceOnSilent, type NodeReport } from './node-reports.js';
+import { unavailableError, type CommandFailure } from '../output/failure.js';
+import { chooseUnresponsiveAdvice, type NodeReport } from './node-reports.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
-export const START_SILENT =
+export const UNRESPONSIVE_NODE_ADVICE =
   'If the connection was refused, the node is not running: start it. If there was no answer, it is paused, overloaded or cut off.';
 
-export function requireAllAnswered(nodes: readonly NodeReport[], advice = START_SILENT): void {
+export function requireAllResponded(
+  nodes: readonly NodeReport[],
+  advice = UNRESPONSIVE_NODE_ADVICE,
+): void {
   const missing = idsOf(nodes.filter(({ report }) => report === undefined));
   if (missing.length === 0) return;
-  throw unavailable(
+  throw unavailableError(
     `${missing.length} of ${nodes.length} nodes did not answer: ${missing.join(', ')}`,
-    adviceOnSilent(nodes, advice),
+    chooseUnresponsiveAdvice(nodes, advice),
   );
 }
 
@@ -21,14 +24,14 @@ export function requireAllAnswered(nodes: readonly NodeReport[], advice = START_
  * Returns a failure that names the responding nodes which are not serving, or undefined if there
  * are none.
  */
-export function notServingFailure(
+export function checkAllServing(
   nodes: readonly Pick<NodeReport, 'id' | 'report'>[],
 ): CommandFailure | undefined {
   const states = nodes.flatMap(({ id, report }) =>
     report === undefined || report.state === 'serving' ? [] : [`${id} is ${report.state}`],
   );
   if (states.length === 0) return undefined;
-  return unavailable(
+  return unavailableError(
     `${states.join(', ')}: some requests to such a node fail`,
     'The reason above says what the node waits for, and what to do.',
   );

@@ -11,17 +11,17 @@ import type { Welcome } from '../../src/io/messages/link.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
 import { asKvError, usageError } from '../output/failure.js';
-import { MemberSearch, noAnswer, type NodeReport } from './member-search.js';
-import { figure, type Column } from '../output/output.js';
+import { MemberSearch, toFailedResponse, type NodeReport } from './member-search.js';
+import { numberColumn, type Column } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
 
 /** After an incomplete response, how long to wait for a better one. */
-const MORE_WITHIN_MS = 300;
+const BETTER_RESPONSE_WAIT_MS = 300;
 
 export type { NodeReport };
 
 /** Work that runs on a node between two status calls. */
-type Between = (node: UnaryClient, first: NodeStatusReport) => Promise<unknown>;
+type BetweenStatusCalls = (node: UnaryClient, first: NodeStatusReport) => Promise<unknown>;
 
 /**
  * Runs `use` on the plain gRPC services of one node. Closes the connection afterwards, unless it is
@@ -29,10 +29,10 @@ type Between = (node: UnaryClient, first: NodeStatusReport) => Promise<unknown>;
  */
 export async function withNode<T>(
   endpoint: string,
-  settings: Pick<Settings, 'timeoutMs' | 'identity' | 'kept'>,
+  settings: Pick<Settings, 'timeoutMs' | 'identity' | 'getPooledClient'>,
   use: (node: UnaryClient) => Promise<T>,
 ): Promise<T> {
-  if (settings.kept) return use(settings.kept(endpoint, settings.timeoutMs));
+  if (settings.getPooledClient) return use(settings.getPooledClient(endpoint, settings.timeoutMs));
   const { openUnaryClient } = await import('../../src/wire/client/unary-client.js');
   const node = openUnaryClient(endpoint, settings);
   try {
@@ -50,32 +50,33 @@ export async function withNode<T>(
  * is 0 is returned at once. After any other, better ones have {@link BETTER_RESPONSE_WAIT_MS} to
  * arrive.
  */
-export function askForMost<T>(
+export function queryMostComplete<T>(
   settings: Settings,
   use: (node: UnaryClient) => Promise<T>,
-  missing: (answer: T) => number,
+  countMissing: (response: T) => number,
 ): Promise<T> {
-  let most: T | undefined;
-  const ask = async (node: UnaryClient): Promise<T> => {
-    const answer = await use(node);
-    if (most === undefined || missing(answer) < missing(most)) most = answer;
-    if (missing(answer) > 0) await sleep(Math.min(MORE_WITHIN_MS, settings.timeoutMs / 4));
-    return most;
+  let best: T | undefined;
+  const query = async (node: UnaryClient): Promise<T> => {
+    const response = await use(node);
+    if (best === undefined || countMissing(response) < countMissing(best)) best = response;
+    if (countMissing(response) > 0)
+      await sleep(Math.min(BETTER_RESPONSE_WAIT_MS, settings.timeoutMs / 4));
+    return best;
   };
-  const asked = settings.endpoints.map((endpoint) => withNode(endpoint, settings, ask));
-  return Promise.any(asked).catch(({ errors }: AggregateError) => {
-    throw failureOfAll(settings.endpoints, errors);
+  const queries = settings.endpoints.map((endpoint) => withNode(endpoint, settings, query));
+  return Promise.any(queries).catch(({ errors }: AggregateError) => {
+    throw combineFailures(settings.endpoints, errors);
   });
 }
 
 /** Returns the first non-retryable failure, or else an error that lists each endpoint's reason. */
-function failureOfAll(endpoints: readonly string[], failures: readonly unknown[]): unknown {
-  const refusal = failures.find((each) => !(each instanceof KvError) || !each.retryable);
+function combineFailures(endpoints: readonly string[], failures: readonly unknown[]): unknown {
+  const permanentFailure = failures.find((each) => !(each instanceof KvError) || !each.retryable);
   const [cause] = failures;
-  if (refusal !== undefined || failures.length === 1) return refusal ?? cause;
-  const reasons = (failures as readonly KvError[]).map(({ message }, at) => {
-    const who = `${endpoints[at]}: `;
-    return message.startsWith(who) ? message : who + message;
+  if (permanentFailure !== undefined || failures.length === 1) return permanentFailure ?? cause;
+  const reasons = (failures as readonly KvError[]).map(({ message }, index) => {
+    const prefix = `${endpoints[index]}: `;
+    return message.startsWith(prefix) ? message : prefix + message;
   });
   return new KvError('UNAVAILABLE', `no endpoint answered\n  ${reasons.join('\n  ')}`, { cause });
 }
@@ -84,19 +85,22 @@ function failureOfAll(endpoints: readonly string[], failures: readonly unknown[]
  * Returns the endpoint of the node with the most live connections, for work that one node
  * coordinates.
  */
-export async function bestConnected(settings: Settings): Promise<string> {
-  const { endpoint } = await askForMost(
+export async function findBestConnectedEndpoint(settings: Settings): Promise<string> {
+  const { endpoint } = await queryMostComplete(
     settings,
-    async (node) => ({ endpoint: node.endpoint, unheard: unheardBy(await node.status()) }),
-    ({ unheard }) => unheard,
+    async (node) => ({
+      endpoint: node.endpoint,
+      unreachablePeers: countUnreachablePeers(await node.status()),
+    }),
+    ({ unreachablePeers }) => unreachablePeers,
   );
   return endpoint;
 }
 
-function unheardBy({ peers, members }: NodeStatusReport): number {
-  const hears = (id: string): boolean =>
+function countUnreachablePeers({ peers, members }: NodeStatusReport): number {
+  const isAlive = (id: string): boolean =>
     !members.some(({ nodeId, status }) => nodeId === id && status !== 'alive');
-  return peers.filter(({ nodeId, state }) => state !== 'connected' || !hears(nodeId)).length;
+  return peers.filter(({ nodeId, state }) => state !== 'connected' || !isAlive(nodeId)).length;
 }
 
 /**
@@ -104,7 +108,7 @@ function unheardBy({ peers, members }: NodeStatusReport): number {
  * withholds their addresses, so other responses are preferred.
  */
 export function describeCluster(settings: Settings): Promise<Welcome> {
-  return askForMost(
+  return queryMostComplete(
     settings,
     (node) => node.describe(),
     ({ members }) => members.filter(({ address }) => address === NO_ADDRESS).length,
@@ -124,20 +128,20 @@ export async function withMembers<T>(
 ): Promise<T[]> {
   const { openUnaryClient } = await import('../../src/wire/client/unary-client.js');
   const opened = new Map<string, UnaryClient>();
-  const nodeAt = (endpoint: string): UnaryClient => {
-    if (settings.kept) return settings.kept(endpoint, settings.timeoutMs);
+  const connectTo = (endpoint: string): UnaryClient => {
+    if (settings.getPooledClient) return settings.getPooledClient(endpoint, settings.timeoutMs);
     const node = opened.get(endpoint) ?? openUnaryClient(endpoint, settings);
     opened.set(endpoint, node);
     return node;
   };
   const search = new MemberSearch(cluster, settings, async (endpoint) => {
-    const report = await nodeAt(endpoint).status().catch(asKvError);
-    if (report instanceof KvError) return noAnswer(endpoint, report);
+    const report = await connectTo(endpoint).status().catch(asKvError);
+    if (report instanceof KvError) return toFailedResponse(endpoint, report);
     return { endpoint, report, roundTripMs: undefined };
   });
   const results = ids.map(async (id) => {
-    const found = await search.find(memberNamed(id, cluster.members));
-    return use(found, nodeAt(found.endpoint));
+    const found = await search.find(requireMember(id, cluster.members));
+    return use(found, connectTo(found.endpoint));
   });
   try {
     return await Promise.all(results);
@@ -146,7 +150,7 @@ export async function withMembers<T>(
   }
 }
 
-export function memberNamed<M extends Member>(id: string, members: readonly M[]): M {
+export function requireMember<M extends Member>(id: string, members: readonly M[]): M {
   const member = members.find((each) => each.id === id);
   if (member !== undefined) return member;
   throw usageError(`there is no node "${id}"`, `The cluster has ${idsOf(members).join(', ')}.`);
@@ -156,9 +160,9 @@ export function memberNamed<M extends Member>(id: string, members: readonly M[])
  * Fetches the status of every member, in member list order. If `between` is given, it runs between
  * two status calls, and each result has the first status as `before`.
  */
-export async function reportNodes(
+export async function fetchClusterStatus(
   settings: Settings,
-  between?: Between,
+  between?: BetweenStatusCalls,
 ): Promise<{ readonly cluster: Welcome; readonly nodes: readonly NodeReport[] }> {
   const cluster = await describeCluster(settings);
   const ids = idsOf(cluster.members);
@@ -168,13 +172,13 @@ export async function reportNodes(
     try {
       await between?.(node, first);
       // The first call included the time to connect, so the round trip is measured on a second one.
-      const askedMs = performance.now();
+      const sentAtMs = performance.now();
       const report = await node.status();
       // A different writer id means that the node has restarted between the calls.
       const earlier = between && first.writer === report.writer && { before: first };
-      return { ...found, report, ...earlier, roundTripMs: performance.now() - askedMs };
+      return { ...found, report, ...earlier, roundTripMs: performance.now() - sentAtMs };
     } catch (error) {
-      return { ...found, ...noAnswer(endpoint, error) };
+      return { ...found, ...toFailedResponse(endpoint, error) };
     }
   });
   return { cluster, nodes };
@@ -184,7 +188,7 @@ export async function reportNodes(
  * Fetches the status of a node, given by id or `HOST:PORT`. In the result, `through` is the address
  * that was called if the member's own was not used. Throws if the node does not respond.
  */
-export async function statusOf(name: string, settings: Settings) {
+export async function fetchNodeStatus(name: string, settings: Settings) {
   if (name.includes(':')) {
     const [status, { members }] = await withNode(name, settings, (node) =>
       Promise.all([node.status(), node.describe()]),
@@ -193,8 +197,8 @@ export async function statusOf(name: string, settings: Settings) {
     return { endpoint: name, address, status };
   }
   const cluster = await describeCluster(settings);
-  const patient = { ...settings, statusTimeoutMs: settings.timeoutMs };
-  const [found] = await withMembers(patient, cluster, [name], (each) => each);
+  const fullTimeoutSettings = { ...settings, statusTimeoutMs: settings.timeoutMs };
+  const [found] = await withMembers(fullTimeoutSettings, cluster, [name], (each) => each);
   const { endpoint, address, report, failure, reason, isOutOfReach } = found as NodeReport;
   const through = endpoint === address ? undefined : endpoint.replace(/\/.*/, '');
   if (report !== undefined) return { endpoint: address, address, through, status: report };
@@ -210,14 +214,15 @@ const OUT_OF_REACH_ADVICE =
  * Returns `advice`, unless the unresponsive nodes are healthy and only this machine cannot reach
  * them.
  */
-export function adviceOnSilent(nodes: readonly NodeReport[], advice: string): string {
-  const silent = nodes.filter(({ report }) => report === undefined);
-  const isHealthy = silent.length > 0 && silent.every(({ isOutOfReach }) => isOutOfReach);
+export function chooseUnresponsiveAdvice(nodes: readonly NodeReport[], advice: string): string {
+  const unresponsive = nodes.filter(({ report }) => report === undefined);
+  const isHealthy =
+    unresponsive.length > 0 && unresponsive.every(({ isOutOfReach }) => isOutOfReach);
   return isHealthy ? OUT_OF_REACH_ADVICE : advice;
 }
 
 /** Builds a table column from a field of each node's report. A missing value is shown as a dash. */
-export function reported<T>(
+export function reportColumn<T>(
   title: string,
   pick: (report: NodeStatusReport) => T | undefined,
   formatFigure?: (value: T) => string,
@@ -226,9 +231,9 @@ export function reported<T>(
     const value = report && pick(report);
     return value === undefined ? '-' : (formatFigure ?? String)(value);
   };
-  return formatFigure ? figure(title, cell) : { title, cell };
+  return formatFigure ? numberColumn(title, cell) : { title, cell };
 }
 
-export function connectedText(peers: NodeStatusReport['peers']): string {
+export function formatConnectedPeers(peers: NodeStatusReport['peers']): string {
   return `${peers.filter(({ state }) => state === 'connected').length}/${peers.length}`;
 }

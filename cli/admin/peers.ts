@@ -7,70 +7,73 @@ import { maxRoundsBetweenPings } from '../../src/maintenance/gossip/gossip.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 
 /** Members send a round of pings every second. A lost packet adds round trips to that. */
-const ROUND_MS = 1_000;
+const PING_ROUND_MS = 1_000;
 const PING_SLACK_MS = 400;
 
-type Running = { readonly report: NodeStatusReport };
-type Seen = { readonly report: NodeStatusReport | undefined };
+type WithReport = { readonly report: NodeStatusReport };
+type WithOptionalReport = { readonly report: NodeStatusReport | undefined };
 
 /**
  * Returns how long ago the peer last pinged the node, or undefined if the node's release does not
  * report it.
  */
-export function heardAgoMs({ report }: Running, peerId: string): number | undefined {
+export function msSinceLastPing({ report }: WithReport, peerId: string): number | undefined {
   return report.load?.peers.find(({ nodeId }) => nodeId === peerId)?.heardAgoMs;
 }
 
 /**
  * Caches `listReachablePeers` per report, because it is called for every pair of up to 100 nodes.
  */
-const reached = new WeakMap<object, ReadonlySet<string>>();
+const reachableCache = new WeakMap<object, ReadonlySet<string>>();
 
 /**
  * Returns the ids of the node's connected peers. Links with an injected fault are excluded at once,
  * because the node takes seconds to notice a broken link.
  */
-export function reachedBy({ report }: Seen): ReadonlySet<string> {
+export function listReachablePeers({ report }: WithOptionalReport): ReadonlySet<string> {
   if (report === undefined) return new Set();
-  const known = reached.get(report);
-  if (known) return known;
+  const cached = reachableCache.get(report);
+  if (cached) return cached;
   const ids = new Set(
     report.peers.flatMap(({ nodeId, state }) => (state === 'connected' ? nodeId : [])),
   );
   const { dropTo = [], dropFrom = [] } = report.conditions?.injected ?? {};
   for (const id of [...dropTo, ...dropFrom]) ids.delete(id);
-  reached.set(report, ids);
+  reachableCache.set(report, ids);
   return ids;
 }
 
-export function reaches(node: Seen, peerId: string): boolean {
-  return reachedBy(node).has(peerId);
+export function reaches(node: WithOptionalReport, peerId: string): boolean {
+  return listReachablePeers(node).has(peerId);
 }
 
 /** Whether the node is connected to the peer, and the peer's next ping is not overdue. */
-export function hears(node: Running, peerId: string): boolean {
+export function isInContactWith(node: WithReport, peerId: string): boolean {
   const { roundTripMs = 0 } = node.report.peers.find(({ nodeId }) => nodeId === peerId) ?? {};
-  const agoMs = heardAgoMs(node, peerId) ?? 0;
-  const dueMs = maxRoundsBetweenPings(node.report.peers.length) * ROUND_MS;
-  return reachedBy(node).has(peerId) && agoMs < dueMs + PING_SLACK_MS + 2 * roundTripMs;
+  const agoMs = msSinceLastPing(node, peerId) ?? 0;
+  const maxPingIntervalMs = maxRoundsBetweenPings(node.report.peers.length) * PING_ROUND_MS;
+  return (
+    listReachablePeers(node).has(peerId) &&
+    agoMs < maxPingIntervalMs + PING_SLACK_MS + 2 * roundTripMs
+  );
 }
 
 /** Whether the node has live connections to a majority of the members, itself included. */
 export function reachesMajority(report: NodeStatusReport): boolean {
   const { peers, memberChange } = report;
-  return livePeers(report).length + 1 >= majority(memberChange?.members ?? peers.length + 1);
+  return listLivePeers(report).length + 1 >= majority(memberChange?.members ?? peers.length + 1);
 }
 
 /** Names the peers that a node without a majority cannot reach. */
-export function cutOffNote(report: NodeStatusReport): string {
-  const live = livePeers(report);
+export function describeLostMajority(report: NodeStatusReport): string {
+  const live = listLivePeers(report);
   const missing = report.peers
     .filter((peer) => !live.includes(peer))
     .map(({ nodeId, address }) => `${nodeId} at ${address}`);
   return `${report.nodeId} reaches no majority of the members; it cannot reach ${missing.join(', ')}`;
 }
 
-function livePeers({ peers, members }: NodeStatusReport): NodeStatusReport['peers'] {
+function listLivePeers({ peers, members }: NodeStatusReport): NodeStatusReport['peers'] {
   // A connection can stay open although no messages get through, so gossip is checked too. A
   // `tripped` peer is one whose circuit breaker is open.
   return peers.filter(

@@ -4,25 +4,25 @@
 import type {
   HintsReport,
   RepairStatusReport,
-  RoundReport,
+  RepairRoundReport,
 } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/format.js';
-import { reported, type NodeReport } from './node-reports.js';
+import { reportColumn, type NodeReport } from './node-reports.js';
 import type { Column } from '../output/output.js';
 
 export const REPAIR_COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
-  reported('HINTS OWED', ({ hints }) => hintedText(hints)),
-  reported('DIFFERING', ({ repair }) => repair, differingText),
-  reported('REPAIRED', ({ repair }) => repair.bytes, formatBytes),
-  reported('LAST COMPARED', ({ repair }) => repair.rounds.map(roundText).join('; ')),
+  reportColumn('HINTS OWED', ({ hints }) => formatPendingHints(hints)),
+  reportColumn('DIFFERING', ({ repair }) => repair, formatDifferingPartitions),
+  reportColumn('REPAIRED', ({ repair }) => repair.bytes, formatBytes),
+  reportColumn('LAST COMPARED', ({ repair }) => repair.rounds.map(formatRepairRound).join('; ')),
 ];
 
 /**
  * Returns what an operator should know about a node's repair state. The list is empty if all is
  * well.
  */
-export function repairNotes({ id, report }: NodeReport): string[] {
+export function listRepairNotes({ id, report }: NodeReport): string[] {
   if (report === undefined) return [];
   const notes: string[] = [];
   const { repair, hints } = report;
@@ -41,21 +41,24 @@ export function repairNotes({ id, report }: NodeReport): string[] {
     const isReached =
       report.peers.some(({ nodeId, state }) => nodeId === target && state === 'connected') &&
       report.members.some(({ nodeId, status }) => nodeId === target && status === 'alive');
-    const owed = `${id} owes ${formatItems(keys, 'key')} to ${target}`;
+    const pendingText = `${id} owes ${formatItems(keys, 'key')} to ${target}`;
     const them = keys === 1 ? 'it' : 'them';
-    if (isReached) notes.push(`${owed}, and is delivering ${them} now`);
-    else notes.push(`${owed}, and will deliver ${them} once ${target} is reachable again`);
+    if (isReached) notes.push(`${pendingText}, and is delivering ${them} now`);
+    else notes.push(`${pendingText}, and will deliver ${them} once ${target} is reachable again`);
   }
   return notes;
 }
 
 /** Formats the number of pending hints for each target node. */
-export function hintedText({ owed }: HintsReport): string {
+export function formatPendingHints({ owed }: HintsReport): string {
   if (owed.length === 0) return 'none';
   return owed.map(({ target, keys }) => `${formatCount(keys)} to ${target}`).join(', ');
 }
 
-function differingText({ treesReady, partitionsDiffering }: RepairStatusReport): string {
+function formatDifferingPartitions({
+  treesReady,
+  partitionsDiffering,
+}: RepairStatusReport): string {
   return treesReady ? formatCount(partitionsDiffering) : 'rebuilding';
 }
 
@@ -63,17 +66,24 @@ function differingText({ treesReady, partitionsDiffering }: RepairStatusReport):
  * Formats the last comparison with a peer: `n2 equal 3 s ago`, `n2 repaired 5 keys (1.2 KiB) 3 s
  * ago` or `n2 never`.
  */
-export function roundText({ peer, result, reason, agoMs, keys, bytes }: RoundReport): string {
+export function formatRepairRound({
+  peer,
+  result,
+  reason,
+  agoMs,
+  keys,
+  bytes,
+}: RepairRoundReport): string {
   if (result === 'never') return `${peer} never`;
   const ago = `${formatDuration(agoMs)} ago`;
   if (result === 'equal') return `${peer} equal ${ago}`;
   if (result === 'mended') {
     return `${peer} repaired ${formatItems(keys, 'key')} (${formatBytes(bytes)}) ${ago}`;
   }
-  return `${peer} incomplete ${ago}: ${withoutName(peer, reason)}`;
+  return `${peer} incomplete ${ago}: ${stripNodePrefix(peer, reason)}`;
 }
 
 /** Removes the node's name from the start of a reason, where the name is shown already. */
-export function withoutName(node: string, reason: string): string {
+export function stripNodePrefix(node: string, reason: string): string {
   return reason.startsWith(`${node}: `) ? reason.slice(node.length + 2) : reason;
 }

@@ -4,16 +4,16 @@
 
 import type { LoggedCommit, LoggedRequest } from '../../src/wire/messages/reports.js';
 import { formatItems, formatMs } from '../output/format.js';
-import { memberNamed } from './node-reports.js';
+import { requireMember } from './node-reports.js';
 import type { Settings } from '../options/settings.js';
 import type { NodeEvent } from './node-events.js';
-import { hotKeys } from './findings/load-findings.js';
-import { answersOf, clusterTime, type Look } from './look.js';
+import { checkHotKeys } from './findings/load-findings.js';
+import { queryAllNodes, toClusterTime, type ClusterStatus } from './cluster-status.js';
 
 /** The error allowed when comparing times from two nodes. */
 const CLOCK_SLACK_MS = 5;
 /** Log events this long before or after a request are attributed to it. */
-const EVENTS_WITHIN_MS = 500;
+const EVENT_MARGIN_MS = 500;
 
 export interface SlowOptions {
   /** List failed requests instead of slow ones. */
@@ -25,7 +25,7 @@ export interface SlowOptions {
   readonly withoutLog?: true;
 }
 
-export interface Row extends LoggedRequest {
+export interface SlowRequestRow extends LoggedRequest {
   /** The id of the node that coordinated the request. */
   readonly through: string;
   /** The group commit that the request waited for, if that was among the slowest. */
@@ -35,56 +35,66 @@ export interface Row extends LoggedRequest {
 }
 
 /** Returns the requests, slowest first (failed ones newest first), and notes about hot keys. */
-export async function readSlow(
+export async function fetchSlowRequests(
   settings: Settings,
-  look: Look,
-  { failed, node: only, limit, withoutLog }: SlowOptions,
-): Promise<{ rows: Row[]; notes: string[] }> {
-  if (only !== undefined) memberNamed(only, look.nodes);
-  const answers = await answersOf(settings, look, async (client) => ({
+  status: ClusterStatus,
+  { failed, node: nodeFilter, limit, withoutLog }: SlowOptions,
+): Promise<{ rows: SlowRequestRow[]; notes: string[] }> {
+  if (nodeFilter !== undefined) requireMember(nodeFilter, status.nodes);
+  const responses = await queryAllNodes(settings, status, async (client) => ({
     ...(await client.slow()),
     ...(withoutLog ? { events: [] } : await client.events()),
   }));
-  const explain = (request: LoggedRequest & { through: string }): Row => {
+  const explain = (request: LoggedRequest & { through: string }): SlowRequestRow => {
     const { through, waitedFor, tookMs } = request;
-    const beganMs = clusterTime(look, through, request.atMs);
-    const sinceBegin = (node: string, atMs: number) => clusterTime(look, node, atMs) - beganMs;
+    const startedAtMs = toClusterTime(status, through, request.atMs);
+    const msSinceStart = (node: string, atMs: number) =>
+      toClusterTime(status, node, atMs) - startedAtMs;
     const commits = (request.operation === 'put' ? waitedFor : []).flatMap((node) =>
-      (answers.get(node)?.commits ?? [])
+      (responses.get(node)?.commits ?? [])
         .filter((commit) => {
-          const endedMs = sinceBegin(node, commit.atMs + commit.tookMs);
-          const syncBeganMs = endedMs - commit.syncMs;
-          return syncBeganMs > -CLOCK_SLACK_MS && endedMs < tookMs + CLOCK_SLACK_MS;
+          const endedMs = msSinceStart(node, commit.atMs + commit.tookMs);
+          const syncStartedMs = endedMs - commit.syncMs;
+          return syncStartedMs > -CLOCK_SLACK_MS && endedMs < tookMs + CLOCK_SLACK_MS;
         })
         .sort((a, b) => b.tookMs - a.tookMs),
     );
     const events = [...new Set([through, ...waitedFor])]
-      .flatMap((node) => (answers.get(node)?.events ?? []).map((event) => ({ node, ...event })))
+      .flatMap((node) => (responses.get(node)?.events ?? []).map((event) => ({ node, ...event })))
       .filter(({ node, atMs, level }) => {
-        const ms = sinceBegin(node, atMs);
-        return level !== 'info' && ms > -EVENTS_WITHIN_MS && ms < tookMs + EVENTS_WITHIN_MS;
+        const ms = msSinceStart(node, atMs);
+        return level !== 'info' && ms > -EVENT_MARGIN_MS && ms < tookMs + EVENT_MARGIN_MS;
       });
     return { ...request, commit: commits[0], events };
   };
-  const rows = [...answers]
+  const rows = [...responses]
     .flatMap(([through, lists]) =>
       lists[failed ? 'failed' : 'slow'].map((one) => ({ ...one, through })),
     )
     .filter(
-      ({ through, waitedFor }) => only === undefined || [through, ...waitedFor].includes(only),
+      ({ through, waitedFor }) =>
+        nodeFilter === undefined || [through, ...waitedFor].includes(nodeFilter),
     )
     .sort((a, b) => (failed ? b.atMs - a.atMs : b.tookMs - a.tookMs))
     .slice(0, limit)
     .map(explain);
-  const nodes = look.nodes.map((node) => ({ ...node, slow: answers.get(node.id) }));
-  return { rows, notes: Array.from(hotKeys({ ...look, nodes }), ({ sentence }) => sentence) };
+  const nodes = status.nodes.map((node) => ({ ...node, slow: responses.get(node.id) }));
+  return {
+    rows,
+    notes: Array.from(checkHotKeys({ ...status, nodes }), ({ sentence }) => sentence),
+  };
 }
 
 /**
  * Formats the DETAILS column: the error, the commit phases that took over 5% of the commit, and the
  * trace id.
  */
-export function details({ code, replicas, commit, traceId }: Row): string {
+export function formatSlowRequestDetails({
+  code,
+  replicas,
+  commit,
+  traceId,
+}: SlowRequestRow): string {
   const parts = code === 'OK' ? [] : [code, ...replicas];
   if (commit !== undefined) {
     const { tookMs, lookupMs, syncMs, writes } = commit;

@@ -4,25 +4,25 @@ import { KvError } from '../../src/core/errors.js';
 import { neededReplicas, type Consistency } from '../../src/core/quorums/consistency.js';
 import { compareVersions, ZERO_VERSION } from '../../src/core/records/version.js';
 import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
-import { replicasOf, servingAmong, type Look } from './look.js';
+import { findKeyReplicas, preferServing, type ClusterStatus } from './cluster-status.js';
 import type { Settings } from '../options/settings.js';
-import type { LevelPair, Staleness } from './view-types.js';
+import type { LevelPair, StalenessResult } from './view-types.js';
 import { Latencies } from './latencies.js';
 
 const LEVELS = ['ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'] as const;
 /** The delays between a write and its read, which trials cycle through. */
 export const DELAYS_MS = [0, 1, 10, 100];
 /** The maximum time for which a trial makes the next one wait. */
-const TURN_MS = 10;
-const AFTER_ERROR_MS = 50;
+const MAX_TURN_MS = 10;
+const ERROR_BACKOFF_MS = 50;
 /** Makes the keys expire if the probe is killed before it deletes them. */
 const TTL_MS = 60_000;
 const VALUE = Buffer.from('probe');
 /** Errors that no retry can fix. */
-const FATAL = new Set(['FORBIDDEN', 'UNAUTHENTICATED', 'INVALID_ARGUMENT']);
+const FATAL_CODES = new Set(['FORBIDDEN', 'UNAUTHENTICATED', 'INVALID_ARGUMENT']);
 
 /** The key and the measurements for one combination of write level and read level. */
-interface Pair extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> {
+interface PairState extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> {
   readonly key: Uint8Array;
   readonly endpoints: readonly string[];
   readonly writes: Latencies;
@@ -41,23 +41,23 @@ interface Pair extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> 
  * request in flight.
  */
 export class StalenessProbe {
-  readonly #pairs: readonly Pair[];
+  readonly #pairs: readonly PairState[];
   readonly #clients = new Map<string, UnaryClient>();
-  readonly #beganMs = performance.now();
+  readonly #startedAtMs = performance.now();
   #turn: Promise<unknown> = Promise.resolve();
   #isStopped = false;
   #keysLeft = 0;
 
   constructor(
     private readonly settings: Settings,
-    look: Look,
+    status: ClusterStatus,
     prefix: string,
     private readonly seconds: number,
   ) {
-    const folder = `${prefix}staleness/${randomBytes(4).toString('hex')}`;
-    const pairOf = (write: Consistency, read: Consistency): Pair => {
-      const key = Buffer.from(`${folder}/${write}-${read}`);
-      const replicas = replicasOf(look, key);
+    const keyPrefix = `${prefix}staleness/${randomBytes(4).toString('hex')}`;
+    const createPair = (write: Consistency, read: Consistency): PairState => {
+      const key = Buffer.from(`${keyPrefix}/${write}-${read}`);
+      const replicas = findKeyReplicas(status, key);
       const needed = (level: Consistency) => neededReplicas(level, replicas.length);
       return {
         write,
@@ -65,32 +65,32 @@ export class StalenessProbe {
         overlaps: needed(write) + needed(read) > replicas.length,
         after: DELAYS_MS.map((ms) => ({ ms, reads: 0, stale: 0 })),
         key,
-        endpoints: servingAmong(replicas).map(({ endpoint }) => endpoint),
+        endpoints: preferServing(replicas).map(({ endpoint }) => endpoint),
         writes: new Latencies(),
         reads: new Latencies(),
         errors: {},
       };
     };
-    this.#pairs = LEVELS.flatMap((write) => LEVELS.map((read) => pairOf(write, read)));
+    this.#pairs = LEVELS.flatMap((write) => LEVELS.map((read) => createPair(write, read)));
   }
 
   /** The elapsed fraction of the run, from 0 to 1. */
   get progress(): number {
-    return Math.min((performance.now() - this.#beganMs) / (this.seconds * 1_000), 1);
+    return Math.min((performance.now() - this.#startedAtMs) / (this.seconds * 1_000), 1);
   }
 
   /** Measures, and then deletes its keys. Rejects if it may not write them. */
   async run(): Promise<void> {
-    const ends = await Promise.allSettled(this.#pairs.map((pair) => this.#measure(pair)));
+    const outcomes = await Promise.allSettled(this.#pairs.map((pair) => this.#measure(pair)));
     for (const client of this.#clients.values()) client.close();
-    for (const end of ends) if (end.status === 'rejected') throw end.reason;
+    for (const outcome of outcomes) if (outcome.status === 'rejected') throw outcome.reason;
   }
 
   stop(): void {
     this.#isStopped = true;
   }
 
-  result(): Staleness {
+  result(): StalenessResult {
     const pairs = this.#pairs.map(({ write, read, overlaps, after, writes, reads, errors }) => {
       const latencies = { writeLatency: writes.summary(), readLatency: reads.summary() };
       return { write, read, overlaps, ...latencies, after, errors };
@@ -98,22 +98,24 @@ export class StalenessProbe {
     return { pairs, keysLeft: this.#keysLeft };
   }
 
-  async #measure(pair: Pair): Promise<void> {
+  async #measure(pair: PairState): Promise<void> {
     // Connects first, so that no handshake is measured.
-    await Promise.allSettled(pair.endpoints.map((endpoint) => this.#client(endpoint).describe()));
+    await Promise.allSettled(
+      pair.endpoints.map((endpoint) => this.#getClient(endpoint).describe()),
+    );
     try {
       for (let round = 0; !this.#isStopped && this.progress < 1; round++) {
         const endTurn = await this.#takeTurn();
-        await this.#trial(pair, round, endTurn)
+        await this.#runTrial(pair, round, endTurn)
           .finally(endTurn)
           .catch(async (error: unknown) => {
-            if (!(error instanceof KvError) || FATAL.has(error.code)) throw error;
+            if (!(error instanceof KvError) || FATAL_CODES.has(error.code)) throw error;
             pair.errors[error.code] = (pair.errors[error.code] ?? 0) + 1;
-            await sleep(AFTER_ERROR_MS);
+            await sleep(ERROR_BACKOFF_MS);
           });
       }
     } finally {
-      await this.#remove(pair);
+      await this.#deleteKey(pair);
     }
   }
 
@@ -123,49 +125,51 @@ export class StalenessProbe {
    */
   async #takeTurn(): Promise<() => void> {
     const before = this.#turn;
-    let end!: () => void;
-    this.#turn = new Promise<void>((resolve) => (end = resolve));
+    let endTurn!: () => void;
+    this.#turn = new Promise<void>((resolve) => (endTurn = resolve));
     await before;
-    setTimeout(end, TURN_MS);
-    return end;
+    setTimeout(endTurn, MAX_TURN_MS);
+    return endTurn;
   }
 
   /**
    * Runs one trial. Calls `onLongWait` before a long delay, during which another trial can use the
    * nodes.
    */
-  async #trial(pair: Pair, round: number, onLongWait: () => void): Promise<void> {
+  async #runTrial(pair: PairState, round: number, onLongWait: () => void): Promise<void> {
     const { key, endpoints } = pair;
-    const cell = pair.after[round % pair.after.length] as Pair['after'][number];
+    const delayStats = pair.after[round % pair.after.length] as PairState['after'][number];
     const timed = async <T>(latencies: Latencies, send: (node: UnaryClient) => Promise<T>) => {
-      const beganMs = performance.now();
-      const answer = await send(this.#client(endpoints[randomInt(endpoints.length)] as string));
-      latencies.record(performance.now() - beganMs);
-      return answer;
+      const startedAtMs = performance.now();
+      const response = await send(
+        this.#getClient(endpoints[randomInt(endpoints.length)] as string),
+      );
+      latencies.record(performance.now() - startedAtMs);
+      return response;
     };
     const { version: written = ZERO_VERSION } = await timed(pair.writes, (node) =>
       node.put(key, VALUE, { consistency: pair.write, ttlMs: TTL_MS }),
     );
-    if (cell.ms >= TURN_MS) onLongWait();
-    if (cell.ms > 0) await sleep(cell.ms);
+    if (delayStats.ms >= MAX_TURN_MS) onLongWait();
+    if (delayStats.ms > 0) await sleep(delayStats.ms);
     const { version: read = ZERO_VERSION } = await timed(pair.reads, (node) =>
       node.get(key, { consistency: pair.read }),
     );
-    cell.reads++;
-    if (compareVersions(read, written) < 0) cell.stale++;
+    delayStats.reads++;
+    if (compareVersions(read, written) < 0) delayStats.stale++;
   }
 
   /**
    * Deletes through each replica, so that the key is removed on both sides of a network partition.
    */
-  async #remove({ key, endpoints }: Pair): Promise<void> {
-    const ends = await Promise.allSettled(
-      endpoints.map((endpoint) => this.#client(endpoint).delete(key, { consistency: 'ONE' })),
+  async #deleteKey({ key, endpoints }: PairState): Promise<void> {
+    const outcomes = await Promise.allSettled(
+      endpoints.map((endpoint) => this.#getClient(endpoint).delete(key, { consistency: 'ONE' })),
     );
-    if (ends.every(({ status }) => status === 'rejected')) this.#keysLeft++;
+    if (outcomes.every(({ status }) => status === 'rejected')) this.#keysLeft++;
   }
 
-  #client(endpoint: string): UnaryClient {
+  #getClient(endpoint: string): UnaryClient {
     const client = this.#clients.get(endpoint) ?? openUnaryClient(endpoint, this.settings);
     this.#clients.set(endpoint, client);
     return client;

@@ -2,13 +2,13 @@
 
 import type { Span } from '../../src/wire/messages/reports.js';
 import { formatMs } from '../output/format.js';
-import { figure, renderTable } from '../output/output.js';
+import { numberColumn, renderTable } from '../output/output.js';
 
 const BAR_WIDTH = 40;
 /** By default, internal spans shorter than this fraction of the trace are hidden. */
-const SHOWN_SHARE = 0.05;
+const MIN_VISIBLE_SHARE = 0.05;
 
-interface Row {
+interface PlacedSpan {
   readonly span: Span;
   readonly depth: number;
   /** The span's start, relative to the start of the trace. */
@@ -19,44 +19,44 @@ interface Row {
  * Orders spans as a tree on one time axis, and returns the rows with the trace's total duration.
  * Node clocks differ, so a span whose parent is on another node is centered within that parent.
  */
-export function placeSpans(spans: readonly Span[]): { rows: Row[]; wholeMs: number } {
+export function placeSpans(spans: readonly Span[]): { rows: PlacedSpan[]; wholeMs: number } {
   const unplaced = new Set(spans.toSorted((a, b) => a.atMs - b.atMs));
   const ids = new Set(spans.map(({ spanId }) => spanId));
   const roots = [...unplaced].filter(({ parentId }) => !ids.has(parentId));
-  const rows: Row[] = [];
+  const rows: PlacedSpan[] = [];
   const place = (span: Span, depth: number, fromMs: number): void => {
     unplaced.delete(span);
     rows.push({ span, depth, fromMs });
     for (const child of unplaced) {
       if (child.parentId !== span.spanId) continue;
-      const laterMs =
+      const offsetMs =
         child.node === span.node ? child.atMs - span.atMs : (span.tookMs - child.tookMs) / 2;
-      place(child, depth + 1, fromMs + Math.max(laterMs, 0));
+      place(child, depth + 1, fromMs + Math.max(offsetMs, 0));
     }
   };
   for (const root of roots) place(root, 0, root.atMs - (roots[0] as Span).atMs);
-  const wholeMs = rows.reduce((most, { span, fromMs }) => Math.max(most, fromMs + span.tookMs), 0);
+  const wholeMs = rows.reduce((max, { span, fromMs }) => Math.max(max, fromMs + span.tookMs), 0);
   return { rows, wholeMs };
 }
 
 /** Draws spans as a tree with bars. Unless `all` is set, short phases are left out. */
-export function traceText(spans: readonly Span[], all: boolean): string {
+export function renderTrace(spans: readonly Span[], all: boolean): string {
   const { rows, wholeMs } = placeSpans(spans);
-  const cells = (ms: number): number => Math.round((ms / wholeMs) * BAR_WIDTH) || 0;
-  return renderTable<Row>(
+  const toBarWidth = (ms: number): number => Math.round((ms / wholeMs) * BAR_WIDTH) || 0;
+  return renderTable<PlacedSpan>(
     [
-      { title: 'SPAN', cell: ({ span, depth }) => '  '.repeat(depth) + labelOf(span) },
+      { title: 'SPAN', cell: ({ span, depth }) => '  '.repeat(depth) + formatSpanLabel(span) },
       { title: 'ON', cell: ({ span }) => span.node },
-      figure('TOOK', ({ span }) => formatMs(span.tookMs)),
+      numberColumn('TOOK', ({ span }) => formatMs(span.tookMs)),
       {
         title: '',
         cell: ({ span, fromMs }) =>
-          ' '.repeat(cells(fromMs)) + ('█'.repeat(cells(span.tookMs)) || '▏'),
+          ' '.repeat(toBarWidth(fromMs)) + ('█'.repeat(toBarWidth(span.tookMs)) || '▏'),
       },
       { title: '', cell: ({ span }) => span.error },
     ],
     rows.filter(
-      ({ span }) => all || span.kind !== 'INTERNAL' || span.tookMs >= wholeMs * SHOWN_SHARE,
+      ({ span }) => all || span.kind !== 'INTERNAL' || span.tookMs >= wholeMs * MIN_VISIBLE_SHARE,
     ),
   );
 }
@@ -65,7 +65,7 @@ export function traceText(spans: readonly Span[], all: boolean): string {
  * Names a span by the peer that it calls, or else by its operation. `texts` holds the span's string
  * attributes.
  */
-export function labelOf({ name, texts }: Span): string {
+export function formatSpanLabel({ name, texts }: Span): string {
   const { 'server.address': host, 'server.port': port } = texts;
   const called = texts['quorate.peer'] ?? (host && `${host}:${port}`);
   const label = called ? `call ${called}` : (name.split('/')[1]?.toLowerCase() ?? name);

@@ -3,7 +3,7 @@
 // support them to open the node's data, which rules out a downgrade) and `pending` (they wait for
 // `kvctl cluster finalize`).
 
-import { missingFrom, NO_FEATURES } from '../../src/core/cluster/features.js';
+import { listMissing, NO_FEATURES } from '../../src/core/cluster/features.js';
 import type { NodeReport } from './node-reports.js';
 
 type Member = Pick<NodeReport, 'id' | 'report'>;
@@ -12,28 +12,34 @@ type Member = Pick<NodeReport, 'id' | 'report'>;
  * Returns a line with the features that all responding nodes support, and one with the next step of
  * an unfinished upgrade.
  */
-export function upgradeLines(nodes: readonly Member[]): string[] {
-  const answered = nodes.filter(({ report }) => report !== undefined);
-  const silent = nodes.filter(({ report }) => report === undefined);
-  if (answered.length === 0) return [];
-  const all = [...new Set(answered.flatMap((node) => featuresOf(node).knows))].sort();
-  const older = answered.filter((node) => missingFrom(featuresOf(node).knows, all).length > 0);
-  const shared = all.filter((name) => older.every((node) => featuresOf(node).knows.includes(name)));
-  const who = silent.length === 0 ? 'all nodes' : idsOf(answered);
+export function describeUpgrade(nodes: readonly Member[]): string[] {
+  const responding = nodes.filter(({ report }) => report !== undefined);
+  const unresponsive = nodes.filter(({ report }) => report === undefined);
+  if (responding.length === 0) return [];
+  const allFeatures = [...new Set(responding.flatMap((node) => featuresOf(node).knows))].sort();
+  const older = responding.filter(
+    (node) => listMissing(featuresOf(node).knows, allFeatures).length > 0,
+  );
+  const shared = allFeatures.filter((name) =>
+    older.every((node) => featuresOf(node).knows.includes(name)),
+  );
+  const who = unresponsive.length === 0 ? 'all nodes' : joinIds(responding);
   const lines = [`Features of ${who}: ${shared.join(', ') || 'those of release 0.1.0'}`];
-  const pending = answered.flatMap(({ report }) => report?.upgrade?.pending ?? []);
-  const needs = answered.flatMap((node) => featuresOf(node).needs);
-  const when = silent.length === 0 ? '' : ` when ${idsOf(silent)} can be reached`;
+  const pending = responding.flatMap(({ report }) => report?.upgrade?.pending ?? []);
+  const needs = responding.flatMap((node) => featuresOf(node).needs);
+  const when = unresponsive.length === 0 ? '' : ` when ${joinIds(unresponsive)} can be reached`;
   if (older.length > 0) {
-    const lacking = missingFrom(shared, all).join(', ');
-    const closed = missingFrom(shared, needs).length > 0 ? ' There is no way back.' : '';
-    lines.push(`Upgrade: waits for the new release on ${idsOf(older)} (for ${lacking}).${closed}`);
+    const lacking = listMissing(shared, allFeatures).join(', ');
+    const noDowngradeText = listMissing(shared, needs).length > 0 ? ' There is no way back.' : '';
+    lines.push(
+      `Upgrade: waits for the new release on ${joinIds(older)} (for ${lacking}).${noDowngradeText}`,
+    );
   } else if (needs.some((name) => pending.includes(name))) {
     lines.push(`Upgrade: partly final, with no way back. Run \`kvctl cluster finalize\`${when}.`);
   } else if (pending.length > 0) {
     // An unresponsive node may be the only one that an interrupted `finalize` has reached.
     const state =
-      silent.length === 0 ? 'not final, so nodes can still go back' : `not final on ${who}`;
+      unresponsive.length === 0 ? 'not final, so nodes can still go back' : `not final on ${who}`;
     lines.push(`Upgrade: ${state}. To end it, run \`kvctl cluster finalize\`${when}.`);
   }
   return lines;
@@ -43,6 +49,6 @@ function featuresOf({ report }: Member) {
   return report?.upgrade ?? NO_FEATURES;
 }
 
-function idsOf(nodes: readonly Member[]): string {
+function joinIds(nodes: readonly Member[]): string {
   return nodes.map(({ id }) => id).join(', ');
 }

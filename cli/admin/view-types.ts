@@ -16,7 +16,7 @@ export interface ToleranceRow {
  * The result of the staleness probe, which measures how often a read misses an acknowledged write.
  * It is also the JSON output of `kvctl bench --staleness`.
  */
-export interface Staleness {
+export interface StalenessResult {
   readonly pairs: readonly LevelPair[];
   /** Keys that could not be deleted. They expire within a minute. */
   readonly keysLeft: number;

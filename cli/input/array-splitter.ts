@@ -1,14 +1,14 @@
 // Splits a streamed JSON array into its elements, so that commands such as `kvctl import` can read
 // arrays that are larger than memory.
 
-import { BoundedText, MAX_RECORD_BYTES, type TakenText } from './bounded-text.js';
-import { BrokenInput } from './broken-input.js';
-import type { RecordPlace } from './record-assembler.js';
+import { BoundedText, MAX_RECORD_BYTES, type CollectedText } from './bounded-text.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
+import type { RecordPosition } from './record-assembler.js';
 
 /** The text of one array element. It may be invalid JSON. */
-export type RawRecord = RecordPlace & TakenText;
+export type RawRecord = RecordPosition & CollectedText;
 
-export interface ArrayOptions {
+export interface ArraySplitterOptions {
   /**
    * The input is a sequence of objects or arrays, with no enclosing brackets and no commas between
    * them.
@@ -35,9 +35,9 @@ const CLOSE_ARRAY = 0x5d;
 const OPEN_OBJECT = 0x7b;
 const CLOSE_OBJECT = 0x7d;
 
-const LONGEST_TAIL = 1_000;
+const MAX_TAIL_LENGTH = 1_000;
 
-const FOLLOWED = 'something follows the end of the array';
+const TRAILING_TEXT_MESSAGE = 'something follows the end of the array';
 
 /**
  * What the splitter expects next:
@@ -71,41 +71,42 @@ export class ArraySplitter {
   /** The line on which the current element begins. */
   #startLine = 1;
   /** The offset of the current chunk in the input, in bytes. */
-  #byte = 0;
-  #fault: BrokenInput | undefined;
+  #chunkOffset = 0;
+  #deferredError: UnreadableInputError | undefined;
 
-  constructor(private readonly options: ArrayOptions = {}) {
+  constructor(private readonly options: ArraySplitterOptions = {}) {
     this.#isBare = options.isBare === true;
     if (this.#isBare) this.#expecting = 'first';
   }
 
   /** Consumes the next chunk of the input, and returns the elements that end in it. */
   push(chunk: Uint8Array): RawRecord[] {
-    if (this.#fault !== undefined) throw this.#fault;
+    if (this.#deferredError !== undefined) throw this.#deferredError;
     const records: RawRecord[] = [];
     try {
       this.#read(chunk, records);
     } catch (error) {
-      if (!(error instanceof BrokenInput) || records.length === 0) throw error;
-      this.#fault = error;
+      if (!(error instanceof UnreadableInputError) || records.length === 0) throw error;
+      this.#deferredError = error;
     }
     return records;
   }
 
   /** Call this at the end of the input. Throws if the array is not complete. */
   end(): void {
-    if (this.#fault !== undefined) throw this.#fault;
+    if (this.#deferredError !== undefined) throw this.#deferredError;
     if (this.#isBare && this.#expecting === 'first') return;
     if (this.#expecting === 'nothing') {
-      if (this.options.tail?.test(this.tail) === false) this.#broken(0, FOLLOWED);
+      if (this.options.tail?.test(this.tail) === false)
+        this.#throwSyntaxError(0, TRAILING_TEXT_MESSAGE);
       return;
     }
     if (this.#expecting === 'array') {
-      this.#broken(0, 'the input is empty, where a JSON array was expected');
+      this.#throwSyntaxError(0, 'the input is empty, where a JSON array was expected');
     }
     const last =
       this.#expecting === 'inside' ? `; the last record is from line ${this.#startLine}` : '';
-    this.#broken(
+    this.#throwSyntaxError(
       0,
       `the input ends before its ${this.#isBare ? 'last record' : 'array'} does${last}`,
     );
@@ -113,11 +114,11 @@ export class ArraySplitter {
 
   #read(chunk: Uint8Array, records: RawRecord[]): void {
     let from = 0;
-    for (let at = 0; at < chunk.length; at++) {
-      const code = chunk[at] as number;
+    for (let index = 0; index < chunk.length; index++) {
+      const code = chunk[index] as number;
       if (code === NEWLINE) this.#line++;
       if (this.#expecting !== 'inside') {
-        if (this.#between(code, at)) from = at;
+        if (this.#scanBetweenElements(code, index)) from = index;
       } else if (this.#inString) {
         if (this.#escaped) this.#escaped = false;
         else if (code === BACKSLASH) this.#escaped = true;
@@ -127,52 +128,52 @@ export class ArraySplitter {
       } else if (code === OPEN_ARRAY || code === OPEN_OBJECT) {
         this.#depth++;
       } else if (this.#depth === 0 && (code === COMMA || code === CLOSE_ARRAY)) {
-        records.push(this.#take(chunk, from, at));
+        records.push(this.#finishRecord(chunk, from, index));
         this.#expecting = code === COMMA ? 'element' : 'nothing';
       } else if (code === CLOSE_ARRAY || code === CLOSE_OBJECT) {
         if (this.#depth === 0)
-          this.#broken(at, `a ${String.fromCharCode(code)} that nothing opened`);
+          this.#throwSyntaxError(index, `a ${String.fromCharCode(code)} that nothing opened`);
         this.#depth--;
         if (this.#isBare && this.#depth === 0) {
-          records.push(this.#take(chunk, from, at + 1));
+          records.push(this.#finishRecord(chunk, from, index + 1));
           this.#expecting = 'first';
         }
       }
     }
     if (this.#expecting === 'inside') this.#record.add(chunk, from, chunk.length);
-    this.#byte += chunk.length;
+    this.#chunkOffset += chunk.length;
   }
 
-  #take(chunk: Uint8Array, from: number, to: number): RawRecord {
+  #finishRecord(chunk: Uint8Array, from: number, to: number): RawRecord {
     this.#record.add(chunk, from, to);
     const { text, problem } = this.#record.take();
-    return { line: this.#startLine, endByte: this.#byte + to, text: text.trim(), problem };
+    return { line: this.#startLine, endByte: this.#chunkOffset + to, text: text.trim(), problem };
   }
 
   /** Handles a byte that is outside any element. Returns true if an element begins at this byte. */
-  #between(code: number, at: number): boolean {
-    if (isBlank(code) || (this.#expecting === 'array' && isByteOrderMark(code))) return false;
+  #scanBetweenElements(code: number, index: number): boolean {
+    if (isWhitespace(code) || (this.#expecting === 'array' && isByteOrderMark(code))) return false;
     if (this.#expecting === 'array') {
-      if (code !== OPEN_ARRAY) this.#broken(at, 'a JSON array must begin with [');
+      if (code !== OPEN_ARRAY) this.#throwSyntaxError(index, 'a JSON array must begin with [');
       this.#expecting = 'first';
       return false;
     }
     if (this.#expecting === 'nothing') {
       this.tail += String.fromCharCode(code);
-      if (this.options.tail === undefined || this.tail.length > LONGEST_TAIL) {
-        this.#broken(at, FOLLOWED);
+      if (this.options.tail === undefined || this.tail.length > MAX_TAIL_LENGTH) {
+        this.#throwSyntaxError(index, TRAILING_TEXT_MESSAGE);
       }
       return false;
     }
     if (this.#isBare && code !== OPEN_OBJECT && code !== OPEN_ARRAY) {
-      this.#broken(at, `a record was expected before ${String.fromCharCode(code)}`);
+      this.#throwSyntaxError(index, `a record was expected before ${String.fromCharCode(code)}`);
     }
     if (code === CLOSE_ARRAY && this.#expecting === 'first') {
       this.#expecting = 'nothing';
       return false;
     }
     if (code === COMMA || code === CLOSE_ARRAY || code === CLOSE_OBJECT) {
-      this.#broken(at, `a record was expected before ${String.fromCharCode(code)}`);
+      this.#throwSyntaxError(index, `a record was expected before ${String.fromCharCode(code)}`);
     }
     this.#expecting = 'inside';
     this.#startLine = this.#line;
@@ -181,13 +182,13 @@ export class ArraySplitter {
     return true;
   }
 
-  #broken(at: number, problem: string): never {
-    const byte = this.options.isDecoded === true ? '' : ` (byte ${this.#byte + at})`;
-    throw new BrokenInput(`line ${this.#line}${byte}: ${problem}`);
+  #throwSyntaxError(index: number, problem: string): never {
+    const byte = this.options.isDecoded === true ? '' : ` (byte ${this.#chunkOffset + index})`;
+    throw new UnreadableInputError(`line ${this.#line}${byte}: ${problem}`);
   }
 }
 
-function isBlank(code: number): boolean {
+function isWhitespace(code: number): boolean {
   return code === 0x20 || code === NEWLINE || code === 0x0d || code === 0x09;
 }
 

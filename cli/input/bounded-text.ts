@@ -2,7 +2,7 @@
 // and the JSON array splitter use it for text that spans several chunks of the stream.
 
 import { isUtf8 } from 'node:buffer';
-import { bufferOf } from '../../src/core/bytes.js';
+import { asBuffer } from '../../src/core/bytes.js';
 
 /** The maximum size of a line or record. It bounds memory use for any input. */
 export const MAX_RECORD_BYTES = 16 * 1024 * 1024;
@@ -10,7 +10,7 @@ export const MAX_RECORD_BYTES = 16 * 1024 * 1024;
 /** The problem that is reported for invalid UTF-8. It completes a sentence such as "line 7 ...". */
 export const NOT_UTF8 = 'is not UTF-8; if it is Windows-1252, give --encoding windows-1252';
 
-export interface TakenText {
+export interface CollectedText {
   readonly text: string;
   /**
    * Why the text cannot be used: it is {@link NOT_UTF8}, or it is too long, in which case `text` is
@@ -40,15 +40,15 @@ export class BoundedText {
   }
 
   /** Returns the collected text, and empties the buffer for the next one. */
-  take(): TakenText {
+  take(): CollectedText {
     const bytes = this.#bytes;
-    const whole = this.#parts.length === 1 ? this.#parts[0] : Buffer.concat(this.#parts);
+    const joined = this.#parts.length === 1 ? this.#parts[0] : Buffer.concat(this.#parts);
     this.#parts = [];
     this.#bytes = 0;
     if (bytes > this.maxBytes) {
       return { text: '', problem: `is ${bytes} bytes long, the limit is ${this.maxBytes}` };
     }
-    const buffer = bufferOf(whole as Uint8Array);
+    const buffer = asBuffer(joined as Uint8Array);
     return isUtf8(buffer)
       ? { text: buffer.toString('utf8') }
       : { text: buffer.toString('latin1'), problem: NOT_UTF8 };

@@ -29,50 +29,51 @@ export class CsvRow {
    * which quote should close the cell.
    */
   add(line: string, lineBreak: string): 'open' | 'ended' | 'fault' {
-    let at = 0;
+    let position = 0;
     for (;;) {
       if (this.#quoted === undefined) {
-        const start = this.isPadded ? this.#afterBlanks(line, at) : at;
+        const start = this.isPadded ? this.#skipBlanks(line, position) : position;
         if (line[start] !== QUOTE) {
-          const end = line.indexOf(this.separator, at);
-          this.#addText(end === -1 ? line.slice(at) : line.slice(at, end));
+          const end = line.indexOf(this.separator, position);
+          this.#addUnquotedCell(end === -1 ? line.slice(position) : line.slice(position, end));
           if (end === -1) return 'ended';
-          at = end + 1;
+          position = end + 1;
           continue;
         }
-        if (start > at) this.hadPadding = true;
+        if (start > position) this.hadPadding = true;
         this.#quoted = '';
-        at = start + 1;
+        position = start + 1;
       }
-      const quote = line.indexOf(QUOTE, at);
+      const quote = line.indexOf(QUOTE, position);
       if (quote === -1) {
-        this.#quoted += line.slice(at) + lineBreak;
+        this.#quoted += line.slice(position) + lineBreak;
         return 'open';
       }
-      this.#quoted += line.slice(at, quote);
+      this.#quoted += line.slice(position, quote);
       if (line[quote + 1] === QUOTE) {
         this.#quoted += QUOTE;
-        at = quote + 2;
+        position = quote + 2;
         continue;
       }
-      const end = this.#afterBlanks(line, quote + 1);
+      const end = this.#skipBlanks(line, quote + 1);
       if (end < line.length && line[end] !== this.separator) return 'fault';
       this.cells.push(this.#quoted);
       this.#quoted = undefined;
       if (end === line.length) return 'ended';
-      at = end + 1;
+      position = end + 1;
     }
   }
 
-  #addText(text: string): void {
+  #addUnquotedCell(text: string): void {
     const cell = this.isPadded ? text.trim() : text;
     if (cell.length < text.length) this.hadPadding = true;
     this.cells.push(cell);
   }
 
-  #afterBlanks(line: string, from: number): number {
-    let at = from;
-    while ((line[at] === ' ' || line[at] === '\t') && line[at] !== this.separator) at++;
-    return at;
+  #skipBlanks(line: string, from: number): number {
+    let position = from;
+    while ((line[position] === ' ' || line[position] === '\t') && line[position] !== this.separator)
+      position++;
+    return position;
   }
 }

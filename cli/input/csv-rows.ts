@@ -1,54 +1,54 @@
 import { CsvHeaderSearch, type CsvHeader, type CsvOptions } from './csv-header.js';
 import { CsvRow } from './csv-row.js';
-import type { TextLine } from './line-cutter.js';
-import type { RecordForm, Taken } from './record-assembler.js';
+import type { TextLine } from './line-splitter.js';
+import type { LineRecordParser, LineParseResult } from './record-assembler.js';
 
 /**
  * Parses the lines of a CSV file for `kvctl import`. It finds the header first, and then turns each
  * row into an object that maps column names to strings. Blank rows are skipped, unless their cells
  * are quoted.
  */
-export class CsvRows implements RecordForm {
-  readonly #search: CsvHeaderSearch;
+export class CsvRows implements LineRecordParser {
+  readonly #headerSearch: CsvHeaderSearch;
   #header: CsvHeader | undefined;
   /** A row that continues on the next line. */
-  #row: CsvRow | undefined;
+  #pendingRow: CsvRow | undefined;
 
   constructor(options: CsvOptions) {
-    this.#search = new CsvHeaderSearch(options);
+    this.#headerSearch = new CsvHeaderSearch(options);
   }
 
-  take({ number, text, lineBreak }: TextLine): Taken {
+  parseLine({ number, text, lineBreak }: TextLine): LineParseResult {
     if (this.#header === undefined) {
-      const found = this.#search.take(number, text, lineBreak);
+      const found = this.#headerSearch.parseLine(number, text, lineBreak);
       if (found === 'open') return 'open';
-      if (found === 'fault') return { fault: this.giveUp() };
+      if (found === 'fault') return { fault: this.discardPending() };
       this.#header = found;
       return 'nothing';
     }
     const header = this.#header;
     // Fast path: a line without quotes can simply be split at the separator.
-    if (this.#row === undefined && !text.includes('"')) {
+    if (this.#pendingRow === undefined && !text.includes('"')) {
       const cells = text.split(header.separator);
       if (cells.every((cell) => cell.trim() === '')) return 'nothing';
-      return recordOf(header, header.isPadded ? cells.map((cell) => cell.trim()) : cells);
+      return buildRecord(header, header.isPadded ? cells.map((cell) => cell.trim()) : cells);
     }
-    const row = (this.#row ??= new CsvRow(header.separator, header.isPadded));
+    const row = (this.#pendingRow ??= new CsvRow(header.separator, header.isPadded));
     const state = row.add(text, lineBreak);
     if (state === 'open') return 'open';
-    if (state === 'fault') return { fault: this.giveUp() };
-    this.#row = undefined;
-    return recordOf(header, row.cells);
+    if (state === 'fault') return { fault: this.discardPending() };
+    this.#pendingRow = undefined;
+    return buildRecord(header, row.cells);
   }
 
-  giveUp(): string {
-    this.#row = undefined;
-    if (this.#header === undefined) this.#search.giveUp();
+  discardPending(): string {
+    this.#pendingRow = undefined;
+    if (this.#header === undefined) this.#headerSearch.discardPending();
     return 'is not CSV: a cell begins with a quote, and no quote ends it';
   }
 
   end(): void {
-    if (this.#header === undefined) this.#search.end();
+    if (this.#header === undefined) this.#headerSearch.end();
   }
 }
 
@@ -56,17 +56,18 @@ export class CsvRows implements RecordForm {
  * The prototype of all records. With `Object.prototype`, a column named `__proto__` would set the
  * record's prototype. Records with a null prototype would be three times slower.
  */
-const NO_MEMBERS = Object.create(null) as object;
+const EMPTY_PROTOTYPE = Object.create(null) as object;
 
-function recordOf({ columns, aliases }: CsvHeader, cells: string[]): Taken {
+function buildRecord({ columns, aliases }: CsvHeader, cells: string[]): LineParseResult {
   // Spreadsheets may add separators at the end of a line. They are not cells.
   while (cells.length > columns.length && cells.at(-1) === '') cells.pop();
   if (cells.length !== columns.length) {
     const count = cells.length === 1 ? '1 cell' : `${cells.length} cells`;
     return { problem: `is not CSV: ${count}, where the header has ${columns.length}` };
   }
-  const record = Object.create(NO_MEMBERS) as Record<string, string>;
-  for (let at = 0; at < columns.length; at++) record[columns[at] as string] = cells[at] as string;
+  const record = Object.create(EMPTY_PROTOTYPE) as Record<string, string>;
+  for (let index = 0; index < columns.length; index++)
+    record[columns[index] as string] = cells[index] as string;
   const json = JSON.stringify(record);
   // Aliases are added after serializing, so that the JSON has only the file's own column names.
   for (const [field, column] of aliases) record[field] = cells[column] as string;

@@ -1,12 +1,12 @@
 // Detects and reads the JSON exports of etcd and Consul, for `kvctl import --from`.
 
-import { latin1Of } from '../../src/core/bytes.js';
+import { toLatin1 } from '../../src/core/bytes.js';
 import { ArraySplitter } from './array-splitter.js';
-import { BrokenInput } from './broken-input.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
 import type { InputRecord, RecordBatches } from './record-assembler.js';
 import { readArray } from './record-reader.js';
 import type { TextInput } from './text-encoding.js';
-import { withoutFirst } from './input.js';
+import { skipBytes } from './input.js';
 
 export const FOREIGN_STORES = ['etcd', 'etcd-keys', 'consul'] as const;
 /**
@@ -25,11 +25,11 @@ const CONSUL_START =
   /^\s*\[\s*\{\s*"key"\s*:\s*"(?:[^"\\]|\\.)*"\s*,\s*"flags"\s*:\s*\d+\s*,\s*"value"\s*:\s*"[\w+/]*(?:=*"|$)/;
 
 /** The maximum number of etcd keys that are buffered while waiting for one that has a value. */
-const MOST_HELD = 100_000;
+const MAX_BUFFERED_KEYS = 100_000;
 
 /** Returns the store whose export format matches the first bytes of the input, if any. */
-export function foreignStoreOf(start: Uint8Array): ForeignStore | undefined {
-  const text = latin1Of(start);
+export function detectForeignStore(start: Uint8Array): ForeignStore | undefined {
+  const text = toLatin1(start);
   if (ETCD_START.test(text)) return 'etcd';
   return CONSUL_START.test(text) ? 'consul' : undefined;
 }
@@ -38,7 +38,7 @@ export function foreignStoreOf(start: Uint8Array): ForeignStore | undefined {
  * Converts the export of another store to entries in the format of `kvctl export`. `note` prints a
  * warning for the user.
  */
-export async function* readForeign(
+export async function* readForeignExport(
   store: ForeignStore,
   { start, chunks, isDecoded }: TextInput,
   note: (text: string) => void,
@@ -46,9 +46,9 @@ export async function* readForeign(
   if (store === 'consul') {
     let hasFlags = false;
     for await (const records of readArray(chunks, new ArraySplitter({ isDecoded }))) {
-      hasFlags ||= someHave(records, 'flags');
+      hasFlags ||= anyHasField(records, 'flags');
       yield records.map((record) =>
-        asEntry(record, ({ key, value }) => ({ key, value: { base64: value } })),
+        convertRecord(record, ({ key, value }) => ({ key, value: { base64: value } })),
       );
     }
     if (hasFlags)
@@ -57,33 +57,33 @@ export async function* readForeign(
       );
     return;
   }
-  const [header = ''] = ETCD_START.exec(latin1Of(start)) ?? [];
-  const rest = latin1Of(start).slice(header.length);
-  const before = ETCD_KEYS.exec(rest)?.[0];
-  if (header === '' || (before === undefined && !ETCD_TAIL.test(rest.replace(/\s/g, '')))) {
-    throw new BrokenInput(
+  const [header = ''] = ETCD_START.exec(toLatin1(start)) ?? [];
+  const rest = toLatin1(start).slice(header.length);
+  const arrayPrefix = ETCD_KEYS.exec(rest)?.[0];
+  if (header === '' || (arrayPrefix === undefined && !ETCD_TAIL.test(rest.replace(/\s/g, '')))) {
+    throw new UnreadableInputError(
       'the input does not look like output of etcdctl',
       "Export with: etcdctl get '' --prefix -w json",
     );
   }
   // For a range without keys, etcdctl prints only the header.
-  if (before === undefined) return;
+  if (arrayPrefix === undefined) return;
   const splitter = new ArraySplitter({ isDecoded, tail: ETCD_TAIL });
   let hasValue = store === 'etcd-keys';
   // etcdctl omits empty values, and with --keys-only it omits all values. Importing the latter as
   // empty values would lose data. Records are therefore buffered until one has a value, and the
   // import is rejected if the input ends or the buffer fills first.
-  let held: InputRecord[] = [];
-  const keys = withoutFirst(header.length + before.length, chunks);
+  let buffered: InputRecord[] = [];
+  const keys = skipBytes(header.length + arrayPrefix.length, chunks);
   for await (const records of readArray(keys, splitter)) {
-    hasValue ||= someHave(records, 'value');
-    held.push(...records.map(etcdRecord));
-    if (!hasValue && held.length <= MOST_HELD) continue;
-    if (!hasValue) throw withoutValues();
-    yield held;
-    held = [];
+    hasValue ||= anyHasField(records, 'value');
+    buffered.push(...records.map(convertEtcdRecord));
+    if (!hasValue && buffered.length <= MAX_BUFFERED_KEYS) continue;
+    if (!hasValue) throw noValuesError();
+    yield buffered;
+    buffered = [];
   }
-  if (held.length > 0) throw withoutValues();
+  if (buffered.length > 0) throw noValuesError();
   if (splitter.tail.includes('"more":true')) {
     note(
       'warning: the export is not complete: etcdctl was run with --limit, and etcd has more keys',
@@ -91,8 +91,8 @@ export async function* readForeign(
   }
 }
 
-function withoutValues(): BrokenInput {
-  return new BrokenInput(
+function noValuesError(): UnreadableInputError {
+  return new UnreadableInputError(
     'no key has a value; was etcdctl run with --keys-only?',
     'Export again with values. If all values are really empty, import with --from etcd-keys.',
   );
@@ -100,18 +100,18 @@ function withoutValues(): BrokenInput {
 
 type Fields = Readonly<Record<string, unknown>>;
 
-function someHave(records: readonly InputRecord[], name: string): boolean {
+function anyHasField(records: readonly InputRecord[], name: string): boolean {
   return records.some((record) => 'value' in record && (Object(record.value) as Fields)[name]);
 }
 
 /** Converts one element of etcd's `kvs` array, whose key and value are in base64. */
-function etcdRecord(record: InputRecord): InputRecord {
+function convertEtcdRecord(record: InputRecord): InputRecord {
   if ('problem' in record) return record;
   const { key, value = '', lease = 0 } = Object(record.value) as Fields;
   const entry = { key: { base64: key }, value: { base64: value } };
   return { ...record, value: entry, isLeased: Number(lease) !== 0 };
 }
 
-function asEntry(record: InputRecord, entryOf: (fields: Fields) => unknown): InputRecord {
-  return 'problem' in record ? record : { ...record, value: entryOf(Object(record.value)) };
+function convertRecord(record: InputRecord, toEntry: (fields: Fields) => unknown): InputRecord {
+  return 'problem' in record ? record : { ...record, value: toEntry(Object(record.value)) };
 }

@@ -11,7 +11,7 @@ import {
 import type { Readable } from 'node:stream';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { usageError } from '../output/failure.js';
-import { unlessFails } from '../process/system.js';
+import { tryOrUndefined } from '../process/system.js';
 
 export interface Input {
   /** `-` for standard input. */
@@ -28,8 +28,8 @@ const CHUNK_BYTES = 256 * 1024;
  * and standard input is a terminal, it throws a usage error with `missingInputMessage`, because the
  * command would otherwise wait silently for typed input.
  */
-export function openInput(path: string | undefined, missing: string): Input {
-  if (path === undefined && process.stdin.isTTY) throw usageError(missing);
+export function openInput(path: string | undefined, missingInputMessage: string): Input {
+  if (path === undefined && process.stdin.isTTY) throw usageError(missingInputMessage);
   if (path === undefined || path === '-') {
     return { path: '-', stats: undefined, chunks: process.stdin };
   }
@@ -46,7 +46,7 @@ export function openInput(path: string | undefined, missing: string): Input {
  * Reads the entire input as one value. Throws if it exceeds `maxBytes`, since no node would store
  * it.
  */
-export async function readWhole(input: Input, maxBytes: number): Promise<Uint8Array> {
+export async function readEntireInput(input: Input, maxBytes: number): Promise<Uint8Array> {
   const parts: Buffer[] = [];
   let bytes = 0;
   for await (const part of input.chunks as AsyncIterable<Buffer>) {
@@ -63,14 +63,14 @@ export async function readWhole(input: Input, maxBytes: number): Promise<Uint8Ar
 }
 
 /** Yields `chunks` without their first `bytes` bytes. */
-export async function* withoutFirst(
+export async function* skipBytes(
   bytes: number,
   chunks: AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
-  let left = bytes;
+  let bytesToSkip = bytes;
   for await (const chunk of chunks) {
-    if (left < chunk.length) yield chunk.subarray(left);
-    left = Math.max(left - chunk.length, 0);
+    if (bytesToSkip < chunk.length) yield chunk.subarray(bytesToSkip);
+    bytesToSkip = Math.max(bytesToSkip - chunk.length, 0);
   }
 }
 
@@ -81,13 +81,13 @@ export async function* withoutFirst(
  * The second case matters in `while read key; do kvctl put "$key"; done < list`, where standard
  * input holds the rest of the list, which must not be stored as a value.
  */
-export async function readPiped(maxBytes: number): Promise<Uint8Array | undefined> {
+export async function readPipedValue(maxBytes: number): Promise<Uint8Array | undefined> {
   const stats = fstatSync(0);
   // Standard input is a terminal or /dev/null. Node.js also opens /dev/null in place of a closed
   // standard input.
   if (stats.isCharacterDevice()) return undefined;
-  if (unlessFails(stats.isFile() ? isPartlyRead : isReadByShell)) return undefined;
-  const value = await readWhole(openInput('-', ''), maxBytes);
+  if (tryOrUndefined(stats.isFile() ? isPartlyRead : isReadByShell)) return undefined;
+  const value = await readEntireInput(openInput('-', ''), maxBytes);
   return value.length === 0 ? undefined : value;
 }
 

@@ -15,27 +15,27 @@ const BACKSLASH = 0x5c;
  * would lose digits of long numbers. `text` must be valid JSON.
  */
 export function compactJson(text: string): string {
-  let kept = '';
+  let compacted = '';
   let from = 0;
   let inString = false;
-  for (let at = 0; at < text.length; at++) {
-    const code = text.charCodeAt(at);
+  for (let index = 0; index < text.length; index++) {
+    const code = text.charCodeAt(index);
     if (inString) {
-      if (code === BACKSLASH) at++;
+      if (code === BACKSLASH) index++;
       else if (code === QUOTE) inString = false;
     } else if (code === QUOTE) {
       inString = true;
     } else if (code <= 0x20) {
-      kept += text.slice(from, at);
-      from = at + 1;
+      compacted += text.slice(from, index);
+      from = index + 1;
     }
   }
-  return from === 0 ? text : kept + text.slice(from);
+  return from === 0 ? text : compacted + text.slice(from);
 }
 
-type Parsed = { ok: true; value: unknown } | { ok: false; reason: string };
+type JsonParseResult = { ok: true; value: unknown } | { ok: false; reason: string };
 
-export function parseJson(text: string): Parsed {
+export function parseJson(text: string): JsonParseResult {
   try {
     return { ok: true, value: JSON.parse(text) as unknown };
   } catch (error) {
@@ -49,23 +49,23 @@ export function parseJson(text: string): Parsed {
  * Returns the source text of the field at `path` in compact JSON, which preserves all digits of
  * numbers. It finds the same field that `fieldOf` finds in the parsed record.
  */
-export function fieldText(json: string, path: readonly string[]): string | undefined {
-  return atPath(json, path, (text, name) => memberTexts(text).get(name));
+export function findFieldText(json: string, path: readonly string[]): string | undefined {
+  return findAtPath(json, path, (text, name) => splitJsonMembers(text).get(name));
 }
 
 /**
  * Returns the value at `path`, using `getMember` for each step. A member whose name is the whole
  * dotted path, such as "a.b", takes precedence over nested members.
  */
-export function atPath<T>(
+export function findAtPath<T>(
   root: T,
   path: readonly string[],
-  memberOf: (value: T, name: string) => T | undefined,
+  getMember: (value: T, name: string) => T | undefined,
 ): T | undefined {
-  const whole = path.length > 1 ? memberOf(root, path.join('.')) : undefined;
-  if (whole !== undefined) return whole;
+  const dottedMember = path.length > 1 ? getMember(root, path.join('.')) : undefined;
+  if (dottedMember !== undefined) return dottedMember;
   let value: T | undefined = root;
-  for (const name of path) if (value !== undefined) value = memberOf(value, name);
+  for (const name of path) if (value !== undefined) value = getMember(value, name);
   return value;
 }
 
@@ -73,7 +73,7 @@ export function atPath<T>(
  * Maps each member name of a JSON object to the source text of its value. The map is empty if
  * `json` is not an object.
  */
-export function memberTexts(json: string): Map<string, string> {
+export function splitJsonMembers(json: string): Map<string, string> {
   const members = new Map<string, string>();
   if (!json.startsWith('{')) return members;
   let depth = 0;
@@ -108,21 +108,21 @@ export function mayLoseDigits(json: string): boolean {
  * 1, 1.0 and 1e0 must give the same key, so the result is normally JavaScript's form of the number.
  * If that form loses digits, two records could share a key, so the source text is used instead.
  */
-export function numberText(value: number, written: string): string {
+export function formatKeyNumber(value: number, written: string): string {
   const printed = JSON.stringify(value);
-  return decimalOf(printed) === decimalOf(written) ? printed : written;
+  return normalizeNumber(printed) === normalizeNumber(written) ? printed : written;
 }
 
 /**
  * Returns a canonical form that is equal for all spellings of a number: its digits without leading
  * or trailing zeros, and a power of ten. For example, 1.50 becomes 15e-1.
  */
-function decimalOf(number: string): string {
+function normalizeNumber(number: string): string {
   const match = /^(-?)(\d+)(?:\.(\d+))?(?:[eE]([-+]?\d+))?$/.exec(number);
   if (match === null) return number;
-  const [, sign, whole = '', fraction = '', exponent = '0'] = match;
-  const digits = (whole + fraction).replace(/0+$/, '');
-  const power = Number(exponent) - fraction.length + (whole + fraction).length - digits.length;
+  const [, sign, integer = '', fraction = '', exponent = '0'] = match;
+  const digits = (integer + fraction).replace(/0+$/, '');
+  const power = Number(exponent) - fraction.length + (integer + fraction).length - digits.length;
   const significant = digits.replace(/^0+/, '');
   return significant === '' ? '0' : `${sign}${significant}e${power}`;
 }

@@ -2,10 +2,10 @@
 // record is one CSV row or one JSON value. A format-specific parser handles the syntax, and this
 // module handles recovery from malformed records.
 
-import type { TextLine } from './line-cutter.js';
+import type { TextLine } from './line-splitter.js';
 
 /** Where a record is in the input. */
-export interface RecordPlace {
+export interface RecordPosition {
   /** The line on which the record begins, from 1. */
   readonly line: number;
   /** The offset of the record's end, in bytes. */
@@ -17,7 +17,7 @@ export interface RecordPlace {
  * record as compact JSON, with all digits of its numbers. `isLeased` marks a key from an etcd
  * export that was attached to a lease.
  */
-export type InputRecord = RecordPlace &
+export type InputRecord = RecordPosition &
   (
     | { readonly value: unknown; readonly json: string; readonly isLeased?: boolean }
     | { readonly problem: string; readonly text: string }
@@ -26,7 +26,7 @@ export type InputRecord = RecordPlace &
 export type RecordBatches = AsyncIterable<readonly InputRecord[]>;
 
 /** The result of passing one line to a {@link LineRecordParser}. */
-export type Taken =
+export type LineParseResult =
   /** The line contains no record. */
   | 'nothing'
   /** The record continues on the next line. */
@@ -46,13 +46,13 @@ export type Taken =
  * than twice the largest value that a node can store, because escaped quotes can double the size of
  * a CSV record.
  */
-const MAX_OPEN_BYTES = 4.5 * 1024 * 1024;
+const MAX_MULTILINE_RECORD_BYTES = 4.5 * 1024 * 1024;
 
 /** A stateful parser for a line-based format: CSV or JSON Lines. */
-export interface RecordForm {
-  take(line: TextLine): Taken;
+export interface LineRecordParser {
+  parseLine(line: TextLine): LineParseResult;
   /** Discards the incomplete record, and returns a description of what is wrong with it. */
-  giveUp(): string;
+  discardPending(): string;
   /** Called at the end of the input. */
   end?(): void;
 }
@@ -67,75 +67,79 @@ export interface RecordForm {
  */
 export class RecordAssembler {
   /** The lines so far of an incomplete record. */
-  #open: TextLine[] = [];
+  #pendingLines: TextLine[] = [];
   /** A stack of lines to parse again before any new line. */
-  readonly #again: TextLine[] = [];
+  readonly #linesToReparse: TextLine[] = [];
 
   constructor(
-    private readonly form: RecordForm,
-    private readonly maxBytes = MAX_OPEN_BYTES,
+    private readonly parser: LineRecordParser,
+    private readonly maxBytes = MAX_MULTILINE_RECORD_BYTES,
   ) {}
 
   push(lines: readonly TextLine[]): InputRecord[] {
     const records: InputRecord[] = [];
     for (const line of lines) {
-      this.#take(line, records);
-      this.#takeAgain(records);
+      this.#processLine(line, records);
+      this.#reparseLines(records);
     }
     return records;
   }
 
   end(): InputRecord[] {
     const records: InputRecord[] = [];
-    while (this.#open.length > 0) {
-      this.#reject(this.form.giveUp(), records);
-      this.#takeAgain(records);
+    while (this.#pendingLines.length > 0) {
+      this.#rejectFirstLine(this.parser.discardPending(), records);
+      this.#reparseLines(records);
     }
-    this.form.end?.();
+    this.parser.end?.();
     return records;
   }
 
-  #takeAgain(records: InputRecord[]): void {
-    for (let line = this.#again.pop(); line !== undefined; line = this.#again.pop()) {
-      this.#take(line, records);
+  #reparseLines(records: InputRecord[]): void {
+    for (
+      let line = this.#linesToReparse.pop();
+      line !== undefined;
+      line = this.#linesToReparse.pop()
+    ) {
+      this.#processLine(line, records);
     }
   }
 
-  #take(line: TextLine, records: InputRecord[]): void {
-    const [first = line] = this.#open;
+  #processLine(line: TextLine, records: InputRecord[]): void {
+    const [first = line] = this.#pendingLines;
     if (line.problem !== undefined) {
-      const fault = first === line ? line.problem : this.form.giveUp();
-      this.#open.push(line);
-      this.#reject(fault, records);
+      const fault = first === line ? line.problem : this.parser.discardPending();
+      this.#pendingLines.push(line);
+      this.#rejectFirstLine(fault, records);
       return;
     }
-    const taken = this.form.take(line);
-    if (taken === 'nothing') return;
-    if (taken === 'open' || 'fault' in taken) {
-      this.#open.push(line);
-      if (taken !== 'open') this.#reject(taken.fault, records);
+    const result = this.parser.parseLine(line);
+    if (result === 'nothing') return;
+    if (result === 'open' || 'fault' in result) {
+      this.#pendingLines.push(line);
+      if (result !== 'open') this.#rejectFirstLine(result.fault, records);
       else if (line.endByte - first.endByte > this.maxBytes) {
-        const fault = `${this.form.giveUp()}; it does not end within ${this.maxBytes} bytes`;
-        this.#reject(fault, records);
+        const fault = `${this.parser.discardPending()}; it does not end within ${this.maxBytes} bytes`;
+        this.#rejectFirstLine(fault, records);
       }
       return;
     }
     const { endByte } = line;
-    if ('problem' in taken) {
-      const text = [...this.#open, line].map((one) => one.text + one.lineBreak).join('');
-      records.push({ line: first.number, endByte, problem: taken.problem, text: text.trimEnd() });
+    if ('problem' in result) {
+      const text = [...this.#pendingLines, line].map((one) => one.text + one.lineBreak).join('');
+      records.push({ line: first.number, endByte, problem: result.problem, text: text.trimEnd() });
     } else {
-      records.push({ line: first.number, endByte, value: taken.value, json: taken.json });
-      if (taken.rest !== undefined) this.#again.push({ ...line, text: taken.rest });
+      records.push({ line: first.number, endByte, value: result.value, json: result.json });
+      if (result.rest !== undefined) this.#linesToReparse.push({ ...line, text: result.rest });
     }
-    if (this.#open.length > 0) this.#open = [];
+    if (this.#pendingLines.length > 0) this.#pendingLines = [];
   }
 
   /** Rejects the first pending line, and schedules the other pending lines to be parsed again. */
-  #reject(problem: string, records: InputRecord[]): void {
-    const [first, ...others] = this.#open as [TextLine, ...TextLine[]];
+  #rejectFirstLine(problem: string, records: InputRecord[]): void {
+    const [first, ...others] = this.#pendingLines as [TextLine, ...TextLine[]];
     records.push({ line: first.number, endByte: first.endByte, problem, text: first.text });
-    this.#open = [];
-    for (const line of others.reverse()) this.#again.push(line);
+    this.#pendingLines = [];
+    for (const line of others.reverse()) this.#linesToReparse.push(line);
   }
 }

@@ -2,12 +2,12 @@
 // batches. Commands such as `kvctl import` use these readers through `record-source.ts`.
 
 import { NOT_UTF8 } from './bounded-text.js';
-import { BrokenInput } from './broken-input.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
 import { CsvRows } from './csv-rows.js';
 import type { CsvOptions } from './csv-header.js';
 import { JsonLines } from './json-lines.js';
 import { compactJson, parseJson } from './json-text.js';
-import { LineCutter, type TextLine } from './line-cutter.js';
+import { LineSplitter, type TextLine } from './line-splitter.js';
 import { RecordAssembler, type InputRecord, type RecordBatches } from './record-assembler.js';
 import type { ArraySplitter, RawRecord } from './array-splitter.js';
 
@@ -55,9 +55,9 @@ export async function* readArray(
 
 /** Reads a sequence of JSON values in UTF-8. */
 export async function* readJsonLines(chunks: AsyncIterable<Uint8Array>): RecordBatches {
-  const records = new RecordAssembler(new JsonLines());
-  for await (const lines of linesOf(chunks)) yield records.push(lines);
-  yield records.end();
+  const assembler = new RecordAssembler(new JsonLines());
+  for await (const lines of readLines(chunks)) yield assembler.push(lines);
+  yield assembler.end();
 }
 
 /**
@@ -69,12 +69,12 @@ export async function* readCsv(
   chunks: AsyncIterable<Uint8Array>,
   options: CsvOptions & { readonly isUtf8: boolean },
 ): RecordBatches {
-  const records = new RecordAssembler(new CsvRows(options));
-  for await (const lines of linesOf(chunks)) {
-    if (!options.isUtf8) refuseOtherEncodings(lines);
-    yield records.push(lines);
+  const assembler = new RecordAssembler(new CsvRows(options));
+  for await (const lines of readLines(chunks)) {
+    if (!options.isUtf8) requireUtf8Lines(lines);
+    yield assembler.push(lines);
   }
-  yield records.end();
+  yield assembler.end();
 }
 
 /**
@@ -82,20 +82,20 @@ export async function* readCsv(
  * UTF-8.
  */
 export async function checkUtf8(chunks: AsyncIterable<Uint8Array>): Promise<void> {
-  for await (const lines of linesOf(chunks)) refuseOtherEncodings(lines);
+  for await (const lines of readLines(chunks)) requireUtf8Lines(lines);
 }
 
-async function* linesOf(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<readonly TextLine[]> {
-  const cutter = new LineCutter();
-  for await (const chunk of chunks) yield cutter.push(chunk);
-  yield cutter.end();
+async function* readLines(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<readonly TextLine[]> {
+  const splitter = new LineSplitter();
+  for await (const chunk of chunks) yield splitter.push(chunk);
+  yield splitter.end();
 }
 
-function refuseOtherEncodings(lines: readonly TextLine[]): void {
-  const other = lines.find(({ problem }) => problem === NOT_UTF8);
-  if (other === undefined) return;
-  throw new BrokenInput(
-    `line ${other.number} ${NOT_UTF8}`,
+function requireUtf8Lines(lines: readonly TextLine[]): void {
+  const invalidLine = lines.find(({ problem }) => problem === NOT_UTF8);
+  if (invalidLine === undefined) return;
+  throw new UnreadableInputError(
+    `line ${invalidLine.number} ${NOT_UTF8}`,
     'If the file is UTF-8 and only some lines are damaged, --encoding utf-8 rejects those and stores the others.',
   );
 }

@@ -4,8 +4,8 @@
 
 import { createReadStream } from 'node:fs';
 import { ArraySplitter } from './array-splitter.js';
-import { BrokenInput } from './broken-input.js';
-import { foreignStoreOf, readForeign, type ForeignStore } from './foreign-export.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
+import { detectForeignStore, readForeignExport, type ForeignStore } from './foreign-export.js';
 import type { Input } from './input.js';
 import {
   checkUtf8,
@@ -39,7 +39,7 @@ export interface RecordSource {
    * Whether each record's `endByte` is an offset in the file. False if the file was converted from
    * another encoding.
    */
-  readonly hasPlaces: boolean;
+  readonly hasFileOffsets: boolean;
 }
 
 /**
@@ -59,15 +59,15 @@ export async function openRecords(
   const { encoding, separator, from, fields } = options;
   const text = await openText(input.chunks, encoding);
   const { chunks, start, isDecoded } = text;
-  const source = (batches: RecordBatches) => ({ batches, hasPlaces: !isDecoded });
-  if (from !== undefined) return source(readForeign(from, text, note));
-  if (options.format === undefined && separator === undefined) refuseForeign(start);
+  const toSource = (batches: RecordBatches) => ({ batches, hasFileOffsets: !isDecoded });
+  if (from !== undefined) return toSource(readForeignExport(from, text, note));
+  if (options.format === undefined && separator === undefined) rejectForeignExport(start);
   const format =
     options.format ?? (separator === undefined ? detectFormat(input.path, start) : 'csv');
-  if (format !== 'csv') return source(readJson(text, format === 'json'));
+  if (format !== 'csv') return toSource(readJson(text, format === 'json'));
   const isUtf8 = isDecoded || encoding !== undefined;
   if (!isUtf8 && input.stats !== undefined) await checkUtf8(createReadStream(input.path));
-  return source(readCsv(chunks, { fields, separator, isUtf8, note }));
+  return toSource(readCsv(chunks, { fields, separator, isUtf8, note }));
 }
 
 /** Reads JSON values, either as the elements of one array or as a sequence. */
@@ -75,7 +75,8 @@ export function readJson({ start, chunks, isDecoded }: TextInput, isArray: boole
   if (isArray) return readArray(chunks, new ArraySplitter({ isDecoded }));
   // Values with no line breaks between them form a single line, which may be too long to buffer.
   // Such input is split by counting brackets instead.
-  const isOneLine = start.length >= LONG_LINE && !/[\r\n]/.test(Buffer.from(start).toString());
+  const isOneLine =
+    start.length >= LONG_LINE_BYTES && !/[\r\n]/.test(Buffer.from(start).toString());
   return isOneLine
     ? readArray(chunks, new ArraySplitter({ isDecoded, isBare: true }))
     : readJsonLines(chunks);
@@ -84,14 +85,14 @@ export function readJson({ start, chunks, isDecoded }: TextInput, isArray: boole
 /**
  * Input that has no line break within at least this many leading bytes is treated as a single line.
  */
-const LONG_LINE = 32 * 1024;
+const LONG_LINE_BYTES = 32 * 1024;
 
 /** Throws if the input looks like an etcd or Consul export, which needs `--from` to be decoded. */
-function refuseForeign(start: Uint8Array): void {
-  const store = foreignStoreOf(start);
+function rejectForeignExport(start: Uint8Array): void {
+  const store = detectForeignStore(start);
   if (store === undefined) return;
   const format = store === 'etcd' ? 'jsonl' : 'json';
-  throw new BrokenInput(
+  throw new UnreadableInputError(
     `this looks like an export of ${store}, whose values are encoded`,
     `Give --from ${store} to decode them, or --format ${format} to store them as they are.`,
   );

@@ -2,9 +2,9 @@
 // binary files with advice on how to proceed.
 
 import { isUtf8 } from 'node:buffer';
-import { latin1Of } from '../../src/core/bytes.js';
-import { BrokenInput } from './broken-input.js';
-import { unlessFails } from '../process/system.js';
+import { toLatin1 } from '../../src/core/bytes.js';
+import { UnreadableInputError } from './unreadable-input-error.js';
+import { tryOrUndefined } from '../process/system.js';
 
 /** The text of an input, converted to UTF-8. */
 export interface TextInput {
@@ -19,7 +19,7 @@ export interface TextInput {
 }
 
 /** Enough bytes to detect a byte order mark or UTF-16. */
-const FEWEST_BYTES = 4;
+const MIN_DETECTION_BYTES = 4;
 
 /**
  * Converts the input from `encoding` to UTF-8. If `encoding` is undefined, UTF-16 is detected by
@@ -30,69 +30,70 @@ export async function openText(
   chunks: AsyncIterable<Uint8Array>,
   encoding: string | undefined,
 ): Promise<TextInput> {
-  const input = await peek(chunks, FEWEST_BYTES);
-  refuseArchive(input.start);
-  const known = encoding ?? encodingOf(input.start);
-  if (known === 'utf-8') {
-    refuseBinary(input.start);
+  const input = await peek(chunks, MIN_DETECTION_BYTES);
+  rejectArchive(input.start);
+  const sourceEncoding = encoding ?? detectEncoding(input.start);
+  if (sourceEncoding === 'utf-8') {
+    rejectBinary(input.start);
     return { ...input, isDecoded: false };
   }
-  return { ...(await peek(decoded(input.chunks, known), 1)), isDecoded: true };
+  return { ...(await peek(convertToUtf8(input.chunks, sourceEncoding), 1)), isDecoded: true };
 }
 
 /**
  * Decodes an entire file in UTF-8 or UTF-16. Throws {@link UnreadableInputError} for anything else.
  */
 export function decodeFile(bytes: Uint8Array): string {
-  const encoding = encodingOf(bytes);
+  const encoding = detectEncoding(bytes);
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
-    const lines = latin1Of(bytes).split('\n');
-    const at = lines.findIndex((line) => !isUtf8(Buffer.from(line, 'latin1')));
-    const line = Math.max(at, 0) + 1;
-    throw new BrokenInput(`line ${line} is not ${encoding}`, 'Save the file as UTF-8.');
+    const lines = toLatin1(bytes).split('\n');
+    const index = lines.findIndex((line) => !isUtf8(Buffer.from(line, 'latin1')));
+    const line = Math.max(index, 0) + 1;
+    throw new UnreadableInputError(`line ${line} is not ${encoding}`, 'Save the file as UTF-8.');
   }
 }
 
 /** Returns the standard name of an encoding, or undefined if `TextDecoder` does not support it. */
-export function encodingName(label: string): string | undefined {
-  return unlessFails(() => new TextDecoder(label).encoding);
+export function normalizeEncodingName(label: string): string | undefined {
+  return tryOrUndefined(() => new TextDecoder(label).encoding);
 }
 
-function encodingOf(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
+function detectEncoding(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
   if (start[0] === 0xff && start[1] === 0xfe) return 'utf-16le';
   if (start[0] === 0xfe && start[1] === 0xff) return 'utf-16be';
   // There is no byte order mark. In UTF-16, each ASCII character has a zero byte, which comes
   // second in little-endian order and first in big-endian order. Check the first line feed for it.
   const lineFeed = start.indexOf(LF);
   const line = lineFeed === -1 ? start : start.subarray(0, lineFeed);
-  if (!line.some((byte) => byte < FIRST_IN_TEXT)) return 'utf-8';
+  if (!line.some((byte) => byte < MIN_TEXT_BYTE)) return 'utf-8';
   if (lineFeed !== -1) {
     if (lineFeed % 2 === 0 && start[lineFeed + 1] === 0) return 'utf-16le';
     return lineFeed % 2 === 1 && start[lineFeed - 1] === 0 ? 'utf-16be' : 'utf-8';
   }
   // There is no line feed. Assume UTF-16 if all zero bytes are at odd offsets, or all at even ones,
   // and they make up at least a quarter of the bytes.
-  const zerosAt = (side: number) => line.filter((byte, at) => byte === 0 && at % 2 === side).length;
-  const [even, odd] = [zerosAt(0), zerosAt(1)];
+  const countZeros = (parity: number) =>
+    line.filter((byte, index) => byte === 0 && index % 2 === parity).length;
+  const [even, odd] = [countZeros(0), countZeros(1)];
   if (even === 0 && odd * 4 >= line.length) return 'utf-16le';
   return odd === 0 && even * 4 >= line.length ? 'utf-16be' : 'utf-8';
 }
 
 const LF = 0x0a;
 /** The tab character. Lower bytes do not occur in UTF-8 text, but are common in UTF-16. */
-const FIRST_IN_TEXT = 0x09;
+const MIN_TEXT_BYTE = 0x09;
 
-function refuseArchive(start: Uint8Array): void {
+function rejectArchive(start: Uint8Array): void {
   if (start[0] === 0x1f && start[1] === 0x8b) {
-    throw new BrokenInput(
+    throw new UnreadableInputError(
       'the input is compressed with gzip',
       'Unpack it first: gunzip -c FILE | kvctl import',
     );
   }
   if (Buffer.from(start.subarray(0, 4)).toString('latin1') === 'PK\u0003\u0004') {
-    throw new BrokenInput(
+    throw new UnreadableInputError(
       'the input is binary: a ZIP archive, or a spreadsheet as .xlsx or .ods',
       'Save the sheet as "CSV UTF-8" and import that.',
     );
@@ -103,12 +104,12 @@ function refuseArchive(start: Uint8Array): void {
  * Throws if the input contains a NUL byte and its first line is not plain UTF-8 text. A NUL on a
  * later line is not enough, because an exported value may contain one.
  */
-function refuseBinary(start: Uint8Array): void {
+function rejectBinary(start: Uint8Array): void {
   if (!start.includes(0)) return;
   const lineFeed = start.indexOf(LF);
   const line = lineFeed === -1 ? start : start.subarray(0, lineFeed);
   if (line.includes(0) || !isUtf8(line)) {
-    throw new BrokenInput(
+    throw new UnreadableInputError(
       'the input is binary, not text',
       'If it is text in another encoding, name that with --encoding.',
     );
@@ -118,7 +119,7 @@ function refuseBinary(start: Uint8Array): void {
 /**
  * Yields `chunks` converted from `encoding` to UTF-8. It counts lines only for the error message.
  */
-async function* decoded(
+async function* convertToUtf8(
   chunks: AsyncIterable<Uint8Array>,
   encoding: string,
 ): AsyncGenerator<Uint8Array> {
@@ -128,12 +129,13 @@ async function* decoded(
     try {
       const text =
         encoding === 'windows-1252'
-          ? windows1252(chunk ?? new Uint8Array())
+          ? decodeWindows1252(chunk ?? new Uint8Array())
           : decoder.decode(chunk, { stream: chunk !== undefined });
-      for (let at = text.indexOf('\n'); at !== -1; at = text.indexOf('\n', at + 1)) line++;
+      for (let index = text.indexOf('\n'); index !== -1; index = text.indexOf('\n', index + 1))
+        line++;
       return Buffer.from(text, 'utf8');
     } catch {
-      throw new BrokenInput(
+      throw new UnreadableInputError(
         `the text is not ${encoding}, from about line ${line} on`,
         'Name the right encoding with --encoding.',
       );
@@ -148,13 +150,13 @@ async function* decoded(
  * 0x9f are control characters. This function maps those bytes to their Windows characters, such as
  * the euro sign, quotation marks and dashes.
  */
-function windows1252(bytes: Uint8Array): string {
-  return latin1Of(bytes).replaceAll(/[\u0080-\u009f]/g, (control) =>
-    FROM_0X80.charAt(control.charCodeAt(0) - 0x80),
+function decodeWindows1252(bytes: Uint8Array): string {
+  return toLatin1(bytes).replaceAll(/[\u0080-\u009f]/g, (control) =>
+    WINDOWS_1252_FROM_0X80.charAt(control.charCodeAt(0) - 0x80),
   );
 }
 
-const FROM_0X80 = '€\u0081‚ƒ„…†‡ˆ‰Š‹Œ\u008dŽ\u008f\u0090‘’“”•–—˜™š›œ\u009džŸ';
+const WINDOWS_1252_FROM_0X80 = '€\u0081‚ƒ„…†‡ˆ‰Š‹Œ\u008dŽ\u008f\u0090‘’“”•–—˜™š›œ\u009džŸ';
 
 /**
  * Reads ahead until it has `minBytes` bytes or the input ends, and returns them as `start`. The
@@ -162,11 +164,11 @@ const FROM_0X80 = '€\u0081‚ƒ„…†‡ˆ‰Š‹Œ\u008dŽ\u008f\u0090‘
  */
 async function peek(
   chunks: AsyncIterable<Uint8Array>,
-  atLeast: number,
+  minBytes: number,
 ): Promise<{ readonly start: Uint8Array; readonly chunks: AsyncIterable<Uint8Array> }> {
   const rest = chunks[Symbol.asyncIterator]();
   let start: Uint8Array = new Uint8Array();
-  while (start.length < atLeast) {
+  while (start.length < minBytes) {
     const next = await rest.next();
     if (next.done === true) break;
     start = start.length === 0 ? next.value : Buffer.concat([start, next.value]);

@@ -21,7 +21,7 @@ export async function withKv<T>(
   const { bytesCodec, connect } = await import('../../src/index.js');
   const kv = await connect({
     endpoints,
-    identity: settings.identity?.given ?? '',
+    identity: settings.identity?.pathOrPem ?? '',
     timeoutMs,
     connectTimeoutMs: timeoutMs,
     codec: bytesCodec,

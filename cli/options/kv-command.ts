@@ -1,5 +1,5 @@
 import { Command, Option } from 'commander';
-import { countArgument, settingsOf, type Settings } from './settings.js';
+import { countArgument, resolveSettings, type Settings } from './settings.js';
 
 /**
  * The base class of kvctl's commands. It extends commander's `Command` with chainable shorthands
@@ -17,13 +17,18 @@ export class KvCommand extends Command {
   }
 
   /** Adds an option that takes one of `values`. */
-  choice(flags: string, description: string, values: readonly string[], byDefault?: string): this {
-    return this.addOption(new Option(flags, description).choices(values).default(byDefault));
+  choice(
+    flags: string,
+    description: string,
+    values: readonly string[],
+    defaultValue?: string,
+  ): this {
+    return this.addOption(new Option(flags, description).choices(values).default(defaultValue));
   }
 
   /** Adds an option that takes an integer from `min` to `max`. */
-  count(flags: string, description: string, min: number, max: number, byDefault?: number): this {
-    return this.option(flags, description, countArgument(min, max), byDefault);
+  count(flags: string, description: string, min: number, max: number, defaultValue?: number): this {
+    return this.option(flags, description, countArgument(min, max), defaultValue);
   }
 
   /**
@@ -31,6 +36,6 @@ export class KvCommand extends Command {
    * first, followed by the arguments and the command's own options.
    */
   run(action: (settings: Settings, ...args: never[]) => Promise<void>): this {
-    return this.action((...args) => action(settingsOf(this), ...(args as never[])));
+    return this.action((...args) => action(resolveSettings(this), ...(args as never[])));
   }
 }

@@ -2,13 +2,13 @@
 // instead where the command supports one.
 
 import type { Command } from 'commander';
-import { refuseUrl } from '../../src/node/paths.js';
+import { checkLocalPath } from '../../src/node/paths.js';
 
 /** Matches the placeholders, such as `<file>`, that mark an argument or option as taking a path. */
-const PLACEHOLDER = /(?:^|[<[])(?:file|folder|path)(?:$|[>\]])/i;
+const PATH_PLACEHOLDER = /(?:^|[<[])(?:file|folder|path)(?:$|[>\]])/i;
 
 /** An example for each command that can use a pipe instead of a file, by command name. */
-const WITH_PIPE: Readonly<Record<string, string>> = {
+const PIPE_EXAMPLES: Readonly<Record<string, string>> = {
   backup: 'kvctl backup - | aws s3 cp - URL',
   export: 'kvctl export - | aws s3 cp - URL',
   restore: 'aws s3 cp URL - | kvctl restore -',
@@ -24,19 +24,19 @@ const WITH_PIPE: Readonly<Record<string, string>> = {
  * hook, so that no command can omit the check.
  */
 export function refuseUrlsAsPaths(_program: Command, command: Command): void {
-  const pipe = WITH_PIPE[command.name()];
+  const pipe = PIPE_EXAMPLES[command.name()];
   const advice = pipe && `Give a path on this machine, or use a pipe: \`${pipe}\`.`;
-  for (const [at, argument] of command.registeredArguments.entries()) {
-    if (PLACEHOLDER.test(argument.name()))
-      refuseUrl(argument.name(), command.args[at] ?? '', advice);
+  for (const [index, argument] of command.registeredArguments.entries()) {
+    if (PATH_PLACEHOLDER.test(argument.name()))
+      checkLocalPath(argument.name(), command.args[index] ?? '', advice);
   }
   for (let owner: Command | null = command; owner !== null; owner = owner.parent) {
     for (const option of owner.options) {
       const { flags, long = flags } = option;
       const value: unknown = owner.getOptionValue(option.attributeName());
       // The global --identity is checked where it is opened, since many commands ignore it.
-      if (long !== '--identity' && PLACEHOLDER.test(flags) && typeof value === 'string')
-        refuseUrl(long, value, long === '--file' ? advice : undefined);
+      if (long !== '--identity' && PATH_PLACEHOLDER.test(flags) && typeof value === 'string')
+        checkLocalPath(long, value, long === '--file' ? advice : undefined);
     }
   }
 }

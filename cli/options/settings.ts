@@ -10,10 +10,10 @@ import { hexToBytes } from '../output/byte-text.js';
 import { formatDuration, parseDurationMs } from '../output/format.js';
 import { usageError } from '../output/failure.js';
 import { note, OUTPUT_FORMATS, type OutputFormat } from '../output/output.js';
-import { encodingName } from '../input/text-encoding.js';
+import { normalizeEncodingName } from '../input/text-encoding.js';
 import type { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import type { UnaryClient } from '../../src/wire/client/unary-client.js';
-import { endpointsOf } from '../../src/wire/tls/identity.js';
+import { parseMemberEndpoints } from '../../src/wire/tls/identity.js';
 import type { TraceApi } from '../../src/client/options.js';
 import { openIdentityFile } from '../../src/node/identity-file.js';
 
@@ -40,12 +40,12 @@ export interface Settings {
    * Returns a connection that stays open between calls. Set by `kvctl ui`, which polls the nodes
    * continuously.
    */
-  readonly kept?: (endpoint: string, timeoutMs: number) => UnaryClient;
+  readonly getPooledClient?: (endpoint: string, timeoutMs: number) => UnaryClient;
   /**
    * Called for each member that is omitted from a report because its query failed. The default
    * prints a warning on stderr.
    */
-  readonly onLeftOut?: (id: string, reason: string) => void;
+  readonly onMemberOmitted?: (id: string, reason: string) => void;
   /**
    * Set by `kvctl trace`. `show` prints the trace, and is called after the requests have finished.
    */
@@ -72,7 +72,7 @@ export function addGlobalOptions(program: Command): Command {
     .addOption(
       new Option('--consistency <level>', 'consistency level (default: QUORUM)')
         .choices(CONSISTENCY_LEVELS)
-        .argParser(levelArgument),
+        .argParser(consistencyArgument),
     )
     .addOption(
       new Option(
@@ -90,7 +90,7 @@ export function addGlobalOptions(program: Command): Command {
  * Builds the settings from the parsed command line. It opens the identity file, if one is given.
  * Unless the user has set the endpoints, the nodes listed in that file replace the default ones.
  */
-export function settingsOf(command: Command): Settings {
+export function resolveSettings(command: Command): Settings {
   const options = command.optsWithGlobals<
     Pick<Settings, 'consistency' | 'output' | 'zone' | 'tracing'> & {
       endpoints: string;
@@ -99,10 +99,12 @@ export function settingsOf(command: Command): Settings {
     }
   >();
   const identity = options.identity ? openIdentity(options.identity) : undefined;
-  const exposed = identity?.exposedFile();
-  if (exposed !== undefined) note(`warning: other users can read the private key in ${exposed}`);
+  const exposedKeyFile = identity?.findExposedKeyFile();
+  if (exposedKeyFile !== undefined)
+    note(`warning: other users can read the private key in ${exposedKeyFile}`);
   const isDefault = (name: string) => command.getOptionValueSourceWithGlobals(name) === 'default';
-  const members = isDefault('endpoints') && identity ? endpointsOf(identity.identity) : undefined;
+  const members =
+    isDefault('endpoints') && identity ? parseMemberEndpoints(identity.identity) : undefined;
   return {
     endpoints: parseEndpoints(members ?? options.endpoints),
     identity,
@@ -115,10 +117,11 @@ export function settingsOf(command: Command): Settings {
   };
 }
 
-export const openIdentity = (given: string): IdentitySource => openIdentityFile(given, usageError);
+export const openIdentity = (nameOrPath: string): IdentitySource =>
+  openIdentityFile(nameOrPath, usageError);
 
 /** Returns only the output format, for commands that must work even if --identity is invalid. */
-export function outputOf(command: Command): OutputFormat {
+export function outputFormatOf(command: Command): OutputFormat {
   return command.optsWithGlobals<{ output?: OutputFormat }>().output ?? 'table';
 }
 
@@ -157,7 +160,7 @@ export const encodingOption = (): Option =>
     '--encoding <name>',
     'input encoding, such as windows-1252, utf-16le or shift_jis (default: UTF-8, or UTF-16 if detected)',
   ).argParser((text) => {
-    const name = encodingName(text);
+    const name = normalizeEncodingName(text);
     if (name !== undefined) return name;
     throw new InvalidArgumentError('It must be an encoding that TextDecoder of Node.js knows.');
   });
@@ -169,7 +172,7 @@ export const keyHexOption = (): Option =>
  * Returns a parser for a duration within the given bounds, which it converts to milliseconds.
  * `rule` completes the error message "It must be ...".
  */
-export function durationBetween(minMs: number, maxMs: number, rule: string) {
+export function createDurationParser(minMs: number, maxMs: number, rule: string) {
   return (text: string): number => {
     const durationMs = parseDurationMs(text) ?? 0;
     if (durationMs >= minMs && durationMs <= maxMs) return durationMs;
@@ -177,7 +180,7 @@ export function durationBetween(minMs: number, maxMs: number, rule: string) {
   };
 }
 
-export const durationArgument = durationBetween(
+export const durationArgument = createDurationParser(
   1,
   Infinity,
   'a positive duration with a unit: 500ms, 5s, 1m',
@@ -199,7 +202,7 @@ export function parseTtlMs(text: string): number | undefined {
 
 export const TTL_RULE = `a duration of 1ms to ${MAX_TTL_MS / 86_400_000}d with its unit, as in 500ms, 30s, 12h or 7d`;
 
-export const ttlArgument = durationBetween(1, MAX_TTL_MS, TTL_RULE);
+export const ttlArgument = createDurationParser(1, MAX_TTL_MS, TTL_RULE);
 
 export const graceOption = (): Option =>
   durationOption(
@@ -208,10 +211,10 @@ export const graceOption = (): Option =>
     '5s',
   );
 
-export function durationOption(name: string, description: string, byDefault: string): Option {
+export function durationOption(name: string, description: string, defaultValue: string): Option {
   return new Option(`${name} <duration>`, description)
     .argParser(durationArgument)
-    .default(durationArgument(byDefault), byDefault);
+    .default(durationArgument(defaultValue), defaultValue);
 }
 
 /** Returns a parser for an integer from `min` to `max`. */
@@ -229,7 +232,7 @@ function timeoutArgument(text: string): number {
   throw new InvalidArgumentError(`The limit is ${formatDuration(MAX_TIMEOUT_MS)}.`);
 }
 
-function levelArgument(text: string): Consistency {
+function consistencyArgument(text: string): Consistency {
   const level = CONSISTENCY_LEVELS.find((known) => known === text.toUpperCase());
   if (level !== undefined) return level;
   throw new InvalidArgumentError(`Allowed choices are ${CONSISTENCY_LEVELS.join(', ')}.`);
@@ -239,6 +242,6 @@ function levelArgument(text: string): Consistency {
  * Parses a comma-separated list. If the option is repeated, commander passes the previous items as
  * `previous`.
  */
-export function listArgument(text: string, earlier: string[] = []): string[] {
-  return [...earlier, ...text.split(',').map((id) => id.trim())];
+export function listArgument(text: string, previous: string[] = []): string[] {
+  return [...previous, ...text.split(',').map((id) => id.trim())];
 }

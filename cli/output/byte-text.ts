@@ -2,13 +2,13 @@
 // reads: JSON, hexadecimal, and text that is safe to show on a terminal.
 
 import { isUtf8 } from 'node:buffer';
-import { bufferOf } from '../../src/core/bytes.js';
+import { asBuffer } from '../../src/core/bytes.js';
 
 /** Bytes in JSON: a string if they are UTF-8, else `{"base64": ...}`. The mapping is one to one. */
 export type BytesJson = string | { readonly base64: string };
 
 export function bytesToJson(bytes: Uint8Array): BytesJson {
-  const buffer = bufferOf(bytes);
+  const buffer = asBuffer(bytes);
   return isUtf8(buffer) ? buffer.toString('utf8') : { base64: buffer.toString('base64') };
 }
 
@@ -33,7 +33,7 @@ export function jsonToBytes(value: unknown): Uint8Array | undefined {
  * hexadecimal digits.
  */
 export function bytesToDisplay(bytes: Uint8Array): string {
-  const buffer = bufferOf(bytes);
+  const buffer = asBuffer(bytes);
   return isUtf8(buffer) ? printable(buffer.toString('utf8')) : `0x${buffer.toString('hex')}`;
 }
 
@@ -56,11 +56,11 @@ export function printable(text: string): string {
     // oxlint-disable-next-line no-control-regex
     /[\u0000-\u001f\u007f-\u009f\u2028\u2029\u202a-\u202e\u2066-\u2069]/g,
     (character) =>
-      NAMED[character] ?? `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
+      SHORT_ESCAPES[character] ?? `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
   );
 }
 
 /** Half of a surrogate pair, which JavaScript strings may contain and UTF-8 may not. */
 const LONE_SURROGATE = /\p{Surrogate}/u;
 
-const NAMED: Record<string, string> = { '\n': '\\n', '\r': '\\r', '\t': '\\t' };
+const SHORT_ESCAPES: Record<string, string> = { '\n': '\\n', '\r': '\\r', '\t': '\\t' };

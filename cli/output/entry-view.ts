@@ -12,27 +12,27 @@ export function entryView(entry: Entry<Uint8Array | undefined>) {
   return {
     key: bytesToJson(key),
     value: value && bytesToJson(value),
-    ...timesView(entry),
+    ...versionAndTimesView(entry),
     receipt: receipt && receiptView(receipt),
   };
 }
 
 /** Returns the version, write time and expiry time, which the views of entries and writes share. */
-export function timesView({ version, expiresAtMs }: Entry<unknown> | Written) {
-  const expiresAt = expiresAtMs === undefined ? undefined : isoTime(expiresAtMs);
+export function versionAndTimesView({ version, expiresAtMs }: Entry<unknown> | Written) {
+  const expiresAt = expiresAtMs === undefined ? undefined : formatIsoTime(expiresAtMs);
   return { version: formatVersion(version), writtenAt: writtenAt(version), expiresAt };
 }
 
 /** Formats the time of a write, according to the writer's clock. */
 export function writtenAt(version: Version): string {
-  return isoTime(version.wallMs);
+  return formatIsoTime(version.wallMs);
 }
 
 /**
  * Formats a Unix time in milliseconds as ISO 8601, or as a plain number if it is beyond the range
  * of `Date`.
  */
-export function isoTime(wallMs: number): string {
+export function formatIsoTime(wallMs: number): string {
   const date = new Date(wallMs);
   return Number.isNaN(date.getTime()) ? `${wallMs} ms` : date.toISOString();
 }

@@ -5,7 +5,11 @@ import { getSystemErrorMap } from 'node:util';
 import { KvError, type ErrorCode } from '../../src/core/errors.js';
 import type { Receipt } from '../../src/core/quorums/receipt.js';
 import { formatVersion } from '../../src/core/records/version.js';
-import { describeHandles, HANDLES_ADVICE, isOutOfHandles } from '../../src/io/file-handles.js';
+import {
+  describeHandleExhaustion,
+  HANDLE_LIMIT_ADVICE,
+  isOutOfHandles,
+} from '../../src/io/file-handles.js';
 import { printable } from './byte-text.js';
 
 /** Exit codes. Scripts depend on these numbers, so they never change. */
@@ -13,28 +17,28 @@ export const EXIT = {
   ok: 0,
   error: 1,
   usage: 2,
-  notFound: 3,
+  notFoundError: 3,
   conflict: 4,
-  unavailable: 5,
+  unavailableError: 5,
   timedOut: 6,
   /** Access was denied, or the node belongs to another cluster or runs an incompatible release. */
   refusedIdentity: 7,
   /** The replicas of a key differ. */
-  differs: 8,
+  replicasDifferError: 8,
   /** A lock or a leadership was lost while the command still needed it. */
   lost: 9,
   /** By convention 128 + 2: ended by SIGINT. */
   interrupted: 130,
 } as const;
 
-const BY_CODE: Partial<Record<ErrorCode, number>> = {
+const EXIT_CODE_BY_ERROR_CODE: Partial<Record<ErrorCode, number>> = {
   INVALID_ARGUMENT: EXIT.usage,
-  NO_QUORUM: EXIT.unavailable,
-  UNAVAILABLE: EXIT.unavailable,
-  OVERLOADED: EXIT.unavailable,
-  QUARANTINED: EXIT.unavailable,
-  DISK_FULL: EXIT.unavailable,
-  STALE: EXIT.unavailable,
+  NO_QUORUM: EXIT.unavailableError,
+  UNAVAILABLE: EXIT.unavailableError,
+  OVERLOADED: EXIT.unavailableError,
+  QUARANTINED: EXIT.unavailableError,
+  DISK_FULL: EXIT.unavailableError,
+  STALE: EXIT.unavailableError,
   TIMED_OUT: EXIT.timedOut,
   WRONG_CLUSTER: EXIT.refusedIdentity,
   INCOMPATIBLE: EXIT.refusedIdentity,
@@ -67,27 +71,27 @@ export function usageError(message: string, advice = 'See --help.'): CommandFail
 }
 
 /** Creates an error with the general exit code 1, for a command that refuses to proceed. */
-export function refusal(code: string, message: string, advice = ''): CommandFailure {
+export function refusalError(code: string, message: string, advice = ''): CommandFailure {
   return new CommandFailure(EXIT.error, code, message, advice);
 }
 
-export function notFound(message: string, advice = ''): CommandFailure {
-  return new CommandFailure(EXIT.notFound, 'NOT_FOUND', message, advice);
+export function notFoundError(message: string, advice = ''): CommandFailure {
+  return new CommandFailure(EXIT.notFoundError, 'NOT_FOUND', message, advice);
 }
 
 /** Creates the error for a required node that is not responding or not serving requests. */
-export function unavailable(message: string, advice: string): CommandFailure {
-  return new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);
+export function unavailableError(message: string, advice: string): CommandFailure {
+  return new CommandFailure(EXIT.unavailableError, 'UNAVAILABLE', message, advice);
 }
 
 /** Creates the error for replicas that hold different data. */
-export function differs(message: string, advice: string): CommandFailure {
-  return new CommandFailure(EXIT.differs, 'DIFFERS', message, advice);
+export function replicasDifferError(message: string, advice: string): CommandFailure {
+  return new CommandFailure(EXIT.replicasDifferError, 'DIFFERS', message, advice);
 }
 
 export function exitCodeOf(error: unknown): number {
   if (error instanceof CommandFailure) return error.exitCode;
-  return (error instanceof KvError && BY_CODE[error.code]) || EXIT.error;
+  return (error instanceof KvError && EXIT_CODE_BY_ERROR_CODE[error.code]) || EXIT.error;
 }
 
 /**
@@ -147,14 +151,15 @@ export function errorView(error: unknown): ErrorView {
     const receipt = error.receipt && receiptView(error.receipt);
     return { code, message, outcome, retryable, advice, node, requestId, receipt };
   }
-  if (error instanceof CommandFailure) return noEffect(error.code, error.message, error.advice);
-  if (isOutOfHandles(error)) return noEffect('EMFILE', describeHandles(), HANDLES_ADVICE);
+  if (error instanceof CommandFailure) return noEffectView(error.code, error.message, error.advice);
+  if (isOutOfHandles(error))
+    return noEffectView('EMFILE', describeHandleExhaustion(), HANDLE_LIMIT_ADVICE);
   if (isSystemError(error)) {
     const { code, message, path, errno = 0 } = error;
     const problem = getSystemErrorMap().get(errno)?.[1];
     const text = path === undefined || problem === undefined ? message : `${path}: ${problem}`;
     const advice = 'Check that the path exists, its permissions, and the free disk space.';
-    return noEffect(code, text, advice);
+    return noEffectView(code, text, advice);
   }
   return {
     code: 'INTERNAL',
@@ -165,7 +170,7 @@ export function errorView(error: unknown): ErrorView {
   };
 }
 
-function noEffect(code: string, message: string, advice: string): ErrorView {
+function noEffectView(code: string, message: string, advice: string): ErrorView {
   return { code, message, outcome: 'none', retryable: false, advice };
 }
 
@@ -173,7 +178,7 @@ function noEffect(code: string, message: string, advice: string): ErrorView {
  * Formats an error as lines of text: what happened, whether it may have taken effect, and what to
  * do.
  */
-export function errorLines(view: ErrorView): string[] {
+export function formatErrorLines(view: ErrorView): string[] {
   const lines = [`error: ${view.message.split('\n').map(printable).join('\n')} [${view.code}]`];
   if (view.outcome === 'unknown') lines.push('  It may have taken effect, or may still do so.');
   if (view.requestId !== undefined)
@@ -181,12 +186,12 @@ export function errorLines(view: ErrorView): string[] {
   // Before retrying, the user needs to know that nothing happened. Errors that are not retryable
   // say so in their advice, where it matters.
   if (view.outcome !== 'unknown' && view.retryable) lines.push('  It had no effect.');
-  for (const replica of view.receipt?.replicas ?? []) lines.push(`  ${replicaLine(replica)}`);
+  for (const replica of view.receipt?.replicas ?? []) lines.push(`  ${formatReplicaLine(replica)}`);
   if (view.advice !== '') lines.push(`  ${view.advice}`);
   return lines;
 }
 
-export function replicaLine(replica: ReceiptView['replicas'][number]): string {
+export function formatReplicaLine(replica: ReceiptView['replicas'][number]): string {
   const version = replica.version === undefined ? '' : `  ${replica.version}`;
   const reason = replica.reason === undefined ? '' : `  (${replica.reason})`;
   return printable(`${replica.node}  ${replica.result}${version}${reason}`);

@@ -20,13 +20,13 @@ export function formatDuration(durationMs: number): string {
   const seconds = Math.round(durationMs / 1_000);
   if (seconds < 60) return `${seconds} s`;
   const minutes = Math.floor(seconds / 60);
-  if (minutes < 60) return inTwo(minutes, 'min', seconds % 60, 's');
+  if (minutes < 60) return formatTwoUnits(minutes, 'min', seconds % 60, 's');
   const hours = Math.floor(minutes / 60);
-  if (hours < 48) return inTwo(hours, 'h', minutes % 60, 'min');
-  return inTwo(Math.floor(hours / 24), 'd', hours % 24, 'h');
+  if (hours < 48) return formatTwoUnits(hours, 'h', minutes % 60, 'min');
+  return formatTwoUnits(Math.floor(hours / 24), 'd', hours % 24, 'h');
 }
 
-function inTwo(amount: number, unit: string, rest: number, restUnit: string): string {
+function formatTwoUnits(amount: number, unit: string, rest: number, restUnit: string): string {
   return rest === 0 ? `${amount} ${unit}` : `${amount} ${unit} ${rest} ${restUnit}`;
 }
 
@@ -62,6 +62,6 @@ export function formatItems(count: number, item: string): string {
   return `${formatCount(count)} ${item}${count === 1 ? '' : 's'}`;
 }
 
-export function perSecondOf(count: number, durationMs: number): number {
+export function computeRatePerSecond(count: number, durationMs: number): number {
   return Math.round((count / Math.max(durationMs, 1)) * 1_000);
 }

@@ -3,13 +3,13 @@
  * it. `entry` returns the text to print for the next element, and `end` returns the text that
  * closes the array. `serialize` converts an element to JSON.
  */
-export function arrayWriter<E>(text: (entry: E) => string) {
+export function createArrayWriter<E>(serialize: (entry: E) => string) {
   let isFirst = true;
   return {
     entry(entry: E) {
-      const before = isFirst ? '[\n' : ',\n';
+      const prefix = isFirst ? '[\n' : ',\n';
       isFirst = false;
-      return before + text(entry);
+      return prefix + serialize(entry);
     },
     end: () => (isFirst ? '[]\n' : '\n]\n'),
   };

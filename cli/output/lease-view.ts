@@ -6,17 +6,21 @@ import type { Entry, Kv } from '../../src/index.js';
 import { formatDuration } from './format.js';
 import { writtenAt } from './entry-view.js';
 import { asKvError } from './failure.js';
-import { objectIn } from '../../src/client/codec.js';
+import { parseJsonFields } from '../../src/client/codec.js';
 
 /**
  * Reads the lock's record at `key`, and returns the waiting message. `label` names the lock or
  * leadership, as in `lock jobs`.
  */
-export async function whyWaiting(kv: Kv<Uint8Array>, key: string, what: string): Promise<string> {
+export async function describeLeaseWait(
+  kv: Kv<Uint8Array>,
+  key: string,
+  label: string,
+): Promise<string> {
   try {
-    return waitingText(what, await kv.getEntry(key), Date.now());
+    return formatWaitingMessage(label, await kv.getEntry(key), Date.now());
   } catch (error) {
-    return `waiting for ${what}; its holder could not be read: ${asKvError(error).message}`;
+    return `waiting for ${label}; its holder could not be read: ${asKvError(error).message}`;
   }
 }
 
@@ -24,20 +28,20 @@ export async function whyWaiting(kv: Kv<Uint8Array>, key: string, what: string):
  * Formats the waiting message. `entry` is the lock's record as the SDK writes it, or undefined if
  * nobody holds the lock.
  */
-export function waitingText(
-  what: string,
+export function formatWaitingMessage(
+  label: string,
   entry: Entry<Uint8Array> | undefined,
   nowMs: number,
 ): string {
-  if (entry === undefined) return `waiting for ${what}`;
-  const { value, ttlMs, token } = leaseOf(entry.value);
+  if (entry === undefined) return `waiting for ${label}`;
+  const { value, ttlMs, token } = parseLease(entry.value);
   // The lock was released, and is being handed to the next waiter in its queue.
-  if (ttlMs === 0) return `waiting for ${what}`;
+  if (ttlMs === 0) return `waiting for ${label}`;
   const by = value === undefined ? '' : ` by ${value}`;
   const since = writtenAt(token ?? entry.version);
   const renewed = formatDuration(Math.max(0, nowMs - entry.version.wallMs));
   const free = ttlMs === undefined ? '' : `, free ${formatDuration(ttlMs)} after its last renewal`;
-  return `waiting for ${what}: held${by} since ${since}, renewed ${renewed} ago${free}`;
+  return `waiting for ${label}: held${by} since ${since}, renewed ${renewed} ago${free}`;
 }
 
 /**
@@ -45,8 +49,8 @@ export function waitingText(
  * is the fencing token, a version that dates the acquisition. Users can store any value at a lock's
  * key, so every field may be missing.
  */
-function leaseOf(bytes: Uint8Array) {
-  const { value, ttlMs, token } = objectIn<Record<string, unknown>>(bytes);
+function parseLease(bytes: Uint8Array) {
+  const { value, ttlMs, token } = parseJsonFields<Record<string, unknown>>(bytes);
   return {
     value: typeof value === 'string' ? value : undefined,
     ttlMs: typeof ttlMs === 'number' ? ttlMs : undefined,

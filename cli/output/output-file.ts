@@ -4,7 +4,7 @@ import { usageError } from './failure.js';
 /**
  * The permissions of new files. Only the owner may read them, because they contain stored values.
  */
-export const PRIVATE = 0o600;
+export const PRIVATE_FILE_MODE = 0o600;
 
 /**
  * A file that kvctl writes atomically, such as an export. It is written under a temporary name,
@@ -17,25 +17,25 @@ export class OutputFile {
   private constructor(
     private readonly path: string,
     /** The file's path until it is committed. Undefined for pipes and devices. */
-    private readonly part: string | undefined,
+    private readonly tempPath: string | undefined,
     private readonly handle: FileHandle,
   ) {}
 
   /** Throws the system's error if the file cannot be created. */
   static async open(path: string): Promise<OutputFile> {
     // For a symbolic link, the file that it points to is replaced, and not the link.
-    const place = await realpath(path).catch(() => path);
-    const there = await stat(place).catch(() => undefined);
-    if (there?.isDirectory() === true) throw usageError(`${path} is a directory, not a file`);
-    const isOrdinary = there === undefined || there.isFile();
-    const part = isOrdinary ? `${place}.${process.pid}.part` : undefined;
-    const handle = await open(part ?? place, 'w', PRIVATE);
-    if (part !== undefined && there !== undefined) {
+    const targetPath = await realpath(path).catch(() => path);
+    const existing = await stat(targetPath).catch(() => undefined);
+    if (existing?.isDirectory() === true) throw usageError(`${path} is a directory, not a file`);
+    const isRegularFile = existing === undefined || existing.isFile();
+    const tempPath = isRegularFile ? `${targetPath}.${process.pid}.part` : undefined;
+    const handle = await open(tempPath ?? targetPath, 'w', PRIVATE_FILE_MODE);
+    if (tempPath !== undefined && existing !== undefined) {
       // Only root may change the owner. For other users, the new file belongs to the current user.
-      await handle.chown(there.uid, there.gid).catch(() => undefined);
-      await handle.chmod(there.mode & 0o777);
+      await handle.chown(existing.uid, existing.gid).catch(() => undefined);
+      await handle.chmod(existing.mode & 0o777);
     }
-    return new OutputFile(place, part, handle);
+    return new OutputFile(targetPath, tempPath, handle);
   }
 
   /** Atomically creates or replaces the file at `path` with `text`. */
@@ -55,14 +55,14 @@ export class OutputFile {
   }
 
   async commit(): Promise<void> {
-    if (this.part !== undefined) await this.handle.sync();
+    if (this.tempPath !== undefined) await this.handle.sync();
     await this.handle.close();
-    if (this.part !== undefined) await rename(this.part, this.path);
+    if (this.tempPath !== undefined) await rename(this.tempPath, this.path);
   }
 
   /** Closes and deletes the temporary file, leaving any existing file unchanged. */
   async abandon(): Promise<void> {
     await this.handle.close().catch(() => undefined);
-    if (this.part !== undefined) await rm(this.part, { force: true });
+    if (this.tempPath !== undefined) await rm(this.tempPath, { force: true });
   }
 }

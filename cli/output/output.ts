@@ -29,7 +29,7 @@ export function writeData(data: string | Uint8Array): Promise<unknown> | undefin
 }
 
 /** Resolves once all data is written. Node.js writes to pipes asynchronously. */
-export function dataFlushed(): Promise<void> {
+export function flushStdout(): Promise<void> {
   return new Promise((resolve) => {
     process.stdout.write('', () => resolve());
   });
@@ -46,7 +46,7 @@ export function isJson(format: string | undefined): format is 'json' | 'jsonl' {
 
 /** Prints `view` if the format is `json` or `jsonl`, and `text` otherwise. */
 export async function printView(format: Format, view: unknown, text: string): Promise<void> {
-  await writeData(isJson(format) ? jsonText(format, view) : text);
+  await writeData(isJson(format) ? formatJsonOutput(format, view) : text);
 }
 
 /**
@@ -58,12 +58,12 @@ export function printFields(
   fields: readonly Field[],
   view: unknown,
 ): Promise<void> {
-  const width = Math.max(...fields.map(([name]) => widthOf(name)));
-  const lineOf = ([name, value]: Field) =>
+  const width = Math.max(...fields.map(([name]) => measureWidth(name)));
+  const formatLine = ([name, value]: Field) =>
     format === 'raw'
       ? `${printable(name)}\t${printable(value)}`
       : `${name.padEnd(width)}  ${printable(value)}`.trimEnd();
-  return printView(format, view, fields.map((field) => `${lineOf(field)}\n`).join(''));
+  return printView(format, view, fields.map((field) => `${formatLine(field)}\n`).join(''));
 }
 
 /**
@@ -76,40 +76,45 @@ export async function printRows<T>(
   rows: readonly T[],
   view: (row: T) => unknown = (row) => row,
 ): Promise<void> {
-  const lineOf = (row: T) =>
-    format === 'jsonl' ? jsonText(format, view(row)) : `${cellsOf(columns, row).join('\t')}\n`;
-  if (format === 'json') await writeData(jsonText(format, rows.map(view)));
-  else if (format === 'jsonl' || format === 'raw') await writeData(rows.map(lineOf).join(''));
+  const formatLine = (row: T) =>
+    format === 'jsonl'
+      ? formatJsonOutput(format, view(row))
+      : `${formatCells(columns, row).join('\t')}\n`;
+  if (format === 'json') await writeData(formatJsonOutput(format, rows.map(view)));
+  else if (format === 'jsonl' || format === 'raw') await writeData(rows.map(formatLine).join(''));
   else await writeData(renderTable(columns, rows));
 }
 
-export function jsonText(format: 'json' | 'jsonl', view: unknown): string {
+export function formatJsonOutput(format: 'json' | 'jsonl', view: unknown): string {
   return `${JSON.stringify(view, null, format === 'json' ? 2 : 0)}\n`;
 }
 
 /** Creates a right-aligned column, for numbers. */
-export function figure<T>(title: string, cell: (row: T) => string): Column<T> {
+export function numberColumn<T>(title: string, cell: (row: T) => string): Column<T> {
   return { title, align: 'right', cell };
 }
 
 /** Formats a table with a header, two spaces between columns, and no trailing spaces. */
 export function renderTable<T>(columns: readonly Column<T>[], rows: readonly T[]): string {
-  const lines = [columns.map(({ title }) => title), ...rows.map((row) => cellsOf(columns, row))];
-  const widths = columns.map((_, at) =>
-    Math.max(...lines.map((cells) => widthOf(cells[at] ?? ''))),
+  const lines = [
+    columns.map(({ title }) => title),
+    ...rows.map((row) => formatCells(columns, row)),
+  ];
+  const widths = columns.map((_, index) =>
+    Math.max(...lines.map((cells) => measureWidth(cells[index] ?? ''))),
   );
   return lines
     .map((cells) => {
-      const padded = cells.map((cell, at) => {
-        const gap = ' '.repeat((widths[at] as number) - widthOf(cell));
-        return columns[at]?.align === 'right' ? gap + cell : cell + gap;
+      const padded = cells.map((cell, index) => {
+        const gap = ' '.repeat((widths[index] as number) - measureWidth(cell));
+        return columns[index]?.align === 'right' ? gap + cell : cell + gap;
       });
       return `${padded.join('  ').trimEnd()}\n`;
     })
     .join('');
 }
 
-function cellsOf<T>(columns: readonly Column<T>[], row: T): string[] {
+function formatCells<T>(columns: readonly Column<T>[], row: T): string[] {
   return columns.map((column) => printable(column.cell(row)));
 }
 
@@ -117,7 +122,7 @@ function cellsOf<T>(columns: readonly Column<T>[], row: T): string[] {
  * Estimates the width of text on a terminal: one column per character, and none for combining
  * marks.
  */
-function widthOf(text: string): number {
+function measureWidth(text: string): number {
   let width = 0;
   for (const character of text.normalize('NFC')) if (!/\p{Mark}/u.test(character)) width++;
   return width;

@@ -4,7 +4,7 @@
 import { Option } from 'commander';
 import { invalidArgument } from '../../src/core/errors.js';
 import type { Kv } from '../../src/index.js';
-import { arrayWriter } from './json-array.js';
+import { createArrayWriter } from './json-array.js';
 import { bytesToDisplay, bytesToJson } from './byte-text.js';
 import { formatCount, formatItems } from './format.js';
 import { note, writeData, type Format } from './output.js';
@@ -26,7 +26,7 @@ export interface PlannedWrite {
  * The maximum number of writes that a dry run simulates concurrently. Each one reads a value, which
  * may be large.
  */
-export const TRIES_AT_ONCE = 64;
+export const MAX_DRY_RUN_CONCURRENCY = 64;
 
 export const dryRunOption = (): Option =>
   new Option('--dry-run', 'list the keys that would change, without changing them');
@@ -34,31 +34,33 @@ export const dryRunOption = (): Option =>
 /** Prints each change to stdout as it is found, and the totals to stderr at the end. */
 export class Preview {
   readonly #counts = { create: 0, overwrite: 0, delete: 0 };
-  readonly #array = arrayWriter(jsonOf);
+  readonly #array = createArrayWriter(serializeChange);
   /** Resolves once all earlier calls of `simulate` have finished. It keeps the output in order. */
-  #lastTry: Promise<unknown> = Promise.resolve();
+  #previousSimulations: Promise<unknown> = Promise.resolve();
 
   constructor(private readonly format: Format) {}
 
   async add(changes: readonly KeyChange[]): Promise<void> {
     for (const { change } of changes) this.#counts[change]++;
-    await writeData(changes.map((one) => this.#textOf(one)).join(''));
+    await writeData(changes.map((keyChange) => this.#formatChange(keyChange)).join(''));
   }
 
   /**
    * Reads the key and prints what the write would do to it, or throws the error that the write
    * would get. Calls may overlap, and their changes are printed in call order.
    */
-  async try(kv: Kv<Uint8Array>, { type, key, value }: PlannedWrite): Promise<void> {
+  async simulate(kv: Kv<Uint8Array>, { type, key, value }: PlannedWrite): Promise<void> {
     const { maxValueBytes } = kv.cluster().limits;
     if (value !== undefined && value.length > maxValueBytes)
       throw invalidArgument('value', `${value.length} bytes, the limit is ${maxValueBytes}`);
-    const listed = Promise.all([kv.get(key), this.#lastTry]).then(([found]) =>
-      this.add(changesBy(type, key, found !== undefined)),
+    const printed = Promise.all([kv.get(key), this.#previousSimulations]).then(([found]) =>
+      this.add(predictChanges(type, key, found !== undefined)),
     );
     // Only this caller receives a failure. The next call just waits for this one to finish.
-    this.#lastTry = this.#lastTry.then(() => listed).catch(() => undefined);
-    await listed;
+    this.#previousSimulations = this.#previousSimulations
+      .then(() => printed)
+      .catch(() => undefined);
+    await printed;
   }
 
   async end(): Promise<void> {
@@ -69,11 +71,11 @@ export class Preview {
     );
   }
 
-  #textOf(one: KeyChange): string {
-    if (this.format === 'json') return this.#array.entry(one);
-    if (this.format === 'jsonl') return `${jsonOf(one)}\n`;
-    const start = this.format === 'raw' ? `${one.change}\t` : one.change.padEnd(11);
-    return `${start}${bytesToDisplay(one.key)}\n`;
+  #formatChange(keyChange: KeyChange): string {
+    if (this.format === 'json') return this.#array.entry(keyChange);
+    if (this.format === 'jsonl') return `${serializeChange(keyChange)}\n`;
+    const start = this.format === 'raw' ? `${keyChange.change}\t` : keyChange.change.padEnd(11);
+    return `${start}${bytesToDisplay(keyChange.key)}\n`;
   }
 }
 
@@ -81,7 +83,7 @@ export class Preview {
  * Returns the change that a put or delete would make. The list is empty for a delete of an absent
  * key.
  */
-export function changesBy(
+export function predictChanges(
   type: PlannedWrite['type'],
   key: Uint8Array,
   isPresent: boolean,
@@ -95,6 +97,6 @@ export function formatChanges({ written, deleted }: { written: number; deleted: 
   return `${formatItems(written, 'key')} written, ${formatCount(deleted)} deleted`;
 }
 
-function jsonOf({ change, key }: KeyChange): string {
+function serializeChange({ change, key }: KeyChange): string {
   return JSON.stringify({ change, key: bytesToJson(key) });
 }

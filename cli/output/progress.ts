@@ -22,12 +22,12 @@ export interface ProgressOptions {
   readonly startItems?: number;
 }
 
-const BAR_EVERY_MS = 200;
+const BAR_INTERVAL_MS = 200;
 const BAR_LENGTH = 24;
 const CLEAR_LINE = '\r\u001b[2K';
 /** Width of a terminal that does not report one. */
 const DEFAULT_COLUMNS = 80;
-const LINE_EVERY_MS = 5_000;
+const LINE_INTERVAL_MS = 5_000;
 
 /** Tracks completed work and formats the progress line. It does no I/O. */
 export class RateMeter {
@@ -51,17 +51,17 @@ export class RateMeter {
     this.#items = items;
   }
 
-  line(nowMs: number): string {
+  formatLine(nowMs: number): string {
     const { verb, items, total, startDone = 0, startItems = 0 } = this.options;
     const seconds = Math.max(nowMs - this.startedMs, 1) / 1_000;
     const rate = (this.#items - startItems) / seconds;
     const doneRate = (this.#done - startDone) / seconds;
-    const left =
+    const timeLeft =
       total === undefined || doneRate <= 0
         ? ''
         : `, ${formatDuration(Math.ceil(Math.max(total - this.#done, 0) / doneRate) * 1_000)} left`;
-    const share = total === undefined || total === 0 ? '' : ` (${this.percent()} %)`;
-    return `${verb} ${formatCount(this.#items)} ${items}${share}, ${formatCount(rate)}/s${left}`;
+    const percentText = total === undefined || total === 0 ? '' : ` (${this.percent()} %)`;
+    return `${verb} ${formatCount(this.#items)} ${items}${percentText}, ${formatCount(rate)}/s${timeLeft}`;
   }
 
   percent(): number {
@@ -75,7 +75,7 @@ export class Progress extends RateMeter {
   readonly #isBar = process.stderr.isTTY;
   readonly #timer = setInterval(
     () => this.#show(),
-    this.#isBar ? BAR_EVERY_MS : LINE_EVERY_MS,
+    this.#isBar ? BAR_INTERVAL_MS : LINE_INTERVAL_MS,
   ).unref();
   #isShown = false;
 
@@ -107,10 +107,10 @@ export class Progress extends RateMeter {
   }
 
   #show(): void {
-    const line = this.line(performance.now());
+    const line = this.formatLine(performance.now());
     if (!this.#isBar) return note(line);
-    const full = '█'.repeat(Math.round((this.percent() / 100) * BAR_LENGTH));
-    const bar = this.options.total === undefined ? '' : `${full.padEnd(BAR_LENGTH, '░')} `;
+    const filled = '█'.repeat(Math.round((this.percent() / 100) * BAR_LENGTH));
+    const bar = this.options.total === undefined ? '' : `${filled.padEnd(BAR_LENGTH, '░')} `;
     const width = (process.stderr.columns || DEFAULT_COLUMNS) - 1;
     // The line must not wrap, because only its last part could then be cleared.
     process.stderr.write(CLEAR_LINE + (bar + line).slice(0, width));

@@ -2,10 +2,10 @@
 // verify` finds, and as JSON for `kvctl verify` and `kvctl explain`.
 
 import { formatVersion } from '../../src/core/records/version.js';
-import { orderOf } from '../../src/wire/messages/explanation.js';
+import { toSortKey } from '../../src/wire/messages/explanation.js';
 import type { DifferenceReport, ExplainedReplica } from '../../src/wire/messages/reports.js';
 import { bytesToDisplay } from './byte-text.js';
-import { isoTime, writtenAt } from './entry-view.js';
+import { formatIsoTime, writtenAt } from './entry-view.js';
 import type { Column } from './output.js';
 
 /**
@@ -23,7 +23,7 @@ export const COPY_COLUMNS: readonly Column<CopyRow>[] = [
   { title: 'KEY', cell: ({ key }) => key },
   { title: 'PARTITION', align: 'right', cell: ({ partition }) => partition },
   { title: 'REPLICA', cell: ({ replica }) => replica.node },
-  { title: 'HOLDS', cell: (row) => holds(row) },
+  { title: 'HOLDS', cell: (row) => describeCopy(row) },
   { title: 'WRITTEN AT', cell: ({ replica: { version } }) => (version ? writtenAt(version) : '-') },
   {
     title: 'VERSION',
@@ -33,13 +33,13 @@ export const COPY_COLUMNS: readonly Column<CopyRow>[] = [
 ];
 
 /** Builds one table row for each replica of a differing key. */
-export function copyRows({ key, partition, replicas }: DifferenceReport): CopyRow[] {
-  const newest = replicas.map(orderOf).sort().at(-1);
-  return replicas.map((replica, at) => ({
-    key: at === 0 ? bytesToDisplay(key) : '',
-    partition: at === 0 ? String(partition) : '',
+export function buildCopyRows({ key, partition, replicas }: DifferenceReport): CopyRow[] {
+  const newest = replicas.map(toSortKey).sort().at(-1);
+  return replicas.map((replica, index) => ({
+    key: index === 0 ? bytesToDisplay(key) : '',
+    partition: index === 0 ? String(partition) : '',
     replica,
-    isNewest: orderOf(replica) === newest,
+    isNewest: toSortKey(replica) === newest,
   }));
 }
 
@@ -54,14 +54,14 @@ export function copyView(replica: ExplainedReplica) {
     ...(result === 'found' && { digest, tombstone, hidden }),
     ...(recordBytes > 0 && { recordBytes, valueBytes }),
     ...(replica.expiresAtMs !== undefined && {
-      expiresAt: isoTime(replica.expiresAtMs),
+      expiresAt: formatIsoTime(replica.expiresAtMs),
       expired: replica.expired,
     }),
     ...(replica.reason !== '' && { reason: replica.reason }),
   };
 }
 
-function holds({ replica, isNewest }: CopyRow): string {
+function describeCopy({ replica, isNewest }: CopyRow): string {
   const { result, tombstone, reason } = replica;
   if (result === 'absent') return 'nothing';
   if (result !== 'found') return `${result}: ${reason}`;

@@ -4,9 +4,9 @@
 import { formatVersion } from '../../src/core/records/version.js';
 import type { Written } from '../../src/index.js';
 import { bytesToDisplay, bytesToJson, type BytesJson } from './byte-text.js';
-import { CommandFailure, EXIT, receiptView, replicaLine } from './failure.js';
+import { CommandFailure, EXIT, receiptView, formatReplicaLine } from './failure.js';
 import { printRows, printView, type Column, type Format } from './output.js';
-import { timesView } from './entry-view.js';
+import { versionAndTimesView } from './entry-view.js';
 
 type WrittenView = ReturnType<typeof writtenView>;
 
@@ -15,7 +15,7 @@ export function writtenView(key: Uint8Array, written: Written) {
   const { shadowedBy, requestId, receipt } = written;
   return {
     key: bytesToJson(key),
-    ...timesView(written),
+    ...versionAndTimesView(written),
     shadowedBy: shadowedBy && formatVersion(shadowedBy),
     requestId,
     receipt: receipt && receiptView(receipt),
@@ -35,7 +35,7 @@ const COLUMNS: readonly Column<WrittenView>[] = [
   },
   {
     title: 'REPLICAS',
-    cell: ({ receipt }) => (receipt?.replicas ?? []).map(replicaLine).join('; '),
+    cell: ({ receipt }) => (receipt?.replicas ?? []).map(formatReplicaLine).join('; '),
   },
 ];
 

@@ -7,7 +7,7 @@ import { CommandGroup } from './command-group.js';
 import { OrphanGuard } from './orphan-guard.js';
 
 /** How often process groups that have exited are removed from the tracked set. */
-const FORGET_EVERY_MS = 1_000;
+const PRUNE_INTERVAL_MS = 1_000;
 
 /**
  * Runs the shell script of `kvctl watch --exec` once for each change. The key is passed in
@@ -20,9 +20,9 @@ export class ChangeCommand {
   readonly #groups = new Set<CommandGroup>();
   /** Terminates those groups if kvctl itself is killed. */
   readonly #guard: OrphanGuard;
-  readonly #forgetting = setInterval(() => {
-    for (const group of this.#groups) this.#forgetIfGone(group);
-  }, FORGET_EVERY_MS);
+  readonly #pruneTimer = setInterval(() => {
+    for (const group of this.#groups) this.#removeIfExited(group);
+  }, PRUNE_INTERVAL_MS);
 
   constructor(
     private readonly script: string,
@@ -51,34 +51,34 @@ export class ChangeCommand {
       },
     });
     this.#groups.add(group);
-    const end = (): void => void this.#endAll();
+    const end = (): void => void this.#terminateAll();
     signal.addEventListener('abort', end);
     if (signal.aborted) end();
     const { code, problem = `exited with ${code}`, interruptedBy } = await group.ended;
     signal.removeEventListener('abort', end);
-    this.#forgetIfGone(group);
+    this.#removeIfExited(group);
     // The terminal sent Ctrl-C only to the command. Repeat it for kvctl's own process group (PID
     // 0).
     if (interruptedBy !== undefined) process.kill(0, interruptedBy);
     // A command that was terminated may exit with 0 without having handled the change.
     signal.throwIfAborted();
     if (code === 0) return;
-    const what = `${change.type} ${bytesToDisplay(key)}`.trimEnd();
-    const message = `the command for "${what}" failed: ${problem}`;
+    const changeLabel = `${change.type} ${bytesToDisplay(key)}`.trimEnd();
+    const message = `the command for "${changeLabel}" failed: ${problem}`;
     throw new CommandFailure(code, interruptedBy ? 'INTERRUPTED' : 'COMMAND_FAILED', message);
   }
 
   /** Terminates all remaining processes with SIGTERM, and after `graceMs` with SIGKILL. */
   async end(): Promise<void> {
-    await this.#endAll();
-    clearInterval(this.#forgetting);
+    await this.#terminateAll();
+    clearInterval(this.#pruneTimer);
   }
 
-  async #endAll(): Promise<void> {
-    await Promise.all([...this.#groups].map((group) => group.end(this.graceMs)));
+  async #terminateAll(): Promise<void> {
+    await Promise.all([...this.#groups].map((group) => group.terminate(this.graceMs)));
   }
 
-  #forgetIfGone(group: CommandGroup): void {
+  #removeIfExited(group: CommandGroup): void {
     if (!group.isRunning()) this.#groups.delete(group);
   }
 }

@@ -11,11 +11,11 @@ import { createInterface } from 'node:readline';
 import type { Duplex, Writable } from 'node:stream';
 import { getSystemErrorMap } from 'node:util';
 import type { OrphanGuard } from './orphan-guard.js';
-import { TERMINAL_JOB } from './terminal-job.js';
-import { holdsWithin, procStatFields, unlessFails } from './system.js';
+import { TERMINAL_JOB_SCRIPT } from './terminal-job.js';
+import { pollUntil, parseProcStatFields, tryOrUndefined } from './system.js';
 
 /** How a command exited. */
-export interface Ending {
+export interface CommandExit {
   /**
    * The exit code, as in shells: 128 plus the signal number if a signal killed the command, and 126
    * or 127 if it could not run.
@@ -30,7 +30,7 @@ export interface Ending {
   readonly interruptedBy?: NodeJS.Signals;
 }
 
-export interface StartOptions {
+export interface CommandStartOptions {
   /** Added to the environment of kvctl. */
   readonly environment: NodeJS.ProcessEnv;
   /** Terminates the command if kvctl is killed or crashes. */
@@ -43,17 +43,17 @@ export interface StartOptions {
 
 type Stdin = 'inherit' | 'pipe';
 
-interface Started {
+interface StartedCommand {
   readonly stdin: Writable | null;
   /**
    * The PID of the command, which is also the id of its process group. Undefined if it could not be
    * started.
    */
   readonly id: number | undefined;
-  readonly ended: Promise<Ending>;
+  readonly ended: Promise<CommandExit>;
 }
 
-const LOOK_MS = 50;
+const POLL_INTERVAL_MS = 50;
 /** Windows has no process groups, so only the command itself can be terminated there. */
 const HAS_GROUPS = process.platform !== 'win32';
 
@@ -62,15 +62,15 @@ const HAS_GROUPS = process.platform !== 'win32';
  * all of them can be terminated. Only processes that leave the group, as daemons do, escape.
  */
 export class CommandGroup {
-  readonly ended: Promise<Ending>;
+  readonly ended: Promise<CommandExit>;
   /**
    * The process group id. It is cleared once the group is empty, because the system may reuse it.
    */
   #id: number | undefined;
   readonly #guard: OrphanGuard;
-  #ending: Promise<void> | undefined;
+  #termination: Promise<void> | undefined;
 
-  private constructor({ id, ended, stdin }: Started, { guard, input }: StartOptions) {
+  private constructor({ id, ended, stdin }: StartedCommand, { guard, input }: CommandStartOptions) {
     this.#id = id;
     this.ended = ended;
     this.#guard = guard;
@@ -82,16 +82,16 @@ export class CommandGroup {
   /** `command` is a program with its arguments, or a script for the shell. */
   static async start(
     command: readonly string[] | string,
-    options: StartOptions,
+    options: CommandStartOptions,
   ): Promise<CommandGroup> {
     const { environment, input, onContinue = () => {} } = options;
     const env = { ...process.env, ...environment };
     const stdin = input === undefined ? 'inherit' : 'pipe';
-    if (!hasTerminal()) return new CommandGroup(startApart(command, env, stdin), options);
+    if (!hasTerminal()) return new CommandGroup(startDetached(command, env, stdin), options);
     const words = typeof command === 'string' ? ['/bin/sh', '-c', command] : command;
     const started = await startInTerminal(words, env, stdin, onContinue);
-    const group = new CommandGroup(started ?? startApart(command, env, stdin), options);
-    if (started === undefined) group.#followTerminal(onContinue);
+    const group = new CommandGroup(started ?? startDetached(command, env, stdin), options);
+    if (started === undefined) group.#forwardJobControl(onContinue);
     return group;
   }
 
@@ -101,33 +101,34 @@ export class CommandGroup {
   }
 
   /** Terminates all processes of the group with SIGTERM, and after `graceMs` with SIGKILL. */
-  end(graceMs: number): Promise<void> {
-    return (this.#ending ??= this.#end(graceMs));
+  terminate(graceMs: number): Promise<void> {
+    return (this.#termination ??= this.#terminate(graceMs));
   }
 
   /**
    * Terminates any processes that the command left running, and returns whether there were any.
    * Returns false if `terminate` was called earlier.
    */
-  async endRest(graceMs: number): Promise<boolean> {
-    const isLeft = this.#ending === undefined && !(await this.#isGoneWithin(LOOK_MS));
-    await this.end(graceMs);
-    return isLeft;
+  async terminateLeftovers(graceMs: number): Promise<boolean> {
+    const hasLeftovers =
+      this.#termination === undefined && !(await this.#waitUntilEmpty(POLL_INTERVAL_MS));
+    await this.terminate(graceMs);
+    return hasLeftovers;
   }
 
-  async #end(graceMs: number): Promise<void> {
+  async #terminate(graceMs: number): Promise<void> {
     if (!this.isRunning()) return;
     this.signal('SIGTERM');
     // A stopped process handles SIGTERM only once it is continued.
     this.signal('SIGCONT');
-    if (!(await this.#isGoneWithin(graceMs))) {
+    if (!(await this.#waitUntilEmpty(graceMs))) {
       this.signal('SIGKILL');
-      await this.#isGoneWithin(graceMs);
+      await this.#waitUntilEmpty(graceMs);
     }
   }
 
-  #isGoneWithin(limitMs: number): Promise<boolean> {
-    return holdsWithin(limitMs, LOOK_MS, () => !this.isRunning());
+  #waitUntilEmpty(limitMs: number): Promise<boolean> {
+    return pollUntil(limitMs, POLL_INTERVAL_MS, () => !this.isRunning());
   }
 
   /**
@@ -147,47 +148,51 @@ export class CommandGroup {
    * Emulates job control when Perl is unavailable. Ctrl-Z then reaches only kvctl, which must stop
    * and continue the command itself.
    */
-  #followTerminal(onContinue: () => void): void {
+  #forwardJobControl(onContinue: () => void): void {
     const stop = (): void => {
       this.signal('SIGSTOP');
       process.kill(process.pid, 'SIGSTOP');
     };
-    const goOn = (): void => {
+    const resume = (): void => {
       onContinue();
       this.signal('SIGCONT');
     };
-    process.on('SIGTSTP', stop).on('SIGCONT', goOn);
-    void this.ended.then(() => process.off('SIGTSTP', stop).off('SIGCONT', goOn));
+    process.on('SIGTSTP', stop).on('SIGCONT', resume);
+    void this.ended.then(() => process.off('SIGTSTP', stop).off('SIGCONT', resume));
   }
 }
 
 /** Whether kvctl runs in a terminal, even if stdin and stdout are redirected. */
 function hasTerminal(): boolean {
-  const terminal = unlessFails(() => openSync('/dev/tty', 'r+'));
+  const terminal = tryOrUndefined(() => openSync('/dev/tty', 'r+'));
   if (terminal !== undefined) closeSync(terminal);
   return terminal !== undefined;
 }
 
 /** Starts the command in a new session, which has no terminal. */
-function startApart(
+function startDetached(
   command: readonly string[] | string,
   env: NodeJS.ProcessEnv,
   stdin: Stdin,
-): Started {
+): StartedCommand {
   const shell = typeof command === 'string';
   const [file = '', ...args] = shell ? [command] : command;
   const stdio: StdioOptions = [stdin, 'inherit', 'inherit'];
   const child = spawn(file, args, { stdio, env, shell, detached: HAS_GROUPS });
-  return { id: child.pid, stdin: child.stdin, ended: endOf(child, shell ? 'the shell' : file) };
+  return {
+    id: child.pid,
+    stdin: child.stdin,
+    ended: waitForExit(child, shell ? 'the shell' : file),
+  };
 }
 
-async function endOf(child: ChildProcess, file: string): Promise<Ending> {
+async function waitForExit(child: ChildProcess, file: string): Promise<CommandExit> {
   try {
     const [code, signal] = (await once(child, 'exit')) as [number | null, NodeJS.Signals | null];
     return { code: code ?? 128 + (signal === null ? 0 : constants.signals[signal]) };
   } catch (error) {
     const { code = '', message } = error as NodeJS.ErrnoException;
-    return notRun(file, code, message);
+    return describeStartFailure(file, code, message);
   }
 }
 
@@ -200,8 +205,8 @@ async function startInTerminal(
   env: NodeJS.ProcessEnv,
   stdin: Stdin,
   onContinue: () => void,
-): Promise<Started | undefined> {
-  const job = spawn('perl', ['-e', TERMINAL_JOB, '--', ...words], {
+): Promise<StartedCommand | undefined> {
+  const job = spawn('perl', ['-e', TERMINAL_JOB_SCRIPT, '--', ...words], {
     stdio: [stdin, 'inherit', 'inherit', 'pipe'],
     // Keeps Perl from warning about a missing locale.
     env: { ...env, PERL_BADLANG: '0' },
@@ -215,7 +220,7 @@ async function startInTerminal(
   if (first.done === true) return undefined;
   // The helper's first line is `started PID`.
   const id = Number(first.value.split(' ')[1]);
-  const ended = follow(lines, channel, words[0] ?? '', onContinue);
+  const ended = handleHelperMessages(lines, channel, words[0] ?? '', onContinue);
   // Perl must have exited too, so that no zombie remains.
   return { id, stdin: job.stdin, ended: exited.then(() => ended) };
 }
@@ -224,23 +229,23 @@ async function startInTerminal(
  * Handles the Perl helper's messages until the command exits: `failed ERRNO`, `stopped` and `ended
  * STATUS HAD_TERMINAL`. After `stopped`, a newline tells the helper to continue the command.
  */
-async function follow(
+async function handleHelperMessages(
   lines: AsyncIterable<string>,
   channel: Duplex,
   file: string,
   onContinue: () => void,
-): Promise<Ending> {
-  let failure: Ending | undefined;
+): Promise<CommandExit> {
+  let failure: CommandExit | undefined;
   for await (const line of lines) {
-    const [what, number, hadTerminal] = line.split(' ');
-    if (what === 'failed') {
+    const [messageType, number, hadTerminal] = line.split(' ');
+    if (messageType === 'failed') {
       const [code, message] = getSystemErrorMap().get(-Number(number)) ?? ['', 'unknown reason'];
-      failure = notRun(file, code, message);
-    } else if (what === 'stopped') {
+      failure = describeStartFailure(file, code, message);
+    } else if (messageType === 'stopped') {
       onContinue();
       channel.write('\n');
-    } else if (what === 'ended') {
-      return failure ?? endingOf(Number(number), hadTerminal === '1');
+    } else if (messageType === 'ended') {
+      return failure ?? decodeWaitStatus(Number(number), hadTerminal === '1');
     }
   }
   // The helper exited without reporting a status, so report the command as killed.
@@ -251,42 +256,44 @@ async function follow(
  * Decodes a waitpid status. Its low 7 bits are the terminating signal, and its second byte is the
  * exit code.
  */
-function endingOf(status: number, hadTerminal: boolean): Ending {
+function decodeWaitStatus(status: number, hadTerminal: boolean): CommandExit {
   const signal = status & 0x7f;
   if (signal === 0) return { code: status >> 8 };
-  const fromKeys = (['SIGINT', 'SIGQUIT'] as const).find(
+  const keyboardSignal = (['SIGINT', 'SIGQUIT'] as const).find(
     (name) => constants.signals[name] === signal,
   );
   const code = 128 + signal;
-  return hadTerminal && fromKeys !== undefined ? { code, interruptedBy: fromKeys } : { code };
+  return hadTerminal && keyboardSignal !== undefined
+    ? { code, interruptedBy: keyboardSignal }
+    : { code };
 }
 
 /**
  * Describes a command that could not be started, with the exit codes and messages that shells use.
  */
-function notRun(file: string, errno: string, message: string): Ending {
+function describeStartFailure(file: string, errno: string, message: string): CommandExit {
   if (errno === 'ENOENT') return { code: 127, problem: `${file}: command not found` };
-  const why = errno === 'EACCES' ? 'permission denied: it is not executable' : message;
-  return { code: 126, problem: `${file}: ${why}` };
+  const reason = errno === 'EACCES' ? 'permission denied: it is not executable' : message;
+  return { code: 126, problem: `${file}: ${reason}` };
 }
 
 function signalGroup(group: number, signal: NodeJS.Signals | 0): boolean {
-  return unlessFails(() => process.kill(HAS_GROUPS ? -group : group, signal)) === true;
+  return tryOrUndefined(() => process.kill(HAS_GROUPS ? -group : group, signal)) === true;
 }
 
 function hasProcesses(group: number): boolean {
   if (!signalGroup(group, 0)) return false;
   // /proc may be missing, or show another PID namespace, in which the ids mean other processes.
   if (process.platform !== 'linux' || !existsSync(`/proc/self/task/${process.pid}`)) return true;
-  return readdirSync('/proc').some((pid) => runsIn(group, pid));
+  return readdirSync('/proc').some((pid) => isRunningInGroup(group, pid));
 }
 
 /**
  * Whether the /proc entry `pid` is a process in `group` that is neither a zombie (Z) nor dead (X).
  */
-function runsIn(group: number, pid: string): boolean {
+function isRunningInGroup(group: number, pid: string): boolean {
   if (!/^\d+$/.test(pid)) return false;
-  const stat = unlessFails(() => readFileSync(`/proc/${pid}/stat`, 'latin1'));
-  const [state = '', , of] = procStatFields(stat ?? '');
-  return Number(of) === group && !'ZX'.includes(state);
+  const stat = tryOrUndefined(() => readFileSync(`/proc/${pid}/stat`, 'latin1'));
+  const [state = '', , processGroup] = parseProcStatFields(stat ?? '');
+  return Number(processGroup) === group && !'ZX'.includes(state);
 }

@@ -6,12 +6,12 @@ import { CommandFailure, EXIT } from '../output/failure.js';
  * abort reason, which by default is the name itself. With `once`, repeating the process signal
  * terminates the process as usual.
  */
-export function interruption(
+export function listenForInterrupt(
   listen: 'on' | 'once' = 'on',
-  reasonOf: (name: string) => unknown = String,
+  toReason: (name: string) => unknown = String,
 ): Disposable & { signal: AbortSignal } {
   const controller = new AbortController();
-  const abort = (signal: NodeJS.Signals): void => controller.abort(reasonOf(signal));
+  const abort = (signal: NodeJS.Signals): void => controller.abort(toReason(signal));
   process[listen]('SIGINT', abort)[listen]('SIGTERM', abort);
   return {
     signal: controller.signal,
@@ -20,6 +20,6 @@ export function interruption(
 }
 
 /** Creates the error for a command that was interrupted, which has exit code 130. */
-export function interrupted(message: string, advice?: string): CommandFailure {
+export function interruptedError(message: string, advice?: string): CommandFailure {
   return new CommandFailure(EXIT.interrupted, 'INTERRUPTED', message, advice);
 }

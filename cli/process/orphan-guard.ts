@@ -9,7 +9,7 @@ import type { Socket } from 'node:net';
  * any reason, and then acts on the last line only. That line holds the grace period between SIGTERM
  * and SIGKILL in tenths of a second, followed by the ids of the processes to terminate.
  */
-const SCRIPT = `
+const WATCHDOG_SCRIPT = `
 while read -r line; do set -- $line; done
 [ $# -gt 1 ] || exit
 tenths=$1; shift
@@ -30,7 +30,7 @@ export class OrphanGuard {
 
   /** Create the guard before the first command starts, so that `add` takes effect at once. */
   constructor(private readonly graceMs: number) {
-    const shell = spawn('/bin/sh', ['-c', SCRIPT, 'kvctl-guard'], {
+    const shell = spawn('/bin/sh', ['-c', WATCHDOG_SCRIPT, 'kvctl-guard'], {
       stdio: ['pipe', 'ignore', 'ignore'],
       detached: true,
     });
@@ -41,15 +41,15 @@ export class OrphanGuard {
   /** Registers a process to terminate. As in kill(2), a negative id denotes a process group. */
   add(id: number): void {
     this.#ids.add(id);
-    this.#tell();
+    this.#sendIds();
   }
 
   /** Unregisters a process. Call this once it has exited, because the system may reuse its id. */
   delete(id: number): void {
-    if (this.#ids.delete(id)) this.#tell();
+    if (this.#ids.delete(id)) this.#sendIds();
   }
 
-  #tell(): void {
+  #sendIds(): void {
     this.#input?.write(`${[Math.ceil(this.graceMs / 100), ...this.#ids].join(' ')}\n`);
   }
 }

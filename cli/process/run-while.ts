@@ -7,8 +7,8 @@ import { CommandGroup } from './command-group.js';
 import { OrphanGuard } from './orphan-guard.js';
 import { EXIT } from '../output/failure.js';
 import { note } from '../output/output.js';
-import { interrupted, interruption } from './interruption.js';
-import { whyWaiting } from '../output/lease-view.js';
+import { interruptedError, listenForInterrupt } from './interruption.js';
+import { describeLeaseWait } from '../output/lease-view.js';
 
 /** A lock or leadership that this process holds. */
 export interface HeldLease {
@@ -20,15 +20,21 @@ export interface HeldLease {
   readonly signal: AbortSignal;
   isHeld(): boolean;
   /** Releases the lease. Resolves with false if it had already been lost. */
-  giveUp(): Promise<boolean>;
+  release(): Promise<boolean>;
 }
 
-function heldOf(what: string, lease: Lock | Leadership): HeldLease {
-  const giveUp = () => ('resign' in lease ? lease.resign() : lease.release());
-  return { what, token: lease.token, signal: lease.signal, isHeld: () => lease.held, giveUp };
+function toHeldLease(what: string, lease: Lock | Leadership): HeldLease {
+  const release = () => ('resign' in lease ? lease.resign() : lease.release());
+  return { what, token: lease.token, signal: lease.signal, isHeld: () => lease.held, release };
 }
 
-const PASSED_ON: readonly NodeJS.Signals[] = ['SIGINT', 'SIGHUP', 'SIGQUIT', 'SIGUSR1', 'SIGUSR2'];
+const FORWARDED_SIGNALS: readonly NodeJS.Signals[] = [
+  'SIGINT',
+  'SIGHUP',
+  'SIGQUIT',
+  'SIGUSR1',
+  'SIGUSR2',
+];
 
 /**
  * Runs a command while a lease is held. Releases the lease only after the command and all processes
@@ -40,22 +46,22 @@ const PASSED_ON: readonly NodeJS.Signals[] = ['SIGINT', 'SIGHUP', 'SIGQUIT', 'SI
  *
  * Resolves with the command's exit code, or with {@link EXIT.lost} if the lease was lost.
  */
-export async function runWhile(
+export async function runWhileHeld(
   held: HeldLease,
   words: readonly string[],
   environment: NodeJS.ProcessEnv,
   graceMs: number,
 ): Promise<number> {
-  const end = (): void => void starting.then((group) => group.end(graceMs));
-  const passOn = (signal: NodeJS.Signals): void =>
+  const terminate = (): void => void starting.then((group) => group.terminate(graceMs));
+  const forwardSignal = (signal: NodeJS.Signals): void =>
     void starting.then((group) => group.signal(signal));
   const onLost = (): void => {
     const what = held.signal.reason instanceof Error ? held.signal.reason.message : held.what;
     note(`error: ${what} The command is being ended.`);
-    end();
+    terminate();
   };
-  for (const signal of PASSED_ON) process.on(signal, passOn);
-  process.on('SIGTERM', end);
+  for (const signal of FORWARDED_SIGNALS) process.on(signal, forwardSignal);
+  process.on('SIGTERM', terminate);
   held.signal.addEventListener('abort', onLost, { once: true });
   // The handlers are installed before the command starts. An unhandled signal would kill kvctl and
   // leave the command running.
@@ -64,71 +70,71 @@ export async function runWhile(
     guard: new OrphanGuard(graceMs),
     // The lease may have expired while the command was stopped by Ctrl-Z. If so, the command must
     // not continue.
-    onContinue: () => held.isHeld() || end(),
+    onContinue: () => held.isHeld() || terminate(),
   });
   if (held.signal.aborted) onLost();
   try {
     const group = await starting;
     const { code, problem, interruptedBy } = await group.ended;
     if (problem !== undefined) note(`error: ${problem}`);
-    if (await group.endRest(graceMs))
+    if (await group.terminateLeftovers(graceMs))
       note(`warning: ended processes that ${words[0]} had left running`);
-    const isKept = await release(held);
+    const wasHeldThroughout = await releaseLease(held);
     // Without kvctl in between, Ctrl-C would also have interrupted the calling script. The terminal
     // sent it only to the command, so repeat it for kvctl's own process group (PID 0).
     if (interruptedBy !== undefined) process.kill(0, interruptedBy);
-    return isKept ? code : EXIT.lost;
+    return wasHeldThroughout ? code : EXIT.lost;
   } finally {
     held.signal.removeEventListener('abort', onLost);
-    process.off('SIGTERM', end);
-    for (const signal of PASSED_ON) process.off(signal, passOn);
+    process.off('SIGTERM', terminate);
+    for (const signal of FORWARDED_SIGNALS) process.off(signal, forwardSignal);
   }
 }
 
 /** After waiting this long, kvctl tells the user what it is waiting for. */
-const TELL_AFTER_MS = 1_000;
+const WAIT_NOTICE_DELAY_MS = 1_000;
 
 /**
  * Waits for a lease with `acquire`, and calls `use` with it. During the wait, SIGINT and SIGTERM
  * fail the command with exit code 130. Afterward, they abort the signal that is passed to `use`. If
  * the wait is long, it prints who holds the lease, whose record is at `key`.
  */
-export async function onceHeld(
+export async function acquireAndRun(
   kv: Kv<Uint8Array>,
   { what, key }: { readonly what: string; readonly key: string },
-  wait: (signal: AbortSignal) => Promise<Lock | Leadership>,
+  acquire: (signal: AbortSignal) => Promise<Lock | Leadership>,
   use: (held: HeldLease, signal: AbortSignal) => Promise<number>,
 ): Promise<number> {
-  let isOver = false;
-  const tell = async (): Promise<void> => {
-    const reason = await whyWaiting(kv, key, what);
-    if (!isOver) note(reason);
+  let isWaitOver = false;
+  const printWaitNotice = async (): Promise<void> => {
+    const reason = await describeLeaseWait(kv, key, what);
+    if (!isWaitOver) note(reason);
   };
-  const timer = setTimeout(() => void tell(), TELL_AFTER_MS);
-  using stopped = interruption();
-  const { signal } = stopped;
-  const held = await wait(signal)
-    .then((lease) => heldOf(what, lease))
+  const timer = setTimeout(() => void printWaitNotice(), WAIT_NOTICE_DELAY_MS);
+  using interrupt = listenForInterrupt();
+  const { signal } = interrupt;
+  const held = await acquire(signal)
+    .then((lease) => toHeldLease(what, lease))
     .catch((error: unknown) => {
       if (!signal.aborted) throw error;
     })
     .finally(() => {
-      isOver = true;
+      isWaitOver = true;
       clearTimeout(timer);
     });
   if (held && !signal.aborted) return await use(held, signal);
   // The signal may have come while the lock was being granted.
-  if (held) await release(held);
-  throw interrupted('interrupted while waiting; nothing was run');
+  if (held) await releaseLease(held);
+  throw interruptedError('interrupted while waiting; nothing was run');
 }
 
 /**
  * Releases the lease. Resolves with false if it had already been lost. If the release fails, this
  * prints a warning, and the lease expires after --ttl.
  */
-export async function release(held: HeldLease): Promise<boolean> {
+export async function releaseLease(held: HeldLease): Promise<boolean> {
   try {
-    return (await held.giveUp()) && !held.signal.aborted;
+    return (await held.release()) && !held.signal.aborted;
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
     if (!held.signal.aborted)

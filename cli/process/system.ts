@@ -6,7 +6,7 @@ import { setTimeout as sleep } from 'node:timers/promises';
  * Returns the result of `action`, or undefined if it throws. If `code` is given, errors with any
  * other code are rethrown.
  */
-export function unlessFails<T>(action: () => T, code?: string): T | undefined {
+export function tryOrUndefined<T>(action: () => T, code?: string): T | undefined {
   try {
     return action();
   } catch (error) {
@@ -15,22 +15,22 @@ export function unlessFails<T>(action: () => T, code?: string): T | undefined {
   }
 }
 
-export function readIfThere(file: string): string | undefined {
-  return unlessFails(() => readFileSync(file, 'utf8'), 'ENOENT');
+export function readFileIfExists(file: string): string | undefined {
+  return tryOrUndefined(() => readFileSync(file, 'utf8'), 'ENOENT');
 }
 
 /**
  * Polls `condition` every `intervalMs` until it is true. Returns false if `timeoutMs` passes first.
  */
-export async function holdsWithin(
-  limitMs: number,
-  everyMs: number,
-  holds: () => boolean | Promise<boolean>,
+export async function pollUntil(
+  timeoutMs: number,
+  intervalMs: number,
+  condition: () => boolean | Promise<boolean>,
 ): Promise<boolean> {
-  const untilMs = performance.now() + limitMs;
-  while (!(await holds())) {
-    if (performance.now() >= untilMs) return false;
-    await sleep(everyMs);
+  const deadlineMs = performance.now() + timeoutMs;
+  while (!(await condition())) {
+    if (performance.now() >= deadlineMs) return false;
+    await sleep(intervalMs);
   }
   return true;
 }
@@ -39,6 +39,6 @@ export async function holdsWithin(
  * Splits the text of /proc/PID/stat into fields, starting with the third (the process state). The
  * second field, the command name, is skipped because it may contain spaces and parentheses.
  */
-export function procStatFields(stat: string): string[] {
+export function parseProcStatFields(stat: string): string[] {
   return stat.slice(stat.lastIndexOf(')') + 2).split(' ');
 }

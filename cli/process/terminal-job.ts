@@ -3,7 +3,7 @@
 
 // Perl's variable for the raw waitpid status. The usual $? does not show that a command was
 // stopped.
-const STATUS = '${^CHILD_ERROR_NATIVE}';
+const WAIT_STATUS = '${^CHILD_ERROR_NATIVE}';
 
 /**
  * A Perl script that runs a command as the terminal's foreground job, as interactive shells do.
@@ -19,13 +19,13 @@ const STATUS = '${^CHILD_ERROR_NATIVE}';
  * - `started PID`: the command's process was created.
  * - `failed ERRNO`: the command could not be executed.
  * - `stopped`: the command was stopped. kvctl responds with one byte when it may continue.
- * - `ended STATUS HAD_TERMINAL`: the command exited with this waitpid status. HAD_TERMINAL is 1 if
+ * - `ended WAIT_STATUS HAD_TERMINAL`: the command exited with this waitpid status. HAD_TERMINAL is 1 if
  *   it was in the foreground.
  *
  * In the script, `$own` is kvctl's process group, and `has(GROUP)` tests whether a group is in the
  * foreground.
  */
-export const TERMINAL_JOB = String.raw`
+export const TERMINAL_JOB_SCRIPT = String.raw`
 use strict;
 use Fcntl;
 use POSIX ':sys_wait_h';
@@ -57,7 +57,7 @@ syswrite($kvctl, "started $pid\n");
 
 while (1) {
   next if waitpid($pid, WUNTRACED) != $pid;
-  my $status = ${STATUS};
+  my $status = ${WAIT_STATUS};
   # SIGSTOP does not come from the terminal. Whoever sent it will also continue the command.
   next if WIFSTOPPED($status) && WSTOPSIG($status) == POSIX::SIGSTOP;
   my $had = has($pid);

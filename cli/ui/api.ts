@@ -5,10 +5,10 @@
 // This file is compiled for both sides, so it must not use Node.js or browser types.
 
 import type { Consistency } from '../../src/core/quorums/consistency.js';
-import type { ToleranceRow, Staleness } from '../admin/view-types.js';
+import type { ToleranceRow, StalenessResult } from '../admin/view-types.js';
 
 /** How often a visible page polls. Including response time, a change shows within a second. */
-export const EVERY_MS = 800;
+export const POLL_INTERVAL_MS = 800;
 
 /** The input and output of each call, by name. */
 export interface Calls {
@@ -18,7 +18,7 @@ export interface Calls {
   load: (input: { on: boolean }) => void;
   keys: (input: { prefix: KeyText; from: KeyText; via: string }) => KeyPage;
   /** Compares the record that each replica stores for a key. */
-  copies: (input: { key: KeyText }) => Copies;
+  copies: (input: { key: KeyText }) => KeyCopiesView;
   /** Reads the value that one replica stores, without read repair. */
   value: (input: {
     key: KeyText;
@@ -34,15 +34,15 @@ export interface Calls {
   startProbe: (input: { seconds: number }) => ProbeState;
   stopProbe: (input: object) => ProbeState;
   /** Lists the slowest recent requests, or the failed ones. */
-  requests: (input: { failed: boolean }) => Gathered<RequestRow>;
-  log: (input: { node: string; text: string; warningsOnly: boolean }) => Gathered<LogRow>;
+  requests: (input: { failed: boolean }) => CollectedRows<RequestRow>;
+  log: (input: { node: string; text: string; warningsOnly: boolean }) => CollectedRows<LogRow>;
   /** Returns the spans of a trace, and its total duration as `wholeMs`. */
-  trace: (input: { id: string }) => Gathered<SpanRow> & { wholeMs: number };
+  trace: (input: { id: string }) => CollectedRows<SpanRow> & { wholeMs: number };
 }
 
-export type Name = keyof Calls;
-export type CallInput<N extends Name> = Parameters<Calls[N]>[0];
-export type CallOutput<N extends Name> = ReturnType<Calls[N]>;
+export type CallName = keyof Calls;
+export type CallInput<N extends CallName> = Parameters<Calls[N]>[0];
+export type CallOutput<N extends CallName> = ReturnType<Calls[N]>;
 
 /** The bytes of a key or prefix, percent-encoded: see key-text.ts. */
 export type KeyText = string;
@@ -57,7 +57,7 @@ export interface Failure {
 }
 
 /** Table rows collected from all nodes. */
-export interface Gathered<Row> {
+export interface CollectedRows<Row> {
   readonly rows: readonly Row[];
   /** For example, which members did not respond. */
   readonly warnings: readonly string[];
@@ -75,7 +75,7 @@ export interface ClusterOverview {
   /** The problems that `kvctl doctor` would report. Those without `fails` are warnings. */
   readonly findings: readonly { fails?: boolean; sentence: string; advice: string }[];
   /** Sentences that describe a membership change or an upgrade in progress. */
-  readonly underWay: readonly string[];
+  readonly changesInProgress: readonly string[];
   readonly nodes: readonly NodeRow[];
   readonly partitions: readonly Partition[];
   readonly history: readonly Sample[];
@@ -88,7 +88,7 @@ export interface NodeRow {
   /** The state that the node reports, `unreachable`, or a local process state such as `killed`. */
   readonly state: string;
   readonly reason: string;
-  readonly answers: boolean;
+  readonly isResponding: boolean;
   readonly release: string | undefined;
   /** The offset of the node's clock. */
   readonly offsetMs: number | undefined;
@@ -112,7 +112,7 @@ export interface Partition {
   /** The ids of the replicas that were compared, grouped by identical data. */
   readonly groups: readonly (readonly string[])[];
   /** The ids of the replicas that reported no digest, and so were not compared. */
-  readonly silent: readonly string[];
+  readonly notCompared: readonly string[];
   /** Changes when a replica's data or connections do. The page then reloads the keys it shows. */
   readonly fingerprint: number;
 }
@@ -134,12 +134,12 @@ export type Fault =
   | { kind: 'delay' | 'skew'; node: string; ms: number }
   | { kind: 'heal' | 'up' };
 
-/** An expensive response. The page waits `restMs` before it repeats the call. */
-export interface Paced {
-  readonly restMs: number;
+/** An expensive response. The page waits `cooldownMs` before it repeats the call. */
+export interface Throttled {
+  readonly cooldownMs: number;
 }
 
-export interface KeyPage extends Paced {
+export interface KeyPage extends Throttled {
   /** The id of the node that listed the keys. */
   readonly via: string;
   readonly rows: readonly KeyRow[];
@@ -163,15 +163,15 @@ export interface VersionParts {
   readonly writer: string;
 }
 
-export interface Copies extends Paced {
+export interface KeyCopiesView extends Throttled {
   readonly partition: number;
   /** A sentence that explains which copy wins. */
   readonly why: string;
   readonly differ: boolean;
-  readonly copies: readonly HeldCopy[];
+  readonly copies: readonly ReplicaCopyView[];
 }
 
-export interface HeldCopy {
+export interface ReplicaCopyView {
   readonly node: string;
   readonly holds: 'value' | 'expired' | 'tombstone' | 'nothing' | 'unknown';
   /** Why the replica's copy is unknown. */
@@ -229,7 +229,7 @@ export interface ReceiptRows {
 
 export interface ProbeState {
   /** The results of the current or last run, or undefined before the first run. */
-  readonly run: Staleness | undefined;
+  readonly run: StalenessResult | undefined;
   readonly isRunning: boolean;
   /** The completed fraction of the run, from 0 to 1. */
   readonly progress: number;

@@ -5,47 +5,51 @@
 
 import type { KeyText } from './api.js';
 
-export const KEY_TEXT = /^(?:[\w.~/:-]|%[\dA-Fa-f]{2})*$/;
+export const KEY_TEXT_PATTERN = /^(?:[\w.~/:-]|%[\dA-Fa-f]{2})*$/;
 
-export function keyText(bytes: Uint8Array): KeyText {
+export function encodeKeyText(bytes: Uint8Array): KeyText {
   return Array.from(bytes, (byte) => {
     const character = String.fromCharCode(byte);
-    return KEY_TEXT.test(character) ? character : `%${byte.toString(16).padStart(2, '0')}`;
+    return KEY_TEXT_PATTERN.test(character) ? character : `%${byte.toString(16).padStart(2, '0')}`;
   }).join('');
 }
 
 /** Decodes a key. Unencoded characters, as in a hand-typed URL, are taken as UTF-8. */
-export function keyBytes(text: KeyText): Uint8Array {
+export function decodeKeyText(text: KeyText): Uint8Array {
   const parts = text
     .split(/%([\da-f]{2})/i)
-    .map((part, at) =>
-      at % 2 ? [Number.parseInt(part, 16)] : [...new TextEncoder().encode(part)],
+    .map((part, index) =>
+      index % 2 ? [Number.parseInt(part, 16)] : [...new TextEncoder().encode(part)],
     );
   return Uint8Array.from(parts.flat());
 }
 
 /** Matches a percent-encoded UTF-8 character of 2, 3 or 4 bytes, a literal `\xff`, or one byte. */
-const CHARACTER = /%[cd].%[89ab].|%e.(?:%[89ab].){2}|%f.(?:%[89ab].){3}|%5cx[\dA-Fa-f]{2}|%../g;
+const ENCODED_CHARACTER =
+  /%[cd].%[89ab].|%e.(?:%[89ab].){2}|%f.(?:%[89ab].){3}|%5cx[\dA-Fa-f]{2}|%../g;
 /** Characters that are invisible, look like a space, or change the direction of the text. */
-const UNSEEN = /(?! |\p{Variation_Selector})[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
+const INVISIBLE =
+  /(?! |\p{Variation_Selector})[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
 /** Spaces that a user would miss: repeated ones, and those at either end of a path segment. */
-const UNSEEN_SPACES = /(?<=^|\/) +| +(?=$|\/)| {2,}/g;
+const INVISIBLE_SPACES = /(?<=^|\/) +| +(?=$|\/)| {2,}/g;
 
 /** Formats a key for display, with an escape such as `\xff` for invalid or invisible bytes. */
-export function typedOf(text: KeyText = ''): string {
-  const typed = text.replaceAll(CHARACTER, (encoded) => {
+export function toDisplayKey(text: KeyText = ''): string {
+  const display = text.replaceAll(ENCODED_CHARACTER, (encoded) => {
     try {
       const character = decodeURIComponent(encoded);
-      if (!UNSEEN.test(character) && !character.startsWith('\\x')) return character;
+      if (!INVISIBLE.test(character) && !character.startsWith('\\x')) return character;
     } catch {
       // These bytes are not UTF-8.
     }
     return encoded.replaceAll('%', '\\x');
   });
-  return typed.replaceAll(UNSEEN_SPACES, (spaces) => '\\x20'.repeat(spaces.length));
+  return display.replaceAll(INVISIBLE_SPACES, (spaces) => '\\x20'.repeat(spaces.length));
 }
 
 /** The inverse of `toDisplayKey`. */
-export function fromTyped(typed: string): KeyText {
-  return keyText(keyBytes(typed.replaceAll('%', '%25').replaceAll(/\\x(?=[\dA-Fa-f]{2})/g, '%')));
+export function fromDisplayKey(display: string): KeyText {
+  return encodeKeyText(
+    decodeKeyText(display.replaceAll('%', '%25').replaceAll(/\\x(?=[\dA-Fa-f]{2})/g, '%')),
+  );
 }

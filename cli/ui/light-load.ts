@@ -1,11 +1,11 @@
 import { randomInt } from 'node:crypto';
-import { running } from '../admin/look.js';
+import { listResponding } from '../admin/cluster-status.js';
 import { withNode } from '../admin/node-reports.js';
-import type { ClusterWatch } from './cluster-watch.js';
+import type { ClusterPoller } from './cluster-poller.js';
 
-const EVERY_MS = 20;
+const SEND_INTERVAL_MS = 20;
 const MAX_IN_FLIGHT = 100;
-const KEYS = 200;
+const KEY_COUNT = 200;
 const TTL_MS = 600_000;
 
 /**
@@ -17,23 +17,23 @@ export class LightLoad {
   #inFlight = 0;
   #sent = 0;
 
-  constructor(private readonly watch: ClusterWatch) {}
+  constructor(private readonly poller: ClusterPoller) {}
 
   get isOn(): boolean {
     return this.#timer !== undefined;
   }
 
-  set(on: boolean): void {
+  setEnabled(on: boolean): void {
     clearInterval(this.#timer);
-    this.#timer = on ? setInterval(() => this.#send(), EVERY_MS) : undefined;
+    this.#timer = on ? setInterval(() => this.#send(), SEND_INTERVAL_MS) : undefined;
   }
 
   #send(): void {
-    const { current, settings } = this.watch;
-    const nodes = current ? running(current) : [];
+    const { current, settings } = this.poller;
+    const nodes = current ? listResponding(current) : [];
     const node = nodes[++this.#sent % nodes.length];
     if (node === undefined || this.#inFlight >= MAX_IN_FLIGHT) return;
-    const key = Buffer.from(`demo/load/${String(randomInt(KEYS)).padStart(3, '0')}`);
+    const key = Buffer.from(`demo/load/${String(randomInt(KEY_COUNT)).padStart(3, '0')}`);
     const value = Buffer.from(JSON.stringify({ request: this.#sent, through: node.id }));
     this.#inFlight++;
     withNode<unknown>(node.endpoint, settings, (client) =>

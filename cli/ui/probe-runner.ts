@@ -1,7 +1,7 @@
 import { StalenessProbe } from '../admin/staleness.js';
 import { errorView } from '../output/failure.js';
 import type { Failure, ProbeState } from './api.js';
-import type { ClusterWatch } from './cluster-watch.js';
+import type { ClusterPoller } from './cluster-poller.js';
 
 /**
  * Runs the web console's staleness probe, which measures how often reads miss the latest write at
@@ -13,7 +13,7 @@ export class ProbeRunner {
   #failure: Failure | undefined;
   #startedAtMs = 0;
 
-  constructor(private readonly watch: ClusterWatch) {}
+  constructor(private readonly poller: ClusterPoller) {}
 
   state(): ProbeState {
     return {
@@ -27,9 +27,9 @@ export class ProbeRunner {
 
   /** Starts a run unless one is in progress. Does not wait for it to finish. */
   async start(seconds: number): Promise<ProbeState> {
-    const look = await this.watch.recent();
+    const status = await this.poller.recentStatus();
     if (this.#running === undefined) {
-      this.#probe = new StalenessProbe(this.watch.settings, look, 'bench/', seconds);
+      this.#probe = new StalenessProbe(this.poller.settings, status, 'bench/', seconds);
       this.#failure = undefined;
       this.#startedAtMs = Date.now();
       this.#running = this.#probe

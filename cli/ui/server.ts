@@ -7,7 +7,7 @@ import { readFileSync } from 'node:fs';
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http';
 import { createRequire } from 'node:module';
 import type { AddressInfo } from 'node:net';
-import { CommandFailure, errorView, EXIT, refusal, usageError } from '../output/failure.js';
+import { CommandFailure, errorView, EXIT, refusalError, usageError } from '../output/failure.js';
 
 /** Handles one call of api.ts. `input` is parsed JSON that has not been validated yet. */
 export type Dispatch = (name: string, input: unknown) => Promise<unknown>;
@@ -39,7 +39,7 @@ const HEADERS = {
   'cache-control': 'no-store',
 };
 
-const STATUS_OF: Readonly<Record<string, number>> = {
+const HTTP_STATUS_BY_CODE: Readonly<Record<string, number>> = {
   USAGE: 400,
   INVALID_ARGUMENT: 400,
   NO_TOKEN: 401,
@@ -68,26 +68,30 @@ export async function startServer(port: number, dispatch: Dispatch) {
       return [path, { body, type }];
     }),
   );
-  const answer = async (request: IncomingMessage, response: ServerResponse): Promise<void> => {
+  const handleRequest = async (
+    request: IncomingMessage,
+    response: ServerResponse,
+  ): Promise<void> => {
     const [path = ''] = (request.url ?? '').split('?');
     const file = request.method === 'GET' ? files.get(path) : undefined;
     // Under another Origin the files are still sent, so that the page can show why its calls fail.
-    if (file !== undefined && isLocal(request)) return send(response, 200, file.type, file.body);
+    if (file !== undefined && hasLocalHostHeader(request))
+      return send(response, 200, file.type, file.body);
     if (file !== undefined) {
-      const { message, advice } = otherSite(request);
+      const { message, advice } = otherSiteError(request);
       return send(response, 403, 'text/plain; charset=utf-8', `Refused: ${message}.\n${advice}\n`);
     }
     const { host, origin = `http://${host}` } = request.headers;
-    if (!isLocal(request) || origin !== `http://${host}`) throw otherSite(request);
-    if (!path.startsWith('/api/')) throw refusal('NOT_FOUND', 'there is no such page');
-    if (request.method !== 'POST') throw refusal('NOT_POST', 'calls must use POST');
+    if (!hasLocalHostHeader(request) || origin !== `http://${host}`) throw otherSiteError(request);
+    if (!path.startsWith('/api/')) throw refusalError('NOT_FOUND', 'there is no such page');
+    if (request.method !== 'POST') throw refusalError('NOT_POST', 'calls must use POST');
     checkToken(request, token);
     sendJson(response, 200, await dispatch(path.slice('/api/'.length), await readJson(request)));
   };
   const server = createServer((request, response) => {
-    answer(request, response).catch((error: unknown) => {
+    handleRequest(request, response).catch((error: unknown) => {
       const view = errorView(error);
-      sendJson(response, STATUS_OF[view.code] ?? 503, view);
+      sendJson(response, HTTP_STATUS_BY_CODE[view.code] ?? 503, view);
     });
   });
   await once(server.listen(port, HOST), 'listening').catch((cause: NodeJS.ErrnoException) => {
@@ -103,12 +107,12 @@ export async function startServer(port: number, dispatch: Dispatch) {
 }
 
 /** Any port is accepted, because an SSH tunnel may end at another one. */
-function isLocal({ headers: { host = '' } }: IncomingMessage): boolean {
+function hasLocalHostHeader({ headers: { host = '' } }: IncomingMessage): boolean {
   return /^(?:127\.0\.0\.1|localhost)(?::\d+)?$/.test(host);
 }
 
-function otherSite({ headers: { host, origin = host } }: IncomingMessage): CommandFailure {
-  return refusal(
+function otherSiteError({ headers: { host, origin = host } }: IncomingMessage): CommandFailure {
+  return refusalError(
     'OTHER_SITE',
     `the console answers only its own page at 127.0.0.1 or localhost, and this request comes from ${origin}`,
     'It acts with your identity, so it does not work behind an HTTP proxy. Forward its port instead, as with ssh -L PORT:127.0.0.1:PORT, and open the address that the command has printed.',
@@ -116,25 +120,25 @@ function otherSite({ headers: { host, origin = host } }: IncomingMessage): Comma
 }
 
 function checkToken({ headers }: IncomingMessage, token: string): void {
-  const given = Buffer.from(headers.authorization ?? '');
-  const wanted = Buffer.from(`Bearer ${token}`);
-  if (given.length === wanted.length && timingSafeEqual(given, wanted)) return;
+  const actual = Buffer.from(headers.authorization ?? '');
+  const expected = Buffer.from(`Bearer ${token}`);
+  if (actual.length === expected.length && timingSafeEqual(actual, expected)) return;
   const advice = 'Open the whole address that the command has printed. Each start has a new one.';
-  throw refusal('NO_TOKEN', 'the token is missing, or is not that of this console', advice);
+  throw refusalError('NO_TOKEN', 'the token is missing, or is not that of this console', advice);
 }
 
 async function readJson(request: IncomingMessage): Promise<unknown> {
-  const parts: Buffer[] = [];
+  const chunks: Buffer[] = [];
   let bytes = 0;
   // Reads even an oversized body to the end, because a disconnected client would not get the error.
-  for await (const part of request as AsyncIterable<Buffer>) {
-    bytes += part.length;
-    if (bytes <= MAX_BODY_BYTES) parts.push(part);
+  for await (const chunk of request as AsyncIterable<Buffer>) {
+    bytes += chunk.length;
+    if (bytes <= MAX_BODY_BYTES) chunks.push(chunk);
   }
   if (bytes > MAX_BODY_BYTES)
     throw usageError(`body: ${bytes} bytes, the limit is ${MAX_BODY_BYTES}`, '');
   try {
-    return JSON.parse(Buffer.concat(parts).toString());
+    return JSON.parse(Buffer.concat(chunks).toString());
   } catch {
     throw usageError('body: is not JSON', '');
   }

@@ -3,13 +3,13 @@
 import { once } from 'node:events';
 import { note, writeData } from '../output/output.js';
 import type { Settings } from '../options/settings.js';
-import { consoleCalls, type LocalCluster } from './calls.js';
-import { ClusterWatch } from './cluster-watch.js';
-import { KeptConnections } from './kept-connections.js';
+import { createDispatcher, type LocalCluster } from './calls.js';
+import { ClusterPoller } from './cluster-poller.js';
+import { ConnectionCache } from './connection-cache.js';
 import { LightLoad } from './light-load.js';
 import { ProbeRunner } from './probe-runner.js';
 import { startServer } from './server.js';
-import { interruption } from '../process/interruption.js';
+import { listenForInterrupt } from '../process/interruption.js';
 
 export interface ConsoleFlags {
   readonly port?: number;
@@ -21,21 +21,21 @@ export interface ConsoleFlags {
  * The nodes are not contacted until a page requests data.
  */
 export async function startConsole(
-  given: Settings,
+  settings: Settings,
   { port = 0, readOnly }: ConsoleFlags,
   local?: LocalCluster,
 ) {
-  const connections = new KeptConnections(given.identity);
-  const watch = new ClusterWatch({ ...given, kept: connections.get });
-  const load = new LightLoad(watch);
-  const probe = new ProbeRunner(watch);
-  const calls = consoleCalls({ watch, load, probe, local, readOnly: readOnly === true });
+  const connections = new ConnectionCache(settings.identity);
+  const poller = new ClusterPoller({ ...settings, getPooledClient: connections.get });
+  const load = new LightLoad(poller);
+  const probe = new ProbeRunner(poller);
+  const calls = createDispatcher({ poller, load, probe, local, readOnly: readOnly === true });
   const server = await startServer(port, calls);
   return {
     address: server.address,
     async [Symbol.asyncDispose]() {
       server.close();
-      load.set(false);
+      load.setEnabled(false);
       await probe.stop();
       connections.close();
     },
@@ -48,10 +48,10 @@ export async function serveConsole(
   flags: ConsoleFlags,
   local?: LocalCluster,
 ): Promise<void> {
-  await using running = await startConsole(settings, flags, local);
-  using stopped = interruption('once');
-  const ended = once(stopped.signal, 'abort');
+  await using server = await startConsole(settings, flags, local);
+  using interrupt = listenForInterrupt('once');
+  const interrupted = once(interrupt.signal, 'abort');
   note('Open this address in a browser. Keep it to yourself: it holds the token. Ctrl-C ends it.');
-  await writeData(`${running.address}\n`);
-  await ended;
+  await writeData(`${server.address}\n`);
+  await interrupted;
 }

@@ -10,23 +10,23 @@ import { build, type Plugin } from 'rolldown';
 import { chooseShippedFiles } from './shipped.js';
 
 const DIST = fileURLToPath(new URL('../..', import.meta.url));
-const FOLDER = join(DIST, 'bundle');
-const PAGE = join(DIST, '..', 'cli', 'ui', 'page');
+const BUNDLE_FOLDER = join(DIST, 'bundle');
+const PAGE_FOLDER = join(DIST, '..', 'cli', 'ui', 'page');
 
 /**
  * Modules to exclude from the bundle, because only long-running commands need them. List only
  * modules that are imported lazily: a static import of an excluded module would run at every start.
  * grpc-js loads proto-loader only for channelz and load reports, which no command uses.
  */
-const LEFT_OUT = [/\/(node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
+const EXCLUDED_MODULES = [/\/(node-log|ca-folder|start-console)\.js$/, '@grpc/proto-loader'];
 
 /** Rewrites `import.meta.url` to each module's original URL, so that relative paths still work. */
-const ownUrls: Plugin = {
+const preserveModuleUrls: Plugin = {
   name: 'own-urls',
   transform: {
     filter: { code: 'import.meta.url' },
     handler(code, id) {
-      const url = `new URL(${JSON.stringify(relative(FOLDER, id))}, bundleUrl).href`;
+      const url = `new URL(${JSON.stringify(relative(BUNDLE_FOLDER, id))}, bundleUrl).href`;
       return { code: code.replaceAll('import.meta.url', url), map: null };
     },
   },
@@ -35,8 +35,8 @@ const ownUrls: Plugin = {
 const { output } = await build({
   input: join(DIST, 'cli', 'command-line.js'),
   platform: 'node',
-  external: LEFT_OUT,
-  plugins: [ownUrls],
+  external: EXCLUDED_MODULES,
+  plugins: [preserveModuleUrls],
   write: false,
   output: {
     format: 'cjs',
@@ -47,18 +47,24 @@ const { output } = await build({
   },
 });
 const [{ code, moduleIds }] = output;
-rmSync(FOLDER, { recursive: true, force: true });
-mkdirSync(FOLDER);
-writeFileSync(join(FOLDER, 'LICENSES'), licencesOf([...moduleIds, ...(await bundlePage())]));
+rmSync(BUNDLE_FOLDER, { recursive: true, force: true });
+mkdirSync(BUNDLE_FOLDER);
+writeFileSync(
+  join(BUNDLE_FOLDER, 'LICENSES'),
+  collectLicenses([...moduleIds, ...(await bundlePage())]),
+);
 chooseShippedFiles(DIST);
-writeFileSync(join(FOLDER, 'kvctl.js'), `(function (require, bundleUrl) {${asAscii(code)}\n})`);
+writeFileSync(
+  join(BUNDLE_FOLDER, 'kvctl.js'),
+  `(function (require, bundleUrl) {${escapeNonAscii(code)}\n})`,
+);
 
 /** Writes the files that cli/ui/server.ts serves, and returns the paths of the bundled modules. */
 async function bundlePage(): Promise<string[]> {
-  const dir = join(FOLDER, 'ui');
+  const dir = join(BUNDLE_FOLDER, 'ui');
   const page = await build({
-    input: join(PAGE, 'main.tsx'),
-    tsconfig: join(PAGE, 'tsconfig.json'),
+    input: join(PAGE_FOLDER, 'main.tsx'),
+    tsconfig: join(PAGE_FOLDER, 'tsconfig.json'),
     output: {
       dir,
       minify: true,
@@ -67,20 +73,21 @@ async function bundlePage(): Promise<string[]> {
   });
   const styles = [
     new URL(import.meta.resolve('uplot/dist/uPlot.min.css')),
-    join(PAGE, 'style.css'),
+    join(PAGE_FOLDER, 'style.css'),
   ];
   writeFileSync(join(dir, 'style.css'), styles.map((file) => readFileSync(file)).join('\n'));
-  for (const name of ['index.html', 'icon.svg']) copyFileSync(join(PAGE, name), join(dir, name));
+  for (const name of ['index.html', 'icon.svg'])
+    copyFileSync(join(PAGE_FOLDER, name), join(dir, name));
   return page.output[0].moduleIds;
 }
 
 /** Escapes non-ASCII characters. ASCII source needs no decoding, and takes half the memory. */
-function asAscii(text: string): string {
+function escapeNonAscii(text: string): string {
   return text.replaceAll(/[^\t-~]/g, (c) => `\\u${c.charCodeAt(0).toString(16).padStart(4, '0')}`);
 }
 
 /** Concatenates the license files of the npm packages that the given modules belong to. */
-function licencesOf(files: readonly string[]): string {
+function collectLicenses(files: readonly string[]): string {
   const packageFolder = /^.*\/node_modules\/(?:@[^/]+\/)?[^/]+/;
   const folders = files
     .map((file) => relative(dirname(DIST), file).replaceAll('\\', '/'))

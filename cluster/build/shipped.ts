@@ -15,15 +15,21 @@ export function chooseShippedFiles(dist: string): void {
   };
   const entries = [bin, ...Object.values(exports)].flatMap((paths) => Object.values(paths));
   // `kvctl dev cluster` starts cluster/main.js as a process.
-  const reached = new Set(['cluster/main.js', ...entries.map((to) => posix.relative('dist', to))]);
+  const reachable = new Set([
+    'cluster/main.js',
+    ...entries.map((to) => posix.relative('dist', to)),
+  ]);
   // Iterating over a Set also visits the entries that are added meanwhile.
-  for (const file of reached) {
+  for (const file of reachable) {
     const isDeclaration = /\.d\.c?ts$/.test(file);
     for (const [, to = ''] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))
-      reached.add(posix.join(file, '..', isDeclaration ? to.replace(/(c?)js$/, 'd.$1ts') : to));
+      reachable.add(posix.join(file, '..', isDeclaration ? to.replace(/(c?)js$/, 'd.$1ts') : to));
   }
-  const kept = ['proto/*', 'bundle/**', 'src/client/examples/**/*.js', ...reached].map(
+  const includePatterns = ['proto/*', 'bundle/**', 'src/client/examples/**/*.js', ...reachable].map(
     (file) => `!/${file}`,
   );
-  writeFileSync(join(dist, '.npmignore'), ['*', '!*/', ...kept, '*.map', '*.cache*'].join('\n'));
+  writeFileSync(
+    join(dist, '.npmignore'),
+    ['*', '!*/', ...includePatterns, '*.map', '*.cache*'].join('\n'),
+  );
 }

@@ -5,13 +5,13 @@ import { mkdtempSync, rmSync } from 'node:fs';
 import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { untilAborted } from '../../src/maintenance/loop.js';
-import { endpointsOf, MAX_NODES, placesOf } from '../state/layout.js';
+import { endpointsOf, MAX_NODES, listNodeSpecs } from '../state/layout.js';
 import { up, wipe } from '../lifecycle.js';
 import { addNodes, removeNodes } from '../members.js';
 import { findTakenPort } from '../node-process.js';
 import { Problem } from '../problem.js';
 import { readState } from '../state/state.js';
-import { existingState, SCRIPT, type Workplace } from '../state/workplace.js';
+import { requireState, SCRIPT, type ClusterContext } from '../state/context.js';
 import { idsOf } from '../../src/core/members/member-list.js';
 
 const FIRST_PORT = 25_101;
@@ -19,31 +19,31 @@ const FIRST_PORT = 25_101;
 /** Runs `use` on a new cluster in a temporary folder, on free ports, and deletes it afterwards. */
 export async function withScratchCluster<T>(
   nodeCount: number,
-  use: (at: Workplace, signal: AbortSignal) => Promise<T>,
+  use: (at: ClusterContext, signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
   // The process id spreads concurrent runs over different port ranges.
   let basePort = FIRST_PORT + (process.pid % 80) * 10;
-  while (await findTakenPort(placesOf({ nodeCount: MAX_NODES, basePort }))) basePort += 10;
+  while (await findTakenPort(listNodeSpecs({ nodeCount: MAX_NODES, basePort }))) basePort += 10;
   const stateFolder = mkdtempSync(join(tmpdir(), 'quorate-growth-'));
-  const at = { stateFolder, shownFolder: stateFolder, script: SCRIPT, say: () => {} };
+  const context = { stateFolder, displayFolder: stateFolder, script: SCRIPT, print: () => {} };
   const abort = new AbortController();
   const interrupt = (): void => abort.abort(new Problem('Interrupted.'));
   process.once('SIGINT', interrupt).once('SIGTERM', interrupt);
   try {
-    await up(at, { nodeCount, basePort });
-    return await untilAborted(use(at, abort.signal), abort.signal);
+    await up(context, { nodeCount, basePort });
+    return await untilAborted(use(context, abort.signal), abort.signal);
   } finally {
     process.off('SIGINT', interrupt).off('SIGTERM', interrupt);
-    if (readState(stateFolder) !== undefined) await wipe(at);
+    if (readState(stateFolder) !== undefined) await wipe(context);
     rmSync(stateFolder, { recursive: true, force: true });
   }
 }
 
 /** Grows a temporary cluster from one node to five and back, while one client keeps writing. */
-export function growthDemo(shown: Workplace): Promise<void> {
-  return withScratchCluster(1, async (at, signal) => {
+export function runGrowthDemo(output: ClusterContext): Promise<void> {
+  return withScratchCluster(1, async (context, signal) => {
     const { connect } = await import('../../src/index.js');
-    const kv = await connect({ endpoints: endpointsOf(existingState(at)), identity: '' });
+    const kv = await connect({ endpoints: endpointsOf(requireState(context)), identity: '' });
     const done = new AbortController();
     const keys: string[] = [];
     let failed = 0;
@@ -51,28 +51,28 @@ export function growthDemo(shown: Workplace): Promise<void> {
     const writing = (async () => {
       while (!done.signal.aborted && !signal.aborted) {
         const key = `demo/${keys.length}`;
-        const beganMs = performance.now();
+        const startedAtMs = performance.now();
         await kv.put(key, key).then(
           () => keys.push(key),
           () => failed++,
         );
-        slowestMs = Math.max(slowestMs, performance.now() - beganMs);
+        slowestMs = Math.max(slowestMs, performance.now() - startedAtMs);
       }
     })();
     try {
-      shown.say('One node runs, and a client writes to it without a pause.');
+      output.print('One node runs, and a client writes to it without a pause.');
       // A number is how many nodes to add, and a list names the nodes to remove.
       for (const step of [2, 2, ['n1', 'n2'], ['n3', 'n4']]) {
-        await (typeof step === 'number' ? addNodes(at, step) : removeNodes(at, step));
-        const ids = idsOf(placesOf(existingState(at))).join(' ');
-        shown.say(
+        await (typeof step === 'number' ? addNodes(context, step) : removeNodes(context, step));
+        const ids = idsOf(listNodeSpecs(requireState(context))).join(' ');
+        output.print(
           `${ids.padEnd(15)} ${keys.length} writes so far, ${failed} failed, the slowest took ${Math.round(slowestMs)} ms`,
         );
       }
       done.abort();
       await writing;
       const found = (await kv.getMany(keys)).filter((value, index) => value === keys[index]).length;
-      shown.say(`The first node is gone, and n5 has ${found} of the ${keys.length} keys.`);
+      output.print(`The first node is gone, and n5 has ${found} of the ${keys.length} keys.`);
       if (failed > 0 || found < keys.length)
         throw new Problem('Writes have failed or are missing.');
     } finally {

@@ -23,7 +23,7 @@ export interface LocalLayout {
 }
 
 /** The id, address and zone of one local node. */
-export interface NodePlace {
+export interface LocalNodeSpec {
   readonly id: string;
   readonly host: string;
   readonly port: number;
@@ -41,7 +41,7 @@ export const NODES_PER_REGION = 3;
 const HOST = '127.0.0.1';
 
 /** Lists the cluster's nodes: n1, n2 and so on, on consecutive ports of this machine. */
-export function placesOf(layout: LocalLayout): readonly NodePlace[] {
+export function listNodeSpecs(layout: LocalLayout): readonly LocalNodeSpec[] {
   const { nodeCount, basePort } = layout;
   const numbers = layout.numbers ?? Array.from({ length: nodeCount }, (_, index) => index + 1);
   return numbers.map((number) => {
@@ -51,14 +51,14 @@ export function placesOf(layout: LocalLayout): readonly NodePlace[] {
       host: HOST,
       port,
       endpoint: `${HOST}:${port}`,
-      zone: layout.zones?.[`n${number}`] ?? zoneOf(layout, number),
+      zone: layout.zones?.[`n${number}`] ?? defaultZone(layout, number),
       adminFile: identityFile(layout, 'admin'),
     };
   });
 }
 
 /** n1 to n3 are in the first region, and so on. Nodes added later are assigned round-robin. */
-function zoneOf({ regions, nodeCount }: LocalLayout, number: number): string {
+function defaultZone({ regions, nodeCount }: LocalLayout, number: number): string {
   if (regions === undefined) return `z${number}`;
   const index = number - 1;
   return REGIONS[
@@ -67,48 +67,51 @@ function zoneOf({ regions, nodeCount }: LocalLayout, number: number): string {
 }
 
 export function endpointsOf(layout: LocalLayout): string[] {
-  return placesOf(layout).map(({ endpoint }) => endpoint);
+  return listNodeSpecs(layout).map(({ endpoint }) => endpoint);
 }
 
 /** Selects nodes by id or region, or all nodes if `ids` is empty. Throws for an unknown name. */
-export function selectPlaces(layout: LocalLayout, ids: readonly string[]): readonly NodePlace[] {
-  const places = placesOf(layout);
-  const regions = layout.regions === undefined ? [] : [...new Set(places.map(({ zone }) => zone))];
-  const unknown = ids.find((id) => !regions.includes(id) && !idsOf(places).includes(id));
+export function selectNodeSpecs(
+  layout: LocalLayout,
+  ids: readonly string[],
+): readonly LocalNodeSpec[] {
+  const specs = listNodeSpecs(layout);
+  const regions = layout.regions === undefined ? [] : [...new Set(specs.map(({ zone }) => zone))];
+  const unknown = ids.find((id) => !regions.includes(id) && !idsOf(specs).includes(id));
   if (unknown !== undefined) {
-    const known = idsOf(places).join(', ');
+    const known = idsOf(specs).join(', ');
     const where = regions.length === 0 ? '' : ` in the regions ${regions.join(', ')}`;
     throw new Problem(`There is no node "${unknown}": this cluster has ${known}${where}.`, 2);
   }
   return ids.length === 0
-    ? places
-    : places.filter(({ id, zone }) => ids.includes(id) || ids.includes(zone));
+    ? specs
+    : specs.filter(({ id, zone }) => ids.includes(id) || ids.includes(zone));
 }
 
-export function memberAt({ id, endpoint, zone }: NodePlace): Member {
+export function toMember({ id, endpoint, zone }: LocalNodeSpec): Member {
   return { id, address: endpoint, zone };
 }
 
 /** Builds the Node.js arguments that start one node. */
-export function serveArguments(
+export function buildServeArguments(
   kvctlPath: string,
   layout: LocalLayout,
-  place: NodePlace,
+  spec: LocalNodeSpec,
   stateFolder: string,
 ): readonly string[] {
   // `--members` always lists the original members. Once the nodes have changed, `--seeds` lists the
   // current ones.
-  const members = placesOf({ ...layout, numbers: undefined, zones: undefined }).map(
+  const members = listNodeSpecs({ ...layout, numbers: undefined, zones: undefined }).map(
     ({ id, endpoint, zone }) => `${id}=${endpoint}/${zone}`,
   );
   return [
     kvctlPath,
     'serve',
     `--cluster=${CLUSTER_NAME}`,
-    `--node=${place.id}`,
-    `--listen=${place.endpoint}`,
+    `--node=${spec.id}`,
+    `--listen=${spec.endpoint}`,
     `--members=${members.join(',')}`,
-    `--data=${dataFolder(stateFolder, place.id)}`,
+    `--data=${dataFolder(stateFolder, spec.id)}`,
     `--replication=${Math.min(NODES_PER_REGION * (layout.regions ?? 1), layout.nodeCount)}`,
     ...(layout.numbers ? [`--seeds=${endpointsOf(layout).join(',')}`] : []),
     '--unsafe-faults',

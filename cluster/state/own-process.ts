@@ -4,7 +4,7 @@
 import { execFileSync } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { Problem } from '../problem.js';
-import { procStatFields, unlessFails } from '../../cli/process/system.js';
+import { parseProcStatFields, tryOrUndefined } from '../../cli/process/system.js';
 
 /**
  * Identifies a process that this script started. The system reuses process ids, and start times may
@@ -18,7 +18,7 @@ export interface ProcessIdentity {
 }
 
 /** What the operating system reports about the process that currently has a given id. */
-export interface SeenProcess {
+export interface ProcessInfo {
   readonly startTime: string;
   /** `zombie`: it has ended, but its parent has not read the exit code yet. */
   readonly condition: 'running' | 'paused' | 'zombie';
@@ -27,21 +27,21 @@ export interface SeenProcess {
 }
 
 export const TOKEN_VARIABLE = 'LOCAL_CLUSTER_TOKEN';
-const EXEC_WITHIN_MS = 5_000;
+const EXEC_TIMEOUT_MS = 5_000;
 
 /** Returns `gone` if our process has exited, even if another process now has its id. */
 export function conditionOf(
   identity: ProcessIdentity,
-  seen: SeenProcess | undefined,
+  info: ProcessInfo | undefined,
 ): 'running' | 'paused' | 'gone' {
-  if (seen === undefined || seen.condition === 'zombie') return 'gone';
-  const isOurs = seen.startTime === identity.startTime && seen.token === identity.token;
-  return isOurs ? seen.condition : 'gone';
+  if (info === undefined || info.condition === 'zombie') return 'gone';
+  const isOurs = info.startTime === identity.startTime && info.token === identity.token;
+  return isOurs ? info.condition : 'gone';
 }
 
 /** Undefined if no process has the id. */
-export function seeProcess(pid: number): SeenProcess | undefined {
-  return process.platform === 'linux' ? seeThroughProc(pid) : seeThroughPs(pid);
+export function inspectProcess(pid: number): ProcessInfo | undefined {
+  return process.platform === 'linux' ? inspectWithProc(pid) : inspectWithPs(pid);
 }
 
 /**
@@ -49,12 +49,12 @@ export function seeProcess(pid: number): SeenProcess | undefined {
  * only once exec has finished, which may be after `spawn` has returned. Without its token the
  * process would be considered dead, so this busy-waits for the token.
  */
-export function seeStarted(pid: number): SeenProcess | undefined {
-  const giveUpAtMs = performance.now() + EXEC_WITHIN_MS;
+export function inspectSpawnedProcess(pid: number): ProcessInfo | undefined {
+  const deadlineMs = performance.now() + EXEC_TIMEOUT_MS;
   for (;;) {
-    const seen = seeProcess(pid);
-    const isStarting = seen?.condition === 'running' && seen.token === undefined;
-    if (!isStarting || performance.now() > giveUpAtMs) return seen;
+    const info = inspectProcess(pid);
+    const isStarting = info?.condition === 'running' && info.token === undefined;
+    if (!isStarting || performance.now() > deadlineMs) return info;
   }
 }
 
@@ -63,32 +63,35 @@ export function seeStarted(pid: number): SeenProcess | undefined {
  * checked immediately before. Another process could be hit only if ours exited and its id were
  * reused within microseconds.
  */
-export function signalOwn(identity: ProcessIdentity, signal: NodeJS.Signals): 'sent' | 'gone' {
-  if (conditionOf(identity, seeProcess(identity.pid)) === 'gone') return 'gone';
+export function signalOwnProcess(
+  identity: ProcessIdentity,
+  signal: NodeJS.Signals,
+): 'sent' | 'gone' {
+  if (conditionOf(identity, inspectProcess(identity.pid)) === 'gone') return 'gone';
   try {
-    return unlessFails(() => process.kill(identity.pid, signal), 'ESRCH') ? 'sent' : 'gone';
+    return tryOrUndefined(() => process.kill(identity.pid, signal), 'ESRCH') ? 'sent' : 'gone';
   } catch (error) {
     const { code = 'unknown' } = error as NodeJS.ErrnoException;
     throw new Problem(`Process ${identity.pid} cannot be sent ${signal}: ${code}.`);
   }
 }
 
-function seeThroughProc(pid: number): SeenProcess | undefined {
+function inspectWithProc(pid: number): ProcessInfo | undefined {
   // A read fails if the process has just ended, or belongs to another user. Then it is not ours.
-  const read = (name: string) => unlessFails(() => readFileSync(`/proc/${pid}/${name}`, 'utf8'));
+  const read = (name: string) => tryOrUndefined(() => readFileSync(`/proc/${pid}/${name}`, 'utf8'));
   const stat = read('stat');
   if (stat === undefined) return undefined;
-  return { ...parseProcStat(stat), token: tokenIn(read('environ'), '\0') };
+  return { ...parseProcStat(stat), token: findToken(read('environ'), '\0') };
 }
 
 /** Parses /proc/PID/stat: the state is field 3, and the start time field 22. */
-export function parseProcStat(stat: string): Omit<SeenProcess, 'token'> {
+export function parseProcStat(stat: string): Omit<ProcessInfo, 'token'> {
   // `fields` starts at field 3.
-  const fields = procStatFields(stat);
+  const fields = parseProcStatFields(stat);
   return { startTime: fields[19] ?? '', condition: conditionFromLetter(fields[0] ?? '') };
 }
 
-function seeThroughPs(pid: number): SeenProcess | undefined {
+function inspectWithPs(pid: number): ProcessInfo | undefined {
   const line = ps(['-o', 'state=,lstart=', '-p', String(pid)]);
   if (line === undefined) return undefined;
   const [state = '', ...startTime] = line.trim().split(/\s+/);
@@ -96,16 +99,19 @@ function seeThroughPs(pid: number): SeenProcess | undefined {
   return {
     startTime: startTime.join(' '),
     condition: conditionFromLetter(state.charAt(0)),
-    token: tokenIn(command, /\s/),
+    token: findToken(command, /\s/),
   };
 }
 
-function conditionFromLetter(letter: string): SeenProcess['condition'] {
+function conditionFromLetter(letter: string): ProcessInfo['condition'] {
   if (letter === 'Z' || letter === 'X') return 'zombie';
   return letter === 'T' || letter === 't' ? 'paused' : 'running';
 }
 
-function tokenIn(environment: string | undefined, separator: string | RegExp): string | undefined {
+function findToken(
+  environment: string | undefined,
+  separator: string | RegExp,
+): string | undefined {
   const prefix = `${TOKEN_VARIABLE}=`;
   const entry = environment?.split(separator).find((text) => text.startsWith(prefix));
   return entry?.slice(prefix.length);

@@ -6,14 +6,14 @@ import { linkSync, mkdirSync, renameSync, rmSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { note } from '../../cli/output/output.js';
-import { seeProcess } from './own-process.js';
+import { inspectProcess } from './own-process.js';
 import { Problem } from '../problem.js';
-import { readIfThere, unlessFails } from '../../cli/process/system.js';
+import { readFileIfExists, tryOrUndefined } from '../../cli/process/system.js';
 
 export const LOCK_FILE = 'cluster.lock';
-const WAIT_MS = 120_000;
-const TELL_AFTER_MS = 1_000;
-const LOOK_EVERY_MS = 50;
+const LOCK_TIMEOUT_MS = 120_000;
+const NOTIFY_AFTER_MS = 1_000;
+const POLL_INTERVAL_MS = 50;
 
 /** Runs `work` while holding the folder's lock. Waits for a live owner, but not for a dead one. */
 export async function withStateLock<T>(stateFolder: string, work: () => Promise<T>): Promise<T> {
@@ -34,48 +34,48 @@ interface Owner {
 
 /** Creates the lock as a hard link to a complete file, so that nobody can read a partial one. */
 async function acquire(stateFolder: string, file: string): Promise<void> {
-  const me: Owner = { pid: process.pid, startTime: seeProcess(process.pid)?.startTime ?? '' };
-  const draft = `${file}.${randomBytes(6).toString('hex')}`;
+  const me: Owner = { pid: process.pid, startTime: inspectProcess(process.pid)?.startTime ?? '' };
+  const tempFile = `${file}.${randomBytes(6).toString('hex')}`;
   mkdirSync(stateFolder, { recursive: true });
-  writeFileSync(draft, JSON.stringify(me));
+  writeFileSync(tempFile, JSON.stringify(me));
   try {
     const startedAtMs = performance.now();
-    let told = false;
-    while (!tryLink(draft, file)) {
+    let hasNotified = false;
+    while (!tryLink(tempFile, file)) {
       const owner = readOwner(file);
       if (owner === undefined) continue;
       if (!isAlive(owner)) {
-        takeAside(file, owner);
+        removeStaleLock(file, owner);
         continue;
       }
       const waitedMs = performance.now() - startedAtMs;
-      if (waitedMs > WAIT_MS) {
+      if (waitedMs > LOCK_TIMEOUT_MS) {
         throw new Problem(
           `Another run of this script (process ${owner.pid}) is still working on ${stateFolder}. Nothing was changed. Wait for it, or end it.`,
         );
       }
-      if (!told && waitedMs > TELL_AFTER_MS) {
+      if (!hasNotified && waitedMs > NOTIFY_AFTER_MS) {
         note(`Waiting for another run of this script (process ${owner.pid}) ...`);
-        told = true;
+        hasNotified = true;
       }
-      await sleep(LOOK_EVERY_MS);
+      await sleep(POLL_INTERVAL_MS);
     }
   } finally {
-    rmSync(draft, { force: true });
+    rmSync(tempFile, { force: true });
   }
 }
 
 function isAlive(owner: Owner): boolean {
-  const seen = seeProcess(owner.pid);
-  return seen?.startTime === owner.startTime && seen.condition !== 'zombie';
+  const info = inspectProcess(owner.pid);
+  return info?.startTime === owner.startTime && info.condition !== 'zombie';
 }
 
-function tryLink(draft: string, file: string): boolean {
+function tryLink(tempFile: string, file: string): boolean {
   const link = () => {
-    linkSync(draft, file);
+    linkSync(tempFile, file);
     return true;
   };
-  return unlessFails(link, 'EEXIST') ?? false;
+  return tryOrUndefined(link, 'EEXIST') ?? false;
 }
 
 /**
@@ -83,22 +83,22 @@ function tryLink(draft: string, file: string): boolean {
  * the new lock of a faster one. The lock is therefore renamed first, and restored if it turns out
  * not to be the dead owner's.
  */
-function takeAside(file: string, dead: Owner): void {
-  const aside = `${file}.${randomBytes(6).toString('hex')}`;
+function removeStaleLock(file: string, dead: Owner): void {
+  const renamedFile = `${file}.${randomBytes(6).toString('hex')}`;
   try {
-    renameSync(file, aside);
+    renameSync(file, renamedFile);
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return;
     throw error;
   }
-  const moved = readOwner(aside);
-  if (moved?.pid !== dead.pid || moved.startTime !== dead.startTime) linkSync(aside, file);
-  rmSync(aside);
+  const moved = readOwner(renamedFile);
+  if (moved?.pid !== dead.pid || moved.startTime !== dead.startTime) linkSync(renamedFile, file);
+  rmSync(renamedFile);
 }
 
 function readOwner(file: string): Owner | undefined {
-  const text = readIfThere(file);
+  const text = readFileIfExists(file);
   if (text === undefined) return undefined;
   // The file may be empty after a crash of the machine. Then its owner is gone too.
-  return unlessFails(() => JSON.parse(text) as Owner) ?? { pid: 0, startTime: '' };
+  return tryOrUndefined(() => JSON.parse(text) as Owner) ?? { pid: 0, startTime: '' };
 }

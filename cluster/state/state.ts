@@ -6,25 +6,26 @@ import { join } from 'node:path';
 import * as v from 'valibot';
 import { identitiesFolder, MAX_NODES, REGIONS, type LocalLayout } from './layout.js';
 import { Problem } from '../problem.js';
-import { readIfThere } from '../../cli/process/system.js';
+import { readFileIfExists } from '../../cli/process/system.js';
 
-const upTo = (max: number) => v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
+const positiveIntegerUpTo = (max: number) =>
+  v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
 
 /** The fields from `nodeCount` to `numbers` are those of `LocalLayout`. */
 const schema = v.object({
   format: v.literal(1),
-  nodeCount: upTo(MAX_NODES),
-  regions: v.optional(upTo(REGIONS.length)),
+  nodeCount: positiveIntegerUpTo(MAX_NODES),
+  regions: v.optional(positiveIntegerUpTo(REGIONS.length)),
   zones: v.optional(v.record(v.string(), v.string())),
-  basePort: upTo(65_535),
+  basePort: positiveIntegerUpTo(65_535),
   identities: v.optional(v.string()),
-  numbers: v.optional(v.array(upTo(MAX_NODES))),
+  numbers: v.optional(v.array(positiveIntegerUpTo(MAX_NODES))),
   nodes: v.record(
     v.string(),
     v.object({
       /** The last process of the node. Null once it is known to have ended. */
       process: v.nullable(
-        v.object({ pid: upTo(Infinity), startTime: v.string(), token: v.string() }),
+        v.object({ pid: positiveIntegerUpTo(Infinity), startTime: v.string(), token: v.string() }),
       ),
       /** How this script ended the last process, or null if it did not. */
       ended: v.nullable(v.picklist(['stopped', 'killed'])),
@@ -46,7 +47,7 @@ export function newState(layout: LocalLayout): ClusterState {
 /** Undefined if there is no cluster in the folder. */
 export function readState(stateFolder: string): ClusterState | undefined {
   const file = join(stateFolder, STATE_FILE);
-  const text = readIfThere(file);
+  const text = readFileIfExists(file);
   if (text === undefined) return undefined;
   const state = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
   if (state.success) {
@@ -66,15 +67,19 @@ export function readState(stateFolder: string): ClusterState | undefined {
 export function writeState(stateFolder: string, state: ClusterState): void {
   mkdirSync(stateFolder, { recursive: true });
   const file = join(stateFolder, STATE_FILE);
-  const draft = `${file}.${process.pid}`;
-  writeFileSync(draft, `${JSON.stringify(state, undefined, 2)}\n`, { flush: true });
-  renameSync(draft, file);
+  const tempFile = `${file}.${process.pid}`;
+  writeFileSync(tempFile, `${JSON.stringify(state, undefined, 2)}\n`, { flush: true });
+  renameSync(tempFile, file);
 }
 
-export function recordOf(state: ClusterState, nodeId: string): NodeRecord {
+export function nodeRecordOf(state: ClusterState, nodeId: string): NodeRecord {
   return state.nodes[nodeId] ?? { process: null, ended: null };
 }
 
-export function withRecord(state: ClusterState, nodeId: string, record: NodeRecord): ClusterState {
+export function withNodeRecord(
+  state: ClusterState,
+  nodeId: string,
+  record: NodeRecord,
+): ClusterState {
   return { ...state, nodes: { ...state.nodes, [nodeId]: record } };
 }

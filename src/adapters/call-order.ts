@@ -8,37 +8,38 @@ import { transactorOf } from '../client/transactions/inserts.js';
 import { KvError } from '../core/errors.js';
 
 /** The unfinished calls on one key, which a new call must wait for. Its promises never reject. */
-interface Line {
+interface KeyQueue {
   /** Resolves when none of these calls blocks a new call any longer. */
-  readonly free: Promise<void>;
+  readonly unblocked: Promise<void>;
   /**
    * Set if the latest multi-step writes belong to the same `group`. A new write of that group runs
    * concurrently with them, and waits only for `from`.
    */
-  readonly alike: { readonly as: string; readonly from: Promise<void> | undefined } | undefined;
+  readonly concurrent:
+    { readonly group: string; readonly from: Promise<void> | undefined } | undefined;
 }
 
 /** A `clear` in progress. */
-interface Clearing {
+interface ActiveClear {
   readonly prefix: string;
   /**
    * The deletes, by full key, of the keys that other calls used during the clear. The clear's own
    * scan skips these keys.
    */
-  readonly early: Map<string, Promise<unknown>>;
+  readonly earlyDeletes: Map<string, Promise<unknown>>;
 }
 
 /** The state that all adapters on one connection share. Keys include all namespace prefixes. */
-class Calls {
-  readonly lines = new Map<string, Line>();
-  readonly clearings = new Set<Clearing>();
+class SharedCalls {
+  readonly queues = new Map<string, KeyQueue>();
+  readonly activeClears = new Set<ActiveClear>();
   /**
    * For each write in flight, a promise of its completion, mapped to the key prefix of its adapter.
    */
   readonly writes = new Map<Promise<void>, string>();
 }
 
-const callsOf = new WeakMap<Connection, Calls>();
+const callsByConnection = new WeakMap<Connection, SharedCalls>();
 
 type Call<T> = () => Promise<T>;
 
@@ -60,7 +61,7 @@ export class CallOrder {
   readonly #connection: Connection;
   readonly #prefix: string;
   readonly #timeoutMs: number;
-  readonly #calls: Calls;
+  readonly #calls: SharedCalls;
 
   constructor(kv: Kv<Uint8Array>) {
     const { connection, prefix, profile } = transactorOf(kv).parts;
@@ -68,8 +69,8 @@ export class CallOrder {
     this.#connection = connection;
     this.#prefix = Buffer.from(prefix).toString();
     this.#timeoutMs = profile.write.timeoutMs;
-    this.#calls = callsOf.get(connection) ?? new Calls();
-    callsOf.set(connection, this.#calls);
+    this.#calls = callsByConnection.get(connection) ?? new SharedCalls();
+    callsByConnection.set(connection, this.#calls);
   }
 
   /** Runs a single get or `getMany` of `keys`. */
@@ -79,22 +80,22 @@ export class CallOrder {
 
   /** Runs a single put, delete or batch of `keys`. */
   write<T>(keys: readonly string[], call: Call<T>): Promise<T> {
-    return this.#noted(this.#begin(keys, call, 'write'));
+    return this.#trackWrite(this.#begin(keys, call, 'write'));
   }
 
   /**
    * Runs a write that takes several steps. Writes in the same `group` do not wait for each other.
    */
-  change<T>(keys: readonly string[], call: Call<T>, likeness?: string): Promise<T> {
-    return this.#noted(this.#begin(keys, call, 'change', likeness));
+  multiStepWrite<T>(keys: readonly string[], call: Call<T>, group?: string): Promise<T> {
+    return this.#trackWrite(this.#begin(keys, call, 'change', group));
   }
 
   /** Runs a scan after all earlier writes have finished, so that it sees them. */
   scan<T>(call: Call<T>): Promise<T> {
-    return this.#connection.call(() => this.#written().then(call));
+    return this.#connection.call(() => this.#waitForEarlierWrites().then(call));
   }
 
-  async #written(): Promise<void> {
+  async #waitForEarlierWrites(): Promise<void> {
     const overlaps = (other: string) =>
       other.startsWith(this.#prefix) || this.#prefix.startsWith(other);
     const earlier = [...this.#calls.writes].filter(([, prefix]) => overlaps(prefix));
@@ -106,60 +107,63 @@ export class CallOrder {
    * Instead, each of them first deletes its own keys.
    */
   clear(prefix = ''): Promise<number> {
-    return this.#noted(this.#connection.call(() => this.#clear(prefix)));
+    return this.#trackWrite(this.#connection.call(() => this.#clear(prefix)));
   }
 
   async #clear(prefix: string): Promise<number> {
-    const early = new Map<string, Promise<unknown>>();
-    const clearing: Clearing = { prefix: this.#prefix + prefix, early };
-    const isSpared = (key: Uint8Array) => early.has(this.#prefix + Buffer.from(key).toString());
-    this.#calls.clearings.add(clearing);
-    const count = await this.#written()
-      .then(() => deletePrefix(this.#kv, prefix, {}, isSpared))
-      .finally(() => this.#calls.clearings.delete(clearing));
-    await Promise.all(early.values());
+    const earlyDeletes = new Map<string, Promise<unknown>>();
+    const activeClear: ActiveClear = { prefix: this.#prefix + prefix, earlyDeletes };
+    const shouldSkip = (key: Uint8Array) =>
+      earlyDeletes.has(this.#prefix + Buffer.from(key).toString());
+    this.#calls.activeClears.add(activeClear);
+    const count = await this.#waitForEarlierWrites()
+      .then(() => deletePrefix(this.#kv, prefix, {}, shouldSkip))
+      .finally(() => this.#calls.activeClears.delete(activeClear));
+    await Promise.all(earlyDeletes.values());
     return count;
   }
 
-  #begin<T>(keys: readonly string[], call: Call<T>, kind: Kind, likeness?: string): Promise<T> {
+  #begin<T>(keys: readonly string[], call: Call<T>, kind: Kind, group?: string): Promise<T> {
     return this.#connection.call(() => {
-      this.#clearEarly(keys);
-      return this.#inTurn(keys, call, kind, likeness);
+      this.#deleteAheadOfClear(keys);
+      return this.#runInOrder(keys, call, kind, group);
     });
   }
 
   /** Deletes `keys` now on behalf of any `clear` in progress that covers them. */
-  #clearEarly(keys: readonly string[]): void {
-    for (const { prefix, early } of this.#calls.clearings) {
+  #deleteAheadOfClear(keys: readonly string[]): void {
+    for (const { prefix, earlyDeletes } of this.#calls.activeClears) {
       for (const key of keys) {
-        const name = this.#prefix + key;
-        if (!name.startsWith(prefix) || early.has(name)) continue;
-        const deleting = this.#inTurn([key], () => this.#kv.delete(key), 'write');
+        const fullKey = this.#prefix + key;
+        if (!fullKey.startsWith(prefix) || earlyDeletes.has(fullKey)) continue;
+        const deleting = this.#runInOrder([key], () => this.#kv.delete(key), 'write');
         // An invalid key fails only the call that used it, not the clear.
-        early.set(name, this.#noted(deleting.catch(unlessInvalid)));
+        earlyDeletes.set(fullKey, this.#trackWrite(deleting.catch(ignoreInvalidArgument)));
       }
     }
   }
 
   /** Runs `call` once the earlier calls on `keys` allow it, and makes later calls wait for it. */
-  #inTurn<T>(keys: readonly string[], call: Call<T>, kind: Kind, likeness?: string): Promise<T> {
-    const { lines } = this.#calls;
-    const names = keys.map((key) => this.#prefix + key);
-    const earlier = names.flatMap((name) => turnIn(lines.get(name), likeness) ?? []);
+  #runInOrder<T>(keys: readonly string[], call: Call<T>, kind: Kind, group?: string): Promise<T> {
+    const { queues } = this.#calls;
+    const fullKeys = keys.map((key) => this.#prefix + key);
+    const earlier = fullKeys.flatMap((fullKey) => blockerOf(queues.get(fullKey), group) ?? []);
     if (earlier.length === 0 && kind !== 'change') return call();
-    const turn = earlier.length === 0 ? undefined : Promise.all(earlier);
-    const result = turn === undefined ? call() : turn.then(this.#unlessLate(call));
+    const earlierDone = earlier.length === 0 ? undefined : Promise.all(earlier);
+    const result = earlierDone === undefined ? call() : earlierDone.then(this.#withDeadline(call));
     // A single SDK call blocks later calls only until it starts, because the SDK orders it from
     // then on.
-    const outOfTheWay = endOf(kind === 'change' ? result : (turn as Promise<unknown>));
-    for (const name of names) {
-      const before = lines.get(name);
-      const free = outOfTheWay.then(() => before?.free);
-      const alike =
-        likeness === undefined ? undefined : { as: likeness, from: turnIn(before, likeness) };
-      const line = { free, alike: kind === 'read' ? before?.alike : alike };
-      lines.set(name, line);
-      void free.then(() => lines.get(name) === line && lines.delete(name));
+    const stopsBlocking = whenSettled(
+      kind === 'change' ? result : (earlierDone as Promise<unknown>),
+    );
+    for (const fullKey of fullKeys) {
+      const before = queues.get(fullKey);
+      const unblocked = stopsBlocking.then(() => before?.unblocked);
+      const concurrent =
+        group === undefined ? undefined : { group, from: blockerOf(before, group) };
+      const queue = { unblocked, concurrent: kind === 'read' ? before?.concurrent : concurrent };
+      queues.set(fullKey, queue);
+      void unblocked.then(() => queues.get(fullKey) === queue && queues.delete(fullKey));
     }
     return result;
   }
@@ -168,7 +172,7 @@ export class CallOrder {
    * Wraps `call` so that it fails if its timeout passes while it is queued. Otherwise, during an
    * outage, each queued call would add a full timeout to the wait of those behind it.
    */
-  #unlessLate<T>(call: Call<T>): Call<T> {
+  #withDeadline<T>(call: Call<T>): Call<T> {
     const deadlineMs = this.#connection.nowMs() + this.#timeoutMs;
     return () => {
       if (this.#connection.nowMs() < deadlineMs) return call();
@@ -178,25 +182,30 @@ export class CallOrder {
   }
 
   /** Registers a write until it finishes, so that later scans and clears can wait for it. */
-  #noted<T>(write: Promise<T>): Promise<T> {
+  #trackWrite<T>(write: Promise<T>): Promise<T> {
     const { writes } = this.#calls;
-    const ended: Promise<void> = endOf(write).then(() => void writes.delete(ended));
+    const ended: Promise<void> = whenSettled(write).then(() => void writes.delete(ended));
     writes.set(ended, this.#prefix);
     return write;
   }
 }
 
 /** Returns the promise that a new call in `group` must wait for, if any. */
-function turnIn(line: Line | undefined, likeness: string | undefined): Promise<void> | undefined {
-  return line?.alike !== undefined && line.alike.as === likeness ? line.alike.from : line?.free;
+function blockerOf(
+  queue: KeyQueue | undefined,
+  group: string | undefined,
+): Promise<void> | undefined {
+  return queue?.concurrent !== undefined && queue.concurrent.group === group
+    ? queue.concurrent.from
+    : queue?.unblocked;
 }
 
 const ignore = (): void => {};
 
-function endOf(call: Promise<unknown>): Promise<void> {
+function whenSettled(call: Promise<unknown>): Promise<void> {
   return call.then(ignore, ignore);
 }
 
-function unlessInvalid(error: KvError): void {
+function ignoreInvalidArgument(error: KvError): void {
   if (error.code !== 'INVALID_ARGUMENT') throw error;
 }

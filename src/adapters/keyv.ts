@@ -7,11 +7,11 @@ import type { Kv } from '../client/kv.js';
 import type { BatchResult } from '../client/options.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { transactorOf } from '../client/transactions/inserts.js';
-import { forSteps } from '../client/steps.js';
+import { allowWhileClosing } from '../client/allow-while-closing.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
-import { lifetime } from './lifetime.js';
-import { namesOf, reportUnknown } from '../client/requests/known-options.js';
+import { toTtlOption } from './ttl-option.js';
+import { listOptions, reportUnknown } from '../client/requests/known-options.js';
 
 export interface KeyvStoreOptions {
   /** The prefix for all keys that the adapter stores. Default: `keyv/`. */
@@ -25,7 +25,7 @@ interface KeyvEntry {
 }
 
 /** The views of the store, as raw bytes and as JSON, for one keyv namespace. */
-interface Keys {
+interface NamespaceViews {
   readonly prefix: string;
   readonly bytes: Kv<Uint8Array>;
   readonly values: Kv<unknown>;
@@ -38,9 +38,9 @@ export class KeyvQuorate {
   readonly opts = { dialect: 'redis', url: '' };
   /** Set by keyv. */
   namespace?: string | undefined;
-  readonly #all: Kv<Uint8Array>;
+  readonly #root: Kv<Uint8Array>;
   readonly #strict: boolean;
-  #keys: Keys | undefined;
+  #views: NamespaceViews | undefined;
   #servesKeyv6 = false;
   /**
    * For each keyv 6 `clear` in progress, maps the key that it will delete next to the function that
@@ -50,10 +50,10 @@ export class KeyvQuorate {
 
   constructor(kv: Pick<Kv<unknown>, 'withCodec'>, options: KeyvStoreOptions = {}) {
     checkKv(kv);
-    reportUnknown(kv, 'KeyvQuorate', namesOf<KeyvStoreOptions>()(['prefix']), options);
+    reportUnknown(kv, 'KeyvQuorate', listOptions<KeyvStoreOptions>()(['prefix']), options);
     const { prefix = 'keyv/' } = options;
-    this.#all = forSteps(kv.withCodec(bytesCodec)).namespace(prefix);
-    this.#strict = transactorOf(this.#all).parts.connection.strict;
+    this.#root = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(prefix);
+    this.#strict = transactorOf(this.#root).parts.connection.strict;
   }
 
   /**
@@ -71,19 +71,19 @@ export class KeyvQuorate {
   }
 
   async get<T>(key: string): Promise<T | undefined> {
-    const { values, order } = this.#own();
+    const { values, order } = this.#namespaceViews();
     return order.read([key], () => values.get(key) as Promise<T | undefined>);
   }
 
   async getMany<T>(keys: string[]): Promise<(T | undefined)[]> {
-    const { values, order } = this.#own();
+    const { values, order } = this.#namespaceViews();
     return order.read(keys, () => values.getMany(keys) as Promise<(T | undefined)[]>);
   }
 
   async set(key: string, value: unknown, ttlMs?: number): Promise<boolean> {
-    const { bytes, order } = this.#own();
+    const { bytes, order } = this.#namespaceViews();
     const encoded = encodeJson(value, this.#strict);
-    await order.write([key], () => bytes.put(key, encoded, ttlMs ? lifetime(ttlMs) : undefined));
+    await order.write([key], () => bytes.put(key, encoded, ttlMs ? toTtlOption(ttlMs) : undefined));
     return true;
   }
 
@@ -95,22 +95,22 @@ export class KeyvQuorate {
   async delete(key: string): Promise<boolean> {
     const clearKey = this.#nextToClear.get(key);
     if (clearKey !== undefined) return clearKey().then(() => true);
-    const { bytes, order } = this.#own();
+    const { bytes, order } = this.#namespaceViews();
     const deleteKey = async (): Promise<boolean> => {
-      const wasThere = (await bytes.get(key)) !== undefined;
+      const existed = (await bytes.get(key)) !== undefined;
       await bytes.delete(key);
-      return wasThere;
+      return existed;
     };
     // Each reader of an expired key deletes it, so these calls must not wait for each other.
-    return order.change([key], deleteKey, 'delete');
+    return order.multiStepWrite([key], deleteKey, 'delete');
   }
 
   async clear(): Promise<void> {
-    await this.#own().order.clear();
+    await this.#namespaceViews().order.clear();
   }
 
   async *iterator<T>(namespace?: string): AsyncGenerator<[string, Awaited<T>], void> {
-    const { values, order } = this.#own();
+    const { values, order } = this.#namespaceViews();
     const prefix = this.#servesKeyv6 && namespace !== this.namespace ? namespace : undefined;
     // Keyv 6 clears a namespace by iterating over its keys without reading any value, and then
     // deleting them one by one. To detect that, a getter on each value resets `toClear` when it is
@@ -143,25 +143,26 @@ export class KeyvQuorate {
    * deletes resolve immediately so that they can be sent together, and only the last one of each
    * page waits for all of them. A key is deleted only once keyv requests it.
    */
-  #expectDeletes(lastFirst: string[], sent: Promise<unknown>[]): void {
-    const key = lastFirst.pop();
+  #expectDeletes(reversedKeys: string[], inFlight: Promise<unknown>[]): void {
+    const key = reversedKeys.pop();
     if (key === undefined) return;
     this.#nextToClear.set(key, async () => {
-      const { bytes, order } = this.#own();
+      const { bytes, order } = this.#namespaceViews();
       this.#nextToClear.delete(key);
-      const count = sent.push(order.write([key], () => bytes.delete(key)));
-      if (count === DEFAULT_PAGE_SIZE || lastFirst.length === 0) await Promise.all(sent.splice(0));
-      this.#expectDeletes(lastFirst, sent);
+      const count = inFlight.push(order.write([key], () => bytes.delete(key)));
+      if (count === DEFAULT_PAGE_SIZE || reversedKeys.length === 0)
+        await Promise.all(inFlight.splice(0));
+      this.#expectDeletes(reversedKeys, inFlight);
     });
   }
 
   async #setMany(entries: KeyvEntry[]): Promise<boolean[]> {
-    const { bytes, order } = this.#own();
+    const { bytes, order } = this.#namespaceViews();
     const puts = entries.map(({ key, value, ttl }) => ({
       type: 'put' as const,
       key,
       value: encodeJson(value, this.#strict),
-      ...(ttl ? lifetime(ttl) : {}),
+      ...(ttl ? toTtlOption(ttl) : {}),
     }));
     const keys = entries.map(({ key }) => key);
     (await order.write(keys, () => bytes.batch(puts))).forEach(throwIfFailed);
@@ -169,14 +170,16 @@ export class KeyvQuorate {
   }
 
   async #deleteMany(keys: string[]): Promise<boolean[]> {
-    const { bytes, order } = this.#own();
-    return order.change(keys, async () => {
+    const { bytes, order } = this.#namespaceViews();
+    return order.multiStepWrite(keys, async () => {
       const found = await bytes.batch(keys.map((key) => ({ type: 'get', key })));
       (await bytes.batch(keys.map((key) => ({ type: 'delete', key })))).forEach(throwIfFailed);
       found.forEach(throwIfFailed);
-      const held = new Set(found.map((one) => ('entry' in one ? one.entry?.keyText : undefined)));
+      const existingKeys = new Set(
+        found.map((result) => ('entry' in result ? result.entry?.keyText : undefined)),
+      );
       // A key that is listed twice counts as existing only the first time.
-      return keys.map((key) => held.delete(key));
+      return keys.map((key) => existingKeys.delete(key));
     });
   }
 
@@ -184,12 +187,12 @@ export class KeyvQuorate {
    * Returns the views for the current namespace. The adapter adds its own namespace prefix, because
    * keyv 5 can be configured not to, and `clear` must still leave other namespaces intact.
    */
-  #own(): Keys {
+  #namespaceViews(): NamespaceViews {
     const prefix = `${encodeURIComponent(this.namespace ?? '')}/`;
-    if (this.#keys?.prefix === prefix) return this.#keys;
-    const bytes = this.#all.namespace(prefix);
+    if (this.#views?.prefix === prefix) return this.#views;
+    const bytes = this.#root.namespace(prefix);
     const values = bytes.withCodec(json<unknown>());
-    return (this.#keys = { prefix, bytes, values, order: new CallOrder(bytes) });
+    return (this.#views = { prefix, bytes, values, order: new CallOrder(bytes) });
   }
 }
 

@@ -2,14 +2,14 @@
 
 import { bytesCodec, textCodec } from '../client/codec.js';
 import type { Kv } from '../client/kv.js';
-import { callGuarded } from '../client/reason.js';
+import { callGuarded } from '../client/callback-errors.js';
 import { encodeJson } from '../client/requests/entry.js';
 import { tagOf } from '../core/realms.js';
-import { forSteps } from '../client/steps.js';
+import { allowWhileClosing } from '../client/allow-while-closing.js';
 import { CallOrder } from './call-order.js';
 import { checkKv } from './check-kv.js';
-import { lifetime } from './lifetime.js';
-import { namesOf, reportUnknown } from '../client/requests/known-options.js';
+import { toTtlOption } from './ttl-option.js';
+import { listOptions, reportUnknown } from '../client/requests/known-options.js';
 
 interface Expiry {
   /** The time to live of an item, in seconds. Default: no expiry. */
@@ -32,8 +32,10 @@ type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): i
  */
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
-  reportUnknown(kv, 'quorateDriver', namesOf<DriverOptions>()(['prefix', 'ttl']), options);
-  const bytes = forSteps(kv.withCodec(bytesCodec)).namespace(options.prefix ?? 'unstorage/');
+  reportUnknown(kv, 'quorateDriver', listOptions<DriverOptions>()(['prefix', 'ttl']), options);
+  const bytes = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(
+    options.prefix ?? 'unstorage/',
+  );
   const order = new CallOrder(bytes);
   const strict = 'strict' in kv && kv.strict === true;
   const watches = new Set<AbortController>();
@@ -44,13 +46,13 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
   const set = async (key: string, value: unknown, expiry?: Expiry): Promise<void> => {
     const ttl = expiry?.ttl ?? options.ttl;
     const put = (stored: Uint8Array) =>
-      bytes.put(key, stored, ttl ? lifetime(ttl * 1_000) : undefined);
+      bytes.put(key, stored, ttl ? toTtlOption(ttl * 1_000) : undefined);
     if (['Blob', 'File'].includes(tagOf(value))) {
-      await order.change([key], async () =>
+      await order.multiStepWrite([key], async () =>
         put(new Uint8Array(await (value as Blob).arrayBuffer())),
       );
     } else {
-      const stored = bytesOf(value, strict);
+      const stored = encodeItem(value, strict);
       await order.write([key], () => put(stored));
     }
   };
@@ -80,14 +82,14 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     async clear(prefix = '') {
       await order.clear(prefix);
     },
-    watch(tell: (event: 'update' | 'remove', key: string) => unknown) {
+    watch(listener: (event: 'update' | 'remove', key: string) => unknown) {
       const stopping = new AbortController();
       const { signal } = stopping;
       watches.add(stopping);
       const follow = async (): Promise<void> => {
         for await (const change of bytes.watch({ from: 'now', keysOnly: true, signal })) {
-          if (change.type === 'put') callGuarded(() => tell('update', change.keyText));
-          else if (change.type === 'delete') callGuarded(() => tell('remove', change.keyText));
+          if (change.type === 'put') callGuarded(() => listener('update', change.keyText));
+          else if (change.type === 'delete') callGuarded(() => listener('remove', change.keyText));
         }
       };
       follow().catch((error: unknown) => {
@@ -109,7 +111,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
  * Encodes a value for storage: text as UTF-8, binary data as is, and anything else as JSON. Binary
  * data is copied, because the caller may modify it while the put waits.
  */
-function bytesOf(value: unknown, strict: boolean): Uint8Array {
+function encodeItem(value: unknown, strict: boolean): Uint8Array {
   if (typeof value === 'string') return textCodec.encode(value);
   if (tagOf(value) === 'ArrayBuffer') return new Uint8Array(value as ArrayBuffer).slice();
   if (!ArrayBuffer.isView(value)) return encodeJson(value, strict);

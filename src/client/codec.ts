@@ -2,7 +2,7 @@
 // the public `Codec` interface, the built-in codecs, and the encoding helpers that the SDK shares.
 
 import { isUtf8 } from 'node:buffer';
-import { bufferOf } from '../core/bytes.js';
+import { asBuffer } from '../core/bytes.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { isBytes } from '../core/realms.js';
 
@@ -47,7 +47,7 @@ export const textCodec: Codec<string> = {
   decode(bytes) {
     const text = decodeText(bytes);
     if (text !== undefined) return text;
-    throw unreadable('The value is not UTF-8 text. Read it with bytesCodec.');
+    throw decodeError('The value is not UTF-8 text. Read it with bytesCodec.');
   },
 };
 
@@ -69,7 +69,7 @@ export const jsonCodec: JsonCodec = {
       throw invalidArgument('value', `cannot be written as JSON, got ${typeOf(value)}`);
     }
     // A promise serializes as `{}`, so only such text needs a second pass to look for one.
-    if (text.includes('{}')) JSON.stringify(value, refusePromise);
+    if (text.includes('{}')) JSON.stringify(value, rejectPromise);
     return Buffer.from(text, 'utf8');
   },
   decode(bytes) {
@@ -77,9 +77,9 @@ export const jsonCodec: JsonCodec = {
     try {
       if (text !== undefined) return JSON.parse(text) as unknown;
     } catch (cause) {
-      throw unreadable('The value is not JSON. Read it with textCodec or bytesCodec.', cause);
+      throw decodeError('The value is not JSON. Read it with textCodec or bytesCodec.', cause);
     }
-    throw unreadable('The value is not JSON, nor UTF-8 text. Read it with bytesCodec.');
+    throw decodeError('The value is not JSON, nor UTF-8 text. Read it with bytesCodec.');
   },
 };
 
@@ -99,19 +99,19 @@ export const READS_JSON = Symbol.for('quorate.readsJson');
 export type JsonFormat = object | true;
 
 /** Sets the two marker properties on the functions of `codec`, and returns `codec`. */
-export function markedAsJson<V>(codec: Codec<V>, format: JsonFormat): Codec<V> {
+export function markAsJson<V>(codec: Codec<V>, format: JsonFormat): Codec<V> {
   Reflect.set(Reflect.get(codec, 'encode'), WRITES_JSON, true);
   Reflect.set(Reflect.get(codec, 'decode'), READS_JSON, format);
   return codec;
 }
 
-markedAsJson(jsonCodec, true);
+markAsJson(jsonCodec, true);
 
 /**
  * Parses a JSON object without validating its fields. Returns no fields if the bytes are missing or
  * hold anything else.
  */
-export function objectIn<T>(bytes: Uint8Array | undefined): Partial<T> {
+export function parseJsonFields<T>(bytes: Uint8Array | undefined): Partial<T> {
   try {
     return Object(bytes && jsonCodec.decode(bytes)) as Partial<T>;
   } catch {
@@ -136,7 +136,7 @@ export function encodeText(field: string, text: unknown): Uint8Array {
 
 /** Decodes UTF-8 text. Returns undefined if the bytes are not valid UTF-8. */
 export function decodeText(bytes: Uint8Array): string | undefined {
-  const text = bufferOf(bytes).toString();
+  const text = asBuffer(bytes).toString();
   // Invalid bytes decode to U+FFFD, so text without that character needs no validation.
   return text.includes('\uFFFD') && !isUtf8(bytes) ? undefined : text;
 }
@@ -151,7 +151,7 @@ export function isThenable(value: unknown): value is PromiseLike<unknown> {
 }
 
 /** A `JSON.stringify` replacer that throws if it meets a promise. */
-function refusePromise(key: string, value: unknown): unknown {
+function rejectPromise(key: string, value: unknown): unknown {
   if (!isThenable(value)) return value;
   const place = key === '' ? 'is a promise' : `holds a promise as ${JSON.stringify(key)}`;
   throw invalidArgument('value', `${place}: await it first`);
@@ -163,7 +163,7 @@ export function typeOf(value: unknown): string {
   return typeof value === 'object' ? (value.constructor?.name ?? 'object') : typeof value;
 }
 
-function unreadable(message: string, cause?: unknown): KvError {
+function decodeError(message: string, cause?: unknown): KvError {
   return new KvError('INVALID_ARGUMENT', message, { cause });
 }
 

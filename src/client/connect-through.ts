@@ -3,7 +3,7 @@
 
 import { NO_BYTES } from '../core/bytes.js';
 import { textCodec, type Codec } from './codec.js';
-import { throwIfFired } from './requests/signals.js';
+import { throwIfCancelled } from './requests/signals.js';
 import { parseEndpoints } from './routing/endpoints.js';
 import { checkCodec } from './requests/entry.js';
 import { Keyspace } from './keyspace.js';
@@ -15,17 +15,17 @@ import {
   checkObject,
   checkSignal,
   checkTimeout,
-  profileWith,
+  applyDefaults,
 } from './requests/request-options.js';
 import { Connection, type ClientPorts } from './connection.js';
 import { Tracing } from './requests/tracing.js';
 import { transactorOf } from './transactions/inserts.js';
-import { checkDefaults, KNOWN } from './requests/known-options.js';
+import { checkDefaults, KNOWN_OPTIONS } from './requests/known-options.js';
 
 const DEFAULT_CONNECT_TIMEOUT_MS = 5_000;
 
 /** Converts the shorthand `connect(endpoints)` to an options object. */
-export function namedOptions<V>(
+export function toConnectOptions<V>(
   options: string | readonly string[] | ConnectOptions<V>,
 ): ConnectOptions<V> {
   if (typeof options === 'string' || Array.isArray(options)) return { endpoints: options };
@@ -39,17 +39,17 @@ export async function connectThrough<V = string>(
   ports: ClientPorts,
   defaultEndpoints?: string,
 ): Promise<Kv<V>> {
-  const named = namedOptions(options);
-  checkDefaults(named, 'connect', KNOWN.connect, named);
-  const { signal, connectTimeoutMs } = named;
-  const kv = unconnected(named, ports, defaultEndpoints);
+  const connectOptions = toConnectOptions(options);
+  checkDefaults(connectOptions, 'connect', KNOWN_OPTIONS.connect, connectOptions);
+  const { signal, connectTimeoutMs } = connectOptions;
+  const kv = buildClient(connectOptions, ports, defaultEndpoints);
   const timeoutMs = checkTimeout(
     'connectTimeoutMs',
     connectTimeoutMs ?? DEFAULT_CONNECT_TIMEOUT_MS,
   );
-  if (signal !== undefined) throwIfFired(checkSignal(signal));
+  if (signal !== undefined) throwIfCancelled(checkSignal(signal));
   try {
-    await connectionOf(kv).greeted(timeoutMs, signal);
+    await connectionOf(kv).waitUntilConnected(timeoutMs, signal);
   } catch (error) {
     void kv.close();
     throw error;
@@ -63,18 +63,18 @@ export function createClientThrough<V = string>(
   ports: ClientPorts,
   defaultEndpoints?: string,
 ): Kv<V> {
-  checkDefaults(options, 'createClient', KNOWN.createClient, options);
-  return unconnected(options, ports, defaultEndpoints);
+  checkDefaults(options, 'createClient', KNOWN_OPTIONS.createClient, options);
+  return buildClient(options, ports, defaultEndpoints);
 }
 
-function unconnected<V>(
+function buildClient<V>(
   options: ClientOptions<V>,
   ports: ClientPorts,
   defaultEndpoints: string | undefined,
 ): Kv<V> {
   const { strict = false } = options;
   const endpoints = parseEndpoints(options.endpoints ?? defaultEndpoints);
-  const profile = profileWith(BASE_PROFILE, options);
+  const profile = applyDefaults(BASE_PROFILE, options);
   const codec = checkCodec(options.codec ?? (textCodec as unknown as Codec<V>));
   const tracing = options.trace === undefined ? undefined : new Tracing(options.trace);
   const connection = new Connection(ports, endpoints, tracing, checkFlag('strict', strict));
@@ -82,6 +82,6 @@ function unconnected<V>(
 }
 
 /** Returns the internal `Connection` of a Kv, for code that needs more than the public API. */
-export function connectionOf(connected: object): Connection {
-  return transactorOf(connected as Kv<unknown>).parts.connection;
+export function connectionOf(kv: object): Connection {
+  return transactorOf(kv as Kv<unknown>).parts.connection;
 }

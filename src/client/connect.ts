@@ -5,10 +5,10 @@ import { systemClock } from '../io/ports/clock.js';
 import { systemRandom } from '../io/ports/random.js';
 import { systemTimers } from '../io/ports/timers.js';
 import { createGrpcLinker } from '../wire/links/node-link.js';
-import { endpointsOf } from '../wire/tls/identity.js';
+import { parseMemberEndpoints } from '../wire/tls/identity.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
 import { typeOf, type Codec, type JsonCodec } from './codec.js';
-import { connectThrough, createClientThrough, namedOptions } from './connect-through.js';
+import { connectThrough, createClientThrough, toConnectOptions } from './connect-through.js';
 import type { ClientPorts } from './connection.js';
 import type { JsonKv, Kv } from './kv.js';
 import type { ClientOptions, ConnectOptions } from './options.js';
@@ -38,8 +38,8 @@ export function connect<V>(options: ConnectOptions<V> & { codec: Codec<V> }): Pr
 export async function connect<V>(
   options: string | readonly string[] | ConnectOptions<V> = {},
 ): Promise<Kv<V> | Kv<string>> {
-  const named = namedOptions(options);
-  return connectThrough(named, ...systemFor(named));
+  const connectOptions = toConnectOptions(options);
+  return connectThrough(connectOptions, ...createSystemPorts(connectOptions));
 }
 
 /**
@@ -58,24 +58,25 @@ export function createClient<V>(options: ClientOptions<V> & { codec: Codec<V> })
 export function createClient<V>(
   options: string | readonly string[] | ClientOptions<V> = {},
 ): Kv<V> | Kv<string> {
-  const named = namedOptions(options);
-  return createClientThrough(named, ...systemFor(named));
+  const connectOptions = toConnectOptions(options);
+  return createClientThrough(connectOptions, ...createSystemPorts(connectOptions));
 }
 
 /**
  * Creates the real clock, timers, randomness and gRPC network. Also returns the endpoints listed in
  * the TLS identity, if any, which are the default endpoints.
  */
-function systemFor({
+function createSystemPorts({
   identity,
 }: Pick<ClientOptions, 'identity'>): [ClientPorts, string | undefined] {
-  const source = identityFrom(identity ?? process.env['QUORATE_IDENTITY'] ?? '');
+  const source = loadIdentity(identity ?? process.env['QUORATE_IDENTITY'] ?? '');
   const system = { clock: systemClock, timers: systemTimers, random: systemRandom };
   const linker = createGrpcLinker({ ...system, tls: source && { identity: source } });
-  return [{ ...system, linker }, source && endpointsOf(source.identity)];
+  return [{ ...system, linker }, source && parseMemberEndpoints(source.identity)];
 }
 
-function identityFrom(given: unknown): IdentitySource | undefined {
-  if (typeof given === 'string') return given === '' ? undefined : new IdentitySource(given);
-  throw invalidArgument('identity', `must be a path or PEM text, got ${typeOf(given)}`);
+function loadIdentity(pathOrPem: unknown): IdentitySource | undefined {
+  if (typeof pathOrPem === 'string')
+    return pathOrPem === '' ? undefined : new IdentitySource(pathOrPem);
+  throw invalidArgument('identity', `must be a path or PEM text, got ${typeOf(pathOrPem)}`);
 }

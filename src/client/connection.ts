@@ -1,5 +1,5 @@
 import { backoffMs, type Backoff } from '../core/load/backoff.js';
-import { KvError, PROXY_ADVICE, refusesLink, type ErrorCode } from '../core/errors.js';
+import { KvError, PROXY_ADVICE, isConnectionRejected, type ErrorCode } from '../core/errors.js';
 import {
   DEFAULT_MAX_DRIFT_MS,
   MAX_TIMEOUT_MS,
@@ -14,11 +14,11 @@ import type { Clock } from '../io/ports/clock.js';
 import type { Linker, Welcome } from '../io/messages/link.js';
 import type { Random } from '../io/ports/random.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
-import { deadlineTimers, type CancelTimer, type Timers } from '../io/ports/timers.js';
+import { createDeadlineTimers, type CancelTimer, type Timers } from '../io/ports/timers.js';
 import { ClusterMap } from './routing/cluster-map.js';
 import { LaggingNodes } from './routing/lagging-nodes.js';
 import { Hedging } from './requests/hedging.js';
-import { LeaseTurns } from './locks/lease-turns.js';
+import { LeaseFairness } from './locks/lease-fairness.js';
 import { OldestFirstQueue } from '../core/load/oldest-first-queue.js';
 import { COMMIT_WINDOW, LONG_SILENCE_MS } from '../core/load/tuning.js';
 import { KeyWindows, Window, type Permit } from '../core/load/window.js';
@@ -27,9 +27,9 @@ import type { ClusterView } from './options.js';
 import type { NodeState } from './routing/node-state.js';
 import { ServerClock } from './clocks/server-clock.js';
 import { SleepClock } from './clocks/sleep-clock.js';
-import { abortWith, releaseFrom } from './requests/signals.js';
-import { Stamps } from './clocks/stamps.js';
-import { RequestWindow, type Queued } from './requests/request-window.js';
+import { linkToSignal, unlinkFromSignal } from './requests/signals.js';
+import { VersionIssuer } from './clocks/version-issuer.js';
+import { RequestWindow, type WindowedRequest } from './requests/request-window.js';
 import { KeyOrder } from './ordering/key-order.js';
 import { RecentWrites } from './requests/own-writes.js';
 import { Backlog } from './ordering/backlog.js';
@@ -67,9 +67,9 @@ export class Connection {
   /** The versions that this connection wrote last, for read-your-writes. */
   readonly recentWrites = new RecentWrites();
   /** How this connection last held each lock, so that it gives other clients a turn. */
-  readonly leaseTurns = new LeaseTurns();
+  readonly leaseTurns = new LeaseFairness();
   /** Limits, per lock, how many of this connection's waiters are in the cluster's queue. */
-  readonly leaseLines = new KeyWindows<string>(LOCK_WINDOW);
+  readonly lockWindows = new KeyWindows<string>(LOCK_WINDOW);
   /**
    * Limits the transaction commits in flight. A commit costs as much as thirty puts, so a full
    * `window` of commits would not finish within their timeouts.
@@ -93,17 +93,17 @@ export class Connection {
   readonly #random: Random;
   readonly #serverClock: ServerClock;
   /** Generates write versions. It is replaced at the first handshake with a cluster. */
-  #stamps: Stamps | undefined;
+  #stamps: VersionIssuer | undefined;
   #stopPings: CancelTimer | undefined;
   /** The initial endpoints. Undefined once they have been dialed. */
-  #undialled: readonly string[] | undefined;
-  #isGreeted = false;
+  #initialEndpoints: readonly string[] | undefined;
+  #hasConnected = false;
   /** Callbacks with which pending `waitUntilConnected` calls recheck the connection's state. */
-  readonly #awaitingGreeting = new Set<() => void>();
+  readonly #connectWaiters = new Set<() => void>();
 
   /** The earliest time at which `resyncClock` may measure again. */
-  #resyncAgainMs = 0;
-  readonly #leaving = new AbortController();
+  #nextResyncMs = 0;
+  readonly #closingController = new AbortController();
   /** True once closing has ended its grace period, so that no request may be sent any more. */
   #isClosed = false;
   #closing: Promise<void> | undefined;
@@ -115,10 +115,10 @@ export class Connection {
     /** Whether an unknown option is an error, and not only a warning. */
     readonly strict = false,
   ) {
-    this.#undialled = endpoints;
+    this.#initialEndpoints = endpoints;
     this.timers = ports.timers;
     this.sleepClock = new SleepClock(ports.clock, ports.timers);
-    this.deadlines = deadlineTimers(ports.timers, ports.clock);
+    this.deadlines = createDeadlineTimers(ports.timers, ports.clock);
     this.watchLinks = new WatchLinks(ports.linker, () => this.map.identity);
     this.#clock = ports.clock;
     this.#random = ports.random;
@@ -126,15 +126,15 @@ export class Connection {
     this.window = new RequestWindow(ports.clock, this.deadlines);
     this.map = new ClusterMap(ports.linker, ports.timers, {
       onOpen: (node, welcome, roundTripMs) => this.#onOpen(node, welcome, roundTripMs),
-      onChange: () => this.#tellAwaiting(),
-      onReplaced: (welcome) => this.#changeCluster(welcome),
+      onChange: () => this.#notifyConnectWaiters(),
+      onReplaced: (welcome) => this.#onClusterReplaced(welcome),
     });
     this.hedging = new Hedging(this.map, this.budget, this.lagging);
   }
 
   /** Whether any node has completed the handshake since the connection was created. */
-  get isGreeted(): boolean {
-    return this.#isGreeted;
+  get hasConnected(): boolean {
+    return this.#hasConnected;
   }
 
   /**
@@ -144,12 +144,12 @@ export class Connection {
    * - immediately, if all endpoints refuse this client permanently or the connection is closed;
    * - with CANCELLED, if `signal` is aborted.
    */
-  greeted(timeoutMs: number | undefined, signal?: AbortSignal): Promise<void> {
+  waitUntilConnected(timeoutMs: number | undefined, signal?: AbortSignal): Promise<void> {
     return new Promise((resolve, reject) => {
       const stop = (error?: KvError): void => {
         cancelTimer?.();
-        if (signal !== undefined) releaseFrom(signal, caller);
-        this.#awaitingGreeting.delete(look);
+        if (signal !== undefined) unlinkFromSignal(signal, caller);
+        this.#connectWaiters.delete(checkState);
         if (error === undefined) resolve();
         else reject(error);
       };
@@ -158,31 +158,31 @@ export class Connection {
           stop(new KvError('CANCELLED', 'The caller cancelled connecting.', { cause })),
       };
       const giveUp = (): void => {
-        const message = `No node answered within ${timeoutMs} ms: ${this.unreachable()}.`;
+        const message = `No node answered within ${timeoutMs} ms: ${this.describeUnreachable()}.`;
         stop(new KvError(this.unreachableCode(), message));
       };
-      const look = (): void => {
-        const refusal = this.#isGreeted ? undefined : this.#refusal();
-        if (this.#isGreeted || refusal !== undefined) stop(refusal);
+      const checkState = (): void => {
+        const refusal = this.#hasConnected ? undefined : this.#findPermanentError();
+        if (this.#hasConnected || refusal !== undefined) stop(refusal);
       };
       const cancelTimer =
         timeoutMs === undefined ? undefined : this.deadlines.after(timeoutMs, giveUp);
       if (signal?.aborted === true) return caller.abort(signal.reason);
-      if (signal !== undefined) abortWith(signal, caller);
-      this.#awaitingGreeting.add(look);
-      if (!this.leaving.aborted) this.#dial();
-      look();
+      if (signal !== undefined) linkToSignal(signal, caller);
+      this.#connectWaiters.add(checkState);
+      if (!this.closingSignal.aborted) this.#dial();
+      checkState();
     });
   }
 
   /**
    * Runs an application call that needs several requests, or rejects if the connection is closing.
-   * `close` waits for the call. Its requests must use a Kv from `forSteps`, or they would be
+   * `close` waits for the call. Its requests must use a Kv from `allowWhileClosing`, or they would be
    * rejected as new calls during the close. `isStep` is as in {@link checkOpen}.
    */
   async call<T>(steps: () => Promise<T>, isStep = false): Promise<T> {
     this.checkOpen(isStep);
-    return this.window.during(steps);
+    return this.window.trackTask(steps);
   }
 
   /** Returns the time on the monotonic clock. */
@@ -196,11 +196,11 @@ export class Connection {
   }
 
   view(): ClusterView {
-    if (!this.#isGreeted) {
+    if (!this.#hasConnected) {
       const advice = 'Await a call first, or use connect.';
       throw new KvError('UNAVAILABLE', 'No node has answered this client yet.', { advice });
     }
-    return this.map.view(this.#serverClock.offsetMs, this.hedging.count);
+    return this.map.buildView(this.#serverClock.offsetMs, this.hedging.count);
   }
 
   /**
@@ -208,7 +208,7 @@ export class Connection {
    * except those too far in the future for a healthy node to accept.
    */
   stamp(): Version {
-    const version = (this.#stamps ??= this.#stampsFor(DEFAULT_MAX_DRIFT_MS)).next();
+    const version = (this.#stamps ??= this.#createStamps(DEFAULT_MAX_DRIFT_MS)).next();
     if (version === undefined)
       throw new KvError('INTERNAL', 'The clock cannot issue another version.');
     return version;
@@ -233,7 +233,7 @@ export class Connection {
   }
 
   /** Returns a random key hash, which spreads requests that have no key over the nodes. */
-  anyHash(): number {
+  randomHash(): number {
     return Math.floor(this.#random.fraction() * 0x1_0000_0000);
   }
 
@@ -248,17 +248,17 @@ export class Connection {
   unreachableCode(): ErrorCode {
     const { nodes } = this.map;
     const refused = nodes.filter(
-      (node) => isRefused(node) && !(this.#isGreeted && node.failure?.code === 'NOT_SUPPORTED'),
+      (node) => isRefused(node) && !(this.#hasConnected && node.failure?.code === 'NOT_SUPPORTED'),
     );
     const code = refused.length >= nodes.length / 2 ? refused[0]?.failure?.code : undefined;
     return code ?? 'UNAVAILABLE';
   }
 
   /** Explains in one line why no node can be reached, with the reason for each endpoint. */
-  unreachable(): string {
-    const reasons = this.map.nodes.map(({ name, endpoint, foreign, failure, link }) => {
+  describeUnreachable(): string {
+    const reasons = this.map.nodes.map(({ name, endpoint, foreignWelcome, failure, link }) => {
       const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
-      return withName(foreign === undefined ? name : endpoint, failure?.message ?? waiting);
+      return withName(foreignWelcome === undefined ? name : endpoint, failure?.message ?? waiting);
     });
     for (const { endpoint, message } of this.map.refused) reasons.push(withName(endpoint, message));
     return [...new Set(reasons)].join('; ');
@@ -270,17 +270,17 @@ export class Connection {
    * call passes through here, so this is also where the first call dials the endpoints.
    */
   checkOpen(isStep = false): void {
-    if (isStep ? this.#isClosed : this.leaving.aborted) throw closedError();
+    if (isStep ? this.#isClosed : this.closingSignal.aborted) throw closedError();
     this.#dial();
   }
 
   /** Aborted when the connection starts to close. Work that has no deadline must stop then. */
-  get leaving(): AbortSignal {
-    return this.#leaving.signal;
+  get closingSignal(): AbortSignal {
+    return this.#closingController.signal;
   }
 
   /** Starts a request. It ends with a response, at its deadline, or when its caller cancels it. */
-  start(operation: Queued): void {
+  start(operation: WindowedRequest): void {
     this.budget.deposit();
     this.window.add(operation, this.nowMs());
   }
@@ -292,17 +292,17 @@ export class Connection {
       const waiting = {
         abort: () => {
           cancel();
-          for (const signal of signals) if (signal !== undefined) releaseFrom(signal, waiting);
+          for (const signal of signals) if (signal !== undefined) unlinkFromSignal(signal, waiting);
           resolve();
         },
       };
       const cancel = this.timers.after(delayMs, waiting.abort);
-      for (const signal of signals) if (signal !== undefined) abortWith(signal, waiting);
+      for (const signal of signals) if (signal !== undefined) linkToSignal(signal, waiting);
     });
   }
 
   /** Resolves when the permit is granted or refused, at `untilMs`, or when `signal` is aborted. */
-  async waitFor(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
+  async waitForPermit(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
     const decided = new AbortController();
     permit.onDecided = () => decided.abort(permit);
     while (permit.state === 'waiting' && !signal.aborted && this.nowMs() < untilMs)
@@ -313,8 +313,8 @@ export class Connection {
    * Returns a random delay between half of `maxMs` and `maxMs`, so that clients that wait for the
    * same event do not all send their requests at once.
    */
-  spread(atMostMs: number): number {
-    return atMostMs * (1 - this.#random.fraction() / 2);
+  jitterMs(maxMs: number): number {
+    return maxMs * (1 - this.#random.fraction() / 2);
   }
 
   /** A random id of 16 hexadecimal characters. */
@@ -325,9 +325,9 @@ export class Connection {
   /** Measures the clocks of all nodes again. Called when a node has rejected a version. */
   resyncClock(): void {
     const nowMs = this.nowMs();
-    if (nowMs < this.#resyncAgainMs) return;
+    if (nowMs < this.#nextResyncMs) return;
     // Many versions may be refused at once, and one measurement serves them all.
-    this.#resyncAgainMs = nowMs + HEARTBEAT_MS;
+    this.#nextResyncMs = nowMs + HEARTBEAT_MS;
     for (const node of this.map.nodes) node.offsets.clear();
     this.#pingAll();
   }
@@ -340,15 +340,15 @@ export class Connection {
     if (this.#closing === undefined) {
       this.#closing = Promise.resolve().then(() => this.#close());
       // Set `#closing` first: the listeners of this signal may call `close` again.
-      this.#leaving.abort(closedError());
+      this.#closingController.abort(closedError());
     }
     return this.#closing;
   }
 
   async #close(): Promise<void> {
-    await this.window.idle(CLOSE_GRACE_MS);
+    await this.window.waitUntilIdle(CLOSE_GRACE_MS);
     this.#isClosed = true;
-    this.#tellAwaiting();
+    this.#notifyConnectWaiters();
     this.window.abortAll(
       `The request had not finished ${CLOSE_GRACE_MS} ms after the connection was closed.`,
     );
@@ -357,9 +357,9 @@ export class Connection {
   }
 
   #dial(): void {
-    const endpoints = this.#undialled;
+    const endpoints = this.#initialEndpoints;
     if (endpoints === undefined) return;
-    this.#undialled = undefined;
+    this.#initialEndpoints = undefined;
     this.map.open(endpoints);
   }
 
@@ -367,7 +367,7 @@ export class Connection {
    * Returns an error if waiting for a handshake is pointless, because the connection is closed or
    * every endpoint has refused this client.
    */
-  #refusal(): KvError | undefined {
+  #findPermanentError(): KvError | undefined {
     if (this.#isClosed) return closedError();
     const { nodes, refused } = this.map;
     if (refused[0] !== undefined && nodes.length === 0)
@@ -375,32 +375,32 @@ export class Connection {
     if (nodes.length === 0 || !nodes.every(isRefused)) return undefined;
     const code = this.unreachableCode();
     const details = code === 'UNAUTHENTICATED' ? {} : { advice: PROXY_ADVICE };
-    return new KvError(code, this.unreachable(), details);
+    return new KvError(code, this.describeUnreachable(), details);
   }
 
-  #tellAwaiting(): void {
-    for (const look of this.#awaitingGreeting) look();
+  #notifyConnectWaiters(): void {
+    for (const checkState of this.#connectWaiters) checkState();
   }
 
   /** Handles a completed handshake with a node. */
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     node.offsets.clear();
-    this.#measured(node, welcome.wallMs, roundTripMs);
+    this.#recordClockSample(node, welcome.wallMs, roundTripMs);
     this.#updateClock();
     const { maxKeyBytes, maxValueBytes } = welcome;
     this.limits = { ...this.limits, maxKeyBytes, maxValueBytes };
     this.#stopPings ??= this.timers.every(PING_INTERVAL_MS, () => this.#onPingInterval());
-    if (this.#isGreeted) return;
-    this.#isGreeted = true;
-    this.#stamps = this.#stampsFor(welcome.maxDriftMs);
+    if (this.#hasConnected) return;
+    this.#hasConnected = true;
+    this.#stamps = this.#createStamps(welcome.maxDriftMs);
     // Requests made before the first handshake get new versions, in the order of their old ones.
     const early = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
-    for (const operation of early) operation.greeted(this.nowMs());
-    this.#tellAwaiting();
+    for (const operation of early) operation.onConnected(this.nowMs());
+    this.#notifyConnectWaiters();
   }
 
-  #stampsFor(maxDriftMs: number): Stamps {
-    return new Stamps({
+  #createStamps(maxDriftMs: number): VersionIssuer {
+    return new VersionIssuer({
       wallMs: () => this.#serverClock.wallMs(),
       random: this.#random,
       maxDriftMs: REPLICA_DRIFT_FACTOR * maxDriftMs,
@@ -411,32 +411,32 @@ export class Connection {
    * Discards the state of the old cluster after the endpoints have turned out to belong to a new
    * one. See "Cluster replacement" in docs/guarantees.md.
    */
-  #changeCluster(welcome: Welcome): void {
+  #onClusterReplaced(welcome: Welcome): void {
     process.emitWarning(
       `The endpoints of a Quorate connection now belong to another cluster, "${welcome.clusterName}" ` +
         `(${this.map.identity}). The connection uses it from now on. Its locks are lost, its ` +
         'watches start over, and what it wrote before may be gone.',
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
-    this.#stamps = this.#stampsFor(welcome.maxDriftMs);
+    this.#stamps = this.#createStamps(welcome.maxDriftMs);
     this.recentWrites.clear();
     this.watchLinks.prune();
     for (const listener of Array.from(this.onReplaced)) listener();
-    for (const operation of this.window.all()) operation.clusterReplaced();
+    for (const operation of this.window.all()) operation.onClusterReplaced();
   }
 
-  #measured(node: NodeState, wallMs: number, roundTripMs: number): void {
-    if (this.#serverClock.jumped()) for (const { offsets } of this.map.nodes) offsets.clear();
+  #recordClockSample(node: NodeState, wallMs: number, roundTripMs: number): void {
+    if (this.#serverClock.detectJump()) for (const { offsets } of this.map.nodes) offsets.clear();
     node.offsets.add(wallMs, this.#clock.wallMs(), roundTripMs);
   }
 
   #updateClock(): void {
     this.#serverClock.update(this.map.nodes);
-    this.#stamps?.correct();
+    this.#stamps?.resetIfTooFarAhead();
   }
 
   #onPingInterval(): void {
-    this.map.lookForMoved(this.nowMs());
+    this.map.checkForMovedMembers(this.nowMs());
     this.watchLinks.prune();
     this.#pingAll();
   }
@@ -447,18 +447,18 @@ export class Connection {
 
   async #ping(node: NodeState): Promise<void> {
     const sentMs = this.nowMs();
-    const answer = await node.link.ping(Math.ceil(node.distanceMs) + LONG_SILENCE_MS);
-    if (answer.kind !== 'pong') return;
+    const response = await node.link.ping(Math.ceil(node.minRoundTripMs) + LONG_SILENCE_MS);
+    if (response.kind !== 'pong') return;
     const roundTripMs = this.nowMs() - sentMs;
-    node.answeredPingAtMs = sentMs;
-    this.#measured(node, answer.wallMs, roundTripMs);
-    this.map.onPong(node, answer, roundTripMs);
+    node.respondedPingSentAtMs = sentMs;
+    this.#recordClockSample(node, response.wallMs, roundTripMs);
+    this.map.onPong(node, response, roundTripMs);
     this.#updateClock();
   }
 }
 
 function isRefused({ failure }: NodeState): boolean {
-  return failure !== undefined && refusesLink(failure.code);
+  return failure !== undefined && isConnectionRejected(failure.code);
 }
 
 function closedError(): KvError {

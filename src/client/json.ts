@@ -1,5 +1,5 @@
 import { invalidArgument } from '../core/errors.js';
-import { isThenable, jsonCodec, markedAsJson, typeOf, type Codec } from './codec.js';
+import { isThenable, jsonCodec, markAsJson, typeOf, type Codec } from './codec.js';
 
 /**
  * The subset of Standard Schema (https://standardschema.dev) that the SDK uses. Libraries such as
@@ -22,7 +22,7 @@ interface SchemaIssue {
 }
 
 /** The maximum number of validation issues that an error message lists. */
-const ISSUES_NAMED = 3;
+const MAX_LISTED_ISSUES = 3;
 
 /**
  * Creates a codec for typed JSON values: `kv.withCodec(json<User>())`.
@@ -36,17 +36,17 @@ export function json<V>(schema?: StandardSchema<V>): Codec<V> {
   if (typeof standard?.validate !== 'function') {
     throw invalidArgument('schema', `must be a Standard Schema, got ${typeOf(schema)}`);
   }
-  const decode = (bytes: Uint8Array): V => checked(standard.validate(jsonCodec.decode(bytes)));
+  const decode = (bytes: Uint8Array): V => unwrapResult(standard.validate(jsonCodec.decode(bytes)));
   const encode = (value: V): Uint8Array => {
     const bytes = jsonCodec.encode(value);
     decode(bytes);
     return bytes;
   };
-  return markedAsJson({ name: 'json', encode, decode }, schema);
+  return markAsJson({ name: 'json', encode, decode }, schema);
 }
 
 /** Returns the validated value, or throws INVALID_ARGUMENT with the schema's issues. */
-function checked<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
+function unwrapResult<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
   if (isThenable(result)) {
     // Nobody awaits the promise. Without a handler its rejection would end the process.
     result.then(undefined, () => undefined);
@@ -56,10 +56,10 @@ function checked<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V {
     );
   }
   if (result.issues === undefined) return result.value;
-  const named = result.issues.slice(0, ISSUES_NAMED).map(describeIssue);
-  const more = result.issues.length - named.length;
+  const listed = result.issues.slice(0, MAX_LISTED_ISSUES).map(describeIssue);
+  const more = result.issues.length - listed.length;
   const rest = more > 0 ? `; and ${more} more` : '';
-  throw invalidArgument('value', `does not fit the schema: ${named.join('; ')}${rest}`);
+  throw invalidArgument('value', `does not fit the schema: ${listed.join('; ')}${rest}`);
 }
 
 /** Formats an issue as in `address.street: must be a string`. */

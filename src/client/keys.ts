@@ -3,27 +3,27 @@
 
 import { invalidArgument } from '../core/errors.js';
 import { checkKey, type Limits } from '../core/limits.js';
-import { isBytes, sharedByAllCopies } from '../core/realms.js';
+import { isBytes, getSharedGlobal } from '../core/realms.js';
 import { encodeText, typeOf } from './codec.js';
 import type { Key } from './options.js';
 
 /** Returns `prefix` followed by `key`. The result is a copy, so the caller may reuse its bytes. */
-export function keyBytes(prefix: Uint8Array, key: Key, field = 'key'): Uint8Array {
+export function prefixKey(prefix: Uint8Array, key: Key, field = 'key'): Uint8Array {
   if (typeof key !== 'string' && !isBytes(key)) {
     throw invalidArgument(field, `must be a string or a Uint8Array, got ${typeOf(key)}`);
   }
-  const own = typeof key === 'string' ? encodeText(field, key) : key;
+  const unprefixed = typeof key === 'string' ? encodeText(field, key) : key;
   // A string has just been encoded into a new buffer, which needs no second copy.
-  if (prefix.length === 0 && own !== key) return own;
-  const bytes = Buffer.allocUnsafe(prefix.length + own.length);
+  if (prefix.length === 0 && unprefixed !== key) return unprefixed;
+  const bytes = Buffer.allocUnsafe(prefix.length + unprefixed.length);
   if (prefix.length > 0) bytes.set(prefix);
-  bytes.set(own, prefix.length);
+  bytes.set(unprefixed, prefix.length);
   return bytes;
 }
 
 /** Like {@link prefixKey}, but throws if the key is empty or too long. */
-export function storedKey(prefix: Uint8Array, key: Key, limits: Limits): Uint8Array {
-  const bytes = keyBytes(prefix, key);
+export function toStoredKey(prefix: Uint8Array, key: Key, limits: Limits): Uint8Array {
+  const bytes = prefixKey(prefix, key);
   const problem =
     bytes.length === prefix.length && prefix.length > 0
       ? invalidArgument('key', 'must not be empty')
@@ -36,12 +36,12 @@ export function storedKey(prefix: Uint8Array, key: Key, limits: Limits): Uint8Ar
  * Returns a stored key without its prefix, tagged with that prefix for {@link namespaceOf}. The
  * result is a copy, because a view would keep a whole scan page in memory.
  */
-export function ownKey(prefix: Uint8Array, key: Uint8Array): Uint8Array {
+export function stripPrefix(prefix: Uint8Array, key: Uint8Array): Uint8Array {
   const start = prefix.length;
-  const own = new Uint8Array(key.length - start);
+  const unprefixed = new Uint8Array(key.length - start);
   // For short keys this loop is faster than `set`.
-  for (let i = 0; i < own.length; i++) own[i] = key[start + i] as number;
-  return new KeyOfNamespace(own, prefix) as unknown as Uint8Array;
+  for (let i = 0; i < unprefixed.length; i++) unprefixed[i] = key[start + i] as number;
+  return new SharedNamespaceTag(unprefixed, prefix) as unknown as Uint8Array;
 }
 
 /**
@@ -49,7 +49,7 @@ export function ownKey(prefix: Uint8Array, key: Uint8Array): Uint8Array {
  * come from that function.
  */
 export function namespaceOf(key: unknown): Uint8Array | undefined {
-  return KeyOfNamespace.prefixOf(key);
+  return SharedNamespaceTag.prefixOf(key);
 }
 
 /**
@@ -57,7 +57,7 @@ export function namespaceOf(key: unknown): Uint8Array | undefined {
  * which can therefore add private fields to an existing object.
  */
 // oxlint-disable-next-line typescript/no-extraneous-class
-class Given {
+class ReturnsArgument {
   constructor(target: object) {
     return target;
   }
@@ -68,7 +68,7 @@ class Given {
  * detect an entry from another namespace, even in a copy such as `{ ...entry }`. A WeakMap would do
  * the same, but would slow down scans.
  */
-class OwnKeyOfNamespace extends Given {
+class NamespaceTag extends ReturnsArgument {
   readonly #prefix: Uint8Array;
 
   constructor(key: Uint8Array, prefix: Uint8Array) {
@@ -82,4 +82,4 @@ class OwnKeyOfNamespace extends Given {
 }
 
 // All copies of this package in a process must use one class, to read each other's tags.
-const KeyOfNamespace = sharedByAllCopies('KeyOfNamespace', OwnKeyOfNamespace);
+const SharedNamespaceTag = getSharedGlobal('KeyOfNamespace', NamespaceTag);

@@ -2,23 +2,23 @@ import { invalidArgument, KvError } from '../core/errors.js';
 import { hash32 } from '../core/records/hash.js';
 import { checkValue } from '../core/limits.js';
 import { updateAtomically } from './atomic/atomic.js';
-import { notSent } from './requests/attempts.js';
+import { toUnsentError } from './requests/attempts.js';
 import { Batch } from './bulk/batch.js';
-import { batchResults, checkItem, prepareItem } from './bulk/batch-item.js';
+import { buildBatchResults, checkItem, prepareItem } from './bulk/batch-item.js';
 import { bytesCodec, jsonCodec, type Codec } from './codec.js';
-import { counterCodec, counterOf } from './atomic/counter.js';
+import { counterCodec, createCounter } from './atomic/counter.js';
 import {
   checkCodec,
   decodeValue,
   encodeValue,
-  entryOf,
-  keyEntryOf,
+  buildEntry,
+  buildKeyOnlyEntry,
   setUndecodable,
 } from './requests/entry.js';
-import { expectationBytes } from './requests/expect.js';
+import { encodeExpectOption } from './requests/expect.js';
 import { ItemIterator } from './bulk/item-iterator.js';
-import { iterable, named, throwFirst } from './requests/items.js';
-import { keyBytes, ownKey, storedKey } from './keys.js';
+import { checkIterable, withErrorPath, throwFirstFailure } from './requests/items.js';
+import { prefixKey, stripPrefix, toStoredKey } from './keys.js';
 import type { Kv } from './kv.js';
 import { withLossCheck } from './lossy-json.js';
 import type {
@@ -35,7 +35,7 @@ import type {
   WriteOptions,
   Written,
 } from './options.js';
-import { leaseCodec, noteLockAge } from './locks/lease-record.js';
+import { leaseCodec, recordLockAge } from './locks/lease-record.js';
 import type {
   AtomicOptions,
   CasOptions,
@@ -53,34 +53,34 @@ import {
   checkObject,
   copyOptions,
   planRequest,
-  profileWith,
-  type Plan,
+  applyDefaults,
+  type RequestPlan,
   type Profile,
 } from './requests/request-options.js';
-import { Get } from './requests/get.js';
+import { ClientGet } from './requests/get.js';
 import {
   CompareAndSet,
-  OutcomeQuestion,
+  OutcomeQuery,
   PromisedResult,
-  Write,
-  type Reader,
+  ClientWrite,
+  type RecordReader,
 } from './requests/requests.js';
-import { rangeOf } from './bulk/scan-range.js';
+import { buildScanRange } from './bulk/scan-range.js';
 import { scanPages, type ScannedPage } from './bulk/scan.js';
-import { throwIfFired } from './requests/signals.js';
-import { mergingCounterOn } from './merging/merging-counter.js';
-import { mergingMapOn, mergingSetOn } from './merging/merging-map.js';
+import { throwIfCancelled } from './requests/signals.js';
+import { createMergingCounter } from './merging/merging-counter.js';
+import { createMergingMap, createMergingSet } from './merging/merging-map.js';
 import type { MergingCounter, MergingMap, MergingSet } from './merging/merging-types.js';
-import { asCalls, prefixOf, type PatternContext } from './pattern-context.js';
+import { buildTrackedMethods, buildPatternPrefix, type PatternContext } from './pattern-context.js';
 import type { KvSession, PrefixOptions, SessionOptions, TouchOptions } from './patterns.js';
 import { countPrefix, deletePrefix } from './bulk/prefixes.js';
-import { queueOn } from './queues/queue.js';
+import { createJobQueue } from './queues/queue.js';
 import type { Queue } from './queues/queue-types.js';
 import { SessionKv } from './sessions/session-kv.js';
-import { FOR_STEPS, forSteps } from './steps.js';
+import { ALLOW_WHILE_CLOSING, allowWhileClosing } from './allow-while-closing.js';
 import { EventStream } from './streams/stream.js';
 import type { Stream } from './streams/stream-types.js';
-import { sagaOn } from './sagas/saga.js';
+import { createSaga } from './sagas/saga.js';
 import type { Saga, SagaOptions, SagaStep } from './sagas/saga-types.js';
 import { TransactionBuilder } from './transactions/builder.js';
 import { runTransaction } from './transactions/callback/run-transaction.js';
@@ -92,7 +92,7 @@ import type {
 } from './transactions/transaction-types.js';
 import { TRANSACTOR, Transactor } from './transactions/transactor.js';
 import type { Connection } from './connection.js';
-import { cachedOf } from './watch/cached.js';
+import { openCache } from './watch/cached.js';
 import type {
   Cached,
   CachedOptions,
@@ -102,7 +102,12 @@ import type {
   WatchOptions,
 } from './watch/change.js';
 import { Watch } from './watch/watch.js';
-import { checkDefaults, checkOptions, KNOWN, reportExtra } from './requests/known-options.js';
+import {
+  checkDefaults,
+  checkOptions,
+  KNOWN_OPTIONS,
+  reportExtra,
+} from './requests/known-options.js';
 
 type UpdateOne<V> = (current: V | undefined) => V | undefined;
 type UpdateAll = (current: unknown[]) => readonly unknown[];
@@ -123,50 +128,50 @@ export class Keyspace<V> implements Kv<V> {
   /** The default plans for reads and for writes. */
   readonly #profile: Profile;
   /** The default plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
-  readonly #linear: Plan;
+  readonly #linearizablePlan: RequestPlan;
   readonly #transactor: Transactor<V>;
   /** Turn a stored record into the result of `get` and of `getEntry`, respectively. */
-  readonly #values: Reader<V>;
-  readonly #entries: Reader<Entry<V>>;
+  readonly #valueReader: RecordReader<V>;
+  readonly #entryReader: RecordReader<Entry<V>>;
 
-  constructor(connection: Connection, prefix: Uint8Array, given: Codec<V>, profile: Profile) {
-    const codec = withLossCheck(given, connection.strict);
+  constructor(connection: Connection, prefix: Uint8Array, baseCodec: Codec<V>, profile: Profile) {
+    const codec = withLossCheck(baseCodec, connection.strict);
     this.#transactor = new Transactor({ connection, prefix, codec, profile });
     this.#connection = connection;
     this.#prefix = prefix;
     this.#codec = codec;
     this.#profile = profile;
-    this.#linear = { ...profile.write, level: 'LINEARIZABLE' };
-    this.#values = { read: (key, fields) => decodeValue(codec, fields.value, key) };
-    this.#entries = {
+    this.#linearizablePlan = { ...profile.write, level: 'LINEARIZABLE' };
+    this.#valueReader = { read: (key, fields) => decodeValue(codec, fields.value, key) };
+    this.#entryReader = {
       read: (key, fields, receipt, lockAgeMs) => {
         const value = decodeValue(codec, fields.value, key);
-        const entry = entryOf(ownKey(this.#prefix, key), value, fields, receipt);
-        if (lockAgeMs !== undefined) noteLockAge(entry, lockAgeMs);
+        const entry = buildEntry(stripPrefix(this.#prefix, key), value, fields, receipt);
+        if (lockAgeMs !== undefined) recordLockAge(entry, lockAgeMs);
         return entry;
       },
     };
   }
 
   get(key: Key, options?: ReadOptions): Promise<V | undefined> {
-    return this.#get('get', key, options, this.#values);
+    return this.#get('get', key, options, this.#valueReader);
   }
 
   getEntry(key: Key, options?: ReadOptions): Promise<Entry<V> | undefined> {
-    return this.#get('getEntry', key, options, this.#entries);
+    return this.#get('getEntry', key, options, this.#entryReader);
   }
 
   put(key: Key, value: V, options?: PutOptions): Promise<Written> {
     const result = new PromisedResult<Written>();
     try {
-      checkOptions(this.#connection, 'put', KNOWN.put, options);
-      const plan = this.#plan(this.#profile.write, options);
-      const bytes = this.#keyOfRequest(key);
+      checkOptions(this.#connection, 'put', KNOWN_OPTIONS.put, options);
+      const plan = this.#buildPlan(this.#profile.write, options);
+      const bytes = this.#prepareKey(key);
       this.#connection.start(
-        new Write(this.#connection, bytes, this.#encode(value), plan, result, 0),
+        new ClientWrite(this.#connection, bytes, this.#encode(value), plan, result, 0),
       );
     } catch (error) {
-      result.failed(0, error as KvError);
+      result.onFailure(0, error as KvError);
     }
     return result.promise;
   }
@@ -174,31 +179,32 @@ export class Keyspace<V> implements Kv<V> {
   delete(key: Key, options?: WriteOptions): Promise<Written> {
     const result = new PromisedResult<Written>();
     try {
-      const plan = this.#plan(this.#profile.write, options);
+      const plan = this.#buildPlan(this.#profile.write, options);
       checkNoLifetime(plan);
-      checkOptions(this.#connection, 'delete', KNOWN.delete, options);
-      const bytes = this.#keyOfRequest(key);
-      this.#connection.start(new Write(this.#connection, bytes, undefined, plan, result, 0));
+      checkOptions(this.#connection, 'delete', KNOWN_OPTIONS.delete, options);
+      const bytes = this.#prepareKey(key);
+      this.#connection.start(new ClientWrite(this.#connection, bytes, undefined, plan, result, 0));
     } catch (error) {
-      result.failed(0, error as KvError);
+      result.onFailure(0, error as KvError);
     }
     return result.promise;
   }
 
   async getMany(keys: Iterable<Key>, options?: ReadOptions): Promise<(V | undefined)[]> {
-    checkOptions(this.#connection, 'getMany', KNOWN.get, options);
-    const plan = this.#plan(this.#profile.read, options);
-    const prepared = Array.from(iterable('keys', keys), (key, index) =>
-      named(`keys[${index}]`, () => this.storedKey(key)),
+    checkOptions(this.#connection, 'getMany', KNOWN_OPTIONS.get, options);
+    const plan = this.#buildPlan(this.#profile.read, options);
+    const prepared = Array.from(checkIterable('keys', keys), (key, index) =>
+      withErrorPath(`keys[${index}]`, () => this.storedKey(key)),
     );
-    const itemPlan: Plan = { ...plan, signal: undefined };
+    const itemPlan: RequestPlan = { ...plan, signal: undefined };
     const outcome = await new Batch(this.#connection, prepared, plan.signal, {
       writes: false,
-      untilFailure: true,
+      stopsOnFailure: true,
       keyOf: (key) => key,
-      make: (key, outlet, at) => new Get(this.#connection, key, itemPlan, this.#values, outlet, at),
+      createOperation: (key, sink, index) =>
+        new ClientGet(this.#connection, key, itemPlan, this.#valueReader, sink, index),
     }).run();
-    throwFirst(outcome, 'keys', false);
+    throwFirstFailure(outcome, 'keys', false);
     return outcome.results as (V | undefined)[];
   }
 
@@ -206,16 +212,16 @@ export class Keyspace<V> implements Kv<V> {
     entries: Iterable<readonly [Key, V]>,
     options?: Omit<PutOptions, 'version'>,
   ): Promise<Written[]> {
-    checkOptions(this.#connection, 'putMany', KNOWN.put, options);
-    const plan = this.#plan(this.#profile.write, options);
+    checkOptions(this.#connection, 'putMany', KNOWN_OPTIONS.put, options);
+    const plan = this.#buildPlan(this.#profile.write, options);
     if (plan.version !== undefined) {
       throw invalidArgument(
         'version',
         'belongs to a single write; give it to put, or to an item of a batch',
       );
     }
-    const prepared = Array.from(iterable('entries', entries), (entry, index) =>
-      named(`entries[${index}]`, () => {
+    const prepared = Array.from(checkIterable('entries', entries), (entry, index) =>
+      withErrorPath(`entries[${index}]`, () => {
         if (!Array.isArray(entry))
           throw invalidArgument('entry', 'must be a pair of key and value');
         const [key, value, extra] = entry as readonly [Key, V, unknown?];
@@ -223,15 +229,15 @@ export class Keyspace<V> implements Kv<V> {
         return [this.storedKey(key), this.#encodeCopy(value)] as const;
       }),
     );
-    const itemPlan: Plan = { ...plan, signal: undefined };
+    const itemPlan: RequestPlan = { ...plan, signal: undefined };
     const outcome = await new Batch(this.#connection, prepared, plan.signal, {
       writes: true,
-      untilFailure: true,
+      stopsOnFailure: true,
       keyOf: (entry) => entry[0],
-      make: ([key, value], outlet, at) =>
-        new Write(this.#connection, key, value, itemPlan, outlet, at),
+      createOperation: ([key, value], sink, index) =>
+        new ClientWrite(this.#connection, key, value, itemPlan, sink, index),
     }).run();
-    throwFirst(outcome, 'entries', true);
+    throwFirstFailure(outcome, 'entries', true);
     return outcome.results as Written[];
   }
 
@@ -239,30 +245,33 @@ export class Keyspace<V> implements Kv<V> {
     operations: readonly BatchOperation<V>[],
     options?: BatchOptions,
   ): Promise<BatchResult<V>[]> {
-    checkOptions(this.#connection, 'batch', KNOWN.batch, options);
-    const reading = this.#plan(this.#profile.read, options);
-    const read: Plan = { ...reading, signal: undefined };
-    const write: Plan = { ...this.#plan(this.#profile.write, options), signal: undefined };
-    const list = Array.from(iterable('operations', operations));
+    checkOptions(this.#connection, 'batch', KNOWN_OPTIONS.batch, options);
+    const reading = this.#buildPlan(this.#profile.read, options);
+    const read: RequestPlan = { ...reading, signal: undefined };
+    const write: RequestPlan = {
+      ...this.#buildPlan(this.#profile.write, options),
+      signal: undefined,
+    };
+    const list = Array.from(checkIterable('operations', operations));
     list.forEach((operation, index) => checkItem(this.#connection, operation, index));
     const keyOf = (key: Key) => this.storedKey(key);
     const encode = (value: V) => this.#encodeCopy(value);
     const prepared = list.map((operation, index) =>
       prepareItem(operation, `operations[${index}]`, { read, write }, keyOf, encode),
     );
-    const { results, begun } = await new Batch(this.#connection, prepared, reading.signal, {
+    const { results, startedCount } = await new Batch(this.#connection, prepared, reading.signal, {
       writes: true,
-      untilFailure: false,
+      stopsOnFailure: false,
       keyOf: (item) => (item instanceof KvError ? undefined : item.key),
-      make: (item, outlet, index) => {
+      createOperation: (item, sink, index) => {
         if (item instanceof KvError) throw item;
         const { key, value, plan } = item;
         return list[index]?.type === 'get'
-          ? new Get(this.#connection, key, plan, this.#entries, outlet, index)
-          : new Write(this.#connection, key, value, plan, outlet, index);
+          ? new ClientGet(this.#connection, key, plan, this.#entryReader, sink, index)
+          : new ClientWrite(this.#connection, key, value, plan, sink, index);
       },
     }).run();
-    return batchResults(list, results, begun);
+    return buildBatchResults(list, results, startedCount);
   }
 
   scan(options?: ScanOptions & { readonly keysOnly?: false }): AsyncIterable<Entry<V>>;
@@ -270,28 +279,28 @@ export class Keyspace<V> implements Kv<V> {
   scan(options: ScanOptions): AsyncIterable<Entry<V | undefined>>;
   scan(options: ScanOptions = {}): AsyncIterable<Entry<V | undefined>> {
     return new ItemIterator(this.#scan(copyOptions(options)), ({ key, record, fields }) => {
-      const own = ownKey(this.#prefix, key);
-      if (fields === undefined) return keyEntryOf(own, record);
+      const unprefixedKey = stripPrefix(this.#prefix, key);
+      if (fields === undefined) return buildKeyOnlyEntry(unprefixedKey, record);
       try {
-        return entryOf(own, decodeValue(this.#codec, fields.value, key), fields);
+        return buildEntry(unprefixedKey, decodeValue(this.#codec, fields.value, key), fields);
       } catch (error) {
         // Throwing here would make all later keys unreachable.
-        return setUndecodable(entryOf(own, undefined, fields), error);
+        return setUndecodable(buildEntry(unprefixedKey, undefined, fields), error);
       }
     });
   }
 
   /** Yields the pages of a scan. The options are validated only when the iteration begins. */
   async *#scan(options: ScanOptions, countOnly = false): AsyncGenerator<ScannedPage, void, void> {
-    checkOptions(this.#connection, 'scan', KNOWN.scan, options);
+    checkOptions(this.#connection, 'scan', KNOWN_OPTIONS.scan, options);
     const { read } = this.#profile;
     // Scans do not support LINEARIZABLE. As a default it falls back to QUORUM; as an explicit
     // option it is rejected.
-    const plan = this.#plan(
+    const plan = this.#buildPlan(
       read.level === 'LINEARIZABLE' ? { ...read, level: 'QUORUM' } : read,
       options,
     );
-    yield* scanPages(this.#connection, rangeOf(this.#prefix, options, countOnly), plan);
+    yield* scanPages(this.#connection, buildScanRange(this.#prefix, options, countOnly), plan);
   }
 
   watch(options: ExpiryWatchOptions): AsyncIterable<WatchChange<V>>;
@@ -301,27 +310,27 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   cached(options: CachedOptions<V> = {}): Promise<Cached<V>> {
-    return cachedOf(this.withCodec(bytesCodec), this.#transactor.parts, options);
+    return openCache(this.withCodec(bytesCodec), this.#transactor.parts, options);
   }
 
   cas(key: Key, options: CasOptions<V>, next: V | undefined): Promise<CasResult<V>> {
     const result = new PromisedResult<CasResult<V>>();
     try {
       checkObject('options', options);
-      checkOptions(this.#connection, 'cas', KNOWN.cas, options);
-      const expect = expectationBytes(options.expect, (value) => this.#encode(value));
-      const plan = this.#plan(this.#linear, options, expect);
+      checkOptions(this.#connection, 'cas', KNOWN_OPTIONS.cas, options);
+      const expect = encodeExpectOption(options.expect, (value) => this.#encode(value));
+      const plan = this.#buildPlan(this.#linearizablePlan, options, expect);
       if (plan.level !== 'LINEARIZABLE') {
         throw invalidArgument('consistency', 'a compare-and-set is always LINEARIZABLE');
       }
       if (next === undefined) checkNoLifetime(plan);
-      const bytes = this.#keyOfRequest(key);
+      const bytes = this.#prepareKey(key);
       const value = next === undefined ? undefined : this.#encode(next);
       this.#connection.start(
-        new CompareAndSet(this.#connection, bytes, value, plan, this.#entries, result),
+        new CompareAndSet(this.#connection, bytes, value, plan, this.#entryReader, result),
       );
     } catch (error) {
-      result.failed(0, error as KvError);
+      result.onFailure(0, error as KvError);
     }
     return result.promise;
   }
@@ -347,7 +356,7 @@ export class Keyspace<V> implements Kv<V> {
    * Returns a view whose requests count as steps of a call that is already running, so they are
    * still accepted while the connection closes.
    */
-  [FOR_STEPS](): Keyspace<V> {
+  [ALLOW_WHILE_CLOSING](): Keyspace<V> {
     const { read, write } = this.#profile;
     const profile = { read: { ...read, isStep: true }, write: { ...write, isStep: true } };
     return new Keyspace(this.#connection, this.#prefix, this.#codec, profile);
@@ -370,15 +379,15 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   saga<I>(name: string, steps: readonly SagaStep<I, V>[], options: SagaOptions = {}): Saga<I> {
-    return sagaOn(this.#transactor, this, name, steps, options);
+    return createSaga(this.#transactor, this, name, steps, options);
   }
 
   async #atomicOne(key: Key, update: UpdateOne<V>, options: AtomicOptions): Promise<Updated<V>> {
-    checkOptions(this.#connection, 'atomic', KNOWN.atomic, options);
+    checkOptions(this.#connection, 'atomic', KNOWN_OPTIONS.atomic, options);
     const { timeoutMs, signal, ttlMs } = options;
-    const plan = this.#plan(this.#linear, { timeoutMs, signal, ttlMs });
+    const plan = this.#buildPlan(this.#linearizablePlan, { timeoutMs, signal, ttlMs });
     const stored = this.storedKey(key);
-    return this.#connection.window.during(() =>
+    return this.#connection.window.trackTask(() =>
       updateAtomically(this.#transactor.parts, stored, update, options, plan),
     );
   }
@@ -386,41 +395,41 @@ export class Keyspace<V> implements Kv<V> {
   outcome(requestId: string, options?: TransactionOptions): Promise<RequestOutcome> {
     const result = new PromisedResult<RequestOutcome>();
     try {
-      checkOptions(this.#connection, 'outcome', KNOWN.deadline, options);
-      const plan = this.#plan(this.#linear, options);
-      this.#connection.start(new OutcomeQuestion(this.#connection, requestId, plan, result));
+      checkOptions(this.#connection, 'outcome', KNOWN_OPTIONS.deadline, options);
+      const plan = this.#buildPlan(this.#linearizablePlan, options);
+      this.#connection.start(new OutcomeQuery(this.#connection, requestId, plan, result));
     } catch (error) {
-      result.failed(0, error as KvError);
+      result.onFailure(0, error as KvError);
     }
     return result.promise;
   }
 
   async lock(name: string, options: LockOptions = {}): Promise<Lock> {
-    checkOptions(this.#connection, 'lock', KNOWN.lock, options);
+    checkOptions(this.#connection, 'lock', KNOWN_OPTIONS.lock, options);
     this.#connection.checkOpen();
-    return this.#leases().lock(name, options);
+    return this.#createLeases().lock(name, options);
   }
 
   async tryLock(name: string, options: LockOptions = {}): Promise<Lock | undefined> {
-    checkOptions(this.#connection, 'tryLock', KNOWN.tryLock, options);
-    return this.#leases().tryLock(name, options);
+    checkOptions(this.#connection, 'tryLock', KNOWN_OPTIONS.tryLock, options);
+    return this.#createLeases().tryLock(name, options);
   }
 
   election(name: string, options: Pick<LockOptions, 'ttlMs'> = {}): Election {
-    checkOptions(this.#connection, 'election', KNOWN.election, options);
-    return this.#leases().election(name, options);
+    checkOptions(this.#connection, 'election', KNOWN_OPTIONS.election, options);
+    return this.#createLeases().election(name, options);
   }
 
   counter(key: Key, extra?: unknown): Counter {
     reportExtra(this.#connection, 'counter', extra);
-    const own = this.storedKey(key).subarray(this.#prefix.length);
-    const planOf = (options: AtomicOptions) => this.#plan(this.#linear, options);
-    return counterOf(this.withCodec(counterCodec), own, planOf);
+    const unprefixedKey = this.storedKey(key).subarray(this.#prefix.length);
+    const buildPlan = (options: AtomicOptions) => this.#buildPlan(this.#linearizablePlan, options);
+    return createCounter(this.withCodec(counterCodec), unprefixedKey, buildPlan);
   }
 
   async touch(key: Key, options: TouchOptions): Promise<boolean> {
     checkObject('options', options);
-    checkOptions(this.#connection, 'touch', KNOWN.touch, options);
+    checkOptions(this.#connection, 'touch', KNOWN_OPTIONS.touch, options);
     const { ttlMs, timeoutMs, signal } = options;
     if (ttlMs === undefined) throw invalidArgument('ttlMs', 'is missing');
     // Rewrite the raw bytes, because a codec might not encode exactly what it decoded.
@@ -429,54 +438,70 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   async count(prefix: Key, options: PrefixOptions = {}): Promise<number> {
-    checkOptions(this.#connection, 'count', KNOWN.prefix, options);
-    return this.#inSteps((kv) =>
+    checkOptions(this.#connection, 'count', KNOWN_OPTIONS.prefix, options);
+    return this.#runMultiStep((kv) =>
       countPrefix((range) => kv.#scan(range, true), this.#prefix, prefix, options),
     );
   }
 
   async deletePrefix(prefix: Key, options: PrefixOptions = {}): Promise<number> {
-    checkOptions(this.#connection, 'deletePrefix', KNOWN.prefix, options);
-    if (keyBytes(this.#prefix, prefix, 'prefix').length === 0) {
+    checkOptions(this.#connection, 'deletePrefix', KNOWN_OPTIONS.prefix, options);
+    if (prefixKey(this.#prefix, prefix, 'prefix').length === 0) {
       throw invalidArgument('prefix', 'is empty, which would delete all keys of the cluster');
     }
-    return this.#inSteps((kv) => deletePrefix(kv.withCodec(bytesCodec), prefix, options));
+    return this.#runMultiStep((kv) => deletePrefix(kv.withCodec(bytesCodec), prefix, options));
   }
 
   session(options: string | SessionOptions = {}): KvSession<V> {
-    const given = typeof options === 'string' ? { token: options } : options;
-    checkOptions(this.#connection, 'session', KNOWN.session, given);
-    return new SessionKv(forSteps(this.withCodec(bytesCodec)), this.#transactor.parts, given);
+    const sessionOptions = typeof options === 'string' ? { token: options } : options;
+    checkOptions(this.#connection, 'session', KNOWN_OPTIONS.session, sessionOptions);
+    return new SessionKv(
+      allowWhileClosing(this.withCodec(bytesCodec)),
+      this.#transactor.parts,
+      sessionOptions,
+    );
   }
 
   queue<T>(name: string, extra?: unknown): Queue<T> {
     reportExtra(this.#connection, 'queue', extra);
-    return queueOn(this.#context('queue', name));
+    return createJobQueue(this.#createPatternContext('queue', name));
   }
 
   stream<E, S>(name: string, extra?: unknown): Stream<E, S> {
     reportExtra(this.#connection, 'stream', extra);
-    return new EventStream(this.#context('stream', name));
+    return new EventStream(this.#createPatternContext('stream', name));
   }
 
   mergingCounter(name: string, defaults?: KvDefaults): MergingCounter {
-    const context = this.#context('counter', name, this.#profileWith('mergingCounter', defaults));
-    return asCalls(context, 'mergingCounter', mergingCounterOn);
+    const context = this.#createPatternContext(
+      'counter',
+      name,
+      this.#overrideProfile('mergingCounter', defaults),
+    );
+    return buildTrackedMethods(context, 'mergingCounter', createMergingCounter);
   }
 
   mergingSet(name: string, defaults?: KvDefaults): MergingSet {
-    const context = this.#context('set', name, this.#profileWith('mergingSet', defaults));
-    return asCalls(context, 'mergingSet', mergingSetOn);
+    const context = this.#createPatternContext(
+      'set',
+      name,
+      this.#overrideProfile('mergingSet', defaults),
+    );
+    return buildTrackedMethods(context, 'mergingSet', createMergingSet);
   }
 
   mergingMap<T>(name: string, defaults?: KvDefaults): MergingMap<T> {
-    const context = this.#context('map', name, this.#profileWith('mergingMap', defaults));
-    return asCalls(context, 'mergingMap', mergingMapOn<T>);
+    const context = this.#createPatternContext(
+      'map',
+      name,
+      this.#overrideProfile('mergingMap', defaults),
+    );
+    return buildTrackedMethods(context, 'mergingMap', createMergingMap<T>);
   }
 
   namespace(prefix: string, extra?: unknown): Kv<V> {
     reportExtra(this.#connection, 'namespace', extra);
-    const bytes = keyBytes(this.#prefix, prefix, 'prefix');
+    const bytes = prefixKey(this.#prefix, prefix, 'prefix');
     if (bytes.length === this.#prefix.length) throw invalidArgument('prefix', 'must not be empty');
     return new Keyspace(this.#connection, bytes, this.#codec, this.#profile);
   }
@@ -488,7 +513,7 @@ export class Keyspace<V> implements Kv<V> {
 
   with(defaults: KvDefaults): Kv<V> {
     checkObject('options', defaults);
-    const profile = this.#profileWith('with', defaults);
+    const profile = this.#overrideProfile('with', defaults);
     return new Keyspace(this.#connection, this.#prefix, this.#codec, profile);
   }
 
@@ -514,48 +539,59 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   /** Runs a call that needs several requests. `close` waits for it to finish. */
-  #inSteps<T>(steps: (kv: Keyspace<V>) => Promise<T>): Promise<T> {
-    return this.#connection.call(() => steps(this[FOR_STEPS]()), this.#profile.read.isStep);
+  #runMultiStep<T>(steps: (kv: Keyspace<V>) => Promise<T>): Promise<T> {
+    return this.#connection.call(
+      () => steps(this[ALLOW_WHILE_CLOSING]()),
+      this.#profile.read.isStep,
+    );
   }
 
-  #profileWith(method: string, defaults: KvDefaults = {}): Profile {
-    checkDefaults(this.#connection, method, KNOWN.defaults, defaults);
-    return profileWith(this.#profile, defaults);
+  #overrideProfile(method: string, defaults: KvDefaults = {}): Profile {
+    checkDefaults(this.#connection, method, KNOWN_OPTIONS.defaults, defaults);
+    return applyDefaults(this.#profile, defaults);
   }
 
   /** Creates the namespace and other dependencies of one queue, stream or CRDT (`merging…`). */
-  #context(kind: string, name: string, profile = this.#profile): PatternContext {
-    const own = prefixOf(kind, name);
+  #createPatternContext(kind: string, name: string, profile = this.#profile): PatternContext {
+    const patternPrefix = buildPatternPrefix(kind, name);
     const { level, zone, timeoutMs } = profile.write;
-    const kv = new Keyspace(this.#connection, keyBytes(this.#prefix, own), jsonCodec, profile);
+    const kv = new Keyspace(
+      this.#connection,
+      prefixKey(this.#prefix, patternPrefix),
+      jsonCodec,
+      profile,
+    );
     // Writes under one id may be combined, so the id includes their options.
-    const id = `${Buffer.from(this.#prefix).toString()}${own}${level} ${timeoutMs} ${zone}`;
+    const id = `${Buffer.from(this.#prefix).toString()}${patternPrefix}${level} ${timeoutMs} ${zone}`;
     return { kv, id, timeoutMs, connection: this.#connection };
   }
 
   /** Creates the object that implements locks and elections for this view. */
-  #leases(): Leases {
+  #createLeases(): Leases {
     const { read, write } = this.#profile;
-    const profile = { read: { ...read, isOfLock: true }, write: { ...write, isOfLock: true } };
+    const profile = {
+      read: { ...read, isLockRequest: true },
+      write: { ...write, isLockRequest: true },
+    };
     const kv = new Keyspace(this.#connection, this.#prefix, leaseCodec, profile);
-    return new Leases(kv[FOR_STEPS](), this.#connection, write.timeoutMs);
+    return new Leases(kv[ALLOW_WHILE_CLOSING](), this.#connection, write.timeoutMs);
   }
 
   #get<R>(
     method: string,
     key: Key,
     options: ReadOptions | undefined,
-    reader: Reader<R>,
+    reader: RecordReader<R>,
   ): Promise<R | undefined> {
     const result = new PromisedResult<R | undefined>();
     try {
-      checkOptions(this.#connection, method, KNOWN.get, options);
-      const plan = this.#plan(this.#profile.read, options);
+      checkOptions(this.#connection, method, KNOWN_OPTIONS.get, options);
+      const plan = this.#buildPlan(this.#profile.read, options);
       this.#connection.start(
-        new Get(this.#connection, this.#keyOfRequest(key), plan, reader, result, 0),
+        new ClientGet(this.#connection, this.#prepareKey(key), plan, reader, result, 0),
       );
     } catch (error) {
-      result.failed(0, error as KvError);
+      result.onFailure(0, error as KvError);
     }
     return result.promise;
   }
@@ -564,31 +600,31 @@ export class Keyspace<V> implements Kv<V> {
    * Merges `options` into the defaults in `base`. Throws if they are invalid, the connection is
    * closing, or the signal is already aborted.
    */
-  #plan(
-    base: Plan,
+  #buildPlan(
+    base: RequestPlan,
     options: (ReadOptions & PutOptions) | BatchOptions | undefined,
     expect?: Uint8Array,
-  ): Plan {
+  ): RequestPlan {
     const plan = planRequest(base, options, expect);
     try {
       this.#connection.checkOpen(plan.isStep);
-      throwIfFired(plan.signal);
+      throwIfCancelled(plan.signal);
     } catch (error) {
-      throw notSent(error as KvError, plan.version);
+      throw toUnsentError(error as KvError, plan.version);
     }
     return plan;
   }
 
   /** Returns the key with this view's prefix. Throws if it is empty or too long. */
   storedKey(key: Key): Uint8Array {
-    return storedKey(this.#prefix, key, this.#connection.limits);
+    return toStoredKey(this.#prefix, key, this.#connection.limits);
   }
 
   /**
    * Returns the stored key for a request that is about to start. To preserve call order, it first
    * starts the items of earlier batches that have the same key.
    */
-  #keyOfRequest(key: Key): Uint8Array {
+  #prepareKey(key: Key): Uint8Array {
     const bytes = this.storedKey(key);
     this.#connection.backlog.startBefore(bytes);
     return bytes;

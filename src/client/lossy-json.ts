@@ -3,7 +3,7 @@
 // the connection has the `strict` option.
 
 import { invalidArgument } from '../core/errors.js';
-import { sharedByAllCopies, tagOf } from '../core/realms.js';
+import { getSharedGlobal, tagOf } from '../core/realms.js';
 import { READS_JSON, typeOf, WRITES_JSON, type Codec, type JsonFormat } from './codec.js';
 
 /** The field names and array indexes that lead to a part of a value. */
@@ -13,7 +13,7 @@ export type JsonPath = readonly (string | number)[];
 interface Loss {
   readonly path: JsonPath;
   /** A description for the message, such as "a Set" or "NaN". */
-  readonly what: string;
+  readonly description: string;
 }
 
 const ADVICE = 'Store a plain object, an array, a string or a finite number in its place.';
@@ -21,7 +21,7 @@ const ADVICE = 'Store a plain object, an array, a string or a finite number in i
  * Bounds the set of emitted warnings. Paths may contain ids, so there can be any number of them.
  */
 const MAX_WARNINGS = 100;
-const warned = sharedByAllCopies('lossyJsonWarnings', new Set<string>());
+const warned = getSharedGlobal('lossyJsonWarnings', new Set<string>());
 const NO_PATH: JsonPath = [];
 
 interface CheckedCodec<V> extends Codec<V> {
@@ -58,8 +58,8 @@ export function jsonFormatOf<V>(codec: CheckedCodec<V>): JsonFormat | undefined 
 export function reportLoss(value: unknown, path: JsonPath, strict: boolean): void {
   const loss = findLoss(value);
   if (loss === undefined) return;
-  const place = formatPath([...path, ...loss.path]);
-  report(`${place} is ${loss.what}, which JSON cannot hold. ${ADVICE}`, strict);
+  const location = formatPath([...path, ...loss.path]);
+  report(`${location} is ${loss.description}, which JSON cannot hold. ${ADVICE}`, strict);
 }
 
 /** Reports a stored field that the schema hides, and that an update cannot preserve. */
@@ -94,30 +94,36 @@ function report(problem: string, strict: boolean): void {
  * `JSON.stringify` does. This runs on every write, so it allocates nothing unless it finds a loss.
  */
 export function findLoss(value: unknown, key: string | number = ''): Loss | undefined {
-  if (typeof value === 'number') return Number.isFinite(value) ? undefined : lossOf(String(value));
+  if (typeof value === 'number')
+    return Number.isFinite(value) ? undefined : createLoss(String(value));
   if (typeof value !== 'object' || value === null) return undefined;
   const { toJSON } = value as { toJSON?: unknown };
-  if (typeof toJSON !== 'function') return findLossInParts(value);
-  if (ArrayBuffer.isView(value)) return lossOf('a Buffer');
-  if (tagOf(value) === 'Date') return Number.isNaN(+value) ? lossOf('an invalid Date') : undefined;
-  const written: unknown = toJSON.call(value, String(key));
-  return typeof written === 'object' && written ? findLossInParts(written) : findLoss(written, key);
+  if (typeof toJSON !== 'function') return findLossInChildren(value);
+  if (ArrayBuffer.isView(value)) return createLoss('a Buffer');
+  if (tagOf(value) === 'Date')
+    return Number.isNaN(+value) ? createLoss('an invalid Date') : undefined;
+  const serialized: unknown = toJSON.call(value, String(key));
+  return typeof serialized === 'object' && serialized
+    ? findLossInChildren(serialized)
+    : findLoss(serialized, key);
 }
 
-function findLossInParts(value: object): Loss | undefined {
+function findLossInChildren(value: object): Loss | undefined {
   if (Array.isArray(value)) {
-    for (let at = 0; at < value.length; at++) {
-      const item: unknown = value[at];
+    for (let index = 0; index < value.length; index++) {
+      const item: unknown = value[index];
       // `JSON.stringify` omits these values from an object, but turns them into null in an array.
       const isNull = item === undefined || typeof item === 'function' || typeof item === 'symbol';
-      const loss = isNull ? lossOf(item ? `a ${typeof item}` : 'undefined') : findLoss(item, at);
-      if (loss !== undefined) return { ...loss, path: [at, ...loss.path] };
+      const loss = isNull
+        ? createLoss(item ? `a ${typeof item}` : 'undefined')
+        : findLoss(item, index);
+      if (loss !== undefined) return { ...loss, path: [index, ...loss.path] };
     }
     return undefined;
   }
   if (value.constructor !== Object && hidesContent(value)) {
     const type = typeOf(value);
-    return lossOf(`${/^[AEIO]/.test(type) ? 'an' : 'a'} ${type}`);
+    return createLoss(`${/^[AEIO]/.test(type) ? 'an' : 'a'} ${type}`);
   }
   for (const name in value) {
     const part = (value as Record<string, unknown>)[name];
@@ -135,6 +141,6 @@ export function hidesContent(value: object): boolean {
   return tag === 'Error' || ArrayBuffer.isView(value) || Object.keys(value).length === 0;
 }
 
-function lossOf(what: string): Loss {
-  return { path: NO_PATH, what };
+function createLoss(description: string): Loss {
+  return { path: NO_PATH, description };
 }

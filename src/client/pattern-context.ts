@@ -7,7 +7,7 @@ import { json } from './json.js';
 import type { Kv } from './kv.js';
 import type { Connection } from './connection.js';
 import { reportExtra } from './requests/known-options.js';
-import { forSteps } from './steps.js';
+import { allowWhileClosing } from './allow-while-closing.js';
 
 /** The dependencies of one queue, stream or merging type. */
 export interface PatternContext {
@@ -24,8 +24,8 @@ export interface PatternContext {
  * Returns a copy of the context whose Kv keeps working while the connection closes. See
  * {@link allowWhileClosing}.
  */
-export function contextForSteps(context: PatternContext): PatternContext {
-  return { ...context, kv: forSteps(context.kv) };
+export function allowContextWhileClosing(context: PatternContext): PatternContext {
+  return { ...context, kv: allowWhileClosing(context.kv) };
 }
 
 /**
@@ -33,18 +33,18 @@ export function contextForSteps(context: PatternContext): PatternContext {
  * waits for it and an unexpected extra argument is reported. The methods' parameters must have no
  * defaults, because `Function.length` does not count those.
  */
-export function asCalls<T extends object>(
+export function buildTrackedMethods<T extends object>(
   context: PatternContext,
   name: string,
   build: (context: PatternContext) => T,
 ): T {
   const { connection } = context;
-  const calls = Object.entries(build(contextForSteps(context))).map(
-    ([key, method]: [string, (...given: unknown[]) => Promise<unknown>]) => [
+  const calls = Object.entries(build(allowContextWhileClosing(context))).map(
+    ([key, method]: [string, (...args: unknown[]) => Promise<unknown>]) => [
       key,
-      async (...given: unknown[]) => {
-        reportExtra(connection, `${name}.${key}`, given[method.length]);
-        return connection.call(() => method(...given));
+      async (...args: unknown[]) => {
+        reportExtra(connection, `${name}.${key}`, args[method.length]);
+        return connection.call(() => method(...args));
       },
     ],
   );
@@ -55,7 +55,7 @@ export function asCalls<T extends object>(
  * Validates `name`, and returns the key prefix of a pattern. Names may contain `/`, so the `#`
  * separates the keys of `order` from those of `order/7`.
  */
-export function prefixOf(kind: string, name: string): string {
+export function buildPatternPrefix(kind: string, name: string): string {
   if (encodeText('name', name).length > 0 && !name.includes('#')) return `${kind}/${name}/#`;
   throw invalidArgument('name', 'must not be empty or contain "#"');
 }
@@ -64,12 +64,12 @@ export function prefixOf(kind: string, name: string): string {
  * Returns a JSON view of the keys under `prefix`. It always uses QUORUM, because a weaker default
  * could lose jobs and events.
  */
-export function partOf<T>({ kv }: PatternContext, prefix: string): Kv<T> {
+export function createJsonNamespace<T>({ kv }: PatternContext, prefix: string): Kv<T> {
   return kv.namespace(prefix).withCodec(json<T>()).with({ consistency: 'QUORUM' });
 }
 
 /** Pads a number with zeros, so that keys sort in numeric order. */
-export function sortable(count: number): string {
+export function formatSortable(count: number): string {
   return String(count).padStart(16, '0');
 }
 
@@ -88,7 +88,7 @@ export function isTransient(error: unknown): error is KvError {
  * Converts the error of a call that failed after some of its requests took effect. Its outcome
  * becomes `unknown`.
  */
-export function partlyDone(error: unknown, advice: string): unknown {
+export function toPartialFailure(error: unknown, advice: string): unknown {
   if (!(error instanceof KvError)) return error;
   return new KvError(error.code, error.message, { outcome: 'unknown', advice, cause: error });
 }

@@ -3,7 +3,7 @@
 // and core/load/tuning.ts has the constants that the SDK shares with the nodes.
 
 import { LONG_SILENCE_MS, MIN_SILENCE_MS, ROUND_BACKOFF } from '../core/load/tuning.js';
-import { MAX_REMEMBERED } from '../core/paxos/dedup-table.js';
+import { MAX_DEDUP_ENTRIES } from '../core/paxos/dedup-table.js';
 
 /**
  * The limit on a connection's requests in flight. It is large enough to fill network frames, and a
@@ -14,12 +14,12 @@ export const REQUEST_WINDOW = { calls: 2_048, bytes: 16 * 1024 * 1024 };
  * The limit on LINEARIZABLE writes in flight per key. It equals the number of requests that a key
  * remembers per writer to deduplicate retries.
  */
-export const KEY_WINDOW = { calls: MAX_REMEMBERED, bytes: Infinity };
+export const KEY_WINDOW = { calls: MAX_DEDUP_ENTRIES, bytes: Infinity };
 /**
  * The number of keys whose last write a connection remembers, for read-your-writes at weak
  * consistency levels. Must be a power of two.
  */
-export const RECENT_WRITES = 1_024;
+export const RECENT_WRITE_SLOTS = 1_024;
 /**
  * The limit on a connection's waiters in the cluster's queue for one lock. Each costs the lock's
  * holder a Paxos round.
@@ -33,7 +33,7 @@ export const REQUEST_HOLD_MS = 250;
 /**
  * The default number of concurrent runs of one saga. Fewer would not fill the commits they share.
  */
-export const SAGA_RUNS = 64;
+export const DEFAULT_SAGA_CONCURRENCY = 64;
 /**
  * A saga step that takes longer than this is assumed to wait for something outside the cluster, so
  * its run frees its concurrency slot in the meantime.
@@ -44,7 +44,7 @@ export const SAGA_HOLD_MS = 20;
  * Once the application's `atomic` or transaction callbacks have run for this long, no further one
  * starts in the same batch, so that they do not block the event loop.
  */
-export const FUNCTIONS_MS = 25;
+export const CALLBACK_SLICE_MS = 25;
 /** The interval of the single timer that checks all requests for timeouts, retries and hedging. */
 export const SWEEP_MS = 10;
 /** The backoff between the attempts of a request. */
@@ -76,11 +76,11 @@ export const DIAL_BACKOFF = { baseMs: HEARTBEAT_MS, maxMs: LONG_SILENCE_MS };
  * A probe compares a suspect node with this many others. One is not enough, because with five
  * replicas a second node may be unresponsive too.
  */
-export const OTHERS_PROBED = 2;
+export const OTHER_NODES_PROBED = 2;
 /** A node's network latency is the minimum of this many round trips, since some include queuing. */
-export const ROUND_TRIPS = 3;
+export const ROUND_TRIP_SAMPLES = 3;
 /**
  * A node counts as distant if its latency exceeds `factor` times that of the nearest node, plus
  * `marginMs` to allow for jitter.
  */
-export const FAR = { factor: 3, marginMs: MIN_SILENCE_MS / 2 };
+export const FAR_NODE_THRESHOLD = { factor: 3, marginMs: MIN_SILENCE_MS / 2 };

@@ -19,9 +19,9 @@ import type { PeerStateOptions } from './peer-state.js';
 import type { CoordinatorCounters, Operation } from './request.js';
 import type { Decision } from '../core/transactions/decision.js';
 import type { Intent } from '../core/transactions/intent.js';
-import type { NodeAnswer } from '../io/messages/link.js';
+import type { NodeResponse } from '../io/messages/link.js';
 import type { RouteTable } from './routes.js';
-import type { Target } from './validation.js';
+import type { RequestTarget } from './validation.js';
 
 /** What the node supplies when it creates its coordinator. */
 export interface CoordinatorOptions extends PeerStateOptions {
@@ -45,7 +45,7 @@ export interface CoordinatorOptions extends PeerStateOptions {
   /** Advances the node's hybrid logical clock to a version, so that later stamps are above it. */
   readonly observe: (version: Version) => void;
   /** Whether the node's clock is so far from its peers that the node must not coordinate writes. */
-  readonly quarantined: () => boolean;
+  readonly isQuarantined: () => boolean;
   /** Whether a node is known to be out of disk space. By default, no node is. */
   readonly isDiskFull?: (nodeId: string) => boolean;
   /** Asks `holder`, which has a write on disk, to keep a hint for `nodeId`, which missed it. */
@@ -66,7 +66,7 @@ export interface CoordinatorOptions extends PeerStateOptions {
   /** The local replica's list of recently changed keys. Without it, watches are refused. */
   readonly changes?: ChangeBuffer;
   /** Whether a write to the local disk has taken longer than usual, and longer than `minMs`. */
-  readonly isDiskStalled?: (leastMs: number) => boolean;
+  readonly isDiskStalled?: (minMs: number) => boolean;
   readonly inFlight?: InFlightBounds;
   /**
    * Estimates the size of a key's record before it is read. By default, all records count as small.
@@ -75,19 +75,19 @@ export interface CoordinatorOptions extends PeerStateOptions {
 }
 
 /** The options and state that all operations of a coordinator share. */
-export interface Context extends Omit<CoordinatorOptions, 'inFlight'> {
+export interface CoordinatorContext extends Omit<CoordinatorOptions, 'inFlight'> {
   readonly incarnations: IncarnationChanges;
   readonly inFlight: InFlight;
   readonly hedging: HedgePolicy;
   readonly counters: CoordinatorCounters;
   /** Returns the replicas of each partition under the current placement. */
   readonly routes: () => RouteTable;
-  readonly rounds: Rounds;
-  readonly intents: Intents;
+  readonly rounds: PaxosFallback;
+  readonly intents: IntentHandler;
 }
 
 /** The deadline and trace context that all steps of one request share. */
-export interface Scope {
+export interface RequestScope {
   readonly deadlineMs: number;
   readonly traceparent: Uint8Array;
   /**
@@ -111,31 +111,35 @@ export interface IntentWaiter {
 }
 
 /** Handles requests that find a transaction's intent on their key. */
-export interface Intents {
+export interface IntentHandler {
   /** Completes a read that found a record with an intent, and responds to its caller. */
-  answerRead(operation: Operation, answer: NodeAnswer): void;
+  completeRead(operation: Operation, response: NodeResponse): void;
   /**
    * Waits until the intent's transaction commits or aborts, and aborts it if that takes too long.
    * Rejects with a KvError.
    */
-  waitFor(intent: Intent, waiter: IntentWaiter, scope: Scope): Promise<Decision>;
+  waitFor(intent: Intent, waiter: IntentWaiter, scope: RequestScope): Promise<Decision>;
 }
 
 /**
  * Takes over plain (non-Paxos) requests that a promised ballot has blocked, and runs them as Paxos
  * rounds.
  */
-export interface Rounds {
-  read(target: Target): void;
+export interface PaxosFallback {
+  read(target: RequestTarget): void;
   /**
    * `outcome` says whether the plain attempt may have taken effect. `above` is a version from a
    * faulty clock that a replica holds, which the ballot must exceed.
    */
-  write(target: Target, outcome: Outcome, above?: Uint8Array): void;
+  write(target: RequestTarget, outcome: Outcome, above?: Uint8Array): void;
 }
 
 /** Responds to the operation. If the record has an intent, the intent handler responds instead. */
-export function answerWith(context: Context, operation: Operation, answer: NodeAnswer): void {
-  if (answer.record === undefined || !hasIntent(answer.record)) operation.onAnswer(answer);
-  else context.intents.answerRead(operation, answer);
+export function respondToOperation(
+  context: CoordinatorContext,
+  operation: Operation,
+  response: NodeResponse,
+): void {
+  if (response.record === undefined || !hasIntent(response.record)) operation.onResponse(response);
+  else context.intents.completeRead(operation, response);
 }

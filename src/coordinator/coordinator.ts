@@ -6,13 +6,13 @@ import { checkKey } from '../core/limits.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
 import { isTombstone } from '../core/records/record.js';
 import { readVersion, type Version } from '../core/records/version.js';
-import type { NodeAnswer, NodeScan, PageAnswer, PageRequest } from '../io/messages/link.js';
+import type { NodeResponse, NodeScan, PageResponse, PageRequest } from '../io/messages/link.js';
 import type { ReplicaCopy } from '../io/messages/peer.js';
-import { refusal } from './answers.js';
-import type { Context, CoordinatorOptions } from './context.js';
+import { buildRefusalResponse } from './responses.js';
+import type { CoordinatorContext, CoordinatorOptions } from './context.js';
 import { readKey, startRead } from './read-operation.js';
-import { plansOf } from './scan-plan.js';
-import { answerSnapshotCall } from './snapshots/snapshot-calls.js';
+import { getScanPlans } from './scan-plan.js';
+import { handleSnapshotCall } from './snapshots/snapshot-calls.js';
 import {
   checkGet,
   checkLag,
@@ -20,22 +20,22 @@ import {
   checkPut,
   checkScan,
   checkStamp,
-  targetOf,
+  resolveTarget,
 } from './validation.js';
-import { Explanation } from './explain.js';
-import { checkRoom } from './full-disks.js';
+import { ExplainOperation } from './explain-operation.js';
+import { checkDiskSpace } from './full-disks.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from './in-flight.js';
 import type { Coordinator, CoordinatorCounters, Operation } from './request.js';
 import { HedgePolicy } from './hedge-policy.js';
 import { LinearRounds } from './paxos/linear-rounds.js';
 import { routeOf, Router } from './routes.js';
-import { failureOf, ScanOperation } from './scan-operation.js';
+import { toPageFailure, ScanOperation } from './scan-operation.js';
 import { WriteOperation } from './write-operation.js';
 import { Feeder } from './watch/feeder.js';
 import { KeyCalls } from './transactions/key-calls.js';
 import { stripIntentsFromPage, Transactions } from './transactions/transactions.js';
 
-const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
+const QUORUM_OPTIONS = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
 
 /**
  * The entry point for all client requests that this node coordinates. It applies admission control,
@@ -44,14 +44,14 @@ const QUORUM = { level: 'QUORUM', zone: '', traceparent: NO_BYTES } as const;
  */
 export class NodeCoordinator implements Coordinator {
   readonly counters: Readonly<CoordinatorCounters>;
-  private readonly context: Context;
+  private readonly context: CoordinatorContext;
   readonly #router: Router;
   /** Serves watches and lock queues. */
   readonly feeder: Feeder;
   readonly transactions: Transactions;
   readonly #rounds: LinearRounds;
   /** The error with which new requests are rejected. It is set once the node is stopping. */
-  #stopped: KvError | undefined;
+  #stopError: KvError | undefined;
 
   constructor(options: CoordinatorOptions) {
     this.#router = new Router(options);
@@ -66,11 +66,12 @@ export class NodeCoordinator implements Coordinator {
       incarnations: options.incarnations ?? { version: 0, changedAt: () => 0 },
       inFlight,
       hedging: new HedgePolicy(),
-      counters: countersOf(inFlight),
+      counters: createCounters(inFlight),
       routes: () => this.#router.routes(),
       // A stamp from a faulty clock would keep all later versions of the node too high.
-      stamp: () => (options.quarantined() ? Promise.reject(this.#quarantine()) : options.stamp()),
-    } as Context;
+      stamp: () =>
+        options.isQuarantined() ? Promise.reject(this.#createQuarantineError()) : options.stamp(),
+    } as CoordinatorContext;
     this.#rounds = new LinearRounds(context);
     this.transactions = new Transactions(context, new KeyCalls(context, this.#rounds));
     this.context = Object.assign(context, { rounds: this.#rounds, intents: this.transactions });
@@ -81,30 +82,30 @@ export class NodeCoordinator implements Coordinator {
   execute(operation: Operation): void {
     const nowMs = this.context.clock.monotonicMs();
     const bytes = operation.key.length + operation.record.length;
-    const refused =
+    const rejection =
       this.#admit(bytes, operation.deadlineMs, nowMs) ?? this.#start(operation, nowMs);
-    if (refused !== undefined) operation.onAnswer(refusal(refused));
+    if (rejection !== undefined) operation.onResponse(buildRefusalResponse(rejection));
   }
 
-  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
+  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     const { context } = this;
-    const refused =
+    const rejection =
       this.#admit(0, deadlineMs, context.clock.monotonicMs()) ?? checkScan(request, context.limits);
-    if (refused !== undefined) return Promise.resolve(failureOf(refused));
+    if (rejection !== undefined) return Promise.resolve(toPageFailure(rejection));
     if (request.kind === 'scan') return this.#scan(request, deadlineMs, signal);
     const page =
       request.kind === 'snapshot'
-        ? answerSnapshotCall(context, request, deadlineMs).catch(failureOf)
+        ? handleSnapshotCall(context, request, deadlineMs).catch(toPageFailure)
         : this.feeder.page(request, deadlineMs, signal);
     return page.then(stripIntentsFromPage);
   }
 
-  #scan(request: NodeScan, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
+  #scan(request: NodeScan, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     const { context } = this;
-    const scan = new ScanOperation(context, plansOf(context.routes()), request, deadlineMs);
+    const scan = new ScanOperation(context, getScanPlans(context.routes()), request, deadlineMs);
     context.counters.scans++;
     scan.start();
-    const page = scan.answer.then(stripIntentsFromPage);
+    const page = scan.response.then(stripIntentsFromPage);
     if (signal === undefined) return page;
     const onAbort = (): void => scan.cancel();
     if (signal.aborted) onAbort();
@@ -115,11 +116,11 @@ export class NodeCoordinator implements Coordinator {
   async explain(key: Uint8Array, deadlineMs: number): Promise<readonly ReplicaCopy[]> {
     const { clock, limits, routes, inFlight } = this.context;
     const nowMs = clock.monotonicMs();
-    const refused = checkKey(key, limits) ?? this.#admit(key.length, deadlineMs, nowMs);
-    if (refused !== undefined) throw refused;
+    const rejection = checkKey(key, limits) ?? this.#admit(key.length, deadlineMs, nowMs);
+    if (rejection !== undefined) throw rejection;
     const keyHash = hash32(key);
     const route = routeOf(routes(), keyHash);
-    const explanation = new Explanation(inFlight, key, keyHash, route, deadlineMs, nowMs);
+    const explanation = new ExplainOperation(inFlight, key, keyHash, route, deadlineMs, nowMs);
     explanation.start();
     return explanation.copies;
   }
@@ -136,37 +137,37 @@ export class NodeCoordinator implements Coordinator {
    * Reads a key at QUORUM for the node's internal use. The read is not counted as a request, and
    * bypasses admission control.
    */
-  readOwn(key: Uint8Array, deadlineMs: number): Promise<NodeAnswer> {
-    return readKey(this.context, QUORUM, deadlineMs, key, NO_BYTES);
+  readInternal(key: Uint8Array, deadlineMs: number): Promise<NodeResponse> {
+    return readKey(this.context, QUORUM_OPTIONS, deadlineMs, key, NO_BYTES);
   }
 
   /**
    * Records the round-trip time of a gossip ping. `roundTripMs` is undefined if the ping got no
    * response.
    */
-  pinged(nodeId: string, roundTripMs: number | undefined): void {
-    this.#router.peer(nodeId)?.pinged(roundTripMs);
+  recordPing(nodeId: string, roundTripMs: number | undefined): void {
+    this.#router.peer(nodeId)?.recordPing(roundTripMs);
   }
 
   /**
    * Records a node's status according to gossip. A dead node is sent no calls until it responds
    * again, and a suspected node is called last.
    */
-  believed(nodeId: string, status: MemberStatus): void {
+  setGossipStatus(nodeId: string, status: MemberStatus): void {
     const state = this.#router.peer(nodeId);
-    if (state !== undefined && !state.local) state.believed = status;
+    if (state !== undefined && !state.local) state.gossipStatus = status;
   }
 
   /**
    * Whether the peer's circuit breaker has tripped: calls fail immediately, because the peer has
    * been unresponsive for a long time.
    */
-  tripped(nodeId: string): boolean {
+  isTripped(nodeId: string): boolean {
     return this.#router.peer(nodeId)?.isTripped === true;
   }
 
   /** Whether calls can reach the peer: its channel is open, and the handshake is complete. */
-  reaches(nodeId: string): boolean {
+  canReach(nodeId: string): boolean {
     return this.#router.peer(nodeId)?.peer.connected === true;
   }
 
@@ -179,8 +180,8 @@ export class NodeCoordinator implements Coordinator {
    * it. Otherwise a majority of the other replicas could complete the round, and the local promise
    * would remain.
    */
-  async settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeAnswer> {
-    if (this.#stopped !== undefined) return refusal(this.#stopped);
+  async settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeResponse> {
+    if (this.#stopError !== undefined) return buildRefusalResponse(this.#stopError);
     const scope = { deadlineMs, traceparent: NO_BYTES };
     return this.transactions.settle(key, readVersion(above, 0), scope);
   }
@@ -190,8 +191,8 @@ export class NodeCoordinator implements Coordinator {
    */
   drain(graceMs: number): Promise<void> {
     const { nodeId, timers, inFlight } = this.context;
-    this.#stopped = new KvError('UNAVAILABLE', `${nodeId} is stopping`);
-    this.feeder.stop(this.#stopped);
+    this.#stopError = new KvError('UNAVAILABLE', `${nodeId} is stopping`);
+    this.feeder.stop(this.#stopError);
     return new Promise((resolve) => {
       const cancelGrace = timers.after(graceMs, resolve);
       inFlight.whenEmpty(() => {
@@ -206,9 +207,9 @@ export class NodeCoordinator implements Coordinator {
    * it may start.
    */
   #admit(bytes: number, deadlineMs: number, nowMs: number): KvError | undefined {
-    if (this.#stopped !== undefined) return this.#stopped;
+    if (this.#stopError !== undefined) return this.#stopError;
     const { nodeId, inFlight, counters } = this.context;
-    if (!inFlight.hasRoom(bytes)) {
+    if (!inFlight.hasCapacity(bytes)) {
       counters.shed++;
       const message = `${nodeId} has ${inFlight.count} requests in progress, the limit`;
       return new KvError('OVERLOADED', message);
@@ -226,10 +227,12 @@ export class NodeCoordinator implements Coordinator {
       case 'put':
         return this.#put(operation, nowMs);
       case 'outcome':
-        return checkOutcome(operation, context.limits) ?? this.#outcome(operation);
+        return checkOutcome(operation, context.limits) ?? this.#queryOutcome(operation);
       case 'commit':
       case 'commit-outcome':
-        return context.quarantined() ? this.#quarantine() : this.transactions.begin(operation);
+        return context.isQuarantined()
+          ? this.#createQuarantineError()
+          : this.transactions.begin(operation);
     }
   }
 
@@ -243,19 +246,21 @@ export class NodeCoordinator implements Coordinator {
     const keyHash = hash32(operation.key);
     const version = checkPut(operation, keyHash, context.limits);
     if (version instanceof KvError) return version;
-    if (context.quarantined()) return this.#quarantine();
+    if (context.isQuarantined()) return this.#createQuarantineError();
     const wallMs = context.clock.wallMs();
-    const drift = checkStamp(version, wallMs, context.maxDriftMs);
-    if (drift !== undefined) {
+    const driftError = checkStamp(version, wallMs, context.maxDriftMs);
+    if (driftError !== undefined) {
       context.counters.driftRefusals++;
-      return drift;
+      return driftError;
     }
-    const lag = checkLag(operation, wallMs - version.wallMs, context.maxDriftMs);
-    if (lag !== undefined) return lag;
-    const target = targetOf(operation, keyHash, context.routes());
+    const lagError = checkLag(operation, wallMs - version.wallMs, context.maxDriftMs);
+    if (lagError !== undefined) return lagError;
+    const target = resolveTarget(operation, keyHash, context.routes());
     if (target instanceof KvError) return target;
-    const full = isTombstone(operation.record) ? undefined : checkRoom(context, target);
-    if (full !== undefined) return full;
+    const diskFullError = isTombstone(operation.record)
+      ? undefined
+      : checkDiskSpace(context, target);
+    if (diskFullError !== undefined) return diskFullError;
     context.counters.writes++;
     context.observe(version);
     if (operation.options.level === 'LINEARIZABLE') this.#rounds.put(target, version);
@@ -264,8 +269,8 @@ export class NodeCoordinator implements Coordinator {
   }
 
   /** Starts a query for whether an earlier LINEARIZABLE write took effect. */
-  #outcome(operation: Operation): KvError | undefined {
-    const target = targetOf(operation, hash32(operation.key), this.context.routes());
+  #queryOutcome(operation: Operation): KvError | undefined {
+    const target = resolveTarget(operation, hash32(operation.key), this.context.routes());
     if (target instanceof KvError) return target;
     const id = readVersion(operation.options.requestId, 0);
     this.context.observe(id);
@@ -273,13 +278,13 @@ export class NodeCoordinator implements Coordinator {
     return undefined;
   }
 
-  #quarantine(): KvError {
+  #createQuarantineError(): KvError {
     const message = `the clock of ${this.context.nodeId} is too far from its peers`;
     return new KvError('QUARANTINED', message);
   }
 }
 
-function countersOf(inFlight: InFlight): CoordinatorCounters {
+function createCounters(inFlight: InFlight): CoordinatorCounters {
   return {
     get inFlight() {
       return inFlight.count;

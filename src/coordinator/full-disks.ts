@@ -1,7 +1,7 @@
 import { KvError } from '../core/errors.js';
 import { hasSlot } from '../core/quorums/slots.js';
-import type { Context } from './context.js';
-import type { Target } from './validation.js';
+import type { CoordinatorContext } from './context.js';
+import type { RequestTarget } from './validation.js';
 
 /**
  * Returns a DISK_FULL error if too few replicas have free disk space to meet the write's
@@ -9,21 +9,21 @@ import type { Target } from './validation.js';
  * anyway, the remaining replicas would store it, and the failed write would have an unknown
  * outcome.
  */
-export function checkRoom(
-  { isDiskFull }: Context,
-  { route, counted, needed }: Target,
+export function checkDiskSpace(
+  { isDiskFull }: CoordinatorContext,
+  { route, counted, needed }: RequestTarget,
 ): KvError | undefined {
   if (isDiskFull === undefined) return undefined;
   const { peers } = route;
-  let withRoom = 0;
+  let replicasWithSpace = 0;
   for (let slot = 0; slot < peers.length; slot++) {
-    if (hasSlot(counted, slot) && !isDiskFull(peers[slot]?.nodeId ?? '')) withRoom += 1;
+    if (hasSlot(counted, slot) && !isDiskFull(peers[slot]?.nodeId ?? '')) replicasWithSpace += 1;
   }
-  if (withRoom >= needed) return undefined;
-  const full = peers
+  if (replicasWithSpace >= needed) return undefined;
+  const fullNodeIds = peers
     .map(({ nodeId }) => nodeId)
     .filter(isDiskFull)
     .sort();
-  const message = `the disk is full on ${full.join(', ')}, and the write needs ${needed} of ${peers.length} replicas`;
+  const message = `the disk is full on ${fullNodeIds.join(', ')}, and the write needs ${needed} of ${peers.length} replicas`;
   return new KvError('DISK_FULL', message);
 }

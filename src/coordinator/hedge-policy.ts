@@ -1,4 +1,4 @@
-import type { AnswerTimes } from '../core/load/answer-times.js';
+import type { ResponseTimes } from '../core/load/response-times.js';
 import { RetryBudget } from '../core/load/retry-budget.js';
 import { STUCK_CALL_MS, TICK_MS } from '../core/load/tuning.js';
 import type { PeerState } from './peer-state.js';
@@ -12,7 +12,7 @@ export class HedgePolicy {
    * Limits hedged calls. Each request deposits into the budget, and each hedge withdraws from it.
    */
   readonly budget = new RetryBudget();
-  #runningMs = 0;
+  #activeTimeMs = 0;
   #lastMs = 0;
 
   /**
@@ -20,20 +20,20 @@ export class HedgePolicy {
    * ticks between calls. Waits are measured with it, because after a blocked event loop, timers run
    * before sockets are read, and every replica would seem unresponsive.
    */
-  runningMs(nowMs: number): number {
-    this.#runningMs += Math.min(nowMs - this.#lastMs, 2 * TICK_MS);
+  activeTimeMs(nowMs: number): number {
+    this.#activeTimeMs += Math.min(nowMs - this.#lastMs, 2 * TICK_MS);
     this.#lastMs = nowMs;
-    return this.#runningMs;
+    return this.#activeTimeMs;
   }
 
   /**
    * Whether to hedge a call that was sent at `sinceMs`, measured by {@link activeTimeMs}. `times`
    * holds the peer's response times for that kind of call. A true result is charged to the budget.
    */
-  isOverdue({ peer }: PeerState, times: AnswerTimes, sinceMs: number, nowMs: number): boolean {
-    const waitedMs = this.runningMs(nowMs) - sinceMs;
+  isOverdue({ peer }: PeerState, times: ResponseTimes, sinceMs: number, nowMs: number): boolean {
+    const waitedMs = this.activeTimeMs(nowMs) - sinceMs;
     // A large transfer over a slow link delays responses without the peer being at fault.
-    if (waitedMs < times.silenceMs() || peer.isTransferring === true) return false;
+    if (waitedMs < times.silenceThresholdMs() || peer.isTransferring === true) return false;
     return (times.isSilent(nowMs) || waitedMs >= STUCK_CALL_MS) && this.budget.withdraw(nowMs);
   }
 }

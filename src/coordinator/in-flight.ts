@@ -1,7 +1,7 @@
 // Tracks the requests that a coordinator is executing. This provides admission control (limits on
 // their number and size), and one shared timer that enforces their deadlines and triggers hedging.
 
-import { FREE_BYTES } from '../core/byte-budget.js';
+import { CONNECTION_ALLOWANCE_BYTES } from '../core/byte-budget.js';
 import { TICK_MS } from '../core/load/tuning.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Timers } from '../io/ports/timers.js';
@@ -19,7 +19,7 @@ export const DEFAULT_IN_FLIGHT: InFlightBounds = {
 /**
  * The error message for a request that ends because {@link InFlight.chargeBytes} returned false.
  */
-export const NO_ROOM = 'too many large values wait for the answers of other replicas';
+export const MEMORY_LIMIT_MESSAGE = 'too many large values wait for the answers of other replicas';
 
 /**
  * A request that has no response yet. Requests form a linked list, so adding one allocates nothing.
@@ -27,10 +27,10 @@ export const NO_ROOM = 'too many large values wait for the answers of other repl
 export abstract class InFlightRequest {
   /** True until the request gets its response. {@link InFlight} sets it. */
   isInFlight = false;
-  before: InFlightRequest | undefined;
-  after: InFlightRequest | undefined;
+  previous: InFlightRequest | undefined;
+  next: InFlightRequest | undefined;
   /** The bytes that the request has received from replicas. {@link InFlight} sets it. */
-  keptBytes = 0;
+  receivedBytes = 0;
   abstract readonly deadlineMs: number;
   /** What the request adds to the bytes in flight. */
   abstract readonly bytes: number;
@@ -58,12 +58,12 @@ export class InFlight {
   #last: InFlightRequest | undefined;
   count = 0;
   #bytes = 0;
-  #keptBytes = 0;
+  #receivedBytes = 0;
   /** How many requests have {@link InFlightRequest.needsTicks} set. */
-  #ticking = 0;
+  #tickingCount = 0;
   /** No deadline is earlier than this. */
-  #earliestMs = Infinity;
-  #sweeping = false;
+  #earliestDeadlineMs = Infinity;
+  #isSweepScheduled = false;
   #onEmpty: (() => void)[] = [];
 
   constructor(
@@ -73,7 +73,7 @@ export class InFlight {
   ) {}
 
   /** Whether a request of `bytes` may start. */
-  hasRoom(bytes: number): boolean {
+  hasCapacity(bytes: number): boolean {
     // A single request may start whatever its size: the limits on keys and values bound it.
     return (
       this.count < this.bounds.maxOperations &&
@@ -83,15 +83,16 @@ export class InFlight {
 
   add(operation: InFlightRequest): void {
     operation.isInFlight = true;
-    operation.before = this.#last;
+    operation.previous = this.#last;
     if (this.#last === undefined) this.#first = operation;
-    else this.#last.after = operation;
+    else this.#last.next = operation;
     this.#last = operation;
     this.count++;
     this.#bytes += operation.bytes;
-    if (operation.needsTicks) this.#ticking++;
-    if (operation.deadlineMs < this.#earliestMs) this.#earliestMs = operation.deadlineMs;
-    if (!this.#sweeping) this.#armSweep();
+    if (operation.needsTicks) this.#tickingCount++;
+    if (operation.deadlineMs < this.#earliestDeadlineMs)
+      this.#earliestDeadlineMs = operation.deadlineMs;
+    if (!this.#isSweepScheduled) this.#scheduleSweep();
   }
 
   /**
@@ -99,27 +100,27 @@ export class InFlight {
    * respond. This size is not known at admission. Returns false if the memory limit is exceeded, in
    * which case the request must end. Small responses are always allowed.
    */
-  keep(operation: InFlightRequest, bytes: number): boolean {
+  chargeBytes(operation: InFlightRequest, bytes: number): boolean {
     if (!operation.isInFlight) return true;
-    operation.keptBytes += bytes;
-    this.#keptBytes += bytes;
-    return bytes <= FREE_BYTES || this.#keptBytes <= this.bounds.maxBytes;
+    operation.receivedBytes += bytes;
+    this.#receivedBytes += bytes;
+    return bytes <= CONNECTION_ALLOWANCE_BYTES || this.#receivedBytes <= this.bounds.maxBytes;
   }
 
   /** Removes a request that has ended. Call it exactly once for each request that was added. */
   remove(operation: InFlightRequest): void {
     operation.isInFlight = false;
-    const { before, after } = operation;
-    if (before === undefined) this.#first = after;
-    else before.after = after;
-    if (after === undefined) this.#last = before;
-    else after.before = before;
-    operation.before = undefined;
-    operation.after = undefined;
+    const { previous, next } = operation;
+    if (previous === undefined) this.#first = next;
+    else previous.next = next;
+    if (next === undefined) this.#last = previous;
+    else next.previous = previous;
+    operation.previous = undefined;
+    operation.next = undefined;
     this.count--;
     this.#bytes -= operation.bytes;
-    this.#keptBytes -= operation.keptBytes;
-    if (operation.needsTicks) this.#ticking--;
+    this.#receivedBytes -= operation.receivedBytes;
+    if (operation.needsTicks) this.#tickingCount--;
     if (this.count === 0 && this.#onEmpty.length > 0) {
       for (const onEmpty of this.#onEmpty.splice(0)) onEmpty();
     }
@@ -130,8 +131,8 @@ export class InFlight {
    * channel cancels its requests in that order.
    */
   find(operation: object): InFlightRequest | undefined {
-    for (let one = this.#first; one !== undefined; one = one.after) {
-      if (one.operation === operation) return one;
+    for (let request = this.#first; request !== undefined; request = request.next) {
+      if (request.operation === operation) return request;
     }
     return undefined;
   }
@@ -142,13 +143,13 @@ export class InFlight {
     else this.#onEmpty.push(onEmpty);
   }
 
-  #armSweep(): void {
-    this.#sweeping = true;
+  #scheduleSweep(): void {
+    this.#isSweepScheduled = true;
     this.timers.after(TICK_MS, () => {
-      this.#sweeping = false;
+      this.#isSweepScheduled = false;
       this.#sweep();
       // A request that was added during the sweep has set the timer already.
-      if (this.count > 0 && !this.#sweeping) this.#armSweep();
+      if (this.count > 0 && !this.#isSweepScheduled) this.#scheduleSweep();
     });
   }
 
@@ -157,19 +158,20 @@ export class InFlight {
     const nowMs = this.clock.monotonicMs();
     // Skip the walk if possible: there may be a thousand writes, which need nothing before their
     // deadline.
-    if (this.#ticking === 0 && nowMs < this.#earliestMs) return;
-    this.#earliestMs = Infinity;
-    for (let one = this.#first; one !== undefined;) {
-      const { after }: InFlightRequest = one;
-      if (nowMs >= one.deadlineMs) one.expire();
+    if (this.#tickingCount === 0 && nowMs < this.#earliestDeadlineMs) return;
+    this.#earliestDeadlineMs = Infinity;
+    for (let request = this.#first; request !== undefined;) {
+      const { next }: InFlightRequest = request;
+      if (nowMs >= request.deadlineMs) request.expire();
       else {
-        if (one.deadlineMs < this.#earliestMs) this.#earliestMs = one.deadlineMs;
-        one.onTick(nowMs);
+        if (request.deadlineMs < this.#earliestDeadlineMs)
+          this.#earliestDeadlineMs = request.deadlineMs;
+        request.onTick(nowMs);
       }
       // Responding to one request may cancel others. If the next one was removed, the rest of the
       // list waits for the next sweep.
-      if (after?.isInFlight === false) this.#earliestMs = nowMs;
-      one = after?.isInFlight === true ? after : undefined;
+      if (next?.isInFlight === false) this.#earliestDeadlineMs = nowMs;
+      request = next?.isInFlight === true ? next : undefined;
     }
   }
 }

@@ -1,5 +1,5 @@
 import { isReplicaFailure } from '../io/messages/peer.js';
-import { EARLIER_INCARNATION, type SlotAnswer } from './answers.js';
+import { EARLIER_INCARNATION, type SlotResponse } from './responses.js';
 import type { PeerState } from './peer-state.js';
 
 /**
@@ -31,18 +31,18 @@ export function discardEarlierIncarnations(
   changes: IncarnationChanges,
   since: number,
   peers: readonly PeerState[],
-  answers: SlotAnswer[],
+  responses: SlotResponse[],
   tally: { discard(slot: number): void },
   isCounted = isSuccess,
 ): void {
   if (changes.version === since) return;
   for (const [slot, peer] of peers.entries()) {
-    if (!hasLostData(changes, since, peer) || !isCounted(answers[slot] as SlotAnswer)) continue;
+    if (!hasLostData(changes, since, peer) || !isCounted(responses[slot] as SlotResponse)) continue;
     tally.discard(slot);
-    answers[slot] = EARLIER_INCARNATION;
+    responses[slot] = EARLIER_INCARNATION;
   }
 }
 
-function isSuccess(answer: SlotAnswer): boolean {
-  return typeof answer === 'object' && !isReplicaFailure(answer);
+function isSuccess(response: SlotResponse): boolean {
+  return typeof response === 'object' && !isReplicaFailure(response);
 }

@@ -1,6 +1,6 @@
 import { invariant } from '../core/invariant.js';
-import { isPromised, isStored, type SlotAnswer } from './answers.js';
-import type { Context } from './context.js';
+import { isRefusedByPromise, isStored, type SlotResponse } from './responses.js';
+import type { CoordinatorContext } from './context.js';
 import type { PeerState } from './peer-state.js';
 
 /**
@@ -16,24 +16,24 @@ import type { PeerState } from './peer-state.js';
  * the horizon delivers it.
  */
 export function keepHints(
-  context: Context,
+  context: CoordinatorContext,
   key: Uint8Array,
   peers: readonly PeerState[],
-  answers: readonly SlotAnswer[],
+  responses: readonly SlotResponse[],
 ): void {
   for (let slot = 0; slot < peers.length; slot++) {
-    if (isStored(answers[slot]) || isPromised(answers[slot])) continue;
-    invariant(answers[slot] !== 'pending', 'hints were kept before all replicas had answered');
-    const holder = holderAmong(peers, answers);
+    if (isStored(responses[slot]) || isRefusedByPromise(responses[slot])) continue;
+    invariant(responses[slot] !== 'pending', 'hints were kept before all replicas had answered');
+    const holder = chooseHintHolder(peers, responses);
     if (holder === undefined) return;
     context.keepHint?.((peers[slot] as PeerState).nodeId, key, holder);
   }
 }
 
-function holderAmong(
+function chooseHintHolder(
   peers: readonly PeerState[],
-  answers: readonly SlotAnswer[],
+  responses: readonly SlotResponse[],
 ): string | undefined {
-  const holders = peers.filter((_, slot) => isStored(answers[slot]));
+  const holders = peers.filter((_, slot) => isStored(responses[slot]));
   return (holders.find(({ local }) => local) ?? holders[0])?.nodeId;
 }

@@ -5,22 +5,26 @@ import type { Layout } from '../core/members/layout.js';
 import { EVERY_PARTITION } from '../core/members/member-list.js';
 import type { Consistency } from '../core/quorums/consistency.js';
 import { hash32 } from '../core/records/hash.js';
-import type { NodeAnswer } from '../io/messages/link.js';
+import type { NodeResponse } from '../io/messages/link.js';
 import { sleep } from '../io/ports/timers.js';
-import { failure } from './answers.js';
+import { buildFailureResponse } from './responses.js';
 import { DEFAULT_IN_FLIGHT } from './in-flight.js';
 import type { Coordinator, Operation } from './request.js';
-import { failureOf } from './scan-operation.js';
+import { toPageFailure } from './scan-operation.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
-const PAUSE: Backoff = { baseMs: 4, maxMs: 50 };
+const RETRY_BACKOFF: Backoff = { baseMs: 4, maxMs: 50 };
 /** A new member list usually reaches all nodes within this time, so retries end after it. */
-const SPREAD_MS = 500;
+const PROPAGATION_MS = 500;
 const { maxOperations, maxBytes } = DEFAULT_IN_FLIGHT;
 /** The response to a request whose consistency level cannot be served until the change ends. */
-const HELD_BACK = failure('NO_QUORUM', 'none', 'this level waits for the end of the member change');
+const LEVEL_BLOCKED = buildFailureResponse(
+  'NO_QUORUM',
+  'none',
+  'this level waits for the end of the member change',
+);
 
-export interface RetryOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
+export interface MemberChangeRetryOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
   /** Returns the current member list and the replica placement that follows from it. */
   readonly layout: () => Layout;
@@ -32,19 +36,29 @@ export interface RetryOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
  * with NO_QUORUM is therefore retried under the newest list, with the same record or request id.
  * Outside a change, requests pass straight through.
  */
-export function retryDuringMemberChange(inner: Coordinator, options: RetryOptions): Coordinator {
+export function retryDuringMemberChange(
+  inner: Coordinator,
+  options: MemberChangeRetryOptions,
+): Coordinator {
   const { nodeId, layout, clock, timers } = options;
-  const noMember = failure('UNAVAILABLE', 'none', `${nodeId} is no member of the cluster`);
+  const notMemberResponse = buildFailureResponse(
+    'UNAVAILABLE',
+    'none',
+    `${nodeId} is no member of the cluster`,
+  );
   // The cancel function of each operation that may be retried, and the total size of those
   // operations. Retries stop when either exceeds the in-flight limits.
   const cancels = new Map<Operation, () => void>();
   let bytes = 0;
   const isStable = (): boolean => !layout().isChanging && layout().has(nodeId);
 
-  const obstacle = (partitions: readonly number[], level: Consistency): NodeAnswer | undefined => {
-    if (!layout().has(nodeId)) return noMember;
-    return partitions.some((partition) => layout().holdsBack(partition, level))
-      ? HELD_BACK
+  const checkBlocked = (
+    partitions: readonly number[],
+    level: Consistency,
+  ): NodeResponse | undefined => {
+    if (!layout().has(nodeId)) return notMemberResponse;
+    return partitions.some((partition) => layout().mustWaitForChange(partition, level))
+      ? LEVEL_BLOCKED
       : undefined;
   };
 
@@ -52,9 +66,9 @@ export function retryDuringMemberChange(inner: Coordinator, options: RetryOption
    * Returns a function that maps an attempt's error code to the pause before the next attempt, or
    * to undefined if there must be no retry.
    */
-  const pausesUntil = (deadlineMs: number) => {
+  const createRetryPolicy = (deadlineMs: number) => {
     let tries = 0;
-    let seen = layout();
+    let lastLayout = layout();
     let sinceMs = clock.monotonicMs();
     return (code: ErrorCode | undefined): number | undefined => {
       if (code !== 'NO_QUORUM' || cancels.size > maxOperations || bytes > maxBytes)
@@ -62,55 +76,65 @@ export function retryDuringMemberChange(inner: Coordinator, options: RetryOption
       const nowMs = clock.monotonicMs();
       // Restart the retry period if the member list has changed, or while it is still in transition
       // from the previous one (`before`).
-      if (seen !== layout() || seen.list.before !== undefined) sinceMs = nowMs;
-      seen = layout();
-      const pauseMs = backoffMs(PAUSE, tries++, 1);
-      return nowMs + 2 * pauseMs < Math.min(deadlineMs, sinceMs + SPREAD_MS) ? pauseMs : undefined;
+      if (lastLayout !== layout() || lastLayout.list.before !== undefined) sinceMs = nowMs;
+      lastLayout = layout();
+      const pauseMs = backoffMs(RETRY_BACKOFF, tries++, 1);
+      return nowMs + 2 * pauseMs < Math.min(deadlineMs, sinceMs + PROPAGATION_MS)
+        ? pauseMs
+        : undefined;
     };
   };
 
   const executeWithRetries = (operation: Operation): void => {
-    const { kind, key, record, options: asked, deadlineMs } = operation;
-    const pauseAfter = pausesUntil(deadlineMs);
+    const { kind, key, record, options: callOptions, deadlineMs } = operation;
+    const nextPauseMs = createRetryPolicy(deadlineMs);
     // Becomes 'unknown' once any attempt may have taken effect.
     let outcome: Outcome = 'none';
     bytes += key.length + record.length;
-    const onAnswer = (answer: NodeAnswer): void => {
-      if (answer.outcome === 'unknown') outcome = 'unknown';
-      const pauseMs = pauseAfter(answer.code);
+    const onResponse = (response: NodeResponse): void => {
+      if (response.outcome === 'unknown') outcome = 'unknown';
+      const pauseMs = nextPauseMs(response.code);
       if (pauseMs === undefined) {
         cancels.delete(operation);
         bytes -= key.length + record.length;
-        operation.onAnswer(answer.code === undefined ? answer : { ...answer, outcome });
+        operation.onResponse(response.code === undefined ? response : { ...response, outcome });
         return;
       }
       const cancelPause = timers.after(pauseMs, attempt);
       cancels.set(operation, () => {
         cancelPause();
-        onAnswer(failure('CANCELLED', 'none', 'the caller cancelled it'));
+        onResponse(buildFailureResponse('CANCELLED', 'none', 'the caller cancelled it'));
       });
     };
     const attempt = (): void => {
       // A write is fresh only if no earlier attempt can have taken effect.
       const fresh = operation.fresh && outcome === 'none';
-      const one: Operation = { kind, key, record, options: asked, deadlineMs, fresh, onAnswer };
-      cancels.set(operation, () => inner.cancel(one));
-      const refusal = obstacle([partitionOf(hash32(key))], asked.level);
-      if (refusal === undefined) inner.execute(one);
-      else onAnswer(refusal);
+      const innerOperation: Operation = {
+        kind,
+        key,
+        record,
+        options: callOptions,
+        deadlineMs,
+        fresh,
+        onResponse,
+      };
+      cancels.set(operation, () => inner.cancel(innerOperation));
+      const refusal = checkBlocked([partitionOf(hash32(key))], callOptions.level);
+      if (refusal === undefined) inner.execute(innerOperation);
+      else onResponse(refusal);
     };
     attempt();
   };
 
   const pageWithRetries: Coordinator['page'] = async (request, deadlineMs, signal) => {
-    const pauseAfter = pausesUntil(deadlineMs);
+    const nextPauseMs = createRetryPolicy(deadlineMs);
     for (;;) {
-      const { code, message = '' } = obstacle(EVERY_PARTITION, request.level) ?? {};
+      const { code, message = '' } = checkBlocked(EVERY_PARTITION, request.level) ?? {};
       const page =
         code === undefined
           ? await inner.page(request, deadlineMs, signal)
-          : failureOf(new KvError(code, message));
-      const pauseMs = page.kind === 'page' ? undefined : pauseAfter(page.code);
+          : toPageFailure(new KvError(code, message));
+      const pauseMs = page.kind === 'page' ? undefined : nextPauseMs(page.code);
       if (pauseMs === undefined || signal?.aborted === true) return page;
       await sleep(timers, pauseMs);
     }

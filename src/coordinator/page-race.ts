@@ -1,5 +1,5 @@
-import type { ReplicaScan, ScanAnswer } from '../io/messages/peer.js';
-import type { Context } from './context.js';
+import type { ReplicaScan, ScanResponse } from '../io/messages/peer.js';
+import type { CoordinatorContext } from './context.js';
 import type { PeerState } from './peer-state.js';
 
 /**
@@ -10,27 +10,27 @@ import type { PeerState } from './peer-state.js';
 export class PageRace<T> {
   readonly result: Promise<T>;
   /** The peer of each call in flight. A peer appears once per call. */
-  readonly #waiting: PeerState[] = [];
+  readonly #pendingPeers: PeerState[] = [];
   /** For each attempt so far, the ids of the nodes that it excluded, joined into one string. */
-  readonly #tried = new Set<string>();
+  readonly #triedExclusions = new Set<string>();
   /**
    * The time of the last call or response. Waits are measured from here, because a large page is
    * slow on every node.
    */
-  #sinceMs = 0;
-  #attempts = 0;
+  #lastActivityMs = 0;
+  #runningAttempts = 0;
   /** The error of the first attempt, which may use all nodes. */
   #error: unknown;
   #resolve!: (result: T) => void;
   #reject!: (error: unknown) => void;
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     /**
      * Runs one attempt. It must call replicas through {@link scanReplica}, and skip the `excluded`
      * ones.
      */
-    private readonly gather: (race: PageRace<T>, without: readonly PeerState[]) => Promise<T>,
+    private readonly gather: (race: PageRace<T>, excluded: readonly PeerState[]) => Promise<T>,
   ) {
     this.result = new Promise((resolve, reject) => {
       this.#resolve = resolve;
@@ -41,16 +41,20 @@ export class PageRace<T> {
   }
 
   /** Requests a page from one replica, and tracks the call so that it can be hedged. */
-  async ask(peer: PeerState, request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  async scanReplica(
+    peer: PeerState,
+    request: ReplicaScan,
+    deadlineMs: number,
+  ): Promise<ScanResponse> {
     const { clock, hedging } = this.context;
     const sentAtMs = clock.monotonicMs();
-    this.#sinceMs = hedging.runningMs(sentAtMs);
-    this.#waiting.push(peer);
-    peer.sent(peer.scans, sentAtMs, 0);
+    this.#lastActivityMs = hedging.activeTimeMs(sentAtMs);
+    this.#pendingPeers.push(peer);
+    peer.recordCallSent(peer.scans, sentAtMs, 0);
     const page = await peer.peer.scan(request, deadlineMs);
-    peer.answered(peer.scans, page, 0, sentAtMs);
-    this.#waiting.splice(this.#waiting.indexOf(peer), 1);
-    this.#sinceMs = hedging.runningMs(clock.monotonicMs());
+    peer.recordResponse(peer.scans, page, 0, sentAtMs);
+    this.#pendingPeers.splice(this.#pendingPeers.indexOf(peer), 1);
+    this.#lastActivityMs = hedging.activeTimeMs(clock.monotonicMs());
     return page;
   }
 
@@ -60,26 +64,31 @@ export class PageRace<T> {
    */
   onTick(nowMs: number): void {
     const { hedging, counters } = this.context;
-    const late = [...new Set(this.#waiting)];
-    if (this.#tried.has(namesOf(late))) return;
-    if (!late.every((peer) => hedging.isOverdue(peer, peer.scans, this.#sinceMs, nowMs))) return;
-    const calls = this.#waiting.length;
-    this.#attempt(late);
+    const pendingPeers = [...new Set(this.#pendingPeers)];
+    if (this.#triedExclusions.has(joinNodeIds(pendingPeers))) return;
+    if (
+      !pendingPeers.every((peer) =>
+        hedging.isOverdue(peer, peer.scans, this.#lastActivityMs, nowMs),
+      )
+    )
+      return;
+    const calls = this.#pendingPeers.length;
+    this.#attempt(pendingPeers);
     // If the remaining nodes do not suffice, the attempt has sent no call, and is not a hedge.
-    if (this.#waiting.length > calls) counters.hedges++;
+    if (this.#pendingPeers.length > calls) counters.hedges++;
   }
 
-  #attempt(without: readonly PeerState[]): void {
-    this.#attempts++;
-    this.#tried.add(namesOf(without));
-    this.gather(this, without).then(this.#resolve, (error: unknown) => {
-      if (without.length === 0) this.#error = error;
-      if (--this.#attempts === 0) this.#reject(this.#error);
+  #attempt(excluded: readonly PeerState[]): void {
+    this.#runningAttempts++;
+    this.#triedExclusions.add(joinNodeIds(excluded));
+    this.gather(this, excluded).then(this.#resolve, (error: unknown) => {
+      if (excluded.length === 0) this.#error = error;
+      if (--this.#runningAttempts === 0) this.#reject(this.#error);
     });
   }
 }
 
-function namesOf(peers: readonly PeerState[]): string {
+function joinNodeIds(peers: readonly PeerState[]): string {
   return peers
     .map(({ nodeId }) => nodeId)
     .sort()

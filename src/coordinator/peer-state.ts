@@ -2,7 +2,7 @@
 // Operations report every call and response here, and use the result to order and skip replicas.
 
 import type { ErrorCode } from '../core/errors.js';
-import { AnswerTimes } from '../core/load/answer-times.js';
+import { ResponseTimes } from '../core/load/response-times.js';
 import { NO_BYTES } from '../core/bytes.js';
 import { hash32 } from '../core/records/hash.js';
 import type { MemberStatus } from '../core/cluster/membership.js';
@@ -12,33 +12,41 @@ import type { Clock } from '../io/ports/clock.js';
 import type { Log } from '../io/ports/log.js';
 import {
   isReplicaFailure,
-  type ApplyAnswer,
+  type ApplyResponse,
   type Peer,
-  type PrepareAnswer,
-  type ReadAnswer,
+  type PrepareResponse,
+  type ReadResponse,
   type ReplicaFailure,
-  type ScanAnswer,
+  type ScanResponse,
 } from '../io/messages/peer.js';
 import { TrailingAccepts } from './trailing-accepts.js';
 
-type CallAnswer = ApplyAnswer | PrepareAnswer | ReadAnswer | ScanAnswer;
+type CallResponse = ApplyResponse | PrepareResponse | ReadResponse | ScanResponse;
 
 /**
  * These limits bound the memory that a slow peer ties up. Beyond them, it gets hints instead of
  * writes.
  */
-const MAX_OUTSTANDING_CALLS = 16_384;
-const MAX_OUTSTANDING_BYTES = 64 * 1024 * 1024;
+const MAX_IN_FLIGHT_CALLS = 16_384;
+const MAX_IN_FLIGHT_BYTES = 64 * 1024 * 1024;
 
 const PROBE_KEY = Buffer.from('probe');
 const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTES };
 
-const NOT_CONNECTED = unreachable('not connected');
-const DEAD = unreachable('it has stopped answering, and is considered dead');
-const TRIPPED = unreachable('it has answered nothing for a second, and is left out for now');
-const BACKLOGGED = unreachable('too many calls to it are waiting for an answer', 'OVERLOADED');
+const NOT_CONNECTED = createUnreachableFailure('not connected');
+const DEAD = createUnreachableFailure('it has stopped answering, and is considered dead');
+const TRIPPED = createUnreachableFailure(
+  'it has answered nothing for a second, and is left out for now',
+);
+const BACKLOGGED = createUnreachableFailure(
+  'too many calls to it are waiting for an answer',
+  'OVERLOADED',
+);
 
-function unreachable(message: string, code: ErrorCode = 'UNAVAILABLE'): ReplicaFailure {
+function createUnreachableFailure(
+  message: string,
+  code: ErrorCode = 'UNAVAILABLE',
+): ReplicaFailure {
   return { kind: 'unreachable', code, message };
 }
 
@@ -71,14 +79,14 @@ export class PeerState {
    * Response times of reads and pings. Each kind of call is tracked separately, because a node
    * whose disk hangs still reads from memory.
    */
-  readonly reads = new AnswerTimes();
+  readonly reads = new ResponseTimes();
   /** Response times of writes and Paxos prepares, which wait for a disk sync. */
-  readonly writes = new AnswerTimes();
-  readonly scans = new AnswerTimes();
+  readonly writes = new ResponseTimes();
+  readonly scans = new ResponseTimes();
   /** Paxos accepts in flight to this node that reads of the same key should wait for. */
   readonly trailingAccepts = new TrailingAccepts();
   /** The node's status according to gossip. Any response from the node resets it to 'alive'. */
-  believed: MemberStatus = 'alive';
+  gossipStatus: MemberStatus = 'alive';
   /**
    * Whether the circuit breaker has tripped: a call failed after a long silence, and the node has
    * not responded since.
@@ -92,10 +100,10 @@ export class PeerState {
   /**
    * The time of the first call or failed ping since the last response. Infinity if there was none.
    */
-  #unheardSinceMs = Infinity;
+  #silentSinceMs = Infinity;
   #probedAtMs = -Infinity;
-  #calls = 0;
-  #bytes = 0;
+  #callsInFlight = 0;
+  #bytesInFlight = 0;
 
   constructor(
     member: Member,
@@ -112,7 +120,7 @@ export class PeerState {
   }
 
   get suspect(): boolean {
-    return this.believed !== 'alive';
+    return this.gossipStatus !== 'alive';
   }
 
   /**
@@ -132,75 +140,80 @@ export class PeerState {
   probe(placementVersion: number): void {
     const { clock } = this.options;
     const sentAtMs = clock.monotonicMs();
-    const isKnown = sentAtMs - this.#probedAtMs < STUCK_CALL_MS / 2;
-    if (isKnown || this.local || this.obstacle(sentAtMs) !== undefined) return;
+    const isRecent = sentAtMs - this.#probedAtMs < STUCK_CALL_MS / 2;
+    if (isRecent || this.local || this.unavailableReason(sentAtMs) !== undefined) return;
     this.#probedAtMs = sentAtMs;
-    const onRead = (_: number, answer: ReadAnswer): void => {
+    const onRead = (_: number, response: ReadResponse): void => {
       // A node that does not hold the key refuses the read, which also proves that it is
       // responsive.
-      if (answer.kind === 'failed' || answer.kind === 'unreachable') this.reads.ended();
-      else this.reads.answered(sentAtMs, clock.monotonicMs());
+      if (response.kind === 'failed' || response.kind === 'unreachable') this.reads.recordEnd();
+      else this.reads.recordResponse(sentAtMs, clock.monotonicMs());
     };
     const deadlineMs = sentAtMs + LONG_SILENCE_MS;
     const call = { ...PROBE, deadlineMs, placementVersion, onRead };
-    this.reads.sent(sentAtMs);
+    this.reads.recordSent(sentAtMs);
     this.peer.read(call, 0, 'header');
   }
 
   /** Returns the reason why the node cannot be called now, or undefined if it can. */
-  obstacle(nowMs: number): ReplicaFailure | undefined {
+  unavailableReason(nowMs: number): ReplicaFailure | undefined {
     if (this.local) return undefined;
     if (!this.peer.connected) return this.peer.unavailable ?? NOT_CONNECTED;
-    if (this.believed === 'dead') return DEAD;
+    if (this.gossipStatus === 'dead') return DEAD;
     if (nowMs < this.#trippedUntilMs) return TRIPPED;
     if (
-      this.#calls >= MAX_OUTSTANDING_CALLS ||
-      this.#bytes >= (this.options.backlogBytes ?? MAX_OUTSTANDING_BYTES)
+      this.#callsInFlight >= MAX_IN_FLIGHT_CALLS ||
+      this.#bytesInFlight >= (this.options.backlogBytes ?? MAX_IN_FLIGHT_BYTES)
     )
       return BACKLOGGED;
     return undefined;
   }
 
   /** Records that a call was sent. `times` is this node's `reads`, `writes` or `scans`. */
-  sent(kind: AnswerTimes, nowMs: number, bytes: number): void {
-    kind.sent(nowMs);
-    this.#calls++;
-    this.#bytes += bytes;
-    if (nowMs < this.#unheardSinceMs) this.#unheardSinceMs = nowMs;
+  recordCallSent(times: ResponseTimes, nowMs: number, bytes: number): void {
+    times.recordSent(nowMs);
+    this.#callsInFlight++;
+    this.#bytesInFlight += bytes;
+    if (nowMs < this.#silentSinceMs) this.#silentSinceMs = nowMs;
   }
 
   /** Records the response to a call of size `bytes` that was sent at `sentAtMs`. */
-  answered(kind: AnswerTimes, answer: CallAnswer, bytes: number, sentAtMs: number): void {
+  recordResponse(
+    times: ResponseTimes,
+    response: CallResponse,
+    bytes: number,
+    sentAtMs: number,
+  ): void {
     const nowMs = this.options.clock.monotonicMs();
-    if (isReplicaFailure(answer)) kind.ended();
-    else kind.answered(sentAtMs, nowMs);
-    this.#calls--;
-    this.#bytes -= bytes;
-    if (answer.kind === 'failed') this.#failed(nowMs);
-    else if (answer.kind !== 'unreachable') this.#heard();
+    if (isReplicaFailure(response)) times.recordEnd();
+    else times.recordResponse(sentAtMs, nowMs);
+    this.#callsInFlight--;
+    this.#bytesInFlight -= bytes;
+    if (response.kind === 'failed') this.#recordFailure(nowMs);
+    else if (response.kind !== 'unreachable') this.#markResponsive();
   }
 
   /**
    * Records the result of a gossip ping. `roundTripMs` is undefined if the ping got no response.
    */
-  pinged(roundTripMs: number | undefined): void {
+  recordPing(roundTripMs: number | undefined): void {
     const nowMs = this.options.clock.monotonicMs();
-    if (roundTripMs === undefined) return this.#failed(nowMs);
-    this.reads.measured(roundTripMs, nowMs);
-    this.#heard();
+    if (roundTripMs === undefined) return this.#recordFailure(nowMs);
+    this.reads.recordLatency(roundTripMs, nowMs);
+    this.#markResponsive();
   }
 
-  #heard(): void {
-    this.peer.onAnswered?.(this.reads);
-    this.#unheardSinceMs = Infinity;
+  #markResponsive(): void {
+    this.peer.onResponseCounted?.(this.reads);
+    this.#silentSinceMs = Infinity;
     if (this.isTripped) {
       this.isTripped = false;
       this.#trippedUntilMs = -Infinity;
       const message = `${this.nodeId} answers again: calls are sent to it as before`;
       this.options.log?.info({ event: 'peer.recovered', peer: this.nodeId }, message);
     }
-    if (this.believed === 'alive') return;
-    this.believed = 'alive';
+    if (this.gossipStatus === 'alive') return;
+    this.gossipStatus = 'alive';
     this.options.onAlive?.(this.nodeId);
   }
 
@@ -210,9 +223,9 @@ export class PeerState {
    * and use up the clients' concurrency limits. A short deadline or a single lost call proves
    * nothing, so other failures do not trip it.
    */
-  #failed(nowMs: number): void {
-    this.#unheardSinceMs = Math.min(this.#unheardSinceMs, nowMs);
-    const isSilent = nowMs - this.#unheardSinceMs >= this.reads.silenceMs(LONG_SILENCE_MS);
+  #recordFailure(nowMs: number): void {
+    this.#silentSinceMs = Math.min(this.#silentSinceMs, nowMs);
+    const isSilent = nowMs - this.#silentSinceMs >= this.reads.silenceThresholdMs(LONG_SILENCE_MS);
     if (this.local || !isSilent || this.peer.isTransferring === true) return;
     this.#trippedUntilMs = nowMs + 2 * LONG_SILENCE_MS;
     if (this.isTripped) return;

@@ -1,12 +1,12 @@
 import type { ErrorCode, Outcome } from '../core/errors.js';
 import type { Receipt } from '../core/quorums/receipt.js';
-import { describeMiss, failure, type SlotAnswer } from './answers.js';
-import type { Context } from './context.js';
+import { describeUnmetLevel, buildFailureResponse, type SlotResponse } from './responses.js';
+import type { CoordinatorContext } from './context.js';
 import { InFlightRequest } from './in-flight.js';
 import { discardEarlierIncarnations } from './incarnations.js';
 import type { PeerState } from './peer-state.js';
 import type { Operation } from './request.js';
-import type { Target } from './validation.js';
+import type { RequestTarget } from './validation.js';
 
 /**
  * The base class of the coordinator's plain reads and writes, which are those that use no Paxos
@@ -22,13 +22,13 @@ export abstract class PlainOperation extends InFlightRequest {
   readonly placementVersion: number;
   protected readonly peers: readonly PeerState[];
   /** The latest response of each replica, by slot. */
-  protected readonly answers: SlotAnswer[] = [];
+  protected readonly responses: SlotResponse[] = [];
   /** The count of known replica data losses when the operation began. */
   readonly #incarnationsVersion: number;
 
   constructor(
-    protected readonly context: Context,
-    protected readonly target: Target,
+    protected readonly context: CoordinatorContext,
+    protected readonly target: RequestTarget,
     protected readonly startedMs: number,
   ) {
     super();
@@ -44,7 +44,7 @@ export abstract class PlainOperation extends InFlightRequest {
   }
 
   /** Builds the per-replica report that is returned to the client. */
-  protected abstract receipt(): Receipt;
+  protected abstract buildReceipt(): Receipt;
 
   expire(): void {
     this.fail('TIMED_OUT');
@@ -53,7 +53,7 @@ export abstract class PlainOperation extends InFlightRequest {
   /**
    * No response may count after the deadline, because maintenance/record-repair.ts relies on that.
    */
-  protected get isLate(): boolean {
+  protected get isPastDeadline(): boolean {
     return this.context.clock.monotonicMs() >= this.deadlineMs;
   }
 
@@ -61,21 +61,21 @@ export abstract class PlainOperation extends InFlightRequest {
    * Discards the responses of replicas that have lost data since the operation began. Call it
    * before every check for a quorum.
    */
-  protected discardLost(
+  protected discardInvalidatedResponses(
     tally: { discard(slot: number): void },
-    isCounted?: (answer: SlotAnswer) => boolean,
+    isCounted?: (response: SlotResponse) => boolean,
   ): void {
-    const { context, peers, answers } = this;
+    const { context, peers, responses } = this;
     const since = this.#incarnationsVersion;
-    discardEarlierIncarnations(context.incarnations, since, peers, answers, tally, isCounted);
+    discardEarlierIncarnations(context.incarnations, since, peers, responses, tally, isCounted);
   }
 
   /** Responds with an error that explains why the consistency level was not met. */
   protected fail(code: ErrorCode, outcome: Outcome = 'none'): void {
     if (this.isInFlight) this.context.inFlight.remove(this);
-    const receipt = this.receipt();
-    const { operation, answers, target } = this;
-    const message = describeMiss(operation.options, receipt, answers, target.counted);
-    operation.onAnswer(failure(code, outcome, message, receipt));
+    const buildReceipt = this.buildReceipt();
+    const { operation, responses, target } = this;
+    const message = describeUnmetLevel(operation.options, buildReceipt, responses, target.counted);
+    operation.onResponse(buildFailureResponse(code, outcome, message, buildReceipt));
   }
 }

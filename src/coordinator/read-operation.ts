@@ -1,34 +1,34 @@
 import { invariant } from '../core/invariant.js';
 import { NO_BYTES } from '../core/bytes.js';
 import { KvError, type ErrorCode } from '../core/errors.js';
-import { expiredAnswer, isExpired } from '../core/records/expiry.js';
+import { buildExpiredResponse, isExpired } from '../core/records/expiry.js';
 import { ReadTally, type ReadStep } from '../core/quorums/read-tally.js';
 import type { Receipt } from '../core/quorums/receipt.js';
 import { hash32 } from '../core/records/hash.js';
-import { countsAs, isIntact, isTombstone, versionOf } from '../core/records/record.js';
+import { countsAsStored, isIntact, isTombstone, versionOf } from '../core/records/record.js';
 import { hasSlot, slotBit, type Slots } from '../core/quorums/slots.js';
 import { coversIntent } from '../core/transactions/intent.js';
 import { MAX_REREADS } from '../core/load/tuning.js';
-import { PLAIN, type CallOptions, type NodeAnswer } from '../io/messages/link.js';
-import type { ApplyAnswer, ApplyCall, ReadAnswer, ReadCall } from '../io/messages/peer.js';
+import { DEFAULT_CALL_OPTIONS, type CallOptions, type NodeResponse } from '../io/messages/link.js';
+import type { ApplyResponse, ApplyCall, ReadResponse, ReadCall } from '../io/messages/peer.js';
 import {
-  CORRUPT,
-  failure,
-  isPromised,
+  CORRUPT_RESPONSE,
+  buildFailureResponse,
+  isRefusedByPromise,
   isStored,
-  missCode,
-  refusal,
-  replicaOutcome,
-  staleAnswer,
-  type SlotAnswer,
-} from './answers.js';
-import { answerWith, type Context } from './context.js';
-import { NO_ROOM } from './in-flight.js';
+  chooseUnmetLevelCode,
+  buildRefusalResponse,
+  buildReplicaOutcome,
+  buildStaleResponse,
+  type SlotResponse,
+} from './responses.js';
+import { respondToOperation, type CoordinatorContext } from './context.js';
+import { MEMORY_LIMIT_MESSAGE } from './in-flight.js';
 import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
 import type { Operation } from './request.js';
 import type { TrailingAccept } from './trailing-accepts.js';
-import { targetOf, type Target } from './validation.js';
+import { resolveTarget, type RequestTarget } from './validation.js';
 
 /**
  * Coordinates the read of one key. It requests the full record from one replica, and only the
@@ -46,28 +46,33 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   isHedging = false;
   readonly #tally: ReadTally;
   /** The slots that were sent a read after the initial ones. */
-  #askedLater: Slots = 0;
+  #followUpSlots: Slots = 0;
   /** When a follow-up read or a repair was last sent. Its latency is measured from then. */
-  #askedAgainMs: number;
-  /** When the last call was sent, by the clock of {@link Context.hedging}. */
-  #waitsSinceMs: number;
+  #followUpSentMs: number;
+  /** When the last call was sent, by the clock of {@link CoordinatorContext.hedging}. */
+  #lastCallMs: number;
   /** Whether a replica refused a read or a repair because of a promised Paxos ballot. */
-  #metPromise = false;
+  #isBlockedByPromise = false;
 
   constructor(
-    context: Context,
-    target: Target,
+    context: CoordinatorContext,
+    target: RequestTarget,
     startedMs: number,
     /** How many times this read has been restarted. */
-    private readonly rereads = 0,
+    private readonly restarts = 0,
   ) {
     super(context, target, startedMs);
-    for (let slot = 0; slot < this.peers.length; slot++) this.answers.push('not-asked');
+    for (let slot = 0; slot < this.peers.length; slot++) this.responses.push('not-asked');
     const { level, minVersion } = target.operation.options;
     const needsAgreement = level === 'LINEARIZABLE';
-    this.#tally = new ReadTally(target.needed, this.#reachable(), minVersion, needsAgreement);
-    this.#waitsSinceMs = context.hedging.runningMs(startedMs);
-    this.#askedAgainMs = startedMs;
+    this.#tally = new ReadTally(
+      target.needed,
+      this.#listCallableSlots(),
+      minVersion,
+      needsAgreement,
+    );
+    this.#lastCallMs = context.hedging.activeTimeMs(startedMs);
+    this.#followUpSentMs = startedMs;
   }
 
   get bytes(): number {
@@ -91,40 +96,46 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.hedging.budget.deposit();
     this.#tally.start();
     for (let i = 0; i < this.target.needed; i++) {
-      this.#ask(order[i] as number, i === 0 ? 'record' : 'header', this.startedMs);
+      this.#sendRead(order[i] as number, i === 0 ? 'record' : 'header', this.startedMs);
     }
   }
 
-  onRead(slot: number, received: ReadAnswer): void {
+  onRead(slot: number, received: ReadResponse): void {
     const peer = this.peers[slot] as PeerState;
-    const sentAtMs = hasSlot(this.#askedLater, slot) ? this.#askedAgainMs : this.startedMs;
-    peer.answered(peer.reads, received, this.key.length, sentAtMs);
-    const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
+    const sentAtMs = hasSlot(this.#followUpSlots, slot) ? this.#followUpSentMs : this.startedMs;
+    peer.recordResponse(peer.reads, received, this.key.length, sentAtMs);
+    const response = peer.local || this.#isIntact(received) ? received : CORRUPT_RESPONSE;
     if (!this.isInFlight) return;
-    if (answer.kind === 'found' && !this.context.inFlight.keep(this, answer.record?.length ?? 0)) {
+    if (
+      response.kind === 'found' &&
+      !this.context.inFlight.chargeBytes(this, response.record?.length ?? 0)
+    ) {
       this.context.inFlight.remove(this);
-      return this.operation.onAnswer(failure('OVERLOADED', 'none', NO_ROOM));
+      return this.operation.onResponse(
+        buildFailureResponse('OVERLOADED', 'none', MEMORY_LIMIT_MESSAGE),
+      );
     }
-    this.answers[slot] = answer;
-    this.#metPromise ||= isPromised(answer);
-    if (answer.kind === 'found')
-      this.#tally.found(slot, answer.header, answer.record, answer.horizon);
-    else if (answer.kind === 'absent') this.#tally.absent(slot, answer.horizon);
-    else this.#tally.lost(slot);
+    this.responses[slot] = response;
+    this.#isBlockedByPromise ||= isRefusedByPromise(response);
+    if (response.kind === 'found')
+      this.#tally.onFound(slot, response.header, response.record, response.horizon);
+    else if (response.kind === 'absent') this.#tally.onAbsent(slot, response.horizon);
+    else this.#tally.onFailed(slot);
     this.#proceed();
   }
 
-  onApplied(slot: number, answer: ApplyAnswer): void {
+  onApplied(slot: number, response: ApplyResponse): void {
     const peer = this.peers[slot] as PeerState;
-    peer.answered(peer.writes, answer, this.#repairBytes, this.#askedAgainMs);
-    const wasStored = isStored(answer);
+    peer.recordResponse(peer.writes, response, this.#repairBytes, this.#followUpSentMs);
+    const wasStored = isStored(response);
     if (wasStored) this.context.counters.repairs++;
     if (!this.isInFlight) return;
-    if (answer.kind === 'kept' && !countsAs(answer.header, this.record)) return this.#restart();
-    this.answers[slot] = answer;
-    if (wasStored) this.#tally.stored(slot);
-    else this.#tally.refused(slot);
-    this.#metPromise ||= isPromised(answer);
+    if (response.kind === 'kept' && !countsAsStored(response.header, this.record))
+      return this.#restart();
+    this.responses[slot] = response;
+    if (wasStored) this.#tally.onRepairStored(slot);
+    else this.#tally.onRepairRefused(slot);
+    this.#isBlockedByPromise ||= isRefusedByPromise(response);
     this.#proceed();
   }
 
@@ -136,25 +147,27 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     for (let slot = 0; slot < this.peers.length; slot++) {
       if (!hasSlot(expected, slot)) continue;
       const peer = this.peers[slot] as PeerState;
-      if (this.context.hedging.isOverdue(peer, peer[kind], this.#waitsSinceMs, nowMs))
-        tally.overdue(slot);
+      if (this.context.hedging.isOverdue(peer, peer[kind], this.#lastCallMs, nowMs))
+        tally.onOverdue(slot);
     }
     if (tally.expected !== expected) this.#proceed(true);
   }
 
   cancel(): void {
     this.context.inFlight.remove(this);
-    this.operation.onAnswer(failure('CANCELLED', 'none', 'the caller cancelled the read'));
+    this.operation.onResponse(
+      buildFailureResponse('CANCELLED', 'none', 'the caller cancelled the read'),
+    );
   }
 
   /**
    * Verifies a record that arrived over the network. Replicas only verify what they read from disk.
    */
-  #isUndamaged(answer: ReadAnswer): boolean {
+  #isIntact(response: ReadResponse): boolean {
     return (
-      answer.kind !== 'found' ||
-      answer.record === undefined ||
-      isIntact(this.keyHash, answer.record)
+      response.kind !== 'found' ||
+      response.record === undefined ||
+      isIntact(this.keyHash, response.record)
     );
   }
 
@@ -166,18 +179,19 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
    * Returns the slots that count for the consistency level and can be called, in order of
    * preference.
    */
-  #reachable(): readonly number[] {
+  #listCallableSlots(): readonly number[] {
     const order = this.target.route.readOrder(this.startedMs);
     for (const slot of order) {
       // The list is copied only if some replica cannot be called.
-      if (!this.#canAsk(slot)) return order.filter((one) => this.#canAsk(one));
+      if (!this.#canCall(slot)) return order.filter((candidate) => this.#canCall(candidate));
     }
     return order;
   }
 
-  #canAsk(slot: number): boolean {
+  #canCall(slot: number): boolean {
     return (
-      hasSlot(this.target.counted, slot) && this.peers[slot]?.obstacle(this.startedMs) === undefined
+      hasSlot(this.target.counted, slot) &&
+      this.peers[slot]?.unavailableReason(this.startedMs) === undefined
     );
   }
 
@@ -186,57 +200,58 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
    */
   #proceed(isHedging = false): void {
     const tally = this.#tally;
-    this.discardLost(tally, wasAsked);
+    this.discardInvalidatedResponses(tally, wasCalled);
     this.isHedging = isHedging;
     let step = tally.next();
-    for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next()) this.#take(step);
+    for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next())
+      this.#executeStep(step);
     this.isHedging = false;
-    if (step.kind === 'answer') this.#answer();
-    else if (step.kind === 'missed') this.#missed();
-    else if (step.kind === 'stale') this.#stale();
+    if (step.kind === 'answer') this.#respond();
+    else if (step.kind === 'missed') this.#handleUnmetLevel();
+    else if (step.kind === 'stale') this.#respondStale();
     else if (step.kind === 'differ') this.#continueAsRound();
-    else if (tally.expected === 0) this.#onlyOverdueLeft();
+    else if (tally.expected === 0) this.#handleAllOverdue();
   }
 
   /** Handles a read whose pending replicas are all overdue, and may never respond. */
-  #onlyOverdueLeft(): void {
-    if (this.#metPromise) return this.#continueAsRound();
+  #handleAllOverdue(): void {
+    if (this.#isBlockedByPromise) return this.#continueAsRound();
     if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return;
     // A watch must not skip a version that the local replica holds, so wait for that replica.
-    const own = this.answers[this.peers.findIndex(({ local }) => local)];
-    if (own !== 'pending') this.#stale();
+    const localResponse = this.responses[this.peers.findIndex(({ local }) => local)];
+    if (localResponse !== 'pending') this.#respondStale();
   }
 
-  #take(step: ReadStep & { readonly slot: number }): void {
+  #executeStep(step: ReadStep & { readonly slot: number }): void {
     const nowMs = this.context.clock.monotonicMs();
     const peer = this.peers[step.slot] as PeerState;
-    this.#askedAgainMs = nowMs;
-    this.#waitsSinceMs = this.context.hedging.runningMs(nowMs);
+    this.#followUpSentMs = nowMs;
+    this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
     if (this.isHedging) this.context.counters.hedges++;
-    if (peer.isAvoided(nowMs)) this.#tally.overdue(step.slot);
+    if (peer.isAvoided(nowMs)) this.#tally.onOverdue(step.slot);
     if (step.kind === 'ask') {
-      this.#askedLater |= slotBit(step.slot);
-      this.#ask(step.slot, step.part, nowMs);
+      this.#followUpSlots |= slotBit(step.slot);
+      this.#sendRead(step.slot, step.part, nowMs);
       return;
     }
     invariant(!this.#tally.needsAgreement, 'a LINEARIZABLE read would repair without a round');
-    this.answers[step.slot] = 'pending';
-    peer.sent(peer.writes, nowMs, this.#repairBytes);
+    this.responses[step.slot] = 'pending';
+    peer.recordCallSent(peer.writes, nowMs, this.#repairBytes);
     peer.peer.apply(this, step.slot);
   }
 
-  #ask(slot: number, part: 'record' | 'header', nowMs: number): void {
-    this.answers[slot] = 'pending';
+  #sendRead(slot: number, part: 'record' | 'header', nowMs: number): void {
+    this.responses[slot] = 'pending';
     const peer = this.peers[slot] as PeerState;
-    peer.sent(peer.reads, nowMs, this.key.length);
+    peer.recordCallSent(peer.reads, nowMs, this.key.length);
     // If a Paxos accept for the key is still in flight to this replica, read after it, to avoid a
     // needless repair.
     const accept = peer.trailingAccepts.find(this.keyHash);
     if (accept === undefined) peer.peer.read(this, slot, part);
-    else this.#askAfter(accept, slot, part);
+    else this.#sendReadAfter(accept, slot, part);
   }
 
-  #askAfter(accept: TrailingAccept, slot: number, part: 'record' | 'header'): void {
+  #sendReadAfter(accept: TrailingAccept, slot: number, part: 'record' | 'header'): void {
     (accept.waiters ??= []).push(() => this.peers[slot]?.peer.read(this, slot, part));
   }
 
@@ -250,16 +265,16 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
    * have taken effect.
    */
   #restart(): void {
-    if (this.rereads === MAX_REREADS) return this.#continueAsRound();
-    const { context, target, rereads } = this;
+    if (this.restarts === MAX_REREADS) return this.#continueAsRound();
+    const { context, target, restarts } = this;
     context.inFlight.remove(this);
-    new ReadOperation(context, target, context.clock.monotonicMs(), rereads + 1).start();
+    new ReadOperation(context, target, context.clock.monotonicMs(), restarts + 1).start();
   }
 
-  #answer(): void {
-    if (this.isLate) return this.fail('TIMED_OUT');
+  #respond(): void {
+    if (this.isPastDeadline) return this.fail('TIMED_OUT');
     // If fewer replicas had the record, the next read could miss it and return an older value.
-    if (this.#tally.answered < this.target.needed) return this.fail('INTERNAL');
+    if (this.#tally.responseCount < this.target.needed) return this.fail('INTERNAL');
     let { record } = this.#tally;
     const hasExpired = record !== undefined && isExpired(record, this.context.clock.wallMs());
     if (record !== undefined && needsRound(record, hasExpired, this.operation.options))
@@ -267,47 +282,54 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.context.inFlight.remove(this);
     if (record !== undefined) {
       this.context.observe(versionOf(record));
-      if (hasExpired) record = expiredAnswer(this.key, record);
+      if (hasExpired) record = buildExpiredResponse(this.key, record);
     }
-    answerWith(this.context, this.operation, {
+    respondToOperation(this.context, this.operation, {
       code: undefined,
       outcome: 'none',
       message: '',
       record,
       shadow: undefined,
-      receipt: this.operation.options.receipt ? this.receipt() : undefined,
+      receipt: this.operation.options.receipt ? this.buildReceipt() : undefined,
     });
   }
 
-  #missed(): void {
-    if (this.isLate) this.fail('TIMED_OUT');
-    else if (this.#metPromise) this.#continueAsRound();
-    else this.fail(missCode(this.answers));
+  #handleUnmetLevel(): void {
+    if (this.isPastDeadline) this.fail('TIMED_OUT');
+    else if (this.#isBlockedByPromise) this.#continueAsRound();
+    else this.fail(chooseUnmetLevelCode(this.responses));
   }
 
-  #stale(): void {
+  #respondStale(): void {
     this.context.inFlight.remove(this);
     const { minVersion } = this.operation.options;
-    this.operation.onAnswer(staleAnswer(this.#tally.newest, minVersion, this.receipt()));
+    this.operation.onResponse(
+      buildStaleResponse(this.#tally.newest, minVersion, this.buildReceipt()),
+    );
   }
 
   /** Adds to the error why each unavailable replica was not called. */
   protected override fail(code: ErrorCode): void {
     for (const [slot, peer] of this.peers.entries()) {
-      if (this.answers[slot] === 'not-asked')
-        this.answers[slot] = peer.obstacle(this.startedMs) ?? 'not-asked';
+      if (this.responses[slot] === 'not-asked')
+        this.responses[slot] = peer.unavailableReason(this.startedMs) ?? 'not-asked';
     }
     super.fail(code);
   }
 
-  protected receipt(): Receipt {
-    const { repaired, answered, record } = this.#tally;
+  protected buildReceipt(): Receipt {
+    const { repaired, responseCount, record } = this.#tally;
     return {
       coordinator: this.context.nodeId,
       needed: this.target.needed,
-      answered,
+      answered: responseCount,
       replicas: this.peers.map(({ nodeId }, slot) =>
-        replicaOutcome(nodeId, this.answers[slot] ?? 'not-asked', hasSlot(repaired, slot), record),
+        buildReplicaOutcome(
+          nodeId,
+          this.responses[slot] ?? 'not-asked',
+          hasSlot(repaired, slot),
+          record,
+        ),
       ),
     };
   }
@@ -317,8 +339,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
  * A replica whose latest call is pending or has failed may still be counted for an earlier
  * response.
  */
-function wasAsked(answer: SlotAnswer): boolean {
-  return answer !== 'not-asked';
+function wasCalled(response: SlotResponse): boolean {
+  return response !== 'not-asked';
 }
 
 /** Whether returning this record requires a Paxos round, even though enough replicas have it. */
@@ -337,11 +359,11 @@ function needsRound(record: Uint8Array, hasExpired: boolean, options: CallOption
  * level.
  */
 export function startRead(
-  context: Context,
+  context: CoordinatorContext,
   operation: Operation,
   nowMs: number,
 ): KvError | undefined {
-  const target = targetOf(operation, hash32(operation.key), context.routes());
+  const target = resolveTarget(operation, hash32(operation.key), context.routes());
   if (target instanceof KvError) return target;
   new ReadOperation(context, target, nowMs).start();
   return undefined;
@@ -352,14 +374,14 @@ export function startRead(
  * admission control.
  */
 export function readKey(
-  context: Context,
+  context: CoordinatorContext,
   { level, zone, traceparent }: Pick<CallOptions, 'level' | 'zone' | 'traceparent'>,
   deadlineMs: number,
   key: Uint8Array,
   minVersion: Uint8Array,
-): Promise<NodeAnswer> {
-  return new Promise((onAnswer) => {
-    const options = { ...PLAIN, level, zone, traceparent, minVersion };
+): Promise<NodeResponse> {
+  return new Promise((onResponse) => {
+    const options = { ...DEFAULT_CALL_OPTIONS, level, zone, traceparent, minVersion };
     const get: Operation = {
       kind: 'get',
       key,
@@ -368,9 +390,9 @@ export function readKey(
       fresh: false,
       prefersStale: true,
       deadlineMs,
-      onAnswer,
+      onResponse,
     };
-    const refused = startRead(context, get, context.clock.monotonicMs());
-    if (refused !== undefined) onAnswer(refusal(refused));
+    const rejection = startRead(context, get, context.clock.monotonicMs());
+    if (rejection !== undefined) onResponse(buildRefusalResponse(rejection));
   });
 }

@@ -3,7 +3,7 @@
 
 import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
-import type { NodeCall, PageAnswer, PageRequest } from '../io/messages/link.js';
+import type { NodeCall, PageResponse, PageRequest } from '../io/messages/link.js';
 import type { ReplicaCopy } from '../io/messages/peer.js';
 
 /** One request to coordinate. The caller passes its own object, so a request needs no closures. */
@@ -42,7 +42,7 @@ export interface Coordinator {
    * Reads one page of a scan, watch or snapshot. `deadlineMs` is on the node's monotonic clock, and
    * replaces the timeout in the request.
    */
-  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer>;
+  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse>;
   /** Returns each replica's copy of a key, in the order of the preference list, for debugging. */
   explain(key: Uint8Array, deadlineMs: number): Promise<readonly ReplicaCopy[]>;
   /**

@@ -6,7 +6,7 @@ import { invariant } from '../core/invariant.js';
 import { mapShared, partitionOf, type Placement } from '../core/cluster/placement.js';
 import { majority, neededReplicas, type Consistency } from '../core/quorums/consistency.js';
 import { firstSlots, MAX_SLOTS, NO_SLOTS, slotBit, type Slots } from '../core/quorums/slots.js';
-import { SLICE_MS } from '../core/load/tuning.js';
+import { QUEUE_INTERVAL_MS } from '../core/load/tuning.js';
 import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
 
 /**
@@ -35,13 +35,13 @@ export class Route {
    * response time is cached briefly, but unresponsive replicas are moved to the end on every call.
    */
   readOrder(nowMs: number): readonly number[] {
-    if (nowMs - this.#orderedAtMs >= SLICE_MS) {
+    if (nowMs - this.#orderedAtMs >= QUEUE_INTERVAL_MS) {
       this.#order = orderPeers(this.peers);
       this.#orderedAtMs = nowMs;
     }
     for (const slot of this.#order) {
       if (!this.#isAvoided(slot, nowMs)) continue;
-      const rank = (one: number): number => Number(this.#isAvoided(one, nowMs));
+      const rank = (candidate: number): number => Number(this.#isAvoided(candidate, nowMs));
       return this.#order.toSorted((a, b) => rank(a) - rank(b));
     }
     return this.#order;
@@ -55,7 +55,7 @@ export class Route {
    * Returns how many replicas must respond at a consistency level, if `counted` replicas count
    * toward it.
    */
-  neededAt(level: Consistency, counted: number): number {
+  requiredResponses(level: Consistency, counted: number): number {
     return level === 'QUORUM' || level === 'LINEARIZABLE'
       ? this.quorum
       : neededReplicas(level, counted);
@@ -71,7 +71,7 @@ export class Route {
     );
   }
 
-  inZone(zone: string): Slots {
+  slotsInZone(zone: string): Slots {
     let slots = NO_SLOTS;
     for (let slot = 0; slot < this.peers.length; slot++) {
       if (this.peers[slot]?.zone === zone) slots |= slotBit(slot);
@@ -131,7 +131,7 @@ export class Router {
     if (this.#table?.placement !== placement) {
       const members = placement.members.map((member) => {
         const state = new PeerState(member, this.options);
-        state.believed = this.#peers.get(member.id)?.believed ?? 'alive';
+        state.gossipStatus = this.#peers.get(member.id)?.gossipStatus ?? 'alive';
         this.#peers.set(member.id, state);
         return state;
       });

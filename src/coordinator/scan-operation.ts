@@ -1,4 +1,4 @@
-import { copyOf, NO_BYTES } from '../core/bytes.js';
+import { copyBytes, NO_BYTES } from '../core/bytes.js';
 import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
 import { isExpired } from '../core/records/expiry.js';
 import { KeyRecord } from '../core/records/key-record.js';
@@ -11,12 +11,12 @@ import {
   HEADER_BYTES,
   headOf,
   isTombstone,
-  VERSION_AT,
+  VERSION_OFFSET,
   versionOf,
 } from '../core/records/record.js';
 import type { CoverPart, ScanCover } from '../core/scans/scan-cover.js';
-import { PAGE_BYTES } from '../core/scans/page-bytes.js';
-import { areDigestsOf } from '../core/scans/scan-digest.js';
+import { MAX_PAGE_BYTES } from '../core/scans/page-bytes.js';
+import { matchesDigests } from '../core/scans/scan-digest.js';
 import {
   mergePages,
   type MergedKey,
@@ -26,23 +26,23 @@ import {
 import { decodeScanToken, encodeScanToken, type TokenScope } from '../core/scans/scan-token.js';
 import { coversIntent } from '../core/transactions/intent.js';
 import type {
-  NodeAnswer,
+  NodeResponse,
   NodeFailure,
   NodePage,
   NodeScan,
-  PageAnswer,
+  PageResponse,
   RangeCall,
 } from '../io/messages/link.js';
 import {
   isReplicaFailure,
   type ReplicaFailure,
   type ReplicaPage,
-  type ScanAnswer,
+  type ScanResponse,
 } from '../io/messages/peer.js';
 import { nextTurn } from '../io/ports/timers.js';
-import type { Context } from './context.js';
-import { InFlightRequest, NO_ROOM } from './in-flight.js';
-import { EARLIER_INCARNATION } from './answers.js';
+import type { CoordinatorContext } from './context.js';
+import { InFlightRequest, MEMORY_LIMIT_MESSAGE } from './in-flight.js';
+import { EARLIER_INCARNATION } from './responses.js';
 import { hasLostData } from './incarnations.js';
 import { PageRace } from './page-race.js';
 import type { PeerState } from './peer-state.js';
@@ -52,13 +52,13 @@ import type { ScanPlans } from './scan-plan.js';
 /** What one scan adds to the bytes in flight: the size of an ordinary page. */
 const CHARGE_BYTES = 64 * 1024;
 /** Maximum number of keys that are read again at once. Fewer if their records are large. */
-const REREADS_AT_ONCE = 32;
+const MAX_CONCURRENT_REREADS = 32;
 /**
  * A node that serves a fraction of the partitions is asked for that fraction of the page, times
  * SHARE_MARGIN, plus SHARE_EXTRA_KEYS, because keys are not spread evenly.
  */
 const SHARE_MARGIN = 1.1;
-const SHARE_EXTRA = 8;
+const SHARE_EXTRA_KEYS = 8;
 
 type Range = Pick<RangeCall, 'gte' | 'lt'>;
 type Race = PageRace<MergedRange | ReplicaPage>;
@@ -76,35 +76,35 @@ type Race = PageRace<MergedRange | ReplicaPage>;
  */
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
-  readonly answer: Promise<PageAnswer>;
+  readonly response: Promise<PageResponse>;
   readonly #scope: TokenScope;
   #race: Race | undefined;
-  #resolve: (answer: PageAnswer) => void = () => {};
+  #resolve: (response: PageResponse) => void = () => {};
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     private readonly plans: ScanPlans,
     private readonly request: Omit<NodeScan, 'kind'>,
     readonly deadlineMs: number,
     /** Transforms the response for each key that is read again. */
-    private readonly checked = (answer: NodeAnswer) => answer,
+    private readonly checked = (response: NodeResponse) => response,
   ) {
     super();
     const { gte, lt, reverse } = request;
     this.#scope = { clusterId: context.clusterId, gte, lt, reverse };
-    this.answer = new Promise((resolve) => {
+    this.response = new Promise((resolve) => {
       this.#resolve = resolve;
     });
   }
 
   start(): void {
     this.context.inFlight.add(this);
-    this.#page().then(
+    this.#readPage().then(
       // No response may count after the deadline, because maintenance/record-repair.ts relies on
       // that.
       (page) =>
         this.context.clock.monotonicMs() < this.deadlineMs ? this.#finish(page) : this.expire(),
-      (error: unknown) => this.#finish(failureOf(error)),
+      (error: unknown) => this.#finish(toPageFailure(error)),
     );
   }
 
@@ -113,34 +113,38 @@ export class ScanOperation extends InFlightRequest {
   }
 
   expire(): void {
-    this.#finish(scanFailure('TIMED_OUT', LATE));
+    this.#finish(buildScanFailure('TIMED_OUT', TIMEOUT_MESSAGE));
   }
 
   cancel(): void {
-    this.#finish(scanFailure('CANCELLED', 'the caller cancelled the scan'));
+    this.#finish(buildScanFailure('CANCELLED', 'the caller cancelled the scan'));
   }
 
-  #finish(answer: PageAnswer): void {
+  #finish(response: PageResponse): void {
     if (!this.isInFlight) return;
     this.context.inFlight.remove(this);
-    this.#resolve(answer);
+    this.#resolve(response);
   }
 
-  async #page(): Promise<NodePage> {
+  async #readPage(): Promise<NodePage> {
     const range = this.#remainingRange();
-    if (range.lt.length > 0 && compareKeys(range.gte, range.lt) >= 0) return NOTHING_LEFT;
-    this.#race = new PageRace(this.context, (race, without) => this.#gather(race, range, without));
+    if (range.lt.length > 0 && compareKeys(range.gte, range.lt) >= 0) return EMPTY_FINAL_PAGE;
+    this.#race = new PageRace(this.context, (race, excluded) =>
+      this.#gather(race, range, excluded),
+    );
     const found = await this.#race.result;
     this.#race = undefined;
     // The result is either merged pages, or a single page that all other replicas confirmed.
-    return 'keys' in found ? this.#build(found) : this.#liveEntriesOf(found);
+    return 'keys' in found
+      ? this.#buildFromMergedRange(found)
+      : this.#buildFromConfirmedPage(found);
   }
 
   /** Returns the part of the range that earlier pages have not covered. */
   #remainingRange(): Range {
     const { gte, lt, reverse, token } = this.request;
     if (token.length === 0) return { gte, lt };
-    const last = lastKeyOf(this.#scope, token);
+    const last = decodeResumeKey(this.#scope, token);
     return reverse ? { gte, lt: last } : { gte: keyAfter(last), lt };
   }
 
@@ -157,20 +161,27 @@ export class ScanOperation extends InFlightRequest {
     range: Range,
     overdue: readonly PeerState[],
   ): Promise<MergedRange | ReplicaPage> {
-    const without = new Map<PeerState, ErrorCode>(overdue.map((peer) => [peer, 'TIMED_OUT']));
+    const excluded = new Map<PeerState, ErrorCode>(overdue.map((peer) => [peer, 'TIMED_OUT']));
     const earlier: EarlierPage[] = [];
     const { incarnations } = this.context;
     const incarnationsVersion = incarnations.version;
-    let byDigest = true;
+    let useDigests = true;
     for (let attempt = 1; ;) {
       const { level, zone, reverse, keysOnly } = this.request;
       const nowMs = this.context.clock.monotonicMs();
       // A canceled scan has already responded, so its caller never sees this error.
-      if (!this.isInFlight || nowMs >= this.deadlineMs) throw new KvError('TIMED_OUT', LATE);
-      const cover = this.plans.planFor(level, zone, without, nowMs);
-      const pages = await this.#askAll(race, cover, range, byDigest && cover.isMirrored, earlier);
+      if (!this.isInFlight || nowMs >= this.deadlineMs)
+        throw new KvError('TIMED_OUT', TIMEOUT_MESSAGE);
+      const cover = this.plans.getCover(level, zone, excluded, nowMs);
+      const pages = await this.#requestAllParts(
+        race,
+        cover,
+        range,
+        useDigests && cover.isMirrored,
+        earlier,
+      );
       const failures: { readonly peer: PeerState; readonly failure: ReplicaFailure }[] = [];
-      const answered: (MergePage & ReplicaPage)[] = [];
+      const receivedPages: (MergePage & ReplicaPage)[] = [];
       for (const [index, page] of pages.entries()) {
         const part = cover.parts[index] as CoverPart;
         const peer = this.#peerOf(part);
@@ -179,28 +190,31 @@ export class ScanOperation extends InFlightRequest {
         } else if (hasLostData(incarnations, incarnationsVersion, peer)) {
           failures.push({ peer, failure: EARLIER_INCARNATION });
         } else {
-          answered.push({ checked: peer.local, ...page });
+          receivedPages.push({ checked: peer.local, ...page });
           if (page.digest === undefined) earlier.push({ part, page });
         }
       }
       if (failures.length === 0) {
-        const [own, ...others] = answered as [MergePage & ReplicaPage];
-        const isConfirmed = byDigest && cover.isMirrored && areDigestsOf(own, others);
+        const [firstPage, ...others] = receivedPages as [MergePage & ReplicaPage];
+        const isConfirmed = useDigests && cover.isMirrored && matchesDigests(firstPage, others);
         // A plain write on top of a transaction's intent may never take effect, so it must be read
         // again.
-        if (isConfirmed && !own.entries.some(({ record }) => coversIntent(record))) return own;
-        if (!byDigest || answered.every(({ digest }) => digest === undefined)) {
-          return mergePages(answered, cover.assigned, reverse, !keysOnly);
+        if (isConfirmed && !firstPage.entries.some(({ record }) => coversIntent(record)))
+          return firstPage;
+        if (!useDigests || receivedPages.every(({ digest }) => digest === undefined)) {
+          return mergePages(receivedPages, cover.assigned, reverse, !keysOnly);
         }
-        byDigest = false;
+        useDigests = false;
         continue;
       }
-      for (const { peer, failure } of failures) without.set(peer, failure.code);
+      for (const { peer, failure } of failures) excluded.set(peer, failure.code);
       if (attempt++ === 2) {
-        const each = failures.map(({ peer, failure }) => `${peer.nodeId} ${failure.message}`);
+        const descriptions = failures.map(
+          ({ peer, failure }) => `${peer.nodeId} ${failure.message}`,
+        );
         const isShed = failures.some(({ failure }) => failure.code === 'OVERLOADED');
         const code = isShed ? 'OVERLOADED' : 'NO_QUORUM';
-        throw new KvError(code, `two attempts failed: ${each.join(', ')}`);
+        throw new KvError(code, `two attempts failed: ${descriptions.join(', ')}`);
       }
     }
   }
@@ -213,52 +227,52 @@ export class ScanOperation extends InFlightRequest {
    * Requests the page of every part, reusing those from earlier attempts. It goes in reverse order,
    * because the first part may be local, and is then read while the other nodes work.
    */
-  #askAll(
+  #requestAllParts(
     race: Race,
     cover: ScanCover,
     range: Range,
-    byDigest: boolean,
+    useDigests: boolean,
     earlier: readonly EarlierPage[],
-  ): Promise<ScanAnswer[]> {
-    const pages: Promise<ScanAnswer>[] = [];
+  ): Promise<ScanResponse[]> {
+    const pages: Promise<ScanResponse>[] = [];
     for (let index = cover.parts.length - 1; index >= 0; index--) {
-      const known = pageFrom(earlier, cover.parts[index] as CoverPart);
+      const earlierPage = findEarlierPage(earlier, cover.parts[index] as CoverPart);
       pages[index] =
-        known === undefined
-          ? this.#ask(race, cover, index, range, byDigest)
-          : Promise.resolve(known);
+        earlierPage === undefined
+          ? this.#requestPart(race, cover, index, range, useDigests)
+          : Promise.resolve(earlierPage);
     }
     return Promise.all(pages);
   }
 
-  async #ask(
+  async #requestPart(
     race: Race,
     { parts }: ScanCover,
     index: number,
     range: Range,
-    byDigest: boolean,
-  ): Promise<ScanAnswer> {
+    useDigests: boolean,
+  ): Promise<ScanResponse> {
     const { reverse, limit, keysOnly } = this.request;
     const part = parts[index] as CoverPart;
-    const asDigest = byDigest && index > 0;
+    const asDigest = useDigests && index > 0;
     // The digest covers the page that the first node sends.
-    const { whole } = asDigest ? (parts[0] as CoverPart) : part;
+    const { fullRecordPartitions } = asDigest ? (parts[0] as CoverPart) : part;
     const share = Math.min((countPartitions(part.partitions) / PARTITIONS) * SHARE_MARGIN, 1);
     const peer = this.#peerOf(part);
     // Calls to other nodes are sent at the end of this event loop turn, so start the local read in
     // the next.
     if (peer.local && parts.length > 1) await nextTurn(this.context.timers);
-    const page = await race.ask(
+    const page = await race.scanReplica(
       peer,
       {
         // Adding fields after a spread is slow in V8: it took 3 % of a short scan.
         gte: range.gte,
         lt: range.lt,
         reverse,
-        limit: Math.min(limit, Math.ceil(limit * share) + SHARE_EXTRA),
-        maxBytes: Math.ceil(PAGE_BYTES * share),
+        limit: Math.min(limit, Math.ceil(limit * share) + SHARE_EXTRA_KEYS),
+        maxBytes: Math.ceil(MAX_PAGE_BYTES * share),
         partitions: part.partitions,
-        whole: keysOnly ? NO_PARTITIONS : whole,
+        whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
         asDigest,
         traceparent: this.request.traceparent,
         placementVersion: this.plans.table.placement.version,
@@ -267,7 +281,8 @@ export class ScanOperation extends InFlightRequest {
     );
     const entries = page.kind === 'page' ? page.entries : [];
     const bytes = entries.reduce((sum, { record }) => sum + record.length, 0);
-    if (!this.context.inFlight.keep(this, bytes)) this.#finish(scanFailure('OVERLOADED', NO_ROOM));
+    if (!this.context.inFlight.chargeBytes(this, bytes))
+      this.#finish(buildScanFailure('OVERLOADED', MEMORY_LIMIT_MESSAGE));
     return page;
   }
 
@@ -275,14 +290,16 @@ export class ScanOperation extends InFlightRequest {
    * Builds the result from a page on which all replicas agree, omitting deleted, expired and
    * reserved keys.
    */
-  #liveEntriesOf({ entries, scannedTo }: ReplicaPage): NodePage {
+  #buildFromConfirmedPage({ entries, scannedTo }: ReplicaPage): NodePage {
     const nowMs = this.context.clock.wallMs();
-    const alive = entries.filter(({ key, record }) => !isDead(record, nowMs) && !isReserved(key));
-    return this.#pageOf(alive, scannedTo);
+    const alive = entries.filter(
+      ({ key, record }) => !isDeletedOrExpired(record, nowMs) && !isReserved(key),
+    );
+    return this.#createPage(alive, scannedTo);
   }
 
   /** Builds the result from merged pages. Keys that need it are read again, in batches. */
-  async #build({ keys, scannedTo }: MergedRange): Promise<NodePage> {
+  async #buildFromMergedRange({ keys, scannedTo }: MergedRange): Promise<NodePage> {
     const entries: KeyRecord[] = [];
     let bytes = 0;
     let last: Uint8Array | undefined;
@@ -290,30 +307,30 @@ export class ScanOperation extends InFlightRequest {
     // skipped as expired could be needed after all, and only its header is here.
     const nowMs = this.context.clock.wallMs();
     for (let start = 0, end: number; start < keys.length && this.isInFlight; start = end) {
-      end = this.#batchEnd(keys, start, nowMs);
+      end = this.#findBatchEnd(keys, start, nowMs);
       const batch = keys.slice(start, end);
-      const records = await this.#recordsOf(batch, nowMs);
+      const records = await this.#resolveRecords(batch, nowMs);
       for (const [i, { key }] of batch.entries()) {
         const record = records[i];
-        if (record !== undefined && !isDead(record, nowMs) && !isReserved(key)) {
-          const answered = this.request.keysOnly ? copyOf(headOf(record)) : record;
-          const size = key.length + answered.length;
-          const isFull = entries.length === this.request.limit || bytes + size > PAGE_BYTES;
-          if (isFull && entries.length > 0) return this.#pageOf(entries, last);
-          entries.push(new KeyRecord(key, answered));
+        if (record !== undefined && !isDeletedOrExpired(record, nowMs) && !isReserved(key)) {
+          const returnedRecord = this.request.keysOnly ? copyBytes(headOf(record)) : record;
+          const size = key.length + returnedRecord.length;
+          const isFull = entries.length === this.request.limit || bytes + size > MAX_PAGE_BYTES;
+          if (isFull && entries.length > 0) return this.#createPage(entries, last);
+          entries.push(new KeyRecord(key, returnedRecord));
           bytes += size;
         }
         last = key;
       }
     }
-    return this.#pageOf(entries, scannedTo);
+    return this.#createPage(entries, scannedTo);
   }
 
   /**
    * Builds a page whose token resumes the scan after `resumeAfter`, which is undefined if the range
    * is finished.
    */
-  #pageOf(entries: readonly KeyRecord[], resumeAfter: Uint8Array | undefined): NodePage {
+  #createPage(entries: readonly KeyRecord[], resumeAfter: Uint8Array | undefined): NodePage {
     let newest: KeyRecord | undefined;
     for (const entry of entries) {
       if (newest === undefined || compareRecords(entry.record, newest.record) > 0) newest = entry;
@@ -323,38 +340,43 @@ export class ScanOperation extends InFlightRequest {
     if (this.request.countOnly !== true) return { kind: 'page', entries, token };
     // A count returns only two entries: the newest, so that the client's clock advances past it,
     // and the last, so that the client can report its progress.
-    const kept = entries.filter((entry, at) => entry === newest || at === entries.length - 1);
-    return { kind: 'page', entries: kept, omitted: entries.length - kept.length, token };
+    const sample = entries.filter(
+      (entry, index) => entry === newest || index === entries.length - 1,
+    );
+    return { kind: 'page', entries: sample, omitted: entries.length - sample.length, token };
   }
 
   /**
    * Returns the index at which the next batch of keys ends, limiting the number and size of its
    * rereads.
    */
-  #batchEnd(keys: readonly MergedKey[], start: number, nowMs: number): number {
+  #findBatchEnd(keys: readonly MergedKey[], start: number, nowMs: number): number {
     let rereads = 0;
     let bytes = 0;
     for (let end = start; end < keys.length; end++) {
       const merged = keys[end] as MergedKey;
       if (!this.#needsReread(merged, nowMs)) continue;
-      if (++rereads > REREADS_AT_ONCE || bytes >= PAGE_BYTES) return end;
+      if (++rereads > MAX_CONCURRENT_REREADS || bytes >= MAX_PAGE_BYTES) return end;
       bytes += this.context.sizes?.sizeOf(merged.key) ?? 0;
     }
     return keys.length;
   }
 
-  #needsReread({ key, agreed, whole, newest }: MergedKey, nowMs: number): boolean {
+  #needsReread({ key, agreed, isFullRecord, newest }: MergedKey, nowMs: number): boolean {
     // A reserved key is left out anyway, so damage to it must not fail the scan.
     if (isReserved(key)) return false;
     if (!agreed || newest === undefined || coversIntent(newest)) return true;
-    return !whole && !this.request.keysOnly && !isDead(newest, nowMs);
+    return !isFullRecord && !this.request.keysOnly && !isDeletedOrExpired(newest, nowMs);
   }
 
   /**
    * Returns the record for each key, after ensuring that as many replicas hold it as the level
    * needs.
    */
-  async #recordsOf(keys: readonly MergedKey[], nowMs: number): Promise<(Uint8Array | undefined)[]> {
+  async #resolveRecords(
+    keys: readonly MergedKey[],
+    nowMs: number,
+  ): Promise<(Uint8Array | undefined)[]> {
     const records = keys.map(({ newest }) => newest);
     const rereads: Promise<void>[] = [];
     for (const [i, key] of keys.entries()) {
@@ -372,17 +394,19 @@ export class ScanOperation extends InFlightRequest {
     // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
     // at least the version that the scan saw.
     const { context, request, deadlineMs, checked } = this;
-    let answer = checked(await readKey(context, request, deadlineMs, key, versionBytesOf(newest)));
-    if (answer.code === 'STALE')
-      answer = checked(await readKey(context, request, deadlineMs, key, NO_BYTES));
-    const { code, message, record } = answer;
+    let response = checked(
+      await readKey(context, request, deadlineMs, key, versionBytesOf(newest)),
+    );
+    if (response.code === 'STALE')
+      response = checked(await readKey(context, request, deadlineMs, key, NO_BYTES));
+    const { code, message, record } = response;
     if (code === undefined) {
       records[index] = record;
       return;
     }
     const name = JSON.stringify(Buffer.from(key).toString('utf8'));
-    const why = corrupt && code === 'NO_QUORUM' ? 'RECORD_CORRUPT' : code;
-    throw new KvError(why, `key ${name}: ${message}`);
+    const errorCode = corrupt && code === 'NO_QUORUM' ? 'RECORD_CORRUPT' : code;
+    throw new KvError(errorCode, `key ${name}: ${message}`);
   }
 }
 
@@ -390,14 +414,14 @@ export class ScanOperation extends InFlightRequest {
  * Returns the key after which a scan resumes. Throws INVALID_ARGUMENT if the token is not for this
  * scan.
  */
-export function lastKeyOf(scope: TokenScope, token: Uint8Array): Uint8Array {
+export function decodeResumeKey(scope: TokenScope, token: Uint8Array): Uint8Array {
   const last = decodeScanToken(scope, token);
   if (last !== undefined) return last;
   throw invalidArgument('token', 'belongs to another cluster, another range, or no page at all');
 }
 
 /** Whether a record, or its header, is a tombstone or has expired. */
-function isDead(record: Uint8Array, nowMs: number): boolean {
+function isDeletedOrExpired(record: Uint8Array, nowMs: number): boolean {
   return isTombstone(record) || isExpired(record, nowMs);
 }
 
@@ -408,31 +432,34 @@ interface EarlierPage {
 }
 
 /** Returns the page that a node sent for the same part in an earlier attempt, if any. */
-function pageFrom(earlier: readonly EarlierPage[], { member, partitions, whole }: CoverPart) {
+function findEarlierPage(
+  earlier: readonly EarlierPage[],
+  { member, partitions, fullRecordPartitions }: CoverPart,
+) {
   return earlier.find(
     ({ part }) =>
       part.member === member &&
       compareKeys(part.partitions, partitions) === 0 &&
-      compareKeys(part.whole, whole) === 0,
+      compareKeys(part.fullRecordPartitions, fullRecordPartitions) === 0,
   )?.page;
 }
 
 /** Returns the version as 16 bytes, for use as a `minVersion`. */
 function versionBytesOf(header: Uint8Array | undefined): Uint8Array {
-  return header === undefined ? NO_BYTES : header.subarray(VERSION_AT, HEADER_BYTES);
+  return header === undefined ? NO_BYTES : header.subarray(VERSION_OFFSET, HEADER_BYTES);
 }
 
-const LATE = 'the scan did not finish its page before the deadline';
-const NOTHING_LEFT: NodePage = { kind: 'page', entries: [], token: NO_BYTES };
+const TIMEOUT_MESSAGE = 'the scan did not finish its page before the deadline';
+const EMPTY_FINAL_PAGE: NodePage = { kind: 'page', entries: [], token: NO_BYTES };
 const NO_PARTITIONS = emptyPartitionSet();
 
-function scanFailure(code: ErrorCode, message: string): NodeFailure {
+function buildScanFailure(code: ErrorCode, message: string): NodeFailure {
   return { kind: 'failure', code, outcome: 'none', message };
 }
 
 /** Converts a thrown error to the failure response of a page request. */
-export function failureOf(error: unknown): NodeFailure {
+export function toPageFailure(error: unknown): NodeFailure {
   return error instanceof KvError
-    ? scanFailure(error.code, error.message)
-    : scanFailure('INTERNAL', String(error));
+    ? buildScanFailure(error.code, error.message)
+    : buildScanFailure('INTERNAL', String(error));
 }

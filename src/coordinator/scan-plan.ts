@@ -6,19 +6,19 @@ import { invalidArgument, KvError, type ErrorCode } from '../core/errors.js';
 import { coverPartitions, type ScanCover } from '../core/scans/scan-cover.js';
 import { orderPeers, type PeerState } from './peer-state.js';
 import type { Route, RouteTable } from './routes.js';
-import { tooFewReplicas } from './validation.js';
+import { createTooFewReplicasError } from './validation.js';
 import { hasPartition, type PartitionSet } from '../core/cluster/partition-set.js';
 import { LONG_SILENCE_MS } from '../core/load/tuning.js';
 
 const MAX_PLANS = 64;
 
 /** The nodes that a scan must not call, each with the code of its failure. */
-type LeftOut = ReadonlyMap<PeerState, ErrorCode>;
+type ExcludedPeers = ReadonlyMap<PeerState, ErrorCode>;
 
 const PLANS = new WeakMap<RouteTable, ScanPlans>();
 
 /** Returns the plan cache that all scans share while this route table is current. */
-export function plansOf(table: RouteTable): ScanPlans {
+export function getScanPlans(table: RouteTable): ScanPlans {
   const plans = PLANS.get(table) ?? new ScanPlans(table);
   PLANS.set(table, plans);
   return plans;
@@ -34,27 +34,27 @@ export class ScanPlans {
   constructor(
     readonly table: RouteTable,
     /** For a watch: only these partitions are scanned, and the local replica must take part. */
-    private readonly watched?: PartitionSet,
+    private readonly watchedPartitions?: PartitionSet,
   ) {}
 
   /**
    * Returns a cover for the level, made of reachable nodes that are not in `excluded`. If there is
    * none, throws NO_QUORUM, or OVERLOADED if overload is why a replica is missing.
    */
-  planFor(level: Consistency, zone: string, without: LeftOut, nowMs: number): ScanCover {
+  getCover(level: Consistency, zone: string, excluded: ExcludedPeers, nowMs: number): ScanCover {
     const usable = this.table.members.map(
-      (peer) => !without.has(peer) && peer.obstacle(nowMs) === undefined,
+      (peer) => !excluded.has(peer) && peer.unavailableReason(nowMs) === undefined,
     );
     // The cache key encodes each member as healthy (0), slow or suspected (1), or unusable (-1).
-    const avoided = this.table.members.map((peer, at) =>
-      usable[at] ? Number(peer.isAvoided(nowMs)) : -1,
+    const avoided = this.table.members.map((peer, index) =>
+      usable[index] ? Number(peer.isAvoided(nowMs)) : -1,
     );
-    const name = `${level} ${avoided.join('')} ${zone}`;
-    const known = this.#plans.get(name);
-    if (known !== undefined && nowMs - known.madeAtMs < LONG_SILENCE_MS) return known.cover;
-    const cover = this.#make(level, zone, usable, without, nowMs);
+    const cacheKey = `${level} ${avoided.join('')} ${zone}`;
+    const cached = this.#plans.get(cacheKey);
+    if (cached !== undefined && nowMs - cached.madeAtMs < LONG_SILENCE_MS) return cached.cover;
+    const cover = this.#computeCover(level, zone, usable, excluded, nowMs);
     if (this.#plans.size >= MAX_PLANS) this.#plans.clear();
-    this.#plans.set(name, { cover, madeAtMs: nowMs });
+    this.#plans.set(cacheKey, { cover, madeAtMs: nowMs });
     return cover;
   }
 
@@ -62,30 +62,32 @@ export class ScanPlans {
    * Omits replicas that may still be copying the partition in a membership change, if the others
    * suffice. Such a replica would refuse the whole scan.
    */
-  #preferFilled(replicas: number[], partition: number, needed: number): number[] {
+  #preferFullyCopied(replicas: number[], partition: number, needed: number): number[] {
     const { placement, members } = this.table;
     if (placement.isSwitching !== true) return replicas;
-    const filled = replicas.filter((member) => {
+    const fullyCopied = replicas.filter((member) => {
       const { nodeId, local } = members[member] as PeerState;
-      return (local && this.watched !== undefined) || !placement.isJoining?.(partition, nodeId);
+      return (
+        (local && this.watchedPartitions !== undefined) || !placement.isJoining?.(partition, nodeId)
+      );
     });
-    return filled.length >= needed ? filled : replicas;
+    return fullyCopied.length >= needed ? fullyCopied : replicas;
   }
 
   /** Omits unresponsive replicas, if the others suffice. */
   #preferResponsive(replicas: number[], needed: number, nowMs: number): number[] {
     const responsive = replicas.filter((member) => {
       const peer = this.table.members[member] as PeerState;
-      return (peer.local && this.watched !== undefined) || !peer.isAvoided(nowMs);
+      return (peer.local && this.watchedPartitions !== undefined) || !peer.isAvoided(nowMs);
     });
     return responsive.length >= needed ? responsive : replicas;
   }
 
-  #make(
+  #computeCover(
     level: Consistency,
     zone: string,
     usable: readonly boolean[],
-    without: LeftOut,
+    excluded: ExcludedPeers,
     nowMs: number,
   ): ScanCover {
     const { placement, members, routes } = this.table;
@@ -100,17 +102,21 @@ export class ScanPlans {
         const problem = `partition ${partition} has no replica in zone ${JSON.stringify(zone)}`;
         throw invalidArgument('zone', problem);
       }
-      const asked = (routes[partition] as Route).neededAt(level, counted.length);
-      if (asked > counted.length) throw tooFewReplicas(level, asked, counted.length);
-      needed.push(this.watched === undefined || hasPartition(this.watched, partition) ? asked : 0);
+      const asked = (routes[partition] as Route).requiredResponses(level, counted.length);
+      if (asked > counted.length) throw createTooFewReplicasError(level, asked, counted.length);
+      needed.push(
+        this.watchedPartitions === undefined || hasPartition(this.watchedPartitions, partition)
+          ? asked
+          : 0,
+      );
       candidates.push(counted);
       const live = counted.filter((member) => usable[member]);
       reachable.push(
-        this.#preferResponsive(this.#preferFilled(live, partition, asked), asked, nowMs),
+        this.#preferResponsive(this.#preferFullyCopied(live, partition, asked), asked, nowMs),
       );
     }
     const self = members.findIndex((peer) => peer.local);
-    if (this.watched !== undefined && usable[self] !== true) {
+    if (this.watchedPartitions !== undefined && usable[self] !== true) {
       throw new KvError('UNAVAILABLE', 'the node cannot scan its own replica, which a watch needs');
     }
     const cover = coverPartitions(reachable, needed, orderPeers(members), self);
@@ -118,22 +124,24 @@ export class ScanPlans {
     // This partition has too few usable replicas. Report whether overload or unreachability is the
     // cause.
     const { partition } = cover;
-    const asked = needed[partition] as number;
+    const queried = needed[partition] as number;
     const found = reachable[partition]?.length ?? 0;
     const shedding = (candidates[partition] ?? [])
       .map((member) => members[member] as PeerState)
-      .filter((peer) => (without.get(peer) ?? peer.obstacle(nowMs)?.code) === 'OVERLOADED');
-    if (found + shedding.length >= asked) {
+      .filter(
+        (peer) => (excluded.get(peer) ?? peer.unavailableReason(nowMs)?.code) === 'OVERLOADED',
+      );
+    if (found + shedding.length >= queried) {
       const names = shedding.map(({ nodeId }) => nodeId);
       throw new KvError(
         'OVERLOADED',
-        `${level} needs ${asked} replicas of partition ${partition}; too many scans wait on ${names.join(', ')}`,
+        `${level} needs ${queried} replicas of partition ${partition}; too many scans wait on ${names.join(', ')}`,
       );
     }
     const missing = members.filter((_, member) => !usable[member]).map(({ nodeId }) => nodeId);
     throw new KvError(
       'NO_QUORUM',
-      `${level} needs ${asked} replicas of partition ${partition}, ` +
+      `${level} needs ${queried} replicas of partition ${partition}, ` +
         `${found} can be reached; not: ${missing.join(', ')}`,
     );
   }

@@ -8,7 +8,7 @@ export interface TrailingAccept extends Chained<TrailingAccept> {
 
 /**
  * Tracks the Paxos accepts that one replica receives later than the others. In a guarded round
- * (core/paxos/guard.ts), some replicas are sent the record only after another replica has stored
+ * (core/paxos/accept-guard.ts), some replicas are sent the record only after another replica has stored
  * it.
  *
  * The client may then get its response before this replica has the record. An immediate read would

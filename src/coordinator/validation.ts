@@ -6,7 +6,7 @@ import { isLocal, type Consistency } from '../core/quorums/consistency.js';
 import { invalidArgument, KvError } from '../core/errors.js';
 import { checkExpiry } from '../core/records/expiry.js';
 import { decodeExpectation } from '../core/paxos/expectation.js';
-import { admitsClientStamp } from '../core/clocks/hlc.js';
+import { acceptsClientStamp } from '../core/clocks/hlc.js';
 import {
   checkKey,
   checkValue,
@@ -34,7 +34,7 @@ const MAX_ZONE_LENGTH = 255;
 const { MAX_SAFE_INTEGER } = Number;
 
 /** A valid operation, together with the replicas of its key. */
-export interface Target {
+export interface RequestTarget {
   readonly operation: Operation;
   readonly keyHash: number;
   readonly route: Route;
@@ -73,8 +73,8 @@ export function checkOutcome(operation: Operation, limits: Limits): KvError | un
  * Validates a put. If it is valid, returns its version, which {@link checkStamp} must still check.
  */
 export function checkPut(operation: Operation, keyHash: number, limits: Limits): KvError | Version {
-  const bad = checkKey(operation.key, limits) ?? checkLevel(operation.options);
-  if (bad !== undefined) return bad;
+  const error = checkKey(operation.key, limits) ?? checkLevel(operation.options);
+  if (error !== undefined) return error;
   const { record } = operation;
   const fields = decodeRecord(record);
   if (fields === undefined) return invalidArgument('record', 'is not a record');
@@ -88,8 +88,8 @@ export function checkPut(operation: Operation, keyHash: number, limits: Limits):
     const outOfBounds = checkExpiry(fields.version, fields.expiresAtMs);
     if (outOfBounds !== undefined) return outOfBounds;
   }
-  const misplaced = checkExpectation(operation) ?? checkAddition(operation);
-  if (misplaced !== undefined) return misplaced;
+  const optionError = checkExpectation(operation) ?? checkAddition(operation);
+  if (optionError !== undefined) return optionError;
   if (!isIntact(keyHash, record)) return invalidArgument('record', 'fails its checksum');
   return fields.version;
 }
@@ -100,7 +100,7 @@ export function checkStamp(
   wallMs: number,
   maxDriftMs: number,
 ): KvError | undefined {
-  if (admitsClientStamp(version, wallMs, maxDriftMs)) return undefined;
+  if (acceptsClientStamp(version, wallMs, maxDriftMs)) return undefined;
   const aheadMs = version.wallMs - wallMs;
   return new KvError(
     'CLOCK_DRIFT',
@@ -131,10 +131,11 @@ export function checkScan(request: RangeCall, limits: Limits): KvError | undefin
   if (!Number.isInteger(limit) || limit < 1 || limit > MAX_SCAN_LIMIT) {
     return invalidArgument('limit', `${limit}, must be 1 to ${MAX_SCAN_LIMIT}`);
   }
-  const most = limits.maxKeyBytes + EXTRA_BOUND_BYTES;
+  const maxBoundBytes = limits.maxKeyBytes + EXTRA_BOUND_BYTES;
   for (const field of ['gte', 'lt'] as const) {
     const { length } = request[field];
-    if (length > most) return invalidArgument(field, `${length} bytes, the limit is ${most}`);
+    if (length > maxBoundBytes)
+      return invalidArgument(field, `${length} bytes, the limit is ${maxBoundBytes}`);
   }
   if (request.level === 'LINEARIZABLE') {
     return new KvError(
@@ -180,25 +181,29 @@ function checkLevel({ level, zone }: Pick<CallOptions, 'level' | 'zone'>): KvErr
 }
 
 /** Finds the replicas of the key. Returns an error if even all of them are too few for the level. */
-export function targetOf(
+export function resolveTarget(
   operation: Operation,
   keyHash: number,
   table: RouteTable,
-): Target | KvError {
+): RequestTarget | KvError {
   const { level, zone } = operation.options;
   const route = routeOf(table, keyHash);
   const local = isLocal(level);
-  const counted = local ? route.inZone(zone) : route.all;
+  const counted = local ? route.slotsInZone(zone) : route.all;
   const replicas = countSlots(counted);
   if (local && replicas === 0) {
     return invalidArgument('zone', `no replica of the key is in zone ${JSON.stringify(zone)}`);
   }
-  const needed = route.neededAt(level, replicas);
-  if (needed > replicas) return tooFewReplicas(level, needed, replicas);
+  const needed = route.requiredResponses(level, replicas);
+  if (needed > replicas) return createTooFewReplicasError(level, needed, replicas);
   return { operation, keyHash, route, counted, needed };
 }
 
-export function tooFewReplicas(level: Consistency, needed: number, replicas: number): KvError {
+export function createTooFewReplicasError(
+  level: Consistency,
+  needed: number,
+  replicas: number,
+): KvError {
   const problem = `${level} asks for ${needed} replicas, the limit is the ${replicas} that a key has`;
   return invalidArgument('consistency', problem);
 }

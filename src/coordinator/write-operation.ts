@@ -1,28 +1,33 @@
 import { invariant } from '../core/invariant.js';
 import type { ErrorCode } from '../core/errors.js';
 import { compareHorizons, NO_HORIZON } from '../core/records/horizon.js';
-import { reachMs } from '../core/clocks/hlc.js';
+import { maxAcceptedWallMs } from '../core/clocks/hlc.js';
 import type { Receipt } from '../core/quorums/receipt.js';
-import { compareRecords, countsAs, VERSION_AT, versionOf } from '../core/records/record.js';
+import {
+  compareRecords,
+  countsAsStored,
+  VERSION_OFFSET,
+  versionOf,
+} from '../core/records/record.js';
 import { readWallMs, VERSION_BYTES } from '../core/records/version.js';
 import { WriteTally } from '../core/quorums/write-tally.js';
 import { TICK_MS } from '../core/load/tuning.js';
-import { SUCCEEDED } from '../io/messages/link.js';
-import type { ApplyAnswer, ApplyCall } from '../io/messages/peer.js';
+import { SUCCESS_RESPONSE } from '../io/messages/link.js';
+import type { ApplyResponse, ApplyCall } from '../io/messages/peer.js';
 import {
-  failure,
+  buildFailureResponse,
   isDiskFull,
-  isPromised,
+  isRefusedByPromise,
   mayHaveStored,
-  missCode,
-  replicaOutcome,
-  type SlotAnswer,
-} from './answers.js';
-import type { Context } from './context.js';
+  chooseUnmetLevelCode,
+  buildReplicaOutcome,
+  type SlotResponse,
+} from './responses.js';
+import type { CoordinatorContext } from './context.js';
 import { keepHints } from './keep-hints.js';
 import type { PeerState } from './peer-state.js';
 import { PlainOperation } from './plain-operation.js';
-import type { Target } from './validation.js';
+import type { RequestTarget } from './validation.js';
 
 /**
  * Coordinates one write below LINEARIZABLE. The record is sent to all replicas in parallel, and the
@@ -44,9 +49,9 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * The highest version from a faulty clock that a replica holds. It would override the write, so a
    * round must place the write above it.
    */
-  #ahead: Uint8Array | undefined;
+  #futureVersion: Uint8Array | undefined;
 
-  constructor(context: Context, target: Target, startedMs: number) {
+  constructor(context: CoordinatorContext, target: RequestTarget, startedMs: number) {
     super(context, target, startedMs);
     this.record = target.operation.record;
     this.#tally = new WriteTally(target.needed, target.counted);
@@ -65,82 +70,85 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   start(): void {
     const { peers } = this;
     for (let slot = 0; slot < peers.length; slot++) {
-      const obstacle = peers[slot]?.obstacle(this.startedMs);
-      this.answers.push(obstacle ?? 'pending');
-      if (obstacle === undefined) this.#tally.sent(slot);
+      const unavailable = peers[slot]?.unavailableReason(this.startedMs);
+      this.responses.push(unavailable ?? 'pending');
+      if (unavailable === undefined) this.#tally.recordSent(slot);
     }
     if (this.#tally.verdict === 'missed') {
-      this.answers.forEach((answer, slot) => {
-        if (answer === 'pending') this.answers[slot] = 'not-asked';
+      this.responses.forEach((response, slot) => {
+        if (response === 'pending') this.responses[slot] = 'not-asked';
       });
       return this.fail('NO_QUORUM', 'none');
     }
     this.context.inFlight.add(this);
     for (let slot = 0; slot < peers.length; slot++) {
-      if (this.answers[slot] !== 'pending') continue;
+      if (this.responses[slot] !== 'pending') continue;
       const peer = peers[slot];
-      peer?.sent(peer.writes, this.startedMs, this.bytes);
+      peer?.recordCallSent(peer.writes, this.startedMs, this.bytes);
       peer?.peer.apply(this, slot);
     }
   }
 
-  onApplied(slot: number, answer: ApplyAnswer): void {
-    invariant(this.answers[slot] === 'pending', 'a replica answered a write twice, or unasked');
+  onApplied(slot: number, response: ApplyResponse): void {
+    invariant(this.responses[slot] === 'pending', 'a replica answered a write twice, or unasked');
     const tally = this.#tally;
-    this.answers[slot] = answer;
+    this.responses[slot] = response;
     const peer = this.peers[slot] as PeerState;
-    peer.answered(peer.writes, answer, this.bytes, this.startedMs);
-    switch (answer.kind) {
+    peer.recordResponse(peer.writes, response, this.bytes, this.startedMs);
+    switch (response.kind) {
       case 'applied':
-        tally.stored(slot);
+        tally.recordStored(slot);
         break;
       // The replica kept its own record, which is at least as new as the write.
       case 'kept':
-        if (this.#isAhead(answer.header)) {
-          const version = answer.header.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
-          if (this.#ahead === undefined || compareHorizons(version, this.#ahead) > 0) {
-            this.#ahead = version;
+        if (this.#isFromFuture(response.header)) {
+          const version = response.header.subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES);
+          if (
+            this.#futureVersion === undefined ||
+            compareHorizons(version, this.#futureVersion) > 0
+          ) {
+            this.#futureVersion = version;
           }
         }
-        if (this.#needsRound(answer)) {
-          tally.refused(slot);
+        if (this.#needsRound(response)) {
+          tally.recordRefused(slot);
           break;
         }
-        tally.stored(slot);
-        if (compareRecords(answer.header, this.#shadow ?? this.record) > 0) {
-          this.#shadow = answer.header;
+        tally.recordStored(slot);
+        if (compareRecords(response.header, this.#shadow ?? this.record) > 0) {
+          this.#shadow = response.header;
         }
         break;
       case 'failed':
-        tally.failed(slot);
+        tally.recordFailed(slot);
         break;
       case 'refused':
       case 'unreachable':
-        tally.refused(slot);
+        tally.recordRefused(slot);
         break;
     }
-    if (this.isInFlight) this.#decide();
-    if (this.isInFlight && this.#needsRound(answer)) this.#roundIfStalled();
-    if (tally.complete) keepHints(this.context, this.key, this.peers, this.answers);
+    if (this.isInFlight) this.#checkCompletion();
+    if (this.isInFlight && this.#needsRound(response)) this.#fallBackIfStalled();
+    if (tally.isComplete) keepHints(this.context, this.key, this.peers, this.responses);
   }
 
   cancel(): void {
     this.context.inFlight.remove(this);
-    this.operation.onAnswer(
-      failure('CANCELLED', this.#tally.outcome, 'the caller cancelled the write'),
+    this.operation.onResponse(
+      buildFailureResponse('CANCELLED', this.#tally.outcome, 'the caller cancelled the write'),
     );
   }
 
-  #decide(): void {
-    const { answers } = this;
-    this.discardLost(this.#tally);
+  #checkCompletion(): void {
+    const { responses } = this;
+    this.discardInvalidatedResponses(this.#tally);
     const verdict = this.#tally.verdict;
     if (verdict === 'pending') return;
-    if (this.isLate) this.fail('TIMED_OUT');
-    else if (verdict === 'met' && this.#ahead === undefined) this.#succeed();
-    else if (verdict === 'met' || answers.some((answer) => this.#needsRound(answer)))
+    if (this.isPastDeadline) this.fail('TIMED_OUT');
+    else if (verdict === 'met' && this.#futureVersion === undefined) this.#succeed();
+    else if (verdict === 'met' || responses.some((response) => this.#needsRound(response)))
       this.#continueAsRound();
-    else if (!this.#mayAllBeFull) this.fail(missCode(answers));
+    else if (!this.#mayAllBeFull) this.fail(chooseUnmetLevelCode(responses));
   }
 
   /**
@@ -148,7 +156,9 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * all replicas refuse, the client can be told that the write had no effect.
    */
   get #mayAllBeFull(): boolean {
-    return !this.#tally.complete && this.#tally.answered === 0 && this.answers.some(isDiskFull);
+    return (
+      !this.#tally.isComplete && this.#tally.responseCount === 0 && this.responses.some(isDiskFull)
+    );
   }
 
   /**
@@ -156,25 +166,25 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * If those are unresponsive, only a Paxos round can finish it. This is rare, so it polls with a
    * timer of its own.
    */
-  #roundIfStalled(): void {
+  #fallBackIfStalled(): void {
     this.context.timers.after(TICK_MS, () => {
       if (!this.isInFlight) return;
       const nowMs = this.context.clock.monotonicMs();
-      const isExpected = (peer: PeerState, slot: number): boolean =>
-        this.answers[slot] === 'pending' && !peer.isAvoided(nowMs);
-      if (this.peers.some(isExpected) || this.isLate) this.#roundIfStalled();
+      const isAwaited = (peer: PeerState, slot: number): boolean =>
+        this.responses[slot] === 'pending' && !peer.isAvoided(nowMs);
+      if (this.peers.some(isAwaited) || this.isPastDeadline) this.#fallBackIfStalled();
       else this.#continueAsRound();
     });
   }
 
   #succeed(): void {
-    invariant(this.#tally.answered >= this.target.needed, 'too few replicas have a write');
+    invariant(this.#tally.responseCount >= this.target.needed, 'too few replicas have a write');
     this.context.inFlight.remove(this);
     const shadow = this.#shadow;
     if (shadow !== undefined) this.context.observe(versionOf(shadow));
-    const receipt = this.operation.options.receipt ? this.receipt() : undefined;
+    const receipt = this.operation.options.receipt ? this.buildReceipt() : undefined;
     const isBare = shadow === undefined && receipt === undefined;
-    this.operation.onAnswer(isBare ? SUCCEEDED : { ...SUCCEEDED, shadow, receipt });
+    this.operation.onResponse(isBare ? SUCCESS_RESPONSE : { ...SUCCESS_RESPONSE, shadow, receipt });
   }
 
   /**
@@ -182,16 +192,16 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    * promised a ballot, or its record comes from a round or a faulty clock. Such a record may hold
    * an older value under a higher version.
    */
-  #needsRound(answer: SlotAnswer): boolean {
-    if (typeof answer === 'string') return false;
-    if (answer.kind !== 'kept') return isPromised(answer);
-    return this.#isAhead(answer.header) || !countsAs(answer.header, this.record);
+  #needsRound(response: SlotResponse): boolean {
+    if (typeof response === 'string') return false;
+    if (response.kind !== 'kept') return isRefusedByPromise(response);
+    return this.#isFromFuture(response.header) || !countsAsStored(response.header, this.record);
   }
 
   /** Whether a record's version is further ahead of this node's clock than the tolerated skew. */
-  #isAhead(header: Uint8Array): boolean {
+  #isFromFuture(header: Uint8Array): boolean {
     const { clock, maxDriftMs } = this.context;
-    return readWallMs(header, VERSION_AT) > reachMs(clock.wallMs(), maxDriftMs);
+    return readWallMs(header, VERSION_OFFSET) > maxAcceptedWallMs(clock.wallMs(), maxDriftMs);
   }
 
   /**
@@ -200,25 +210,25 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
    */
   #continueAsRound(): void {
     this.context.inFlight.remove(this);
-    this.context.rounds.write(this.target, this.#tally.outcome, this.#ahead);
+    this.context.rounds.write(this.target, this.#tally.outcome, this.#futureVersion);
   }
 
   protected override fail(code: ErrorCode, outcome = this.#tally.outcome): void {
     invariant(
-      outcome !== 'none' || !this.answers.some(mayHaveStored),
+      outcome !== 'none' || !this.responses.some(mayHaveStored),
       'a write that may be on disk would be reported as having no effect',
     );
     super.fail(code, outcome);
   }
 
-  protected receipt(): Receipt {
-    const { needed, answered } = this.#tally;
+  protected buildReceipt(): Receipt {
+    const { needed, responseCount } = this.#tally;
     return {
       coordinator: this.context.nodeId,
       needed,
-      answered,
+      answered: responseCount,
       replicas: this.peers.map(({ nodeId }, slot) =>
-        replicaOutcome(nodeId, this.answers[slot] ?? 'not-asked', false, this.record),
+        buildReplicaOutcome(nodeId, this.responses[slot] ?? 'not-asked', false, this.record),
       ),
       ...(this.#shadow === undefined ? {} : { shadowedBy: versionOf(this.#shadow) }),
     };

@@ -6,10 +6,10 @@ import type { CallSignal } from './cancellation.js';
 /** Work of at most this size never waits for the budget. Limits on the number of calls bound it. */
 export const SMALL_BYTES = 1024;
 /** Work also never waits if its connection would hold at most this many bytes in total. */
-export const FREE_BYTES = 64 * 1024;
+export const CONNECTION_ALLOWANCE_BYTES = 64 * 1024;
 
 /** A callback that starts waiting work. It must `charge` that work's bytes before it returns. */
-export type Claim = () => void;
+export type ByteClaim = () => void;
 
 export interface ByteLimits {
   /** The limit on work bytes: the values that the node is processing. */
@@ -41,22 +41,22 @@ export class ByteBudget {
   /** How many claims have had to wait. */
   waits = 0;
   /** Accounts whose next claim waits only for the budget, in the order in which they are served. */
-  readonly #line = new Set<ByteAccount>();
+  readonly #waitingAccounts = new Set<ByteAccount>();
   /** Accounts that hold buffer bytes. The last one has released some most recently. */
   readonly #buffering = new Set<ByteAccount>();
   #isGranting = false;
 
   constructor(readonly limits: ByteLimits) {}
 
-  get hasRoom(): boolean {
-    return this.workBytes < this.limits.callBytes && this.#line.size === 0;
+  get hasCapacity(): boolean {
+    return this.workBytes < this.limits.callBytes && this.#waitingAccounts.size === 0;
   }
 
   /**
    * Whether buffers are over half full. To delay evictions, each connection then transfers one
    * value at a time.
    */
-  get isCrowded(): boolean {
+  get isUnderPressure(): boolean {
     return 2 * this.bufferBytes > this.limits.bufferBytes;
   }
 
@@ -64,14 +64,14 @@ export class ByteBudget {
    * Called by a {@link ByteAccount} when its bytes have changed by these amounts, or its claims
    * have changed.
    */
-  changed(account: ByteAccount, workBytes: number, bufferBytes: number): void {
+  onAccountChanged(account: ByteAccount, workBytes: number, bufferBytes: number): void {
     this.workBytes += workBytes;
     this.bufferBytes += bufferBytes;
     if (bufferBytes < 0) this.#buffering.delete(account);
     if (account.bufferBytes > 0) this.#buffering.add(account);
     if (this.bufferBytes > this.limits.bufferBytes) this.#evictOne();
-    if (account.isReady) this.#line.add(account);
-    if (this.#line.size > 0 && !this.#isGranting) this.#grant();
+    if (account.isReady) this.#waitingAccounts.add(account);
+    if (this.#waitingAccounts.size > 0 && !this.#isGranting) this.#grant();
   }
 
   /**
@@ -79,17 +79,17 @@ export class ByteBudget {
    * average, because closing them would free little.
    */
   #evictOne(): void {
-    const leastBytes = this.bufferBytes / this.#buffering.size / 2;
+    const minBytes = this.bufferBytes / this.#buffering.size / 2;
     for (const account of this.#buffering)
-      if (account.bufferBytes >= leastBytes) return account.evict();
+      if (account.bufferBytes >= minBytes) return account.evict();
   }
 
   #grant(): void {
     this.#isGranting = true;
     try {
-      for (const account of this.#line) {
+      for (const account of this.#waitingAccounts) {
         if (this.workBytes >= this.limits.callBytes) break;
-        this.#line.delete(account);
+        this.#waitingAccounts.delete(account);
         if (account.isReady) account.startNext();
       }
     } finally {
@@ -104,7 +104,7 @@ export class ByteAccount {
   /** How many of its claims have had to wait. */
   waits = 0;
   #workBytes = 0;
-  readonly #claims = new Set<Claim>();
+  readonly #claims = new Set<ByteClaim>();
   #isClosed = false;
 
   /** `onEvicted` must close the connection. The account is already closed when it is called. */
@@ -114,9 +114,10 @@ export class ByteAccount {
   ) {}
 
   /** Whether work of this size may start now. Only small work may overtake waiting work. */
-  hasRoomFor(bytes: number): boolean {
+  hasCapacityFor(bytes: number): boolean {
     return (
-      this.#areFew(bytes) || (this.#claims.size === 0 && this.#isWithinShare && this.budget.hasRoom)
+      this.#isExempt(bytes) ||
+      (this.#claims.size === 0 && this.#isWithinShare && this.budget.hasCapacity)
     );
   }
 
@@ -126,23 +127,26 @@ export class ByteAccount {
    * its share several times over.
    */
   canKeep(bytes: number): boolean {
-    const { isCrowded, limits } = this.budget;
-    return this.hasRoomFor(bytes) || (!isCrowded && this.bufferBytes < 4 * limits.connectionBytes);
+    const { isUnderPressure, limits } = this.budget;
+    return (
+      this.hasCapacityFor(bytes) ||
+      (!isUnderPressure && this.bufferBytes < 4 * limits.connectionBytes)
+    );
   }
 
   /**
    * Queues `claim` until there is capacity. It is never called if it is withdrawn or the account is
    * closed first.
    */
-  wait(claim: Claim): void {
+  wait(claim: ByteClaim): void {
     if (this.#isClosed) return;
     this.waits++;
     this.budget.waits++;
     this.#claims.add(claim);
-    this.budget.changed(this, 0, 0);
+    this.budget.onAccountChanged(this, 0, 0);
   }
 
-  withdraw(claim: Claim): void {
+  withdraw(claim: ByteClaim): void {
     this.#claims.delete(claim);
   }
 
@@ -150,20 +154,20 @@ export class ByteAccount {
    * Waits for capacity, then runs `work` and holds `bytes` until it ends. Aborted work runs
    * immediately, so that it can fail.
    */
-  async during<T>(bytes: number, signal: CallSignal, work: () => Promise<T>): Promise<T> {
-    if (signal.aborted || this.hasRoomFor(bytes)) this.take(bytes);
+  async runWithBytes<T>(bytes: number, signal: CallSignal, work: () => Promise<T>): Promise<T> {
+    if (signal.aborted || this.hasCapacityFor(bytes)) this.charge(bytes);
     else {
       await new Promise<void>((resolve) => {
         const claim = (): void => {
           signal.removeEventListener('abort', claim);
           this.withdraw(claim);
-          resolve(this.take(bytes));
+          resolve(this.charge(bytes));
         };
         signal.addEventListener('abort', claim);
         this.wait(claim);
       });
     }
-    return work().finally(() => this.take(-bytes));
+    return work().finally(() => this.charge(-bytes));
   }
 
   /**
@@ -173,22 +177,22 @@ export class ByteAccount {
   read<T>(signal: CallSignal, read: () => Promise<T>, sizeOf: (result: T) => number): Promise<T> {
     return read().then((result) => {
       const bytes = sizeOf(result);
-      return this.canKeep(bytes) ? result : this.during(bytes, signal, read);
+      return this.canKeep(bytes) ? result : this.runWithBytes(bytes, signal, read);
     });
   }
 
   /** Adds work bytes, whether or not they fit. A negative number releases them. */
-  take(bytes: number): void {
+  charge(bytes: number): void {
     if (this.#isClosed || bytes === 0) return;
     this.#workBytes += bytes;
-    this.budget.changed(this, bytes, 0);
+    this.budget.onAccountChanged(this, bytes, 0);
   }
 
   /** Like {@link charge}, but for buffer bytes. This may evict any account, including this one. */
-  buffer(bytes: number): void {
+  chargeBuffer(bytes: number): void {
     if (this.#isClosed || bytes === 0) return;
     this.bufferBytes += bytes;
-    this.budget.changed(this, 0, bytes);
+    this.budget.onAccountChanged(this, 0, bytes);
   }
 
   /** Releases all bytes and drops the waiting claims. Later calls do nothing. */
@@ -197,7 +201,7 @@ export class ByteAccount {
     this.#isClosed = true;
     this.#claims.clear();
     this.#workBytes = this.bufferBytes = 0;
-    this.budget.changed(this, -workBytes, -bufferBytes);
+    this.budget.onAccountChanged(this, -workBytes, -bufferBytes);
   }
 
   /**
@@ -210,9 +214,9 @@ export class ByteAccount {
 
   startNext(): void {
     const [claim] = this.#claims;
-    this.#claims.delete(claim as Claim);
+    this.#claims.delete(claim as ByteClaim);
     claim?.();
-    this.budget.changed(this, 0, 0);
+    this.budget.onAccountChanged(this, 0, 0);
   }
 
   evict(): void {
@@ -220,12 +224,18 @@ export class ByteAccount {
     this.onEvicted('the buffers of all connections are full, and this one has moved least lately');
   }
 
-  #areFew(bytes: number): boolean {
-    return bytes <= SMALL_BYTES || this.#workBytes + this.bufferBytes + bytes <= FREE_BYTES;
+  #isExempt(bytes: number): boolean {
+    return (
+      bytes <= SMALL_BYTES ||
+      this.#workBytes + this.bufferBytes + bytes <= CONNECTION_ALLOWANCE_BYTES
+    );
   }
 
   get #isWithinShare(): boolean {
-    const { isCrowded, limits } = this.budget;
-    return this.#workBytes + this.bufferBytes < (isCrowded ? FREE_BYTES : limits.connectionBytes);
+    const { isUnderPressure, limits } = this.budget;
+    return (
+      this.#workBytes + this.bufferBytes <
+      (isUnderPressure ? CONNECTION_ALLOWANCE_BYTES : limits.connectionBytes)
+    );
   }
 }

@@ -3,7 +3,7 @@
 export const NO_BYTES = new Uint8Array(0);
 
 /** Returns the bytes as a Buffer. Treat it as read-only, because it may be a view or a copy. */
-export function bufferOf(bytes: Uint8Array): Buffer {
+export function asBuffer(bytes: Uint8Array): Buffer {
   if (bytes instanceof Buffer) return bytes;
   // V8 stores arrays of up to 64 bytes on its heap, and accessing their `buffer` costs more than a
   // copy. An array with an offset is already a view of a buffer.
@@ -12,7 +12,7 @@ export function bufferOf(bytes: Uint8Array): Buffer {
 }
 
 /** Copies a view, so that the buffer behind it can be freed. */
-export function copyOf(bytes: Uint8Array): Uint8Array {
+export function copyBytes(bytes: Uint8Array): Uint8Array {
   return new Uint8Array(bytes);
 }
 
@@ -20,8 +20,8 @@ export function copyOf(bytes: Uint8Array): Uint8Array {
  * Converts each byte to one character. Different keys give different strings, which can be Map
  * keys.
  */
-export function latin1Of(bytes: Uint8Array): string {
-  return bufferOf(bytes).toString('latin1');
+export function toLatin1(bytes: Uint8Array): string {
+  return asBuffer(bytes).toString('latin1');
 }
 
 /** Encodes an unsigned integer as six big-endian bytes. */
@@ -31,6 +31,6 @@ export function encodeUint48(value: number): Buffer {
   return bytes;
 }
 
-export function hexOf(bytes: Uint8Array): string {
-  return bufferOf(bytes).toString('hex');
+export function toHex(bytes: Uint8Array): string {
+  return asBuffer(bytes).toString('hex');
 }

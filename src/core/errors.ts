@@ -13,7 +13,7 @@ import type { Version } from './records/version.js';
  */
 export type Outcome = 'none' | 'unknown';
 
-interface CodeFacts {
+interface ErrorCodeInfo {
   /** Whether the same operation may succeed if it is sent again, perhaps to another node. */
   readonly retryable: boolean;
   /** What a person can do about it. */
@@ -115,7 +115,7 @@ export const ERROR_CODES = {
     advice:
       'One side did not accept the identity of the other. Give a valid identity file with --identity or QUORATE_IDENTITY.',
   },
-} as const satisfies Record<string, CodeFacts>;
+} as const satisfies Record<string, ErrorCodeInfo>;
 
 export type ErrorCode = keyof typeof ERROR_CODES;
 
@@ -208,6 +208,6 @@ export const PROXY_ADVICE = 'Check the endpoint, and the routes and access rules
  * Whether a connection that ended with this code was rejected by the node, or by a proxy in front
  * of it.
  */
-export function refusesLink(code: ErrorCode): boolean {
+export function isConnectionRejected(code: ErrorCode): boolean {
   return code === 'UNAUTHENTICATED' || code === 'FORBIDDEN' || code === 'NOT_SUPPORTED';
 }

@@ -1,4 +1,4 @@
-const FIRST_CHAINS = 64;
+const INITIAL_CHAINS = 64;
 
 /** An entry of {@link HashChains}. `next` links the entries of one chain. */
 export interface Chained<Entry> {
@@ -16,7 +16,7 @@ export interface Chained<Entry> {
  * (see wire/channel/calls-by-id.ts).
  */
 export class HashChains<Entry extends Chained<Entry>> {
-  #chains: (Entry | undefined)[] = emptyChains<Entry>(FIRST_CHAINS);
+  #chains: (Entry | undefined)[] = emptyChains<Entry>(INITIAL_CHAINS);
   size = 0;
 
   /** The first entry of the chain for this hash. The chain also has entries with other hashes. */
@@ -34,15 +34,15 @@ export class HashChains<Entry extends Chained<Entry>> {
   /** Removes an entry. Does nothing if it is not in the table. */
   delete(entry: Entry): void {
     const chain = entry.keyHash & (this.#chains.length - 1);
-    let before: Entry | undefined;
-    let at = this.#chains[chain];
-    while (at !== undefined && at !== entry) {
-      before = at;
-      at = at.next;
+    let previous: Entry | undefined;
+    let current = this.#chains[chain];
+    while (current !== undefined && current !== entry) {
+      previous = current;
+      current = current.next;
     }
-    if (at === undefined) return;
-    if (before === undefined) this.#chains[chain] = entry.next;
-    else before.next = entry.next;
+    if (current === undefined) return;
+    if (previous === undefined) this.#chains[chain] = entry.next;
+    else previous.next = entry.next;
     entry.next = undefined;
     this.size -= 1;
   }

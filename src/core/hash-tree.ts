@@ -61,13 +61,17 @@ export class HashTree {
   }
 
   /** Replaces a record with another in the same segment. Takes records or headers. */
-  exchange(segment: number, out: Uint8Array, put: Uint8Array): void {
-    this.#toggle(segment, readI32(out, 0) ^ readI32(put, 0), readI32(out, 4) ^ readI32(put, 4));
+  replace(segment: number, oldRecord: Uint8Array, newRecord: Uint8Array): void {
+    this.#toggle(
+      segment,
+      readI32(oldRecord, 0) ^ readI32(newRecord, 0),
+      readI32(oldRecord, 4) ^ readI32(newRecord, 4),
+    );
   }
 
   /** Sets the digest of a segment to the one at `offset` in `digests`. */
-  readSegment(segment: number, digests: Uint8Array, at: number): void {
-    this.#setSegment(segment, readI32(digests, at), readI32(digests, at + 4));
+  readSegment(segment: number, digests: Uint8Array, offset: number): void {
+    this.#setSegment(segment, readI32(digests, offset), readI32(digests, offset + 4));
   }
 
   /** Sets the digest of a segment to that of another tree. */
@@ -89,17 +93,17 @@ export class HashTree {
   }
 
   /** Writes the root's digest to `out`. The next two methods do so for a group and a segment. */
-  writeWhole(out: Uint8Array, at: number): void {
-    this.#write(0, out, at);
+  writeRoot(out: Uint8Array, offset: number): void {
+    this.#write(0, out, offset);
   }
 
-  writeGroup(group: number, out: Uint8Array, at: number): void {
+  writeGroup(group: number, out: Uint8Array, offset: number): void {
     this.#computeGroups();
-    this.#write(FIRST_GROUP + group, out, at);
+    this.#write(FIRST_GROUP + group, out, offset);
   }
 
-  writeSegment(segment: number, out: Uint8Array, at: number): void {
-    this.#write(FIRST_SEGMENT + segment, out, at);
+  writeSegment(segment: number, out: Uint8Array, offset: number): void {
+    this.#write(FIRST_SEGMENT + segment, out, offset);
   }
 
   #setSegment(segment: number, hi: number, lo: number): void {
@@ -133,9 +137,9 @@ export class HashTree {
     }
   }
 
-  #write(node: number, out: Uint8Array, at: number): void {
-    writeU32(out, at, this.#words[2 * node] as number);
-    writeU32(out, at + 4, this.#words[2 * node + 1] as number);
+  #write(node: number, out: Uint8Array, offset: number): void {
+    writeU32(out, offset, this.#words[2 * node] as number);
+    writeU32(out, offset + 4, this.#words[2 * node + 1] as number);
   }
 }
 

@@ -6,6 +6,6 @@ import { KvError } from './errors.js';
  *
  * Use this only where a bug would go unnoticed. Code that would throw anyway needs no check.
  */
-export function invariant(holds: boolean, broken: string): asserts holds {
-  if (!holds) throw new KvError('INTERNAL', broken);
+export function invariant(condition: boolean, message: string): asserts condition {
+  if (!condition) throw new KvError('INTERNAL', message);
 }

@@ -22,7 +22,7 @@ const MIN_BLOCK_CACHE_BYTES = 8 * MIB;
 /** LevelDB splits its cache into 16 shards. At this size, each holds a 1 MiB value beside small blocks. */
 const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 /** The limit for the record cache. It is well below the size of the largest typed array. */
-const MAX_RECORD_BYTES = 2048 * MIB;
+const MAX_RECORD_CACHE_BYTES = 2048 * MIB;
 /**
  * The minimum for the sorted keys of scanned ranges. It is enough for ranges that are polled, and
  * is part of `BASE_BYTES`.
@@ -34,7 +34,7 @@ const MAX_SORTED_KEY_BYTES = 256 * MIB;
 const MAX_CALL_BYTES = 32 * MIB;
 /** Enough to keep a connection busy, because the operating system's buffers hold as much again. */
 const CONNECTION_BYTES = 2 * MIB;
-const TIGHT_BELOW_BYTES = 512 * MIB;
+const LOW_MEMORY_BYTES = 512 * MIB;
 
 /**
  * How a node divides its memory. Each field is an upper bound: memory is allocated as keys arrive.
@@ -61,7 +61,7 @@ export interface MemoryPlan extends ByteLimits {
    * Whether the node garbage collects dead buffers early, because they would otherwise fill its
    * container.
    */
-  readonly isTight: boolean;
+  readonly isLowMemory: boolean;
 }
 
 export function planMemory(totalBytes: number): MemoryPlan {
@@ -76,7 +76,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
     Math.min(Math.floor(totalBytes / 32), MAX_BLOCK_CACHE_BYTES),
   );
   // The two caches share one part, so that a larger block cache takes no keys from the index.
-  const cacheBytes = Math.min(eighth, MAX_RECORD_BYTES);
+  const cacheBytes = Math.min(eighth, MAX_RECORD_CACHE_BYTES);
   const recordBytes = cacheBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
   const indexBytes = spare - 2 * writeBufferBytes - cacheBytes;
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
@@ -92,7 +92,7 @@ export function planMemory(totalBytes: number): MemoryPlan {
     // container's memory.
     bufferBytes: Math.floor(totalBytes / 3),
     backlogBytes: 2 * callBytes,
-    isTight: totalBytes < TIGHT_BELOW_BYTES,
+    isLowMemory: totalBytes < LOW_MEMORY_BYTES,
   };
 }
 

@@ -41,8 +41,8 @@ export function recognizeInAllCopies(type: { readonly prototype: object }, name:
  * Returns a global value that all copies of this package share. The first copy to call this
  * supplies it, so all releases must agree on its shape.
  */
-export function sharedByAllCopies<T>(name: string, own: T): T {
+export function getSharedGlobal<T>(name: string, initialValue: T): T {
   const key = Symbol.for(`quorate.${name}`);
-  if (!(key in globalThis)) Reflect.defineProperty(globalThis, key, { value: own });
-  return (Reflect.get(globalThis, key) as T | undefined) ?? own;
+  if (!(key in globalThis)) Reflect.defineProperty(globalThis, key, { value: initialValue });
+  return (Reflect.get(globalThis, key) as T | undefined) ?? initialValue;
 }

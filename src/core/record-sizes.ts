@@ -4,7 +4,7 @@
  */
 export interface RecordSizes {
   /** The size of the largest record that the node has seen, including its key. */
-  readonly largest: number;
+  readonly maxEntryBytes: number;
   /**
    * Returns the size of the key's record, or 0 if it is unknown or at most `SMALL_BYTES` (1 KiB).
    */
@@ -12,4 +12,4 @@ export interface RecordSizes {
 }
 
 /** The default for components that are created without a replica, as in tests. */
-export const NO_SIZES: RecordSizes = { largest: 0, sizeOf: () => 0 };
+export const NO_SIZES: RecordSizes = { maxEntryBytes: 0, sizeOf: () => 0 };

@@ -20,9 +20,9 @@ export function isReserved(key: Uint8Array): boolean {
   return hasPrefix(key, PREFIX);
 }
 
-const PROBES = reservedKey('probe/');
+const PROBE_PREFIX = reservedKey('probe/');
 
 /** Whether this is a key that `kvctl doctor --probe` writes. */
-export function isProbe(key: Uint8Array): boolean {
-  return hasPrefix(key, PROBES);
+export function isProbeKey(key: Uint8Array): boolean {
+  return hasPrefix(key, PROBE_PREFIX);
 }

@@ -10,7 +10,7 @@ export interface TraceParent {
 }
 
 /** Matches `version-traceId-spanId-flags`. Version ff and all-zero ids are invalid. */
-const HEADER =
+const HEADER_PATTERN =
   /^(?!ff)[\da-f]{2}-(?!0{32})([\da-f]{32})-(?!0{16})([\da-f]{16})-([\da-f]{2})(?:-|$)/;
 
 /** Encodes a sampled span. Requests that are not sampled carry no trace parent. */
@@ -28,12 +28,12 @@ export function decodeTraceParent(bytes: Uint8Array): TraceParent {
  * which case the standard says to ignore it.
  */
 export function parseTraceParent(header: string): Uint8Array {
-  const [, traceId, spanId, flags = '0'] = HEADER.exec(header) ?? [];
+  const [, traceId, spanId, flags = '0'] = HEADER_PATTERN.exec(header) ?? [];
   const isSampled = (Number.parseInt(flags, 16) & 1) === 1;
   return isSampled ? Buffer.from(`${traceId}${spanId}01`, 'hex') : NO_BYTES;
 }
 
 /** Returns the span name for an operation, such as `quorate.v1.Kv/Put` for `put`. */
-export function methodOf(operation: string): string {
+export function formatMethodName(operation: string): string {
   return `quorate.v1.Kv/${operation.charAt(0).toUpperCase()}${operation.slice(1)}`;
 }

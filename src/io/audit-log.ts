@@ -6,11 +6,11 @@ import type { Log } from './ports/log.js';
 import type { CancelTimer, Timers } from './ports/timers.js';
 
 /** Repeats of an event within this window are counted, and logged as one line when it ends. */
-const REPEAT_MS = 10_000;
+const REPEAT_WINDOW_MS = 10_000;
 /**
  * The maximum number of distinct events that are tracked. Further events are counted only by kind.
  */
-const MAX_COUNTED = 2_048;
+const MAX_TRACKED_EVENTS = 2_048;
 const MAX_KEY_BYTES = 128;
 /** How many leading digits of a certificate's serial number are logged. */
 const SERIAL_DIGITS = 8;
@@ -55,20 +55,22 @@ export class AuditLog {
     const { audit, message } = event;
     // Operator and identity events are never merged, so that one cannot hide another.
     if (audit === 'admin' || audit === 'identity' || this.#stopped) {
-      this.#write(fieldsOf(event), 1, message);
+      this.#write(toLogFields(event), 1, message);
       return;
     }
-    let id = sameness(event);
+    let id = buildDedupId(event);
     // Unauthenticated and refused clients may use only half of the table, so that a flood of them
     // cannot hide the events of authenticated clients.
-    const places =
-      event.principal === undefined || audit === 'refused' ? MAX_COUNTED / 2 : MAX_COUNTED;
+    const capacity =
+      event.principal === undefined || audit === 'refused'
+        ? MAX_TRACKED_EVENTS / 2
+        : MAX_TRACKED_EVENTS;
     // When the table is full, new events share one entry per kind.
-    if (this.#recent.size >= places && !this.#recent.has(id)) id = audit;
+    if (this.#recent.size >= capacity && !this.#recent.has(id)) id = audit;
     const repeats = this.#recent.get(id);
     if (repeats === undefined) {
-      this.#write(fieldsOf(event), 1, message);
-      const cancel = this.timers.every(REPEAT_MS, () => this.#flush(id));
+      this.#write(toLogFields(event), 1, message);
+      const cancel = this.timers.every(REPEAT_WINDOW_MS, () => this.#flush(id));
       this.#recent.set(id, { times: 0, line: undefined, cancel });
       return;
     }
@@ -76,7 +78,7 @@ export class AuditLog {
     repeats.line ??=
       id === audit
         ? { fields: { audit }, message: 'events of too many callers to name each' }
-        : { fields: fieldsOf(event), message };
+        : { fields: toLogFields(event), message };
   }
 
   /** Logs the pending repeat counts. Later events are logged individually. */
@@ -109,12 +111,12 @@ export class AuditLog {
  * Builds the id that repeats of an event share. It omits the key and the port, because a client
  * could choose new ones for each attempt.
  */
-function sameness({ audit, principal, call = '', from = '' }: AuditEvent): string {
+function buildDedupId({ audit, principal, call = '', from = '' }: AuditEvent): string {
   const address = audit === 'refused' ? from.replace(/:\d+$/, '') : '';
   return `${audit} ${principal?.role}/${principal?.name} ${call} ${address}`;
 }
 
-function fieldsOf({ audit, principal, from, call, key }: AuditEvent): object {
+function toLogFields({ audit, principal, from, call, key }: AuditEvent): object {
   return {
     audit,
     who: principal && `${principal.role}/${principal.name}`,

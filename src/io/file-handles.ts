@@ -8,31 +8,31 @@ import type { Timers } from './ports/timers.js';
 
 const CHECK_INTERVAL_MS = 1_000;
 
-export const HANDLES_ADVICE =
+export const HANDLE_LIMIT_ADVICE =
   'Raise the limit before it starts: `ulimit -n 65536`, or LimitNOFILE=65536 in its systemd unit.';
 
 /** With a file handle limit below this, the process may fail to load its own modules. */
-const ENOUGH_TO_LOAD = 256;
+const MIN_HANDLES_TO_LOAD = 256;
 
 /** Whether an error means that the process or the system has run out of file handles. */
 export function isOutOfHandles(error: unknown): boolean {
   const code = (error as NodeJS.ErrnoException | undefined)?.code;
   // Node.js reports a module that it cannot open as missing.
-  if (code === 'ERR_MODULE_NOT_FOUND') return (limitOfHandles() ?? Infinity) < ENOUGH_TO_LOAD;
+  if (code === 'ERR_MODULE_NOT_FOUND') return (readHandleLimit() ?? Infinity) < MIN_HANDLES_TO_LOAD;
   return code === 'EMFILE' || code === 'ENFILE';
 }
 
 /** Returns a human-readable description of the problem, including the limit of this process. */
-export function describeHandles(): string {
-  const limit = limitOfHandles();
-  const named = limit === undefined ? '' : `: the limit of this process is ${limit}`;
-  return `too many files and connections are open${named}`;
+export function describeHandleExhaustion(): string {
+  const limit = readHandleLimit();
+  const limitText = limit === undefined ? '' : `: the limit of this process is ${limit}`;
+  return `too many files and connections are open${limitText}`;
 }
 
 /**
  * Returns the open file limit, or undefined if it is unknown or unlimited. Needs no file handle.
  */
-function limitOfHandles(): number | undefined {
+function readHandleLimit(): number | undefined {
   const { userLimits } = process.report.getReport() as unknown as {
     readonly userLimits?: { readonly open_files?: { readonly soft: number | 'unlimited' } };
   };
@@ -58,7 +58,7 @@ export function watchFileHandles(timers: Timers, log: Log): () => void {
       isExhausted = true;
       log.error(
         { event: 'node.files-low' },
-        `${describeHandles()}. New connections are refused, and the disk may fail. ${HANDLES_ADVICE}`,
+        `${describeHandleExhaustion()}. New connections are refused, and the disk may fail. ${HANDLE_LIMIT_ADVICE}`,
       );
     }
   });

@@ -6,7 +6,7 @@ import type { SecureContextOptions } from 'node:tls';
 import { promisify } from 'node:util';
 import { gzip } from 'node:zlib';
 
-const MAX_ANSWER_BYTES = 64 * 1024;
+const MAX_RESPONSE_BYTES = 64 * 1024;
 
 export interface PostTarget {
   readonly url: URL;
@@ -17,7 +17,7 @@ export interface PostTarget {
   readonly tls: SecureContextOptions;
 }
 
-export interface PostAnswer {
+export interface PostResponse {
   readonly status: number;
   /** The value of the Retry-After header. */
   readonly retryAfter: string | undefined;
@@ -30,22 +30,22 @@ export interface PostAnswer {
  * certificates.
  */
 export async function httpPost(
-  { url, headers: given, isGzip, tls }: PostTarget,
-  plain: Uint8Array,
+  { url, headers: targetHeaders, isGzip, tls }: PostTarget,
+  payload: Uint8Array,
   signal: AbortSignal,
-): Promise<PostAnswer> {
-  const sent = isGzip ? await promisify(gzip)(plain) : plain;
-  const headers = { ...given, ...(isGzip && { 'content-encoding': 'gzip' }) };
+): Promise<PostResponse> {
+  const requestBody = isGzip ? await promisify(gzip)(payload) : payload;
+  const headers = { ...targetHeaders, ...(isGzip && { 'content-encoding': 'gzip' }) };
   const request = url.protocol === 'https:' ? requestHttps : requestHttp;
   const response = await new Promise<IncomingMessage>((resolve, reject) => {
     request(url, { method: 'POST', headers, signal, ...tls }, resolve)
       .on('error', reject)
-      .end(sent);
+      .end(requestBody);
   });
   let body = Buffer.alloc(0);
   response.on('data', (chunk: Buffer) => {
     body = Buffer.concat([body, chunk]);
-    if (body.length > MAX_ANSWER_BYTES) response.destroy();
+    if (body.length > MAX_RESPONSE_BYTES) response.destroy();
   });
   await new Promise((resolve) => void response.on('close', resolve));
   return { status: response.statusCode ?? 0, retryAfter: response.headers['retry-after'], body };

@@ -1,6 +1,6 @@
 import { NO_BYTES } from '../core/bytes.js';
 import { invariant } from '../core/invariant.js';
-import { compareKeys, firstFrom } from '../core/scans/key-range.js';
+import { compareKeys, lowerBound } from '../core/scans/key-range.js';
 import {
   StoreError,
   type Store,
@@ -16,7 +16,7 @@ import {
  * Creates an opener for an in-memory store, which replaces LevelDB in tests and in the in-process
  * test cluster. Like data on a disk, committed data is still there when the store is reopened.
  */
-export function memoryStoreOpener(): StoreOpener {
+export function createMemoryStoreOpener(): StoreOpener {
   let entries = new SortedEntries();
   let open = false;
   let isDamaged = false;
@@ -28,7 +28,7 @@ export function memoryStoreOpener(): StoreOpener {
         open = false;
       });
     },
-    hasRoom: async () => true,
+    hasSpaceToOpen: async () => true,
     verify: async () => (isDamaged ? 'damaged' : 'intact'),
     async acceptDamage() {
       isDamaged = false;
@@ -55,8 +55,8 @@ class SortedEntries {
   }
 
   get(key: Uint8Array): Uint8Array | undefined {
-    const at = firstFrom(this.#entries, key, keyOf);
-    const entry = this.#entries[at];
+    const index = lowerBound(this.#entries, key, keyOf);
+    const entry = this.#entries[index];
     return entry !== undefined && compareKeys(entry[0], key) === 0 ? entry[1] : undefined;
   }
 
@@ -65,11 +65,11 @@ class SortedEntries {
       this.#entries = [...this.#entries];
       this.#shared = false;
     }
-    const at = firstFrom(this.#entries, key, keyOf);
-    const entry = this.#entries[at];
-    const present = entry !== undefined && compareKeys(entry[0], key) === 0 ? 1 : 0;
-    if (value === undefined) this.#entries.splice(at, present);
-    else this.#entries.splice(at, present, [key, value]);
+    const index = lowerBound(this.#entries, key, keyOf);
+    const entry = this.#entries[index];
+    const deleteCount = entry !== undefined && compareKeys(entry[0], key) === 0 ? 1 : 0;
+    if (value === undefined) this.#entries.splice(index, deleteCount);
+    else this.#entries.splice(index, deleteCount, [key, value]);
   }
 
   sizeBytes(): number {
@@ -113,21 +113,21 @@ class MemoryStore implements Store {
 
   cursor(range: StoreRange, snapshot = this.entries.snapshot()): StoreCursor {
     this.#assertOpen();
-    const from = firstFrom(snapshot, range.gte, keyOf);
-    const to = Math.max(from, firstFrom(snapshot, range.lt, keyOf));
+    const from = lowerBound(snapshot, range.gte, keyOf);
+    const to = Math.max(from, lowerBound(snapshot, range.lt, keyOf));
     const step = range.reverse === true ? -1 : 1;
     const withValues = range.values !== false;
-    let at = range.reverse === true ? to - 1 : from;
+    let index = range.reverse === true ? to - 1 : from;
     let closed = false;
     return {
       next: async (count) => {
         this.#assertOpen();
         if (closed) throw new StoreError('failed', 'a scan failed: the cursor is closed');
         const entries: StoreEntry[] = [];
-        while (entries.length < count && at >= from && at < to) {
-          const [key, value] = snapshot[at] as StoreEntry;
+        while (entries.length < count && index >= from && index < to) {
+          const [key, value] = snapshot[index] as StoreEntry;
           entries.push([key.slice(), withValues ? value.slice() : NO_BYTES]);
-          at += step;
+          index += step;
         }
         return entries;
       },

@@ -7,28 +7,29 @@
  */
 export interface DiskMeter {
   /** Called when work is queued for the next group commit. */
-  queued(): void;
+  onWorkQueued(): void;
   /** Called when a group commit starts, with its number of writes. */
-  began(writes: number): void;
+  onCommitStarted(writes: number): void;
   /** Called when the commit has looked up the existing records of its keys. */
-  lookedUp(): void;
+  onLookupDone(): void;
   /** Called when the commit ends, before the responses to its writes are sent. */
-  ended(hasSynced: boolean): void;
+  onCommitEnded(hasSynced: boolean): void;
   /** Times a disk read, and returns its result. */
-  read<T>(reading: Promise<T>): Promise<T>;
+  timeRead<T>(reading: Promise<T>): Promise<T>;
 }
 
 /**
  * The status reason of a node that is `read-only` because of a full disk. It still serves reads and
  * deletes.
  */
-export const FULL_DISK = 'its disk is full but for a reserve; it takes deletes, and no new data';
+export const FULL_DISK_REASON =
+  'its disk is full but for a reserve; it takes deletes, and no new data';
 
 /**
  * The advice that ends the status reason of a node which the members refuse, because a node with a
  * newer data folder has taken its name.
  */
-export const REFUSED_COPY =
+export const REPLACED_NODE_ADVICE =
   'This node is a copy, or has been replaced: stop it. If it is to replace the other one, start it with an empty folder';
 
 /** A damaged record whose loss an operator has accepted. */

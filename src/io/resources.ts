@@ -7,7 +7,8 @@ import { totalmem } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
 
-const readMaxFiles = () => Number(/^Max open files\s+(\d+)/m.exec(procText('limits'))?.[1] ?? 0);
+const readMaxFiles = () =>
+  Number(/^Max open files\s+(\d+)/m.exec(readProcFile('limits'))?.[1] ?? 0);
 /**
  * The last open file limit that could be read. It is cached because reading it needs a file handle.
  */
@@ -63,7 +64,7 @@ function residentBytes(): number {
  * it separately, this returns all resident memory.
  */
 export function anonymousMemoryBytes(): number {
-  const match = /^RssAnon:\s+(\d+) kB$/m.exec(procText('status'));
+  const match = /^RssAnon:\s+(\d+) kB$/m.exec(readProcFile('status'));
   return match === null ? residentBytes() : Number(match[1]) * 1024;
 }
 
@@ -71,7 +72,7 @@ export function anonymousMemoryBytes(): number {
  * Reads a file in /proc/self, or returns '' on failure. It is synchronous because /proc needs no
  * disk access, and the thread pool would cost more than the read.
  */
-function procText(name: string): string {
+function readProcFile(name: string): string {
   try {
     return readFileSync(`/proc/self/${name}`, 'utf8');
   } catch {

@@ -3,7 +3,7 @@
 import { open, type FileHandle } from 'node:fs/promises';
 
 /** The error codes with which Windows and some network file systems refuse to sync a folder. */
-const CANNOT = new Set(['EPERM', 'EISDIR', 'EINVAL', 'ENOTSUP']);
+const SYNC_UNSUPPORTED_CODES = new Set(['EPERM', 'EISDIR', 'EINVAL', 'ENOTSUP']);
 
 /**
  * Calls fsync on a folder, if the system supports that. Until then, files that were created or
@@ -13,7 +13,7 @@ export async function syncFolder(folder: string): Promise<void> {
   try {
     await withFile(folder, 'r', (handle) => handle.sync());
   } catch (error) {
-    if (!CANNOT.has((error as NodeJS.ErrnoException).code ?? '')) throw error;
+    if (!SYNC_UNSUPPORTED_CODES.has((error as NodeJS.ErrnoException).code ?? '')) throw error;
   }
 }
 

@@ -10,26 +10,26 @@ import {
   type AccessRecord,
 } from '../core/access/access-record.js';
 import type { Revocations } from '../core/access/revocations.js';
-import { rolesOf, type Roles } from '../core/access/roles.js';
-import { hexOf } from '../core/bytes.js';
-import { changedOf, decodeRecord, encodeRecord } from '../core/records/record.js';
+import { buildRoles, type Roles } from '../core/access/roles.js';
+import { toHex } from '../core/bytes.js';
+import { changedVersionOf, decodeRecord, encodeRecord } from '../core/records/record.js';
 import { formatVersion, parseVersion } from '../core/records/version.js';
-import type { NodeAnswer } from '../io/messages/link.js';
+import type { NodeResponse } from '../io/messages/link.js';
 import type { LocalReplica } from '../replica/local-replica.js';
 import { SAVED_ACCESS_KEY } from '../replica/store/meta.js';
 import { untilAborted, Loop } from './loop.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
-const READ_EVERY_MS = 1_000;
+const POLL_INTERVAL_MS = 1_000;
 /**
  * The shorter poll interval after startup or a failed read, when a revocation may have been missed.
  */
-const READ_AGAIN_MS = 100;
+const RETRY_INTERVAL_MS = 100;
 const READ_TIMEOUT_MS = 2_000;
 
 export interface AccessWatchOptions extends Pick<SystemPorts, 'timers' | 'log'> {
   /** Reads the access record at QUORUM. */
-  readonly read: () => Promise<NodeAnswer>;
+  readonly read: () => Promise<NodeResponse>;
   /** The bytes that were last passed to `save`, if the data folder still has them. */
   readonly saved: Uint8Array | undefined;
   /** Resolves when the bytes are synced to the data folder. */
@@ -47,7 +47,7 @@ export async function openAccessWatch(
   replica: LocalReplica,
   revocations: Revocations,
   { clock, timers, log }: SystemPorts,
-  read: (key: Uint8Array, deadlineMs: number) => Promise<NodeAnswer>,
+  read: (key: Uint8Array, deadlineMs: number) => Promise<NodeResponse>,
 ): Promise<AccessWatch> {
   return new AccessWatch({
     read: () => read(ACCESS_KEY, clock.monotonicMs() + READ_TIMEOUT_MS),
@@ -61,7 +61,7 @@ export async function openAccessWatch(
 }
 
 /** The JSON that is stored in the data folder's `access` metadata entry. */
-interface Saved {
+interface SavedAccess {
   /** The incarnation in which the node read the record, in hexadecimal. */
   readonly readIn: string;
   readonly version: string;
@@ -73,7 +73,7 @@ interface Saved {
  * newer than `record`. Otherwise returns `record`. Record repair uses this because losing the
  * access record would readmit revoked identities.
  */
-export async function orSavedAccess(
+export async function preferSavedAccessRecord(
   replica: LocalReplica,
   key: Uint8Array,
   record: Uint8Array | undefined,
@@ -81,8 +81,8 @@ export async function orSavedAccess(
   if (Buffer.compare(key, ACCESS_KEY) !== 0) return record;
   const bytes = await replica.loadMeta(SAVED_ACCESS_KEY);
   if (bytes === undefined) return record;
-  const saved = JSON.parse(Buffer.from(bytes).toString()) as Saved;
-  if (saved.version <= (record ? formatVersion(changedOf(record)) : '')) return record;
+  const saved = JSON.parse(Buffer.from(bytes).toString()) as SavedAccess;
+  if (saved.version <= (record ? formatVersion(changedVersionOf(record)) : '')) return record;
   const version = parseVersion(saved.version);
   return (
     version && encodeRecord(key, { version, tombstone: false, value: Buffer.from(saved.record) })
@@ -99,15 +99,15 @@ export async function orSavedAccess(
 export class AccessWatch extends Loop<AccessWatchOptions> {
   protected readonly name = 'reading the access record';
   #record = EMPTY_ACCESS;
-  #roles = rolesOf(EMPTY_ACCESS.roles);
+  #roles = buildRoles(EMPTY_ACCESS.roles);
   /** The version of the enforced record, or '' if there is none. Versions sort as strings. */
   version = '';
   /** The incarnation in which the record was last read successfully. */
-  #readIn: Uint8Array | undefined;
+  #readInIncarnation: Uint8Array | undefined;
   #lastReadFailed = true;
   /** The last version that was found invalid, so that it is logged only once. */
   #invalidVersion = '';
-  #saved: Saved | undefined;
+  #saved: SavedAccess | undefined;
   #saving: Promise<void> | undefined;
 
   constructor(options: AccessWatchOptions) {
@@ -120,7 +120,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
    * object.
    */
   get roles(): Roles | undefined {
-    return this.#readIn === this.options.replica.incarnation ? this.#roles : undefined;
+    return this.#readInIncarnation === this.options.replica.incarnation ? this.#roles : undefined;
   }
 
   /** The version that would be enforced after a crash. */
@@ -129,7 +129,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   }
 
   protected pauseMs(): number {
-    return this.#lastReadFailed ? READ_AGAIN_MS : READ_EVERY_MS;
+    return this.#lastReadFailed ? RETRY_INTERVAL_MS : POLL_INTERVAL_MS;
   }
 
   override async stop(): Promise<void> {
@@ -138,12 +138,12 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   }
 
   #restore(bytes: Uint8Array): void {
-    const saved = JSON.parse(Buffer.from(bytes).toString()) as Saved;
+    const saved = JSON.parse(Buffer.from(bytes).toString()) as SavedAccess;
     const record = decodeAccessIfValid(Buffer.from(saved.record));
     if (record === undefined) return;
     const { incarnation } = this.options.replica;
     this.#saved = saved;
-    if (saved.readIn === hexOf(incarnation)) this.#readIn = incarnation;
+    if (saved.readIn === toHex(incarnation)) this.#readInIncarnation = incarnation;
     this.#enforce(record, saved.version);
   }
 
@@ -152,16 +152,16 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
     const { code, record } = await untilAborted(this.options.read(), signal);
     this.#lastReadFailed = code !== undefined;
     if (code === undefined) {
-      if (record !== undefined) this.#consider(record);
-      this.#readIn = incarnation;
+      if (record !== undefined) this.#enforceIfNewer(record);
+      this.#readInIncarnation = incarnation;
     }
     // The save is not awaited, because a hung or full disk must not delay the next revocation.
     this.#saving ??= this.#save().finally(() => (this.#saving = undefined));
   }
 
-  #consider(stored: Uint8Array): void {
+  #enforceIfNewer(stored: Uint8Array): void {
     const { log } = this.options;
-    const version = formatVersion(changedOf(stored));
+    const version = formatVersion(changedVersionOf(stored));
     if (version <= this.version || version === this.#invalidVersion) return;
     const fields = decodeRecord(stored);
     const record = fields && decodeAccessIfValid(fields.value);
@@ -180,13 +180,13 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   #enforce(record: AccessRecord, version: string): void {
     this.#record = record;
     this.version = version;
-    this.#roles = rolesOf(record.roles, this.#roles);
+    this.#roles = buildRoles(record.roles, this.#roles);
     this.options.revocations.replace(record.revoked);
   }
 
   async #save(): Promise<void> {
-    if (this.#readIn === undefined) return;
-    const readIn = hexOf(this.#readIn);
+    if (this.#readInIncarnation === undefined) return;
+    const readIn = toHex(this.#readInIncarnation);
     const version = this.version;
     if (this.#saved?.readIn === readIn && this.#saved.version === version) return;
     const saved = { readIn, version, record: Buffer.from(encodeAccess(this.#record)).toString() };

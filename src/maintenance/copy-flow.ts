@@ -9,14 +9,14 @@ import type { ErrorCode } from '../core/errors.js';
 import type { Clock } from '../io/ports/clock.js';
 import {
   isReplicaFailure,
-  type ApplyAnswer,
+  type ApplyResponse,
   type ApplyCall,
   type Peer,
-  type ReadAnswer,
+  type ReadResponse,
   type ReadCall,
   type ReplicaFailure,
 } from '../io/messages/peer.js';
-import type { Pace } from './pace.js';
+import type { Pacer } from './pace.js';
 
 const MIN_WINDOW = 16;
 /**
@@ -24,7 +24,7 @@ const MIN_WINDOW = 16;
  * is read. Reads from a peer may exceed it if that many of the largest record so far would fit in
  * memory.
  */
-const MAX_READING = 128;
+const MAX_CONCURRENT_READS = 128;
 /**
  * Approximate limits on the bytes in flight, for a nearby peer and at any latency. A single record
  * may be larger.
@@ -34,7 +34,7 @@ const MAX_DISTANT_BYTES = 8 * 1024 * 1024;
 /**
  * The estimated record size decays by this factor with each record, unless that record is larger.
  */
-const FORGETTING = 0.98;
+const SIZE_ESTIMATE_DECAY = 0.98;
 /**
  * The longest that a copy may queue before the window shrinks, since requests wait behind copies.
  * Two round trips do not count as queueing: one is network latency, and a lost packet costs
@@ -43,11 +43,11 @@ const FORGETTING = 0.98;
 const MAX_QUEUED_MS = 100;
 const TIMEOUT_MS = 5_000;
 /** Errors that concern a single record, and do not mean that the receiver is overloaded. */
-const OF_THE_KEY: ReadonlySet<ErrorCode> = new Set<ErrorCode>(['REFUSED', 'RECORD_CORRUPT']);
+const PER_RECORD_ERRORS: ReadonlySet<ErrorCode> = new Set<ErrorCode>(['REFUSED', 'RECORD_CORRUPT']);
 
 /** A key to copy from one replica to another. `context` is for the caller's own use. */
 export interface KeyToCopy<T> {
-  readonly of: T;
+  readonly context: T;
   readonly key: Uint8Array;
   readonly keyHash: number;
   readonly from: Peer;
@@ -58,11 +58,11 @@ export interface KeyToCopy<T> {
  * `taken` means that the receiver has the record or a newer one on disk. `absent` means that the
  * source has no record.
  */
-export type CopyEnd = 'taken' | 'absent' | ReplicaFailure;
+export type CopyResult = 'taken' | 'absent' | ReplicaFailure;
 
 export interface CopyFlowOptions<T> {
   readonly clock: Clock;
-  readonly pace: Pace;
+  readonly pace: Pacer;
   /** This node's own replica. */
   readonly self: Peer;
   readonly placementVersion: () => number;
@@ -75,7 +75,7 @@ export interface CopyFlowOptions<T> {
   /** The next key to copy; undefined if there is none now. */
   readonly next: () => KeyToCopy<T> | undefined;
   /** Called once for each key from `next`, unless the flow is stopped first. */
-  readonly onEnd: (copy: Copy<T>, end: CopyEnd) => void;
+  readonly onEnd: (copy: RecordCopy<T>, end: CopyResult) => void;
 }
 
 /**
@@ -90,11 +90,11 @@ export class CopyFlow<T> {
   readonly #window: AimdWindow;
   #reading = 0;
   /** The number of reads in flight that go to the local replica. */
-  #readingHere = 0;
+  #readingLocally = 0;
   #sending = 0;
   #sendingBytes = 0;
   /** Estimated upper bound on the size of recent records; 0 until one was read. */
-  #recordBytes = 0;
+  #estimatedRecordBytes = 0;
   #largestBytes = 0;
   #isPaused = false;
   #isStopped = false;
@@ -104,23 +104,23 @@ export class CopyFlow<T> {
   }
 
   get isIdle(): boolean {
-    return this.#underWay === 0 && !this.#isPaused;
+    return this.#inFlight === 0 && !this.#isPaused;
   }
 
   /** Discards what was learned about the receiver's speed. Call it when the receiver reconnects. */
   reset(): void {
     this.#window.reset();
-    this.options.pace.forgetDistance();
+    this.options.pace.resetRoundTrip();
   }
 
   /** Starts as many copies as allowed. Call it whenever there may be more to copy. */
   pump(): void {
-    while (this.#mayBegin()) {
+    while (this.#mayStartCopy()) {
       const next = this.options.next();
       if (next === undefined) return;
       this.#reading += 1;
-      if (next.from === this.options.self) this.#readingHere += 1;
-      new Copy(this, next, this.options.clock.monotonicMs()).read();
+      if (next.from === this.options.self) this.#readingLocally += 1;
+      new RecordCopy(this, next, this.options.clock.monotonicMs()).read();
     }
   }
 
@@ -146,63 +146,68 @@ export class CopyFlow<T> {
   }
 
   /** Called by {@link RecordCopy} when its read completes. */
-  onRead(copy: Copy<T>, answer: ReadAnswer): void {
+  onRead(copy: RecordCopy<T>, response: ReadResponse): void {
     this.#reading -= 1;
-    if (copy.from === this.options.self) this.#readingHere -= 1;
+    if (copy.from === this.options.self) this.#readingLocally -= 1;
     if (this.#isStopped) return;
-    if (answer.kind === 'found' && answer.record !== undefined) {
-      const bytes = answer.record.length;
-      this.#recordBytes = Math.max(bytes, this.#recordBytes * FORGETTING);
+    if (response.kind === 'found' && response.record !== undefined) {
+      const bytes = response.record.length;
+      this.#estimatedRecordBytes = Math.max(
+        bytes,
+        this.#estimatedRecordBytes * SIZE_ESTIMATE_DECAY,
+      );
       this.#largestBytes = Math.max(bytes, this.#largestBytes);
       this.#sending += 1;
       this.#sendingBytes += bytes;
-      copy.send(answer.record, answer.horizon ?? NO_HORIZON, this.options.clock.monotonicMs());
+      copy.send(response.record, response.horizon ?? NO_HORIZON, this.options.clock.monotonicMs());
     } else {
-      this.options.onEnd(copy, isReplicaFailure(answer) ? answer : 'absent');
+      this.options.onEnd(copy, isReplicaFailure(response) ? response : 'absent');
     }
     this.pump();
   }
 
   /** Called by {@link RecordCopy} when the receiver responds. */
-  onApplied(copy: Copy<T>, answer: ApplyAnswer): void {
+  onApplied(copy: RecordCopy<T>, response: ApplyResponse): void {
     this.#sending -= 1;
     this.#sendingBytes -= copy.record.length;
     const { clock, pace } = this.options;
     const nowMs = clock.monotonicMs();
-    if (!isReplicaFailure(answer)) pace.answered(copy.begunAtMs, copy.again.to.roundTripMs);
-    const isQueued = nowMs - copy.begunAtMs - 2 * pace.roundTripMs > MAX_QUEUED_MS;
-    const isTrouble = isReplicaFailure(answer) && !OF_THE_KEY.has(answer.code);
-    if (isQueued || isTrouble) this.#window.cut(copy.begunAtMs, nowMs);
-    else this.#window.grow(1 / pace.widening);
-    this.options.onEnd(copy, isReplicaFailure(answer) ? answer : 'taken');
+    if (!isReplicaFailure(response))
+      pace.recordResponse(copy.startedAtMs, copy.request.to.roundTripMs);
+    const isQueued = nowMs - copy.startedAtMs - 2 * pace.roundTripMs > MAX_QUEUED_MS;
+    const isReceiverProblem = isReplicaFailure(response) && !PER_RECORD_ERRORS.has(response.code);
+    if (isQueued || isReceiverProblem) this.#window.shrink(copy.startedAtMs, nowMs);
+    else this.#window.grow(1 / pace.latencyScale);
+    this.options.onEnd(copy, isReplicaFailure(response) ? response : 'taken');
     this.pump();
   }
 
-  get #underWay(): number {
+  get #inFlight(): number {
     return this.#reading + this.#sending;
   }
 
   /** Returns whether the limits allow another copy. Starts a throttling pause if one is due. */
-  #mayBegin(): boolean {
-    if (this.#isStopped || this.#isPaused || this.#readingHere >= MAX_READING) return false;
-    if (this.#reading >= Math.max(MAX_READING, MAX_DISTANT_BYTES / this.#largestBytes))
+  #mayStartCopy(): boolean {
+    if (this.#isStopped || this.#isPaused || this.#readingLocally >= MAX_CONCURRENT_READS)
+      return false;
+    if (this.#reading >= Math.max(MAX_CONCURRENT_READS, MAX_DISTANT_BYTES / this.#largestBytes))
       return false;
     const { pace, busyWindow } = this.options;
-    const widening = this.#recordBytes === 0 ? 1 : pace.widening;
+    const latencyScale = this.#estimatedRecordBytes === 0 ? 1 : pace.latencyScale;
     const window = pace.busy ? Math.min(busyWindow, this.#window.size) : this.#window.size;
-    if (this.#underWay >= window * widening) return false;
-    const bytes = this.#sendingBytes + (this.#reading + 1) * this.#recordBytes;
-    if (bytes > Math.min(MAX_BYTES * widening, MAX_DISTANT_BYTES) && this.#underWay > 0)
+    if (this.#inFlight >= window * latencyScale) return false;
+    const bytes = this.#sendingBytes + (this.#reading + 1) * this.#estimatedRecordBytes;
+    if (bytes > Math.min(MAX_BYTES * latencyScale, MAX_DISTANT_BYTES) && this.#inFlight > 0)
       return false;
-    const rest = pace.rest();
-    if (rest !== undefined) void this.pause(rest);
-    return rest === undefined;
+    const throttlePause = pace.pauseIfDue();
+    if (throttlePause !== undefined) void this.pause(throttlePause);
+    return throttlePause === undefined;
   }
 }
 
 /** One key being copied. It is both the call that reads the record and the one that stores it. */
-export class Copy<T> implements ReadCall, ApplyCall {
-  readonly of: T;
+export class RecordCopy<T> implements ReadCall, ApplyCall {
+  readonly context: T;
   readonly key: Uint8Array;
   readonly keyHash: number;
   readonly source = 'copy';
@@ -216,44 +221,44 @@ export class Copy<T> implements ReadCall, ApplyCall {
   constructor(
     private readonly flow: CopyFlow<T>,
     /** The original request. Return it from `next` to retry the copy. */
-    readonly again: KeyToCopy<T>,
-    readonly begunAtMs: number,
+    readonly request: KeyToCopy<T>,
+    readonly startedAtMs: number,
   ) {
-    this.deadlineMs = begunAtMs + TIMEOUT_MS;
-    this.of = again.of;
-    this.key = again.key;
-    this.keyHash = again.keyHash;
+    this.deadlineMs = startedAtMs + TIMEOUT_MS;
+    this.context = request.context;
+    this.key = request.key;
+    this.keyHash = request.keyHash;
     this.placementVersion = flow.placementVersion;
   }
 
   get from(): Peer {
-    return this.again.from;
+    return this.request.from;
   }
 
   /**
    * The replica that responded last: the source until a record has been read, and then the
    * receiver.
    */
-  get answeredBy(): Peer {
-    return this.record.length === 0 ? this.again.from : this.again.to;
+  get lastResponder(): Peer {
+    return this.record.length === 0 ? this.request.from : this.request.to;
   }
 
   read(): void {
-    this.again.from.read(this, 0, 'record');
+    this.request.from.read(this, 0, 'record');
   }
 
   send(record: Uint8Array, horizon: Uint8Array, nowMs: number): void {
     this.record = record;
     this.horizon = horizon;
     this.deadlineMs = nowMs + TIMEOUT_MS;
-    this.again.to.apply(this, 0);
+    this.request.to.apply(this, 0);
   }
 
-  onRead(_slot: number, answer: ReadAnswer): void {
-    this.flow.onRead(this, answer);
+  onRead(_slot: number, response: ReadResponse): void {
+    this.flow.onRead(this, response);
   }
 
-  onApplied(_slot: number, answer: ApplyAnswer): void {
-    this.flow.onApplied(this, answer);
+  onApplied(_slot: number, response: ApplyResponse): void {
+    this.flow.onApplied(this, response);
   }
 }

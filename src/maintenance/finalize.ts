@@ -3,29 +3,29 @@
 // a new feature, and automatically in a new cluster.
 
 import {
-  formatFeaturesOf,
+  filterFormatFeatures,
   mayFinalizeWithout,
-  missingFrom,
-  pendingOf,
-  type Finalized,
+  listMissing,
+  listPendingFeatures,
+  type FinalizedFeatures,
 } from '../core/cluster/features.js';
 import { invalidArgument, KvError, type KvErrorDetails } from '../core/errors.js';
-import { refusedChange } from '../core/members/member-change.js';
+import { createRefusedChangeError } from '../core/members/member-change.js';
 import { isReplicaFailure, type Peer } from '../io/messages/peer.js';
-import type { RpcReply } from '../io/messages/peer-rpcs.js';
+import type { RpcResponse } from '../io/messages/peer-rpcs.js';
 import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
 import { NOT_FINALIZED } from '../replica/store/folder-format.js';
 import { untilAborted, Task } from './loop.js';
-import type { Parts } from './node-parts.js';
+import type { PickDeps } from './maintenance-deps.js';
 
 const NEW_CLUSTER_TIMEOUT_MS = 5_000;
 /** A new cluster retries after this long, or as soon as a member connects. */
-const PAUSE_MS = 250;
+const RETRY_PAUSE_MS = 250;
 /**
  * How long a new cluster that is serving waits for members that have never started, or for its
  * first member to finalize.
  */
-const MISSING_MS = 5_000;
+const MISSING_MEMBER_WAIT_MS = 5_000;
 
 /** The features to finalize, and what the operator is told if that fails. */
 interface Goal {
@@ -34,20 +34,20 @@ interface Goal {
   readonly adviceIfPartlyDone: string;
 }
 
-const FOR_UPGRADE = {
+const UPGRADE_ADVICE = {
   adviceIfUnchanged:
     'Wait until `kvctl cluster status` shows that all members serve. If one is gone for good, name it with --dead.',
   adviceIfPartlyDone:
     'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.',
 };
-const FOR_MEMBER_CHANGE = {
+const MEMBER_CHANGE_ADVICE = {
   adviceIfUnchanged:
     'Every member must confirm that its release supports this change. Wait until all members serve, or name those that are down with --absent.',
   adviceIfPartlyDone:
     'The change has not begun, but some nodes may no longer be able to go back to an earlier release. Repeat the command when all members serve.',
 };
 
-interface FinalizerOptions extends Parts<'replica' | 'placement' | 'clock' | 'timers' | 'log'> {
+interface FinalizerOptions extends PickDeps<'replica' | 'placement' | 'clock' | 'timers' | 'log'> {
   readonly others: () => readonly IntroducedPeer[];
 }
 
@@ -68,8 +68,8 @@ interface FinalizerOptions extends Parts<'replica' | 'placement' | 'clock' | 'ti
  */
 export class Finalizer extends Task<FinalizerOptions> {
   readonly #upgrade: Goal = {
-    features: formatFeaturesOf(this.options.replica.features.knows),
-    ...FOR_UPGRADE,
+    features: filterFormatFeatures(this.options.replica.features.knows),
+    ...UPGRADE_ADVICE,
   };
   #hasEnded = false;
   /** Why the last attempt to finalize a new cluster has failed. */
@@ -79,7 +79,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     return untilAborted(this.#finalizeIfNew(), this.signal).finally(() => (this.#hasEnded = true));
   }
 
-  protected failed(err: unknown): void {
+  protected onFailure(err: unknown): void {
     const message = 'the new cluster was not finalized; run `kvctl cluster finalize`';
     this.options.log.error({ event: 'cluster.not-finalized', err }, message);
   }
@@ -90,12 +90,15 @@ export class Finalizer extends Task<FinalizerOptions> {
    */
   async finalize(dead: readonly string[], deadlineMs: number): Promise<string[]> {
     if (this.options.replica.list.layout.isChanging)
-      throw refusedChange('a member change is in progress', 'See `kvctl cluster changes`.');
-    const members = this.#membersWithout(dead);
-    const replies = await this.#check(this.#upgrade, members, deadlineMs);
-    await this.#write(this.#upgrade, members, deadlineMs);
+      throw createRefusedChangeError(
+        'a member change is in progress',
+        'See `kvctl cluster changes`.',
+      );
+    const members = this.#selectMembersExcept(dead);
+    const responses = await this.#checkSupport(this.#upgrade, members, deadlineMs);
+    await this.#persistFeatures(this.#upgrade, members, deadlineMs);
     return this.#upgrade.features.filter((name) =>
-      replies.some(({ features }) => !features.final.includes(name)),
+      responses.some(({ features }) => !features.final.includes(name)),
     );
   }
 
@@ -109,10 +112,10 @@ export class Finalizer extends Task<FinalizerOptions> {
     deadlineMs: number,
     dryRun: boolean,
   ): Promise<void> {
-    const goal = { features, ...FOR_MEMBER_CHANGE };
-    const members = this.#membersWithout(absent);
-    await this.#check(goal, members, deadlineMs);
-    if (!dryRun) await this.#write(goal, members, deadlineMs);
+    const goal = { features, ...MEMBER_CHANGE_ADVICE };
+    const members = this.#selectMembersExcept(absent);
+    await this.#checkSupport(goal, members, deadlineMs);
+    if (!dryRun) await this.#persistFeatures(goal, members, deadlineMs);
   }
 
   /**
@@ -122,9 +125,9 @@ export class Finalizer extends Task<FinalizerOptions> {
   whyNotReady(): string | undefined {
     if (this.#hasEnded || !this.#isNewAndPending()) return undefined;
     const missing = this.#missingIds();
-    const neverMet = missing.filter((id) => !this.options.replica.features.knownBy(id));
+    const neverSeen = missing.filter((id) => !this.options.replica.features.knownBy(id));
     // With one replica, nodes serve alone, and the next may be started only when this one is ready.
-    if (!this.#mayLeaveOut(neverMet)) return undefined;
+    if (!this.#mayLeaveOut(neverSeen)) return undefined;
     const enabling = 'the new cluster is enabling its features';
     if (missing.length === 0)
       return this.#lastFailure === undefined ? enabling : `${enabling}, but ${this.#lastFailure}`;
@@ -139,7 +142,7 @@ export class Finalizer extends Task<FinalizerOptions> {
 
   #isNewAndPending(): boolean {
     const { features } = this.options.replica;
-    return features.isNew && pendingOf(features.own).length > 0;
+    return features.isNew && listPendingFeatures(features.own).length > 0;
   }
 
   #missingIds(): string[] {
@@ -170,18 +173,19 @@ export class Finalizer extends Task<FinalizerOptions> {
     if (list.layout.list.version !== 1 || !list.layout.has(nodeId)) return;
     let waitingSinceMs = clock.monotonicMs();
     while (!this.signal.aborted && this.#isNewAndPending()) {
-      await this.wake.wait(PAUSE_MS);
+      await this.wake.wait(RETRY_PAUSE_MS);
       const missing = this.#missingIds();
       if (!this.#mayLeaveOut(missing)) waitingSinceMs = clock.monotonicMs();
       const isFirst = placement().members.find(({ id }) => !missing.includes(id))?.id === nodeId;
-      const waitMs = (missing.length > 0 ? MISSING_MS : 0) + (isFirst ? 0 : MISSING_MS);
+      const waitMs =
+        (missing.length > 0 ? MISSING_MEMBER_WAIT_MS : 0) + (isFirst ? 0 : MISSING_MEMBER_WAIT_MS);
       if (clock.monotonicMs() - waitingSinceMs < waitMs) continue;
       const members = [replica, ...others()].filter(({ connected }) => connected);
       try {
         const deadlineMs = clock.monotonicMs() + NEW_CLUSTER_TIMEOUT_MS;
-        const replies = await this.#check(this.#upgrade, members, deadlineMs);
-        if (replies.every(({ isNew }) => isNew))
-          await this.#write(this.#upgrade, members, deadlineMs);
+        const responses = await this.#checkSupport(this.#upgrade, members, deadlineMs);
+        if (responses.every(({ isNew }) => isNew))
+          await this.#persistFeatures(this.#upgrade, members, deadlineMs);
         return;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
@@ -191,7 +195,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     }
   }
 
-  #membersWithout(dead: readonly string[]): Peer[] {
+  #selectMembersExcept(dead: readonly string[]): Peer[] {
     const { replica, others, placement } = this.options;
     for (const id of dead) {
       const peer = others().find(({ nodeId }) => nodeId === id);
@@ -215,29 +219,31 @@ export class Finalizer extends Task<FinalizerOptions> {
   }
 
   /** Runs step 1. Rejects unless every member supports the goal's features. */
-  async #check(
+  async #checkSupport(
     goal: Goal,
     members: readonly Peer[],
     deadlineMs: number,
-  ): Promise<RpcReply<'finalize'>[]> {
+  ): Promise<RpcResponse<'finalize'>[]> {
     const { features } = this.options.replica;
     // Release 0.1.0 cannot respond to this request, but its handshake has listed its features.
     const connected = members.filter((member) => member.connected);
-    this.#requireKnown(goal, connected, ({ nodeId }) => features.knownBy(nodeId));
-    const replies = await this.#askAll(members, NOT_FINALIZED, deadlineMs, {
+    this.#requireSupport(goal, connected, ({ nodeId }) => features.knownBy(nodeId));
+    const responses = await this.#callAll(members, NOT_FINALIZED, deadlineMs, {
       advice: goal.adviceIfUnchanged,
     });
-    this.#requireKnown(goal, members, (_, at) => replies[at]?.features.knows);
-    return replies;
+    this.#requireSupport(goal, members, (_, index) => responses[index]?.features.knows);
+    return responses;
   }
 
-  #requireKnown(
+  #requireSupport(
     goal: Goal,
     members: readonly Peer[],
-    knownBy: (member: Peer, at: number) => readonly string[] | undefined,
+    knownBy: (member: Peer, index: number) => readonly string[] | undefined,
   ): void {
     const old = members
-      .filter((member, at) => missingFrom(knownBy(member, at) ?? [], goal.features).length > 0)
+      .filter(
+        (member, index) => listMissing(knownBy(member, index) ?? [], goal.features).length > 0,
+      )
       .map(({ nodeId }) => nodeId);
     if (old.length === 0) return;
     throw new KvError('NOT_SUPPORTED', `an earlier release still runs on ${old.join(', ')}`, {
@@ -246,30 +252,30 @@ export class Finalizer extends Task<FinalizerOptions> {
   }
 
   /** Runs steps 2 and 3. */
-  async #write(goal: Goal, members: readonly Peer[], deadlineMs: number): Promise<void> {
+  async #persistFeatures(goal: Goal, members: readonly Peer[], deadlineMs: number): Promise<void> {
     const needs = goal.features;
     const partlyDone: KvErrorDetails = { outcome: 'unknown', advice: goal.adviceIfPartlyDone };
-    await this.#askAll(members, { needs, final: [] }, deadlineMs, partlyDone);
-    await this.#askAll(members, { needs, final: needs }, deadlineMs, partlyDone);
+    await this.#callAll(members, { needs, final: [] }, deadlineMs, partlyDone);
+    await this.#callAll(members, { needs, final: needs }, deadlineMs, partlyDone);
     this.options.log.info(
       { event: 'cluster.finalized', features: needs },
       'the cluster is finalized',
     );
   }
 
-  async #askAll(
+  async #callAll(
     members: readonly Peer[],
-    step: Finalized,
+    step: FinalizedFeatures,
     deadlineMs: number,
     ifFailed: KvErrorDetails,
-  ): Promise<RpcReply<'finalize'>[]> {
-    const answers = await Promise.all(
-      members.map((member) => member.ask('finalize', step, deadlineMs)),
+  ): Promise<RpcResponse<'finalize'>[]> {
+    const responses = await Promise.all(
+      members.map((member) => member.callRpc('finalize', step, deadlineMs)),
     );
-    const failures = answers.flatMap((answer, at) =>
-      isReplicaFailure(answer) ? [`${members[at]?.nodeId} (${answer.message})`] : [],
+    const failures = responses.flatMap((response, index) =>
+      isReplicaFailure(response) ? [`${members[index]?.nodeId} (${response.message})`] : [],
     );
-    if (failures.length === 0) return answers.filter((answer) => answer.kind === 'reply');
+    if (failures.length === 0) return responses.filter((response) => response.kind === 'reply');
     throw new KvError('UNAVAILABLE', `cannot finalize without ${failures.join(', ')}`, ifFailed);
   }
 }

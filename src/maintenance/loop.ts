@@ -4,11 +4,11 @@
 import { allowManyListeners } from '../io/abort-listeners.js';
 import type { CancelTimer } from '../io/ports/timers.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
-import { Signal } from './signal.js';
+import { WakeSignal } from './wake-signal.js';
 import type { Random } from '../io/ports/random.js';
 
 /** A component of a node that works in the background. It does nothing until it is started. */
-export interface BackgroundPart {
+export interface BackgroundComponent {
   start(): void;
   /** Cancels any waits. Resolves when the component no longer uses the replica. */
   stop(): Promise<void>;
@@ -20,7 +20,7 @@ type Ports = Pick<SystemPorts, 'timers' | 'log'>;
  * Runs `work` repeatedly, with a pause before each run. Runs never overlap, and a failure does not
  * stop the loop.
  */
-export abstract class Loop<Options extends Ports> implements BackgroundPart {
+export abstract class Loop<Options extends Ports> implements BackgroundComponent {
   /** The name of the work, used as the subject of a log message, as in "the scrub failed". */
   protected abstract readonly name: string;
   readonly #abort = new AbortController();
@@ -28,7 +28,7 @@ export abstract class Loop<Options extends Ports> implements BackgroundPart {
   #cancelPause: CancelTimer | undefined;
   #working: Promise<void> = Promise.resolve();
   /** Why the last run failed, if it did. A repeated failure is logged only once. */
-  #problem: string | undefined;
+  #lastError: string | undefined;
 
   constructor(protected readonly options: Options) {}
 
@@ -71,13 +71,13 @@ export abstract class Loop<Options extends Ports> implements BackgroundPart {
     const { signal } = this.#abort;
     try {
       await this.work(signal);
-      this.#problem = undefined;
+      this.#lastError = undefined;
     } catch (error) {
       const problem = String(error);
-      if (!signal.aborted && problem !== this.#problem) {
+      if (!signal.aborted && problem !== this.#lastError) {
         log.warn({ event: 'task.failed', err: error }, `${this.name} failed, and is tried again`);
       }
-      this.#problem = problem;
+      this.#lastError = problem;
     }
     if (!signal.aborted) this.start();
   }
@@ -87,25 +87,25 @@ export abstract class Loop<Options extends Ports> implements BackgroundPart {
  * Background work that runs once, from the node's start until it is done. It can sleep on `wake`
  * until {@link changed} is called.
  */
-export abstract class Task<Options extends Ports> implements BackgroundPart {
+export abstract class Task<Options extends Ports> implements BackgroundComponent {
   readonly #abort = new AbortController();
   /** Aborted when the task stops. */
   protected readonly signal: AbortSignal = this.#abort.signal;
-  protected readonly wake: Signal;
+  protected readonly wake: WakeSignal;
   #running: Promise<void> = Promise.resolve();
 
   constructor(protected readonly options: Options) {
-    this.wake = new Signal(options.timers);
+    this.wake = new WakeSignal(options.timers);
   }
 
   protected abstract run(): Promise<void>;
 
   /** Called if `run` rejects for any reason other than a stop. The task is not restarted. */
-  protected abstract failed(error: unknown): void;
+  protected abstract onFailure(error: unknown): void;
 
   start(): void {
     this.#running = this.run().catch((error: unknown) => {
-      if (!this.signal.aborted) this.failed(error);
+      if (!this.signal.aborted) this.onFailure(error);
     });
   }
 
@@ -125,14 +125,14 @@ export abstract class Task<Options extends Ports> implements BackgroundPart {
  * Waits for a promise, but rejects as soon as the signal is aborted. Use it for responses from
  * other nodes, which may otherwise take until their deadline.
  */
-export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal): Promise<T> {
+export function untilAborted<T>(response: Promise<T>, signal: AbortSignal): Promise<T> {
   // A task may wait for many peers at once.
   allowManyListeners(signal);
   return new Promise((resolve, reject) => {
     const onAbort = (): void => reject(signal.reason as Error);
     if (signal.aborted) onAbort();
     else signal.addEventListener('abort', onAbort);
-    answer.then(resolve, reject).finally(() => signal.removeEventListener('abort', onAbort));
+    response.then(resolve, reject).finally(() => signal.removeEventListener('abort', onAbort));
   });
 }
 
@@ -140,20 +140,20 @@ export function untilAborted<T>(answer: Promise<T>, signal: AbortSignal): Promis
  * Calls `act` for each item, with at most `concurrency` calls in flight. Resolves when all have
  * finished.
  */
-export async function forEachAtOnce<T>(
+export async function forEachConcurrently<T>(
   items: readonly T[],
-  atOnce: number,
+  concurrency: number,
   act: (item: T) => Promise<void>,
 ): Promise<void> {
   let next = 0;
   const work = async (): Promise<void> => {
     while (next < items.length) await act(items[next++] as T);
   };
-  await Promise.all(Array.from({ length: Math.min(atOnce, items.length) }, work));
+  await Promise.all(Array.from({ length: Math.min(concurrency, items.length) }, work));
 }
 
 /** Varies an interval by up to a tenth, so that nodes do not act at the same time. */
-export function jittered(intervalMs: number, random: Random): number {
+export function addJitter(intervalMs: number, random: Random): number {
   return intervalMs * (1 + 0.1 * (2 * random.fraction() - 1));
 }
 
@@ -161,6 +161,6 @@ export function jittered(intervalMs: number, random: Random): number {
  * The human-readable reason why a step cannot complete yet. A step that succeeds returns undefined
  * instead.
  */
-export interface Obstacle {
+export interface BlockedReason {
   readonly blocked: string;
 }

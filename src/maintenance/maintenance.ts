@@ -1,21 +1,21 @@
 import { hasPartition } from '../core/cluster/partition-set.js';
 import type { Peer } from '../io/messages/peer.js';
 import { AntiEntropy } from './anti-entropy/anti-entropy.js';
-import { CatchUp } from './anti-entropy/catch-up.js';
-import { ExchangeTurns } from './anti-entropy/exchange-turns.js';
-import { watchForeground } from './foreground.js';
+import { HintCatchUpTracker } from './anti-entropy/hint-catch-up-tracker.js';
+import { ExchangeQueue } from './anti-entropy/exchange-queue.js';
+import { createBusyCheck } from './busy-check.js';
 import { HintDelivery } from './hints/hint-delivery.js';
-import type { AllParts } from './node-parts.js';
+import type { OmitDeps } from './maintenance-deps.js';
 import type { ExpiryPassOptions } from './tombstones/expiry-pass.js';
 import { HorizonRounds } from './tombstones/horizon-round.js';
-import type { BackgroundPart } from './loop.js';
-import { Reclaim } from './tombstones/reclaim.js';
+import type { BackgroundComponent } from './loop.js';
+import { SpaceReclaimer } from './tombstones/space-reclaimer.js';
 import { RecordRepair, type RecordRepairOptions } from './record-repair.js';
 import { Scrub } from './scrub.js';
 import { SettleRounds, type SettleRoundsOptions } from './settle-rounds.js';
 import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/verify.js';
 
-export interface MaintenanceOptions extends AllParts<'busy'>, ExpiryPassOptions {
+export interface MaintenanceOptions extends OmitDeps<'busy'>, ExpiryPassOptions {
   /** The other members. It returns a new array whenever the member list changes. */
   readonly others: () => readonly Peer[];
   readonly mayRepair: NonNullable<RecordRepairOptions['mayRepair']>;
@@ -24,7 +24,7 @@ export interface MaintenanceOptions extends AllParts<'busy'>, ExpiryPassOptions 
    * The number of requests that this node is coordinating now, and the number that it has started
    * so far.
    */
-  readonly requests: { readonly underWay: () => number; readonly begun: () => number };
+  readonly requests: { readonly inFlight: () => number; readonly started: () => number };
 }
 
 /**
@@ -32,27 +32,33 @@ export interface MaintenanceOptions extends AllParts<'busy'>, ExpiryPassOptions 
  * healthy: hinted handoff, anti-entropy, tombstone GC, repair of damaged records, completion of
  * abandoned Paxos rounds, the scrub and compaction. Each node has one instance.
  */
-export class Maintenance implements BackgroundPart {
+export class Maintenance implements BackgroundComponent {
   readonly antiEntropy: AntiEntropy;
   readonly recordRepair: RecordRepair;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
-  readonly #catchUp: CatchUp;
-  readonly #turns: ExchangeTurns;
+  readonly #catchUp: HintCatchUpTracker;
+  readonly #exchangeQueue: ExchangeQueue;
   readonly #hints: HintDelivery;
-  readonly #parts: readonly BackgroundPart[];
+  readonly #components: readonly BackgroundComponent[];
 
   constructor(private readonly options: MaintenanceOptions) {
-    const { replica, others, sharedWith, placement, requests, tempo, clock, timers } = options;
+    const { replica, others, sharedWith, placement, requests, timing, clock, timers } = options;
     const placementVersion = (): number => placement().version;
-    const begun = (): number => requests.begun() + replica.writesTaken;
-    const busy = (this.busy = watchForeground(clock, requests.underWay, begun));
-    this.#catchUp = new CatchUp(clock, (id) => replica.hints.hintedTo(id));
-    const isCatchingUp = (id: string): boolean => this.#catchUp.isUnderWay(id);
-    replica.compared.isCatchingUp = isCatchingUp;
-    const begin = () => replica.compared.beginExchange();
-    this.#turns = new ExchangeTurns({ self: replica, clock, timers, placementVersion, begin });
-    const shared = { ...options, busy, turns: this.#turns };
+    const started = (): number => requests.started() + replica.foregroundWrites;
+    const busy = (this.busy = createBusyCheck(clock, requests.inFlight, started));
+    this.#catchUp = new HintCatchUpTracker(clock, (id) => replica.hints.pendingCount(id));
+    const isCatchingUp = (id: string): boolean => this.#catchUp.isCatchingUp(id);
+    replica.treeRpcs.isCatchingUp = isCatchingUp;
+    const begin = () => replica.treeRpcs.beginExchange();
+    this.#exchangeQueue = new ExchangeQueue({
+      self: replica,
+      clock,
+      timers,
+      placementVersion,
+      begin,
+    });
+    const shared = { ...options, busy, exchangeQueue: this.#exchangeQueue };
     this.#hints = new HintDelivery({
       ...shared,
       holder: replica,
@@ -63,45 +69,48 @@ export class Maintenance implements BackgroundPart {
       ...shared,
       peers: others,
       // The replica must be serving, and hold all the partitions that are assigned to it.
-      serving: () => replica.connected && replica.list.isWhole,
+      serving: () => replica.connected && replica.list.hasAllPartitions,
       isCatchingUp,
       changes: replica.changes,
     });
     // A watch can fail over to another replica only after that replica has been compared with this
     // one, so schedule comparisons as soon as a watch starts.
     replica.changes.onWatched = () => {
-      for (const { nodeId } of others()) this.antiEntropy.connected(nodeId);
+      for (const { nodeId } of others()) this.antiEntropy.onConnected(nodeId);
     };
-    this.recordRepair = new RecordRepair({ ...shared, everyMs: tempo.antiEntropyMs });
-    this.#parts = [
+    this.recordRepair = new RecordRepair({ ...shared, everyMs: timing.antiEntropyMs });
+    this.#components = [
       this.#hints,
       this.antiEntropy,
       new HorizonRounds(shared),
       this.recordRepair,
       new SettleRounds(shared),
-      new Scrub({ ...shared, everyMs: tempo.scrubMs }),
-      new Reclaim({ ...shared, everyMs: tempo.horizonEveryMs / 2 }),
+      new Scrub({ ...shared, everyMs: timing.scrubMs }),
+      new SpaceReclaimer({ ...shared, everyMs: timing.horizonEveryMs / 2 }),
     ];
   }
 
   /** Sends a member that has just reconnected the writes that it missed. */
-  connected(nodeId: string): void {
-    this.#catchUp.connected(nodeId);
+  onConnected(nodeId: string): void {
+    this.#catchUp.onConnected(nodeId);
     this.#hints.onConnected(nodeId);
-    this.antiEntropy.connected(nodeId);
+    this.antiEntropy.onConnected(nodeId);
   }
 
   /** Compares all replicas of all partitions, and changes nothing. */
-  verify(asked: VerifyOptions): Promise<VerifyReport> {
+  verify(verifyOptions: VerifyOptions): Promise<VerifyReport> {
     const { nodeId } = this.options.replica;
-    return verify({ ...this.options, nodeId, turns: this.#turns }, asked);
+    return verify({ ...this.options, nodeId, exchangeQueue: this.#exchangeQueue }, verifyOptions);
   }
 
   start(): void {
-    for (const part of this.#parts) part.start();
+    for (const component of this.#components) component.start();
   }
 
   async stop(): Promise<void> {
-    await Promise.all([...this.#parts.toReversed().map((part) => part.stop()), this.#turns.stop()]);
+    await Promise.all([
+      ...this.#components.toReversed().map((component) => component.stop()),
+      this.#exchangeQueue.stop(),
+    ]);
   }
 }

@@ -5,10 +5,10 @@ import type { Revocations } from '../core/access/revocations.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Layout } from '../core/members/layout.js';
 import type { MemoryPlan } from '../core/memory-plan.js';
-import type { Tempo } from '../core/tempo.js';
+import type { MaintenanceTiming } from '../core/maintenance-timing.js';
 import type { DiskMeter } from '../io/observations.js';
 import type { Peer, PeerEvents, ReplicaFailure } from '../io/messages/peer.js';
-import type { SeedAnswer } from '../io/messages/peer-rpcs.js';
+import type { SeedResponse } from '../io/messages/peer-rpcs.js';
 import type { StoreOpener } from '../io/ports/store.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
@@ -45,8 +45,8 @@ export interface NodeSettings {
   readonly maxValueBytes: number;
   /** How memory is divided among the node's components. Default: the plan for 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
-  /** The intervals of background work. Default: {@link DEFAULT_TEMPO}. */
-  readonly tempo?: Tempo;
+  /** The intervals of background work. Default: {@link DEFAULT_TIMING}. */
+  readonly timing?: MaintenanceTiming;
   /** Addresses at which to ask where the members are, if the list is outdated. Default: none. */
   readonly seeds?: readonly string[];
   /**
@@ -65,7 +65,7 @@ export interface NodeSettings {
 export interface NodePorts extends SystemPorts {
   readonly opener: StoreOpener;
   /** Times the disk, and traces the coordinator's calls to replicas. */
-  readonly observer?: { readonly disk: DiskMeter; called(peer: Peer): Peer };
+  readonly observer?: { readonly disk: DiskMeter; wrapPeer(peer: Peer): Peer };
   /**
    * Set for a node with a certificate. The node polls the cluster's access rules, and keeps these
    * revocations up to date.
@@ -90,5 +90,5 @@ export interface NodePorts extends SystemPorts {
     address: string,
     deadlineMs: number,
     clusterIdentity: () => string,
-  ) => Promise<SeedAnswer | ReplicaFailure>;
+  ) => Promise<SeedResponse | ReplicaFailure>;
 }

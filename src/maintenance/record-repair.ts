@@ -3,35 +3,35 @@
 
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../core/records/horizon.js';
 import { KvError } from '../core/errors.js';
-import { lastOfLease, leaseRefuses } from '../core/paxos/ballot-lease.js';
+import { encodeLastLeasedBallot, leaseRefuses } from '../core/paxos/ballot-lease.js';
 import { hasPartition } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
-import { compareRecords, headerOf, VERSION_AT } from '../core/records/record.js';
-import { rebuilds, replicaGroups } from '../core/cluster/replica-groups.js';
-import { sourcesOf } from '../core/members/sources.js';
+import { compareRecords, headerOf, VERSION_OFFSET } from '../core/records/record.js';
+import { canRebuildFrom, buildReplicaGroups } from '../core/cluster/replica-groups.js';
+import { listSources } from '../core/members/sources.js';
 import type { Layout } from '../core/members/layout.js';
 import { isSource } from '../core/members/partition-states.js';
 import { compareBytesAt, VERSION_BYTES } from '../core/records/version.js';
-import type { ReadAnswer } from '../io/messages/peer.js';
+import type { ReadResponse } from '../io/messages/peer.js';
 import { StoreError } from '../io/ports/store.js';
 import type { CorruptKey } from '../replica/store/corrupt-keys.js';
 import { untilAborted, Loop } from './loop.js';
 import { withCoveredIntent } from '../core/transactions/intent.js';
-import { orSavedAccess } from './access-watch.js';
-import type { AllParts } from './node-parts.js';
-import { askReplica } from './repair-source.js';
+import { preferSavedAccessRecord } from './access-watch.js';
+import type { OmitDeps } from './maintenance-deps.js';
+import { fetchKeyState } from './repair-source.js';
 import type { GivenUpRecord } from '../io/observations.js';
 
 /** Errors after which a replica may well respond to the next attempt. */
-const TRANSIENT = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
+const TRANSIENT_ERRORS = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
 /** Further keys wait for the next batch. */
 const KEYS_PER_BATCH = 256;
-const KEYS_LOGGED = 10;
+const MAX_LOGGED_KEYS = 10;
 
-export const IF_DAMAGE_STAYS = 'if that lasts, see --accept-loss in `kvctl repair --help`';
+export const PERSISTENT_DAMAGE_ADVICE = 'if that lasts, see --accept-loss in `kvctl repair --help`';
 
-export interface RecordRepairOptions extends AllParts<
-  'random' | 'tempo' | 'sharedWith' | 'busy' | 'quarantined' | 'settle'
+export interface RecordRepairOptions extends OmitDeps<
+  'random' | 'timing' | 'sharedWith' | 'busy' | 'isQuarantined' | 'settle'
 > {
   /**
    * Whether responses from these replicas are enough for a partition that a membership change is
@@ -40,14 +40,14 @@ export interface RecordRepairOptions extends AllParts<
   readonly mayRepair?: (
     layout: Layout,
     partition: number,
-    heard: ReadonlySet<string>,
+    responders: ReadonlySet<string>,
   ) => Promise<boolean>;
   /** The interval between attempts to repair the records that are known to be damaged. */
   readonly everyMs: number;
 }
 
 /** Whether a repair may lose an acknowledged write. */
-type Loss = 'refuse' | 'accept';
+type LossPolicy = 'refuse' | 'accept';
 /** What became of a damaged record. Undefined if it is still damaged. */
 type Result = 'copied' | 'removed' | 'intact' | undefined;
 
@@ -82,13 +82,13 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
    * The index in `corruptKeys` at which the next batch starts, so that unrepairable keys do not
    * block the others.
    */
-  #next = 0;
+  #nextIndex = 0;
   /**
    * Partitions with repaired records. Their record counts are inexact until they are read again.
    */
   readonly #toRecount = new Set<number>();
   /** How many keys were damaged at the last check. */
-  #told = 0;
+  #lastDamagedCount = 0;
 
   protected pauseMs(): number {
     return this.options.everyMs;
@@ -98,22 +98,22 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
     const { replica, log } = this.options;
     if (!replica.trees.ready) return;
     const { corruptKeys } = replica;
-    this.#tell(corruptKeys);
-    if (this.#next >= corruptKeys.length) this.#next = 0;
-    const keys = corruptKeys.slice(this.#next, this.#next + KEYS_PER_BATCH);
+    this.#logNewDamage(corruptKeys);
+    if (this.#nextIndex >= corruptKeys.length) this.#nextIndex = 0;
+    const keys = corruptKeys.slice(this.#nextIndex, this.#nextIndex + KEYS_PER_BATCH);
     if (keys.length === 0) return;
 
     let repaired = 0;
     for (const key of keys) {
       if (await this.#repairKey(key, 'refuse', signal)) repaired += 1;
-      else this.#next += 1;
+      else this.#nextIndex += 1;
     }
     if (repaired === 0) return;
     log.info(
       { event: 'record.repaired', mended: repaired },
       'damaged records were replaced by copies from other replicas',
     );
-    await this.#count(signal);
+    await this.#recountPartitions(signal);
   }
 
   /**
@@ -141,28 +141,28 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
       );
       onGivenUp({ key: damaged.key, copied });
     }
-    await this.#count(signal);
+    await this.#recountPartitions(signal);
   }
 
-  #tell(damaged: readonly CorruptKey[]): void {
+  #logNewDamage(damaged: readonly CorruptKey[]): void {
     const keys = damaged.length;
-    if (keys > this.#told) {
-      const latest = damaged.slice(-KEYS_LOGGED).map(({ key }) => Buffer.from(key).toString());
+    if (keys > this.#lastDamagedCount) {
+      const latest = damaged.slice(-MAX_LOGGED_KEYS).map(({ key }) => Buffer.from(key).toString());
       const remedy =
         this.options.placement().replicas > 1
-          ? `they are being replaced from other replicas; ${IF_DAMAGE_STAYS}`
+          ? `they are being replaced from other replicas; ${PERSISTENT_DAMAGE_ADVICE}`
           : 'their keys have no other replica: see --accept-loss in `kvctl repair --help`';
       this.options.log.warn(
         { event: 'record.unreadable', keys, latest },
         `${keys} records on disk are damaged; ${remedy}; check the health of the disk`,
       );
     }
-    this.#told = keys;
+    this.#lastDamagedCount = keys;
   }
 
-  async #repairKey(key: CorruptKey, loss: Loss, signal: AbortSignal): Promise<Result> {
+  async #repairKey(key: CorruptKey, loss: LossPolicy, signal: AbortSignal): Promise<Result> {
     try {
-      const result = await repairOne(key, loss, this.options, signal);
+      const result = await repairRecord(key, loss, this.options, signal);
       if (result !== undefined) this.#toRecount.add(partitionOf(key.keyHash));
       return result;
     } catch (error) {
@@ -176,7 +176,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
    * Recounts the repaired partitions that have no damaged records left. This reads all their
    * records.
    */
-  async #count(signal: AbortSignal): Promise<void> {
+  async #recountPartitions(signal: AbortSignal): Promise<void> {
     const { replica } = this.options;
     const corrupt = new Set(replica.corruptKeys.map(({ keyHash }) => partitionOf(keyHash)));
     for (const partition of this.#toRecount) {
@@ -188,57 +188,61 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
 }
 
 /** Attempts to repair one record, by the rules described at {@link RecordRepair}. */
-async function repairOne(
-  { key, keyHash, uncountedFromMs }: CorruptKey,
-  loss: Loss,
+async function repairRecord(
+  { key, keyHash, responsesExpireAtMs }: CorruptKey,
+  loss: LossPolicy,
   options: RecordRepairOptions,
   signal: AbortSignal,
 ): Promise<Result> {
   const { replica, clock } = options;
   // Rule 2: wait until no coordinator can still count an earlier response of this replica.
-  if (loss === 'refuse' && clock.monotonicMs() < uncountedFromMs) return undefined;
+  if (loss === 'refuse' && clock.monotonicMs() < responsesExpireAtMs) return undefined;
   const { layout, states } = replica.list;
   const partition = partitionOf(keyHash);
   const { nodeId: self } = replica;
-  const group = replicaGroups(options.placement(), self).find(({ partitions }) =>
+  const group = buildReplicaGroups(options.placement(), self).find(({ partitions }) =>
     hasPartition(partitions, partition),
   );
   const isMoving = layout.isMoving(partition);
-  const others = isMoving ? sourcesOf(layout, partition, self) : (group?.others ?? []);
+  const others = isMoving ? listSources(layout, partition, self) : (group?.others ?? []);
   if ((loss === 'refuse' && others.length === 0) || !isSource(states[partition])) return undefined;
 
-  const asked = others.flatMap((id) => {
+  const queries = others.flatMap((id) => {
     const peer = options.peerOf(id);
-    return peer?.connected === true ? [askReplica(peer, key, keyHash, options)] : [];
+    return peer?.connected === true ? [fetchKeyState(peer, key, keyHash, options)] : [];
   });
-  const answers = await untilAborted(Promise.all(asked), signal);
-  const heard = answers.filter((one) => one.kind === 'heard');
-  const ids = new Set(heard.map(({ nodeId }) => nodeId));
+  const responses = await untilAborted(Promise.all(queries), signal);
+  const successes = responses.filter((one) => one.kind === 'heard');
+  const ids = new Set(successes.map(({ nodeId }) => nodeId));
   const isEnough = isMoving
     ? ids.size > 0 && (await options.mayRepair?.(layout, partition, ids))
-    : group && rebuilds(group, ids);
-  const givesUp =
-    loss === 'accept' && answers.every((one) => one.kind === 'heard' || !TRANSIENT.has(one.code));
-  if (isEnough !== true && !givesUp) return undefined;
-  const copies = heard.map(({ answer }) => answer);
+    : group && canRebuildFrom(group, ids);
+  const acceptsLoss =
+    loss === 'accept' &&
+    responses.every((one) => one.kind === 'heard' || !TRANSIENT_ERRORS.has(one.code));
+  if (isEnough !== true && !acceptsLoss) return undefined;
+  const copies = successes.map(({ response }) => response);
   const survivor = await replica.sweeper.readSurvivor(key, keyHash);
   // All replicas were equal up to the tombstone GC horizon, so there any other replica is more
   // reliable than the surviving record.
   const { committed } = replica.horizons.of(partition);
-  if (survivor !== undefined && (heard.length === 0 || !isAtOrBelow(survivor, committed)))
+  if (survivor !== undefined && (successes.length === 0 || !isAtOrBelow(survivor, committed)))
     copies.push({ kind: 'found', header: headerOf(survivor), record: survivor });
-  const held = copies.map((copy) => (copy.kind === 'found' ? copy.record : undefined));
+  const records = copies.map((copy) => (copy.kind === 'found' ? copy.record : undefined));
   // Keep any transaction intent that the newest record would otherwise hide.
-  const newest = withCoveredIntent(key, choose(copies), held);
-  const record = givesUp ? await orSavedAccess(replica, key, newest) : newest;
+  const newest = withCoveredIntent(key, chooseReplacement(copies), records);
+  const record = acceptsLoss ? await preferSavedAccessRecord(replica, key, newest) : newest;
   if (replica.list.layout !== layout) return undefined;
   // Rule 3: keep the promises that are above the replacement record.
   const ballots = [
     replica.promises.of(key, keyHash),
-    ...heard.flatMap(({ promised, answer }) => [promised, leaseAgainst(answer, record)]),
+    ...successes.flatMap(({ promised, response }) => [
+      promised,
+      findRejectingLease(response, record),
+    ]),
   ].filter((ballot): ballot is Uint8Array => ballot !== undefined && isBelow(record, ballot));
   // The promises must be on disk first. Otherwise a crash could leave the record without them.
-  await replica.promiseTransfer.keep(
+  await replica.promiseTransfer.install(
     ballots.map((ballot) => ({ key, ballot, isInDoubt: record !== undefined })),
   );
   const result = await replica.sweeper.repair(key, keyHash, record);
@@ -247,18 +251,23 @@ async function repairOne(
 }
 
 function isBelow(record: Uint8Array | undefined, ballot: Uint8Array): boolean {
-  return record === undefined || compareBytesAt(record, VERSION_AT, ballot, 0, VERSION_BYTES) < 0;
+  return (
+    record === undefined || compareBytesAt(record, VERSION_OFFSET, ballot, 0, VERSION_BYTES) < 0
+  );
 }
 
 /**
  * If the other replica has a ballot lease that rejects `record`, returns the last ballot of that
  * lease. The damaged record may have had the same lease.
  */
-function leaseAgainst(answer: ReadAnswer, record: Uint8Array | undefined): Uint8Array | undefined {
-  if (answer.kind !== 'found' || record === undefined) return undefined;
-  const { header } = answer;
-  const isKeptOut = compareRecords(record, header) > 0 && leaseRefuses(header, record);
-  return isKeptOut ? lastOfLease(header) : undefined;
+function findRejectingLease(
+  response: ReadResponse,
+  record: Uint8Array | undefined,
+): Uint8Array | undefined {
+  if (response.kind !== 'found' || record === undefined) return undefined;
+  const { header } = response;
+  const isRejected = compareRecords(record, header) > 0 && leaseRefuses(header, record);
+  return isRejected ? encodeLastLeasedBallot(header) : undefined;
 }
 
 /**
@@ -269,20 +278,20 @@ function leaseAgainst(answer: ReadAnswer, record: Uint8Array | undefined): Uint8
  * replica that has nothing for the key, unless the holder of the record has committed the same
  * horizon.
  */
-export function choose(answers: readonly ReadAnswer[]): Uint8Array | undefined {
+export function chooseReplacement(responses: readonly ReadResponse[]): Uint8Array | undefined {
   let absentUpTo: Uint8Array = NO_HORIZON;
-  for (const answer of answers) {
-    if (answer.kind !== 'absent') continue;
-    const { horizon = NO_HORIZON } = answer;
+  for (const response of responses) {
+    if (response.kind !== 'absent') continue;
+    const { horizon = NO_HORIZON } = response;
     if (compareHorizons(horizon, absentUpTo) > 0) absentUpTo = horizon;
   }
   let newest: Uint8Array | undefined;
-  for (const answer of answers) {
-    if (answer.kind !== 'found') continue;
-    const { record, horizon = NO_HORIZON } = answer;
+  for (const response of responses) {
+    if (response.kind !== 'found') continue;
+    const { record, horizon = NO_HORIZON } = response;
     if (record === undefined) continue;
-    const isGone = isAtOrBelow(record, absentUpTo) && compareHorizons(horizon, absentUpTo) < 0;
-    if (!isGone && (newest === undefined || compareRecords(record, newest) > 0)) newest = record;
+    const isDeleted = isAtOrBelow(record, absentUpTo) && compareHorizons(horizon, absentUpTo) < 0;
+    if (!isDeleted && (newest === undefined || compareRecords(record, newest) > 0)) newest = record;
   }
   return newest;
 }

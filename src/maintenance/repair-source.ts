@@ -4,86 +4,89 @@
 // A record is "in doubt" if it lies below a ballot that its replica has promised. The replica
 // refuses normal reads of it until a Paxos round settles the key.
 
-import { partitionSetOf } from '../core/cluster/partition-set.js';
+import { toPartitionSet } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
 import { isIntact, headerOf } from '../core/records/record.js';
 import { compareKeys, keyAfter } from '../core/scans/key-range.js';
 import type { RpcRequest } from '../io/messages/peer-rpcs.js';
 import {
   isReplicaFailure,
-  readFrom,
+  readFromPeer,
   type Peer,
-  type ReadAnswer,
+  type ReadResponse,
   type ReplicaFailure,
 } from '../io/messages/peer.js';
 import { CORRUPT } from '../replica/failure.js';
 import { hash32 } from '../core/records/hash.js';
-import type { Parts } from './node-parts.js';
+import type { PickDeps } from './maintenance-deps.js';
 
 const READ_TIMEOUT_MS = 2_000;
 
 /** Another replica's state for a key. */
-interface Heard {
+interface ReplicaKeyState {
   readonly kind: 'heard';
   readonly nodeId: string;
   /** The result of the read. It is never a failure, and any record in it is intact. */
-  readonly answer: ReadAnswer;
+  readonly response: ReadResponse;
   /** A ballot that the replica has promised, and for which it has not accepted a record yet. */
   readonly promised: Uint8Array | undefined;
 }
 
 /** Reads a key's promise and record from one replica, even if the record is in doubt. */
-export async function askReplica(
+export async function fetchKeyState(
   peer: Peer,
   key: Uint8Array,
   keyHash: number,
-  { clock, placement }: Parts<'clock' | 'placement'>,
-): Promise<Heard | ReplicaFailure> {
+  { clock, placement }: PickDeps<'clock' | 'placement'>,
+): Promise<ReplicaKeyState | ReplicaFailure> {
   const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
   // The promise must be read before the record. A promise that is released in between has been
   // replaced by a record, which is then read.
-  let promised = await promiseOf(peer, key, keyHash, deadlineMs, placement().version);
+  let promised = await fetchPromise(peer, key, keyHash, deadlineMs, placement().version);
   if (promised !== undefined && 'code' in promised) return promised;
   const placementVersion = placement().version;
-  let answer = await readFrom(peer, 'record', { key, keyHash, deadlineMs, placementVersion });
-  if (isReplicaFailure(answer) && answer.promised !== undefined) {
+  let response = await readFromPeer(peer, 'record', { key, keyHash, deadlineMs, placementVersion });
+  if (isReplicaFailure(response) && response.promised !== undefined) {
     // The record is in doubt, so it must be read with a scan.
-    promised = Uint8Array.from(answer.promised);
-    answer = await readStoredRecord(peer, key, placement().version, deadlineMs);
+    promised = Uint8Array.from(response.promised);
+    response = await readStoredRecord(peer, key, placement().version, deadlineMs);
   }
-  if (isUsableAnswer(answer, keyHash))
-    return { kind: 'heard', nodeId: peer.nodeId, answer, promised };
-  return isReplicaFailure(answer) ? answer : CORRUPT;
+  if (isUsableResponse(response, keyHash))
+    return { kind: 'heard', nodeId: peer.nodeId, response, promised };
+  return isReplicaFailure(response) ? response : CORRUPT;
 }
 
-async function promiseOf(
+async function fetchPromise(
   peer: Peer,
   key: Uint8Array,
   keyHash: number,
   deadlineMs: number,
   placementVersion: number,
 ): Promise<Uint8Array | undefined | ReplicaFailure> {
-  const partitions = partitionSetOf([partitionOf(keyHash)]);
+  const partitions = toPartitionSet([partitionOf(keyHash)]);
   // Promises are listed in key order. Starting after a prefix of this key puts it among the first.
   let after: Uint8Array | undefined = key.subarray(0, -1);
   while (after !== undefined) {
     const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
-    const reply = await peer.ask('promises', request, deadlineMs);
-    if (isReplicaFailure(reply)) return reply;
-    const at = reply.keys.findIndex((one) => compareKeys(one, key) >= 0);
-    if (at !== -1) {
-      return compareKeys(reply.keys[at] as Uint8Array, key) === 0 ? reply.ballots[at] : undefined;
+    const response = await peer.callRpc('promises', request, deadlineMs);
+    if (isReplicaFailure(response)) return response;
+    const index = response.keys.findIndex((one) => compareKeys(one, key) >= 0);
+    if (index !== -1) {
+      return compareKeys(response.keys[index] as Uint8Array, key) === 0
+        ? response.ballots[index]
+        : undefined;
     }
-    after = reply.more ? reply.keys.at(-1) : undefined;
+    after = response.more ? response.keys.at(-1) : undefined;
   }
   return undefined;
 }
 
 /** Whether the read succeeded, and any record that it returned is intact. */
-export function isUsableAnswer(answer: ReadAnswer, keyHash: number): boolean {
-  if (isReplicaFailure(answer)) return false;
+export function isUsableResponse(response: ReadResponse, keyHash: number): boolean {
+  if (isReplicaFailure(response)) return false;
   return (
-    answer.kind === 'absent' || (answer.record !== undefined && isIntact(keyHash, answer.record))
+    response.kind === 'absent' ||
+    (response.record !== undefined && isIntact(keyHash, response.record))
   );
 }
 
@@ -96,9 +99,9 @@ export async function readStoredRecord(
   key: Uint8Array,
   placementVersion: number,
   deadlineMs: number,
-): Promise<ReadAnswer> {
+): Promise<ReadResponse> {
   const keyHash = hash32(key);
-  const partitions = partitionSetOf([partitionOf(keyHash)]);
+  const partitions = toPartitionSet([partitionOf(keyHash)]);
   const range = { gte: key, lt: keyAfter(key), reverse: false, limit: 1, maxBytes: 1 };
   const page = await peer.scan(
     { ...range, partitions, whole: partitions, asDigest: false, placementVersion },

@@ -1,9 +1,9 @@
 import { PARTITIONS } from '../core/cluster/placement.js';
-import { rebuildAdvice } from '../core/rebuild-advice.js';
+import { formatRebuildAdvice } from '../core/rebuild-advice.js';
 import { Loop } from './loop.js';
-import type { Parts } from './node-parts.js';
+import type { PickDeps } from './maintenance-deps.js';
 
-export interface ScrubOptions extends Parts<'replica' | 'timers' | 'random' | 'log'> {
+export interface ScrubOptions extends PickDeps<'replica' | 'timers' | 'random' | 'log'> {
   /** The pause between two partitions. */
   readonly everyMs: number;
 }
@@ -20,9 +20,9 @@ export interface ScrubOptions extends Parts<'replica' | 'timers' | 'random' | 'l
  */
 export class Scrub extends Loop<ScrubOptions> {
   protected readonly name = 'the scrub';
-  #next = Math.floor(this.options.random.fraction() * PARTITIONS);
+  #nextPartition = Math.floor(this.options.random.fraction() * PARTITIONS);
   /** Which of the `PARTITIONS` shares of the store's files was checked last. */
-  #files = this.#next;
+  #fileShare = this.#nextPartition;
 
   protected pauseMs(): number {
     return this.options.everyMs;
@@ -32,12 +32,12 @@ export class Scrub extends Loop<ScrubOptions> {
     const { replica, log } = this.options;
     const { sweeper, trees, servingState } = replica;
     // Repeat the last full pass over the records if it ran into something unreadable.
-    if (sweeper.needsWalk) await sweeper.walkAgain();
-    await replica.checkFiles((this.#files = (this.#files + 1) % PARTITIONS), PARTITIONS);
+    if (sweeper.needsIndexReload) await sweeper.reloadIndex();
+    await replica.checkFiles((this.#fileShare = (this.#fileShare + 1) % PARTITIONS), PARTITIONS);
     if (!trees.ready || servingState.state !== 'serving') return;
-    const partition = this.#next;
+    const partition = this.#nextPartition;
     // Advance first, so that an unreadable partition does not block the others.
-    this.#next = (partition + 1) % PARTITIONS;
+    this.#nextPartition = (partition + 1) % PARTITIONS;
     try {
       const found = await sweeper.sweep(partition, { rests: true, signal });
       if (found === undefined || found.differing === 0) return;
@@ -48,7 +48,7 @@ export class Scrub extends Loop<ScrubOptions> {
       if (signal.aborted) return;
       log.warn(
         { event: 'disk.unreadable', err: error, partition },
-        `a partition could not be checked against the disk; if this persists and the disk is healthy, and ${rebuildAdvice(replica.nodeId)}`,
+        `a partition could not be checked against the disk; if this persists and the disk is healthy, and ${formatRebuildAdvice(replica.nodeId)}`,
       );
     }
   }

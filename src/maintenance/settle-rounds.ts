@@ -5,25 +5,25 @@
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
 import { untilAborted, Loop } from './loop.js';
-import type { Parts } from './node-parts.js';
+import type { PickDeps } from './maintenance-deps.js';
 
 /** The interval between checks. A round that is older than this may have been abandoned. */
-const EVERY_MS = 1_000;
+const CHECK_INTERVAL_MS = 1_000;
 /** The maximum number of promises that one check settles. Their rounds run concurrently. */
-const MOST_AT_ONCE = 64;
+const MAX_PROMISES_PER_CHECK = 64;
 /**
  * The maximum number of open records that one check settles. A coordinator that dies under load
  * leaves hundreds.
  */
-const MOST_OPEN = 512;
+const MAX_OPEN_RECORDS_PER_CHECK = 512;
 const TIMEOUT_MS = 2_000;
 /**
  * Settling transfers the values of open records, and other replicas may already be doing so. All
  * waits are therefore extended by this much per MiB of open records, up to the maximum.
  */
-const [MS_PER_MIB, MOST_EXTRA_MS] = [500, 16_000];
+const [EXTRA_MS_PER_MIB, MAX_EXTRA_MS] = [500, 16_000];
 
-export interface SettleRoundsOptions extends Parts<
+export interface SettleRoundsOptions extends PickDeps<
   'replica' | 'settle' | 'clock' | 'timers' | 'random' | 'log'
 > {
   /** Asks the members for the hashes of the keys on which they are running commits. */
@@ -41,24 +41,30 @@ export interface SettleRoundsOptions extends Parts<
  */
 export class SettleRounds extends Loop<SettleRoundsOptions> {
   protected readonly name = 'the settling of abandoned rounds';
-  #lastMs = -Infinity;
+  #lastCheckAtMs = -Infinity;
 
   protected pauseMs(): number {
-    return EVERY_MS * (0.75 + this.options.random.fraction() / 2);
+    return CHECK_INTERVAL_MS * (0.75 + this.options.random.fraction() / 2);
   }
 
   protected async work(signal: AbortSignal): Promise<void> {
     const { replica, settle, findCommittingKeys, clock } = this.options;
     if (!replica.connected) return;
-    const extraMs = Math.min((MS_PER_MIB * replica.open.bytes) / 2 ** 20, MOST_EXTRA_MS);
-    if (clock.monotonicMs() < this.#lastMs + extraMs) return;
-    this.#lastMs = clock.monotonicMs();
-    const promised = replica.promises.unsettled(MOST_AT_ONCE);
-    const open = replica.open.older(EVERY_MS + extraMs, MOST_OPEN);
+    const extraMs = Math.min((EXTRA_MS_PER_MIB * replica.open.bytes) / 2 ** 20, MAX_EXTRA_MS);
+    if (clock.monotonicMs() < this.#lastCheckAtMs + extraMs) return;
+    this.#lastCheckAtMs = clock.monotonicMs();
+    const promised = replica.promises.collectUnsettled(MAX_PROMISES_PER_CHECK);
+    const open = replica.open.findOlderThan(
+      CHECK_INTERVAL_MS + extraMs,
+      MAX_OPEN_RECORDS_PER_CHECK,
+    );
     if (promised.length === 0 && open.length === 0) return;
 
     const timeoutMs = TIMEOUT_MS + extraMs;
-    const committing = await untilAborted(findCommittingKeys(this.#lastMs + timeoutMs), signal);
+    const committing = await untilAborted(
+      findCommittingKeys(this.#lastCheckAtMs + timeoutMs),
+      signal,
+    );
     // A commit may have ended while the members were queried, and a new one may hold its key by
     // now.
     const stillOpen = open.filter((record) => replica.open.isStillOpen(record));

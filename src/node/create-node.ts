@@ -5,32 +5,32 @@
 import { retryDuringMemberChange } from '../coordinator/member-change-retry.js';
 import type { Coordinator } from '../coordinator/request.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
-import { clusterIdOf } from '../core/cluster/cluster-id.js';
+import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
-import type { Rumour } from '../core/cluster/membership.js';
+import type { GossipUpdate } from '../core/cluster/membership.js';
 import type { Member, Placement } from '../core/cluster/placement.js';
-import { DEFAULT_TEMPO } from '../core/tempo.js';
+import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import { NodeCoordinator } from '../coordinator/coordinator.js';
 import { NO_ADDRESS } from '../core/members/addresses.js';
-import { firstList, idsOf } from '../core/members/member-list.js';
-import { KNOWS, type Welcome } from '../io/messages/link.js';
+import { createInitialList, idsOf } from '../core/members/member-list.js';
+import { KNOWN_FEATURES, type Welcome } from '../io/messages/link.js';
 import {
   isReplicaFailure,
   type Peer,
   type ReplicaFailure,
   type PingRequest,
 } from '../io/messages/peer.js';
-import type { SeedAnswer } from '../io/messages/peer-rpcs.js';
+import type { SeedResponse } from '../io/messages/peer-rpcs.js';
 import { refused } from '../replica/failure.js';
 import { openAccessWatch, type AccessWatch } from '../maintenance/access-watch.js';
 import { Bootstrap } from '../maintenance/bootstrap/bootstrap.js';
 import { ClockWatch } from '../maintenance/gossip/clock-watch.js';
 import { Gossip } from '../maintenance/gossip/gossip.js';
-import { answerHintRequests, HintHolders } from '../maintenance/hints/hint-holders.js';
+import { createStoreHintsHandler, HintHolders } from '../maintenance/hints/hint-holders.js';
 import { IdentityAgreement } from '../maintenance/bootstrap/identity-agreement.js';
-import type { BackgroundPart } from '../maintenance/loop.js';
+import type { BackgroundComponent } from '../maintenance/loop.js';
 import { Maintenance } from '../maintenance/maintenance.js';
-import { Rebuild, rebuiltParts } from '../maintenance/bootstrap/rebuild.js';
+import { Rebuild, replicaRebuildPorts } from '../maintenance/bootstrap/rebuild.js';
 import { openLocalReplica, type LocalReplica } from '../replica/local-replica.js';
 import { Finalizer } from '../maintenance/finalize.js';
 import { ChangeRequests } from '../maintenance/members/change-requests.js';
@@ -47,8 +47,8 @@ import type { IntroducedPeer } from '../replica/membership/introduced-peer.js';
  */
 export async function createNode(settings: NodeSettings, ports: NodePorts): Promise<Node> {
   const { node: nodeId, cluster: clusterName, members, replication } = settings;
-  const { clusterId = clusterIdOf(clusterName, members, replication) } = settings;
-  const { horizonLagMs, longestRequestMs } = settings.tempo ?? DEFAULT_TEMPO;
+  const { clusterId = computeClusterId(clusterName, members, replication) } = settings;
+  const { horizonLagMs, maxRequestMs } = settings.timing ?? DEFAULT_TIMING;
   const { revocations } = ports;
   let node: Node | undefined;
   const replica = await openLocalReplica({
@@ -58,18 +58,19 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     maxDriftMs: settings.maxDriftMs,
     // The initial member list has version 1. A node with an explicit cluster id knows only whom to
     // contact, so its list gets version 0.
-    firstList: firstList(settings, settings.clusterId === undefined ? 1 : 0),
-    quarantined: () => node?.watch.quarantined() ?? false,
-    gossip: (request) => node?.pinged(request) ?? [],
+    firstList: createInitialList(settings, settings.clusterId === undefined ? 1 : 0),
+    quarantined: () => node?.clockWatch.quarantined() ?? false,
+    gossip: (request) => node?.handlePing(request) ?? [],
     horizonLagMs,
-    longestRequestMs,
+    maxRequestMs,
     memory: settings.memory,
     trustFolder: settings.trustFolder ?? false,
-    knows: settings.knows ?? KNOWS,
+    knows: settings.knows ?? KNOWN_FEATURES,
     hasCopies: Math.min(members.length, replication) > 1,
     isAlone: members.length === 1,
   });
-  const read: NodeCoordinator['readOwn'] = (...args) => (node as Node).coordinator.readOwn(...args);
+  const read: NodeCoordinator['readInternal'] = (...args) =>
+    (node as Node).coordinator.readInternal(...args);
   const access = revocations && (await openAccessWatch(replica, revocations, ports, read));
   const addresses = await AddressBook.load(replica, settings);
   const memberFeatures = await MemberFeatures.load(replica);
@@ -93,7 +94,7 @@ export class Node {
    * Compares this node's clock with its peers', and quarantines the node (no writes) if it is
    * wrong.
    */
-  readonly watch: ClockWatch;
+  readonly clockWatch: ClockWatch;
   readonly connections: PeerConnections;
   /** Asks other replicas to store hints for the writes that a replica missed. */
   readonly hintHolders: HintHolders;
@@ -107,10 +108,10 @@ export class Node {
   /** Handles operators' requests for membership changes. */
   readonly members: ChangeRequests;
   readonly #bootstrap: Bootstrap;
-  readonly #agreement: IdentityAgreement;
+  readonly #identityAgreement: IdentityAgreement;
   readonly #limits: Limits;
   /** The dependencies that nearly all components share. */
-  readonly #shared;
+  readonly #sharedDeps;
   /** The other members whose latest report was that their disk is full. */
   readonly #fullDisks = new Set<string>();
   /** The seeds that have already been logged as ignored. */
@@ -126,51 +127,55 @@ export class Node {
     private readonly memberFeatures: MemberFeatures,
   ) {
     const { clock, timers, random, log } = ports;
-    const { node: nodeId, maxDriftMs, maxValueBytes, tempo = DEFAULT_TEMPO } = settings;
-    const shared = (this.#shared = {
+    const { node: nodeId, maxDriftMs, maxValueBytes, timing = DEFAULT_TIMING } = settings;
+    const shared = (this.#sharedDeps = {
       clock,
       timers,
       random,
       log,
       nodeId,
       maxDriftMs,
-      tempo,
+      timing,
       replica,
       placement: (): Placement => replica.list.layout.placement,
-      quarantined: (): boolean => this.watch.quarantined(),
+      isQuarantined: (): boolean => this.clockWatch.quarantined(),
       others: (): readonly IntroducedPeer[] => this.connections.others,
-      peerOf: (id: string): Peer | undefined => (id === nodeId ? replica : this.#introduced(id)),
+      peerOf: (id: string): Peer | undefined =>
+        id === nodeId ? replica : this.#introducedPeer(id),
       settle: (...round: Parameters<NodeCoordinator['settle']>) =>
         this.coordinator.settle(...round),
     });
     this.#limits = { ...DEFAULT_LIMITS, maxValueBytes };
-    this.watch = new ClockWatch({ ...shared, peers: () => this.connections.ids });
-    this.connections = this.#connect();
+    this.clockWatch = new ClockWatch({ ...shared, peers: () => this.connections.ids });
+    this.connections = this.#createConnections();
     this.hintHolders = new HintHolders(shared);
-    this.coordinator = this.#coordinate();
+    this.coordinator = this.#createCoordinator();
     const layout = () => replica.list.layout;
     this.requests = retryDuringMemberChange(this.coordinator, { nodeId, layout, clock, timers });
     replica.snapshots.forceDecision = (intent) =>
       this.coordinator.transactions.forceDecision(intent);
-    this.connections.follow();
+    this.connections.syncWithMemberList();
 
-    this.#bootstrap = this.#newBootstrap();
-    this.#agreement = new IdentityAgreement({ ...shared, others: this.connections.others });
+    this.#bootstrap = this.#createBootstrap();
+    this.#identityAgreement = new IdentityAgreement({ ...shared, others: this.connections.others });
     this.finalizer = new Finalizer(shared);
     const { counters, transactions } = this.coordinator;
     this.maintenance = new Maintenance({
       ...shared,
       sharedWith: this.connections.sharedWith,
-      confirmedWallMs: () => this.watch.confirmedWallMs(),
-      beliefs: () => this.connections.gossip.beliefs(),
+      confirmedWallMs: () => this.clockWatch.confirmedWallMs(),
+      memberStatuses: () => this.connections.gossip.memberStatuses(),
       allMembersHave: (feature) => memberFeatures.allHave(feature),
-      mayRepair: (...asked) => this.reconfiguration.mayRepair(...asked),
+      mayRepair: (...args) => this.reconfiguration.mayRepair(...args),
       findCommittingKeys: (deadlineMs) => transactions.running.collectKeyHashes(deadlineMs),
-      requests: { underWay: () => counters.inFlight, begun: () => counters.reads + counters.scans },
+      requests: {
+        inFlight: () => counters.inFlight,
+        started: () => counters.reads + counters.scans,
+      },
     });
     this.reconfiguration = new Reconfiguration({
       ...shared,
-      peerOf: this.#introduced,
+      peerOf: this.#introducedPeer,
       addressOf: (id) => this.connections.addressOf(id),
       isConfirmed: this.connections.isConfirmed,
       withNonMember: (member, use) => this.connections.withNonMember(member, use),
@@ -180,12 +185,12 @@ export class Node {
       certified: settings.certified,
     });
     this.members = new ChangeRequests(this.reconfiguration, this.finalizer);
-    this.#followChanges();
-    this.#answerPeers();
+    this.#subscribeToChanges();
+    this.#registerPeerHandlers();
   }
 
   start(): void {
-    for (const part of this.#parts) part.start();
+    for (const component of this.#components) component.start();
   }
 
   /**
@@ -195,15 +200,15 @@ export class Node {
   async stop(graceMs: number): Promise<void> {
     await this.coordinator.drain(graceMs);
     // Signal all components to stop before awaiting any, because one may be waiting for another.
-    await Promise.all(this.#parts.toReversed().map((part) => part.stop()));
+    await Promise.all(this.#components.toReversed().map((component) => component.stop()));
     this.hintHolders.stop();
     for (const peer of this.connections.others) peer.close();
     await this.replica.close();
   }
 
   /** Returns why the handshake with a connected member was refused, or undefined if it was not. */
-  refusalBy(nodeId: string): ReplicaFailure | undefined {
-    return this.#introduced(nodeId)?.refusal;
+  refusalOf(nodeId: string): ReplicaFailure | undefined {
+    return this.#introducedPeer(nodeId)?.refusal;
   }
 
   /** The ids of the replicas of a partition, in the order of its preference list. */
@@ -214,21 +219,21 @@ export class Node {
   /**
    * Applies the gossip updates in another member's ping, and returns the updates for the response.
    */
-  pinged(request: PingRequest): readonly Rumour[] {
+  handlePing(request: PingRequest): readonly GossipUpdate[] {
     if (request.diskFull) this.#fullDisks.add(request.from);
-    return this.connections.gossip.exchange(request);
+    return this.connections.gossip.handlePing(request);
   }
 
   /** Tells the other members at once that this node's disk has become full. */
   announceFullDisk(): void {
-    const { nodeId, clock, tempo } = this.#shared;
+    const { nodeId, clock, timing } = this.#sharedDeps;
     const ping = { from: nodeId, rumours: [], diskFull: true };
-    const deadlineMs = clock.monotonicMs() + tempo.gossipMs;
+    const deadlineMs = clock.monotonicMs() + timing.gossipMs;
     for (const peer of this.connections.others) void peer.ping(ping, deadlineMs);
   }
 
   /** Builds the handshake message that this node sends to each client or peer that connects. */
-  welcome(): Welcome {
+  buildWelcome(): Welcome {
     const { nodeId, list, clusterIdentity, features } = this.replica;
     const { gossip, isConfirmed } = this.connections;
     return {
@@ -245,7 +250,7 @@ export class Node {
       replicationFactor: list.layout.list.replication,
       placementVersion: list.layout.list.version,
       wallMs: this.ports.clock.wallMs(),
-      quarantined: this.watch.quarantined(),
+      quarantined: this.clockWatch.quarantined(),
       maxDriftMs: this.settings.maxDriftMs,
       maxKeyBytes: this.#limits.maxKeyBytes,
       maxValueBytes: this.#limits.maxValueBytes,
@@ -255,39 +260,39 @@ export class Node {
   }
 
   /** Returns another member's peer, wrapped in the node-to-node handshake (the "introduction"). */
-  readonly #introduced = (id: string) => this.connections.introduced.get(id);
+  readonly #introducedPeer = (id: string) => this.connections.introduced.get(id);
 
   /** The background components, in start order. */
-  get #parts(): BackgroundPart[] {
+  get #components(): BackgroundComponent[] {
     const { connections, finalizer, maintenance, reconfiguration, access } = this;
-    const starting = [connections, this.#bootstrap, this.#agreement, finalizer];
+    const starting = [connections, this.#bootstrap, this.#identityAgreement, finalizer];
     return [...starting, maintenance, reconfiguration, ...(access ? [access] : [])];
   }
 
-  #connect(): PeerConnections {
+  #createConnections(): PeerConnections {
     return new PeerConnections(this.settings, this.ports, {
       replica: this.replica,
       addresses: this.addresses,
       isRefused: () => this.#bootstrap.isRefused,
-      newGossip: (...nodes) => this.#newGossip(...nodes),
-      onRefused: (id, refusal) => this.#bootstrap.refused(id, refusal),
-      onMet: (id, reply) => this.#bootstrap.met(id, reply),
+      newGossip: (...nodes) => this.#createGossip(...nodes),
+      onRefused: (id, refusal) => this.#bootstrap.onRefused(id, refusal),
+      onMet: (id, response) => this.#bootstrap.onIntroductionResponse(id, response),
       onIntroduced: (id) => {
         this.memberFeatures.save();
-        this.#agreement.changed();
+        this.#identityAgreement.changed();
         this.finalizer.changed();
-        this.maintenance.connected(id);
+        this.maintenance.onConnected(id);
       },
     });
   }
 
-  #coordinate(): NodeCoordinator {
-    const { nodeId, replica, peerOf } = this.#shared;
+  #createCoordinator(): NodeCoordinator {
+    const { nodeId, replica, peerOf } = this.#sharedDeps;
     return new NodeCoordinator({
-      ...this.#shared,
+      ...this.#sharedDeps,
       sizes: replica.index,
       clusterId: this.clusterId,
-      peerOf: (id) => this.ports.observer?.called(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
+      peerOf: (id) => this.ports.observer?.wrapPeer(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
       changes: replica.changes,
       backlogBytes: (this.settings.memory ?? SMALL_MEMORY).backlogBytes,
       keepHint: (id, key, holder) => {
@@ -301,42 +306,45 @@ export class Node {
       horizonOf: (partition) => replica.horizons.of(partition).committed,
       limits: this.#limits,
       stamp: () => replica.stamp(),
-      isDiskStalled: (leastMs) => replica.isDiskStalled(leastMs),
+      isDiskStalled: (minMs) => replica.isDiskStalled(minMs),
       isDiskFull: (id) => (id === nodeId ? replica.isFull : this.#fullDisks.has(id)),
       observe: (version) => void replica.hlc.observe(version),
-      onAlive: (id) => this.connections.gossip.heard(id),
+      onAlive: (id) => this.connections.gossip.recordResponse(id),
     });
   }
 
   /** Creates the gossip component. A new one is created for each member list. */
-  #newGossip(members: readonly Member[], peers: readonly Peer[]): Gossip {
+  #createGossip(members: readonly Member[], peers: readonly Peer[]): Gossip {
     const { onMoved, askSeed } = this.ports;
     const { seeds = [], given = [] } = this.settings;
-    const likeSeeds = [...given.map(({ address }) => address), ...this.addresses.replaced];
+    const extraSeeds = [
+      ...given.map(({ address }) => address),
+      ...this.addresses.replacedAddresses,
+    ];
     const clusterIdentity = (): string => this.replica.clusterIdentity.known;
     return new Gossip({
-      ...this.#shared,
+      ...this.#sharedDeps,
       members,
       peers,
-      intervalMs: this.#shared.tempo.gossipMs,
-      onRound: () => this.watch.evaluate(),
+      intervalMs: this.#sharedDeps.timing.gossipMs,
+      onRound: () => this.clockWatch.evaluate(),
       onPong: (id, pong, sentAtMs) => {
-        this.watch.heard(id, pong, sentAtMs);
+        this.clockWatch.recordReading(id, pong, sentAtMs);
         if (pong.diskFull) this.#fullDisks.add(id);
         else this.#fullDisks.delete(id);
         this.reconfiguration.onListVersion(id, pong.placementVersion);
       },
-      onPing: (id, roundTripMs) => this.coordinator.pinged(id, roundTripMs),
-      onStatus: (id, status) => this.coordinator.believed(id, status),
-      isRecognized: (id) => this.#introduced(id)?.reachable === true,
+      onPing: (id, roundTripMs) => this.coordinator.recordPing(id, roundTripMs),
+      onStatus: (id, status) => this.coordinator.setGossipStatus(id, status),
+      isRecognized: (id) => this.#introducedPeer(id)?.reachable === true,
       // Use only the explicit seeds until the cluster identity is known. Before that, one wrong
       // address could lead the node to all the nodes of another cluster.
       seeds: () =>
         clusterIdentity() === ''
           ? seeds
-          : [...seeds, ...likeSeeds, ...this.addresses.fallbackSeeds],
+          : [...seeds, ...extraSeeds, ...this.addresses.fallbackSeeds],
       onMoved: (id, address) => {
-        this.addresses.moved(id, address);
+        this.addresses.recordMove(id, address);
         onMoved?.(id, address);
       },
       ...(askSeed && {
@@ -347,38 +355,45 @@ export class Node {
   }
 
   /** Turns the response of an untrusted seed into a failure, and logs that once per seed. */
-  #checkSeed(address: string, answer: SeedAnswer | ReplicaFailure): SeedAnswer | ReplicaFailure {
-    const why = !isReplicaFailure(answer) && this.connections.whyNotBelieved(address, answer);
-    if (!why) return answer;
+  #checkSeed(
+    address: string,
+    response: SeedResponse | ReplicaFailure,
+  ): SeedResponse | ReplicaFailure {
+    const reason =
+      !isReplicaFailure(response) && this.connections.whySeedDistrusted(address, response);
+    if (!reason) return response;
     if (!this.#ignoredSeeds.has(address))
       this.ports.log.warn(
         { event: 'peer.refused', address },
-        `the seed ${address} is ignored: ${why}`,
+        `the seed ${address} is ignored: ${reason}`,
       );
     this.#ignoredSeeds.add(address);
-    return refused('WRONG_CLUSTER', why);
+    return refused('WRONG_CLUSTER', reason);
   }
 
-  #newBootstrap(): Bootstrap {
-    const { clock, timers, placement } = this.#shared;
+  #createBootstrap(): Bootstrap {
+    const { clock, timers, placement } = this.#sharedDeps;
     const placementVersion = (): number => placement().version;
     return new Bootstrap({
-      ...this.#shared,
-      peerOf: this.#introduced,
+      ...this.#sharedDeps,
+      peerOf: this.#introducedPeer,
       groups: () => this.connections.groups,
       sharedWith: this.connections.sharedWith,
       whyCutOff: () => this.addresses.whyCutOff(),
       rejoin: (signal) => this.reconfiguration.rejoin(signal),
       newRebuild: (signal) =>
-        new Rebuild({ ...rebuiltParts(this.replica), clock, timers, placementVersion }, signal),
+        new Rebuild(
+          { ...replicaRebuildPorts(this.replica), clock, timers, placementVersion },
+          signal,
+        ),
     });
   }
 
   /** Registers the callbacks that notify components and peers when this node's state changes. */
-  #followChanges(): void {
+  #subscribeToChanges(): void {
     const { replica, connections, reconfiguration } = this;
     replica.list.onChange = () => {
-      if (connections.follow()) this.#bootstrap.changed();
+      if (connections.syncWithMemberList()) this.#bootstrap.changed();
       reconfiguration.changed();
     };
     const announce = (): void => {
@@ -388,7 +403,7 @@ export class Node {
       replica.changes.end();
       reconfiguration.restart();
       this.#bootstrap.changed();
-      this.#agreement.changed();
+      this.#identityAgreement.changed();
       announce();
     };
     replica.clusterIdentity.onKnown = () => {
@@ -401,21 +416,24 @@ export class Node {
   }
 
   /** Registers handlers for the peer RPCs that the replica does not handle itself. */
-  #answerPeers(): void {
+  #registerPeerHandlers(): void {
     const { replica, connections } = this;
     const isOther = (id: string): boolean => connections.introduced.has(id);
-    replica.answer('store-hints', answerHintRequests(replica.hints, this.#limits, isOther));
-    replica.answer('members', async () => ({
+    replica.registerHandler(
+      'store-hints',
+      createStoreHintsHandler(replica.hints, this.#limits, isOther),
+    );
+    replica.registerHandler('members', async () => ({
       kind: 'reply',
-      members: this.#bootstrap.isRefused ? [] : connections.gossip.rumours,
+      members: this.#bootstrap.isRefused ? [] : connections.gossip.updates,
     }));
-    replica.answer('running-commits', async () => ({
+    replica.registerHandler('running-commits', async () => ({
       kind: 'reply',
       keyHashes: this.coordinator.transactions.running.listKeyHashes(),
     }));
-    replica.answer('probe', async ({ target }, deadlineMs) => ({
+    replica.registerHandler('probe', async ({ target }, deadlineMs) => ({
       kind: 'reply',
-      reached: await connections.gossip.reaches(target, deadlineMs),
+      reached: await connections.gossip.probeOnBehalf(target, deadlineMs),
     }));
   }
 }

@@ -9,13 +9,19 @@ import type { Kv } from '../client/kv.js';
 import type { ConnectOptions } from '../client/options.js';
 import { checkObject } from '../client/requests/request-options.js';
 import { invalidArgument, KvError } from '../core/errors.js';
-import { FULL_DISK } from '../io/observations.js';
+import { FULL_DISK_REASON } from '../io/observations.js';
 import { silentLog, type Log, type LogFields } from '../io/ports/log.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
 import { runNode, type RunningNode } from './run-node.js';
-import { camelCase, configFrom, SETTINGS, type NodeConfig, type SettingName } from './settings.js';
+import {
+  camelCase,
+  buildNodeConfig,
+  SETTINGS,
+  type NodeConfig,
+  type SettingName,
+} from './settings.js';
 import { openIdentityFile } from './identity-file.js';
-import { refuseUrl } from './paths.js';
+import { checkLocalPath } from './paths.js';
 
 /**
  * Options for an embedded node, with the same ranges and defaults as the `kvctl serve` flags.
@@ -111,7 +117,7 @@ export interface EmbeddedNode extends AsyncDisposable {
  * The `kvctl serve` settings that `startNode` rejects, because they apply only to a standalone
  * process or are meant for operators.
  */
-const ONLY_FOR_SERVE = new Set<SettingName>([
+const SERVE_ONLY_SETTINGS = new Set<SettingName>([
   'log-level',
   'log-format',
   'metrics-port',
@@ -126,17 +132,17 @@ const POLL_MS = 50;
  */
 export async function startNode(options: EmbeddedNodeOptions): Promise<EmbeddedNode> {
   checkObject('options', options);
-  const { log: given = silentLog, ...settings } = options;
-  const log = guarded(given);
-  const config = configOf(settings);
-  refuseUrl('data', config.data);
-  return embed(await runNode(config, log), config);
+  const { log: userLog = silentLog, ...settings } = options;
+  const log = createSafeLog(userLog);
+  const config = parseOptions(settings);
+  checkLocalPath('data', config.data);
+  return createEmbeddedNode(await runNode(config, log), config);
 }
 
-function embed(node: RunningNode, { members }: NodeConfig): EmbeddedNode {
+function createEmbeddedNode(node: RunningNode, { members }: NodeConfig): EmbeddedNode {
   const connections: Promise<Kv<string>>[] = [];
   let stopping: Promise<void> | undefined;
-  const checkRuns = (): void => {
+  const checkRunning = (): void => {
     if (stopping === undefined) return;
     throw new KvError('UNAVAILABLE', 'This node has been stopped.', { advice: 'Start it again.' });
   };
@@ -148,23 +154,23 @@ function embed(node: RunningNode, { members }: NodeConfig): EmbeddedNode {
   return {
     endpoint: node.endpoint,
     async status() {
-      checkRuns();
+      checkRunning();
       return node.status();
     },
     async ready({ signal } = {}) {
       for (;;) {
-        checkRuns();
+        checkRunning();
         const { state, reason } = await node.status();
         // A full disk counts as ready, because the application may need to delete keys to free
         // space.
-        if (state === 'serving' || reason === FULL_DISK) return;
+        if (state === 'serving' || reason === FULL_DISK_REASON) return;
         await sleep(systemTimers, POLL_MS, signal).catch((cause: unknown) => {
           throw new KvError('CANCELLED', `The node is still ${state}: ${reason}`, { cause });
         });
       }
     },
     async connect(options) {
-      checkRuns();
+      checkRunning();
       const kv = connect({ ...options, endpoints: members.map(({ address }) => address) });
       connections.push(kv);
       return kv;
@@ -174,13 +180,13 @@ function embed(node: RunningNode, { members }: NodeConfig): EmbeddedNode {
   };
 }
 
-function configOf(options: Readonly<Record<string, unknown>>): NodeConfig {
-  const known = SETTINGS.filter(({ name }) => !ONLY_FOR_SERVE.has(name));
+function parseOptions(options: Readonly<Record<string, unknown>>): NodeConfig {
+  const known = SETTINGS.filter(({ name }) => !SERVE_ONLY_SETTINGS.has(name));
   for (const option of Object.keys(options)) {
     if (!known.some(({ name }) => camelCase(name) === option))
       throw invalidArgument(option, 'is not an option of startNode');
   }
-  return configFrom({
+  return buildNodeConfig({
     find(setting) {
       const origin = camelCase(setting);
       const value = options[origin];
@@ -196,9 +202,9 @@ function configOf(options: Readonly<Record<string, unknown>>): NodeConfig {
  * Wraps the application's logger so that its exceptions become process warnings. The node logs in
  * the middle of its work, which an exception must not interrupt.
  */
-function guarded(log: Log): Log {
+function createSafeLog(log: Log): Log {
   checkObject('log', log);
-  const at = (level: 'debug' | 'info' | 'warn' | 'error') => {
+  const wrapLevel = (level: 'debug' | 'info' | 'warn' | 'error') => {
     if (typeof log[level] !== 'function') throw invalidArgument('log', `lacks the method ${level}`);
     return (fields: LogFields, message: string): void => {
       try {
@@ -208,5 +214,10 @@ function guarded(log: Log): Log {
       }
     };
   };
-  return { debug: at('debug'), info: at('info'), warn: at('warn'), error: at('error') };
+  return {
+    debug: wrapLevel('debug'),
+    info: wrapLevel('info'),
+    warn: wrapLevel('warn'),
+    error: wrapLevel('error'),
+  };
 }

@@ -37,12 +37,12 @@ export interface ExposureOptions {
  * entry, because it must survive when a damaged store is moved away. LevelDB and earlier releases
  * ignore it.
  */
-const MARK_NAME = 'had-identity';
+const MARKER_FILE_NAME = 'had-identity';
 const WARN_EVERY_MS = 3_600_000;
 const ADVICE =
   'Give --identity (kvctl cert init makes one), or --insecure to let whoever reaches it read and write.';
 /** In earlier versions of Node.js, an unauthenticated client can crash a TLS server. */
-const SAFE_NODE_JS = '20.20.2';
+const MIN_SAFE_NODE_JS_VERSION = '20.20.2';
 
 /**
  * Throws INVALID_ARGUMENT if the identity is not this node's, or if the node previously had an
@@ -52,7 +52,7 @@ export function checkExposure(options: ExposureOptions): void {
   const { identity, insecure, data } = options;
   if (identity !== undefined) {
     checkNodeIdentity(identity, options, systemClock.wallMs());
-  } else if (insecure !== true && existsSync(join(data, MARK_NAME))) {
+  } else if (insecure !== true && existsSync(join(data, MARKER_FILE_NAME))) {
     const message = `identity: missing, but ${data} was started with one before`;
     throw new KvError('INVALID_ARGUMENT', message, { advice: ADVICE });
   }
@@ -62,14 +62,14 @@ export function checkExposure(options: ExposureOptions): void {
  * Writes the marker file, so that omitting the identity by mistake cannot later disable
  * authentication. Throws STORE_FAILED.
  */
-export async function rememberIdentity({ identity, data }: ExposureOptions): Promise<void> {
-  const mark = join(data, MARK_NAME);
-  if (identity === undefined || existsSync(mark)) return;
+export async function writeIdentityMarker({ identity, data }: ExposureOptions): Promise<void> {
+  const markerPath = join(data, MARKER_FILE_NAME);
+  if (identity === undefined || existsSync(markerPath)) return;
   try {
-    await writeFile(mark, '', { flush: true });
+    await writeFile(markerPath, '', { flush: true });
     await syncFolder(data);
   } catch (cause) {
-    throw new KvError('STORE_FAILED', `cannot write ${mark}: ${(cause as Error).message}`, {
+    throw new KvError('STORE_FAILED', `cannot write ${markerPath}: ${(cause as Error).message}`, {
       cause,
     });
   }
@@ -106,16 +106,16 @@ export function warnOfExposure(
   log: Log,
 ): CancelTimer {
   const { identity, insecure, listen } = options;
-  const file = identity?.exposedFile();
+  const file = identity?.findExposedKeyFile();
   if (file !== undefined)
     log.warn({ event: 'identity.exposed' }, `other users can read the private key in ${file}`);
   if (
     report.tls &&
-    process.versions.node.localeCompare(SAFE_NODE_JS, 'en', { numeric: true }) < 0
+    process.versions.node.localeCompare(MIN_SAFE_NODE_JS_VERSION, 'en', { numeric: true }) < 0
   ) {
     log.warn(
       { event: 'node.insecure' },
-      `strangers can crash Node.js ${process.versions.node} through TLS. Use ${SAFE_NODE_JS} or later`,
+      `strangers can crash Node.js ${process.versions.node} through TLS. Use ${MIN_SAFE_NODE_JS_VERSION} or later`,
     );
   }
   if (!report.insecure) return () => {};

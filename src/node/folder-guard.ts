@@ -28,17 +28,17 @@ export class FolderGuard {
    * Records the files' state and enables the checks. Call it only once the store is open, because
    * until then a damaged store may legitimately be moved away.
    */
-  pin(): void {
+  recordFiles(): void {
     this.#lock = statSync(this.#lockFile);
-    this.#pinCurrent();
+    this.#recordCurrentFile();
   }
 
   /** Describes what happened to the folder. Undefined if it is intact. */
   get problem(): string | undefined {
     if (this.#lock === undefined) return undefined;
-    if (!isSameFile(this.#lock, statOf(this.#lockFile)))
+    if (!isSameFile(this.#lock, tryStat(this.#lockFile)))
       return `the data folder ${this.folder} was deleted, moved or replaced while the node ran`;
-    if (!this.#isCurrent)
+    if (!this.#isCurrentFileUnchanged)
       return `the data folder ${this.folder} was opened by another program while the node ran`;
     if (this.#hasLog()) return undefined;
     return `the .log file in ${this.folder}, which held the latest writes, was deleted while the node ran`;
@@ -53,30 +53,30 @@ export class FolderGuard {
       const { problem } = this;
       if (problem !== undefined) throw new StoreError('failed', problem);
     };
-    const checkCurrent = (): void => (this.#isCurrent ? undefined : check());
-    const checked = (batch: StoreBatch): StoreBatch => {
+    const checkCurrent = (): void => (this.#isCurrentFileUnchanged ? undefined : check());
+    const guardBatch = (batch: StoreBatch): StoreBatch => {
       const commit = batch.commit.bind(batch);
       batch.commit = (options) => commit(options).then(checkCurrent);
       return batch;
     };
     return {
       ...opener,
-      hasRoom: async () => this.problem === undefined && opener.hasRoom(),
+      hasSpaceToOpen: async () => this.problem === undefined && opener.hasSpaceToOpen(),
       open: async () => {
         check();
         this.#current = undefined;
         const store = await opener.open().finally(() => {
-          if (this.#lock !== undefined) this.#pinCurrent();
+          if (this.#lock !== undefined) this.#recordCurrentFile();
         });
         const batch = store.batch.bind(store);
-        store.batch = () => checked(batch());
+        store.batch = () => guardBatch(batch());
         return store;
       },
     };
   }
 
-  #pinCurrent(): void {
-    this.#current = statOf(this.#currentFile);
+  #recordCurrentFile(): void {
+    this.#current = tryStat(this.#currentFile);
     try {
       this.#manifestFile = join(this.folder, readFileSync(this.#currentFile, 'latin1').trim());
     } catch {
@@ -89,9 +89,9 @@ export class FolderGuard {
    * changed modification time is suspicious. But `touch` and backup tools also change that time, so
    * it counts only if the manifest is gone too, which happens when the store is opened again.
    */
-  get #isCurrent(): boolean {
+  get #isCurrentFileUnchanged(): boolean {
     if (this.#current === undefined) return true;
-    const now = statOf(this.#currentFile);
+    const now = tryStat(this.#currentFile);
     if (!isSameFile(this.#current, now)) return false;
     return now?.mtimeMs === this.#current.mtimeMs || existsSync(this.#manifestFile);
   }
@@ -117,7 +117,7 @@ function isSameFile(file: Stats, other: Stats | undefined): boolean {
   return file.ino === other?.ino && file.dev === other.dev;
 }
 
-function statOf(path: string): Stats | undefined {
+function tryStat(path: string): Stats | undefined {
   try {
     return statSync(path);
   } catch {

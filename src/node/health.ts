@@ -1,4 +1,4 @@
-import { folderGoneAdvice } from '../core/rebuild-advice.js';
+import { formatMissingFolderAdvice } from '../core/rebuild-advice.js';
 import type { Log } from '../io/ports/log.js';
 import { systemTimers, type CancelTimer } from '../io/ports/timers.js';
 import { HEALTH_SERVICES, IDENTITY_HEALTH, WRITES_HEALTH } from '../wire/messages/services.js';
@@ -6,7 +6,7 @@ import type { GrpcServer } from '../wire/server/grpc-server.js';
 import type { NodeSecurity } from '../wire/tls/node-security.js';
 import type { Node } from './create-node.js';
 import type { FolderGuard } from './folder-guard.js';
-import { lacksRoles, memberStateOf } from './status.js';
+import { lacksRoles, findMembershipProblem } from './status.js';
 
 const POLL_MS = 500;
 
@@ -28,36 +28,36 @@ export function reportHealth(
   { node, folder, security }: HealthSources,
   log: Log,
 ): CancelTimer {
-  let wasGone = false;
-  const tellHealth = (): void => {
+  let wasFolderGone = false;
+  const updateHealth = (): void => {
     const { problem } = folder;
-    if (problem !== undefined && !wasGone)
+    if (problem !== undefined && !wasFolderGone)
       log.error(
         { event: 'disk.gone' },
-        `${problem}; it stores no writes. ${folderGoneAdvice(node.replica.nodeId)}`,
+        `${problem}; it stores no writes. ${formatMissingFolderAdvice(node.replica.nodeId)}`,
       );
-    wasGone = problem !== undefined;
+    wasFolderGone = problem !== undefined;
     // The node serves once its replica is available, it is a full member, it has loaded the access
     // roles, and no upgrade step blocks it.
-    const serves =
+    const isServing =
       node.replica.connected &&
-      memberStateOf(node) === undefined &&
+      findMembershipProblem(node) === undefined &&
       !lacksRoles(node) &&
       node.finalizer.whyNotReady() === undefined;
-    const takesWrites =
-      serves &&
-      !node.watch.quarantined() &&
+    const acceptsWrites =
+      isServing &&
+      !node.clockWatch.quarantined() &&
       !node.replica.isFull &&
       (problem ?? node.replica.problem) === undefined;
     for (const service of HEALTH_SERVICES) {
-      server.setServing(service, service === WRITES_HEALTH ? takesWrites : serves);
+      server.setServing(service, service === WRITES_HEALTH ? acceptsWrites : isServing);
     }
     server.setServing(IDENTITY_HEALTH, security?.healthy ?? true);
   };
-  tellHealth();
-  const stopLooking = systemTimers.every(POLL_MS, tellHealth);
+  updateHealth();
+  const stopPolling = systemTimers.every(POLL_MS, updateHealth);
   return () => {
-    stopLooking();
+    stopPolling();
     for (const service of HEALTH_SERVICES) server.setServing(service, false);
   };
 }

@@ -6,9 +6,9 @@ import { homedir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { KvError } from '../core/errors.js';
 import { IdentitySource } from '../wire/tls/identity-source.js';
-import { refuseUrl } from './paths.js';
+import { checkLocalPath } from './paths.js';
 
-function contexts(): string {
+function contextsFolder(): string {
   try {
     return join(homedir(), '.quorate');
   } catch {
@@ -21,35 +21,40 @@ function contexts(): string {
  * Returns the path of a context: `prod` maps to `~/.quorate/prod.pem`. Returns undefined if the
  * argument is not a valid context name.
  */
-export function contextFile(given: string): string | undefined {
-  const isName = /^[\w.-]{1,64}$/.test(given) && !given.endsWith('.pem');
-  return isName ? join(contexts(), `${given}.pem`) : undefined;
+export function contextFile(nameOrPath: string): string | undefined {
+  const isName = /^[\w.-]{1,64}$/.test(nameOrPath) && !nameOrPath.endsWith('.pem');
+  return isName ? join(contextsFolder(), `${nameOrPath}.pem`) : undefined;
 }
 
 /**
  * Returns the file to open. A context takes precedence over `./prod`, which is usually the folder
  * that `kvctl cert init prod` created.
  */
-function resolveIdentity(given: string): string {
-  const context = contextFile(given);
-  return context === undefined || (existsSync(given) && !existsSync(context)) ? given : context;
+function resolveIdentity(nameOrPath: string): string {
+  const context = contextFile(nameOrPath);
+  return context === undefined || (existsSync(nameOrPath) && !existsSync(context))
+    ? nameOrPath
+    : context;
 }
 
 /**
  * Opens the identity file. A key that other users can read is rejected only in the contexts folder.
  * It is allowed elsewhere, because Kubernetes mounts secrets that way.
  */
-export function openIdentityFile(given: string, refusal = invalid): IdentitySource {
-  refuseUrl('identity', given);
-  const source = new IdentitySource(resolveIdentity(given));
-  const file = source.exposedFile();
-  if (file === undefined || dirname(file) !== contexts()) return source;
-  throw refusal(
+export function openIdentityFile(
+  nameOrPath: string,
+  createError = invalidArgumentError,
+): IdentitySource {
+  checkLocalPath('identity', nameOrPath);
+  const source = new IdentitySource(resolveIdentity(nameOrPath));
+  const file = source.findExposedKeyFile();
+  if (file === undefined || dirname(file) !== contextsFolder()) return source;
+  throw createError(
     `identity: other users can read the private key in ${file}`,
     `Run: chmod 600 ${file}`,
   );
 }
 
-function invalid(message: string, advice: string): Error {
+function invalidArgumentError(message: string, advice: string): Error {
   return new KvError('INVALID_ARGUMENT', message, { advice });
 }

@@ -2,7 +2,7 @@
 // replication factor, members and zones override a node's flags. Any mismatch is logged at startup
 // and shown in the node's status.
 
-import { clusterIdOf } from '../core/cluster/cluster-id.js';
+import { computeClusterId } from '../core/cluster/cluster-id.js';
 import type { Member } from '../core/cluster/placement.js';
 import type { Roster } from '../core/members/member-list.js';
 import type { NodeSettings } from '../maintenance/node-ports.js';
@@ -32,10 +32,16 @@ export function findIgnoredSettings(
 ): IgnoredSetting[] {
   const { cluster, replication, members = [], zone } = settings.explicit ?? {};
   const isOriginal =
-    clusterIdOf(settings.cluster, settings.members, settings.replication) === actual.clusterId;
+    computeClusterId(settings.cluster, settings.members, settings.replication) === actual.clusterId;
   const ignored: IgnoredSetting[] = [];
-  const add = (name: string, given: string, fact: string, command: string): void => {
-    ignored.push({ name, given, actual: fact, command, original: isOriginal && name !== 'zone' });
+  const add = (name: string, given: string, actualText: string, command: string): void => {
+    ignored.push({
+      name,
+      given,
+      actual: actualText,
+      command,
+      original: isOriginal && name !== 'zone',
+    });
   };
   const zoneOf = (id: string) => actual.members.find((member) => member.id === id)?.zone;
   const compareZone = (name: string, given: string, id: string, wanted: string): void => {
@@ -48,8 +54,8 @@ export function findIgnoredSettings(
   if (replication !== undefined && replication !== actual.replication) {
     // The factor can be lowered only by one at a time.
     const next = Math.max(replication, actual.replication - 1);
-    const fact = `the cluster's replication factor is ${actual.replication}`;
-    add('replication', String(replication), fact, `kvctl cluster replication ${next}`);
+    const actualText = `the cluster's replication factor is ${actual.replication}`;
+    add('replication', String(replication), actualText, `kvctl cluster replication ${next}`);
   }
   if (zone !== undefined) compareZone('zone', zone, settings.node, zone);
   // A node that is waiting to join is expected to list nodes that are not members yet.
@@ -65,11 +71,11 @@ export function findIgnoredSettings(
   return ignored;
 }
 
-export function describeIgnored({ name, given, actual }: IgnoredSetting): string {
+export function describeIgnoredSetting({ name, given, actual }: IgnoredSetting): string {
   return `--${name} ${given} has no effect: ${actual}`;
 }
 
-export function adviseOnIgnored({
+export function formatIgnoredSettingAdvice({
   name,
   given,
   actual,

@@ -4,15 +4,15 @@
 
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { clusterIdOf } from '../core/cluster/cluster-id.js';
-import { addressAmong, areApart } from '../core/members/addresses.js';
+import { computeClusterId } from '../core/cluster/cluster-id.js';
+import { findAddress, haveDisjointAddresses } from '../core/members/addresses.js';
 import { idsOf } from '../core/members/member-list.js';
 import type { ExposureOptions } from './exposure.js';
 import type { Welcome } from '../io/messages/link.js';
 import { syncFolder } from '../io/sync-folder.js';
 import type { Log } from '../io/ports/log.js';
 import { sleep, systemTimers } from '../io/ports/timers.js';
-import { problemIn } from '../maintenance/members/member-ports.js';
+import { messageOrRethrow } from '../maintenance/members/member-ports.js';
 import type { NodeSettings } from '../maintenance/node-ports.js';
 import { openUnaryClient } from '../wire/client/unary-client.js';
 
@@ -22,13 +22,13 @@ import { openUnaryClient } from '../wire/client/unary-client.js';
  * moved away.
  */
 const FILE_NAME = 'MEMBERS.json';
-const ASK_MS = 2_000;
-const PAUSE_MS = 250;
+const SEED_TIMEOUT_MS = 2_000;
+const RETRY_DELAY_MS = 250;
 
 type Origin = Pick<NodeSettings, 'cluster' | 'clusterId' | 'members' | 'replication'>;
-type Flags = NodeSettings & ExposureOptions & SeekingOptions;
+type Flags = NodeSettings & ExposureOptions & SeedWaitOptions;
 
-export interface SeekingOptions {
+export interface SeedWaitOptions {
   /** Cancels the wait for a seed, which makes the start fail. */
   readonly signal?: AbortSignal;
   /** Called with the reason why the node is still waiting for a seed. */
@@ -42,7 +42,7 @@ export interface SeekingOptions {
  */
 export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
   const { node, members, given = members, data, identity } = flags;
-  const saved = savedIn(data);
+  const saved = loadOrigin(data);
   if (saved !== undefined && idsOf(saved.members).includes(node)) {
     log.info(
       { event: 'members.changed' },
@@ -50,51 +50,53 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
     );
     return saved;
   }
-  const isNamed = saved === undefined && idsOf(members).includes(node);
+  const isListed = saved === undefined && idsOf(members).includes(node);
   // LevelDB's CURRENT file shows that the node has run before, and no saved origin overrides the
   // flags.
-  if (isNamed && existsSync(join(data, 'CURRENT'))) return flags;
+  if (isListed && existsSync(join(data, 'CURRENT'))) return flags;
   // Also use the listed members as seeds, unless this node will check its list against its peers
   // anyway. That does not apply to a list from an identity file, which may be outdated, or to a
   // node without shared keys, which would start serving without contacting anyone.
-  const meetsOthers = identity === undefined && isNamed && flags.replication > 1;
-  const listed = meetsOthers ? [] : members.filter(({ id }) => id !== node);
-  const seeds = [...new Set([...(flags.seeds ?? []), ...listed.map(({ address }) => address)])];
+  const checksWithPeers = identity === undefined && isListed && flags.replication > 1;
+  const memberSeeds = checksWithPeers ? [] : members.filter(({ id }) => id !== node);
+  const seeds = [
+    ...new Set([...(flags.seeds ?? []), ...memberSeeds.map(({ address }) => address)]),
+  ];
   // A node that is alone in its list must wait for its seeds, because only they can tell it that
   // the cluster has grown and that it has lost its data.
   const mayHaveGrown =
     members.length === 1 &&
     flags.trustFolder !== true &&
     seeds.some((seed) => seed !== members[0]?.address);
-  const advice = isNamed ? '. If the cluster is new, start once with --trust-folder' : '';
+  const advice = isListed ? '. If the cluster is new, start once with --trust-folder' : '';
   for (let tries = 0; ; tries++) {
-    const answers = await Promise.all(seeds.map((seed) => describe(seed, flags)));
-    const [newest] = answers
-      .filter((answer) => typeof answer !== 'string')
-      .filter((welcome) => !isNamed || isOfFlags(welcome, flags))
+    const responses = await Promise.all(seeds.map((seed) => querySeed(seed, flags)));
+    const [newest] = responses
+      .filter((response) => typeof response !== 'string')
+      .filter((welcome) => !isListed || matchesFlags(welcome, flags))
       // Ignore a seed that lists no address for itself, which means that other nodes refuse it.
       // Also ignore one that shares no addresses with this node's settings: if this cluster is a
       // copy, that seed may belong to the original.
-      .filter((welcome) => addressAmong(welcome.members, welcome.nodeId) !== undefined)
-      .filter((welcome) => !isNamed || !areApart(given, welcome.members, node))
+      .filter((welcome) => findAddress(welcome.members, welcome.nodeId) !== undefined)
+      .filter((welcome) => !isListed || !haveDisjointAddresses(given, welcome.members, node))
       .sort((a, b) => b.placementVersion - a.placementVersion);
     if (newest !== undefined) {
       const { clusterName: cluster, clusterId, replicationFactor: replication } = newest;
       // Version 1 is the initial member list, from which the cluster id can be derived.
-      const isFirst = newest.placementVersion === 1 && idsOf(newest.members).includes(node);
-      if (isFirst && isNamed) return flags;
-      const { address } = selfIn(flags);
-      const told = newest.members.map((member) =>
+      const isInitialMember = newest.placementVersion === 1 && idsOf(newest.members).includes(node);
+      if (isInitialMember && isListed) return flags;
+      const { address } = deriveSelfSettings(flags);
+      const seedMembers = newest.members.map((member) =>
         member.id === node && address !== undefined ? { ...member, address } : member,
       );
-      return { cluster, members: told, replication, ...(!isFirst && { clusterId }) };
+      return { cluster, members: seedMembers, replication, ...(!isInitialMember && { clusterId }) };
     }
-    if ((isNamed && !mayHaveGrown) || saved !== undefined) return saved ?? flags;
-    const problems = answers.filter((answer) => typeof answer === 'string').join('; ');
+    if ((isListed && !mayHaveGrown) || saved !== undefined) return saved ?? flags;
+    const problems = responses.filter((response) => typeof response === 'string').join('; ');
     const reason = `no seed of this cluster answers; trying again (${problems})${advice}`;
     flags.onWaiting?.(reason);
     if (tries % 40 === 0) log.warn({ event: 'members.seeking' }, reason);
-    await sleep(systemTimers, PAUSE_MS, flags.signal);
+    await sleep(systemTimers, RETRY_DELAY_MS, flags.signal);
   }
 }
 
@@ -102,10 +104,10 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
  * Saves the origin in the data folder. A failure is only logged. The next start then needs seeds,
  * or the flags of the first start.
  */
-export function rememberOrigin(data: string, origin: Origin, log: Log): void {
+export function saveOrigin(data: string, origin: Origin, log: Log): void {
   const file = join(data, FILE_NAME);
   const text = JSON.stringify(origin);
-  if (text === JSON.stringify(savedIn(data))) return;
+  if (text === JSON.stringify(loadOrigin(data))) return;
   try {
     writeFileSync(`${file}.new`, text, { flush: true });
     renameSync(`${file}.new`, file);
@@ -119,7 +121,7 @@ export function rememberOrigin(data: string, origin: Origin, log: Log): void {
  * Derives the node's own address and related settings from its flags, regardless of which member
  * list applies.
  */
-export function selfIn({
+export function deriveSelfSettings({
   node,
   members,
   given = members,
@@ -128,9 +130,9 @@ export function selfIn({
   seeds = [],
 }: Flags): Pick<NodeSettings, 'address' | 'listensAt' | 'given' | 'needsSeeds'> {
   const listensAt = `${listen.host}:${listen.port}`;
-  const listens = ['0.0.0.0', '[::]'].includes(listen.host) ? undefined : listensAt;
+  const specificListenAddress = ['0.0.0.0', '[::]'].includes(listen.host) ? undefined : listensAt;
   return {
-    address: addressAmong(members, node) ?? listens ?? addressAmong(given, node),
+    address: findAddress(members, node) ?? specificListenAddress ?? findAddress(given, node),
     listensAt,
     given,
     needsSeeds: seeds.length === 0 && Math.min(members.length, replication) === 1,
@@ -141,23 +143,23 @@ export function selfIn({
  * Returns whether a seed belongs to the cluster that the flags describe. A wrong address must not
  * lead a member into another cluster with the same name.
  */
-function isOfFlags(seed: Welcome, { cluster, members, replication }: Flags): boolean {
+function matchesFlags(seed: Welcome, { cluster, members, replication }: Flags): boolean {
   const sharesNode = seed.members.some(({ id, address }) =>
     members.some((own) => own.id === id && own.address === address),
   );
   return (
-    seed.clusterId === clusterIdOf(cluster, members, replication) ||
+    seed.clusterId === computeClusterId(cluster, members, replication) ||
     (seed.clusterName === cluster && sharesNode)
   );
 }
 
 /** Returns a seed's description of its cluster, or an error message. */
-async function describe(seed: string, { identity }: Flags): Promise<Welcome | string> {
-  const client = openUnaryClient(seed, { timeoutMs: ASK_MS, identity });
+async function querySeed(seed: string, { identity }: Flags): Promise<Welcome | string> {
+  const client = openUnaryClient(seed, { timeoutMs: SEED_TIMEOUT_MS, identity });
   try {
     return await client.describe();
   } catch (error) {
-    const problem = problemIn(error);
+    const problem = messageOrRethrow(error);
     return problem.includes(seed) ? problem : `${seed}: ${problem}`;
   } finally {
     client.close();
@@ -168,7 +170,7 @@ async function describe(seed: string, { identity }: Flags): Promise<Welcome | st
  * Returns the saved origin, or undefined if the file is missing or malformed. Other corruption
  * cannot mislead the node, because the store verifies the cluster id.
  */
-function savedIn(data: string): Origin | undefined {
+function loadOrigin(data: string): Origin | undefined {
   try {
     const { cluster, clusterId, members, replication } = JSON.parse(
       readFileSync(join(data, FILE_NAME), 'utf8'),
@@ -178,11 +180,11 @@ function savedIn(data: string): Origin | undefined {
       clusterId,
       ...members.flatMap(({ id, address, zone }) => [id, address, zone]),
     ];
-    const isWhole =
+    const isValid =
       texts.every((text) => typeof text === 'string') &&
       Number.isInteger(replication) &&
       Math.min(members.length, replication) > 0;
-    return isWhole ? { cluster, clusterId, members, replication } : undefined;
+    return isValid ? { cluster, clusterId, members, replication } : undefined;
   } catch {
     return undefined;
   }

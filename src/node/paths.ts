@@ -11,7 +11,7 @@ const SCHEME = /^[a-z][\w+.@-]+:\/\/?/i;
  * system would treat `s3://bucket/x` as a folder named `s3:`, and nobody would notice that the data
  * never left the machine. The error shows only the scheme, because a URL may contain a password.
  */
-export function refuseUrl(
+export function checkLocalPath(
   field: string,
   path: string,
   advice = 'Give a path on this machine.',

@@ -3,14 +3,14 @@ import type { Log } from '../io/ports/log.js';
 import type { Peer, PeerEvents } from '../io/messages/peer.js';
 import type { NodePorts } from '../maintenance/node-ports.js';
 import { PeerLink, type PeerLinkOptions, type PeerLinkState } from '../wire/links/peer-link.js';
-import { askSeed } from '../wire/links/seed.js';
+import { querySeed } from '../wire/links/seed.js';
 import type { NodeSecurity } from '../wire/tls/node-security.js';
 
 /** How long a closing connection waits for its last responses. */
-export const FLUSH_MS = 1_000;
+export const CLOSE_GRACE_MS = 1_000;
 
 /** The options that all of a node's links share. */
-type Shared = Pick<
+type SharedLinkOptions = Pick<
   PeerLinkOptions,
   'selfId' | 'facts' | 'limits' | 'faults' | 'clock' | 'timers' | 'random'
 >;
@@ -19,9 +19,13 @@ type Shared = Pick<
  * Manages a node's outgoing gRPC connections (links) to other members and to seeds. The returned
  * `ports` are the callbacks through which the node opens, redirects and releases them.
  */
-export function createPeerLinks(shared: Shared, security: NodeSecurity | undefined, log: Log) {
+export function createPeerLinks(
+  shared: SharedLinkOptions,
+  security: NodeSecurity | undefined,
+  log: Log,
+) {
   const links: PeerLink[] = [];
-  const seeding = new AbortController();
+  const seedRequests = new AbortController();
   const peerTo = (member: Member, events: PeerEvents, clusterIdentity: () => string): PeerLink => {
     const link: PeerLink = new PeerLink({
       ...shared,
@@ -30,7 +34,7 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
       nodeId: member.id,
       address: member.address,
       tls: security?.dialOptions(member.id),
-      onState: reportChanges(log, member.id, () => link.address, events),
+      onState: createStateListener(log, member.id, () => link.address, events),
     });
     links.push(link);
     return link;
@@ -39,7 +43,7 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
   const release = (peer: Peer): string | undefined => {
     const [link] = links.splice(links.indexOf(peer as PeerLink), 1);
     const reason = link?.state.reason;
-    void link?.close(FLUSH_MS);
+    void link?.close(CLOSE_GRACE_MS);
     return reason;
   };
   return {
@@ -50,14 +54,14 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
       release,
       onMoved: (nodeId, address) => links.find((link) => link.nodeId === nodeId)?.moveTo(address),
       askSeed: (address, deadlineMs, clusterIdentity) =>
-        askSeed(
+        querySeed(
           { ...shared, address, tls: security?.dialOptions(), clusterIdentity },
           deadlineMs,
-          seeding.signal,
+          seedRequests.signal,
         ),
     } satisfies Partial<NodePorts>,
     async close() {
-      seeding.abort();
+      seedRequests.abort();
       await Promise.all(links.map((link) => link.close(0)));
     },
   };
@@ -67,7 +71,7 @@ export function createPeerLinks(shared: Shared, security: NodeSecurity | undefin
  * Returns a state listener that logs when a peer is lost or reconnects, but not each attempt in
  * between. It also calls `events.onConnected`.
  */
-function reportChanges(log: Log, nodeId: string, address: () => string, events: PeerEvents) {
+function createStateListener(log: Log, nodeId: string, address: () => string, events: PeerEvents) {
   let last: PeerLinkState['kind'] | undefined;
   return ({ kind, reason }: PeerLinkState): void => {
     if (kind === last) return;

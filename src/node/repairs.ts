@@ -13,25 +13,25 @@ import type { Node } from './create-node.js';
 import type { NodeRepairs } from '../wire/server/cluster-service.js';
 import { explain } from '../wire/messages/explanation.js';
 import type {
-  BeliefReport,
+  GossipStatusReport,
   HintsReport,
   PeerRepairReport,
   RepairStatusReport,
-  RoundReport,
+  RepairRoundReport,
 } from '../wire/messages/reports.js';
 import { sum } from '../observe/histogram.js';
 
 /** How long an operator's repair or verification keeps retrying busy nodes. */
-const REPAIR_WITHIN_MS = 10 * 60_000;
+const REPAIR_TIMEOUT_MS = 10 * 60_000;
 
 /** Creates the handlers for operators' requests to compare replicas and repair differences. */
-export function repairsOf(node: Node, clock: Clock): NodeRepairs {
-  const { nodeId } = node.welcome();
+export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
+  const { nodeId } = node.buildWelcome();
   return {
     async verify({ limit, timeoutMs, signal, onProgress, onDifference }) {
       const startedMs = clock.monotonicMs();
       const report = await node.maintenance.verify({
-        deadlineMs: startedMs + REPAIR_WITHIN_MS,
+        deadlineMs: startedMs + REPAIR_TIMEOUT_MS,
         maxKeys: limit,
         timeoutMs,
         signal,
@@ -56,17 +56,17 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
           node: replica,
           reason,
         })),
-        durationMs: tenths(clock.monotonicMs() - startedMs),
+        durationMs: roundToTenths(clock.monotonicMs() - startedMs),
       };
     },
 
     async repair({ signal, onProgress, onPeer }) {
       const results = await node.maintenance.antiEntropy.repair(
-        clock.monotonicMs() + REPAIR_WITHIN_MS,
+        clock.monotonicMs() + REPAIR_TIMEOUT_MS,
         (peer, progress) => onProgress({ peer, ...progress }),
         signal,
       );
-      for (const { nodeId: peer, result } of results) onPeer(peerRepair(peer, result));
+      for (const { nodeId: peer, result } of results) onPeer(toPeerRepairReport(peer, result));
     },
 
     checkDisk: (signal, onProgress) => node.replica.checkDisk(signal, onProgress),
@@ -83,16 +83,16 @@ export function repairsOf(node: Node, clock: Clock): NodeRepairs {
         hintsOwed: replicas.filter((id) => node.replica.hints.isHinted(id, key)),
         ...(promised.length === 0 ? {} : { promised: readVersion(promised, 0) }),
         ...(committed.length === 0 ? {} : { committed: readVersion(committed, 0) }),
-        rounds: roundsOf(node, clock).filter(({ peer }) => replicas.includes(peer)),
+        rounds: buildRoundReports(node, clock).filter(({ peer }) => replicas.includes(peer)),
       };
     },
   };
 }
 
 /** Reports the gossip status of each other member, and for how long it has had that status. */
-export function beliefReports(node: Node): BeliefReport[] {
+export function buildGossipReports(node: Node): GossipStatusReport[] {
   return node.connections.gossip
-    .beliefs()
+    .memberStatuses()
     .filter(({ nodeId }) => nodeId !== node.replica.nodeId)
     .map((belief) => ({ ...belief, forMs: Math.round(belief.forMs) }));
 }
@@ -100,7 +100,7 @@ export function beliefReports(node: Node): BeliefReport[] {
 /**
  * Reports the hints that are pending for each node (`owed`), and the delivered and dropped counts.
  */
-export function hintsReport(node: Node): HintsReport {
+export function buildHintsReport(node: Node): HintsReport {
   const { hinted, delivered, dropped } = node.replica.hints.status();
   return {
     owed: hinted.map(({ nodeId, keys }) => ({ target: nodeId, keys })),
@@ -109,7 +109,7 @@ export function hintsReport(node: Node): HintsReport {
   };
 }
 
-export function repairStatus(node: Node, clock: Clock): RepairStatusReport {
+export function buildRepairStatus(node: Node, clock: Clock): RepairStatusReport {
   const { peers, totals } = node.maintenance.antiEntropy;
   // A partition may differ from several peers. The sum would count it twice.
   const differing = peers.map(({ partitionsDiffering }) => partitionsDiffering);
@@ -119,7 +119,7 @@ export function repairStatus(node: Node, clock: Clock): RepairStatusReport {
     keys: totals.pulled + totals.pushed,
     bytes: totals.bytesRepaired,
     corruptKeys: node.replica.corruptKeys.length,
-    rounds: roundsOf(node, clock),
+    rounds: buildRoundReports(node, clock),
   };
 }
 
@@ -127,21 +127,23 @@ export function repairStatus(node: Node, clock: Clock): RepairStatusReport {
  * Reports the last anti-entropy comparison with each peer. It omits peers that share no partition
  * and were never compared.
  */
-export function dueRounds(node: Node, clock: Clock): RoundReport[] {
+export function listRelevantRounds(node: Node, clock: Clock): RepairRoundReport[] {
   const sharesWith = (peer: string) => countPartitions(node.connections.sharedWith(peer)) > 0;
-  return roundsOf(node, clock).filter(({ peer, result }) => result !== 'never' || sharesWith(peer));
+  return buildRoundReports(node, clock).filter(
+    ({ peer, result }) => result !== 'never' || sharesWith(peer),
+  );
 }
 
-function roundsOf(node: Node, clock: Clock): RoundReport[] {
+function buildRoundReports(node: Node, clock: Clock): RepairRoundReport[] {
   return node.maintenance.antiEntropy.peers.map((comparison) =>
-    roundReport(comparison, clock.wallMs()),
+    toRoundReport(comparison, clock.wallMs()),
   );
 }
 
 /**
  * Converts a comparison into its report. The result 'mended' means that differences were repaired.
  */
-function roundReport(comparison: PeerComparison, nowMs: number): RoundReport {
+function toRoundReport(comparison: PeerComparison, nowMs: number): RepairRoundReport {
   const { nodeId: peer, endedWallMs, durationMs, reason, differing, bytes } = comparison;
   if (endedWallMs === undefined) {
     return { peer, result: 'never', reason: '', agoMs: 0, durationMs: 0, keys: 0, bytes: 0 };
@@ -152,14 +154,14 @@ function roundReport(comparison: PeerComparison, nowMs: number): RoundReport {
     reason: reason ?? '',
     // The clock may have been set back since.
     agoMs: Math.max(0, Math.round(nowMs - endedWallMs)),
-    durationMs: tenths(durationMs),
+    durationMs: roundToTenths(durationMs),
     keys: differing,
     bytes,
   };
 }
 
-function peerRepair(peer: string, result: ExchangeResult | undefined): PeerRepairReport {
-  const nothing = {
+function toPeerRepairReport(peer: string, result: ExchangeResult | undefined): PeerRepairReport {
+  const zeroCounts = {
     partitions: 0,
     differing: 0,
     pulled: 0,
@@ -169,10 +171,15 @@ function peerRepair(peer: string, result: ExchangeResult | undefined): PeerRepai
     durationMs: 0,
   };
   if (result === undefined) {
-    return { peer, complete: false, reason: 'it is not connected, or does not serve', ...nothing };
+    return {
+      peer,
+      complete: false,
+      reason: 'it is not connected, or does not serve',
+      ...zeroCounts,
+    };
   }
   const { reason, differences, bytesSent, bytesReceived, durationMs } = result;
-  const total = (field: 'differing' | 'pulled' | 'pushed' | 'keptOut' | 'corrupt') =>
+  const total = (field: 'differing' | 'pulled' | 'pushed' | 'rejected' | 'corrupt') =>
     sum(differences.map((one) => one[field]));
   return {
     peer,
@@ -182,12 +189,12 @@ function peerRepair(peer: string, result: ExchangeResult | undefined): PeerRepai
     differing: total('differing'),
     pulled: total('pulled'),
     pushed: total('pushed'),
-    left: total('keptOut') + total('corrupt'),
+    left: total('rejected') + total('corrupt'),
     bytes: bytesSent + bytesReceived,
-    durationMs: tenths(durationMs),
+    durationMs: roundToTenths(durationMs),
   };
 }
 
-function tenths(ms: number): number {
+function roundToTenths(ms: number): number {
   return Math.round(ms * 10) / 10;
 }

@@ -30,9 +30,9 @@ export async function restartAfterDamage<Node extends Restartable>(
   /** Why the node is down; undefined while it runs. */
   let problem: string | undefined;
 
-  const startOne = (again?: AbortSignal): Promise<Node> => {
-    const own = (damage = new AbortController());
-    return start((reason) => own.abort(reason), again);
+  const startOne = (restartSignal?: AbortSignal): Promise<Node> => {
+    const controller = (damage = new AbortController());
+    return start((reason) => controller.abort(reason), restartSignal);
   };
   let node = await startOne();
 
@@ -43,16 +43,16 @@ export async function restartAfterDamage<Node extends Restartable>(
         problem = undefined;
         return;
       } catch (error) {
-        const why = `${messageOf(error)}${error instanceof KvError ? `. ${error.advice}` : ''}`;
-        if (why !== problem && !signal.aborted)
-          log.error({ event: 'disk.damaged' }, `the node cannot start again: ${why}`);
-        problem = why;
+        const message = `${messageOf(error)}${error instanceof KvError ? `. ${error.advice}` : ''}`;
+        if (message !== problem && !signal.aborted)
+          log.error({ event: 'disk.damaged' }, `the node cannot start again: ${message}`);
+        problem = message;
       }
       await sleep(systemTimers, RETRY_MS, signal).catch(() => {});
     }
   };
 
-  const running = (async (): Promise<void> => {
+  const restartLoop = (async (): Promise<void> => {
     while (!signal.aborted) {
       const either = AbortSignal.any([signal, damage.signal]);
       if (!either.aborted) await once(either, 'abort');
@@ -76,7 +76,7 @@ export async function restartAfterDamage<Node extends Restartable>(
     },
     async stop() {
       stopping.abort();
-      await running;
+      await restartLoop;
       await node.stop();
     },
   };

@@ -2,14 +2,14 @@
 // cluster, creates the node, and serves it over gRPC. `kvctl serve`, embedded nodes and the test
 // store all use it.
 
-import { clusterIdOf } from '../core/cluster/cluster-id.js';
+import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
 import { systemClock, type Clock } from '../io/ports/clock.js';
 import { watchFileHandles } from '../io/file-handles.js';
 import { lockFolder, type FolderLock } from '../io/level/folder-lock.js';
-import { levelStoreOpener } from '../io/level/level-opener.js';
+import { createLevelStoreOpener } from '../io/level/level-opener.js';
 import { systemPorts } from '../io/ports/system-ports.js';
-import { storeFailure } from '../replica/failure.js';
+import { toStoreKvError } from '../replica/failure.js';
 import { restartAfterDamage } from './restart.js';
 import { silentLog, type Log } from '../io/ports/log.js';
 import type { StoreError, StoreOpener } from '../io/ports/store.js';
@@ -17,20 +17,24 @@ import { systemTimers } from '../io/ports/timers.js';
 import { createNode, type Node } from './create-node.js';
 import { expectAbsentPeers } from './first-start-log.js';
 import { RELEASE } from '../release.js';
-import { dueRounds, repairsOf } from './repairs.js';
+import { listRelevantRounds, createRepairHandlers } from './repairs.js';
 import { startServer } from './server.js';
 import { reportStatus } from './status.js';
 import { StopAnnouncement } from './stop-announcement.js';
 import type { GrpcServer } from '../wire/server/grpc-server.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
 import type { AccessControl } from '../wire/access/guard.js';
-import type { IgnoredSetting, NodeStatusReport, StatusAsked } from '../wire/messages/reports.js';
-import { type ClusterFacts, KNOWS } from '../io/messages/link.js';
+import type {
+  IgnoredSetting,
+  NodeStatusReport,
+  StatusRequestOptions,
+} from '../wire/messages/reports.js';
+import { type ClusterFacts, KNOWN_FEATURES } from '../io/messages/link.js';
 import { NO_FEATURES, type Features } from '../core/cluster/features.js';
 import { Revocations } from '../core/access/revocations.js';
 import {
   checkExposure,
-  rememberIdentity,
+  writeIdentityMarker,
   reportWithoutIdentity,
   warnOfExposure,
   type ExposureOptions,
@@ -40,21 +44,21 @@ import type { NodeSettings } from '../maintenance/node-ports.js';
 import { CONNECTION_LIMITS, type ConnectionLimits } from '../wire/tls/connection-limits.js';
 import { NodeSecurity } from '../wire/tls/node-security.js';
 import { Observer } from '../observe/observer.js';
-import { findOrigin, rememberOrigin, selfIn, type SeekingOptions } from './origin.js';
+import { findOrigin, saveOrigin, deriveSelfSettings, type SeedWaitOptions } from './origin.js';
 import { checkDependencies } from './dependencies.js';
 import { FolderGuard } from './folder-guard.js';
 import { reportHealth } from './health.js';
-import { otlpSettings, type OtlpSources } from './otlp-settings.js';
-import { createPeerLinks, FLUSH_MS } from './peer-links.js';
+import { readOtlpSettings, type OtlpSources } from './otlp-settings.js';
+import { createPeerLinks, CLOSE_GRACE_MS } from './peer-links.js';
 import {
-  adviseOnIgnored,
-  describeIgnored,
+  formatIgnoredSettingAdvice,
+  describeIgnoredSetting,
   findIgnoredSettings,
   type ExplicitSettings,
 } from './ignored-settings.js';
-import { warnOfFewReplicas } from './settings.js';
+import { getFewReplicasWarning } from './settings.js';
 
-export interface NodeOptions extends NodeSettings, ExposureOptions, SeekingOptions, OtlpSources {
+export interface NodeOptions extends NodeSettings, ExposureOptions, SeedWaitOptions, OtlpSources {
   /**
    * The cluster-wide settings that the operator set, to warn if they differ from the cluster's.
    * Default: none.
@@ -63,7 +67,7 @@ export interface NodeOptions extends NodeSettings, ExposureOptions, SeekingOptio
   /** For tests. Default: {@link CONNECTION_LIMITS}. */
   readonly connectionLimits?: ConnectionLimits;
   /** Set by the in-memory test store, to replace the clock, the storage and the fault injection. */
-  readonly replaced?: { clock: Clock; opener: StoreOpener; faults: InjectedFaults };
+  readonly testOverrides?: { clock: Clock; opener: StoreOpener; faults: InjectedFaults };
   /** How long `stop` waits for requests in flight. */
   readonly graceMs: number;
   /** For tests and demos: lets the Admin service partition this node and skew its clock. */
@@ -90,16 +94,16 @@ export interface RunningNode {
  */
 export async function runNode(options: NodeOptions, output: Log = silentLog): Promise<RunningNode> {
   checkExposure(options);
-  if (options.replaced) return startOnce(options, output);
+  if (options.testOverrides) return startOnce(options, output);
   await checkDependencies();
   const lock = await lockFolder(options.data).catch((error: unknown) => {
-    throw storeFailure(error, options.node);
+    throw toStoreKvError(error, options.node);
   });
   try {
     const node = await restartAfterDamage(output, (onDamage, signal) => {
       // `trustFolder` applies only to the first start. The operator did not vouch for later damage.
-      const again = signal && { trustFolder: false, signal };
-      return startOnce({ ...options, ...again }, output, { lock, onDamage });
+      const restartOptions = signal && { trustFolder: false, signal };
+      return startOnce({ ...options, ...restartOptions }, output, { lock, onDamage });
     });
     let stopping: Promise<void> | undefined;
     const stop = async (): Promise<void> => {
@@ -114,24 +118,31 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
 }
 
 /** The extra inputs of a node on a real disk. After `onDamage`, the node must be restarted. */
-interface Disk {
+interface DiskContext {
   readonly lock: FolderLock;
   readonly onDamage: (reason: string) => void;
 }
 
 /** Starts the node and its server once, without restarting after damage. */
-async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promise<RunningNode> {
+async function startOnce(
+  options: NodeOptions,
+  output: Log,
+  disk?: DiskContext,
+): Promise<RunningNode> {
   const revocations = new Revocations();
-  const { clock: base = systemClock, faults = new InjectedFaults() } = options.replaced ?? {};
+  const { clock: base = systemClock, faults = new InjectedFaults() } = options.testOverrides ?? {};
   const clock: Clock = { ...base, wallMs: () => base.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
-  let made: Node | undefined;
-  const log = expectAbsentPeers(observer.log, () => made?.replica.servingState.isNew === true);
+  let createdNode: Node | undefined;
+  const log = expectAbsentPeers(
+    observer.log,
+    () => createdNode?.replica.servingState.isNew === true,
+  );
   const audit = new AuditLog(log, systemTimers);
   const security = createSecurity(options, { revocations, audit, log });
   const withoutIdentity = await reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? withoutIdentity;
-  const origin = options.replaced ? options : await findOrigin(options, log);
+  const origin = options.testOverrides ? options : await findOrigin(options, log);
   const { cluster, members, replication } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
   // Links may connect before `createNode` returns the real features. The placeholder is safe,
@@ -139,10 +150,10 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   let features: Pick<Features, 'needs'> = NO_FEATURES;
   const facts: ClusterFacts = {
     clusterName: cluster,
-    clusterId: origin.clusterId ?? clusterIdOf(cluster, members, replication),
+    clusterId: origin.clusterId ?? computeClusterId(cluster, members, replication),
     members,
     replicationFactor: replication,
-    knows: options.knows ?? KNOWS,
+    knows: options.knows ?? KNOWN_FEATURES,
     get needs() {
       return features.needs;
     },
@@ -152,13 +163,13 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   const links = createPeerLinks(shared, security, log);
   const folder = new FolderGuard(options.data);
   const opener = disk
-    ? folder.guard(openerOf(options, disk, log, () => made))
-    : options.replaced?.opener;
-  const limited = new Map<string, { calls: number; atMs: number }>();
+    ? folder.guard(createStoreOpener(options, disk, log, () => createdNode))
+    : options.testOverrides?.opener;
+  const rateLimitedByRole = new Map<string, { calls: number; atMs: number }>();
   let isMember = false;
   let onLeft: (() => void) | undefined;
   const node = await createNode(
-    { ...options, ...origin, ...selfIn(options) },
+    { ...options, ...origin, ...deriveSelfSettings(options) },
     {
       ...system,
       log,
@@ -171,13 +182,13 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
         isMember = list.members.some(({ id }) => id === options.node);
         if (wasMember && !isMember) onLeft?.();
         // Save the member list only if the flags no longer determine it.
-        if (options.replaced || (list.version <= 1 && origin.clusterId === undefined)) return;
+        if (options.testOverrides || (list.version <= 1 && origin.clusterId === undefined)) return;
         const roster = { members: list.members, replication: list.replication };
-        rememberOrigin(options.data, { cluster, clusterId: facts.clusterId, ...roster }, log);
+        saveOrigin(options.data, { cluster, clusterId: facts.clusterId, ...roster }, log);
       },
     },
   );
-  made = node;
+  createdNode = node;
   features = node.replica.features;
   warnOfSettings(options, node, log);
   await node.replica.snapshots.loadLastBackup();
@@ -185,9 +196,9 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   const startedAtMs = clock.monotonicMs();
   let stopping: Promise<void> | undefined;
   const announcement = new StopAnnouncement(clock);
-  const status = (asked: StatusAsked = {}) =>
+  const status = (request: StatusRequestOptions = {}) =>
     reportStatus({
-      asked,
+      request,
       observer,
       node,
       links: links.all,
@@ -201,18 +212,18 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       folderProblem: folder.problem,
       trustFolder: options.trustFolder === true,
       // The test store enables faults internally, which is not an operator's choice to report.
-      unsafeFaults: options.unsafeFaults && options.replaced === undefined,
-      limited,
-      ignoredSettings: ignoredSettingsOf(options, node),
+      unsafeFaults: options.unsafeFaults && options.testOverrides === undefined,
+      rateLimitedByRole,
+      ignoredSettings: listIgnoredSettings(options, node),
     });
   let server: GrpcServer;
   try {
-    if (options.replaced === undefined) folder.pin();
-    await rememberIdentity(options);
+    if (options.testOverrides === undefined) folder.recordFiles();
+    await writeIdentityMarker(options);
     server = await startServer({
       observer,
       security,
-      access: security && accessControlOf(node, { revocations, audit }, limited),
+      access: security && createAccessControl(node, { revocations, audit }, rateLimitedByRole),
       listen: `${options.listen.host}:${options.listen.port}`,
       links: links.all,
       mayForwardTo: node.connections.isConfirmed,
@@ -222,11 +233,11 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
       sizes: node.replica.index,
       members: node.members,
       isListed: (nodeId) => node.replica.list.layout.has(nodeId),
-      welcome: () => node.welcome(),
+      welcome: () => node.buildWelcome(),
       release: RELEASE,
       status,
       announcement,
-      repairs: repairsOf(node, clock),
+      repairs: createRepairHandlers(node, clock),
       needs: () => features.needs,
       finalize: (dead, deadlineMs) => node.finalizer.finalize(dead, deadlineMs),
       ...(options.unsafeFaults ? { faults } : {}),
@@ -243,7 +254,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read the
   // member list only when they connect.
   onLeft = () => server.drainClients();
-  observer.start({ server, comparisons: () => dueRounds(node, clock) });
+  observer.start({ server, comparisons: () => listRelevantRounds(node, clock) });
   const stopTasks = [
     warnOfExposure(options, identityReport(), log),
     security?.watch(),
@@ -257,7 +268,7 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
     await node.coordinator.drain(options.graceMs);
     // All requests have finished, so use a short grace period. Health watch streams must not delay
     // the stop.
-    await server.close(Math.min(options.graceMs, FLUSH_MS));
+    await server.close(Math.min(options.graceMs, CLOSE_GRACE_MS));
     await links.close();
     await node.stop(0);
     audit.stop();
@@ -272,20 +283,20 @@ async function startOnce(options: NodeOptions, output: Log, disk?: Disk): Promis
   };
 }
 
-function ignoredSettingsOf(options: NodeOptions, node: Node): IgnoredSetting[] {
+function listIgnoredSettings(options: NodeOptions, node: Node): IgnoredSetting[] {
   const { list } = node.replica.list.layout;
   const { members, replication } = list.next ?? list;
-  const { clusterName, clusterId } = node.welcome();
+  const { clusterName, clusterId } = node.buildWelcome();
   return findIgnoredSettings(options, { clusterName, clusterId, members, replication });
 }
 
 function warnOfSettings(options: NodeOptions, node: Node, log: Log): void {
-  for (const setting of ignoredSettingsOf(options, node)) {
-    const message = `${describeIgnored(setting)}. ${adviseOnIgnored(setting)}`;
+  for (const setting of listIgnoredSettings(options, node)) {
+    const message = `${describeIgnoredSetting(setting)}. ${formatIgnoredSettingAdvice(setting)}`;
     log.warn({ event: 'node.settings', setting: setting.name }, message);
   }
   const { members, replication } = node.replica.list.layout.list;
-  const fewReplicas = warnOfFewReplicas(members.length, replication);
+  const fewReplicas = getFewReplicasWarning(members.length, replication);
   if (fewReplicas !== undefined) log.warn({ event: 'cluster.few-replicas' }, fewReplicas);
 }
 
@@ -293,36 +304,36 @@ function warnOfSettings(options: NodeOptions, node: Node, log: Log): void {
  * Creates the LevelDB opener, which reports damage to `onDamage`. `getNode` returns undefined
  * during startup, which handles damage itself.
  */
-function openerOf(
+function createStoreOpener(
   { data, memory }: NodeOptions,
-  { lock, onDamage }: Disk,
+  { lock, onDamage }: DiskContext,
   log: Log,
-  made: () => Node | undefined,
+  getNode: () => Node | undefined,
 ): StoreOpener {
-  const damaged = (reason: string): void => {
+  const reportDamage = (reason: string): void => {
     // The hash trees may have been computed from damaged data, so clear them before the stop saves
     // them.
-    made()?.replica.trees.clear();
+    getNode()?.replica.trees.clear();
     onDamage(reason);
   };
-  const opener = levelStoreOpener(data, {
+  const opener = createLevelStoreOpener(data, {
     log,
     lock,
     writeBufferBytes: memory?.writeBufferBytes,
     blockCacheBytes: memory?.blockCacheBytes,
-    onDamage: damaged,
-    onFull: () => made()?.announceFullDisk(),
+    onDamage: reportDamage,
+    onFull: () => getNode()?.announceFullDisk(),
   });
   return {
     ...opener,
     async verify() {
       const found = await opener.verify();
-      if (found === 'damaged' && made()) damaged('its log has lost what was written');
+      if (found === 'damaged' && getNode()) reportDamage('its log has lost what was written');
       return found;
     },
     open: () =>
       opener.open().catch((error: StoreError) => {
-        if (error.reason === 'corrupt' && made()) damaged(error.message);
+        if (error.reason === 'corrupt' && getNode()) reportDamage(error.message);
         throw error;
       }),
   };
@@ -333,7 +344,7 @@ function createObserver(options: NodeOptions, clock: Clock, output: Log): Observ
     ...systemPorts,
     nodeId: options.node,
     release: RELEASE,
-    otlp: otlpSettings(options, output),
+    otlp: readOtlpSettings(options, output),
     // Measure durations with the real monotonic clock, so that advancing a test store's clock does
     // not look like latency.
     clock: { ...systemClock, wallMs: () => clock.wallMs() },
@@ -358,23 +369,23 @@ function createSecurity(
 /**
  * Creates the server's access control. It counts rate-limited calls by role in `rateLimitedByRole`.
  */
-function accessControlOf(
+function createAccessControl(
   node: Node,
   { revocations, audit }: Pick<AccessControl, 'revocations' | 'audit'>,
-  limited: Map<string, { calls: number; atMs: number }>,
+  rateLimitedByRole: Map<string, { calls: number; atMs: number }>,
 ): AccessControl {
   return {
     roles: () => node.access?.roles,
     membersWithoutRoles: () =>
       node
-        .welcome()
+        .buildWelcome()
         .members.map(({ id }) => id)
         .filter((id) => node.replica.features.knownBy(id)?.includes('access') === false),
     revocations,
     audit,
-    onLimited(role) {
-      limited.set(role, {
-        calls: (limited.get(role)?.calls ?? 0) + 1,
+    onRateLimited(role) {
+      rateLimitedByRole.set(role, {
+        calls: (rateLimitedByRole.get(role)?.calls ?? 0) + 1,
         atMs: systemClock.monotonicMs(),
       });
     },

@@ -3,7 +3,7 @@ import { NO_SIZES, type RecordSizes } from '../core/record-sizes.js';
 import type { Peer } from '../io/messages/peer.js';
 import type { AccessControl, Guard } from '../wire/access/guard.js';
 import { GuardedBackend } from '../wire/access/guarded-backend.js';
-import type { FrameSender } from '../wire/channel/channel-server.js';
+import type { SenderState } from '../wire/channel/channel-server.js';
 import {
   createAdminService,
   createClusterService,
@@ -33,7 +33,7 @@ export interface ServerOptions
   /** Records metrics and traces of calls. If absent, nothing is recorded. */
   readonly observer?: Observer;
   /** This node's own replica. */
-  readonly replica: Peer & FrameSender;
+  readonly replica: Peer & SenderState;
   /** Looks up the sizes of stored records. By default, no size is known. */
   readonly sizes?: RecordSizes;
 }
@@ -50,24 +50,24 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   const copies = (key: Uint8Array, deadlineMs: number) => coordinator.explain(key, deadlineMs);
   const { nodeId } = welcome();
   // Builds the services for one guard, which decides what a caller is authorized to do.
-  const servicesFor = (guard: Guard): Services => {
+  const createServices = (guard: Guard): Services => {
     const guarded = new GuardedBackend(coordinator, guard, welcome);
     const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);
     const shared = { ...options, nodeId, guard, backend, faults, sizes };
-    const forOperators = { ...options, nodeId, guard, copies };
+    const operatorOptions = { ...options, nodeId, guard, copies };
     return {
       kv: createKvService(shared),
       kvChannel: new KvChannelHost(shared),
       peerChannel: new PeerChannelHost({
         ...shared,
-        replica: observer?.served(replica) ?? replica,
+        replica: observer?.wrapLocalReplica(replica) ?? replica,
         sender: replica,
       }),
-      cluster: createClusterService(forOperators),
-      admin: createAdminService(forOperators),
+      cluster: createClusterService(operatorOptions),
+      admin: createAdminService(operatorOptions),
     };
   };
-  const server = await startGrpcServer({ ...options, nodeId, access, servicesFor, sizes });
+  const server = await startGrpcServer({ ...options, nodeId, access, createServices, sizes });
   log.info({ event: 'node.listening', address: server.address }, 'listening');
   return server;
 }

@@ -13,13 +13,13 @@ import {
   planMemory,
 } from '../core/memory-plan.js';
 import type { Member } from '../core/cluster/placement.js';
-import { DEFAULT_TEMPO } from '../core/tempo.js';
+import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import { memoryLimitBytes } from '../io/resources.js';
 import { NODE_ROLE } from '../wire/tls/certificate.js';
 import type { IdentitySource } from '../wire/tls/identity-source.js';
 import type { ExplicitSettings } from './ignored-settings.js';
 
-export type NodeConfig = Readonly<ReturnType<typeof complete>>;
+export type NodeConfig = Readonly<ReturnType<typeof applyDefaults>>;
 
 /** `name` is the key in a TOML file. The flag and the environment variable are derived from it. */
 export interface Setting {
@@ -49,7 +49,7 @@ const HELP = {
     'memory budget, such as 256MB or 2GiB, allocated as the data grows (default: half of the container or machine memory, between 192MiB and 1GiB)',
   'max-drift-ms MS': `maximum tolerated clock skew, 10 to 60000 (default: ${DEFAULT_MAX_DRIFT_MS})`,
   'max-value-bytes BYTES': `maximum value size, 1 to ${MAX_VALUE_BYTES} (default: ${DEFAULT_LIMITS.maxValueBytes})`,
-  'anti-entropy-ms MS': `interval between anti-entropy comparisons, each with one peer, 100 to 86400000 (default: ${DEFAULT_TEMPO.antiEntropyMs})`,
+  'anti-entropy-ms MS': `interval between anti-entropy comparisons, each with one peer, 100 to 86400000 (default: ${DEFAULT_TIMING.antiEntropyMs})`,
   'grace-ms MS':
     'how long to wait for requests in flight at shutdown, 0 to 600000 (default: 10000)',
   'metrics-port [HOST:]PORT':
@@ -92,10 +92,10 @@ const schemas = {
     v.maxLength(100, 'must name at most 100 nodes'),
     v.rawTransform(({ dataset, addIssue, NEVER }) => {
       const members = dataset.value.map((text) => parseMember(text.trim()));
-      const at = members.indexOf(undefined);
-      if (at !== -1) {
+      const invalidIndex = members.indexOf(undefined);
+      if (invalidIndex !== -1) {
         addIssue({
-          message: `"${dataset.value[at] ?? ''}" is not ID=HOST:PORT or ID=HOST:PORT/ZONE`,
+          message: `"${dataset.value[invalidIndex] ?? ''}" is not ID=HOST:PORT or ID=HOST:PORT/ZONE`,
         });
         return NEVER;
       }
@@ -118,17 +118,17 @@ const schemas = {
       }
     }),
   ),
-  replication: wholeNumber(1, MAX_REPLICATION),
+  replication: integerSchema(1, MAX_REPLICATION),
   data: v.pipe(v.string(), v.minLength(1, 'must not be empty')),
   memory: v.pipe(
     v.union([v.number(), v.string()], MEMORY_RULE),
     v.transform((size) => parseSize(String(size))),
     v.check((bytes) => bytes >= MIN_MEMORY_BYTES && bytes <= MAX_MEMORY_BYTES, MEMORY_RULE),
   ),
-  'max-drift-ms': wholeNumber(10, 60_000),
-  'max-value-bytes': wholeNumber(1, MAX_VALUE_BYTES),
-  'anti-entropy-ms': wholeNumber(100, 86_400_000),
-  'grace-ms': wholeNumber(0, 600_000),
+  'max-drift-ms': integerSchema(10, 60_000),
+  'max-value-bytes': integerSchema(1, MAX_VALUE_BYTES),
+  'anti-entropy-ms': integerSchema(100, 86_400_000),
+  'grace-ms': integerSchema(0, 600_000),
   'metrics-port': v.pipe(
     v.unknown(),
     v.transform(String),
@@ -136,7 +136,7 @@ const schemas = {
     v.check((found) => found !== undefined, 'must be a whole number from 1 to 65535, or HOST:PORT'),
   ),
   identity: v.string('must be a path'),
-  insecure: yesOrNo(),
+  insecure: booleanSchema(),
   'otlp-endpoint': v.pipe(
     v.string(),
     v.check(
@@ -144,8 +144,8 @@ const schemas = {
       'must be a URL like http://HOST:4318, without a password',
     ),
   ),
-  'trust-folder': yesOrNo(),
-  'unsafe-faults': yesOrNo(),
+  'trust-folder': booleanSchema(),
+  'unsafe-faults': booleanSchema(),
   'log-level': v.picklist(['debug', 'info', 'warn', 'error'], 'must be debug, info, warn or error'),
   'log-format': v.picklist(['json', 'pretty'], 'must be json or pretty'),
 };
@@ -161,7 +161,7 @@ export interface SettingSource {
   find(setting: SettingName): { readonly value: unknown; readonly origin: string } | undefined;
   /** Returns the error text for a required setting that is not set. */
   whenMissing(setting: SettingName): string;
-  openIdentity(given: string): IdentitySource;
+  openIdentity(nameOrPath: string): IdentitySource;
   readonly isTerminal: boolean;
 }
 
@@ -189,16 +189,16 @@ export function parseSetting<K extends SettingName>(
  * Validates the settings and applies the defaults. For an invalid value, throws INVALID_ARGUMENT
  * with the value's source and the allowed values.
  */
-export function configFrom(source: SettingSource): NodeConfig {
+export function buildNodeConfig(source: SettingSource): NodeConfig {
   const values: Record<string, unknown> = {};
   for (const { name: setting } of SETTINGS) {
     const found = source.find(setting);
     if (found !== undefined) values[setting] = parseSetting(setting, found.value, found.origin);
   }
-  return complete(values, source);
+  return applyDefaults(values, source);
 }
 
-function complete(values: Values, source: SettingSource) {
+function applyDefaults(values: Values, source: SettingSource) {
   const missing = (setting: SettingName): never => {
     throw invalidArgument(setting, source.whenMissing(setting));
   };
@@ -218,8 +218,8 @@ function complete(values: Values, source: SettingSource) {
       ? []
       : parseSetting('members', listed ?? missing('members'), 'members in the identity file'));
   const self = members.find(({ id }) => id === node);
-  const joins = Boolean(values.seeds?.length) || values.members === undefined;
-  if (self === undefined && !joins) {
+  const mayJoin = Boolean(values.seeds?.length) || values.members === undefined;
+  if (self === undefined && !mayJoin) {
     const known = members.map(({ id }) => id).join(', ');
     throw new KvError('INVALID_ARGUMENT', `node: "${node}" is not in the member list (${known})`);
   }
@@ -250,9 +250,9 @@ function complete(values: Values, source: SettingSource) {
     memory: planMemory(values.memory ?? defaultMemoryBytes(memoryLimitBytes())),
     maxDriftMs: values['max-drift-ms'] ?? DEFAULT_MAX_DRIFT_MS,
     maxValueBytes: values['max-value-bytes'] ?? DEFAULT_LIMITS.maxValueBytes,
-    tempo: {
-      ...DEFAULT_TEMPO,
-      antiEntropyMs: values['anti-entropy-ms'] ?? DEFAULT_TEMPO.antiEntropyMs,
+    timing: {
+      ...DEFAULT_TIMING,
+      antiEntropyMs: values['anti-entropy-ms'] ?? DEFAULT_TIMING.antiEntropyMs,
     },
     graceMs: values['grace-ms'] ?? 10_000,
     metricsPort: values['metrics-port']?.port,
@@ -267,14 +267,14 @@ function complete(values: Values, source: SettingSource) {
   };
 }
 
-function yesOrNo() {
+function booleanSchema() {
   return v.pipe(
     v.union([v.boolean(), v.picklist(['true', 'false'])], 'must be true or false'),
     v.transform((value) => value === true || value === 'true'),
   );
 }
 
-function wholeNumber(min: number, max: number) {
+function integerSchema(min: number, max: number) {
   const rule = `must be a whole number from ${min} to ${max}`;
   return v.pipe(
     v.union(
@@ -310,7 +310,7 @@ function allDistinct(items: readonly string[]): boolean {
 }
 
 /** Returns a warning if each key has exactly two replicas, which tolerates no failure. */
-export function warnOfFewReplicas(members: number, replication: number): string | undefined {
+export function getFewReplicasWarning(members: number, replication: number): string | undefined {
   if (Math.min(members, replication) !== 2) return undefined;
   return 'each key has only 2 replicas, and a majority of 2 is 2. So while one node is down, writes and QUORUM reads of its keys fail. With 3 nodes and 3 replicas, one node may be down';
 }

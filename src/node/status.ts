@@ -2,20 +2,20 @@
 // The health check shares some of its helpers.
 
 import { ACCESS_KEY } from '../core/access/access-record.js';
-import { hexOf } from '../core/bytes.js';
+import { toHex } from '../core/bytes.js';
 import { hasRegionalQuorum, isCutOff } from '../core/cluster/fault-tolerance.js';
 import { allPartitions } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
 import { NO_ADDRESS } from '../core/members/addresses.js';
 import { idsOf } from '../core/members/member-list.js';
 import { hash32 } from '../core/records/hash.js';
-import { FULL_DISK } from '../io/observations.js';
+import { FULL_DISK_REASON } from '../io/observations.js';
 import type { Clock } from '../io/ports/clock.js';
 import { anonymousMemoryBytes, readResources } from '../io/resources.js';
 import { listSetAside } from '../io/level/set-aside.js';
 import type { Node } from './create-node.js';
 import { RELEASE } from '../release.js';
-import { beliefReports, hintsReport, repairStatus } from './repairs.js';
+import { buildGossipReports, buildHintsReport, buildRepairStatus } from './repairs.js';
 import type { StopAnnouncement } from './stop-announcement.js';
 import type { InjectedFaults } from '../wire/links/link-faults.js';
 import type { PeerLink } from '../wire/links/peer-link.js';
@@ -25,15 +25,15 @@ import type {
   PeerStatusReport,
   IdentityReport,
   IgnoredSetting,
-  StatusAsked,
+  StatusRequestOptions,
 } from '../wire/messages/reports.js';
-import { pendingOf } from '../core/cluster/features.js';
+import { listPendingFeatures } from '../core/cluster/features.js';
 import { needsOperator } from '../replica/membership/introduced-peer.js';
 import type { Observer } from '../observe/observer.js';
 
 export interface StatusSources {
   /** The caller's options, which select the sections to include. */
-  readonly asked: StatusAsked;
+  readonly request: StatusRequestOptions;
   readonly node: Node;
   readonly observer: Observer;
   readonly links: readonly PeerLink[];
@@ -50,27 +50,30 @@ export interface StatusSources {
   readonly unsafeFaults: boolean;
   readonly ignoredSettings: readonly IgnoredSetting[];
   /** For each role, how many calls its rate limit has rejected, and the time of the last one. */
-  readonly limited: ReadonlyMap<string, { readonly calls: number; readonly atMs: number }>;
+  readonly rateLimitedByRole: ReadonlyMap<
+    string,
+    { readonly calls: number; readonly atMs: number }
+  >;
 }
 
 /** Collects the node's status. Nothing is cached or computed in advance. */
 export async function reportStatus(sources: StatusSources): Promise<NodeStatusReport> {
   const { node, links, faults, clock } = sources;
-  const { nodeId, clusterName, clusterId, clusterIdentity = '' } = node.welcome();
+  const { nodeId, clusterName, clusterId, clusterIdentity = '' } = node.buildWelcome();
   const { counters } = node.coordinator;
-  const { brief, partitionDigests } = sources.asked;
+  const { brief, partitionDigests } = sources.request;
   const replica = await node.replica.status(!brief);
   const resources = await readResources(sources.dataFolder);
   const { trees } = node.replica;
   const features = node.replica.features.own;
   const peerIds = links.map((link) => link.nodeId);
-  const beliefs = beliefReports(node);
+  const gossipReports = buildGossipReports(node);
   const { placement } = node.replica.list.layout;
   const unreached = [
     ...idsOf(placement.members)
       .filter((id) => id !== nodeId)
-      .filter((id) => !node.coordinator.reaches(id)),
-    ...beliefs.filter(({ status }) => status === 'dead').map((belief) => belief.nodeId),
+      .filter((id) => !node.coordinator.canReach(id)),
+    ...gossipReports.filter(({ status }) => status === 'dead').map((report) => report.nodeId),
   ];
   return {
     nodeId,
@@ -78,8 +81,11 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     clusterId,
     clusterIdentity,
     release: RELEASE,
-    upgrade: { ...features, pending: node.replica.features.isNew ? [] : pendingOf(features) },
-    ...stateOf(sources),
+    upgrade: {
+      ...features,
+      pending: node.replica.features.isNew ? [] : listPendingFeatures(features),
+    },
+    ...determineState(sources),
     memberChange: node.members.status(),
     uptimeMs: Math.round(clock.monotonicMs() - sources.startedAtMs),
     wallMs: clock.wallMs(),
@@ -98,23 +104,23 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     hlc: node.replica.hlc.latest,
     // The clock watch reports how far the peers' median is ahead of this node, but operators expect
     // the opposite sign. `0 - x` avoids -0.
-    offsetMs: 0 - node.watch.offsetMs(),
+    offsetMs: 0 - node.clockWatch.offsetMs(),
     driftRefusals: counters.driftRefusals + replica.driftRefusals,
     commitCounter: replica.commitCounter,
     storeBytes: replica.storeBytes ?? 0,
     storeReads: replica.storeReads,
-    digest: hexOf(replica.digest),
+    digest: toHex(replica.digest),
     ...(partitionDigests && trees.ready && { partitionDigests: trees.digests(allPartitions()) }),
     inFlight: counters.inFlight,
     memoryBytes: anonymousMemoryBytes(),
-    peers: links.map((link) => peerReport(link, node)),
+    peers: links.map((link) => buildPeerReport(link, node)),
     faults: faults.describe(),
     writes: counters.writes,
     reads: counters.reads,
     repairs: counters.repairs,
     shed: counters.shed,
     writer: node.replica.writer,
-    incarnation: hexOf(node.replica.incarnation),
+    incarnation: toHex(node.replica.incarnation),
     snapshots: {
       held: node.replica.snapshots.count,
       lastBackupMs: node.replica.snapshots.lastBackupMs,
@@ -122,9 +128,9 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     },
     transactions: node.coordinator.transactions.status(node.replica.open.intents),
     watches: node.coordinator.feeder.status(),
-    hints: hintsReport(node),
-    repair: { ...repairStatus(node, clock), ...(brief && { rounds: [] }) },
-    members: brief ? [] : beliefs,
+    hints: buildHintsReport(node),
+    repair: { ...buildRepairStatus(node, clock), ...(brief && { rounds: [] }) },
+    members: brief ? [] : gossipReports,
     setAside: brief ? [] : await listSetAside(sources.dataFolder).catch(() => []),
     identity: sources.identity,
     ...(node.access && { access: { version: node.access.savedVersion } }),
@@ -132,7 +138,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       folderGone: sources.folderProblem !== undefined,
       trustFolder: sources.trustFolder,
       unsafeFaults: sources.unsafeFaults,
-      limitedRoles: Array.from(sources.limited, ([role, { calls, atMs }]) => ({
+      limitedRoles: Array.from(sources.rateLimitedByRole, ([role, { calls, atMs }]) => ({
         role,
         calls,
         agoMs: Math.round(clock.monotonicMs() - atMs),
@@ -142,11 +148,11 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       ignoredSettings: sources.ignoredSettings,
       stopIntent: sources.announcement.intent,
       stoppingPeers: sources.announcement.stoppingPeers,
-      unheardPeers: node.connections.unheard,
+      unheardPeers: node.connections.unnotifiedMembers,
       hasRegionalQuorum: hasRegionalQuorum(placement, nodeId, unreached),
       cutOff: isCutOff(placement, nodeId, unreached),
     },
-    contents: replica.treesReady ? contentsOf(replica, node) : undefined,
+    contents: replica.treesReady ? buildContentsReport(replica, node) : undefined,
   };
 }
 
@@ -162,14 +168,14 @@ export function lacksRoles({ access }: Node): boolean {
  * Returns the node's state if it was removed, is still copying its partitions, or is joining.
  * Returns undefined for a member that serves all its partitions.
  */
-export function memberStateOf({
+export function findMembershipProblem({
   replica,
   reconfiguration,
 }: Node): Pick<NodeStatusReport, 'state' | 'reason'> | undefined {
-  const { layout, isWhole } = replica.list;
-  const reason = reconfiguration.whyNoMember();
+  const { layout, hasAllPartitions } = replica.list;
+  const reason = reconfiguration.whyNotMember();
   if (reason !== undefined) return { state: 'removed', reason };
-  if (!isWhole) return { state: 'refilling', reason: reconfiguration.report().obstacle };
+  if (!hasAllPartitions) return { state: 'refilling', reason: reconfiguration.report().obstacle };
   const isJoining = layout.list.next !== undefined && !layout.voters.includes(replica.nodeId);
   return isJoining
     ? { state: 'waiting', reason: 'it is joining the cluster, and copies ahead' }
@@ -177,22 +183,22 @@ export function memberStateOf({
 }
 
 /** Summarizes the stored data. The key count excludes tombstones and the internal access record. */
-function contentsOf(
+function buildContentsReport(
   status: Awaited<ReturnType<Node['replica']['status']>>,
   node: Node,
 ): ContentsReport {
   const { records, tombstones, storeBytes, liveBytes } = status;
-  const holdsAccess =
+  const storesAccessRecord =
     Boolean(node.access?.version) &&
     node.replicasOf(partitionOf(hash32(ACCESS_KEY))).includes(node.replica.nodeId);
-  const keys = Math.max(records - tombstones - Number(holdsAccess), 0);
+  const keys = Math.max(records - tombstones - Number(storesAccessRecord), 0);
   if (storeBytes === undefined || liveBytes === undefined) return { keys, tombstones };
   const live = Math.min(liveBytes, storeBytes);
   return { keys, tombstones, liveBytes: live, deadBytes: storeBytes - live };
 }
 
 /** Determines the node's overall state. The first condition that applies wins. */
-function stateOf({
+function determineState({
   node,
   isStopping,
   folderProblem,
@@ -202,14 +208,14 @@ function stateOf({
   if (problem !== undefined) return { state: 'read-only', reason: problem };
   const { state, reason } = node.replica.servingState;
   if (state !== 'serving' && !node.replica.list.isLost) return { state, reason };
-  const asMember = memberStateOf(node);
-  if (asMember !== undefined) return asMember;
+  const membershipProblem = findMembershipProblem(node);
+  if (membershipProblem !== undefined) return membershipProblem;
   if (lacksRoles(node)) {
     return { state: 'waiting', reason: 'it has not read the access record from a quorum yet' };
   }
-  if (node.replica.isFull) return { state: 'read-only', reason: FULL_DISK };
-  if (node.watch.quarantined()) {
-    const offsetMs = Math.round(node.watch.offsetMs());
+  if (node.replica.isFull) return { state: 'read-only', reason: FULL_DISK_REASON };
+  if (node.clockWatch.quarantined()) {
+    const offsetMs = Math.round(node.clockWatch.offsetMs());
     return {
       state: 'quarantined',
       reason: `its clock is ${Math.abs(offsetMs)} ms ${offsetMs > 0 ? 'behind' : 'ahead of'} the median; it coordinates no writes`,
@@ -220,15 +226,15 @@ function stateOf({
   return { state: 'serving', reason: '' };
 }
 
-function peerReport(link: PeerLink, node: Node): PeerStatusReport {
-  const watched = node.watch.peers().find(({ nodeId }) => nodeId === link.nodeId);
+function buildPeerReport(link: PeerLink, node: Node): PeerStatusReport {
+  const clockReading = node.clockWatch.peers().find(({ nodeId }) => nodeId === link.nodeId);
   return {
     nodeId: link.nodeId,
     address: link.address,
-    ...peerState(link, node),
-    roundTripMs: watched?.roundTripMs ?? link.roundTripMs ?? 0,
-    offsetMs: watched?.offsetMs ?? 0,
-    quarantined: watched?.quarantined ?? false,
+    ...determinePeerState(link, node),
+    roundTripMs: clockReading?.roundTripMs ?? link.roundTripMs ?? 0,
+    offsetMs: clockReading?.offsetMs ?? 0,
+    quarantined: clockReading?.quarantined ?? false,
   };
 }
 
@@ -236,7 +242,7 @@ function peerReport(link: PeerLink, node: Node): PeerStatusReport {
  * Determines a peer's state. 'connected' means that requests are sent to it, and 'tripped' means
  * that it is skipped because it stopped responding.
  */
-function peerState(
+function determinePeerState(
   { nodeId, address, state }: PeerLink,
   node: Node,
 ): Pick<PeerStatusReport, 'state' | 'reason'> {
@@ -245,17 +251,17 @@ function peerState(
     return { state: 'connecting', reason };
   }
   if (state.kind !== 'connected') return { state: state.kind, reason: state.reason };
-  const refusal = node.refusalBy(nodeId);
+  const refusal = node.refusalOf(nodeId);
   if (refusal !== undefined) {
     return { state: needsOperator(refusal) ? 'refused' : 'connecting', reason: refusal.message };
   }
-  if (node.coordinator.tripped(nodeId)) {
+  if (node.coordinator.isTripped(nodeId)) {
     return {
       state: 'tripped',
       reason: 'it has stopped answering; it is used again once it answers a ping',
     };
   }
-  if (!node.coordinator.reaches(nodeId)) {
+  if (!node.coordinator.canReach(nodeId)) {
     return {
       state: 'connecting',
       reason: 'it is connected, but does not serve yet; its own status says why',

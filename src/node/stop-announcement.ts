@@ -17,7 +17,7 @@ export class StopAnnouncement {
   #intent: StopIntent = 'none';
   #expiresAtMs = 0;
   /** For each member that was cleared to stop, when that clearance expires. */
-  readonly #turns = new Map<string, number>();
+  readonly #peerExpiries = new Map<string, number>();
 
   constructor(private readonly clock: Pick<Clock, 'monotonicMs'>) {}
 
@@ -27,19 +27,21 @@ export class StopAnnouncement {
 
   get stoppingPeers(): string[] {
     const nowMs = this.clock.monotonicMs();
-    return [...this.#turns].filter(([, expiresAtMs]) => nowMs < expiresAtMs).map(([id]) => id);
+    return [...this.#peerExpiries]
+      .filter(([, expiresAtMs]) => nowMs < expiresAtMs)
+      .map(([id]) => id);
   }
 
   /**
    * Records that another member was cleared to stop. Its peers must remember this, because its own
    * intent is lost once it has stopped.
    */
-  recordTurn(peerId: string): void {
-    this.#turns.set(peerId, this.clock.monotonicMs() + STOP_INTENT_TTL_MS);
+  recordStoppingPeer(peerId: string): void {
+    this.#peerExpiries.set(peerId, this.clock.monotonicMs() + STOP_INTENT_TTL_MS);
   }
 
   /** Sets or renews the intent, and returns the previous one. */
-  replace(intent: StopIntent): StopIntent {
+  setIntent(intent: StopIntent): StopIntent {
     const previous = this.intent;
     this.#intent = intent;
     this.#expiresAtMs = this.clock.monotonicMs() + STOP_INTENT_TTL_MS;

@@ -4,19 +4,19 @@
 import type { Clock } from '../io/ports/clock.js';
 import type { Log, LogFields } from '../io/ports/log.js';
 import type { LoggedEvent } from '../wire/messages/reports.js';
-import { Ring } from './recent.js';
+import { RingBuffer } from './recent-items.js';
 
-export const KEPT_LINES = 1_000;
-const KEPT_CHARACTERS = 500;
-const LINES_PER_WINDOW = 5;
-const ERRORS_PER_WINDOW = 50;
+export const MAX_RETAINED_LOG_LINES = 1_000;
+const MAX_MESSAGE_LENGTH = 500;
+const MAX_LINES_PER_WINDOW = 5;
+const MAX_ERRORS_PER_WINDOW = 50;
 const WINDOW_MS = 10_000;
 
 /** The rate limit state for one combination of event and peer. */
-interface Window {
+interface RateWindow {
   endsMs: number;
   written: number;
-  leftOut: number;
+  suppressed: number;
   /** The text of the last line if it was an error, and otherwise ''. */
   error: string;
   /**
@@ -31,8 +31,8 @@ interface Window {
  * differ. Debug and audit lines pass through, and are neither limited nor retained.
  */
 export class EventLog implements Log {
-  readonly #ring = new Ring<LoggedEvent>(KEPT_LINES);
-  readonly #windows = new Map<string, Window>();
+  readonly #ring = new RingBuffer<LoggedEvent>(MAX_RETAINED_LOG_LINES);
+  readonly #windows = new Map<string, RateWindow>();
   #sequence = 0;
 
   constructor(
@@ -57,9 +57,9 @@ export class EventLog implements Log {
   }
 
   always(fields: LogFields, message: string): void {
-    const named: LogFields = { event: 'audit', ...fields };
-    if (this.output.always === undefined) this.output.info(named, message);
-    else this.output.always(named, message);
+    const auditFields: LogFields = { event: 'audit', ...fields };
+    if (this.output.always === undefined) this.output.info(auditFields, message);
+    else this.output.always(auditFields, message);
   }
 
   /** Returns the retained lines, oldest first. */
@@ -78,7 +78,7 @@ export class EventLog implements Log {
       atMs: this.clock.wallMs(),
       level,
       event,
-      message: message.slice(0, KEPT_CHARACTERS),
+      message: message.slice(0, MAX_MESSAGE_LENGTH),
       traceId,
     });
   }
@@ -90,19 +90,19 @@ export class EventLog implements Log {
   #admit(subject: string, error: string): number | undefined {
     const nowMs = this.clock.monotonicMs();
     let window = this.#windows.get(subject);
-    const leftOut = window?.leftOut ?? 0;
+    const suppressed = window?.suppressed ?? 0;
     if (window === undefined || nowMs >= window.endsMs) {
-      window = { endsMs: nowMs + WINDOW_MS, written: 0, leftOut, error, repeats: 0 };
+      window = { endsMs: nowMs + WINDOW_MS, written: 0, suppressed, error, repeats: 0 };
       this.#windows.set(subject, window);
     }
     window.repeats = window.error === error ? window.repeats + 1 : 1;
     window.error = error;
-    if (window.repeats > LINES_PER_WINDOW || window.written === ERRORS_PER_WINDOW) {
-      window.leftOut++;
+    if (window.repeats > MAX_LINES_PER_WINDOW || window.written === MAX_ERRORS_PER_WINDOW) {
+      window.suppressed++;
       return undefined;
     }
     window.written++;
-    window.leftOut = 0;
-    return leftOut;
+    window.suppressed = 0;
+    return suppressed;
   }
 }

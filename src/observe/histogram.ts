@@ -7,7 +7,7 @@ import type { Durations } from '../wire/messages/reports.js';
  * The buckets' upper bounds, doubling from 0.25 ms to 8.192 s. One more bucket holds all larger
  * values. The bounds must never change, so that the histograms of all nodes can be added up.
  */
-export const BUCKETS_MS = Array.from({ length: 16 }, (_, at) => 0.25 * 2 ** at);
+export const BUCKETS_MS = Array.from({ length: 16 }, (_, index) => 0.25 * 2 ** index);
 
 export class Histogram {
   readonly #counts = new Float64Array(BUCKETS_MS.length + 1);
@@ -33,11 +33,17 @@ export function sum(numbers: readonly number[]): number {
  * Returns what was observed between two readings: the sum of the histograms `now`, minus the sum of
  * those `before`.
  */
-export function deltaOf(before: readonly Durations[], now: readonly Durations[]): Durations {
-  const grown = (pick: (of: Durations) => number) => sum(now.map(pick)) - sum(before.map(pick));
+export function subtractHistograms(
+  before: readonly Durations[],
+  now: readonly Durations[],
+): Durations {
+  const increase = (pick: (durations: Durations) => number) =>
+    sum(now.map(pick)) - sum(before.map(pick));
   return {
-    counts: [...BUCKETS_MS, Infinity].map((_, at) => grown(({ counts }) => counts[at] ?? 0)),
-    sumMs: grown(({ sumMs }) => sumMs),
+    counts: [...BUCKETS_MS, Infinity].map((_, index) =>
+      increase(({ counts }) => counts[index] ?? 0),
+    ),
+    sumMs: increase(({ sumMs }) => sumMs),
   };
 }
 
@@ -50,11 +56,11 @@ export function meanMs({ counts, sumMs }: Durations): number {
  * Estimates a quantile (0 to 1) by interpolating within its bucket, as Prometheus does. Returns
  * undefined if nothing was observed.
  */
-export function quantileMs({ counts }: Durations, share: number): number | undefined {
-  let rank = sum(counts) * share;
-  for (const [at, count] of counts.entries()) {
-    const lowMs = BUCKETS_MS[at - 1] ?? 0;
-    const highMs = BUCKETS_MS[at] ?? lowMs;
+export function quantileMs({ counts }: Durations, quantile: number): number | undefined {
+  let rank = sum(counts) * quantile;
+  for (const [index, count] of counts.entries()) {
+    const lowMs = BUCKETS_MS[index - 1] ?? 0;
+    const highMs = BUCKETS_MS[index] ?? lowMs;
     if (count > 0 && rank <= count) return lowMs + ((highMs - lowMs) * rank) / count;
     rank -= count;
   }

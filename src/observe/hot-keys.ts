@@ -9,11 +9,11 @@ import type { SlowResponse } from '../wire/messages/reports.js';
  */
 const SAMPLE_EVERY = 61;
 const TABLE_SIZE = 64;
-const KEY_BYTES = 64;
+const MAX_REPORTED_KEY_BYTES = 64;
 
 /** Copies the first bytes of a key, which is as much as reports show. */
-export function keptKey(key: Uint8Array): Uint8Array {
-  return new Uint8Array(key.subarray(0, KEY_BYTES));
+export function copyKeyPrefix(key: Uint8Array): Uint8Array {
+  return new Uint8Array(key.subarray(0, MAX_REPORTED_KEY_BYTES));
 }
 
 /**
@@ -35,9 +35,9 @@ export class HotKeys {
   }
 
   /** Halves all counts, so that old requests matter less and less. */
-  fade(): void {
+  decay(): void {
     this.#sampled = Math.ceil(this.#sampled / 2);
-    this.#lower((count) => Math.floor(count / 2));
+    this.#reduceCounts((count) => Math.floor(count / 2));
   }
 
   report(): Pick<SlowResponse, 'hotKeys' | 'sampled'> {
@@ -54,14 +54,14 @@ export class HotKeys {
     const entry = this.#table.get(hash);
     if (entry !== undefined) {
       entry.count++;
-      entry.key ??= keptKey(key);
+      entry.key ??= copyKeyPrefix(key);
     } else if (this.#table.size < TABLE_SIZE) this.#table.set(hash, { key: undefined, count: 1 });
-    else this.#lower((count) => count - 1);
+    else this.#reduceCounts((count) => count - 1);
   }
 
-  #lower(lowered: (count: number) => number): void {
+  #reduceCounts(reduce: (count: number) => number): void {
     for (const [hash, entry] of this.#table) {
-      entry.count = lowered(entry.count);
+      entry.count = reduce(entry.count);
       if (entry.count === 0) this.#table.delete(hash);
     }
   }

@@ -1,11 +1,11 @@
 import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
-import { methodOf } from '../core/traceparent.js';
-import { operationName, type PageAnswer, type PageRequest } from '../io/messages/link.js';
+import { formatMethodName } from '../core/traceparent.js';
+import { operationName, type PageResponse, type PageRequest } from '../io/messages/link.js';
 import type { KvBackend, KvOperation } from '../wire/server/kv-backend.js';
 import type { HotKeys } from './hot-keys.js';
-import type { EndedRequest, RequestLog } from './request-log.js';
-import type { OpenSpan, Spans } from './spans.js';
+import type { FinishedRequest, RequestMetrics } from './request-metrics.js';
+import type { OpenSpan, SpanRecorder } from './span-recorder.js';
 import type { Stopwatch } from './stopwatch.js';
 
 /** The operation name under which each kind of paged request is reported. */
@@ -17,11 +17,11 @@ const PAGE_OPERATIONS = {
   snapshot: 'backup',
 };
 
-interface Records {
+interface ObservedBackendDeps {
   readonly stopwatch: Stopwatch;
-  readonly requests: RequestLog;
+  readonly requests: RequestMetrics;
   readonly hotKeys: HotKeys;
-  readonly spans: Spans;
+  readonly spans: SpanRecorder;
 }
 
 /**
@@ -31,42 +31,43 @@ interface Records {
 export class ObservedBackend implements KvBackend {
   constructor(
     private readonly backend: KvBackend,
-    private readonly records: Records,
+    private readonly deps: ObservedBackendDeps,
   ) {}
 
   execute(operation: KvOperation): void {
     // The SDK's health probes are excluded from all statistics.
     if (operation.options.probe && operation.kind === 'get') return this.backend.execute(operation);
-    const { requests, hotKeys } = this.records;
-    const timed = requests.timedFromNow();
-    const passed = operation.options.traceparent.length === 0 ? operation : this.#traced(operation);
+    const { requests, hotKeys } = this.deps;
+    const timed = requests.startTiming();
+    const forwarded =
+      operation.options.traceparent.length === 0 ? operation : this.#withTracing(operation);
     hotKeys.count(operation.key);
     // The meter is notified of the response. A request that is rejected synchronously gets no
     // duration, so the timed meter is set only after `execute` returns.
-    passed.meter = requests.untimed;
-    this.backend.execute(passed);
-    passed.meter = timed;
+    forwarded.meter = requests.untimedMeter;
+    this.backend.execute(forwarded);
+    forwarded.meter = timed;
   }
 
   cancel(operation: KvOperation): void {
-    this.backend.cancel(operation.passedOnAs ?? operation);
+    this.backend.cancel(operation.delegate ?? operation);
   }
 
-  async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
-    const { stopwatch, requests } = this.records;
+  async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
+    const { stopwatch, requests } = this.deps;
     const kind = PAGE_OPERATIONS[request.kind];
     // Long polls and snapshot holds wait by design, so their duration is not recorded.
-    const waitsOnPurpose =
+    const isLongWait =
       kind === 'changes' || (request.kind === 'snapshot' && request.step === 'hold');
-    const beganMs = waitsOnPurpose ? undefined : stopwatch.sharedMs();
-    const span = request.traceparent.length === 0 ? undefined : this.#spanOf(kind, request);
-    const passed = span ? { ...request, traceparent: span.asParent() } : request;
-    const page = await this.backend.page(passed, deadlineMs, signal);
+    const startedAtMs = isLongWait ? undefined : stopwatch.sharedMs();
+    const span = request.traceparent.length === 0 ? undefined : this.#startSpan(kind, request);
+    const forwarded = span ? { ...request, traceparent: span.toTraceParent() } : request;
+    const page = await this.backend.page(forwarded, deadlineMs, signal);
     const code = page.kind === 'failure' ? page.code : undefined;
     let bytes = 0;
     if (page.kind === 'page') for (const { record } of page.entries) bytes += record.length;
     span?.end(code);
-    requests.add({ kind, key: request.gte, options: request }, { code, bytes }, beganMs);
+    requests.add({ kind, key: request.gte, options: request }, { code, bytes }, startedAtMs);
     return page;
   }
 
@@ -74,10 +75,10 @@ export class ObservedBackend implements KvBackend {
     return this.backend.stamp();
   }
 
-  #spanOf(kind: string, options: EndedRequest['options']): OpenSpan {
-    const span = this.records.spans.begin(
+  #startSpan(kind: string, options: FinishedRequest['options']): OpenSpan {
+    const span = this.deps.spans.begin(
       options.traceparent,
-      methodOf(operationName(kind)),
+      formatMethodName(operationName(kind)),
       'SERVER',
     );
     span.texts['quorate.level'] = options.level;
@@ -89,25 +90,25 @@ export class ObservedBackend implements KvBackend {
    * replica responses), so the copy always requests one. The client receives it only if it asked
    * for one, or with an error.
    */
-  #traced(operation: KvOperation): KvOperation {
+  #withTracing(operation: KvOperation): KvOperation {
     const { kind, key, record, options, fresh, deadlineMs } = operation;
-    const span = this.#spanOf(kind, options);
+    const span = this.#startSpan(kind, options);
     const traced: KvOperation = {
       kind,
       key,
       record,
       fresh,
       deadlineMs,
-      options: { ...options, traceparent: span.asParent(), receipt: true },
-      onAnswer(answer) {
-        traced.meter?.answered(traced, answer);
-        if (answer.receipt) span.numbers['quorate.replicas.needed'] = answer.receipt.needed;
-        span.end(answer.code);
-        const isWanted = options.receipt || answer.code !== undefined;
-        operation.onAnswer(isWanted ? answer : { ...answer, receipt: undefined });
+      options: { ...options, traceparent: span.toTraceParent(), receipt: true },
+      onResponse(response) {
+        traced.meter?.recordResponse(traced, response);
+        if (response.receipt) span.numbers['quorate.replicas.needed'] = response.receipt.needed;
+        span.end(response.code);
+        const includesReceipt = options.receipt || response.code !== undefined;
+        operation.onResponse(includesReceipt ? response : { ...response, receipt: undefined });
       },
     };
-    operation.passedOnAs = traced;
+    operation.delegate = traced;
     return traced;
   }
 }

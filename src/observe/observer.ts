@@ -11,21 +11,21 @@ import type {
   SlowResponse,
   Span,
 } from '../wire/messages/reports.js';
-import type { Observations } from '../wire/server/cluster-service.js';
-import { DiskLog } from './disk-log.js';
+import type { NodeDiagnostics } from '../wire/server/cluster-service.js';
+import { DiskMetrics } from './disk-metrics.js';
 import { EventLog } from './event-log.js';
 import { HotKeys } from './hot-keys.js';
 import { OtlpExporter, type OtlpSettings } from './otlp.js';
-import { RequestLog } from './request-log.js';
-import { Spans } from './spans.js';
+import { RequestMetrics } from './request-metrics.js';
+import { SpanRecorder } from './span-recorder.js';
 import { Stopwatch } from './stopwatch.js';
 import { TracedPeer } from './traced-peer.js';
 import type { Log } from '../io/ports/log.js';
 import { Histogram } from './histogram.js';
-import { Ring } from './recent.js';
+import { RingBuffer } from './recent-items.js';
 
 /** How many of the busiest client connections the slow request report lists. */
-const LISTED_CLIENTS = 5;
+const MAX_LISTED_CLIENTS = 5;
 
 export interface ObserverOptions extends SystemPorts {
   readonly nodeId: string;
@@ -38,7 +38,7 @@ export interface ObserverOptions extends SystemPorts {
 }
 
 /** The data that the observer reads from a running node. */
-export interface Observed {
+export interface ObservedNodeSource {
   readonly server: {
     clients(): SlowResponse['clients'];
     budgets(): Pick<LoadStatus, 'callBytes' | 'bufferBytes' | 'memoryWaits'>;
@@ -50,71 +50,73 @@ export interface Observed {
 }
 
 /** Holds everything that one node records about its work, in bounded memory. */
-export class Observer implements Observations {
+export class Observer implements NodeDiagnostics {
   /** The node must write its log through this, so that lines are rate-limited and retained. */
   readonly log: EventLog;
   readonly stopwatch: Stopwatch;
-  readonly requests: RequestLog;
+  readonly requests: RequestMetrics;
   readonly hotKeys = new HotKeys();
-  readonly disk: DiskLog;
-  readonly spans: Spans;
-  readonly #loop: LoopWatch;
+  readonly disk: DiskMetrics;
+  readonly spans: SpanRecorder;
+  readonly #loop: EventLoopMonitor;
   readonly #exporter: OtlpExporter | undefined;
   readonly #startedMs: number;
   readonly #peers = new Map<string, TracedPeer>();
-  #own: TracedPeer | undefined;
+  #localReplica: TracedPeer | undefined;
   /** When each peer's data was last found or made equal to this node's, on the monotonic clock. */
   #repairedAtMs = new Map<string, number>();
-  #node: Observed | undefined;
-  #timers: CancelTimer[] = [];
+  #node: ObservedNodeSource | undefined;
+  #cancelTimers: CancelTimer[] = [];
 
   constructor(private readonly options: ObserverOptions) {
     const { nodeId, clock, random, otlp } = options;
     const log = options.log instanceof EventLog ? options.log : new EventLog(options.log, clock);
     this.log = log;
     this.stopwatch = new Stopwatch(clock);
-    this.requests = new RequestLog(this.stopwatch, log);
-    this.disk = new DiskLog(this.stopwatch, log);
-    this.spans = new Spans(nodeId, this.stopwatch, random, (span) => this.#exporter?.add(span));
-    this.#loop = new LoopWatch(log);
+    this.requests = new RequestMetrics(this.stopwatch, log);
+    this.disk = new DiskMetrics(this.stopwatch, log);
+    this.spans = new SpanRecorder(nodeId, this.stopwatch, random, (span) =>
+      this.#exporter?.add(span),
+    );
+    this.#loop = new EventLoopMonitor(log);
     this.#exporter = otlp && new OtlpExporter(otlp, { ...options, log });
     this.#startedMs = this.stopwatch.nowMs();
   }
 
   /** Wraps a replica, so that the coordinator's calls to it are traced. */
-  called(peer: Peer): Peer {
+  wrapPeer(peer: Peer): Peer {
     const traced = new TracedPeer(peer, peer.nodeId === this.options.nodeId, this);
     this.#peers.set(peer.nodeId, traced);
     return traced;
   }
 
   /** Wraps the local replica, so that calls to it from other nodes are traced. */
-  served(replica: Peer): Peer {
-    return (this.#own ??= new TracedPeer(replica, true, this));
+  wrapLocalReplica(replica: Peer): Peer {
+    return (this.#localReplica ??= new TracedPeer(replica, true, this));
   }
 
-  start(node: Observed): void {
+  start(node: ObservedNodeSource): void {
     const { timers } = this.options;
     this.#node = node;
-    this.#timers = [
+    this.#cancelTimers = [
       timers.every(TICK_MS, () => this.#loop.tick(this.stopwatch.nowMs())),
-      timers.every(1_000, () => this.#noteComparisons(node)),
+      timers.every(1_000, () => this.#recordComparisons(node)),
       timers.every(10_000, () => {
         this.requests.summarize();
-        this.hotKeys.fade();
+        this.hotKeys.decay();
       }),
       timers.every(60_000, () => {
-        this.requests.slowest.nextMinute();
-        this.disk.slowest.nextMinute();
+        this.requests.slowest.startNextMinute();
+        this.disk.slowest.startNextMinute();
       }),
     ];
     const exporter = this.#exporter;
     if (exporter)
-      this.#timers.push(timers.every(exporter.settings.everyMs, () => void exporter.flush()));
+      this.#cancelTimers.push(timers.every(exporter.settings.everyMs, () => void exporter.flush()));
   }
 
   async stop(): Promise<void> {
-    for (const cancel of this.#timers) cancel();
+    for (const cancel of this.#cancelTimers) cancel();
     await this.#exporter?.stop();
   }
 
@@ -128,7 +130,7 @@ export class Observer implements Observations {
       peers: peerIds.map((nodeId) => ({
         nodeId,
         readP99Ms: this.#peers.get(nodeId)?.latency?.p99Ms ?? 0,
-        heardAgoMs: nowMs - (this.#own?.pingedAtMs.get(nodeId) ?? this.#startedMs),
+        heardAgoMs: nowMs - (this.#localReplica?.pingedAtMs.get(nodeId) ?? this.#startedMs),
         repairedAgoMs: nowMs - (this.#repairedAtMs.get(nodeId) ?? nowMs),
       })),
       clientConnections: this.#node?.server.clients().length ?? 0,
@@ -138,7 +140,7 @@ export class Observer implements Observations {
   }
 
   trace(traceId: string): Span[] {
-    return this.spans.of(traceId);
+    return this.spans.findByTraceId(traceId);
   }
 
   /** Returns the slowest and the failed recent requests, with the data that may explain them. */
@@ -149,7 +151,7 @@ export class Observer implements Observations {
       failed: this.requests.failed.list(),
       commits: this.disk.slowest.list(),
       ...this.hotKeys.report(),
-      clients: clients.toSorted((a, b) => b.inFlight - a.inFlight).slice(0, LISTED_CLIENTS),
+      clients: clients.toSorted((a, b) => b.inFlight - a.inFlight).slice(0, MAX_LISTED_CLIENTS),
     };
   }
 
@@ -157,7 +159,7 @@ export class Observer implements Observations {
     return this.log.list();
   }
 
-  #noteComparisons(node: Observed): void {
+  #recordComparisons(node: ObservedNodeSource): void {
     const nowMs = this.stopwatch.nowMs();
     const before = this.#repairedAtMs;
     this.#repairedAtMs = new Map();
@@ -177,9 +179,9 @@ const BLOCKED_MS = 500;
  * Measures event loop delay by how late a timer fires. Node's `monitorEventLoopDelay` would cost an
  * idle node more CPU time.
  */
-export class LoopWatch {
+export class EventLoopMonitor {
   readonly #delay = new Histogram();
-  readonly #lastMinute = new Ring<number>(60_000 / TICK_MS);
+  readonly #lastMinute = new RingBuffer<number>(60_000 / TICK_MS);
   #dueMs = Infinity;
 
   constructor(private readonly log: Log) {}

@@ -9,16 +9,16 @@ import { sleep } from '../io/ports/timers.js';
 import type { PROTOBUF_ENCODING } from '../wire/messages/otlp-protobuf.js';
 import type { Span } from '../wire/messages/reports.js';
 
-const STOP_WITHIN_MS = 2_000;
+const STOP_TIMEOUT_MS = 2_000;
 const RETRY = { baseMs: 500, maxMs: 30_000 };
-const RETRYABLE = new Set([429, 502, 503, 504]);
+const RETRYABLE_STATUSES = new Set([429, 502, 503, 504]);
 /**
  * The HTTP statuses that a different encoding cannot fix: bad credentials, and an oversized
  * request.
  */
 const UNRELATED_TO_ENCODING = new Set([401, 403, 413]);
 // OTLP's numeric codes for span kinds and statuses.
-const KINDS = { INTERNAL: 1, SERVER: 2, CLIENT: 3 };
+const SPAN_KINDS = { INTERNAL: 1, SERVER: 2, CLIENT: 3 };
 const STATUS_UNSET = 0;
 const STATUS_ERROR = 2;
 
@@ -52,7 +52,7 @@ const JSON_ENCODING: Encoding = {
 };
 
 /** The result of one POST request. */
-interface Verdict {
+interface PostResult {
   /** The number of spans that were not accepted. */
   readonly rejected: number;
   readonly problem?: string | undefined;
@@ -99,7 +99,7 @@ export class OtlpExporter {
 
   /** Posts the remaining spans, giving up after two seconds. */
   async stop(): Promise<void> {
-    const cancel = this.options.timers.after(STOP_WITHIN_MS, () => {
+    const cancel = this.options.timers.after(STOP_TIMEOUT_MS, () => {
       this.dropped += this.#queue.splice(0).length;
       this.#abort?.abort();
     });
@@ -120,7 +120,7 @@ export class OtlpExporter {
       if (problem === undefined) {
         log.info({ event: 'spans.exported' }, 'the collector takes spans again');
       } else {
-        const text = `${rejected} spans for ${url.origin} were dropped: ${this.#censored(problem)}`;
+        const text = `${rejected} spans for ${url.origin} were dropped: ${this.#redactSecrets(problem)}`;
         log.warn({ event: 'spans.dropped' }, text);
       }
     }
@@ -130,7 +130,7 @@ export class OtlpExporter {
    * Posts a batch. Unless a protocol is configured, a refused batch is tried in the other encoding,
    * which stays in use if the collector accepts it.
    */
-  async #exportBatch(spans: readonly Span[]): Promise<Verdict> {
+  async #exportBatch(spans: readonly Span[]): Promise<PostResult> {
     const { timers, log } = this.options;
     const abort = (this.#abort = new AbortController());
     const cancel = timers.after(this.settings.timeoutMs, () => abort.abort());
@@ -154,10 +154,10 @@ export class OtlpExporter {
     spans: readonly Span[],
     protocol: Protocol,
     signal: AbortSignal,
-  ): Promise<Verdict> {
+  ): Promise<PostResult> {
     const { timers, random, release } = this.options;
     const { resource, timeoutMs } = this.settings;
-    const failed = (error: unknown): Verdict => ({
+    const failed = (error: unknown): PostResult => ({
       rejected: spans.length,
       problem: signal.aborted ? 'it did not answer in time' : messageOf(error),
       retryAfterMs: 0,
@@ -168,19 +168,16 @@ export class OtlpExporter {
           ? (await import('../wire/messages/otlp-protobuf.js')).PROTOBUF_ENCODING
           : JSON_ENCODING;
       const scope = { name: 'quorate', version: release };
-      const scopeSpans = [{ scope, spans: spans.map((span) => otlpSpan(span, encoding)) }];
+      const scopeSpans = [{ scope, spans: spans.map((span) => toOtlpSpan(span, encoding)) }];
       const body = encoding.encode({
-        resourceSpans: [{ resource: { attributes: attributesOf(resource) }, scopeSpans }],
+        resourceSpans: [{ resource: { attributes: toOtlpAttributes(resource) }, scopeSpans }],
       });
       for (let failures = 0; ; failures++) {
-        const verdict = await this.#post(body, spans.length, encoding, signal).catch(failed);
-        if (verdict.retryAfterMs === undefined || signal.aborted) return verdict;
-        const waitMs = Math.max(
-          verdict.retryAfterMs,
-          backoffMs(RETRY, failures, random.fraction()),
-        );
+        const result = await this.#post(body, spans.length, encoding, signal).catch(failed);
+        if (result.retryAfterMs === undefined || signal.aborted) return result;
+        const waitMs = Math.max(result.retryAfterMs, backoffMs(RETRY, failures, random.fraction()));
         await sleep(timers, Math.min(waitMs, timeoutMs), signal).catch(() => {});
-        if (signal.aborted) return verdict;
+        if (signal.aborted) return result;
       }
     } catch (error) {
       return failed(error);
@@ -190,21 +187,26 @@ export class OtlpExporter {
   async #post(
     body: Uint8Array,
     spans: number,
-    as: Encoding,
+    encoding: Encoding,
     signal: AbortSignal,
-  ): Promise<Verdict> {
+  ): Promise<PostResult> {
     const headers = {
       'user-agent': `quorate/${this.options.release}`,
       ...this.settings.headers,
-      'content-type': as.type,
+      'content-type': encoding.type,
     };
-    const answer = await httpPost({ ...this.settings, headers }, body, signal);
-    const { status, retryAfter: after = '0' } = answer;
+    const response = await httpPost({ ...this.settings, headers }, body, signal);
+    const { status, retryAfter: after = '0' } = response;
     if (isSuccess(status)) {
-      const { rejectedSpans, errorMessage } = decoded(answer.body, as)?.partialSuccess ?? {};
+      const { rejectedSpans, errorMessage } =
+        decodeResponse(response.body, encoding)?.partialSuccess ?? {};
       const rejected = Math.min(spans, Math.max(0, Math.trunc(Number(rejectedSpans)) || 0));
-      const said = typeof errorMessage === 'string' ? errorMessage : '';
-      return { status, rejected, problem: rejected > 0 || said ? `it says "${said}"` : undefined };
+      const collectorMessage = typeof errorMessage === 'string' ? errorMessage : '';
+      return {
+        status,
+        rejected,
+        problem: rejected > 0 || collectorMessage ? `it says "${collectorMessage}"` : undefined,
+      };
     }
     // Retry-After holds either a number of seconds or a date.
     const afterMs = Number(after) * 1_000 || Date.parse(after) - this.options.clock.wallMs() || 0;
@@ -212,12 +214,12 @@ export class OtlpExporter {
       status,
       rejected: spans,
       problem: `it answered with status ${status}`,
-      retryAfterMs: RETRYABLE.has(status) ? afterMs : undefined,
+      retryAfterMs: RETRYABLE_STATUSES.has(status) ? afterMs : undefined,
     };
   }
 
   /** Masks credentials in a message before it is logged, because a collector may echo them. */
-  #censored(text: string): string {
+  #redactSecrets(text: string): string {
     const { headers, url } = this.settings;
     return [...Object.values(headers), url.password, ...url.searchParams.values()]
       .flatMap((value) => value.match(/\S{4,}/g) ?? [])
@@ -233,41 +235,42 @@ function isSuccess(status = 0): boolean {
 /**
  * Whether the collector may have rejected the encoding. Collectors report that as 415, 400 or 500.
  */
-function mayRefuseEncoding({ status = 0 }: Verdict): boolean {
-  return status >= 400 && !RETRYABLE.has(status) && !UNRELATED_TO_ENCODING.has(status);
+function mayRefuseEncoding({ status = 0 }: PostResult): boolean {
+  return status >= 400 && !RETRYABLE_STATUSES.has(status) && !UNRELATED_TO_ENCODING.has(status);
 }
 
-type Answer = { partialSuccess?: { rejectedSpans?: unknown; errorMessage?: unknown } } | undefined;
+type CollectorResponse =
+  { partialSuccess?: { rejectedSpans?: unknown; errorMessage?: unknown } } | undefined;
 
 /**
  * Decodes the collector's response, or returns undefined if it is malformed. The HTTP status alone
  * then decides whether the spans were accepted.
  */
-function decoded(bytes: Buffer, encoding: Encoding): Answer {
+function decodeResponse(bytes: Buffer, encoding: Encoding): CollectorResponse {
   // Some collectors respond in JSON to every request. No protobuf response begins with a brace.
   const { decode } = bytes.toString('latin1', 0, 1) === '{' ? JSON_ENCODING : encoding;
   try {
-    return decode(bytes) as Answer;
+    return decode(bytes) as CollectorResponse;
   } catch {
     return undefined;
   }
 }
 
-function otlpSpan(span: Span, { id }: Encoding): object {
+function toOtlpSpan(span: Span, { id }: Encoding): object {
   return {
     traceId: id(span.traceId),
     spanId: id(span.spanId),
     parentSpanId: id(span.parentId),
     name: span.name,
-    kind: KINDS[span.kind],
-    startTimeUnixNano: nanoseconds(span.atMs),
-    endTimeUnixNano: nanoseconds(span.atMs + span.tookMs),
-    attributes: attributesOf({ ...span.texts, ...span.numbers }),
+    kind: SPAN_KINDS[span.kind],
+    startTimeUnixNano: formatNanoseconds(span.atMs),
+    endTimeUnixNano: formatNanoseconds(span.atMs + span.tookMs),
+    attributes: toOtlpAttributes({ ...span.texts, ...span.numbers }),
     status: span.error ? { code: STATUS_ERROR, message: span.error } : { code: STATUS_UNSET },
   };
 }
 
-function attributesOf(values: Record<string, string | number>): object[] {
+function toOtlpAttributes(values: Record<string, string | number>): object[] {
   return Object.entries(values).map(([key, value]) => ({
     key,
     value: typeof value === 'string' ? { stringValue: value } : { intValue: value },
@@ -275,6 +278,6 @@ function attributesOf(values: Record<string, string | number>): object[] {
 }
 
 /** Converts milliseconds to nanoseconds. The result is a string, because it exceeds 2^53. */
-function nanoseconds(ms: number): string {
+function formatNanoseconds(ms: number): string {
   return `${Math.round(ms * 1_000)}000`;
 }

@@ -11,7 +11,7 @@ export class Stopwatch {
   /** Whether `#sharedMs` may still be reused. A microtask resets this. */
   #isFresh = false;
   /** Wall time minus monotonic time. */
-  #wallAheadMs = 0;
+  #wallOffsetMs = 0;
 
   constructor(private readonly clock: Clock) {}
 
@@ -38,10 +38,10 @@ export class Stopwatch {
    * offset is updated only when it changes by more than 2 ms. Otherwise, close readings could swap
    * their order.
    */
-  wallOf(readingMs: number): number {
-    const aheadMs = this.clock.wallMs() - this.nowMs();
-    if (Math.abs(aheadMs - this.#wallAheadMs) > 2) this.#wallAheadMs = aheadMs;
-    return readingMs + this.#wallAheadMs;
+  toWallMs(readingMs: number): number {
+    const offsetMs = this.clock.wallMs() - this.nowMs();
+    if (Math.abs(offsetMs - this.#wallOffsetMs) > 2) this.#wallOffsetMs = offsetMs;
+    return readingMs + this.#wallOffsetMs;
   }
 
   readonly #expire = (): void => {

@@ -1,30 +1,30 @@
-import type { AnswerTimes } from '../core/load/answer-times.js';
+import type { ResponseTimes } from '../core/load/response-times.js';
 import {
   ForwardingPeer,
   isReplicaFailure,
   type ApplyCall,
   type Peer,
-  type PingAnswer,
+  type PingResponse,
   type PingRequest,
   type PrepareCall,
   type ReadCall,
   type ReplicaFailure,
   type ReplicaScan,
-  type ScanAnswer,
+  type ScanResponse,
 } from '../io/messages/peer.js';
-import type { DiskLog } from './disk-log.js';
-import type { RequestLog } from './request-log.js';
-import type { OpenSpan, Spans } from './spans.js';
+import type { DiskMetrics } from './disk-metrics.js';
+import type { RequestMetrics } from './request-metrics.js';
+import type { OpenSpan, SpanRecorder } from './span-recorder.js';
 import type { Stopwatch } from './stopwatch.js';
 
 /** The span name for each source of a record: a write, a Paxos accept, or a repair. */
 const APPLY_METHODS = { write: 'Apply', accept: 'Accept', copy: 'Copy' };
 
-interface Records {
+interface TracedPeerDeps {
   readonly stopwatch: Stopwatch;
-  readonly spans: Spans;
-  readonly disk: DiskLog;
-  readonly requests: RequestLog;
+  readonly spans: SpanRecorder;
+  readonly disk: DiskMetrics;
+  readonly requests: RequestMetrics;
 }
 
 /**
@@ -35,14 +35,14 @@ interface Records {
 export class TracedPeer extends ForwardingPeer {
   readonly nodeId: string;
   /** The coordinator's read latency statistics for this replica, once it has responded. */
-  latency: AnswerTimes | undefined;
+  latency: ResponseTimes | undefined;
   /** For the local replica: when each member last pinged it, on the monotonic clock. */
   readonly pingedAtMs = new Map<string, number>();
 
   constructor(
     protected readonly inner: Peer,
-    private readonly isOwn: boolean,
-    private readonly records: Records,
+    private readonly isLocal: boolean,
+    private readonly deps: TracedPeerDeps,
   ) {
     super();
     this.nodeId = inner.nodeId;
@@ -54,93 +54,96 @@ export class TracedPeer extends ForwardingPeer {
 
   override apply(call: ApplyCall, slot: number): void {
     if (call.traceparent.length === 0) this.inner.apply(call, slot);
-    else this.inner.apply(this.#tracedApply(call), slot);
+    else this.inner.apply(this.#traceApply(call), slot);
   }
 
   override read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     if (call.traceparent.length === 0) this.inner.read(call, slot, part);
-    else this.inner.read(this.#tracedRead(call), slot, part);
+    else this.inner.read(this.#traceRead(call), slot, part);
   }
 
   override prepare(call: PrepareCall, slot: number): void {
     if (call.traceparent.length === 0) this.inner.prepare(call, slot);
-    else this.inner.prepare(this.#tracedPrepare(call), slot);
+    else this.inner.prepare(this.#tracePrepare(call), slot);
   }
 
-  override async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  override async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     if (!request.traceparent?.length) return this.inner.scan(request, deadlineMs);
-    const span = this.#begin(request.traceparent, 'Scan');
-    const page = await this.inner.scan({ ...request, traceparent: span.asParent() }, deadlineMs);
-    end(span, page);
+    const span = this.#startSpan(request.traceparent, 'Scan');
+    const page = await this.inner.scan(
+      { ...request, traceparent: span.toTraceParent() },
+      deadlineMs,
+    );
+    endSpan(span, page);
     return page;
   }
 
-  override ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
-    this.pingedAtMs.set(request.from, this.records.stopwatch.nowMs());
+  override ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
+    this.pingedAtMs.set(request.from, this.deps.stopwatch.nowMs());
     return this.inner.ping(request, deadlineMs);
   }
 
-  onAnswered(latency: AnswerTimes): void {
+  onResponseCounted(latency: ResponseTimes): void {
     this.latency ??= latency;
-    this.records.requests.lastAnswered = this.nodeId;
+    this.deps.requests.lastResponder = this.nodeId;
   }
 
-  #tracedApply(call: ApplyCall): ApplyCall {
-    const span = this.#begin(call.traceparent, APPLY_METHODS[call.source]);
+  #traceApply(call: ApplyCall): ApplyCall {
+    const span = this.#startSpan(call.traceparent, APPLY_METHODS[call.source]);
     if (call.source === 'copy') span.texts['quorate.reason'] = 'repair';
-    return viewOf(call, {
-      traceparent: span.asParent(),
-      onApplied: (slot, answer) => {
-        if (this.isOwn) this.records.disk.explainWrite(span);
-        end(span, answer);
-        call.onApplied(slot, answer);
+    return withOverrides(call, {
+      traceparent: span.toTraceParent(),
+      onApplied: (slot, response) => {
+        if (this.isLocal) this.deps.disk.annotateWriteSpan(span);
+        endSpan(span, response);
+        call.onApplied(slot, response);
       },
     });
   }
 
-  #tracedRead(call: ReadCall): ReadCall {
-    const span = this.#begin(call.traceparent, 'Read');
+  #traceRead(call: ReadCall): ReadCall {
+    const span = this.#startSpan(call.traceparent, 'Read');
     if (call.isHedging === true) span.texts['quorate.reason'] = 'hedge';
-    return viewOf(call, {
-      traceparent: span.asParent(),
-      onRead: (slot, answer) => {
-        if (this.isOwn) this.records.disk.explainRead(span);
-        end(span, answer);
-        call.onRead(slot, answer);
+    return withOverrides(call, {
+      traceparent: span.toTraceParent(),
+      onRead: (slot, response) => {
+        if (this.isLocal) this.deps.disk.annotateReadSpan(span);
+        endSpan(span, response);
+        call.onRead(slot, response);
       },
     });
   }
 
-  #tracedPrepare(call: PrepareCall): PrepareCall {
-    const span = this.#begin(call.traceparent, 'Prepare');
-    return viewOf(call, {
-      traceparent: span.asParent(),
-      onPrepared: (slot, answer) => {
-        if (this.isOwn) this.records.disk.explainWrite(span);
-        end(span, answer);
-        call.onPrepared(slot, answer);
+  #tracePrepare(call: PrepareCall): PrepareCall {
+    const span = this.#startSpan(call.traceparent, 'Prepare');
+    return withOverrides(call, {
+      traceparent: span.toTraceParent(),
+      onPrepared: (slot, response) => {
+        if (this.isLocal) this.deps.disk.annotateWriteSpan(span);
+        endSpan(span, response);
+        call.onPrepared(slot, response);
       },
     });
   }
 
-  #begin(parent: Uint8Array, method: string): OpenSpan {
-    const kind = this.isOwn ? 'SERVER' : 'CLIENT';
-    const span = this.records.spans.begin(parent, `quorate.v1.Peer/${method}`, kind);
-    if (!this.isOwn) span.texts['quorate.peer'] = this.nodeId;
+  #startSpan(parent: Uint8Array, method: string): OpenSpan {
+    const kind = this.isLocal ? 'SERVER' : 'CLIENT';
+    const span = this.deps.spans.begin(parent, `quorate.v1.Peer/${method}`, kind);
+    if (!this.isLocal) span.texts['quorate.peer'] = this.nodeId;
     return span;
   }
 }
 
-function end(span: OpenSpan, answer: { readonly kind: string }): void {
-  span.end(isReplicaFailure(answer) ? answer.code : undefined);
+function endSpan(span: OpenSpan, response: { readonly kind: string }): void {
+  span.end(isReplicaFailure(response) ? response.code : undefined);
 }
 
 /**
  * Returns a proxy of the call with some members overridden. A copy would lose the call's getters,
  * and miss later changes to it.
  */
-function viewOf<Call extends object>(call: Call, replaced: Partial<Call>): Call {
+function withOverrides<Call extends object>(call: Call, overrides: Partial<Call>): Call {
   return new Proxy(call, {
-    get: (_, name) => replaced[name as keyof Call] ?? call[name as keyof Call],
+    get: (_, name) => overrides[name as keyof Call] ?? call[name as keyof Call],
   });
 }

@@ -2,7 +2,7 @@
 // A failure of kind 'refused' had no effect. One of kind 'failed' may have taken effect.
 
 import { KvError, messageOf, type ErrorCode } from '../core/errors.js';
-import { HANDLES_ADVICE } from '../io/file-handles.js';
+import { HANDLE_LIMIT_ADVICE } from '../io/file-handles.js';
 import type { ReplicaFailure } from '../io/messages/peer.js';
 import { StoreError } from '../io/ports/store.js';
 
@@ -16,14 +16,17 @@ export function outOfBounds(field: string): ReplicaFailure {
   return refused('INVALID_ARGUMENT', `${field}: out of bounds`);
 }
 
-export const LATE = refused('TIMED_OUT', 'the deadline passed before the replica came to it');
+export const DEADLINE_PASSED = refused(
+  'TIMED_OUT',
+  'the deadline passed before the replica came to it',
+);
 export const CORRUPT = refused(
   'RECORD_CORRUPT',
   'the stored record fails its checksum, so the replica abstains on this key',
 );
 export const DISK_FULL = refused('DISK_FULL', 'its disk is full');
 /** Uses the code STORE_FAILED, on which background work retries. */
-export const NO_ROOM_FOR_REPAIR = refused(
+export const DISK_FULL_FOR_REPAIR = refused(
   'STORE_FAILED',
   'its disk is full: it takes only deletes',
 );
@@ -47,28 +50,28 @@ export function describeStoreError(error: unknown): string {
 /**
  * Converts a store error to the KvError for callers outside the replica. Nothing has been changed.
  */
-export function storeFailure(error: unknown, node: string): KvError {
+export function toStoreKvError(error: unknown, node: string): KvError {
   if (error instanceof KvError) return error;
   const code = error instanceof StoreError && error.reason === 'locked' ? 'LOCKED' : 'STORE_FAILED';
   const needsHandles = error instanceof StoreError && error.reason === 'handles';
-  const advice = needsHandles ? { advice: HANDLES_ADVICE } : {};
+  const advice = needsHandles ? { advice: HANDLE_LIMIT_ADVICE } : {};
   return new KvError(code, describeStoreError(error), { node, cause: error, ...advice });
 }
 
 /**
  * Awaits a disk write, and returns its failure, if any. A failed write may still have taken effect.
  */
-export function failureOf(write: Promise<void>): Promise<ReplicaFailure | undefined> {
+export function catchWriteFailure(write: Promise<void>): Promise<ReplicaFailure | undefined> {
   return write.then(
     () => undefined,
-    (error: unknown) => ({ ...replicaFailureOf(error), kind: 'failed' }),
+    (error: unknown) => ({ ...toReplicaFailure(error), kind: 'failed' }),
   );
 }
 
 /**
  * Converts a KvError from the group commit to a response. Other errors are bugs, and are rethrown.
  */
-export function replicaFailureOf(error: unknown): ReplicaFailure {
+export function toReplicaFailure(error: unknown): ReplicaFailure {
   if (!(error instanceof KvError)) throw error;
   const { outcome, code, message } = error;
   return { kind: outcome === 'none' ? 'refused' : 'failed', code, message };

@@ -1,26 +1,26 @@
-import { hexOf, NO_BYTES } from '../core/bytes.js';
-import { HybridClock, lastVersionOf, reachMs } from '../core/clocks/hlc.js';
+import { toHex, NO_BYTES } from '../core/bytes.js';
+import { HybridClock, maxVersionAt, maxAcceptedWallMs } from '../core/clocks/hlc.js';
 import { SMALL_MEMORY } from '../core/memory-plan.js';
-import { DEFAULT_TEMPO } from '../core/tempo.js';
+import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import { readU32, type Version } from '../core/records/version.js';
 import {
   ForwardingPeer,
   type ApplyCall,
   type Incarnations,
   type Peer,
-  type PingAnswer,
+  type PingResponse,
   type PingRequest,
   type PrepareCall,
   type ReplicaFailure,
 } from '../io/messages/peer.js';
 import type { RpcKind } from '../io/messages/peer-rpcs.js';
 import { RpcDispatcher, type RpcHandlers } from './membership/rpc-dispatcher.js';
-import { queueBoundsOf } from './commit/apply-queue.js';
+import { computeQueueBounds } from './commit/apply-queue.js';
 import type { KeyIndex } from './cache/key-index.js';
 import { ClusterIdentity } from './membership/cluster-identity.js';
 import { ClockBound } from './store/clock-bound.js';
 import { closeDataFolder, type DataFolder } from './store/data-folder.js';
-import { STOPPING, storeFailure } from './failure.js';
+import { STOPPING, toStoreKvError } from './failure.js';
 import { HorizonTable } from './tombstones/horizon-table.js';
 import { Horizons } from './tombstones/horizons.js';
 import { CorruptKeys, type CorruptKey } from './store/corrupt-keys.js';
@@ -39,14 +39,14 @@ import { saveTrees, loadTrees } from './merkle/saved-trees.js';
 import { ReplicaValidator } from './replica-validation.js';
 import { ServingState } from './serving-state.js';
 import { checkDisk, type DiskCheck } from './store/disk-check.js';
-import { StoreError, type Space } from '../io/ports/store.js';
+import { StoreError, type StoreSpace } from '../io/ports/store.js';
 import { Sweeper } from './store/sweep.js';
-import { TreeAnswers } from './merkle/tree-answers.js';
+import { TreeRpcHandler } from './merkle/tree-rpc-handler.js';
 import { Trees } from './merkle/trees.js';
 import { NodeFeatures } from './membership/node-features.js';
 import type { LocalReplicaOptions } from './replica-options.js';
 import { ChangeBuffer } from './commit/change-buffer.js';
-import { ListStore } from './membership/list-store.js';
+import { MemberListStore } from './membership/member-list-store.js';
 import { PlacementGate } from './membership/placement-gate.js';
 import { Snapshots } from './snapshots/snapshots.js';
 import type { LockAges } from './paxos/lock-ages.js';
@@ -73,7 +73,7 @@ export class LocalReplica extends ForwardingPeer {
   readonly clusterIdentity: ClusterIdentity;
   readonly features: NodeFeatures;
   /** The member list, and this node's state for each partition. */
-  readonly list: ListStore;
+  readonly list: MemberListStore;
   /** Rejects calls that were routed with an outdated member list. */
   readonly gate: PlacementGate;
   /** A view of this replica for its own rebuild, which responds in every serving state. */
@@ -83,7 +83,7 @@ export class LocalReplica extends ForwardingPeer {
   /** The random id that makes this process's versions unique, as 16 hexadecimal characters. */
   readonly writer: string;
   /** Handles anti-entropy requests, from other nodes and from this node's own comparisons. */
-  readonly compared: TreeAnswers;
+  readonly treeRpcs: TreeRpcHandler;
   /** The keys whose writes other replicas have missed, and which this one must deliver. */
   readonly hints: Hints;
   /** Walks over the records of a partition, to check, repair or remove them. */
@@ -106,15 +106,15 @@ export class LocalReplica extends ForwardingPeer {
   /** The node's memory budget. */
   readonly memoryBytes: number;
   /** Counts the writes and prepares that a client waits for. Copies for repair are excluded. */
-  writesTaken = 0;
+  foregroundWrites = 0;
   readonly #options: LocalReplicaOptions;
   readonly #folder: DataFolder;
   readonly #commit: GroupCommit;
   readonly #known: KnownRecords;
   readonly #reads: ReadBatching;
-  readonly #bound: ClockBound;
+  readonly #clockBound: ClockBound;
   readonly #scans: RangeScans;
-  readonly #asks = new RpcDispatcher();
+  readonly #rpcs = new RpcDispatcher();
   readonly #validator: ReplicaValidator;
   protected readonly inner: ReplicaCalls;
   #stopping = false;
@@ -128,31 +128,31 @@ export class LocalReplica extends ForwardingPeer {
   ) {
     super();
     const { clock, timers, log, maxDriftMs, memory = SMALL_MEMORY } = options;
-    const { longestRequestMs, horizonLagMs } = { ...DEFAULT_TEMPO, ...options };
+    const { maxRequestMs, horizonLagMs } = { ...DEFAULT_TIMING, ...options };
     this.nodeId = options.identity.nodeId;
     this.#options = options;
     this.#folder = folder;
     const writer = options.random.bytes(8);
-    this.writer = hexOf(writer);
+    this.writer = toHex(writer);
     this.hlc = new HybridClock({
       wallMs: () => clock.wallMs(),
       writer: { hi: readU32(writer, 0), lo: readU32(writer, 4) },
       maxDriftMs,
-      after: lastVersionOf(folder.clockBoundMs),
+      after: maxVersionAt(folder.clockBoundMs),
       limitMs: folder.clockBoundMs,
     });
     // Partition change counters start at a random value, so that those of different runs differ.
     const firstMark = readU32(options.random.bytes(4), 0) * 2 ** 16;
     const table = new HorizonTable(folder.horizons, firstMark, () =>
-      reachMs(clock.wallMs(), maxDriftMs),
+      maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
     );
-    const corrupt = new CorruptKeys(clock, longestRequestMs);
+    const corrupt = new CorruptKeys(clock, maxRequestMs);
 
     this.changes = new ChangeBuffer(options, {
       serves: (partition) => this.list.serves(partition),
       horizonOf: (partition) => table.of(partition).committed,
-      isSound: () => this.connected && this.problem === undefined,
-      whenReported: () => this.#commit.alone(async () => undefined),
+      isHealthy: () => this.connected && this.problem === undefined,
+      whenReported: () => this.#commit.runExclusive(async () => undefined),
     });
     this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
     this.index = this.#known.index;
@@ -166,7 +166,7 @@ export class LocalReplica extends ForwardingPeer {
     folder.store.meter = options.meter;
     this.#commit = new GroupCommit({
       recheck: (call) => this.gate.recheck(call),
-      checkHeld: (call) => this.gate.checkCall(call, 'write'),
+      checkPlacement: (call) => this.gate.checkCall(call, 'write'),
       promises: this.promises,
       known: this.#known,
       horizons: table,
@@ -174,7 +174,7 @@ export class LocalReplica extends ForwardingPeer {
       clock,
       timers,
       log,
-      bounds: options.queueBounds ?? queueBoundsOf(options.memory),
+      bounds: options.queueBounds ?? computeQueueBounds(options.memory),
       commitCounter: folder.commitCounter,
     });
     this.memory = new PeerMemory(this.nodeId, folder.peers);
@@ -191,42 +191,42 @@ export class LocalReplica extends ForwardingPeer {
     this.clusterIdentity = new ClusterIdentity(folder.clusterIdentity, this.#commit, this);
     const replication = options.firstList?.replication ?? 1;
     this.features = new NodeFeatures(this, folder, this.#commit, replication);
-    this.list = new ListStore(this, this.#commit, folder, options);
+    this.list = new MemberListStore(this, this.#commit, folder, options);
     this.gate = new PlacementGate(this.list);
     const { nodeId, hlc, gate } = this;
     this.#validator = new ReplicaValidator({ ...options, nodeId, hlc, corrupt, gate });
     this.introductions = new Introductions(this, this.#commit);
     this.#reads = new ReadBatching(folder.store, clock, timers, table, this.#known);
-    this.#bound = new ClockBound({ ...options, hlc: this.hlc, commit: this.#commit });
+    this.#clockBound = new ClockBound({ ...options, hlc: this.hlc, commit: this.#commit });
     this.#scans = new RangeScans(folder.store, this.#known, table, clock, timers);
 
-    const parts = { store: folder.store, commit: this.#commit, known: this.#known };
+    const deps = { store: folder.store, commit: this.#commit, known: this.#known };
     this.snapshots = new Snapshots(options, this, {
-      ...parts,
+      ...deps,
       corrupt,
-      latestMs: () => this.#bound.latestMs(),
+      latestMs: () => this.#clockBound.latestMs(),
       serves: (partition) => this.list.serves(partition),
       placementVersion: () => this.list.layout.placement.version,
     });
     this.#known.snapshots = this.snapshots;
     this.sweeper = new Sweeper(folder.store, this.#commit, this.#known, options);
-    this.compared = new TreeAnswers({ ...parts, replica: this, horizons: table, clock });
-    const calls = {
-      ...parts,
+    this.treeRpcs = new TreeRpcHandler({ ...deps, replica: this, horizons: table, clock });
+    const callDeps = {
+      ...deps,
       replica: this,
       validator: this.#validator,
       reads: this.#reads,
       scans: this.#scans,
-      asks: this.#asks,
+      rpcs: this.#rpcs,
       nextTurn: new NextTurn(timers),
       isStopping: () => this.#stopping,
     };
-    this.inner = new ReplicaCalls(calls, false);
-    this.whileRebuilding = new ReplicaCalls(calls, true);
+    this.inner = new ReplicaCalls(callDeps, false);
+    this.whileRebuilding = new ReplicaCalls(callDeps, true);
     this.promiseTransfer = new PromiseTransfer(this, this.#commit, folder.store, this.open);
     const { promises } = this;
-    this.horizons = new Horizons({ ...options, ...parts, table, promises, horizonLagMs });
-    this.horizons.answerOn(this);
+    this.horizons = new Horizons({ ...options, ...deps, table, promises, horizonLagMs });
+    this.horizons.registerHandlers(this);
     const change: GroupCommit['change'] = (fill) => this.#commit.change(fill);
     this.hints = new Hints({ store: folder.store, change, timers, log });
   }
@@ -263,33 +263,33 @@ export class LocalReplica extends ForwardingPeer {
   /**
    * Returns whether the current group commit has taken longer than usual, and longer than `minMs`.
    */
-  isDiskStalled(leastMs: number): boolean {
-    return this.#commit.times.isSilent(this.#options.clock.monotonicMs(), leastMs);
+  isDiskStalled(minMs: number): boolean {
+    return this.#commit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
   }
 
   /**
    * Issues a version for a request that has none. Rejects with a KvError whose outcome is 'none'.
    */
   stamp(): Promise<Version> {
-    return this.#bound.stamp();
+    return this.#clockBound.stamp();
   }
 
   override apply(call: ApplyCall, slot: number): void {
-    if (call.source !== 'copy') this.writesTaken += 1;
+    if (call.source !== 'copy') this.foregroundWrites += 1;
     this.inner.apply(call, slot);
   }
 
   override prepare(call: PrepareCall, slot: number): void {
-    this.writesTaken += 1;
+    this.foregroundWrites += 1;
     this.inner.prepare(call, slot);
   }
 
   /** Registers the handler for RPCs of this kind. Until then, they are rejected. */
-  answer<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void {
-    this.#asks.answer(kind, handler);
+  registerHandler<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void {
+    this.#rpcs.registerHandler(kind, handler);
   }
 
-  override async ping(request: PingRequest): Promise<PingAnswer | ReplicaFailure> {
+  override async ping(request: PingRequest): Promise<PingResponse | ReplicaFailure> {
     if (this.#stopping) return STOPPING;
     return {
       kind: 'pong',
@@ -311,7 +311,7 @@ export class LocalReplica extends ForwardingPeer {
     return this.#commit.problem;
   }
 
-  get space(): Space | undefined {
+  get space(): StoreSpace | undefined {
     return this.#folder.store.space;
   }
 
@@ -351,10 +351,10 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   /** See {@link checkDisk}. Rejects with a KvError. */
-  checkDisk(signal: AbortSignal, onProgress: (soFar: DiskCheck) => void): Promise<DiskCheck> {
-    const parts = { store: this.#folder.store, commit: this.#commit, known: this.#known };
-    return checkDisk(parts, signal, onProgress).catch((error: unknown) => {
-      throw error instanceof StoreError ? storeFailure(error, this.nodeId) : error;
+  checkDisk(signal: AbortSignal, onProgress: (progress: DiskCheck) => void): Promise<DiskCheck> {
+    const deps = { store: this.#folder.store, commit: this.#commit, known: this.#known };
+    return checkDisk(deps, signal, onProgress).catch((error: unknown) => {
+      throw error instanceof StoreError ? toStoreKvError(error, this.nodeId) : error;
     });
   }
 
@@ -373,7 +373,7 @@ export class LocalReplica extends ForwardingPeer {
       kept: commit.kept,
       waiting: commit.waiting,
       /** Whether the key index has finished loading. */
-      filterComplete: known.storedKeys.complete,
+      filterComplete: known.indexLoader.isComplete,
       treesReady: known.trees.ready,
       digest: known.trees.ready ? known.trees.combined(allPartitions()) : NO_BYTES,
       /**

@@ -7,27 +7,27 @@ import { hash32 } from '../core/records/hash.js';
 import {
   RPC_RULES,
   type RpcKind,
-  type RpcReply,
+  type RpcResponse,
   type RpcRequest,
 } from '../io/messages/peer-rpcs.js';
 import type {
   ApplyCall,
   Peer,
-  PingAnswer,
+  PingResponse,
   PingRequest,
   PrepareCall,
   ReadCall,
   ReplicaFailure,
   ReplicaPage,
   ReplicaScan,
-  ScanAnswer,
+  ScanResponse,
 } from '../io/messages/peer.js';
 import type { GroupCommit } from './commit/group-commit.js';
 import type { KnownRecords } from './commit/known-records.js';
 import { refused, STOPPING } from './failure.js';
-import type { ListStore } from './membership/list-store.js';
+import type { MemberListStore } from './membership/member-list-store.js';
 import type { RpcDispatcher } from './membership/rpc-dispatcher.js';
-import type { PlacementGate, Use } from './membership/placement-gate.js';
+import type { PlacementGate, PartitionUse } from './membership/placement-gate.js';
 import type { PromisedBallots } from './paxos/promised-ballots.js';
 import type { RangeScans } from './reads/range-scan.js';
 import type { ReadBatching } from './reads/read-batching.js';
@@ -37,19 +37,19 @@ import type { Timers } from '../io/ports/timers.js';
 
 const LOST_DATA = refused('UNAVAILABLE', 'the replica has lost its data during this request');
 
-interface CalledParts {
+interface ReplicaCallDeps {
   readonly replica: Pick<Peer, 'nodeId' | 'ping'> & {
     readonly servingState: ServingState;
     readonly promises: PromisedBallots;
     readonly gate: PlacementGate;
-    readonly list: ListStore;
+    readonly list: MemberListStore;
   };
   readonly validator: ReplicaValidator;
   readonly commit: GroupCommit;
   readonly known: KnownRecords;
   readonly reads: ReadBatching;
   readonly scans: RangeScans;
-  readonly asks: RpcDispatcher;
+  readonly rpcs: RpcDispatcher;
   readonly nextTurn: NextTurn;
   readonly isStopping: () => boolean;
 }
@@ -58,28 +58,28 @@ interface CalledParts {
 export class ReplicaCalls implements Peer {
   readonly nodeId: string;
   readonly connected = true;
-  readonly #reading: Use;
-  readonly #writing: Use;
+  readonly #readUse: PartitionUse;
+  readonly #writeUse: PartitionUse;
 
   /**
    * `isFilling` means that the calls come from this node, to copy in data that it does not serve
    * yet. They bypass the serving state.
    */
   constructor(
-    private readonly parts: CalledParts,
+    private readonly deps: ReplicaCallDeps,
     private readonly isFilling: boolean,
   ) {
-    this.nodeId = parts.replica.nodeId;
-    this.#reading = isFilling ? 'fill' : 'read';
-    this.#writing = isFilling ? 'fill' : 'write';
+    this.nodeId = deps.replica.nodeId;
+    this.#readUse = isFilling ? 'fill' : 'read';
+    this.#writeUse = isFilling ? 'fill' : 'write';
   }
 
   apply(call: ApplyCall, slot: number): void {
-    const { validator, commit, nextTurn, isStopping } = this.parts;
-    const use = call.source === 'copy' && this.#takesForwarded(call) ? 'fill' : this.#writing;
+    const { validator, commit, nextTurn, isStopping } = this.deps;
+    const use = call.source === 'copy' && this.#acceptsForwarded(call) ? 'fill' : this.#writeUse;
     const refusal = isStopping()
       ? STOPPING
-      : (this.#closed ?? validator.checkWrite(call, use) ?? commit.apply(call, slot));
+      : (this.#servingRefusal ?? validator.checkWrite(call, use) ?? commit.apply(call, slot));
     if (refusal !== undefined) nextTurn.run(() => call.onApplied(slot, refusal));
   }
 
@@ -90,45 +90,48 @@ export class ReplicaCalls implements Peer {
    * partition must stay empty until its bulk copy starts, because one with records would be copied
    * key by key.
    */
-  #takesForwarded({ keyHash }: ApplyCall): boolean {
-    const { replica, known } = this.parts;
+  #acceptsForwarded({ keyHash }: ApplyCall): boolean {
+    const { replica, known } = this.deps;
     const partition = partitionOf(keyHash);
     return replica.list.states[partition] === 'ahead' && known.trees.counts(partition).records > 0;
   }
 
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
-    const { validator, replica, reads, nextTurn } = this.parts;
+    const { validator, replica, reads, nextTurn } = this.deps;
     const refusal =
-      this.#closed ??
-      validator.checkCall(call, this.#reading) ??
+      this.#servingRefusal ??
+      validator.checkCall(call, this.#readUse) ??
       replica.promises.checkNotInDoubt(call) ??
-      reads.read(replica.gate.checkedAtAnswer(call, this.#reading), slot, part);
+      reads.read(replica.gate.wrapWithRecheck(call, this.#readUse), slot, part);
     if (refusal !== undefined) nextTurn.run(() => call.onRead(slot, refusal));
   }
 
   prepare(call: PrepareCall, slot: number): void {
-    const { validator, commit, nextTurn, isStopping } = this.parts;
+    const { validator, commit, nextTurn, isStopping } = this.deps;
     const refusal = isStopping()
       ? STOPPING
-      : (this.#closed ?? validator.checkCall(call, this.#writing) ?? commit.prepare(call, slot));
+      : (this.#servingRefusal ??
+        validator.checkCall(call, this.#writeUse) ??
+        commit.prepare(call, slot));
     if (refusal !== undefined) nextTurn.run(() => call.onPrepared(slot, refusal));
   }
 
-  async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
-    const { validator, known, scans, replica } = this.parts;
-    const refusal = this.#closed ?? validator.checkRange(request, deadlineMs, this.#reading);
+  async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
+    const { validator, known, scans, replica } = this.deps;
+    const refusal =
+      this.#servingRefusal ?? validator.checkRange(request, deadlineMs, this.#readUse);
     if (refusal !== undefined) return refusal;
     // A digest cannot say which keys are corrupt or in doubt, so return entries if there are any
     // such keys.
-    const answersAll = known.corrupt.size === 0 && !replica.promises.hasDoubts;
-    const scan = answersAll ? request : { ...request, asDigest: false };
-    const answer = await scans.page(scan, deadlineMs);
-    if (answer.kind !== 'page' || request.momentMs !== undefined) return answer;
-    for (const key of answer.corrupt) known.foundCorrupt(key, hash32(key));
+    const servesAllKeys = known.corrupt.size === 0 && !replica.promises.hasKeysInDoubt;
+    const scan = servesAllKeys ? request : { ...request, asDigest: false };
+    const response = await scans.page(scan, deadlineMs);
+    if (response.kind !== 'page' || request.momentMs !== undefined) return response;
+    for (const key of response.corrupt) known.markCorrupt(key, hash32(key));
     // Check again, because the partition may have been given up and deleted while the scan waited.
     return (
-      validator.checkRange(request, deadlineMs, this.#reading) ??
-      this.#withDoubts(known.corrupt.checkPage(answer))
+      validator.checkRange(request, deadlineMs, this.#readUse) ??
+      this.#flagKeysInDoubt(known.corrupt.checkPage(response))
     );
   }
 
@@ -137,39 +140,41 @@ export class ReplicaCalls implements Peer {
    * a repair. Their entries stay in the page: a scan must not count them, but a rebuild must copy
    * them.
    */
-  #withDoubts(page: ReplicaPage): ReplicaPage {
-    const { promises } = this.parts.replica;
-    if (!promises.hasDoubts) return page;
+  #flagKeysInDoubt(page: ReplicaPage): ReplicaPage {
+    const { promises } = this.deps.replica;
+    if (!promises.hasKeysInDoubt) return page;
     const doubted = page.entries
       .map(({ key }) => key)
       .filter((key) => promises.checkNotInDoubt({ key, keyHash: hash32(key) }) !== undefined);
     return { ...page, corrupt: [...page.corrupt, ...doubted] };
   }
 
-  ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
-    return this.parts.replica.ping(request, deadlineMs);
+  ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
+    return this.deps.replica.ping(request, deadlineMs);
   }
 
-  async ask<K extends RpcKind>(
+  async callRpc<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
-  ): Promise<RpcReply<K> | ReplicaFailure> {
-    const { asks, replica, isStopping } = this.parts;
-    if (this.isFilling) return asks.ask(kind, request, deadlineMs);
+  ): Promise<RpcResponse<K> | ReplicaFailure> {
+    const { rpcs, replica, isStopping } = this.deps;
+    if (this.isFilling) return rpcs.dispatch(kind, request, deadlineMs);
     const { servingState, gate } = replica;
     const { incarnation } = servingState;
-    const closed = isStopping() ? STOPPING : (this.#closed ?? gate.checkRpc(kind, request));
-    const answer = await asks.ask(kind, request, deadlineMs, closed);
+    const refusal = isStopping()
+      ? STOPPING
+      : (this.#servingRefusal ?? gate.checkRpc(kind, request));
+    const response = await rpcs.dispatch(kind, request, deadlineMs, refusal);
     // If the replica has lost its data or the partition in the meantime, the response is no longer
     // valid.
     if (servingState.incarnation !== incarnation && !RPC_RULES[kind].whileNotServing)
       return LOST_DATA;
-    return gate.checkRpc(kind, request) ?? answer;
+    return gate.checkRpc(kind, request) ?? response;
   }
 
-  get #closed(): ReplicaFailure | undefined {
-    return this.isFilling ? undefined : this.parts.replica.servingState.refusal;
+  get #servingRefusal(): ReplicaFailure | undefined {
+    return this.isFilling ? undefined : this.deps.replica.servingState.refusal;
   }
 }
 
@@ -181,13 +186,13 @@ export class NextTurn {
 
   constructor(private readonly timers: Timers) {}
 
-  run(answer: () => void): void {
-    this.#waiting.push(answer);
+  run(respond: () => void): void {
+    this.#waiting.push(respond);
     if (this.#waiting.length > 1) return;
     this.timers.turn(() => {
-      const answers = this.#waiting;
+      const callbacks = this.#waiting;
       this.#waiting = [];
-      for (const give of answers) give();
+      for (const callback of callbacks) callback();
     });
   }
 }

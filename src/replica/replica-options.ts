@@ -1,7 +1,7 @@
 // The options of `openLocalReplica` (local-replica.ts), which opens a node's data folder at
 // startup.
 
-import type { Rumour } from '../core/cluster/membership.js';
+import type { GossipUpdate } from '../core/cluster/membership.js';
 import type { MemberList } from '../core/members/member-list.js';
 import type { MemoryPlan } from '../core/memory-plan.js';
 import type { StoreOpener } from '../io/ports/store.js';
@@ -13,9 +13,11 @@ import type { FolderIdentity } from './store/data-folder.js';
 import type { DiskMeter } from '../io/observations.js';
 
 /** The settings for opening the data folder. The three flags are false by default. */
-type OfFolder = Partial<Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'>>;
+type FolderSettings = Partial<
+  Pick<DamageOptions, 'trustFolder' | 'hasCopies' | 'isAlone' | 'knows'>
+>;
 
-export interface LocalReplicaOptions extends SystemPorts, OfFolder {
+export interface LocalReplicaOptions extends SystemPorts, FolderSettings {
   readonly opener: StoreOpener;
   /** The cluster and node that the data folder must belong to. */
   readonly identity: FolderIdentity;
@@ -28,13 +30,13 @@ export interface LocalReplicaOptions extends SystemPorts, OfFolder {
   /** Returns whether the node is quarantined, because its clock is wrong. */
   readonly quarantined: () => boolean;
   /** Receives the gossip updates in a ping, and returns those to send with the response. */
-  readonly gossip?: (request: PingRequest) => readonly Rumour[];
+  readonly gossip?: (request: PingRequest) => readonly GossipUpdate[];
   /** How memory is divided among caches and queues. Default: the plan for 256 MiB. */
   readonly memory?: MemoryPlan | undefined;
   /** The limits of the write queue. Default: derived from `memory`. */
   readonly queueBounds?: QueueBounds;
-  /** How far tombstone GC horizons stay behind the clock. Default: as in core/tempo.ts. */
+  /** How far tombstone GC horizons stay behind the clock. Default: as in core/maintenance-timing.ts. */
   readonly horizonLagMs?: number;
-  /** The maximum duration of a request. Default: as in core/tempo.ts. */
-  readonly longestRequestMs?: number;
+  /** The maximum duration of a request. Default: as in core/maintenance-timing.ts. */
+  readonly maxRequestMs?: number;
 }

@@ -1,6 +1,6 @@
-import { admitsCoordinatorStamp, type HybridClock } from '../core/clocks/hlc.js';
+import { acceptsCoordinatorStamp, type HybridClock } from '../core/clocks/hlc.js';
 import { REPLICA_DRIFT_FACTOR } from '../core/limits.js';
-import { isIntact, VERSION_AT } from '../core/records/record.js';
+import { isIntact, VERSION_OFFSET } from '../core/records/record.js';
 import { readVersion, readWallMs } from '../core/records/version.js';
 import type { Clock } from '../io/ports/clock.js';
 import type {
@@ -12,7 +12,7 @@ import type {
 } from '../io/messages/peer.js';
 import type { CorruptKeys } from './store/corrupt-keys.js';
 import { refused } from './failure.js';
-import type { PlacementGate, Use } from './membership/placement-gate.js';
+import type { PlacementGate, PartitionUse } from './membership/placement-gate.js';
 
 const DAMAGED = refused('INVALID_ARGUMENT', 'record: fails its checksum');
 
@@ -40,15 +40,15 @@ export class ReplicaValidator {
   /**
    * Checks a write before it is queued, so that this work overlaps with the sync of earlier writes.
    */
-  checkWrite(call: ApplyCall, use: Use): ReplicaFailure | undefined {
+  checkWrite(call: ApplyCall, use: PartitionUse): ReplicaFailure | undefined {
     const refusal = this.checkCall(call, use);
     if (refusal !== undefined) return refusal;
     if (!isIntact(call.keyHash, call.record)) return DAMAGED;
     // A Paxos accept's version is its ballot, which was checked for drift when it was promised. The
-    // exception is a guarded accept that also serves as the promise (core/paxos/guard.ts).
+    // exception is a guarded accept that also serves as the promise (core/paxos/accept-guard.ts).
     const { source, guard } = call;
     const isPromise = guard !== undefined && guard.decisionKey === undefined;
-    return this.#checkVersion(call.record, VERSION_AT, source === 'write' || isPromise);
+    return this.#checkVersion(call.record, VERSION_OFFSET, source === 'write' || isPromise);
   }
 
   /**
@@ -59,18 +59,22 @@ export class ReplicaValidator {
    * millisecond above `highestKnownMs`, the key's highest wall time on any replica that the
    * coordinator knows of.
    */
-  readonly checkBallot = (ballot: Uint8Array, nearMs: number): ReplicaFailure | undefined =>
-    this.#checkVersion(ballot, 0, readWallMs(ballot, 0) > nearMs + 1);
+  readonly checkBallot = (ballot: Uint8Array, highestKnownMs: number): ReplicaFailure | undefined =>
+    this.#checkVersion(ballot, 0, readWallMs(ballot, 0) > highestKnownMs + 1);
 
   /**
    * Advances the node's hybrid logical clock past the version, unless the drift check rejects it.
    */
-  #checkVersion(bytes: Uint8Array, at: number, isNew: boolean): ReplicaFailure | undefined {
-    const version = readVersion(bytes, at);
+  #checkVersion(
+    bytes: Uint8Array,
+    offset: number,
+    checksDrift: boolean,
+  ): ReplicaFailure | undefined {
+    const version = readVersion(bytes, offset);
     const { clock, maxDriftMs, nodeId, hlc } = this.options;
-    if (isNew) {
+    if (checksDrift) {
       const nowMs = clock.wallMs();
-      if (!admitsCoordinatorStamp(version, nowMs, maxDriftMs)) {
+      if (!acceptsCoordinatorStamp(version, nowMs, maxDriftMs)) {
         this.driftRefusals += 1;
         return refused(
           'CLOCK_DRIFT',
@@ -83,14 +87,21 @@ export class ReplicaValidator {
   }
 
   /** Runs the checks that apply to every single-key call. */
-  checkCall(call: ApplyCall | PrepareCall | ReadCall, use: Use): ReplicaFailure | undefined {
+  checkCall(
+    call: ApplyCall | PrepareCall | ReadCall,
+    use: PartitionUse,
+  ): ReplicaFailure | undefined {
     const { corrupt, gate } = this.options;
-    corrupt.taking(call.deadlineMs);
+    corrupt.recordDeadline(call.deadlineMs);
     return gate.checkCall(call, use) ?? corrupt.check(call.key);
   }
 
-  checkRange(request: ReplicaScan, deadlineMs: number, use: Use): ReplicaFailure | undefined {
-    this.options.corrupt.taking(deadlineMs);
+  checkRange(
+    request: ReplicaScan,
+    deadlineMs: number,
+    use: PartitionUse,
+  ): ReplicaFailure | undefined {
+    this.options.corrupt.recordDeadline(deadlineMs);
     return this.options.gate.checkSet(request.partitions, request.placementVersion, use);
   }
 }

@@ -1,16 +1,16 @@
 import {
   compareIncarnations,
-  incarnationAfter,
-  INCARNATION_CHANCE_BYTES,
+  nextIncarnation,
+  INCARNATION_NONCE_BYTES,
 } from '../core/cluster/incarnation.js';
 import type { ReplicaFailure } from '../io/messages/peer.js';
-import type { CommitProgress, ReplicaState, Start } from '../io/messages/peer-rpcs.js';
+import type { CommitProgress, ReplicaState, NodeStartRecord } from '../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 import { SERVING, type StoredServingState } from './store/data-folder.js';
 import { refused } from './failure.js';
 import type { GroupCommit } from './commit/group-commit.js';
 import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY, sealJson } from './store/meta.js';
-import { hasLost, type PeerMemory } from './membership/peer-memory.js';
+import { hasLostCommits, type PeerMemory } from './membership/peer-memory.js';
 
 export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;
@@ -18,7 +18,7 @@ export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   /** An id that the node changes whenever it loses data. */
   readonly incarnation: Uint8Array;
   /** The node's recent starts on this folder, which reveal commits that were lost between runs. */
-  readonly starts: readonly Start[];
+  readonly starts: readonly NodeStartRecord[];
   /** The operator has confirmed that the folder has lost nothing, so the replica serves at once. */
   readonly trusted: boolean;
   readonly memory: PeerMemory;
@@ -63,7 +63,7 @@ export class ServingState {
     this.#reason = stored.reason;
     if (options.trusted) return;
     if (stored.state === 'serving') this.#state = 'waiting';
-    this.#explain(stored.reason || 'it has just started');
+    this.#setReason(stored.reason || 'it has just started');
   }
 
   get state(): ReplicaState {
@@ -102,33 +102,33 @@ export class ServingState {
     return { incarnation: this.#incarnation, commitCounter };
   }
 
-  get starts(): readonly Start[] {
+  get starts(): readonly NodeStartRecord[] {
     return this.options.starts;
   }
 
   /** Replaces the reason why the replica is not serving with a more precise one. */
   explain(reason: string): void {
-    if (this.#state !== 'serving') this.#explain(reason);
+    if (this.#state !== 'serving') this.#setReason(reason);
   }
 
   /**
    * Compares this node's progress with what the node `from` remembers of it, if anything. If the
    * folder is behind that, this node has lost data, and enters `refilling`.
    */
-  heard(from: string, remembered: CommitProgress | undefined): void {
+  checkRememberedProgress(from: string, remembered: CommitProgress | undefined): void {
     if (remembered === undefined) return;
     const own = this.progress;
     const order = compareIncarnations(remembered.incarnation, own.incarnation);
     if (this.#state === 'refilling') {
-      if (order > 0) this.#forget(this.cause, remembered.incarnation);
-    } else if (hasLost(remembered, own, this.starts)) {
+      if (order > 0) this.#onDataLoss(this.cause, remembered.incarnation);
+    } else if (hasLostCommits(remembered, own, this.starts)) {
       const lost =
         order > 0
           ? 'with later data than its folder has'
           : `at commit ${remembered.commitCounter}, which its folder does not have`;
-      this.#forget(`${from} remembers it ${lost}`, remembered.incarnation);
+      this.#onDataLoss(`${from} remembers it ${lost}`, remembered.incarnation);
     } else if (this.isNew && order !== 0) {
-      this.#forget(`its data folder was empty, and ${from} remembers it`, own.incarnation);
+      this.#onDataLoss(`its data folder was empty, and ${from} remembers it`, own.incarnation);
     }
   }
 
@@ -158,7 +158,7 @@ export class ServingState {
           batch.put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, SERVING)).put(PEERS_KEY, peers);
         });
       } catch (error) {
-        memory.lost();
+        memory.markDirty();
         throw error;
       }
     }
@@ -173,25 +173,25 @@ export class ServingState {
 
   /** Stops serving until {@link serve} is called again. The state on disk is unchanged. */
   suspend(reason: string): void {
-    if (this.#state !== 'serving') return this.#explain(reason);
+    if (this.#state !== 'serving') return this.#setReason(reason);
     this.#state = 'waiting';
-    this.#explain(reason);
+    this.#setReason(reason);
     this.onChange();
   }
 
   /**
    * Enters `refilling` with a new incarnation that is later than both `above` and the current one.
    */
-  #forget(cause: string, above: Uint8Array): void {
+  #onDataLoss(cause: string, above: Uint8Array): void {
     const { clock, random, log, memory, nodeId } = this.options;
     const own = this.#incarnation;
     const earlier = compareIncarnations(above, own) > 0 ? above : own;
-    const chance = random.bytes(INCARNATION_CHANCE_BYTES);
-    this.#incarnation = incarnationAfter(earlier, clock.wallMs(), chance);
+    const randomBytes = random.bytes(INCARNATION_NONCE_BYTES);
+    this.#incarnation = nextIncarnation(earlier, clock.wallMs(), randomBytes);
     memory.learn(nodeId, this.#incarnation, 0);
     this.#state = 'refilling';
     this.#stored = { state: 'refilling', reason: cause };
-    this.#explain(cause);
+    this.#setReason(cause);
     log.warn(
       { event: 'replica.forgot' },
       `the replica has lost data: ${cause}; it answers no requests until it has been rebuilt from the others`,
@@ -201,9 +201,9 @@ export class ServingState {
     this.onChange();
   }
 
-  #explain(reason: string): void {
+  #setReason(reason: string): void {
     this.#reason = reason;
-    const does = this.#state === 'refilling' ? 'is being rebuilt' : 'does not serve yet';
-    this.#refusal = refused('UNAVAILABLE', `the replica ${does}: ${reason}`);
+    const activity = this.#state === 'refilling' ? 'is being rebuilt' : 'does not serve yet';
+    this.#refusal = refused('UNAVAILABLE', `the replica ${activity}: ${reason}`);
   }
 }

@@ -3,16 +3,16 @@ import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
 import { devNull } from 'node:os';
 import type { Member } from '../core/cluster/placement.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../core/limits.js';
-import { DEFAULT_TEMPO } from '../core/tempo.js';
+import { DEFAULT_TIMING } from '../core/maintenance-timing.js';
 import type { Clock } from '../io/ports/clock.js';
 import type { Log } from '../io/ports/log.js';
-import { memoryStoreOpener } from '../io/memory-store.js';
+import { createMemoryStoreOpener } from '../io/memory-store.js';
 import { runNode, type RunningNode } from '../node/run-node.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
 
 const HOST = '127.0.0.1';
 /** Faster than in production, so that a test does not wait long after a fault. */
-const TEMPO = { ...DEFAULT_TEMPO, gossipMs: 250, antiEntropyMs: 250 };
+const TEST_TIMING = { ...DEFAULT_TIMING, gossipMs: 250, antiEntropyMs: 250 };
 
 /**
  * One in-memory node of the cluster that `startTestStore` creates. It can be killed and restarted
@@ -23,9 +23,9 @@ const TEMPO = { ...DEFAULT_TEMPO, gossipMs: 250, antiEntropyMs: 250 };
  * connections to the running node.
  */
 export class TestNode {
-  readonly #opener = memoryStoreOpener();
+  readonly #opener = createMemoryStoreOpener();
   readonly #faults = new InjectedFaults();
-  readonly #relay = createServer({ noDelay: true }, (socket) => this.#passOn(socket));
+  readonly #relay = createServer({ noDelay: true }, (socket) => this.#forward(socket));
   readonly #sockets = new Set<Socket>();
   #stopped: Promise<void> = Promise.resolve();
   /** Undefined while the node is killed. */
@@ -52,14 +52,14 @@ export class TestNode {
       replication: 3,
       maxDriftMs: DEFAULT_MAX_DRIFT_MS,
       maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
-      tempo: TEMPO,
+      timing: TEST_TIMING,
       listen: { host: HOST, port: 0 },
       // No path exists below the null device, so code that looks for files in the data folder finds
       // none.
       data: devNull,
       graceMs: 0,
       unsafeFaults: true,
-      replaced: { clock, opener: this.#opener, faults: this.#faults },
+      testOverrides: { clock, opener: this.#opener, faults: this.#faults },
     };
     return (this.running ??= this.#stopped.then(() => runNode(options, log)));
   }
@@ -85,21 +85,21 @@ export class TestNode {
     await Promise.all([this.kill(), once(this.#relay.close(), 'close')]);
   }
 
-  #passOn(outer: Socket): void {
-    this.#sockets.add(outer);
-    outer.on('error', ignore).on('close', () => this.#sockets.delete(outer));
-    const refuse = (): void => void outer.destroy();
+  #forward(incoming: Socket): void {
+    this.#sockets.add(incoming);
+    incoming.on('error', ignore).on('close', () => this.#sockets.delete(incoming));
+    const refuse = (): void => void incoming.destroy();
     if (this.running === undefined) refuse();
-    else this.running.then(({ endpoint }) => join(outer, endpoint), refuse);
+    else this.running.then(({ endpoint }) => pipeToEndpoint(incoming, endpoint), refuse);
   }
 }
 
-function join(outer: Socket, endpoint: string): void {
-  if (outer.destroyed) return;
-  const inner = connect({ host: HOST, port: Number(endpoint.split(':')[1]), noDelay: true });
-  inner.on('error', ignore).on('close', () => outer.destroy());
-  outer.on('close', () => inner.destroy());
-  outer.pipe(inner).pipe(outer);
+function pipeToEndpoint(incoming: Socket, endpoint: string): void {
+  if (incoming.destroyed) return;
+  const upstream = connect({ host: HOST, port: Number(endpoint.split(':')[1]), noDelay: true });
+  upstream.on('error', ignore).on('close', () => incoming.destroy());
+  incoming.on('close', () => upstream.destroy());
+  incoming.pipe(upstream).pipe(incoming);
 }
 
 function ignore(): void {}

@@ -21,7 +21,7 @@ import { TestNode } from './test-node.js';
 import {
   checkOptions,
   DEFAULTS,
-  namesOf,
+  listOptions,
   reportUnknown,
 } from '../client/requests/known-options.js';
 
@@ -76,15 +76,15 @@ export interface TestStore extends AsyncDisposable {
   close(): Promise<void>;
 }
 
-const STORE_OPTIONS = namesOf<TestStoreOptions>()(['nodes', 'log', 'strict']);
-const CONNECT_OPTIONS = namesOf<TestConnectOptions>()(
+const STORE_OPTIONS = listOptions<TestStoreOptions>()(['nodes', 'log', 'strict']);
+const CONNECT_OPTIONS = listOptions<TestConnectOptions>()(
   [...DEFAULTS, 'nodes', 'strict'],
   'codec',
   'signal',
   'trace',
 );
 const MAX_NODES = 9;
-const READY_WITHIN_MS = 30_000;
+const READY_TIMEOUT_MS = 30_000;
 
 /**
  * Starts an in-memory cluster for tests on free ports of 127.0.0.1. It writes no files.
@@ -97,7 +97,10 @@ const READY_WITHIN_MS = 30_000;
  */
 export async function startTestStore(options: TestStoreOptions = {}): Promise<TestStore> {
   checkOptions(options, 'startTestStore', STORE_OPTIONS, options);
-  const store = new Store(checkInteger('nodes', options.nodes ?? 1, 1, MAX_NODES), options);
+  const store = new InMemoryTestStore(
+    checkInteger('nodes', options.nodes ?? 1, 1, MAX_NODES),
+    options,
+  );
   try {
     await store.open();
     return store;
@@ -107,7 +110,7 @@ export async function startTestStore(options: TestStoreOptions = {}): Promise<Te
   }
 }
 
-class Store implements TestStore {
+class InMemoryTestStore implements TestStore {
   kv!: Kv<string>;
   readonly #nodes: readonly TestNode[];
   readonly #log: Log | undefined;
@@ -118,11 +121,11 @@ class Store implements TestStore {
    * A node that is never started. A connection that is restricted to some nodes is redirected here
    * when it dials any other.
    */
-  readonly #nowhere = new TestNode('nowhere');
-  #nowhereAt = '';
+  readonly #unreachableNode = new TestNode('nowhere');
+  #unreachableAddress = '';
   #members: readonly Member[] = [];
   /** The total time by which `advance` has moved the store's clock. */
-  #aheadMs = 0;
+  #advancedMs = 0;
   #isPartitioned = false;
   #closing: Promise<void> | undefined;
 
@@ -134,7 +137,7 @@ class Store implements TestStore {
 
   async open(): Promise<void> {
     this.#members = await Promise.all(this.#nodes.map((node) => node.listen()));
-    this.#nowhereAt = (await this.#nowhere.listen()).address;
+    this.#unreachableAddress = (await this.#unreachableNode.listen()).address;
     await this.heal();
     this.kv = await this.connect();
   }
@@ -143,25 +146,26 @@ class Store implements TestStore {
     return this.#members.map(({ address }) => address).join(',');
   }
 
-  async connect(given: TestConnectOptions = {}): Promise<Kv<string>> {
-    const { nodes, strict = this.#strict, ...others } = given;
-    reportUnknown({ strict }, 'store.connect', CONNECT_OPTIONS, given);
+  async connect(connectOptions: TestConnectOptions = {}): Promise<Kv<string>> {
+    const { nodes, strict = this.#strict, ...others } = connectOptions;
+    reportUnknown({ strict }, 'store.connect', CONNECT_OPTIONS, connectOptions);
     const defaults = Object.entries(others).filter(([name]) => CONNECT_OPTIONS.has(name));
     this.#checkOpen();
-    const ids = nodes?.map((id) => this.#node(id).id);
+    const ids = nodes?.map((id) => this.#findNode(id).id);
     const endpoints = this.#members
       .filter(({ id }) => ids?.includes(id) ?? true)
       .map(({ address }) => address);
     const system = { clock: this.#clock, timers: systemTimers, random: systemRandom };
     const real = createGrpcLinker(system);
     const linker: Linker = {
-      open: (to, ...rest) => real.open(endpoints.includes(to) ? to : this.#nowhereAt, ...rest),
+      open: (to, ...rest) =>
+        real.open(endpoints.includes(to) ? to : this.#unreachableAddress, ...rest),
     };
     const options = {
       ...Object.fromEntries(defaults),
       strict,
       endpoints,
-      connectTimeoutMs: READY_WITHIN_MS,
+      connectTimeoutMs: READY_TIMEOUT_MS,
     };
     const kv = await connectThrough(options, { ...system, linker });
     this.#connections.push(kv);
@@ -169,27 +173,27 @@ class Store implements TestStore {
   }
 
   now(): number {
-    return systemClock.wallMs() + this.#aheadMs;
+    return systemClock.wallMs() + this.#advancedMs;
   }
 
   async advance(ms: number): Promise<void> {
-    this.#aheadMs += checkInteger('ms', ms, 0, MAX_TTL_MS);
+    this.#advancedMs += checkInteger('ms', ms, 0, MAX_TTL_MS);
   }
 
   kill(node: string): Promise<void> {
-    return this.#node(node).kill();
+    return this.#findNode(node).kill();
   }
 
   async restart(node: string): Promise<void> {
     this.#checkOpen();
-    await this.#node(node).start(this.#members, this.#clock, this.#log);
+    await this.#findNode(node).start(this.#members, this.#clock, this.#log);
     if (!this.#isPartitioned && this.#nodes.every(({ running }) => running !== undefined)) {
-      await this.#ready();
+      await this.#waitUntilReady();
     }
   }
 
   partition(...groups: readonly (string | readonly string[])[]): void {
-    const named = groups.flat().map((id) => this.#node(id));
+    const named = groups.flat().map((id) => this.#findNode(id));
     if (new Set(named).size < named.length) throw invalidArgument('groups', 'name a node twice');
     const groupOf = (id: string) => groups.findIndex((group) => [group].flat().includes(id));
     const ids = this.#nodes.map(({ id }) => id);
@@ -203,7 +207,7 @@ class Store implements TestStore {
     this.#checkOpen();
     this.partition();
     await Promise.all(this.#nodes.map((node) => node.start(this.#members, this.#clock, this.#log)));
-    await this.#ready();
+    await this.#waitUntilReady();
   }
 
   close(): Promise<void> {
@@ -216,28 +220,28 @@ class Store implements TestStore {
 
   async #close(): Promise<void> {
     await Promise.all(this.#connections.map((kv) => kv.close()));
-    await Promise.all([...this.#nodes, this.#nowhere].map((node) => node.close()));
+    await Promise.all([...this.#nodes, this.#unreachableNode].map((node) => node.close()));
   }
 
   /** Waits until every running node is serving and connected to all its peers. */
-  async #ready(): Promise<void> {
-    const deadlineMs = systemClock.monotonicMs() + READY_WITHIN_MS;
+  async #waitUntilReady(): Promise<void> {
+    const deadlineMs = systemClock.monotonicMs() + READY_TIMEOUT_MS;
     for (const node of this.#nodes) {
       for (let pauseMs = 1; ; pauseMs = Math.min(pauseMs + 1, 50)) {
         const status = await (await node.running)?.status();
         if (status === undefined) break;
-        const away = status.peers.find(({ state }) => state !== 'connected');
-        if (status.state === 'serving' && away === undefined) break;
+        const disconnectedPeer = status.peers.find(({ state }) => state !== 'connected');
+        if (status.state === 'serving' && disconnectedPeer === undefined) break;
         if (systemClock.monotonicMs() > deadlineMs) {
-          const why = away?.reason ?? status.reason;
-          throw new KvError('TIMED_OUT', `${node.id} of the test store is not ready: ${why}`);
+          const reason = disconnectedPeer?.reason ?? status.reason;
+          throw new KvError('TIMED_OUT', `${node.id} of the test store is not ready: ${reason}`);
         }
         await sleep(systemTimers, pauseMs);
       }
     }
   }
 
-  #node(id: string): TestNode {
+  #findNode(id: string): TestNode {
     const node = this.#nodes.find((each) => each.id === id);
     if (node !== undefined) return node;
     const known = this.#nodes.map((each) => each.id).join(', ');

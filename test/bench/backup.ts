@@ -5,13 +5,13 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import {
-  fileNameOf,
-  FileWriter,
-  FORMAT,
+  formatBackupFileName,
+  BackupFileWriter,
+  BACKUP_FORMAT_VERSION,
   StateHash,
-  type Header,
+  type BackupHeader,
 } from '../../cli/commands/backup/file-format.js';
-import { diskFolder } from '../../cli/commands/backup/folder.js';
+import { openDiskFolder } from '../../cli/commands/backup/folder.js';
 import { formatVersion, ZERO_VERSION } from '../../src/core/records/version.js';
 import { resultOf, startKvctl, type KvctlProcess } from '../support/kvctl.js';
 import { percentiles } from './percentiles.js';
@@ -79,10 +79,15 @@ function anyValue(): Buffer {
 
 function generateBackup(path: string): Promise<void> {
   const origin = { cluster: 'generated', identity: '', prefix: '' };
-  const header: Header = { backup: FORMAT, kind: 'full', ...origin, at: new Date().toISOString() };
+  const header: BackupHeader = {
+    backup: BACKUP_FORMAT_VERSION,
+    kind: 'full',
+    ...origin,
+    at: new Date().toISOString(),
+  };
   const version = formatVersion(ZERO_VERSION);
-  return diskFolder(path).write(fileNameOf(header), async (append) => {
-    const file = new FileWriter(header, append, 64 * 1024);
+  return openDiskFolder(path).write(formatBackupFileName(header), async (append) => {
+    const file = new BackupFileWriter(header, append, 64 * 1024);
     const state = new StateHash();
     while (state.keys < KEYS) {
       const lines = Array.from({ length: Math.min(1_000, KEYS - state.keys) }, (_, i) => ({

@@ -1,17 +1,17 @@
 import { fork } from 'node:child_process';
 import { fileURLToPath } from 'node:url';
 import { Client, credentials } from '@grpc/grpc-js';
-import { bufferOf } from '../../src/core/bytes.js';
+import { asBuffer } from '../../src/core/bytes.js';
 import { hash32 } from '../../src/core/records/hash.js';
 import { DEFAULT_LIMITS } from '../../src/core/limits.js';
 import { encodeRecord } from '../../src/core/records/record.js';
 import { systemClock } from '../../src/io/ports/clock.js';
-import type { ApplyAnswer, ApplyCall, ApplySource } from '../../src/io/messages/peer.js';
+import type { ApplyResponse, ApplyCall, ApplySource } from '../../src/io/messages/peer.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { v1 } from '../../src/wire/messages/messages.js';
 import { PeerLink } from '../../src/wire/links/peer-link.js';
-import { asIs, KV_SERVICE } from '../../src/wire/messages/services.js';
+import { passThrough, KV_SERVICE } from '../../src/wire/messages/services.js';
 import { startFakeNode, welcomeOf } from '../support/fake-node.js';
 
 // What a call costs on a channel beside a unary call, in the same run: `node
@@ -31,7 +31,7 @@ interface Cost {
 async function serve(): Promise<void> {
   const node = await startFakeNode();
   node.replica.apply = (call, slot) => call.onApplied(slot, { kind: 'applied' });
-  node.coordinator.execute = (operation) => operation.onAnswer(DONE);
+  node.coordinator.execute = (operation) => operation.onResponse(DONE);
   process.on('message', () => process.send?.(process.cpuUsage()));
   process.on('disconnect', () => process.exit());
   process.send?.(node.endpoint);
@@ -137,7 +137,7 @@ class Loop implements ApplyCall {
     this.peer.apply(this, 0);
   }
 
-  onApplied(_slot: number, answer: ApplyAnswer): void {
+  onApplied(_slot: number, answer: ApplyResponse): void {
     if (answer.kind !== 'applied') throw new Error(JSON.stringify(answer));
     this.answered++;
     if (this.answered === this.total) this.onEnd();
@@ -154,14 +154,14 @@ function runChannel(peer: PeerLink, total: number): Promise<void> {
 
 function runUnary(client: Client, total: number): Promise<void> {
   const request = { key: Buffer.from('k'), value: new Uint8Array(RECORD_BYTES) };
-  const message = bufferOf(v1.PutRequest.encode(request).finish());
+  const message = asBuffer(v1.PutRequest.encode(request).finish());
   return new Promise((resolve, reject) => {
     let sent = 0;
     let answered = 0;
     const next = (): void => {
       if (sent === total) return;
       sent++;
-      client.makeUnaryRequest(KV_SERVICE.put.path, asIs, asIs, message, (error) => {
+      client.makeUnaryRequest(KV_SERVICE.put.path, passThrough, passThrough, message, (error) => {
         if (error !== null) reject(error);
         else if (++answered === total) resolve();
         else next();

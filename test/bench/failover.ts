@@ -3,7 +3,7 @@
 
 import { writeFileSync } from 'node:fs';
 import { measureEtcd, measurePauses, PAUSE_ROWS, type Pause } from './failover/pauses.js';
-import { FAULTS, Stage, type Fault } from './failover/stage.js';
+import { FAULTS, FaultyCluster, type Fault } from './failover/faulty-cluster.js';
 import { measureStorm, STORM_ROWS, type Storm } from './failover/storms.js';
 import { etcdVersion, HOW_TO_GET_ETCD } from './speed/etcd.js';
 import { benchCommand, positive } from './speed/flags.js';
@@ -46,14 +46,14 @@ const durationMs = flags.seconds * 1_000;
 const processes = new Processes(flags.folder);
 
 async function measure() {
-  const stage = await Stage.start(processes);
+  const cluster = await FaultyCluster.start(processes);
   const pauses =
-    pauseRows.length > 0 ? await measurePauses(stage, pauseRows, faults, durationMs) : [];
+    pauseRows.length > 0 ? await measurePauses(cluster, pauseRows, faults, durationMs) : [];
   const storms: Storm[] = [];
   for (const row of rows) {
-    if (STORM_ROWS.includes(row)) storms.push(await measureStorm(stage, row, durationMs));
+    if (STORM_ROWS.includes(row)) storms.push(await measureStorm(cluster, row, durationMs));
   }
-  await stage.stop();
+  await cluster.stop();
   const hasEtcd = rows.includes('etcd') && etcdVersion() !== undefined;
   if (rows.includes('etcd') && !hasEtcd) tell(HOW_TO_GET_ETCD);
   return { pauses, storms, etcd: hasEtcd ? await measureEtcd(processes) : [] };

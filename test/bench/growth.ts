@@ -5,11 +5,11 @@ import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { withNode } from '../../cli/admin/node-reports.js';
 import { withScratchCluster } from '../../cluster/demo/growth-demo.js';
-import { placesOf } from '../../cluster/state/layout.js';
+import { listNodeSpecs } from '../../cluster/state/layout.js';
 import { down, start } from '../../cluster/lifecycle.js';
-import { changeClientOf, startSpares } from '../../cluster/members.js';
-import { recordOf } from '../../cluster/state/state.js';
-import { existingState, type Workplace } from '../../cluster/state/workplace.js';
+import { createChangeClient, startSpares } from '../../cluster/members.js';
+import { nodeRecordOf } from '../../cluster/state/state.js';
+import { requireState, type ClusterContext } from '../../cluster/state/context.js';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { HEADER_BYTES } from '../../src/core/records/record.js';
 import { connect, type Kv } from '../../src/index.js';
@@ -49,25 +49,25 @@ await (values.traffic === undefined
   ? withScratchCluster(1, values.idle ? addToIdle : grow)
   : measureTraffic(Number(values.traffic)));
 
-async function connectAndFill(at: Workplace): Promise<Kv<string>> {
+async function connectAndFill(at: ClusterContext): Promise<Kv<string>> {
   const kv = await connect({
-    endpoints: placesOf(existingState(at)).map(({ endpoint }) => endpoint),
+    endpoints: listNodeSpecs(requireState(at)).map(({ endpoint }) => endpoint),
   });
   for (let from = 0; from < RECORDS; from += 500)
     await Promise.all(Array.from({ length: 500 }, (_, i) => kv.put(keyOf(from + i), newValue())));
-  await changeClientOf(at).carryOut({ kind: 'replication', replication: 3, absent: [] });
+  await createChangeClient(at).execute({ kind: 'replication', replication: 3, absent: [] });
   return kv;
 }
 
-async function grow(at: Workplace): Promise<void> {
+async function grow(at: ClusterContext): Promise<void> {
   const kv = await connectAndFill(at);
-  const client = changeClientOf(at);
+  const client = createChangeClient(at);
   const add = (name: string, nodes: Member[]) =>
     underLoad(kv, async (enter) => {
       await sleep(WARM_UP_MS);
       enter(`${name}, before`);
       await sleep(CALM_MS);
-      await client.carryOut(
+      await client.execute(
         { kind: 'add', nodes, absent: [] },
         {
           onProgress: ({ step }) =>
@@ -130,17 +130,17 @@ async function underLoad(
   }
 }
 
-async function addToIdle(at: Workplace): Promise<void> {
+async function addToIdle(at: ClusterContext): Promise<void> {
   await (await connectAndFill(at)).close();
   const [node] = (await startSpares(at, 1)) as [Member];
-  const state = existingState(at);
-  const pids = placesOf(state).flatMap(({ id }) => recordOf(state, id).process?.pid ?? []);
+  const state = requireState(at);
+  const pids = listNodeSpecs(state).flatMap(({ id }) => nodeRecordOf(state, id).process?.pid ?? []);
   const sent = async (): Promise<number> =>
     [...((await bytesSentAmong(pids))?.values() ?? [])].reduce((sum, bytes) => sum + bytes, 0);
   await untilQuiet(pids);
   const before = await sent();
   const ms = await timed(() =>
-    changeClientOf(at).carryOut({ kind: 'add', nodes: [node], absent: [] }),
+    createChangeClient(at).execute({ kind: 'add', nodes: [node], absent: [] }),
   );
   const copied = (await sent()) - before;
   const { contents } = await withNode(

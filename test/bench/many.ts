@@ -2,7 +2,7 @@
 // one of them is removed.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { ChangeClient } from '../../cli/admin/follow-change.js';
+import { ChangeClient } from '../../cli/admin/change-client.js';
 import { formatBytes, formatCount, formatDuration } from '../../cli/output/format.js';
 import { below, keyOf, mustExist, putAll, runCallers, someValue } from './speed/callers.js';
 import { benchCommand, positive } from './speed/flags.js';
@@ -39,7 +39,7 @@ await turn('before');
 const beganMs = performance.now();
 const state = { isOver: false };
 const changing = new ChangeClient({ endpoints, timeoutMs: TURN_MS, identity: undefined })
-  .carryOut({ kind: 'remove', id: `n${size}`, absent: [] })
+  .execute({ kind: 'remove', id: `n${size}`, absent: [] })
   .then(() => console.log(`removed after ${formatDuration(performance.now() - beganMs)}`))
   .finally(() => (state.isOver = true));
 while (!state.isOver) await turn('during');

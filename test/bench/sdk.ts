@@ -60,7 +60,7 @@ async function compare(other: string, rounds: number): Promise<void> {
   const address = `127.0.0.1:${(await freePorts(1))[0]}`;
   const members = [{ id: 'n1', address, zone: 'z1' }];
   const { coordinator } = await startFakeNode({ listen: address, members });
-  coordinator.execute = (operation) => operation.onAnswer(coordinator.answerOf(operation));
+  coordinator.execute = (operation) => operation.onResponse(coordinator.answerOf(operation));
   const sdks = [other, '.'].map((checkout) =>
     fork(fileURLToPath(import.meta.url), [resolve(checkout), address]).on('exit', () =>
       process.exit(1),

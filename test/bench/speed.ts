@@ -14,7 +14,7 @@ import { quorateStore } from './speed/quorate-store.js';
 import { QuorateCluster, type QuorateOptions } from './speed/quorate.js';
 import { HOW_TO_GET_REDIS, redisVersion, startRedis } from './speed/redis.js';
 import { resultsChart, resultsText } from './speed/report.js';
-import { stagesOf, type Stage } from './speed/rows.js';
+import { createRowGroups, type RowGroup } from './speed/rows.js';
 import type { Store } from './speed/task.js';
 import { byTurns, fill, tell, type Result } from './speed/turns.js';
 import { compareWorkloads } from './workloads/compare.js';
@@ -34,7 +34,7 @@ interface Flags {
   readonly page?: true;
 }
 
-const ROW_NAMES = stagesOf(1).flatMap(({ rows }) => rows.map(({ name }) => name));
+const ROW_NAMES = createRowGroups(1).flatMap(({ rows }) => rows.map(({ name }) => name));
 const QUICK = { keys: 10_000, rounds: 1, seconds: 0.3 };
 
 const command = benchCommand(
@@ -105,7 +105,7 @@ function interrupted(): Promise<never> {
 }
 
 async function measure(): Promise<void> {
-  for (const stage of stagesOf(flags.keys)) {
+  for (const stage of createRowGroups(flags.keys)) {
     const rows = stage.rows.filter(({ name }) => names.includes(name));
     if (rows.length === 0) continue;
     const data = { keys: stage.keys, valueBytes: stage.valueBytes, isJson: stage.isJson === true };
@@ -127,7 +127,7 @@ async function measure(): Promise<void> {
   }
 }
 
-async function startOthers({ hasRedis }: Stage): Promise<Store[]> {
+async function startOthers({ hasRedis }: RowGroup): Promise<Store[]> {
   if (flags.secure) return [await startQuorate('no TLS', {})];
   if (checkout !== undefined) return [await startQuorate(`${flags.beside}`, { checkout })];
   return [

@@ -39,7 +39,7 @@ export const ADVICE: readonly Advice[] = [
   {
     words: /--replace\b(?!-)/,
     tests: {
-      'cli/commands/backup/other-data.ts': keys('options that each do what they say'),
+      'cli/commands/backup/restore-conflicts.ts': keys('options that each do what they say'),
       'cli/commands/backup/restore.ts': keys('a way to set a key back'),
       'cli/commands/backup/restore-run.ts': keys('options that each do what they say'),
     },
@@ -72,7 +72,7 @@ export const ADVICE: readonly Advice[] = [
         'unit/maintenance/bootstrap',
         'if one never comes',
       ],
-      'src/maintenance/bootstrap/obstacle.ts': folders('whose volume is late'),
+      'src/maintenance/bootstrap/rebuild-messages.ts': folders('whose volume is late'),
       'src/node/origin.ts': ['features/membership/origin', 'unless it is trusted'],
       'src/replica/store/damaged-folder.ts': ['system/long/operating', 'recover readable records'],
     },
@@ -81,7 +81,7 @@ export const ADVICE: readonly Advice[] = [
     words: /kvctl cluster (?:rescue|remove|replace)|with --absent \$|add --yes/,
     tests: {
       'cli/commands/cluster/run-change.ts': folders('without an absent node'),
-      'cli/admin/next-step.ts': SHRINK,
+      'cli/admin/recovery-advice.ts': SHRINK,
       'cluster/commands.ts': WIPE,
       'src/core/members/member-change.ts': SHRINK,
       'src/maintenance/members/address-book.ts': [

@@ -4,7 +4,7 @@ import { Client, credentials } from '@grpc/grpc-js';
 import type { errorView } from '../../cli/output/failure.js';
 import type { createProgram } from '../../cli/program.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
-import { asIs } from '../../src/wire/messages/services.js';
+import { passThrough } from '../../src/wire/messages/services.js';
 import type { openUnaryClient } from '../../src/wire/client/unary-client.js';
 import { removeTempFolder, tempFolder } from '../support/temp-folder.js';
 import { loadModule } from './releases.js';
@@ -162,8 +162,8 @@ async function grpcFacts(wire: ReleasedWire, endpoint: string): Promise<string[]
     const bytes = await new Promise<Buffer>((resolve, reject) => {
       client.makeUnaryRequest(
         `/quorate.v1.${method}`,
-        asIs,
-        asIs,
+        passThrough,
+        passThrough,
         wire.encode(request, { key, ...fields }),
         (error, answer) =>
           error === null && answer !== undefined ? resolve(answer) : reject(error),

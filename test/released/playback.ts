@@ -5,7 +5,7 @@ import {
   ServerCredentials,
   type ServerDuplexStream,
 } from '@grpc/grpc-js';
-import { asIs, KV_SERVICE, PEER_SERVICE } from '../../src/wire/messages/services.js';
+import { passThrough, KV_SERVICE, PEER_SERVICE } from '../../src/wire/messages/services.js';
 import { answersIn, callsIn, type Exchange, type Message } from './exchanges.js';
 import type { Form, ReleasedWire } from './wire-form.js';
 
@@ -88,8 +88,8 @@ export class PlayedClient {
     this.#client = new Client(endpoint, credentials.createInsecure());
     this.#stream = this.#client.makeBidiStreamRequest<Buffer, Buffer>(
       METHODS[service].path,
-      asIs,
-      asIs,
+      passThrough,
+      passThrough,
     );
     this.#stream.on('data', (bytes: Buffer) => {
       this.#frames.push(bytes);

@@ -7,7 +7,7 @@ import type { Incarnations, Peer } from '../../src/io/messages/peer.js';
 import { systemRandom } from '../../src/io/ports/random.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { startServer } from '../../src/node/server.js';
-import type { FrameSender } from '../../src/wire/channel/channel-server.js';
+import type { SenderState } from '../../src/wire/channel/channel-server.js';
 import { PeerLink } from '../../src/wire/links/peer-link.js';
 import { createGrpcLinker } from '../../src/wire/links/node-link.js';
 import { idleObserver } from '../features/observability/idle-observer.js';
@@ -53,7 +53,7 @@ export async function startRelay(
     if (peer.state.kind === 'refused') throw new Error(peer.state.reason);
     await new Promise((resolve) => setImmediate(resolve));
   }
-  const replica: Peer & FrameSender = {
+  const replica: Peer & SenderState = {
     nodeId: welcome.nodeId,
     connected: true,
     get incarnations() {
@@ -67,7 +67,7 @@ export async function startRelay(
     prepare: (call, slot) => peer.prepare(call, slot),
     scan: (request, deadlineMs) => peer.scan(request, deadlineMs),
     ping: (request, deadlineMs) => peer.ping(request, deadlineMs),
-    ask: (kind, request, deadlineMs) => peer.ask(kind, request, deadlineMs),
+    callRpc: (kind, request, deadlineMs) => peer.callRpc(kind, request, deadlineMs),
   };
   const server = await startServer({
     observer: idleObserver(),
@@ -119,7 +119,7 @@ function coordinatorThrough(link: Link): Coordinator {
       const timeoutMs = operation.deadlineMs - systemClock.monotonicMs();
       link.send(callOf(operation, timeoutMs));
     },
-    page: (request, _deadlineMs, signal) => link.page(request, signal),
+    page: (request, _deadlineMs, signal) => link.fetchPage(request, signal),
     cancel: notAsked,
     explain: notAsked,
     stamp: notAsked,
@@ -135,7 +135,7 @@ function callOf(operation: Operation, timeoutMs: number): NodeCall {
     options,
     fresh,
     timeoutMs,
-    onAnswer: (answer) => operation.onAnswer(answer),
+    onResponse: (answer) => operation.onResponse(answer),
   };
 }
 

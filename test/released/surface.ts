@@ -1,5 +1,5 @@
 import type { createProgram } from '../../cli/program.js';
-import type { environmentName, SETTINGS } from '../../cli/commands/serve/config.js';
+import type { toEnvironmentName, SETTINGS } from '../../cli/commands/serve/config.js';
 import { commandFacts, exitFacts, type ExitCodes } from './command-facts.js';
 import { loadModule } from './releases.js';
 
@@ -11,7 +11,7 @@ export async function surfaceOf(checkout: string): Promise<string[]> {
   );
   const config = await loadModule<{
     SETTINGS: typeof SETTINGS;
-    environmentName: typeof environmentName;
+    environmentName: typeof toEnvironmentName;
   }>(checkout, 'cli/commands/serve/config.js');
   const exits = {
     ...(await loadModule<ExitCodes>(checkout, 'cli/output/failure.js')),

@@ -198,7 +198,7 @@ async function live(
   for (const node of world.nodes) node.start();
   await until(world, 'every node serves', START_WITHIN_MS, () =>
     world.members.nodes.every(
-      ({ node }) => node?.replica.connected === true && node.replica.list.isWhole,
+      ({ node }) => node?.replica.connected === true && node.replica.list.hasAllPartitions,
     ),
   );
   const clients = Array.from({ length: shape.clients }, (_, i) => world.addClient(shape.nodes + i));
@@ -220,7 +220,7 @@ async function live(
   if (shape.spares > 0) await world.members.untilOver(CONVERGE_WITHIN_MS);
   await until(world, 'every node serves again', CONVERGE_WITHIN_MS, () =>
     world.members.nodes.every(
-      ({ node }) => node?.replica.connected === true && node.replica.list.isWhole,
+      ({ node }) => node?.replica.connected === true && node.replica.list.hasAllPartitions,
     ),
   );
   await converge(world, watchers);

@@ -1,9 +1,9 @@
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { keyAfter } from '../../src/core/scans/key-range.js';
-import { withoutSuffix } from '../../src/io/level/field-reader.js';
+import { stripKeySuffix } from '../../src/io/level/field-reader.js';
 import { openLevelStore } from '../../src/io/level/level-opener.js';
-import { visitBlocks, type Block } from '../../src/io/level/level-table.js';
+import { visitBlocks, type TableBlock } from '../../src/io/level/level-table.js';
 import { recordKey } from '../../src/replica/store/layout.js';
 
 /**
@@ -19,19 +19,23 @@ export async function damageBlock(folder: string, key: string): Promise<void> {
 }
 
 /** Changes `count` bytes in the middle of a block. A node can correct only one. */
-export function spoil(path: string, { at, length }: Pick<Block, 'at' | 'length'>, count = 1): void {
+export function spoil(
+  path: string,
+  { offset, length }: Pick<TableBlock, 'offset' | 'length'>,
+  count = 1,
+): void {
   const bytes = readFileSync(path);
-  const start = at + ((length - count) >> 1);
+  const start = offset + ((length - count) >> 1);
   for (let i = start; i < start + count; i++) bytes.writeUInt8(bytes.readUInt8(i) ^ 0xff, i);
   writeFileSync(path, bytes, { flag: 'r+' });
 }
 
 export async function newestBlockOf(folder: string, storeKey: Uint8Array) {
-  let newest: { path: string; block: Block; sequence: number } | undefined;
+  let newest: { path: string; block: TableBlock; sequence: number } | undefined;
   for (const name of readdirSync(folder).filter((each) => each.endsWith('.ldb'))) {
     const path = join(folder, name);
     await visitBlocks(path, { gte: storeKey, lt: keyAfter(storeKey) }, (keys, block) => {
-      const key = keys.find((each) => withoutSuffix(each).equals(storeKey));
+      const key = keys.find((each) => stripKeySuffix(each).equals(storeKey));
       // The suffix is a byte for the type, and the sequence number.
       const sequence = key?.readUIntLE(key.length - 7, 6) ?? 0;
       if (sequence > (newest?.sequence ?? 0)) newest = { path, block, sequence };

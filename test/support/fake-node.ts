@@ -1,7 +1,7 @@
 import type { Coordinator, CoordinatorCounters, Operation } from '../../src/coordinator/request.js';
-import { clusterIdOf } from '../../src/core/cluster/cluster-id.js';
+import { computeClusterId } from '../../src/core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS, type Limits } from '../../src/core/limits.js';
-import type { Rumour } from '../../src/core/cluster/membership.js';
+import type { GossipUpdate } from '../../src/core/cluster/membership.js';
 import type { Member } from '../../src/core/cluster/placement.js';
 import {
   compareRecords,
@@ -13,9 +13,9 @@ import {
 import { compareVersions, readVersion, type Version } from '../../src/core/records/version.js';
 import { systemClock } from '../../src/io/ports/clock.js';
 import {
-  KNOWS,
-  SUCCEEDED,
-  type NodeAnswer,
+  KNOWN_FEATURES,
+  SUCCESS_RESPONSE,
+  type NodeResponse,
   type NodeFailure,
   type NodePage,
   type PageRequest,
@@ -26,7 +26,7 @@ import type {
   ApplyCall,
   Incarnations,
   Peer,
-  PingAnswer,
+  PingResponse,
   PingRequest,
   PrepareCall,
   ReadCall,
@@ -35,7 +35,7 @@ import type {
   ReplicaPage,
   ReplicaScan,
 } from '../../src/io/messages/peer.js';
-import type { RpcKind, RpcReply, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
+import type { RpcKind, RpcResponse, RpcRequest } from '../../src/io/messages/peer-rpcs.js';
 import { askedBy, FakeRegister } from '../unit/client/fake-register.js';
 import { systemTimers } from '../../src/io/ports/timers.js';
 import { NO_SIZES, type RecordSizes } from '../../src/core/record-sizes.js';
@@ -68,15 +68,15 @@ export function recordOf(key: string, value: string, wallMs: number): Uint8Array
   });
 }
 
-function answerWith(part: Partial<NodeAnswer> = {}): NodeAnswer {
-  return Object.keys(part).length === 0 ? SUCCEEDED : { ...SUCCEEDED, ...part };
+function answerWith(part: Partial<NodeResponse> = {}): NodeResponse {
+  return Object.keys(part).length === 0 ? SUCCESS_RESPONSE : { ...SUCCESS_RESPONSE, ...part };
 }
 
 export function refusedWith(
-  code: NonNullable<NodeAnswer['code']>,
+  code: NonNullable<NodeResponse['code']>,
   message: string,
-  outcome: NodeAnswer['outcome'] = 'none',
-): NodeAnswer {
+  outcome: NodeResponse['outcome'] = 'none',
+): NodeResponse {
   return answerWith({ code, message, outcome });
 }
 
@@ -92,7 +92,7 @@ export class FakeCoordinator implements Coordinator {
   readonly scans: PageRequest[] = [];
   hold = false;
   /** The answer to every operation while this is set. */
-  failure: NodeAnswer | undefined;
+  failure: NodeResponse | undefined;
   nextPage: NodePage | NodeFailure = { kind: 'page', entries: [], token: new Uint8Array(0) };
   copies: readonly ReplicaCopy[] = [];
   /** How long the last `explain` might have waited. */
@@ -104,10 +104,10 @@ export class FakeCoordinator implements Coordinator {
   execute(operation: Operation): void {
     this.executed.push(operation);
     if (this.hold) this.held.push(operation);
-    else operation.onAnswer(this.answerOf(operation));
+    else operation.onResponse(this.answerOf(operation));
   }
 
-  answerOf(operation: Operation): NodeAnswer {
+  answerOf(operation: Operation): NodeResponse {
     if (this.failure !== undefined) return this.failure;
     const key = Buffer.from(operation.key).toString('latin1');
     const stored = this.records.get(key);
@@ -135,7 +135,7 @@ export class FakeCoordinator implements Coordinator {
   }
 
   release(): void {
-    for (const operation of this.held.splice(0)) operation.onAnswer(this.answerOf(operation));
+    for (const operation of this.held.splice(0)) operation.onResponse(this.answerOf(operation));
   }
 
   cancel(operation: Operation): void {
@@ -143,7 +143,7 @@ export class FakeCoordinator implements Coordinator {
     const at = this.held.indexOf(operation);
     if (at < 0) return;
     this.held.splice(at, 1);
-    operation.onAnswer(refusedWith('CANCELLED', 'cancelled', 'unknown'));
+    operation.onResponse(refusedWith('CANCELLED', 'cancelled', 'unknown'));
   }
 
   page(request: PageRequest): Promise<NodePage | NodeFailure> {
@@ -195,7 +195,7 @@ export class FakeReplica implements Peer {
   commitCounter = 9;
   readonly pings: PingRequest[] = [];
   readonly asked: { readonly kind: RpcKind; readonly request: object }[] = [];
-  rumours: readonly Rumour[] = [];
+  rumours: readonly GossipUpdate[] = [];
   reply: object = { kind: 'refused', code: 'UNAVAILABLE', message: 'not ready' };
   horizon: Uint8Array | undefined;
   page: ReplicaPage = { kind: 'page', entries: [], corrupt: [] };
@@ -271,7 +271,7 @@ export class FakeReplica implements Peer {
     return Promise.resolve(this.failure ?? this.page);
   }
 
-  ping(request: PingRequest): Promise<PingAnswer | ReplicaFailure> {
+  ping(request: PingRequest): Promise<PingResponse | ReplicaFailure> {
     this.pings.push(request);
     return Promise.resolve(
       this.failure ?? {
@@ -288,9 +288,12 @@ export class FakeReplica implements Peer {
     );
   }
 
-  ask<K extends RpcKind>(kind: K, request: RpcRequest<K>): Promise<RpcReply<K> | ReplicaFailure> {
+  callRpc<K extends RpcKind>(
+    kind: K,
+    request: RpcRequest<K>,
+  ): Promise<RpcResponse<K> | ReplicaFailure> {
     this.asked.push({ kind, request });
-    return Promise.resolve(this.reply as RpcReply<K> | ReplicaFailure);
+    return Promise.resolve(this.reply as RpcResponse<K> | ReplicaFailure);
   }
 }
 
@@ -337,7 +340,7 @@ export function welcomeOf(clusterName = 'test', members = MEMBERS): Welcome {
   return {
     nodeId: 'n1',
     clusterName,
-    clusterId: clusterIdOf(clusterName, members, 2),
+    clusterId: computeClusterId(clusterName, members, 2),
     members,
     replicationFactor: 2,
     placementVersion: 1,
@@ -346,7 +349,7 @@ export function welcomeOf(clusterName = 'test', members = MEMBERS): Welcome {
     maxDriftMs: DEFAULT_MAX_DRIFT_MS,
     maxKeyBytes: DEFAULT_LIMITS.maxKeyBytes,
     maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
-    knows: KNOWS,
+    knows: KNOWN_FEATURES,
   };
 }
 

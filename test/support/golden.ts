@@ -4,7 +4,7 @@ import { expect, test } from 'vitest';
 import { ROOT } from './paths.js';
 
 /** Carries out the steps of one narrative, and notes what follows from them. */
-export interface Stage {
+export interface StepRunner {
   readonly events: string[];
   perform(step: string): Promise<void>;
 }
@@ -13,14 +13,14 @@ export interface Stage {
  * Runs a narrative: steps stand above a line of dashes, and what follows from them below it. An
  * empty line ends such a block. A line that starts with # is for the reader.
  */
-async function retell(text: string, stage: Stage): Promise<string> {
+async function retell(text: string, runner: StepRunner): Promise<string> {
   const told: string[] = [];
   for (const block of text.trimEnd().split('\n\n')) {
     const [steps = ''] = block.split('\n----');
     for (const step of steps.split('\n')) {
-      if (!step.startsWith('#')) await stage.perform(step);
+      if (!step.startsWith('#')) await runner.perform(step);
     }
-    told.push([steps, '----', ...stage.events.splice(0)].join('\n'));
+    told.push([steps, '----', ...runner.events.splice(0)].join('\n'));
   }
   return told.join('\n\n') + '\n';
 }
@@ -29,7 +29,7 @@ async function retell(text: string, stage: Stage): Promise<string> {
  * Defines a test for each narrative in a folder of `test`. UPDATE_GOLDEN=1 rewrites them;
  * review every line that changes.
  */
-export function testNarratives(folder: string, stageOf: (name: string) => Stage): void {
+export function testNarratives(folder: string, stageOf: (name: string) => StepRunner): void {
   const path = join(ROOT, 'test', folder);
   const names = readdirSync(path).filter((name) => name.endsWith('.txt'));
   test.for(names.sort())('%s is told as it happened', async (name) => {

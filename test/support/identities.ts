@@ -1,13 +1,13 @@
 import { randomUUID } from 'node:crypto';
-import { pemOf } from '../../cli/commands/cert/ca-folder.js';
+import { formatPem } from '../../cli/commands/cert/ca-folder.js';
 import {
-  issue,
+  issueCertificate,
   issueAuthority,
-  newKey,
-  sign,
-  subjectOf,
+  generatePrivateKey,
+  signCertificate,
+  parseSubjectName,
   type CertificateRequest,
-  type Certified,
+  type CertifiedKey,
 } from '../../cli/commands/cert/issue.js';
 import * as x509 from '@peculiar/x509';
 import type { Validity } from '../../src/wire/tls/certificate.js';
@@ -26,7 +26,7 @@ export interface IdentityOptions extends Partial<CertificateRequest> {
 /** A CA of the cluster `test`, which also issues what `kvctl cert` would not. */
 export class TestCa {
   private constructor(
-    readonly own: Certified,
+    readonly own: CertifiedKey,
     private readonly issuers: readonly TestCa[] = [],
   ) {}
 
@@ -36,9 +36,12 @@ export class TestCa {
 
   /** A CA that may have others below it. With `renewed`, it has the key and name of that one. */
   static async ofCompany(issuer?: TestCa, validity = days(-100, 1_000), renewed?: TestCa) {
-    const partyOf = (ca?: TestCa) => ca && { name: subjectOf(ca.own), key: ca.own.key };
-    const self = partyOf(renewed) ?? { name: new x509.Name(`CN=${randomUUID()}`), key: newKey() };
-    const own = await sign(self, partyOf(issuer) ?? self, validity, [
+    const partyOf = (ca?: TestCa) => ca && { name: parseSubjectName(ca.own), key: ca.own.key };
+    const self = partyOf(renewed) ?? {
+      name: new x509.Name(`CN=${randomUUID()}`),
+      key: generatePrivateKey(),
+    };
+    const own = await signCertificate(self, partyOf(issuer) ?? self, validity, [
       new x509.BasicConstraintsExtension(true, undefined, true),
     ]);
     return new TestCa(own, issuer && [issuer, ...issuer.issuers]);
@@ -46,14 +49,14 @@ export class TestCa {
 
   /** The text of an identity file. By default it is valid since yesterday. */
   async identity(role: string, name: string, options: IdentityOptions = {}): Promise<string> {
-    const certified = await issue(this.own, {
+    const certified = await issueCertificate(this.own, {
       name,
       uris: [`quorate://test/${role}/${name}`],
       hosts: role === 'node' ? ['127.0.0.1'] : [],
       ...days(-1, 100),
       ...options,
     });
-    return pemOf(
+    return formatPem(
       certified,
       [options.alsoTrusts, this, ...this.issuers].flatMap((ca) => ca?.own.certificate ?? []),
     );

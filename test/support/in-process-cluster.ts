@@ -61,9 +61,9 @@ export class InProcessNode {
     // The node measures the free space of this folder, but creates it only for LevelDB.
     if (inMemory) mkdirSync(config.data, { recursive: true });
     const overrides = inMemory && {
-      tempo: { ...config.tempo, gossipMs: IN_MEMORY_GOSSIP_MS },
+      timing: { ...config.timing, gossipMs: IN_MEMORY_GOSSIP_MS },
       memory: undefined,
-      replaced: { clock: systemClock, opener: this.disk.opener(), faults: this.#faults },
+      testOverrides: { clock: systemClock, opener: this.disk.opener(), faults: this.#faults },
     };
     const write = (fields: object, message: string): void =>
       void this.logLines.push(JSON.stringify({ node: this.id, ...fields, message }));

@@ -1,5 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
-import { memoryStoreOpener } from '../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../src/io/memory-store.js';
 import { StoreError, type StoreBatch, type StoreOpener } from '../../src/io/ports/store.js';
 
 /** A store in memory that can be made slow, hung or full. */
@@ -7,11 +7,11 @@ export class MemoryDisk {
   syncMs = 0;
   isFull = false;
   isHung = false;
-  #contents = memoryStoreOpener();
+  #contents = createMemoryStoreOpener();
 
   /** Loses all data. Call it while the node is stopped. */
   wipe(): void {
-    this.#contents = memoryStoreOpener();
+    this.#contents = createMemoryStoreOpener();
   }
 
   opener(): StoreOpener {
@@ -20,7 +20,7 @@ export class MemoryDisk {
       const batch = store.batch.bind(store);
       return Object.assign(store, { batch: () => this.#withFaults(batch()) });
     };
-    return { ...this.#contents, open, hasRoom: async () => !this.isFull };
+    return { ...this.#contents, open, hasSpaceToOpen: async () => !this.isFull };
   }
 
   #withFaults(batch: StoreBatch): StoreBatch {

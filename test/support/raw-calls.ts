@@ -20,7 +20,7 @@ export class RawConnection implements Disposable {
   channel(bytes: Uint8Array): ClientHttp2Stream {
     const stream = this.call(KV_SERVICE.channel.path);
     const hello = new FrameWriter().hello({ protocol: PROTOCOL_VERSION });
-    stream.write(Buffer.concat([...hello.asMessage(), bytes]));
+    stream.write(Buffer.concat([...hello.toGrpcChunks(), bytes]));
     return stream;
   }
 
@@ -32,8 +32,8 @@ export class RawConnection implements Disposable {
 /** One frame of a channel, as a gRPC message. */
 export function frameOf(...calls: v1.Call.$Properties[]): Buffer {
   const frame = new FrameWriter();
-  for (const call of calls) frame.call(call);
-  return Buffer.concat(frame.asMessage());
+  for (const call of calls) frame.addCall(call);
+  return Buffer.concat(frame.toGrpcChunks());
 }
 
 export function asMessage(bytes: Uint8Array): Buffer {

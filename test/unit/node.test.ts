@@ -1,14 +1,14 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../src/io/ports/log.js';
-import { memoryStoreOpener } from '../../src/io/memory-store.js';
-import type { Peer, PeerEvents, PingAnswer, ReplicaFailure } from '../../src/io/messages/peer.js';
-import { DONE, type IntroductionReply } from '../../src/io/messages/peer-rpcs.js';
+import { createMemoryStoreOpener } from '../../src/io/memory-store.js';
+import type { Peer, PeerEvents, PingResponse, ReplicaFailure } from '../../src/io/messages/peer.js';
+import { DONE, type IntroductionResponse } from '../../src/io/messages/peer-rpcs.js';
 import { createNode } from '../../src/node/create-node.js';
 import { seededRandom } from '../support/seeded-random.js';
 import { createVirtualTime } from '../support/virtual-time.js';
-import { onStage } from '../sim/world/stage.js';
+import { withSimCluster } from '../sim/world/sim-cluster.js';
 
-const introduced: IntroductionReply = {
+const introduced: IntroductionResponse = {
   kind: 'reply',
   state: 'serving',
   incarnation: new Uint8Array(8),
@@ -25,7 +25,7 @@ const unused = (): never => {
 };
 
 /** A node whose two peers answer pings at once, and asks as `ask` does, from `connect` on. */
-async function nodeAmong(ask: Peer['ask'], skewMs = 0) {
+async function nodeAmong(callRpc: Peer['callRpc'], skewMs = 0) {
   const time = createVirtualTime();
   const tell: (() => void)[] = [];
   let connected = false;
@@ -40,7 +40,7 @@ async function nodeAmong(ask: Peer['ask'], skewMs = 0) {
       apply: unused,
       read: unused,
       scan: unused,
-      ping: async (): Promise<PingAnswer> => ({
+      ping: async (): Promise<PingResponse> => ({
         kind: 'pong',
         nodeId: id,
         wallMs: time.clock.wallMs(),
@@ -51,7 +51,7 @@ async function nodeAmong(ask: Peer['ask'], skewMs = 0) {
         placementVersion: 1,
         rumours: [],
       }),
-      ask,
+      callRpc,
     };
   };
   const node = await createNode(
@@ -68,7 +68,7 @@ async function nodeAmong(ask: Peer['ask'], skewMs = 0) {
       timers: time.timers,
       random: seededRandom(1),
       log: silentLog,
-      opener: memoryStoreOpener(),
+      opener: createMemoryStoreOpener(),
       peerTo,
     },
   );
@@ -85,11 +85,11 @@ test('a node that starts with a wrong clock is quarantined as soon as its peers 
     600_000,
   );
   await time.runReady();
-  expect(node.watch.quarantined()).toBe(false);
+  expect(node.clockWatch.quarantined()).toBe(false);
   connect();
   // No time passes: the next round of pings is far off.
   await time.runReady();
-  expect(node.watch.quarantined()).toBe(true);
+  expect(node.clockWatch.quarantined()).toBe(true);
   await expect(node.coordinator.stamp()).rejects.toMatchObject({ code: 'QUARANTINED' });
   const stopped = node.stop(0);
   await time.advance(1_000);
@@ -117,14 +117,14 @@ test('a node stops without waiting for others that do not answer', async () => {
 });
 
 test('a member that has missed one announcement is not reported as apart for ever', () =>
-  onStage(2, {}, async (stage) => {
-    const { replica } = stage.node('n2');
-    const ask = replica.ask.bind(replica);
-    replica.ask = async () => ({ kind: 'failed', code: 'TIMED_OUT', message: 'no answer' });
-    stage.node('n1').replica.clusterIdentity.onKnown();
-    await stage.sleep(100);
-    replica.ask = ask;
-    await stage.sleep(5_000);
-    expect(stage.node('n1').coordinator.reaches('n2')).toBe(true);
-    expect(stage.node('n1').refusalBy('n2')).toBeUndefined();
+  withSimCluster(2, {}, async (sim) => {
+    const { replica } = sim.node('n2');
+    const ask = replica.callRpc.bind(replica);
+    replica.callRpc = async () => ({ kind: 'failed', code: 'TIMED_OUT', message: 'no answer' });
+    sim.node('n1').replica.clusterIdentity.onKnown();
+    await sim.sleep(100);
+    replica.callRpc = ask;
+    await sim.sleep(5_000);
+    expect(sim.node('n1').coordinator.canReach('n2')).toBe(true);
+    expect(sim.node('n1').refusalOf('n2')).toBeUndefined();
   }));

@@ -17,20 +17,20 @@ import {
 import { KvError } from '../../../src/core/errors.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Kv } from '../../../src/index.js';
-import { certifiedMember } from '../certified.js';
-import { certificatesInUse } from '../identity-notes.js';
+import { findCertifiedMember } from '../certified-member.js';
+import { listCertificatesInUse } from '../identity-notes.js';
 import { withKv } from '../../options/connection.js';
-import { CommandFailure, EXIT, refusal } from '../../output/failure.js';
-import { reportNodes, withNode, type NodeReport } from '../node-reports.js';
+import { CommandFailure, EXIT, refusalError } from '../../output/failure.js';
+import { fetchClusterStatus, withNode, type NodeReport } from '../node-reports.js';
 import { note, printFields } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 
 /** How long to wait for each node to apply the change. */
-const IN_FORCE_WITHIN_MS = 10_000;
-const LOOK_MS = 100;
+const APPLY_TIMEOUT_MS = 10_000;
+const POLL_INTERVAL_MS = 100;
 
-interface ClusterState {
+interface NodesAndTime {
   readonly nodes: readonly NodeReport[];
   /** The current time according to a node, because this machine's clock may be wrong. */
   readonly wallMs: number;
@@ -41,24 +41,24 @@ export interface AccessChange {
    * Builds the new record from the stored one. It is called again if a concurrent change wins the
    * compare-and-set.
    */
-  readonly edit: (stored: Uint8Array | undefined, cluster: ClusterState) => AccessRecord;
+  readonly edit: (stored: Uint8Array | undefined, cluster: NodesAndTime) => AccessRecord;
   /** The name that the change revokes. It may be a member, or the identity of this command. */
   readonly revokes?: string;
   /** If true, the change is printed but not stored. */
   readonly isDryRun?: boolean | undefined;
 }
 
-interface Difference {
+interface AccessDiff {
   readonly changes: readonly string[];
   readonly removed: readonly RemovedRules[];
 }
 
 /** Decodes the stored access record. A missing record is empty, and an invalid one throws. */
-export function storedAccess(stored: Uint8Array | undefined): AccessRecord {
+export function decodeStoredAccess(stored: Uint8Array | undefined): AccessRecord {
   try {
     return stored === undefined ? EMPTY_ACCESS : decodeAccess(stored);
   } catch (error) {
-    throw refusal(
+    throw refusalError(
       'INVALID_ACCESS_RECORD',
       `the stored access record is not valid (${(error as KvError).message})`,
       'Nodes ignore it, and keep their last rules. Correct it with kvctl role load FILE, which replaces all roles and revocations with those in the file.',
@@ -67,8 +67,8 @@ export function storedAccess(stored: Uint8Array | undefined): AccessRecord {
 }
 
 /** Returns the status of each node and the cluster's time. Throws if a node would ignore roles. */
-export async function reportNodesWithRoles(settings: Settings): Promise<ClusterState> {
-  const { cluster, nodes } = await reportNodes(settings);
+export async function queryNodesRequiringRoles(settings: Settings): Promise<NodesAndTime> {
+  const { cluster, nodes } = await fetchClusterStatus(settings);
   // Nodes check this too, but a node of an earlier release would store the record as an ordinary
   // value.
   const older = nodes.filter(
@@ -86,37 +86,39 @@ export async function reportNodesWithRoles(settings: Settings): Promise<ClusterS
 
 /** Stores the change, waits until every node has applied it, and prints the result. */
 export async function changeAccess(settings: Settings, change: AccessChange): Promise<void> {
-  const cluster = await reportNodesWithRoles(settings);
+  const cluster = await queryNodesRequiringRoles(settings);
   if (change.isDryRun) return previewAccess(settings, change, cluster);
   const { nodes } = cluster;
   const { version, changes, removed } = await withKv(settings, (kv) =>
     storeAccess(kv, change, cluster),
   );
-  const isForPeople = (settings.output ?? 'table') === 'table';
-  if (isForPeople) note('Stored. Waiting for all nodes to apply it ...');
+  const isTableOutput = (settings.output ?? 'table') === 'table';
+  if (isTableOutput) note('Stored. Waiting for all nodes to apply it ...');
   // The other nodes disconnect a revoked member, so it may never learn of the change.
-  const asked = nodes.filter(({ id }) => id !== change.revokes);
+  const awaitedNodes = nodes.filter(({ id }) => id !== change.revokes);
   const reasons = await Promise.all(
-    asked.map((node) => untilInForce(node, version, settings, change)),
+    awaitedNodes.map((node) => waitUntilInForce(node, version, settings, change)),
   );
-  const inForce = idsOf(asked.filter((_, at) => reasons[at] === undefined));
-  const pending = asked.flatMap(({ id }, at) => (reasons[at] ? { id, reason: reasons[at] } : []));
+  const inForce = idsOf(awaitedNodes.filter((_, index) => reasons[index] === undefined));
+  const pending = awaitedNodes.flatMap(({ id }, index) =>
+    reasons[index] ? { id, reason: reasons[index] } : [],
+  );
   await printFields(
     settings.output,
     [
-      ...changeFields(changes),
+      ...toChangeFields(changes),
       ['version', version],
       ['in force on', inForce.join(', ') || 'no node'],
     ],
     { changes, removed, dryRun: false, version, inForce, pending },
   );
-  if (isForPeople) warnOfNoEffect(nodes, change, settings);
+  if (isTableOutput) warnIfIneffective(nodes, change, settings);
   if (pending.length === 0) return;
-  const each = pending.map(({ id, reason }) => `\n  ${id}: ${reason}`).join('');
+  const pendingLines = pending.map(({ id, reason }) => `\n  ${id}: ${reason}`).join('');
   throw new CommandFailure(
-    EXIT.unavailable,
+    EXIT.unavailableError,
     'NOT_IN_FORCE',
-    `the change is stored, but not known to be in force on every node${each}`,
+    `the change is stored, but not known to be in force on every node${pendingLines}`,
     'There is no need to repeat it. A node follows as soon as it reaches a quorum.',
   );
 }
@@ -124,24 +126,24 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
 async function previewAccess(
   settings: Settings,
   { edit }: AccessChange,
-  cluster: ClusterState,
+  cluster: NodesAndTime,
 ): Promise<void> {
   const stored = await withKv(settings, (kv) => kv.get(ACCESS_KEY, { consistency: 'QUORUM' }));
   // Decoding checks the names and limits, as a node would.
-  const difference = compare(stored, decodeAccess(encodeAccess(edit(stored, cluster))));
-  await printFields(settings.output, changeFields(difference.changes), {
+  const difference = diffAccess(stored, decodeAccess(encodeAccess(edit(stored, cluster))));
+  await printFields(settings.output, toChangeFields(difference.changes), {
     ...difference,
     dryRun: true,
   });
   note('Dry run: nothing was changed.');
 }
 
-function compare(stored: Uint8Array | undefined, after: AccessRecord): Difference {
+function diffAccess(stored: Uint8Array | undefined, after: AccessRecord): AccessDiff {
   const before = (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
   return { changes: describeChanges(before, after), removed: listRemovedRules(before, after) };
 }
 
-function changeFields(changes: readonly string[]): (readonly [string, string])[] {
+function toChangeFields(changes: readonly string[]): (readonly [string, string])[] {
   return (changes.length > 0 ? changes : ['none']).map((text) => ['change', text]);
 }
 
@@ -149,18 +151,24 @@ function changeFields(changes: readonly string[]): (readonly [string, string])[]
  * Warns if the change may keep nobody out, because nodes are insecure or the revoked name is
  * unknown.
  */
-function warnOfNoEffect(
+function warnIfIneffective(
   nodes: readonly NodeReport[],
   { revokes }: AccessChange,
   { identity }: Settings,
 ): void {
-  const open = idsOf(nodes.filter(({ report }) => report?.identity?.insecure === true));
-  if (open.length > 0) {
-    note(`warning: anybody can still read and write without an identity on ${open.join(', ')}`);
+  const insecureIds = idsOf(nodes.filter(({ report }) => report?.identity?.insecure === true));
+  if (insecureIds.length > 0) {
+    note(
+      `warning: anybody can still read and write without an identity on ${insecureIds.join(', ')}`,
+    );
   }
   // There is no list of users, so a misspelled name cannot be rejected.
-  const known = [...idsOf(nodes), ...certificatesInUse(nodes).map(({ name }) => name)];
-  if (revokes !== undefined && !known.includes(revokes) && !certifiedMember(identity, revokes)) {
+  const known = [...idsOf(nodes), ...listCertificatesInUse(nodes).map(({ name }) => name)];
+  if (
+    revokes !== undefined &&
+    !known.includes(revokes) &&
+    !findCertifiedMember(identity, revokes)
+  ) {
     note(
       `warning: no node reports a connection of "${revokes}". Check the name: kvctl cert show FILE`,
     );
@@ -171,15 +179,15 @@ function warnOfNoEffect(
 export async function storeAccess(
   kv: Kv<Uint8Array>,
   { edit }: AccessChange,
-  cluster: ClusterState,
-): Promise<Difference & { version: string }> {
+  cluster: NodesAndTime,
+): Promise<AccessDiff & { version: string }> {
   let stored = await kv.get(ACCESS_KEY, { consistency: 'LINEARIZABLE' });
   for (;;) {
     const after = edit(stored, cluster);
     const expect = stored === undefined ? 'absent' : { value: stored };
     const result = await kv.cas(ACCESS_KEY, { expect }, encodeAccess(after));
     if (result.swapped)
-      return { version: formatVersion(result.version), ...compare(stored, after) };
+      return { version: formatVersion(result.version), ...diffAccess(stored, after) };
     stored = result.found?.value;
   }
 }
@@ -188,17 +196,17 @@ export async function storeAccess(
  * Polls a node until it enforces this version of the access record or a later one. Resolves with
  * undefined on success, and otherwise with the reason for the failure.
  */
-export function untilInForce(
+export function waitUntilInForce(
   member: NodeReport,
   version: string,
   settings: Settings,
   change: AccessChange,
 ): Promise<string | undefined> {
   const { revokes } = change;
-  const { id, address, endpoint, report, isOutOfReach, reason: why } = member;
-  if (isOutOfReach) return Promise.resolve(why);
-  const deadlineMs = performance.now() + IN_FORCE_WITHIN_MS;
-  const isOwn = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
+  const { id, address, endpoint, report, isOutOfReach, reason: unreachableReason } = member;
+  if (isOutOfReach) return Promise.resolve(unreachableReason);
+  const deadlineMs = performance.now() + APPLY_TIMEOUT_MS;
+  const revokesSelf = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
   return withNode(endpoint, settings, async (node) => {
     for (;;) {
       let reason = 'it has not read the change, or cannot write it to its disk';
@@ -211,16 +219,16 @@ export function untilInForce(
         if (!(error instanceof KvError)) throw error;
         // If an admin revokes its own name, a rejection by a node that accepted it earlier proves
         // that the change is in force.
-        if (isOwn && report !== undefined && error.code === 'UNAUTHENTICATED') {
+        if (revokesSelf && report !== undefined && error.code === 'UNAUTHENTICATED') {
           if (!endpoint.includes('/')) return undefined;
           // The endpoint is `HOST:PORT/ID`, so the rejection came from the forwarding node. Query
           // the member directly.
-          return untilInForce({ ...member, endpoint: address }, version, settings, change);
+          return waitUntilInForce({ ...member, endpoint: address }, version, settings, change);
         }
         reason = error.message;
       }
       if (performance.now() > deadlineMs) return reason;
-      await sleep(LOOK_MS);
+      await sleep(POLL_INTERVAL_MS);
     }
   });
 }

@@ -8,13 +8,13 @@ import { note } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 
 /** The time of each revocation in milliseconds, by revoked name. */
-type Revoked = AccessRecord['revoked'];
+type Revocations = AccessRecord['revoked'];
 
 /**
  * The issue time assumed for a certificate that cannot be inspected, so that any revocation covers
  * it.
  */
-const UNKNOWN = 0;
+const UNKNOWN_ISSUE_TIME = 0;
 
 /**
  * Returns when the certificates of all members and of this command were issued, by name. That is
@@ -26,9 +26,9 @@ export function listEssentialCertificates(
 ): Map<string, number> {
   const issuedAtMs = new Map<string, number>();
   for (const { nodeId } of nodes.flatMap(({ report }) => report?.peers ?? []))
-    issuedAtMs.set(nodeId, UNKNOWN);
+    issuedAtMs.set(nodeId, UNKNOWN_ISSUE_TIME);
   for (const { id, report } of nodes)
-    issuedAtMs.set(id, report?.identity?.tls ? report.identity.issuedAtMs : UNKNOWN);
+    issuedAtMs.set(id, report?.identity?.tls ? report.identity.issuedAtMs : UNKNOWN_ISSUE_TIME);
   if (identity !== undefined) {
     const { name, notBeforeMs } = identity.identity.holder;
     issuedAtMs.set(name, Math.min(notBeforeMs, issuedAtMs.get(name) ?? Infinity));
@@ -41,17 +41,17 @@ export function listEssentialCertificates(
  * certificate in `issuedAtMs`, because a file may come from a cluster that uses the same names.
  */
 export function addRevocations(
-  current: Revoked,
-  saved: Revoked,
+  current: Revocations,
+  saved: Revocations,
   issuedAtMs: ReadonlyMap<string, number>,
-): { revoked: Revoked; added: string[]; skipped: string[] } {
+): { revoked: Revocations; added: string[]; skipped: string[] } {
   const revoked = new Map(current);
   const added: string[] = [];
   const skipped: string[] = [];
-  for (const [name, atMs] of saved) {
-    if (atMs <= (revoked.get(name) ?? -Infinity)) continue;
-    if (atMs <= (issuedAtMs.get(name) ?? Infinity)) {
-      revoked.set(name, atMs);
+  for (const [name, revokedAtMs] of saved) {
+    if (revokedAtMs <= (revoked.get(name) ?? -Infinity)) continue;
+    if (revokedAtMs <= (issuedAtMs.get(name) ?? Infinity)) {
+      revoked.set(name, revokedAtMs);
       added.push(name);
     } else skipped.push(name);
   }

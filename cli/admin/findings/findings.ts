@@ -5,50 +5,64 @@
 
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
-import { folderGoneAdvice } from '../../../src/core/rebuild-advice.js';
+import { formatMissingFolderAdvice } from '../../../src/core/rebuild-advice.js';
 import { formatCount, formatDuration, formatItems, formatNames } from '../../output/format.js';
 import { findLayoutMistakes } from './layout-risks.js';
-import { linkFindings } from './link-findings.js';
-import { loadFindings } from './load-findings.js';
-import { settingFindings } from './setting-findings.js';
-import { tombstoneFindings } from './tombstone-findings.js';
-import { replicaSets, running, type Look, type Running, type SeenMember } from '../look.js';
-import { witnessesOf, type Finding } from '../verdict.js';
-import { copyFindings, isCopy, orRescue, splitReason } from '../next-step.js';
+import { checkLinks } from './link-findings.js';
+import { checkLoad } from './load-findings.js';
+import { checkSettings } from './setting-findings.js';
+import { checkTombstoneGc } from './tombstone-findings.js';
+import {
+  listReplicaIdSets,
+  listResponding,
+  type ClusterStatus,
+  type RespondingMember,
+  type ObservedMember,
+} from '../cluster-status.js';
+import { listNodesInContactWith, type Finding } from '../verdict.js';
+import {
+  checkStaleCopies,
+  isStaleCopy,
+  appendRescueAdvice,
+  splitReason,
+} from '../recovery-advice.js';
 import { reaches } from '../peers.js';
 
 /** A larger clock offset is reported. */
-const CLOCK_OFF_MS = 100;
+const MAX_CLOCK_OFFSET_MS = 100;
 /** Two replicas are reported if anti-entropy has not found or made them equal for this long. */
-const NOT_REPAIRED_MS = 10 * 60_000;
+const MAX_UNREPAIRED_MS = 10 * 60_000;
 /** Mixed releases are reported once every node has been up for this long. */
-const MIXED_MS = 60 * 60_000;
+const STALLED_UPGRADE_MS = 60 * 60_000;
 
 /**
  * Returns all findings. Failures come before warnings, and each cause is followed by its
  * consequences.
  */
-export function findingsOf(look: Look): Finding[] {
-  const rules = [state, clock, hints, differences, certificates];
-  const links = [...linkFindings(look)];
+export function collectFindings(status: ClusterStatus): Finding[] {
+  const rules = [checkState, checkClock, checkHints, checkReplicaSync, checkCertificates];
+  const links = [...checkLinks(status)];
   // A stale copy (a process on an old data folder of a member) withholds the members' addresses. If
   // only such copies respond, a member without an address may well be running.
-  const hidesAddresses = running(look).length > 0 && running(look).every(isCopy);
-  const silent = look.nodes.filter(
-    (node) => isSilent(node, look) && !(hidesAddresses && node.address === NO_ADDRESS),
+  const hidesAddresses =
+    listResponding(status).length > 0 && listResponding(status).every(isStaleCopy);
+  const unresponsive = status.nodes.filter(
+    (node) => isUnresponsive(node, status) && !(hidesAddresses && node.address === NO_ADDRESS),
   );
   const all = [
-    ...copyFindings(look),
-    ...silent.map((node) => silence(node, look)),
+    ...checkStaleCopies(status),
+    ...unresponsive.map((node) => diagnoseUnresponsive(node, status)),
     ...links,
-    ...running(look).flatMap((node) => rules.flatMap((rule) => [...rule(node, look, links)])),
-    ...releases(look),
-    ...findLayoutMistakes(look),
-    ...memberChange(look),
-    ...settingFindings(look),
-    ...loadFindings(look),
+    ...listResponding(status).flatMap((node) =>
+      rules.flatMap((rule) => [...rule(node, status, links)]),
+    ),
+    ...checkReleases(status),
+    ...findLayoutMistakes(status),
+    ...checkMemberChange(status),
+    ...checkSettings(status),
+    ...checkLoad(status),
   ];
-  all.push(...tombstoneFindings(look, all));
+  all.push(...checkTombstoneGc(status, all));
   // Several nodes can report the same certificate, and both replicas of a pair the same difference.
   const unique = [...new Map(all.map((each) => [each.sentence, each])).values()];
   const causes = unique.filter(({ because }) => because === undefined);
@@ -62,106 +76,112 @@ export function findingsOf(look: Look): Finding[] {
  * Whether a member sent no status. A member that its peers reach, but this machine cannot, does not
  * count.
  */
-function isSilent({ id, report, isOutOfReach }: SeenMember, look: Look): boolean {
-  return !report && !(isOutOfReach && witnessesOf(look, id).length > 0);
+function isUnresponsive(
+  { id, report, isOutOfReach }: ObservedMember,
+  status: ClusterStatus,
+): boolean {
+  return !report && !(isOutOfReach && listNodesInContactWith(status, id).length > 0);
 }
 
 /** Builds the finding for a member that sent no status, naming the most likely cause. */
-function silence(
-  { id, address, reason = '', failure, isOutOfReach }: SeenMember,
-  look: Look,
+function diagnoseUnresponsive(
+  { id, address, reason = '', failure, isOutOfReach }: ObservedMember,
+  status: ClusterStatus,
 ): Finding {
-  const found = (trouble: string, sentence: string, advice: string): Finding => ({
+  const buildFinding = (trouble: string, sentence: string, advice: string): Finding => ({
     trouble,
     node: id,
     fails: true,
     sentence,
     advice,
   });
-  const witnesses = witnessesOf(look, id);
+  const connectedPeers = listNodesInContactWith(status, id);
   if (failure === 'other-node') {
-    return found(
+    return buildFinding(
       'wrong-address',
       `${reason}, not ${id}.`,
       `Correct DNS or the member list. If ${id} lost its folder and began a new cluster, see cluster/docs/recovery.md.`,
     );
   }
   if (failure?.code === 'UNAUTHENTICATED') {
-    return found(
+    return buildFinding(
       'identity-refused',
       `${id} and kvctl do not accept each other's identity: ${reason}.`,
       `Run kvctl cert check. If the certificate of ${id} has ended or is of another CA, give it a file from kvctl cert renew.`,
     );
   }
-  if (address === NO_ADDRESS && witnesses.length === 0) {
-    return found(
+  if (address === NO_ADDRESS && connectedPeers.length === 0) {
+    return buildFinding(
       'wrong-address',
       `${id} cannot be found (${reason}).`,
       `If ${id} belongs to this cluster, start it, and name its address in --members.`,
     );
   }
-  if (witnesses.length > 0) {
-    return found(
+  if (connectedPeers.length > 0) {
+    return buildFinding(
       'no-connections',
-      `${id} takes no new connections, but still works with ${formatNames(witnesses)} (${reason}).`,
+      `${id} takes no new connections, but still works with ${formatNames(connectedPeers)} (${reason}).`,
       'If its log says that too many files are open, raise LimitNOFILE. Else check its disk, and the way to it.',
     );
   }
   if (!isOutOfReach && reason.includes('connection refused')) {
-    return found(
+    return buildFinding(
       'node-down',
       `${id} does not run: ${address} refuses connections.`,
-      orRescue('Start it. Its log says why it ended.', look),
+      appendRescueAdvice('Start it. Its log says why it ended.', status),
     );
   }
-  return found(
+  return buildFinding(
     'node-hangs',
     `${id} answers nobody (${reason}).`,
-    orRescue('Look for a machine that is off, paused, swapping or cut from the network.', look),
+    appendRescueAdvice(
+      'Look for a machine that is off, paused, swapping or cut from the network.',
+      status,
+    ),
   );
 }
 
 /** Returns `nodeId` if that member is unresponsive, for use as the `because` of a finding. */
-function ifSilent(look: Look, nodeId: string): string | undefined {
-  return look.nodes.find((node) => node.id === nodeId && isSilent(node, look))?.id;
+function idIfUnresponsive(status: ClusterStatus, nodeId: string): string | undefined {
+  return status.nodes.find((node) => node.id === nodeId && isUnresponsive(node, status))?.id;
 }
 
 /**
  * Finds an unresponsive member without which some partition has too few replicas to rebuild node
  * `id`.
  */
-function missingSource(id: string, look: Look): string | undefined {
-  for (const ids of replicaSets(look).filter((each) => each.includes(id))) {
-    const silent = ids.filter((other) => ifSilent(look, other));
-    if (silent.length >= Math.max(majority(ids.length) - 1, 1)) return silent[0];
+function findMissingRebuildSource(id: string, status: ClusterStatus): string | undefined {
+  for (const ids of listReplicaIdSets(status).filter((each) => each.includes(id))) {
+    const unresponsive = ids.filter((other) => idIfUnresponsive(status, other));
+    if (unresponsive.length >= Math.max(majority(ids.length) - 1, 1)) return unresponsive[0];
   }
   return undefined;
 }
 
-function isRefused({ peers }: Running['report']): boolean {
+function hasRefusedLink({ peers }: RespondingMember['report']): boolean {
   return peers.some((peer) => peer.state === 'refused');
 }
 
 /** Reports a node that is not serving. Quarantine and stale copies are covered by other rules. */
-function* state(node: Running, look: Look): Iterable<Finding> {
+function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Finding> {
   const { id, report } = node;
   const { reason } = report;
   const { what, step } = splitReason(reason);
   const failure = { node: id, fails: true };
-  if (['serving', 'quarantined', 'removed'].includes(report.state) || isCopy(node)) return;
-  const needed =
-    report.state === 'stopping' || report.memberChange?.change || isRefused(report)
+  if (['serving', 'quarantined', 'removed'].includes(report.state) || isStaleCopy(node)) return;
+  const missingSourceId =
+    report.state === 'stopping' || report.memberChange?.change || hasRefusedLink(report)
       ? undefined
-      : missingSource(id, look);
-  const meetsDamage =
+      : findMissingRebuildSource(id, status);
+  const isRebuildingWithCorruption =
     report.state === 'refilling' &&
-    running(look).some((each) => each.report.repair.corruptKeys > 0);
+    listResponding(status).some((each) => each.report.repair.corruptKeys > 0);
   if (report.conditions?.folderGone) {
     yield {
       ...failure,
       trouble: 'folder-gone',
       sentence: `${id} stores no writes: ${reason}.`,
-      advice: `${folderGoneAdvice(id)}.`,
+      advice: `${formatMissingFolderAdvice(id)}.`,
     };
   } else if (report.state === 'read-only') {
     yield {
@@ -171,14 +191,14 @@ function* state(node: Running, look: Look): Iterable<Finding> {
       advice:
         'Delete keys, free space, or check the disk. The node recovers by itself, and frees the space of expired values within minutes.',
     };
-  } else if (needed === undefined) {
+  } else if (missingSourceId === undefined) {
     yield {
       ...failure,
       trouble: 'not-serving',
       sentence: `${id} is ${report.state}: ${what}.`,
       advice:
         step ??
-        (meetsDamage
+        (isRebuildingWithCorruption
           ? 'Deal with the damaged records first.'
           : 'Wait, and follow it with kvctl events --follow.'),
     };
@@ -186,46 +206,54 @@ function* state(node: Running, look: Look): Iterable<Finding> {
     yield {
       ...failure,
       trouble: 'rebuild-stuck',
-      because: needed,
-      sentence: `${id} cannot serve before ${needed} runs: ${what}.`,
+      because: missingSourceId,
+      sentence: `${id} cannot serve before ${missingSourceId} runs: ${what}.`,
       // A waiting node gives its own advice: if it has had data, its volume comes before its peers.
-      advice: report.state === 'waiting' && step ? step : `Start ${needed}. ${step ?? ''}`.trim(),
+      advice:
+        report.state === 'waiting' && step
+          ? step
+          : `Start ${missingSourceId}. ${step ?? ''}`.trim(),
     };
   }
 }
 
-function* clock({ id, report }: Running): Iterable<Finding> {
+function* checkClock({ id, report }: RespondingMember): Iterable<Finding> {
   const fails = report.state === 'quarantined';
-  const offMs = Math.abs(report.offsetMs);
-  if (!fails && offMs <= CLOCK_OFF_MS) return;
-  const off = `${formatDuration(offMs)} ${report.offsetMs > 0 ? 'ahead' : 'behind'}`;
+  const absOffsetMs = Math.abs(report.offsetMs);
+  if (!fails && absOffsetMs <= MAX_CLOCK_OFFSET_MS) return;
+  const offsetText = `${formatDuration(absOffsetMs)} ${report.offsetMs > 0 ? 'ahead' : 'behind'}`;
   yield {
     trouble: 'clock-off',
     node: id,
     fails,
-    sentence: `The clock of ${id} is ${off}.${fails ? ' It coordinates no writes.' : ''}`,
+    sentence: `The clock of ${id} is ${offsetText}.${fails ? ' It coordinates no writes.' : ''}`,
     advice: `Run chronyc tracking on ${id}.`,
   };
 }
 
 /** Reports pending hints that have grown since the node's previous status. */
-function* hints(node: Running, look: Look, links: readonly Finding[]): Iterable<Finding> {
+function* checkHints(
+  node: RespondingMember,
+  status: ClusterStatus,
+  links: readonly Finding[],
+): Iterable<Finding> {
   const { id, report, before } = node;
   // During a membership change, replicas that are still being filled are expected to have pending
   // hints.
   if (before === undefined || report.memberChange?.change) return;
   for (const { target, keys } of report.hints.owed) {
-    const more = keys - (before.hints.owed.find((one) => one.target === target)?.keys ?? 0);
-    if (more <= 0) continue;
+    const addedKeys = keys - (before.hints.owed.find((one) => one.target === target)?.keys ?? 0);
+    if (addedKeys <= 0) continue;
     const cut = links.find(
       (link) => link.trouble === 'link-cut' && [id, target].includes(link.node),
     );
-    const because = ifSilent(look, target) ?? (reaches(node, target) ? undefined : cut?.node);
+    const because =
+      idIfUnresponsive(status, target) ?? (reaches(node, target) ? undefined : cut?.node);
     yield {
       trouble: 'hints-growing',
       node: id,
       because,
-      sentence: `${id} owes ${target} ${formatItems(keys, 'write')}, ${formatCount(more)} more than a moment ago.`,
+      sentence: `${id} owes ${target} ${formatItems(keys, 'write')}, ${formatCount(addedKeys)} more than a moment ago.`,
       advice: because
         ? 'They are delivered when it can be reached again.'
         : `Look at the link and the disk of ${target}.`,
@@ -234,8 +262,11 @@ function* hints(node: Running, look: Look, links: readonly Finding[]): Iterable<
 }
 
 /** Reports corrupt records, and pairs of replicas that have not been in sync for a long time. */
-function* differences({ id, report }: Running, look: Look): Iterable<Finding> {
-  const about = {
+function* checkReplicaSync(
+  { id, report }: RespondingMember,
+  status: ClusterStatus,
+): Iterable<Finding> {
+  const common = {
     trouble: 'replicas-differ',
     node: id,
     advice: 'Run kvctl verify, then kvctl repair.',
@@ -243,23 +274,26 @@ function* differences({ id, report }: Running, look: Look): Iterable<Finding> {
   const { corruptKeys } = report.repair;
   if (corruptKeys > 0)
     yield {
-      ...about,
+      ...common,
       sentence: `${id} cannot read ${formatItems(corruptKeys, 'record')}.`,
       advice: `Start all replicas, and wait for the repair. Only if the records stay damaged then, kvctl repair --node ${id} --accept-loss gives them up.`,
     };
   for (const { nodeId, repairedAgoMs } of report.load?.peers ?? []) {
-    if (repairedAgoMs <= NOT_REPAIRED_MS || report.memberChange?.change) continue;
+    if (repairedAgoMs <= MAX_UNREPAIRED_MS || report.memberChange?.change) continue;
     const both = [id, nodeId].sort().join(' and ');
     const time = formatDuration(repairedAgoMs - (repairedAgoMs % 60_000));
     yield {
-      ...about,
-      because: ifSilent(look, nodeId),
+      ...common,
+      because: idIfUnresponsive(status, nodeId),
       sentence: `${both} have not been found equal for ${time}.`,
     };
   }
 }
 
-function* certificates({ id, report: { identity } }: Running, look: Look): Iterable<Finding> {
+function* checkCertificates(
+  { id, report: { identity } }: RespondingMember,
+  status: ClusterStatus,
+): Iterable<Finding> {
   if (identity?.stale) {
     yield {
       trouble: 'identity-stale',
@@ -270,7 +304,7 @@ function* certificates({ id, report: { identity } }: Running, look: Look): Itera
   }
   for (const { name, endsAtMs, soon } of identity?.certificates ?? []) {
     if (!soon) continue;
-    const leftMs = endsAtMs - look.cluster.wallMs;
+    const leftMs = endsAtMs - status.cluster.wallMs;
     const when = leftMs > 0 ? `ends in ${formatDuration(leftMs)}` : 'has ended';
     yield {
       trouble: 'certificate-ends',
@@ -283,10 +317,10 @@ function* certificates({ id, report: { identity } }: Running, look: Look): Itera
 }
 
 /** Reports a stalled upgrade: releases differ, and no node has been restarted for a long time. */
-function* releases(look: Look): Iterable<Finding> {
-  const reports = running(look).map(({ report }) => report);
+function* checkReleases(status: ClusterStatus): Iterable<Finding> {
+  const reports = listResponding(status).map(({ report }) => report);
   const other = reports.find(({ release }) => release !== reports[0]?.release);
-  if (other === undefined || reports.some(({ uptimeMs }) => uptimeMs < MIXED_MS)) return;
+  if (other === undefined || reports.some(({ uptimeMs }) => uptimeMs < STALLED_UPGRADE_MS)) return;
   yield {
     trouble: 'mixed-releases',
     node: other.nodeId,
@@ -295,11 +329,11 @@ function* releases(look: Look): Iterable<Finding> {
   };
 }
 
-function* memberChange(look: Look): Iterable<Finding> {
-  const node = running(look).find(({ report }) => report.memberChange?.change);
+function* checkMemberChange(status: ClusterStatus): Iterable<Finding> {
+  const node = listResponding(status).find(({ report }) => report.memberChange?.change);
   if (node === undefined) return;
-  const awaited = look.nodes.filter(
-    (each) => isSilent(each, look) || each.report?.memberChange?.obstacle,
+  const awaited = status.nodes.filter(
+    (each) => isUnresponsive(each, status) || each.report?.memberChange?.obstacle,
   );
   const names = formatNames(awaited.map(({ id }) => id)) || 'the nodes that join or leave';
   yield {

@@ -4,14 +4,14 @@
 // preview of a membership change show the results.
 
 import {
-  membersIn,
+  filterByZone,
   reportTolerance,
-  zonesOf,
+  listZones,
   type Tolerance,
 } from '../../../src/core/cluster/fault-tolerance.js';
 import type { Placement } from '../../../src/core/cluster/placement.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
-import { placementOf, running, type Look } from '../look.js';
+import { buildPlacement, listResponding, type ClusterStatus } from '../cluster-status.js';
 import { isLocalCluster } from './setting-findings.js';
 import type { Finding } from '../verdict.js';
 import { formatItems, formatNames } from '../../output/format.js';
@@ -25,7 +25,7 @@ interface Goal {
 
 /** A goal that a layout misses even while all its nodes are healthy. */
 interface Risk extends Pick<Finding, 'sentence' | 'advice'> {
-  readonly trouble: (typeof TROUBLES)[number];
+  readonly trouble: (typeof LAYOUT_PROBLEMS)[number];
   readonly goal: Goal;
   /**
    * A `mistake` is probably unintended, and becomes a finding. A `trade-off` becomes a note. A
@@ -34,43 +34,48 @@ interface Risk extends Pick<Finding, 'sentence' | 'advice'> {
   readonly kind: 'mistake' | 'trade-off' | 'usual';
 }
 
-const TROUBLES = ['few-replicas', 'zone-loss', 'zone-lacks-keys', 'few-local-replicas'] as const;
+const LAYOUT_PROBLEMS = [
+  'few-replicas',
+  'zone-loss',
+  'zone-lacks-keys',
+  'few-local-replicas',
+] as const;
 
 const SURVIVES_NODE: Goal = { level: 'QUORUM', field: 'afterNodeLoss' };
 const SURVIVES_ZONE: Goal = { level: 'QUORUM', field: 'afterZoneLoss' };
 const ZONES_HAVE_ALL_KEYS: Goal = { level: 'LOCAL_ONE', field: 'now' };
 
 /** The findings of `doctor` about the layout. They concern no single node. */
-export function findLayoutMistakes(look: Look): Finding[] {
-  return findRisks(placementOf(look), levelsInUse(look))
+export function findLayoutMistakes(status: ClusterStatus): Finding[] {
+  return findRisks(buildPlacement(status), findLevelsInUse(status))
     .filter(({ kind }) => kind === 'mistake')
     .map(({ trouble, sentence, advice }) => ({ trouble, node: '', sentence, advice }));
 }
 
 export function isAboutLayout(finding: Finding): boolean {
-  return TROUBLES.some((trouble) => trouble === finding.trouble);
+  return LAYOUT_PROBLEMS.some((trouble) => trouble === finding.trouble);
 }
 
 /** Describes the limitations of the layout that are probably intended. */
-export function describeTradeOffs(look: Look): string[] {
-  return findRisks(placementOf(look), levelsInUse(look))
+export function describeTradeOffs(status: ClusterStatus): string[] {
+  return findRisks(buildPlacement(status), findLevelsInUse(status))
     .filter(({ kind }) => kind === 'trade-off')
     .map(({ sentence }) => sentence);
 }
 
 /** Warns of probable mistakes in the planned layout, and of whatever it makes worse. */
-export function warnOfLayout(look: Look, planned: Placement): string[] {
-  const [before, after] = [reportTolerance(placementOf(look)), reportTolerance(planned)];
+export function listLayoutWarnings(status: ClusterStatus, planned: Placement): string[] {
+  const [before, after] = [reportTolerance(buildPlacement(status)), reportTolerance(planned)];
   // A cluster of two regions has already accepted the risk of losing a zone, so warn only if it
   // grows.
-  const accepted = findRisks(placementOf(look), levelsInUse(look)).find(
+  const accepted = findRisks(buildPlacement(status), findLevelsInUse(status)).find(
     ({ trouble, kind }) => trouble === 'zone-loss' && kind === 'trade-off',
   );
-  return findRisks(planned, levelsInUse(look))
+  return findRisks(planned, findLevelsInUse(status))
     .filter(
       ({ kind, goal }) =>
         (kind === 'mistake' && goal !== accepted?.goal) ||
-        worstShare(after, goal) < worstShare(before, goal),
+        minAvailableShare(after, goal) < minAvailableShare(before, goal),
     )
     .map(({ sentence, advice }) => `${sentence} ${advice}`);
 }
@@ -78,10 +83,10 @@ export function warnOfLayout(look: Look, planned: Placement): string[] {
 function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
   const { members, replicas } = placement;
   const report = reportTolerance(placement);
-  const zones = zonesOf(members);
-  const misses = (goal: Goal): boolean => worstShare(report, goal) < 1;
-  const failingKeys = (goal: Goal): string => {
-    const share = worstShare(report, goal);
+  const zones = listZones(members);
+  const misses = (goal: Goal): boolean => minAvailableShare(report, goal) < 1;
+  const describeFailingKeys = (goal: Goal): string => {
+    const share = minAvailableShare(report, goal);
     return share === 0 ? 'all keys' : `up to ${formatShare(1 - share)} of the keys`;
   };
 
@@ -92,7 +97,7 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
         trouble: 'few-replicas',
         goal: SURVIVES_NODE,
         kind: members.length > 1 ? 'mistake' : 'usual',
-        sentence: `If one node is down, QUORUM fails for ${failingKeys(SURVIVES_NODE)}: each key has only ${formatItems(replicas, 'replica')}.`,
+        sentence: `If one node is down, QUORUM fails for ${describeFailingKeys(SURVIVES_NODE)}: each key has only ${formatItems(replicas, 'replica')}.`,
         advice:
           members.length < 3
             ? 'To tolerate that, use 3 nodes and a replication factor of 3.'
@@ -107,7 +112,7 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
     trouble: 'zone-loss',
     goal: SURVIVES_ZONE,
     kind: zones.length === 1 ? 'usual' : hasRegions ? 'trade-off' : 'mistake',
-    sentence: `If one zone is down, QUORUM fails for ${failingKeys(SURVIVES_ZONE)}: that zone holds at least half of their replicas.`,
+    sentence: `If one zone is down, QUORUM fails for ${describeFailingKeys(SURVIVES_ZONE)}: that zone holds at least half of their replicas.`,
     advice:
       zones.length < 3
         ? `To tolerate that, use three zones; there ${zones.length === 1 ? 'is' : 'are'} only ${formatNames(zones)}. \`kvctl cluster zone NODE ZONE\` moves a node.`
@@ -115,13 +120,14 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
   };
 
   // A zone with a single node, beside zones with several, is probably a typing error.
-  const hasStrayZone = zones.filter((zone) => membersIn(zone, members).length === 1).length === 1;
+  const hasStrayZone =
+    zones.filter((zone) => filterByZone(zone, members).length === 1).length === 1;
   const usesLocal = inUse.has('LOCAL_ONE') || inUse.has('LOCAL_QUORUM');
   const missingKeys: Risk = {
     trouble: 'zone-lacks-keys',
     goal: ZONES_HAVE_ALL_KEYS,
     kind: usesLocal || hasStrayZone ? 'mistake' : 'trade-off',
-    sentence: `LOCAL_ONE and LOCAL_QUORUM fail for ${failingKeys(ZONES_HAVE_ALL_KEYS)} even with all nodes up: ${replicas} replicas cannot cover the ${zones.length} zones ${formatNames(zones)}.`,
+    sentence: `LOCAL_ONE and LOCAL_QUORUM fail for ${describeFailingKeys(ZONES_HAVE_ALL_KEYS)} even with all nodes up: ${replicas} replicas cannot cover the ${zones.length} zones ${formatNames(zones)}.`,
     advice:
       'Check the zone names: `kvctl cluster zone NODE ZONE` moves a node. The LOCAL levels need a replica in every zone.',
   };
@@ -132,14 +138,14 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
     trouble: 'few-local-replicas',
     goal,
     kind: usesLocal ? 'mistake' : 'usual',
-    sentence: `If one node is down, ${level} fails in its zone for ${failingKeys(goal)}.`,
+    sentence: `If one node is down, ${level} fails in its zone for ${describeFailingKeys(goal)}.`,
     advice: 'To tolerate that, give each zone 3 nodes and 3 replicas, or use ONE or QUORUM.',
   };
   const risks = [zoneLoss, misses(ZONES_HAVE_ALL_KEYS) ? missingKeys : localNodeLoss];
   return risks.filter((risk) => misses(risk.goal));
 }
 
-function worstShare(report: readonly Tolerance[], { level, field }: Goal): number {
+function minAvailableShare(report: readonly Tolerance[], { level, field }: Goal): number {
   return Math.min(...report.filter((row) => row.level === level).map((row) => row[field]));
 }
 
@@ -147,8 +153,8 @@ function worstShare(report: readonly Tolerance[], { level, field }: Goal): numbe
  * Returns the consistency levels requested since the nodes started. Requests to `kvctl dev cluster`
  * are experiments, and do not count.
  */
-function levelsInUse(look: Look): Set<string> {
-  if (isLocalCluster(look)) return new Set();
-  const durations = running(look).flatMap(({ report }) => report.load?.durations ?? []);
+function findLevelsInUse(status: ClusterStatus): Set<string> {
+  if (isLocalCluster(status)) return new Set();
+  const durations = listResponding(status).flatMap(({ report }) => report.load?.durations ?? []);
   return new Set(durations.map(({ level }) => level));
 }

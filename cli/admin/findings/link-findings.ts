@@ -4,37 +4,42 @@
 
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { formatDuration, formatNames } from '../../output/format.js';
-import { addressIn, running, type Look, type Running } from '../look.js';
-import { isCopy } from '../next-step.js';
+import {
+  stripForwardTarget,
+  listResponding,
+  type ClusterStatus,
+  type RespondingMember,
+} from '../cluster-status.js';
+import { isStaleCopy } from '../recovery-advice.js';
 import { isLocalCluster } from './setting-findings.js';
 import type { Finding } from '../verdict.js';
-import { heardAgoMs, reaches } from '../peers.js';
+import { msSinceLastPing, reaches } from '../peers.js';
 
 /** The number of round trips in the longest request, an `atomic` on several keys. */
-const MOST_ROUND_TRIPS = 6;
+const MAX_ROUND_TRIPS = 6;
 /** After this long without a ping from a peer, a node is considered not to receive from it. */
-const SILENT_MS = 3_000;
-const INJECTED = 'This fault was injected, and lasts until it is healed.';
+const PING_TIMEOUT_MS = 3_000;
+const INJECTED_FAULT_ADVICE = 'This fault was injected, and lasts until it is healed.';
 
 /** For each node, the peers with which it has a broken link. */
-type Cuts = Map<Running, Set<Running>>;
+type Cuts = Map<RespondingMember, Set<RespondingMember>>;
 
 /** Yields a finding for each problem on a link between two responding nodes. */
-export function* linkFindings(look: Look): Iterable<Finding> {
-  const nodes = new Map(running(look).map((node) => [node.id, node]));
-  const cuts: Cuts = new Map(running(look).map((node) => [node, new Set()]));
+export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
+  const nodes = new Map(listResponding(status).map((node) => [node.id, node]));
+  const cuts: Cuts = new Map(listResponding(status).map((node) => [node, new Set()]));
   // Behind port mappings, nodes reach each other at other addresses than this machine does.
-  const isElsewhere = ({ nodeId, address }: { nodeId: string; address: string }) =>
-    address !== addressIn(nodes.get(nodeId)?.endpoint ?? address);
-  const isMapped = running(look).some(({ report }) =>
-    report.peers.some((link) => link.state === 'connected' && isElsewhere(link)),
+  const hasDifferentAddress = ({ nodeId, address }: { nodeId: string; address: string }) =>
+    address !== stripForwardTarget(nodes.get(nodeId)?.endpoint ?? address);
+  const usesPortMapping = listResponding(status).some(({ report }) =>
+    report.peers.some((link) => link.state === 'connected' && hasDifferentAddress(link)),
   );
   for (const node of nodes.values()) {
     for (const link of node.report.peers) {
       const peer = nodes.get(link.nodeId);
       // A stale copy (a process on an old data folder) has its own finding, and must stay
       // disconnected.
-      if (peer === undefined || isCopy(node) || isCopy(peer)) continue;
+      if (peer === undefined || isStaleCopy(node) || isStaleCopy(peer)) continue;
       if (link.state === 'refused') {
         yield {
           trouble: 'link-refused',
@@ -45,50 +50,53 @@ export function* linkFindings(look: Look): Iterable<Finding> {
             ? 'If the revoked node should stay a member, give it a new certificate: kvctl cert renew NAME.'
             : 'Compare their settings, releases and identities.',
         };
-      } else if (link.state === 'connecting' && isElsewhere(link) && !isMapped) {
+      } else if (link.state === 'connecting' && hasDifferentAddress(link) && !usesPortMapping) {
         yield {
           trouble: 'wrong-address',
           node: node.id,
           fails: true,
-          sentence: `${node.id} looks for ${peer.id} at ${link.address}, but ${peer.id} answers at ${addressIn(peer.endpoint)}.`,
+          sentence: `${node.id} looks for ${peer.id} at ${link.address}, but ${peer.id} answers at ${stripForwardTarget(peer.endpoint)}.`,
           advice: `If ${peer.id} has moved, start ${node.id} with that address in --members or --seeds.`,
         };
       } else if (!reaches(node, peer.id)) {
         if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
         cuts.get(node)?.add(peer);
         cuts.get(peer)?.add(node);
-      // The order of the ids makes each pair appear only once.
+        // The order of the ids makes each pair appear only once.
       } else if (node.id < peer.id) {
         // High latency is a problem only if it was injected, or if requests would exceed their
         // timeout.
         const isInjected = [node, peer].some(({ report }) => report.conditions?.injected.delayMs);
-        if (!isInjected && MOST_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
+        if (!isInjected && MAX_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
         yield {
           trouble: 'network-slow',
           node: node.id,
           sentence: `Calls between ${node.id} and ${peer.id} take ${formatDuration(link.roundTripMs)}.`,
           advice: isInjected
-            ? INJECTED
+            ? INJECTED_FAULT_ADVICE
             : 'Check the network between them. If they are that far apart, give clients a longer timeout.',
         };
       }
     }
   }
-  yield* cutFindings(cuts, look);
+  yield* reportCuts(cuts, status);
 }
 
 /**
  * Reports each cut once, at the node with more cuts, so that an isolated node produces one finding.
  */
-function* cutFindings(cuts: Cuts, look: Look): Iterable<Finding> {
+function* reportCuts(cuts: Cuts, status: ClusterStatus): Iterable<Finding> {
   for (const [node, others] of [...cuts].sort(([, a], [, b]) => b.size - a.size)) {
     for (const other of others) cuts.get(other)?.delete(node);
-    const found = (peers: Running[], sentence: (names: string) => string): Finding[] => {
+    const buildFindings = (
+      peers: RespondingMember[],
+      sentence: (names: string) => string,
+    ): Finding[] => {
       if (peers.length === 0) return [];
       const names = formatNames(peers.map(({ id }) => id).sort());
       const advice = peers.some((peer) => isDropped(node, peer) || isDropped(peer, node))
-        ? INJECTED
-        : isLocalCluster(look)
+        ? INJECTED_FAULT_ADVICE
+        : isLocalCluster(status)
           ? 'No fault is injected, so they should connect again within seconds.'
           : `Check firewall and routes between ${node.id} and ${names}.`;
       return [
@@ -97,22 +105,34 @@ function* cutFindings(cuts: Cuts, look: Look): Iterable<Finding> {
     };
     const { id } = node;
     const all = [...others];
-    const unheard = all.filter((peer) => isDeaf(node, peer) && !isDeaf(peer, node));
-    const deaf = all.filter((peer) => isDeaf(peer, node) && !isDeaf(node, peer));
-    const both = all.filter((peer) => isDeaf(node, peer) === isDeaf(peer, node));
-    const hear = deaf.length === 1 ? 'hears' : 'hear';
-    yield* found(both, (names) => `${id} is cut off from ${names}.`);
-    yield* found(unheard, (names) => `${id} hears nothing from ${names}. The other way works.`);
-    yield* found(deaf, (names) => `${names} ${hear} nothing from ${id}. The other way works.`);
+    const inboundCut = all.filter(
+      (peer) => receivesNothingFrom(node, peer) && !receivesNothingFrom(peer, node),
+    );
+    const outboundCut = all.filter(
+      (peer) => receivesNothingFrom(peer, node) && !receivesNothingFrom(node, peer),
+    );
+    const twoWayCut = all.filter(
+      (peer) => receivesNothingFrom(node, peer) === receivesNothingFrom(peer, node),
+    );
+    const verb = outboundCut.length === 1 ? 'hears' : 'hear';
+    yield* buildFindings(twoWayCut, (names) => `${id} is cut off from ${names}.`);
+    yield* buildFindings(
+      inboundCut,
+      (names) => `${id} hears nothing from ${names}. The other way works.`,
+    );
+    yield* buildFindings(
+      outboundCut,
+      (names) => `${names} ${verb} nothing from ${id}. The other way works.`,
+    );
   }
 }
 
 /** Whether an injected fault drops the messages in this direction. */
-function isDropped(from: Running, to: Running): boolean {
+function isDropped(from: RespondingMember, to: RespondingMember): boolean {
   const [sender, receiver] = [from, to].map(({ report }) => report.conditions?.injected);
   return Boolean(sender?.dropTo.includes(to.id) || receiver?.dropFrom.includes(from.id));
 }
 
-function isDeaf(node: Running, to: Running): boolean {
-  return isDropped(to, node) || (heardAgoMs(node, to.id) ?? 0) > SILENT_MS;
+function receivesNothingFrom(node: RespondingMember, peer: RespondingMember): boolean {
+  return isDropped(peer, node) || (msSinceLastPing(node, peer.id) ?? 0) > PING_TIMEOUT_MS;
 }

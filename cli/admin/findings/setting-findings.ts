@@ -1,45 +1,48 @@
 // The rules of `kvctl doctor` for configuration: dangerous flags, rate limits that reject calls,
 // settings that a node ignores, and settings that differ between nodes.
 
-import { adviseOnIgnored, describeIgnored } from '../../../src/node/ignored-settings.js';
+import {
+  formatIgnoredSettingAdvice,
+  describeIgnoredSetting,
+} from '../../../src/node/ignored-settings.js';
 import type { IgnoredSetting } from '../../../src/wire/messages/reports.js';
 import { formatDuration, formatItems, formatNames } from '../../output/format.js';
-import { running, type Look, type Running } from '../look.js';
+import { listResponding, type ClusterStatus, type RespondingMember } from '../cluster-status.js';
 import type { Finding } from '../verdict.js';
 
 /**
  * Rate limit rejections are reported for this long. They come in bursts, which a one-second sample
  * would often miss.
  */
-const LIMITED_WITHIN_MS = 60_000;
+const RATE_LIMIT_WINDOW_MS = 60_000;
 
 /**
  * Settings that must be equal on all nodes: the name, its field in the node's `Welcome` message,
  * and the effect of a mismatch.
  */
-const SHARED = [
+const CLUSTER_WIDE_SETTINGS = [
   ['max-value-bytes', 'maxValueBytes', 'A large value is taken or refused, depending on the node.'],
   ['max-drift-ms', 'maxDriftMs', 'They disagree on which clocks and stamps are wrong.'],
 ] as const;
 
-export function* settingFindings(look: Look): Iterable<Finding> {
-  const nodes = running(look);
+export function* checkSettings(status: ClusterStatus): Iterable<Finding> {
+  const nodes = listResponding(status);
   for (const node of nodes) {
-    yield* flags(node, look);
-    yield* rateLimits(node);
+    yield* checkDangerousFlags(node, status);
+    yield* checkRateLimits(node);
   }
-  yield* ignoredSettings(look, ({ original }) => !original);
-  for (const [setting, field, effect] of SHARED) {
+  yield* checkIgnoredSettings(status, ({ original }) => !original);
+  for (const [setting, field, effect] of CLUSTER_WIDE_SETTINGS) {
     const values = nodes.flatMap(({ id, welcome }) =>
       welcome ? { id, value: welcome[field] } : [],
     );
     const other = values.find(({ value }) => value !== values[0]?.value);
     if (other === undefined) continue;
-    const each = values.map(({ id, value }) => `${id} has ${value}`).join(', ');
+    const valuesText = values.map(({ id, value }) => `${id} has ${value}`).join(', ');
     yield {
       trouble: 'settings-differ',
       node: other.id,
-      sentence: `${setting} differs: ${each}. ${effect}`,
+      sentence: `${setting} differs: ${valuesText}. ${effect}`,
       advice: 'Give all nodes the same value, and restart those that change.',
     };
   }
@@ -49,22 +52,25 @@ export function* settingFindings(look: Look): Iterable<Finding> {
  * Describes settings that a membership change has made obsolete. They are notes rather than
  * findings, because the change was deliberate.
  */
-export function describeOutdatedSettings(look: Look): string[] {
-  const outdated = ignoredSettings(look, ({ original }) => original);
+export function describeOutdatedSettings(status: ClusterStatus): string[] {
+  const outdated = checkIgnoredSettings(status, ({ original }) => original);
   return outdated.map(({ sentence, advice }) => `${sentence} ${advice}`);
 }
 
 /**
  * Returns one finding for each ignored setting that matches the filter, however many nodes have it.
  */
-function ignoredSettings(look: Look, isWanted: (setting: IgnoredSetting) => boolean): Finding[] {
+function checkIgnoredSettings(
+  status: ClusterStatus,
+  isWanted: (setting: IgnoredSetting) => boolean,
+): Finding[] {
   const groups = new Map<string, { node: string; others: string[]; advice: string }>();
-  for (const { id, report } of running(look)) {
+  for (const { id, report } of listResponding(status)) {
     for (const setting of report.conditions?.ignoredSettings.filter(isWanted) ?? []) {
-      const text = describeIgnored(setting);
+      const text = describeIgnoredSetting(setting);
       const group = groups.get(text);
       if (group) group.others.push(id);
-      else groups.set(text, { node: id, others: [], advice: adviseOnIgnored(setting) });
+      else groups.set(text, { node: id, others: [], advice: formatIgnoredSettingAdvice(setting) });
     }
   }
   return Array.from(groups, ([text, { node, others, advice }]) => ({
@@ -79,14 +85,17 @@ function ignoredSettings(look: Look, isWanted: (setting: IgnoredSetting) => bool
  * Whether this is the cluster of `kvctl dev cluster`, which is meant for failure experiments and
  * always allows fault injection.
  */
-export function isLocalCluster({ cluster, nodes }: Look): boolean {
+export function isLocalCluster({ cluster, nodes }: ClusterStatus): boolean {
   return (
     cluster.clusterName === 'local' &&
     nodes.every(({ address }) => address.startsWith('127.0.0.1:'))
   );
 }
 
-function* flags({ id, report: { conditions } }: Running, look: Look): Iterable<Finding> {
+function* checkDangerousFlags(
+  { id, report: { conditions } }: RespondingMember,
+  status: ClusterStatus,
+): Iterable<Finding> {
   if (conditions?.trustFolder) {
     yield {
       trouble: 'trusts-folder',
@@ -95,7 +104,7 @@ function* flags({ id, report: { conditions } }: Running, look: Look): Iterable<F
       advice: 'Take the setting out, and restart it once all nodes serve.',
     };
   }
-  if (conditions?.unsafeFaults && !isLocalCluster(look)) {
+  if (conditions?.unsafeFaults && !isLocalCluster(status)) {
     yield {
       trouble: 'unsafe-faults',
       node: id,
@@ -105,9 +114,9 @@ function* flags({ id, report: { conditions } }: Running, look: Look): Iterable<F
   }
 }
 
-function* rateLimits({ id, report, before }: Running): Iterable<Finding> {
+function* checkRateLimits({ id, report, before }: RespondingMember): Iterable<Finding> {
   for (const { role, calls, agoMs } of report.conditions?.limitedRoles ?? []) {
-    if (agoMs > LIMITED_WITHIN_MS) continue;
+    if (agoMs > RATE_LIMIT_WINDOW_MS) continue;
     yield {
       trouble: 'rate-limited',
       node: id,

@@ -1,5 +1,10 @@
 import { formatItems } from '../../output/format.js';
-import { replicaSets, running, type Look, type SeenMember } from '../look.js';
+import {
+  listReplicaIdSets,
+  listResponding,
+  type ClusterStatus,
+  type ObservedMember,
+} from '../cluster-status.js';
 import { reaches } from '../peers.js';
 import type { Finding } from '../verdict.js';
 
@@ -10,26 +15,31 @@ import type { Finding } from '../verdict.js';
  * `causes` holds the findings of the other rules. A node is examined only if one of them reports
  * its failure as a root cause.
  */
-export function* tombstoneFindings(look: Look, causes: readonly Finding[]): Iterable<Finding> {
-  const sets = replicaSets(look);
-  for (const absent of look.nodes) {
-    const { id } = absent;
+export function* checkTombstoneGc(
+  status: ClusterStatus,
+  causes: readonly Finding[],
+): Iterable<Finding> {
+  const sets = listReplicaIdSets(status);
+  for (const member of status.nodes) {
+    const { id } = member;
     if (!causes.some(({ node, fails, because }) => node === id && fails && !because)) continue;
-    const sharing = new Set(sets.filter((ids) => ids.includes(id)).flat());
+    const coReplicaIds = new Set(sets.filter((ids) => ids.includes(id)).flat());
     // Among the nodes that share a partition with the failed node and cannot work with it, pick the
     // one with the most tombstones.
-    const [fullest] = running(look)
+    const [mostAffected] = listResponding(status)
       .filter(
-        (node) => node.id !== id && sharing.has(node.id) && !(absent.report && reaches(node, id)),
+        (node) =>
+          node.id !== id && coReplicaIds.has(node.id) && !(member.report && reaches(node, id)),
       )
       .sort(
-        (a, b) => countTombstones(b) - countTombstones(a) || Number(isFull(b)) - Number(isFull(a)),
+        (a, b) =>
+          countTombstones(b) - countTombstones(a) || Number(isReadOnly(b)) - Number(isReadOnly(a)),
       );
-    if (fullest === undefined) continue;
-    const tombstones = countTombstones(fullest);
-    if (tombstones === 0 && !isFull(fullest)) continue;
+    if (mostAffected === undefined) continue;
+    const tombstones = countTombstones(mostAffected);
+    if (tombstones === 0 && !isReadOnly(mostAffected)) continue;
     const count =
-      tombstones > 0 ? ` ${fullest.id} has ${formatItems(tombstones, 'tombstone')}.` : '';
+      tombstones > 0 ? ` ${mostAffected.id} has ${formatItems(tombstones, 'tombstone')}.` : '';
     yield {
       trouble: 'gc-blocked',
       node: id,
@@ -40,10 +50,10 @@ export function* tombstoneFindings(look: Look, causes: readonly Finding[]): Iter
   }
 }
 
-function countTombstones({ report }: SeenMember): number {
+function countTombstones({ report }: ObservedMember): number {
   return report?.contents?.tombstones ?? 0;
 }
 
-function isFull({ report }: SeenMember): boolean {
+function isReadOnly({ report }: ObservedMember): boolean {
   return report?.state === 'read-only';
 }

@@ -4,10 +4,10 @@
 import type { Placement } from '../../../src/core/cluster/placement.js';
 import { EVERY_PARTITION } from '../../../src/core/members/member-list.js';
 import { planMemory } from '../../../src/core/memory-plan.js';
-import { reserveFor } from '../../../src/io/level/disk-space.js';
+import { computeReserve } from '../../../src/io/level/disk-space.js';
 import { sum } from '../../../src/observe/histogram.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import type { SeenMember } from '../look.js';
+import type { ObservedMember } from '../cluster-status.js';
 
 /** The disk use of one node before and after a membership change. */
 export interface DiskForecast {
@@ -31,39 +31,39 @@ export interface DiskForecast {
 
 /** Assumes that all partitions have the same size, because keys are spread by hash. */
 export function forecastDisks(
-  nodes: readonly SeenMember[],
+  nodes: readonly ObservedMember[],
   before: Placement,
   after: Placement,
 ): DiskForecast[] {
   // A node that is being rebuilt would make partitions look smaller than they are.
-  const filled = nodes.filter(
+  const completeNodes = nodes.filter(
     ({ report }) => report && ['serving', 'quarantined', 'read-only'].includes(report.state),
   );
   const partitionBytes =
-    sum(filled.map(({ report }) => report?.storeBytes ?? 0)) /
-    Math.max(sum(filled.map(({ id }) => partitionsOf(id, before).length)), 1);
+    sum(completeNodes.map(({ report }) => report?.storeBytes ?? 0)) /
+    Math.max(sum(completeNodes.map(({ id }) => listPartitions(id, before).length)), 1);
   return nodes.map((node) => {
     const { id, report } = node;
-    const [held, planned] = [partitionsOf(id, before), partitionsOf(id, after)];
-    const kept = planned.filter((partition) => held.includes(partition)).length;
+    const [current, planned] = [listPartitions(id, before), listPartitions(id, after)];
+    const retainedCount = planned.filter((partition) => current.includes(partition)).length;
     const ownPartitionBytes =
-      report && kept > 0 && (filled.includes(node) || filled.length === 0)
-        ? report.storeBytes / held.length
+      report && retainedCount > 0 && (completeNodes.includes(node) || completeNodes.length === 0)
+        ? report.storeBytes / current.length
         : partitionBytes;
-    const incomingBytes = Math.round((planned.length - kept) * partitionBytes);
+    const incomingBytes = Math.round((planned.length - retainedCount) * partitionBytes);
     return {
       node: id,
-      partitionsBefore: held.length,
+      partitionsBefore: current.length,
       partitionsAfter: planned.length,
-      expectedBytes: Math.round(kept * ownPartitionBytes) + incomingBytes,
+      expectedBytes: Math.round(retainedCount * ownPartitionBytes) + incomingBytes,
       incomingBytes,
       storeBytes: report?.storeBytes,
-      roomBytes: report && roomFor(incomingBytes, report),
+      roomBytes: report && computeUsableBytes(incomingBytes, report),
     };
   });
 }
 
-function partitionsOf(id: string, { members, preference }: Placement): number[] {
+function listPartitions(id: string, { members, preference }: Placement): number[] {
   const index = members.findIndex((member) => member.id === id);
   return EVERY_PARTITION.filter((partition) => preference[partition]?.includes(index));
 }
@@ -72,7 +72,7 @@ function partitionsOf(id: string, { members, preference }: Placement): number[] 
  * Returns the free bytes that incoming data can use. The reserve for compactions grows with the
  * store, so it is computed for the future size.
  */
-function roomFor(
+function computeUsableBytes(
   incomingBytes: number,
   { load, storeBytes }: NodeStatusReport,
 ): number | undefined {
@@ -81,6 +81,6 @@ function roomFor(
   // Nodes before 0.4.0 keep no reserve.
   if (diskReservedBytes === 0) return diskFreeBytes;
   const { writeBufferBytes } = planMemory(memorySettingBytes);
-  const { compaction, headroom } = reserveFor(storeBytes + incomingBytes, writeBufferBytes);
+  const { compaction, headroom } = computeReserve(storeBytes + incomingBytes, writeBufferBytes);
   return Math.max(diskFreeBytes - compaction - headroom, 0);
 }

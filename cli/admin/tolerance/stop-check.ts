@@ -3,20 +3,25 @@
 // available at a consistency level.
 
 import {
-  countsFor,
-  membersIn,
+  countsTowardLevel,
+  filterByZone,
   QUORUM,
   reportTolerance,
-  servedShare,
-  zonesOf,
+  computeAvailableFraction,
+  listZones,
   type LevelInZone,
 } from '../../../src/core/cluster/fault-tolerance.js';
 import type { Placement } from '../../../src/core/cluster/placement.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
 import { usageError } from '../../output/failure.js';
-import { placementOf, running, type Look, type SeenMember } from '../look.js';
-import { hears } from '../peers.js';
+import {
+  buildPlacement,
+  listResponding,
+  type ClusterStatus,
+  type ObservedMember,
+} from '../cluster-status.js';
+import { isInContactWith } from '../peers.js';
 import { formatNames } from '../../output/format.js';
 import type { Settings } from '../../options/settings.js';
 import { formatShare } from './tolerance-view.js';
@@ -34,36 +39,39 @@ export interface StopCheck {
 }
 
 /** The consistency level and zone that must stay available, if the user named them. */
-export type Wanted = Pick<Settings, 'consistency' | 'zone'>;
+export type RequiredLevel = Pick<Settings, 'consistency' | 'zone'>;
 
 /** Returns a reason not to count on a serving node, which completes a sentence that begins with its id. */
-export type Exclusion = (node: SeenMember) => string | undefined;
+export type NodeExclusion = (node: ObservedMember) => string | undefined;
 
 /** Whether all keys stay available if these nodes stop now. */
 export function checkStop(
-  look: Look,
+  status: ClusterStatus,
   ids: readonly string[],
-  wanted: Wanted,
-  exclude?: Exclusion,
+  required: RequiredLevel,
+  exclude?: NodeExclusion,
 ): StopCheck {
   // A change can switch to other replicas at any moment, and then needs the old and the new ones.
-  const change = findChange(look);
+  const change = findMemberChange(status);
   if (change !== undefined) return unsafeBecause(`members are changing: ${change}`);
-  if (!look.nodes.some(({ id }) => ids.includes(id))) return safeBecause('only members hold keys');
+  if (!status.nodes.some(({ id }) => ids.includes(id)))
+    return safeBecause('only members hold keys');
 
-  const placement = placementOf(look);
-  const requests = chooseLevels(placement, ids, wanted);
+  const placement = buildPlacement(status);
+  const requests = chooseLevels(placement, ids, required);
   for (const request of requests) {
-    const share = servedShare(placement, ids, request);
+    const share = computeAvailableFraction(placement, ids, request);
     if (share === 1) continue;
     const reason = `${describeLoss(request, share)}, even with all other nodes up`;
     return { answer: 'never', reason, unavailable: [] };
   }
   for (const request of requests) {
-    const others = look.nodes.filter((node) => !ids.includes(node.id) && countsFor(request, node));
+    const others = status.nodes.filter(
+      (node) => !ids.includes(node.id) && countsTowardLevel(request, node),
+    );
     const shareWithout = (more: readonly string[]): number =>
-      servedShare(placement, [...ids, ...more], request);
-    const unavailable = findUnreliable(look, others, shareWithout, exclude);
+      computeAvailableFraction(placement, [...ids, ...more], request);
+    const unavailable = findUnreliable(status, others, shareWithout, exclude);
     const share = shareWithout(idsOf(unavailable));
     if (share === 1) continue;
     const causes = formatNames(unavailable.map(({ id, reason }) => `${id} ${reason}`));
@@ -85,9 +93,9 @@ export function unsafeBecause(reason: string): StopCheck {
  * Describes the membership change in progress, if any. Nodes with an outdated member list are
  * ignored.
  */
-export function findChange(look: Look): string | undefined {
-  for (const node of running(look)) {
-    const lead = listLeadOf(node, look);
+export function findMemberChange(status: ClusterStatus): string | undefined {
+  for (const node of listResponding(status)) {
+    const lead = memberListLeadOf(node, status);
     if (lead >= 0 && node.report.memberChange?.change) return node.report.memberChange.change;
     if (lead > 0) return `${node.id} has a newer member list`;
   }
@@ -98,7 +106,7 @@ export function findChange(look: Look): string | undefined {
  * Returns by how many versions the node's member list is ahead of the one in the cluster status.
  * Negative if it is behind.
  */
-export function listLeadOf({ report }: SeenMember, { cluster }: Look): number {
+export function memberListLeadOf({ report }: ObservedMember, { cluster }: ClusterStatus): number {
   return report?.memberChange ? report.memberChange.listVersion - cluster.placementVersion : 0;
 }
 
@@ -108,10 +116,10 @@ export function listLeadOf({ report }: SeenMember, { cluster }: Look): number {
  * serve every one of its keys.
  */
 function findUnreliable(
-  look: Look,
-  nodes: readonly SeenMember[],
+  status: ClusterStatus,
+  nodes: readonly ObservedMember[],
   shareWithout: (ids: readonly string[]) => number,
-  exclude?: Exclusion,
+  exclude?: NodeExclusion,
 ): UnavailableNode[] {
   const impaired = nodes.flatMap((node) => {
     const { id, report } = node;
@@ -119,31 +127,35 @@ function findUnreliable(
     const reason = exclude?.(node);
     if (reason !== undefined) return { id, reason };
     if (report.repair.corruptKeys > 0) return { id, reason: 'has damaged records' };
-    return listLeadOf(node, look) < 0 ? { id, reason: 'has an outdated member list' } : [];
+    return memberListLeadOf(node, status) < 0 ? { id, reason: 'has an outdated member list' } : [];
   });
   const others = nodes.filter(({ id }) => !idsOf(impaired).includes(id));
   const shareAmongOthers = (ids: readonly string[]) => shareWithout([...idsOf(impaired), ...ids]);
-  return [...impaired, ...findUnavailable(others, hears, shareAmongOthers)];
+  return [...impaired, ...findUnavailable(others, isInContactWith, shareAmongOthers)];
 }
 
 /**
  * The levels to protect. By default that is QUORUM, and LOCAL_QUORUM in each zone that is built to
  * survive a failure and is stopped only in part.
  */
-function chooseLevels(placement: Placement, ids: readonly string[], wanted: Wanted): LevelInZone[] {
-  const { consistency: level } = wanted;
-  const zones = zonesOf(placement.members);
-  if (wanted.zone !== undefined && !zones.includes(wanted.zone))
+function chooseLevels(
+  placement: Placement,
+  ids: readonly string[],
+  required: RequiredLevel,
+): LevelInZone[] {
+  const { consistency: level } = required;
+  const zones = listZones(placement.members);
+  if (required.zone !== undefined && !zones.includes(required.zone))
     throw usageError(
-      `--zone: there is no zone "${wanted.zone}"`,
+      `--zone: there is no zone "${required.zone}"`,
       `The cluster has ${zones.join(', ')}.`,
     );
   if (level !== undefined) {
     if (!isLocal(level)) return [{ level, zone: '' }];
-    return (wanted.zone === undefined ? zones : [wanted.zone]).map((zone) => ({ level, zone }));
+    return (required.zone === undefined ? zones : [required.zone]).map((zone) => ({ level, zone }));
   }
   const isPartlyStopped = (zone: string): boolean => {
-    const members = membersIn(zone, placement.members);
+    const members = filterByZone(zone, placement.members);
     const stopped = members.filter(({ id }) => ids.includes(id));
     return stopped.length > 0 && stopped.length < members.length;
   };

@@ -4,20 +4,20 @@
 // intents of the others.
 
 import type { NodeStatusReport, StopIntent } from '../../../src/wire/messages/reports.js';
-import type { Look, SeenMember } from '../look.js';
+import type { ClusterStatus, ObservedMember } from '../cluster-status.js';
 import { reaches } from '../peers.js';
 import {
   checkStop,
   safeBecause,
-  type Exclusion,
+  type NodeExclusion,
   type StopCheck,
-  type Wanted,
+  type RequiredLevel,
 } from './stop-check.js';
 
 /** How long clients and watches get to reconnect to a restarted node before the next one stops. */
 const RECONNECT_MS = 10_000;
 
-const TO_SHUT_DOWN =
+const SHUTDOWN_ADVICE =
   'to shut down the whole cluster anyway, stop the nodes without waiting for this check';
 
 export interface StopTurn {
@@ -31,26 +31,27 @@ export interface StopTurn {
  * Decides whether it is this node's turn to stop. Nodes that have announced `stopping` count as
  * down. If two announcements conflict, the node with the higher id goes back to `waiting`.
  */
-export function decideTurn(look: Look, id: string, wanted: Wanted): StopTurn {
-  const others = look.nodes.filter((node) => node.id !== id);
-  const isLast = others.every((node) => isDown(node, look));
+export function decideTurn(status: ClusterStatus, id: string, required: RequiredLevel): StopTurn {
+  const others = status.nodes.filter((node) => node.id !== id);
+  const isLast = others.every((node) => isDown(node, status));
   // If all other members are down or leaving, the cluster is shutting down. A member that went down
   // without taking its turn is an outage, and does not count as leaving.
-  if (isLast || others.every((node) => isLeaving(node, look)))
+  if (isLast || others.every((node) => isLeaving(node, status)))
     return {
       check: safeBecause('no other member is staying up, so the whole cluster will be down'),
       intent: 'stopping',
     };
 
-  const rivals = others.filter((node) => intentOf(node) === 'stopping');
-  const ahead = rivals.filter((node) => node.id < id);
-  const hasPriority = checkStop(look, [id], wanted, excluding(ahead)).answer === 'yes';
-  const check = checkStop(look, [id], wanted, excluding(rivals));
-  const mayBeShutdown = others.every((node) => isDown(node, look) || isLeaving(node, look));
+  const stoppingNodes = others.filter((node) => intentOf(node) === 'stopping');
+  const higherPriorityNodes = stoppingNodes.filter((node) => node.id < id);
+  const hasPriority =
+    checkStop(status, [id], required, buildExclusion(higherPriorityNodes)).answer === 'yes';
+  const check = checkStop(status, [id], required, buildExclusion(stoppingNodes));
+  const mayBeShutdown = others.every((node) => isDown(node, status) || isLeaving(node, status));
   return {
     check:
       check.answer === 'not-now' && mayBeShutdown
-        ? { ...check, reason: `${check.reason}; ${TO_SHUT_DOWN}` }
+        ? { ...check, reason: `${check.reason}; ${SHUTDOWN_ADVICE}` }
         : check,
     intent: hasPriority ? 'stopping' : 'waiting',
   };
@@ -65,29 +66,29 @@ export function isOutOfService({ state, memberChange }: NodeStatusReport): boole
   return state === 'removed' || state === 'stopping';
 }
 
-function isDown(node: SeenMember, { nodes }: Look): boolean {
+function isDown(node: ObservedMember, { nodes }: ClusterStatus): boolean {
   // A node that only kvctl cannot reach is still up.
   if (node.report === undefined) return !nodes.some((other) => reaches(other, node.id));
   return node.report.state === 'stopping';
 }
 
 /** Whether the node is waiting to stop, or has just been given its turn. */
-function isLeaving(node: SeenMember, look: Look): boolean {
+function isLeaving(node: ObservedMember, status: ClusterStatus): boolean {
   if (intentOf(node) !== 'none') return true;
-  const hadTurn = look.nodes.some(({ report }) =>
+  const hadTurn = status.nodes.some(({ report }) =>
     report?.conditions?.stoppingPeers.includes(node.id),
   );
-  return hadTurn && isDown(node, look);
+  return hadTurn && isDown(node, status);
 }
 
-function intentOf({ report }: SeenMember): StopIntent {
+function intentOf({ report }: ObservedMember): StopIntent {
   return report?.conditions?.stopIntent || 'none';
 }
 
 /**
  * Excludes the given nodes, and nodes that started too recently for clients to have reconnected.
  */
-function excluding(stopping: readonly SeenMember[]): Exclusion {
+function buildExclusion(stopping: readonly ObservedMember[]): NodeExclusion {
   return (node) => {
     if (stopping.includes(node)) return 'is about to stop';
     return node.report && node.report.uptimeMs < RECONNECT_MS ? 'has only just started' : undefined;

@@ -5,7 +5,7 @@
 import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
 import { formatNames } from '../../output/format.js';
-import { figure, renderTable } from '../../output/output.js';
+import { numberColumn, renderTable } from '../../output/output.js';
 import type { ToleranceRow } from '../view-types.js';
 
 /** Formats a fraction as a percentage. Rounding never produces 0% or 100%, so those are exact. */
@@ -52,9 +52,9 @@ export function renderTolerance(rows: readonly ToleranceRow[], baseline: 'NOW' |
     [
       { title: 'KEYS AVAILABLE AT', cell: ({ level }) => level },
       { title: 'FROM ZONE', cell: ({ zones }) => zones },
-      figure(baseline, ({ now }) => now),
-      figure('IF A NODE FAILS', ({ afterNodeLoss }) => afterNodeLoss),
-      figure('IF A ZONE FAILS', ({ afterZoneLoss }) => afterZoneLoss),
+      numberColumn(baseline, ({ now }) => now),
+      numberColumn('IF A NODE FAILS', ({ afterNodeLoss }) => afterNodeLoss),
+      numberColumn('IF A ZONE FAILS', ({ afterZoneLoss }) => afterZoneLoss),
     ],
     rows,
   );

@@ -3,15 +3,20 @@
 // the keys is available.
 
 import {
-  countsFor,
+  countsTowardLevel,
   reportTolerance,
-  servedShare,
+  computeAvailableFraction,
   type Tolerance,
 } from '../../../src/core/cluster/fault-tolerance.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { placementOf, type Look, type Running, type SeenMember } from '../look.js';
+import {
+  buildPlacement,
+  type ClusterStatus,
+  type RespondingMember,
+  type ObservedMember,
+} from '../cluster-status.js';
 import { reaches } from '../peers.js';
-import { diskHangs } from '../verdict.js';
+import { isDiskHung } from '../verdict.js';
 import { formatNames } from '../../output/format.js';
 
 export interface UnavailableNode {
@@ -21,16 +26,18 @@ export interface UnavailableNode {
 }
 
 /** The fault-tolerance report of the cluster in its present state. */
-export function reportLiveTolerance(look: Look): Tolerance[] {
-  const placement = placementOf(look);
+export function reportLiveTolerance(status: ClusterStatus): Tolerance[] {
+  const placement = buildPlacement(status);
   return reportTolerance(placement, (request) => {
-    const counted = look.nodes.filter((node) => countsFor(request, node));
-    return idsOf(findUnavailable(counted, reaches, (ids) => servedShare(placement, ids, request)));
+    const counted = status.nodes.filter((node) => countsTowardLevel(request, node));
+    return idsOf(
+      findUnavailable(counted, reaches, (ids) => computeAvailableFraction(placement, ids, request)),
+    );
   });
 }
 
 /** For each serving node, the serving nodes with which it has no two-way connection. */
-type Cuts = ReadonlyMap<string, ReadonlySet<string>>;
+type BrokenLinks = ReadonlyMap<string, ReadonlySet<string>>;
 
 /**
  * Returns the nodes to exclude so that all others are serving and reach each other in both
@@ -38,35 +45,36 @@ type Cuts = ReadonlyMap<string, ReadonlySet<string>>;
  * network is split, the side that serves the most keys is kept, as it is in a load balancer.
  */
 export function findUnavailable(
-  nodes: readonly SeenMember[],
-  hasLink: (from: Running, to: string) => boolean,
+  nodes: readonly ObservedMember[],
+  hasLink: (from: RespondingMember, to: string) => boolean,
   shareWithout: (ids: readonly string[]) => number,
 ): UnavailableNode[] {
   const down: UnavailableNode[] = [];
-  const serving: Running[] = [];
+  const serving: RespondingMember[] = [];
   for (const node of nodes) {
     const { id, report } = node;
     if (report === undefined) down.push({ id, reason: 'does not answer' });
     else if (report.state !== 'serving') down.push({ id, reason: `is ${report.state}` });
-    else if (diskHangs(report)) down.push({ id, reason: 'has a disk that hangs' });
+    else if (isDiskHung(report)) down.push({ id, reason: 'has a disk that hangs' });
     else serving.push({ ...node, report });
   }
-  const isCut = (a: Running, b: Running) => a !== b && !(hasLink(a, b.id) && hasLink(b, a.id));
-  const cuts: Cuts = new Map(
+  const isCut = (a: RespondingMember, b: RespondingMember) =>
+    a !== b && !(hasLink(a, b.id) && hasLink(b, a.id));
+  const brokenLinks: BrokenLinks = new Map(
     serving.map((node) => [node.id, new Set(idsOf(serving.filter((other) => isCut(node, other))))]),
   );
   // Nodes with the same broken links are on the same side.
-  const sides = new Map([...cuts.values()].map((peers) => [[...peers].join(), peers]));
+  const sides = new Map([...brokenLinks.values()].map((peers) => [[...peers].join(), peers]));
   const [best] = [...sides.values()]
-    .map((peers) => leaveOutRemainingCuts(cuts, peers))
+    .map((peers) => excludeUntilConnected(brokenLinks, peers))
     .map((ids) => ({ ids, share: shareWithout([...idsOf(down), ...ids]) }))
     .sort((a, b) => b.share - a.share || a.ids.length - b.ids.length);
-  const leftOut = best?.ids ?? [];
+  const excluded = best?.ids ?? [];
   const describe = (id: string): UnavailableNode => ({
     id,
-    reason: `has no two-way connection with ${formatNames([...(cuts.get(id) ?? [])])}`,
+    reason: `has no two-way connection with ${formatNames([...(brokenLinks.get(id) ?? [])])}`,
   });
-  return [...down, ...leftOut.map(describe)];
+  return [...down, ...excluded.map(describe)];
 }
 
 /**
@@ -74,15 +82,18 @@ export function findUnavailable(
  * the node with the most broken links. With overlapping cuts, that may exclude more nodes than
  * necessary, but never too few.
  */
-function leaveOutRemainingCuts(cuts: Cuts, first: ReadonlySet<string>): string[] {
-  const leftOut = new Set(first);
+function excludeUntilConnected(brokenLinks: BrokenLinks, initial: ReadonlySet<string>): string[] {
+  const excluded = new Set(initial);
   for (;;) {
-    const worst = [...cuts]
-      .filter(([id]) => !leftOut.has(id))
-      .map(([id, peers]) => ({ id, count: [...peers].filter((peer) => !leftOut.has(peer)).length }))
+    const worst = [...brokenLinks]
+      .filter(([id]) => !excluded.has(id))
+      .map(([id, peers]) => ({
+        id,
+        count: [...peers].filter((peer) => !excluded.has(peer)).length,
+      }))
       .sort((a, b) => a.count - b.count)
       .pop();
-    if (worst === undefined || worst.count === 0) return [...leftOut];
-    leftOut.add(worst.id);
+    if (worst === undefined || worst.count === 0) return [...excluded];
+    excluded.add(worst.id);
   }
 }

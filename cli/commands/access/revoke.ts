@@ -3,7 +3,7 @@
 // revocations.
 
 import { setTimeout as sleep } from 'node:timers/promises';
-import { changeAccess, storedAccess } from '../../admin/access/change-access.js';
+import { changeAccess, decodeStoredAccess } from '../../admin/access/change-access.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 /**
@@ -35,7 +35,7 @@ Example:
         isDryRun: dryRun,
         edit(stored, { wallMs }) {
           nextSecond ??= sleep(NEXT_SECOND_MS);
-          const { roles, revoked } = storedAccess(stored);
+          const { roles, revoked } = decodeStoredAccess(stored);
           // Never move a revocation back in time. After a clock was set back, that would make
           // revoked certificates valid again.
           const atMs = Math.max(wallMs, revoked.get(name) ?? wallMs);

@@ -9,16 +9,16 @@ import {
   decodeAccess,
   decodeAccessIfValid,
   EMPTY_ACCESS,
-  MAX_PER_SECOND,
+  MAX_CALLS_PER_SECOND,
 } from '../../../src/core/access/access-record.js';
 import { BUILT_IN_ROLES, type RoleRules } from '../../../src/core/access/grant.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { withKv } from '../../options/connection.js';
-import { notFound, usageError, type CommandFailure } from '../../output/failure.js';
-import { openInput, readWhole } from '../../input/input.js';
-import { isoTime } from '../../output/entry-view.js';
+import { notFoundError, usageError, type CommandFailure } from '../../output/failure.js';
+import { openInput, readEntireInput } from '../../input/input.js';
+import { formatIsoTime } from '../../output/entry-view.js';
 import { isJson, note, printRows, printView, writeData, type Column } from '../../output/output.js';
-import { changeAccess, storedAccess } from '../../admin/access/change-access.js';
+import { changeAccess, decodeStoredAccess } from '../../admin/access/change-access.js';
 import {
   addRevocations,
   listEssentialCertificates,
@@ -29,14 +29,14 @@ import { KvCommand } from '../../options/kv-command.js';
 
 const ROLE_COLUMNS: readonly Column<readonly [string, RoleRules]>[] = [
   { title: 'ROLE', cell: ([name]) => name },
-  { title: 'READ', cell: ([, { read }]) => prefixList(read) },
-  { title: 'READ AND WRITE', cell: ([, { write }]) => prefixList(write) },
+  { title: 'READ', cell: ([, { read }]) => formatPrefixes(read) },
+  { title: 'READ AND WRITE', cell: ([, { write }]) => formatPrefixes(write) },
   { title: 'PER SECOND', align: 'right', cell: ([, { perSecond }]) => String(perSecond ?? '-') },
 ];
 
 const REVOKED_COLUMNS: readonly Column<readonly [string, number]>[] = [
   { title: 'REVOKED', cell: ([name]) => name },
-  { title: 'IF ISSUED BEFORE', cell: ([, atMs]) => isoTime(atMs) },
+  { title: 'IF ISSUED BEFORE', cell: ([, atMs]) => formatIsoTime(atMs) },
 ];
 
 export function roleCommand(): KvCommand {
@@ -63,7 +63,7 @@ function listCommand(): KvCommand {
   return new KvCommand('list', 'list custom roles and revocations (the default)').run(
     async (settings) => {
       const { output = 'table' } = settings;
-      const record = storedAccess(
+      const record = decodeStoredAccess(
         await withKv(settings, (kv) => kv.get(ACCESS_KEY, { consistency: 'QUORUM' })),
       );
       if (isJson(output)) return printView(output, accessToJson(record), '');
@@ -89,7 +89,7 @@ interface LoadOptions extends ChangeOptions {
 type RuleOptions = Partial<RoleRules> & ChangeOptions;
 
 /** Creates a subcommand that changes the access record, and therefore accepts `--dry-run`. */
-function changeCommand(name: string, description: string): KvCommand {
+function createChangeCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description).option(
     '--dry-run',
     'show what would change, without changing it',
@@ -97,28 +97,28 @@ function changeCommand(name: string, description: string): KvCommand {
 }
 
 /** Creates a subcommand that takes a role name and the options that define its rules. */
-function ruleCommand(name: string, description: string, defaultLimit: string): KvCommand {
-  return changeCommand(name, description)
+function createRuleCommand(name: string, description: string, defaultLimit: string): KvCommand {
+  return createChangeCommand(name, description)
     .argument('<name>', 'role name, as used in kvctl cert add --role')
     .option(
       '--read <prefix>',
       "allow reading keys with this prefix; '' for all keys (repeatable)",
-      collect,
+      collectPrefix,
     )
     .option(
       '--write <prefix>',
       'allow reading and writing keys with this prefix (repeatable)',
-      collect,
+      collectPrefix,
     )
     .count(
       '--per-second <calls>',
       `per node, shared by all identities with the role (default: ${defaultLimit})`,
       1,
-      MAX_PER_SECOND,
+      MAX_CALLS_PER_SECOND,
     );
 }
 
-function rulesOf({ read = [], write = [], perSecond }: RuleOptions): RoleRules {
+function parseRules({ read = [], write = [], perSecond }: RuleOptions): RoleRules {
   if ([...read, ...write].some((prefix) => prefix.endsWith('*'))) {
     note('warning: * is no wildcard here; a prefix covers all keys that begin with it');
   }
@@ -126,12 +126,12 @@ function rulesOf({ read = [], write = [], perSecond }: RuleOptions): RoleRules {
 }
 
 function setCommand(): KvCommand {
-  return ruleCommand('set', 'create a role, or replace all its rules', 'no limit')
+  return createRuleCommand('set', 'create a role, or replace all its rules', 'no limit')
     .details(
       '\nRemoves every rule that you do not repeat, including the rate limit. To keep them, use\nkvctl role grant.',
     )
     .run(async (settings, name: string, options: RuleOptions) => {
-      const rules = rulesOf(options);
+      const rules = parseRules(options);
       if (rules.read.length + rules.write.length === 0) {
         throw usageError(
           'give --read or --write',
@@ -141,7 +141,7 @@ function setCommand(): KvCommand {
       await changeAccess(settings, {
         isDryRun: options.dryRun,
         edit(stored) {
-          const { roles, revoked } = storedAccess(stored);
+          const { roles, revoked } = decodeStoredAccess(stored);
           return { roles: new Map(roles).set(name, rules), revoked };
         },
       });
@@ -149,12 +149,12 @@ function setCommand(): KvCommand {
 }
 
 function grantCommand(): KvCommand {
-  return ruleCommand('grant', 'add prefixes to a role, and keep its other rules', 'unchanged')
+  return createRuleCommand('grant', 'add prefixes to a role, and keep its other rules', 'unchanged')
     .details(
       '\nCreates the role if it does not exist. Concurrent grants do not overwrite each other.',
     )
     .run(async (settings, name: string, options: RuleOptions) => {
-      const granted = rulesOf(options);
+      const granted = parseRules(options);
       const hasPrefixes = granted.read.length + granted.write.length > 0;
       if (!hasPrefixes && granted.perSecond === undefined)
         throw usageError('give --read, --write or --per-second');
@@ -162,7 +162,7 @@ function grantCommand(): KvCommand {
       await changeAccess(settings, {
         isDryRun: options.dryRun,
         edit(stored) {
-          const { roles, revoked } = storedAccess(stored);
+          const { roles, revoked } = decodeStoredAccess(stored);
           const old = roles.get(name);
           isNew = old === undefined;
           if (isNew && !hasPrefixes) throw noSuchRole(name);
@@ -176,13 +176,13 @@ function grantCommand(): KvCommand {
 }
 
 function deleteCommand(): KvCommand {
-  return changeCommand('delete', 'delete a role; its identities lose access to all keys')
+  return createChangeCommand('delete', 'delete a role; its identities lose access to all keys')
     .argument('<name>', 'name of a custom role')
     .run(async (settings, name: string, options: ChangeOptions) => {
       await changeAccess(settings, {
         isDryRun: options.dryRun,
         edit(stored) {
-          const before = storedAccess(stored);
+          const before = decodeStoredAccess(stored);
           const roles = new Map(before.roles);
           if (roles.delete(name)) return { ...before, roles };
           throw noSuchRole(name);
@@ -192,11 +192,11 @@ function deleteCommand(): KvCommand {
 }
 
 function noSuchRole(name: string): CommandFailure {
-  return notFound(`there is no custom role "${name}"`, 'See kvctl role.');
+  return notFoundError(`there is no custom role "${name}"`, 'See kvctl role.');
 }
 
 function loadCommand(): KvCommand {
-  return changeCommand(
+  return createChangeCommand(
     'load',
     'replace all custom roles with those in a file, and add its revocations',
   )
@@ -205,19 +205,19 @@ function loadCommand(): KvCommand {
     .option('--spare-members', 'skip revocations that could lock out a member or this command')
     .run(async (settings, file: string, options: LoadOptions) => {
       const loaded = decodeAccess(
-        await readWhole(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
+        await readEntireInput(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
       );
       // The names whose revocation could lock out a member or this command.
-      let endangered: readonly string[] = [];
+      let lockoutNames: readonly string[] = [];
       await changeAccess(settings, {
         isDryRun: options.dryRun,
         edit(stored, { nodes }) {
           const { revoked: current } = (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
           const essential = listEssentialCertificates(nodes, settings);
-          endangered = addRevocations(current, loaded.revoked, essential).skipped;
+          lockoutNames = addRevocations(current, loaded.revoked, essential).skipped;
           const wanted = new Map(loaded.revoked);
           // With --spare-members, those names keep their current revocation state.
-          for (const name of options.spareMembers ? endangered : []) {
+          for (const name of options.spareMembers ? lockoutNames : []) {
             const atMs = current.get(name);
             if (atMs === undefined) wanted.delete(name);
             else wanted.set(name, atMs);
@@ -228,15 +228,15 @@ function loadCommand(): KvCommand {
           return { ...loaded, revoked: addRevocations(current, wanted, new Map()).revoked };
         },
       }).finally(() =>
-        (options.spareMembers ? warnOfSkippedRevocations : warnOfLockouts)(endangered),
+        (options.spareMembers ? warnOfSkippedRevocations : warnOfLockouts)(lockoutNames),
       );
     });
 }
 
-function collect(prefix: string, earlier: readonly string[] = []): string[] {
+function collectPrefix(prefix: string, earlier: readonly string[] = []): string[] {
   return [...earlier, prefix];
 }
 
-function prefixList(prefixes: readonly string[]): string {
+function formatPrefixes(prefixes: readonly string[]): string {
   return prefixes.map((prefix) => JSON.stringify(prefix)).join(' ') || '-';
 }

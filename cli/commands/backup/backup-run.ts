@@ -5,60 +5,70 @@
 
 import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
 import { KvError } from '../../../src/core/errors.js';
-import { refusal } from '../../output/failure.js';
+import { refusalError } from '../../output/failure.js';
 import { BackupFile } from './backup-file.js';
 import {
-  backupNames,
+  listBackupNames,
   checkOrigin,
   isSameOrigin,
   openChain,
-  secondOf,
-  unlessDamaged,
-  type Origin,
+  parseFileTime,
+  ignoreDamage,
+  type BackupOrigin,
 } from './chain.js';
-import { ABANDONED, fileNameOf, isDamage, type Header } from './file-format.js';
-import type { Append, Folder } from './folder.js';
-import { markedLatest, markLatest } from './gaps.js';
-import { headerOf, writeSnapshot, type Counts, type Writing } from './write-snapshot.js';
+import {
+  ABANDONED_LINE,
+  formatBackupFileName,
+  isDamagedBackupError,
+  type BackupHeader,
+} from './file-format.js';
+import type { AppendPiece, BackupFolder } from './folder.js';
+import { readLatestMarker, writeLatestMarker } from './gaps.js';
+import {
+  buildBackupHeader,
+  writeSnapshot,
+  type BackupCounts,
+  type BackupWriteTask,
+} from './write-snapshot.js';
 
 /**
  * The number of snapshots that one backup may lose before it fails. A rolling restart loses one for
  * every second node.
  */
-const MAX_LOST = 20;
-const PART_NAME = /^\d{8}T\d{6}Z-(?:full|changes)\.jsonl\.gz\.\d+\.part$/;
+const MAX_LOST_SNAPSHOTS = 20;
+const PARTIAL_FILE_NAME = /^\d{8}T\d{6}Z-(?:full|changes)\.jsonl\.gz\.\d+\.part$/;
 
 export interface BackupJob extends Pick<
-  Writing,
+  BackupWriteTask,
   'origin' | 'onKeys' | 'fetchAccess' | 'pieceCharacters'
 > {
-  readonly folder: Folder;
+  readonly folder: BackupFolder;
   /** The maximum number of files in a chain. With 1, every backup is a full backup. */
   readonly fullEvery: number;
   /** Takes a snapshot, which the nodes keep until it is released. */
-  readonly hold: () => Promise<Snapshot>;
+  readonly takeSnapshot: () => Promise<Snapshot>;
   /** Prints a message for the user. */
   readonly note: (line: string) => void;
 }
 
 /** The part of a job that does not depend on the destination. */
-export type Source = Omit<BackupJob, 'folder' | 'fullEvery'>;
+export type BackupSource = Omit<BackupJob, 'folder' | 'fullEvery'>;
 
-export interface Saved extends Counts {
+export interface SavedBackup extends BackupCounts {
   readonly name: string;
-  readonly header: Header;
+  readonly header: BackupHeader;
 }
 
 /**
  * Adds one file to the folder. A damaged chain must not stop backups, so it is replaced by a full
  * backup.
  */
-export async function backUp(job: BackupJob): Promise<Saved> {
+export async function backUp(job: BackupJob): Promise<SavedBackup> {
   await checkOrigin(job.folder, job.origin);
   try {
     return await addFile(job);
   } catch (error) {
-    if (!isDamage(error)) throw error;
+    if (!isDamagedBackupError(error)) throw error;
     job.note(`warning: ${error.message}; making a full backup`);
     return addFile({ ...job, fullEvery: 1 });
   }
@@ -68,10 +78,10 @@ export async function backUp(job: BackupJob): Promise<Saved> {
  * Writes a full backup to a pipe. Written data cannot be retracted, so after a lost snapshot an
  * `ABANDONED_LINE` tells readers to ignore everything before it.
  */
-export function backUpToPipe(source: Source, append: Append): Promise<Counts> {
+export function backUpToPipe(source: BackupSource, append: AppendPiece): Promise<BackupCounts> {
   let hasSent = false;
   return withSnapshots(source, async (snapshot) => {
-    if (hasSent) await append(Buffer.from(ABANDONED));
+    if (hasSent) await append(Buffer.from(ABANDONED_LINE));
     hasSent = false;
     return writeSnapshot({ ...source, snapshot, chain: [] }, (piece) => {
       hasSent = true;
@@ -80,20 +90,21 @@ export function backUpToPipe(source: Source, append: Append): Promise<Counts> {
   });
 }
 
-async function addFile(job: BackupJob): Promise<Saved> {
+async function addFile(job: BackupJob): Promise<SavedBackup> {
   const { folder, origin, fullEvery } = job;
-  const newest = (await backupNames(folder)).at(-1);
+  const newest = (await listBackupNames(folder)).at(-1);
   // A marker file names the last backup that was made, even if that backup has since been lost.
-  const marked = (await markedLatest(folder)) ?? '';
+  const marked = (await readLatestMarker(folder)) ?? '';
   const previous = marked > (newest ?? '') ? marked : newest;
   if (previous !== newest) job.note(`warning: the last backup, ${marked}, is missing`);
-  const before = newest === undefined || fullEvery === 1 ? [] : await openChain(folder, newest);
-  const chain = before.length < fullEvery ? before : [];
+  const currentChain =
+    newest === undefined || fullEvery === 1 ? [] : await openChain(folder, newest);
+  const chain = currentChain.length < fullEvery ? currentChain : [];
   return withSnapshots(job, async (snapshot) => {
     if (newest !== undefined && !sortsAfter(newest, snapshot.momentMs)) return undefined;
-    const part = await keepBestPart(folder, origin);
+    const part = await keepBestPartialFile(folder, origin);
     if (part !== undefined) job.note(`resuming from ${part.name}`);
-    return save(folder, { ...job, snapshot, chain, part, previous });
+    return saveToFolder(folder, { ...job, snapshot, chain, part, previous });
   });
 }
 
@@ -101,12 +112,12 @@ async function addFile(job: BackupJob): Promise<Saved> {
  * Runs `use` on a snapshot. Repeats it on a new snapshot if the nodes lose the snapshot (`STALE`)
  * or `use` returns undefined.
  */
-async function withSnapshots<T extends Counts>(
-  job: Source,
+async function withSnapshots<T extends BackupCounts>(
+  job: BackupSource,
   use: (snapshot: Snapshot) => Promise<T | undefined>,
 ): Promise<T> {
   for (let lost = 0; ;) {
-    const snapshot = await job.hold();
+    const snapshot = await job.takeSnapshot();
     let isBackedUp = false;
     let lacksRoles = false;
     try {
@@ -119,7 +130,7 @@ async function withSnapshots<T extends Counts>(
       return result;
     } catch (error) {
       if (!(error instanceof KvError && error.code === 'STALE')) throw error;
-      if (++lost > MAX_LOST) {
+      if (++lost > MAX_LOST_SNAPSHOTS) {
         throw new KvError('STALE', error.message, {
           advice:
             'See `kvctl cluster status` for nodes that restart or have damaged records. Then run the command again.',
@@ -127,7 +138,7 @@ async function withSnapshots<T extends Counts>(
       }
       job.note(`${error.message}; continuing with a new snapshot`);
     } finally {
-      await snapshot.letGo({ isBackedUp, lacksRoles });
+      await snapshot.release({ isBackedUp, lacksRoles });
     }
   }
 }
@@ -138,8 +149,8 @@ async function withSnapshots<T extends Counts>(
  * find the newest backup.
  */
 function sortsAfter(newest: string, momentMs: number): boolean {
-  if (momentMs >= secondOf(newest)) return momentMs >= secondOf(newest) + 1_000;
-  throw refusal(
+  if (momentMs >= parseFileTime(newest)) return momentMs >= parseFileTime(newest) + 1_000;
+  throw refusalError(
     'CLOCK_DRIFT',
     `${newest} is from a later time than the cluster's clocks show`,
     'Check them with kvctl clock. If they are right, move that file away.',
@@ -147,15 +158,15 @@ function sortsAfter(newest: string, momentMs: number): boolean {
 }
 
 /** Writes a `.part` file, verifies it, and then gives it its final name. */
-async function save(folder: Folder, writing: Writing): Promise<Saved> {
-  const header = headerOf(writing);
-  const name = fileNameOf(header);
-  const part = `${name}.${writing.snapshot.momentMs % 1_000}.part`;
-  const counts = await folder.write(part, (append) => writeSnapshot(writing, append));
-  await (await BackupFile.open(part, () => folder.read(part))).verify();
-  await folder.rename(part, name);
-  await markLatest(folder, name);
-  if (writing.part !== undefined) await folder.remove(writing.part.name);
+async function saveToFolder(folder: BackupFolder, task: BackupWriteTask): Promise<SavedBackup> {
+  const header = buildBackupHeader(task);
+  const name = formatBackupFileName(header);
+  const partialName = `${name}.${task.snapshot.momentMs % 1_000}.part`;
+  const counts = await folder.write(partialName, (append) => writeSnapshot(task, append));
+  await (await BackupFile.open(partialName, () => folder.read(partialName))).verify();
+  await folder.rename(partialName, name);
+  await writeLatestMarker(folder, name);
+  if (task.part !== undefined) await folder.remove(task.part.name);
   return { name, header, ...counts };
 }
 
@@ -163,14 +174,17 @@ async function save(folder: Folder, writing: Writing): Promise<Saved> {
  * Returns the largest usable file that interrupted backups have left behind, and removes the
  * others.
  */
-async function keepBestPart(folder: Folder, origin: Origin): Promise<BackupFile | undefined> {
-  const names = (await folder.names()).filter((name) => PART_NAME.test(name));
+async function keepBestPartialFile(
+  folder: BackupFolder,
+  origin: BackupOrigin,
+): Promise<BackupFile | undefined> {
+  const names = (await folder.listNames()).filter((name) => PARTIAL_FILE_NAME.test(name));
   const parts = await Promise.all(
-    names.map(async (name) => ({ name, bytes: await folder.bytesOf(name) })),
+    names.map(async (name) => ({ name, bytes: await folder.readSize(name) })),
   );
   let best: BackupFile | undefined;
   for (const { name } of parts.sort((a, b) => b.bytes - a.bytes)) {
-    const file = await BackupFile.open(name, () => folder.read(name)).catch(unlessDamaged);
+    const file = await BackupFile.open(name, () => folder.read(name)).catch(ignoreDamage);
     if (best === undefined && file !== undefined && isSameOrigin(file.header, origin)) best = file;
     else await folder.remove(name);
   }

@@ -10,7 +10,7 @@ import { EXIT, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { bytesToJson } from '../../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../../output/format.js';
-import { isoTime } from '../../output/entry-view.js';
+import { formatIsoTime } from '../../output/entry-view.js';
 import { describeCluster, withMembers } from '../../admin/node-reports.js';
 import { note, printView, writeData, type OutputFormat } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
@@ -18,16 +18,16 @@ import {
   durationArgument,
   keyArgument,
   keyHexOption,
-  outputOf,
-  settingsOf,
+  outputFormatOf,
+  resolveSettings,
   type Settings,
 } from '../../options/settings.js';
-import { backUp, backUpToPipe, type Saved, type Source } from './backup-run.js';
+import { backUp, backUpToPipe, type SavedBackup, type BackupSource } from './backup-run.js';
 import { removeOldChains } from './chain.js';
-import { diskFolder } from './folder.js';
-import { checkLatest } from './inspect.js';
-import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
-import { BackupPace } from './pace.js';
+import { openDiskFolder } from './folder.js';
+import { checkLatestBackup } from './inspect.js';
+import { giveUpOption, withBackupContext, type BackupContext } from './backup-context.js';
+import { BackupThrottle } from './backup-throttle.js';
 import { retry } from './retry.js';
 import { hashCaKeys } from './revocation-scope.js';
 import { fetchAccess, formatAccessCounts } from './saved-access.js';
@@ -100,23 +100,25 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   if (path === '-' && (options.keep ?? options.fullEvery ?? options.checkLatest) !== undefined) {
     throw usageError('--keep, --full-every and --check-latest need a folder');
   }
-  const folder = diskFolder(path);
+  const folder = openDiskFolder(path);
   if (options.checkLatest !== undefined)
-    return checkLatest(outputOf(command), folder, options.checkLatest);
-  const settings = settingsOf(command);
-  return withLongRun(settings, async (run) => {
+    return checkLatestBackup(outputFormatOf(command), folder, options.checkLatest);
+  const settings = resolveSettings(command);
+  return withBackupContext(settings, async (run) => {
     const progress = new Progress({ verb: 'backed up', items: 'keys' });
     const ended = new AbortController();
-    let saved: Saved;
+    let saved: SavedBackup;
     try {
       const ids = options.fast ? [] : idsOf(run.kv.cluster().members);
-      const pace = new BackupPace(ids.length, run.connection, ended.signal);
-      const followLoad = async () =>
-        withMembers(settings, await describeCluster(settings), ids, (_, node) => pace.follow(node));
+      const pace = new BackupThrottle(ids.length, run.connection, ended.signal);
+      const monitorLoad = async () =>
+        withMembers(settings, await describeCluster(settings), ids, (_, node) =>
+          pace.monitor(node),
+        );
       // If the nodes' load cannot be queried, the backup stays throttled.
-      if (!options.fast) followLoad().catch(() => {});
-      const source = sourceOf(run, options, settings, progress, pace);
-      if (path === '-') return await toPipe(source);
+      if (!options.fast) monitorLoad().catch(() => {});
+      const source = createBackupSource(run, options, settings, progress, pace);
+      if (path === '-') return await backUpToStdout(source);
       await mkdir(path, { recursive: true, mode: 0o700 });
       const fullEvery = options.full ? 1 : (options.fullEvery ?? DEFAULT_FULL_EVERY);
       saved = await backUp({ ...source, folder, fullEvery });
@@ -127,18 +129,18 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     const removed =
       options.keep === undefined ? [] : await removeOldChains(folder, options.keep, note);
     for (const name of removed) note(`removed ${name}`);
-    return printSaved(outputOf(command), path, saved, removed);
+    return printSaved(outputFormatOf(command), path, saved, removed);
   });
 }
 
 /** Builds the callbacks through which the backup reads the cluster and reports progress. */
-function sourceOf(
-  { kv, connection, signal, time }: LongRun,
+function createBackupSource(
+  { kv, connection, signal, time }: BackupContext,
   options: BackupOptions,
   settings: Settings,
   progress: Progress,
-  pace: BackupPace,
-): Source {
+  pace: BackupThrottle,
+): BackupSource {
   const { name: cluster, identity } = kv.cluster();
   const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex));
   return {
@@ -154,32 +156,32 @@ function sourceOf(
         progress.note(`saving ${formatAccessCounts(access.roles.size, access.revoked.size)}`);
       return access && { ...access, cas: hashCaKeys(settings.identity.identity) };
     },
-    async hold() {
+    async takeSnapshot() {
       const { holdSnapshot } = await import('../../../src/client/snapshots/snapshot.js');
       const snapshot = await holdSnapshot(connection, {
         timeoutMs: settings.timeoutMs,
-        giveUpMs: options.giveUp,
+        retryForMs: options.giveUp,
         signal,
         mayReadAhead: () => pace.isClusterIdle,
-        onTrouble: ({ message }) => progress.note(`${message}; trying again`),
+        onFirstRetry: ({ message }) => progress.note(`${message}; trying again`),
       });
       const { holders, momentMs } = snapshot;
       // Formats the nodes as "a, b and c".
-      const who = holders.join(', ').replace(/, (?=[^,]*$)/, ' and ');
+      const holderNames = holders.join(', ').replace(/, (?=[^,]*$)/, ' and ');
       progress.note(
-        `${who} ${holders.length === 1 ? 'holds' : 'hold'} a snapshot taken at ${isoTime(momentMs)}`,
+        `${holderNames} ${holders.length === 1 ? 'holds' : 'hold'} a snapshot taken at ${formatIsoTime(momentMs)}`,
       );
       return snapshot;
     },
     async onKeys(keys) {
       signal.throwIfAborted();
       progress.update(keys);
-      await pace.rest();
+      await pace.pauseIfBusy();
     },
   };
 }
 
-async function toPipe(source: Source): Promise<void> {
+async function backUpToStdout(source: BackupSource): Promise<void> {
   // Other commands treat a closed pipe as success. Here it means that the backup is truncated.
   process.stdout.prependListener('error', ({ message }: Error) => {
     note(`error: the backup is not complete: ${message}`);
@@ -192,19 +194,19 @@ async function toPipe(source: Source): Promise<void> {
 async function printSaved(
   format: OutputFormat,
   path: string,
-  saved: Saved,
+  saved: SavedBackup,
   removed: readonly string[],
 ): Promise<void> {
   const { name, header, keys, changed, deleted } = saved;
   const { kind, at } = header;
   const file = join(path, name);
-  const bytes = await diskFolder(path).bytesOf(name);
+  const bytes = await openDiskFolder(path).readSize(name);
   const durationMs = Math.round(performance.now());
-  const what =
+  const countsText =
     kind === 'full'
       ? `${formatItems(keys, 'key')},`
       : `${formatItems(changed, 'key')} changed, ${formatCount(deleted)} deleted, of ${formatCount(keys)};`;
-  const text = `${file}  ${what} ${formatBytes(bytes)} in ${formatDuration(durationMs)}`;
+  const text = `${file}  ${countsText} ${formatBytes(bytes)} in ${formatDuration(durationMs)}`;
   const hasAccess = saved.access !== undefined;
   const view = { file, kind, at, keys, changed, deleted, bytes, durationMs, removed, hasAccess };
   await printView(format, view, `${text}\n`);

@@ -1,55 +1,62 @@
 // Finds, reads and prunes the backup chains in a folder, for `kvctl backup` and `kvctl restore`.
 // The header of each incremental backup names the file that it builds on, in its `after` field.
 
-import { CommandFailure, refusal } from '../../output/failure.js';
+import { CommandFailure, refusalError } from '../../output/failure.js';
 import { BackupFile } from './backup-file.js';
-import { damaged, fileNameOf, isDamage, StateHash, type Header, type Line } from './file-format.js';
-import type { Folder } from './folder.js';
-import { overlay, type Sorted } from './key-merge.js';
+import {
+  damagedBackupError,
+  formatBackupFileName,
+  isDamagedBackupError,
+  StateHash,
+  type BackupHeader,
+  type BackupLine,
+} from './file-format.js';
+import type { BackupFolder } from './folder.js';
+import { overlay, type SortedBatches } from './key-merge.js';
 
 /** A full backup and the incremental backups that build on it, oldest first. */
-export type Chain = readonly BackupFile[];
+export type BackupChain = readonly BackupFile[];
 
 /**
  * The cluster and key prefix that a backup was taken from. All files in a folder have the same
  * origin.
  */
-export type Origin = Pick<Header, 'cluster' | 'identity' | 'prefix'>;
+export type BackupOrigin = Pick<BackupHeader, 'cluster' | 'identity' | 'prefix'>;
 
 const FILE_NAME = /^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)-(?:full|changes)\.jsonl\.gz$/;
 
 /** Returns the names of the complete backup files, oldest first. */
-export async function backupNames(folder: Folder): Promise<string[]> {
-  return (await folder.names()).filter((name) => FILE_NAME.test(name)).sort();
+export async function listBackupNames(folder: BackupFolder): Promise<string[]> {
+  return (await folder.listNames()).filter((name) => FILE_NAME.test(name)).sort();
 }
 
 /**
  * Returns the time in a file name, in epoch milliseconds. It is the snapshot time rounded down to a
  * second.
  */
-export function secondOf(name: string): number {
+export function parseFileTime(name: string): number {
   return Date.parse(name.replace(FILE_NAME, '$1-$2-$3:$4:$5'));
 }
 
 /** Opens a file, and checks that its name matches its header. */
-export async function openFile(folder: Folder, name: string): Promise<BackupFile> {
+export async function openBackupFile(folder: BackupFolder, name: string): Promise<BackupFile> {
   const file = await BackupFile.open(name, () => folder.read(name));
-  const own = fileNameOf(file.header);
-  if (own !== name) throw damaged(name, `has the contents of ${own}`);
+  const expectedName = formatBackupFileName(file.header);
+  if (expectedName !== name) throw damagedBackupError(name, `has the contents of ${expectedName}`);
   return file;
 }
 
 /** Opens the chain that ends with the file `last`. Only the headers are read. */
-export async function openChain(folder: Folder, last: string): Promise<Chain> {
-  const names = await backupNames(folder);
+export async function openChain(folder: BackupFolder, last: string): Promise<BackupChain> {
+  const names = await listBackupNames(folder);
   const chain: BackupFile[] = [];
   for (let name = last; ;) {
-    const file = await openFile(folder, name);
+    const file = await openBackupFile(folder, name);
     chain.unshift(file);
     const { after } = file.header;
     if (after === undefined) return chain;
     if (after >= name || !names.includes(after))
-      throw damaged(after, `is missing, and ${name} builds on it`);
+      throw damagedBackupError(after, `is missing, and ${name} builds on it`);
     name = after;
   }
 }
@@ -58,14 +65,14 @@ export async function openChain(folder: Folder, last: string): Promise<Chain> {
  * Yields the keys of a chain's last snapshot, in key order. Throws at the end unless they match the
  * count and hash in the last file's summary.
  */
-export async function* readChain(chain: Chain): AsyncGenerator<Line[]> {
+export async function* readChain(chain: BackupChain): AsyncGenerator<BackupLine[]> {
   const last = chain.at(-1);
   if (last === undefined) return;
   const state = new StateHash();
   // The increments are merged first, so that the keys of the full backup pass through only one
   // merge.
   const merged = chain
-    .map((file): Sorted<Line> => file.lines())
+    .map((file): SortedBatches<BackupLine> => file.lines())
     .reduceRight((newer, older) => overlay(older, newer));
   for await (const lines of merged) {
     const present = lines.filter(({ value }) => value !== undefined);
@@ -73,14 +80,14 @@ export async function* readChain(chain: Chain): AsyncGenerator<Line[]> {
     yield present;
   }
   if (state.keys !== last.summary?.keys || state.end() !== last.summary.state) {
-    throw damaged(
+    throw damagedBackupError(
       last.name,
       'does not add up to its snapshot: a file is changed, or of another chain',
     );
   }
 }
 
-export function isSameOrigin(a: Origin, b: Origin): boolean {
+export function isSameOrigin(a: BackupOrigin, b: BackupOrigin): boolean {
   // A cluster has no identity until its members have agreed on one.
   const mayBeSame = a.identity === b.identity || a.identity === '' || b.identity === '';
   return (
@@ -92,7 +99,7 @@ export function isSameOrigin(a: Origin, b: Origin): boolean {
  * A `catch` handler that skips a damaged file. It ignores any `CommandFailure`, and rethrows other
  * errors.
  */
-export function unlessDamaged(error: unknown): undefined {
+export function ignoreDamage(error: unknown): undefined {
   if (!(error instanceof CommandFailure)) throw error;
 }
 
@@ -100,17 +107,17 @@ export function unlessDamaged(error: unknown): undefined {
  * Throws if the folder has backups of another origin. Otherwise a restore could pick the wrong
  * backup, and backups of a new, empty cluster could displace those that are needed to restore it.
  */
-export async function checkOrigin(folder: Folder, origin: Origin): Promise<void> {
-  for (const name of await backupNames(folder)) {
-    const file = await openFile(folder, name).catch(unlessDamaged);
+export async function checkOrigin(folder: BackupFolder, origin: BackupOrigin): Promise<void> {
+  for (const name of await listBackupNames(folder)) {
+    const file = await openBackupFile(folder, name).catch(ignoreDamage);
     if (file === undefined || isSameOrigin(file.header, origin)) continue;
-    const message = `${name} is a backup of ${describe(file.header)}, not of ${describe(origin)}`;
+    const message = `${name} is a backup of ${describeOrigin(file.header)}, not of ${describeOrigin(origin)}`;
     const advice = 'Give each cluster and each prefix a folder of its own.';
-    throw refusal('OTHER_BACKUPS', message, advice);
+    throw refusalError('OTHER_BACKUPS', message, advice);
   }
 }
 
-function describe({ cluster, identity, prefix }: Origin): string {
+function describeOrigin({ cluster, identity, prefix }: BackupOrigin): string {
   const keys = prefix === '' ? 'all keys' : `the prefix ${JSON.stringify(prefix)}`;
   return `${keys} of cluster ${cluster} (${identity.slice(0, 8)})`;
 }
@@ -119,23 +126,25 @@ function describe({ cluster, identity, prefix }: Origin): string {
  * Returns the first file of the oldest of the last `keep` intact chains, or undefined if there is
  * nothing older to remove.
  */
-async function firstToKeep(
-  folder: Folder,
+async function findFirstToKeep(
+  folder: BackupFolder,
   keep: number,
   note?: (line: string) => void,
 ): Promise<string | undefined> {
-  const names = await backupNames(folder);
+  const names = await listBackupNames(folder);
   // The index at which each chain starts, except for the oldest.
-  const starts = names.flatMap((name, at) => (at > 0 && name.includes('-full.') ? at : []));
-  for (let left = keep; starts.length >= left;) {
-    const own = names.splice(starts.pop() as number);
+  const starts = names.flatMap((name, index) =>
+    index > 0 && name.includes('-full.') ? index : [],
+  );
+  for (let remaining = keep; starts.length >= remaining;) {
+    const chainNames = names.splice(starts.pop() as number);
     try {
-      const lines = readChain(await openChain(folder, own.at(-1) as string));
+      const lines = readChain(await openChain(folder, chainNames.at(-1) as string));
       // Reading the chain to its end verifies it.
       while ((await lines.next()).done !== true);
-      if (--left === 0) return own[0];
+      if (--remaining === 0) return chainNames[0];
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!isDamagedBackupError(error)) throw error;
       note?.(`warning: ${error.message}; its chain does not count for --keep`);
     }
   }
@@ -147,18 +156,18 @@ async function firstToKeep(
  * newest file is removed first, so that a crash leaves shorter chains rather than broken ones.
  */
 export async function removeOldChains(
-  folder: Folder,
+  folder: BackupFolder,
   keep: number,
   note?: (line: string) => void,
 ): Promise<string[]> {
-  const first = await firstToKeep(folder, keep, note);
-  const names = await backupNames(folder);
+  const first = await findFirstToKeep(folder, keep, note);
+  const names = await listBackupNames(folder);
   const needed = new Set<string | undefined>();
   const removed: string[] = [];
   for (const name of names.reverse()) {
     // If two backups ran at once, an increment may build on a file before the last full one.
     if (first === undefined || name >= first || needed.has(name)) {
-      needed.add((await openFile(folder, name).catch(unlessDamaged))?.header.after);
+      needed.add((await openBackupFile(folder, name).catch(ignoreDamage))?.header.after);
     } else {
       await folder.remove(name);
       removed.push(name);

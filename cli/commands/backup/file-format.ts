@@ -4,21 +4,21 @@
 
 import { createHash } from 'node:crypto';
 import { accessToJson, type AccessRecord } from '../../../src/core/access/access-record.js';
-import { CommandFailure, refusal } from '../../output/failure.js';
+import { CommandFailure, refusalError } from '../../output/failure.js';
 import { bytesToJson, type BytesJson } from '../../output/byte-text.js';
-import { keyOf, type Keyed } from './key-merge.js';
+import { latin1ToKey, type Keyed } from './key-merge.js';
 
-export const FORMAT = 1;
+export const BACKUP_FORMAT_VERSION = 1;
 const PIECE_CHARACTERS = 64 * 1024;
 
 /**
  * In a backup written to a pipe, this line means that the backup restarts and everything before it
  * must be ignored.
  */
-export const ABANDONED = '{"abandoned":true}\n';
+export const ABANDONED_LINE = '{"abandoned":true}\n';
 
 /** The first line of a file. */
-export interface Header {
+export interface BackupHeader {
   /** The format version. */
   readonly backup: number;
   readonly kind: 'full' | 'changes';
@@ -44,7 +44,7 @@ export interface SavedAccess extends AccessRecord {
 }
 
 /** The last line of a file. */
-export interface Summary {
+export interface BackupSummary {
   /** The number of key lines in this file. */
   readonly lines: number;
   /** The number of keys in the whole snapshot. */
@@ -57,7 +57,7 @@ export interface Summary {
  * The line of one key, whose `name` is the key as latin1 text. A line without a value records a
  * deletion.
  */
-export interface Line extends Keyed {
+export interface BackupLine extends Keyed {
   readonly value: BytesJson | undefined;
   readonly version: string;
   readonly expiresAt: string | undefined;
@@ -67,8 +67,8 @@ export interface Line extends Keyed {
 export const NOT_ASCII = /[\u0080-\uffff]/;
 
 /** Formats a line as `kvctl export` does. */
-export function lineText({ name, value, version, expiresAt }: Line): string {
-  const key = NOT_ASCII.test(name) ? bytesToJson(keyOf(name)) : name;
+export function formatBackupLine({ name, value, version, expiresAt }: BackupLine): string {
+  const key = NOT_ASCII.test(name) ? bytesToJson(latin1ToKey(name)) : name;
   return `${JSON.stringify(value === undefined ? { key, deleted: true } : { key, value, version, expiresAt })}\n`;
 }
 
@@ -76,16 +76,16 @@ export function lineText({ name, value, version, expiresAt }: Line): string {
  * Returns a name such as `20261218T150405Z-full.jsonl.gz`. Names sort by time, so a folder needs no
  * catalog.
  */
-export function fileNameOf({ at, kind }: Header): string {
+export function formatBackupFileName({ at, kind }: BackupHeader): string {
   return `${at.replaceAll(/[-:]|\.\d+/g, '')}-${kind}.jsonl.gz`;
 }
 
-export function damaged(file: string, problem: string): CommandFailure {
+export function damagedBackupError(file: string, problem: string): CommandFailure {
   const advice = 'Fetch a good copy, restore an earlier snapshot with --at, or make a new backup.';
-  return refusal('BACKUP_DAMAGED', `${file} ${problem}`, advice);
+  return refusalError('BACKUP_DAMAGED', `${file} ${problem}`, advice);
 }
 
-export function isDamage(error: unknown): error is CommandFailure {
+export function isDamagedBackupError(error: unknown): error is CommandFailure {
   return error instanceof CommandFailure && error.code === 'BACKUP_DAMAGED';
 }
 
@@ -97,7 +97,7 @@ export class StateHash {
   keys = 0;
   readonly #hash = createHash('sha256');
 
-  add(lines: readonly Line[]): void {
+  add(lines: readonly BackupLine[]): void {
     this.keys += lines.length;
     this.#hash.update(
       lines.map(({ name, version }) => `${name.length} ${name} ${version}\n`).join(''),
@@ -114,13 +114,13 @@ export class StateHash {
  * Writes a file in pieces. Each piece ends with the hash of all preceding bytes, so the start of a
  * truncated file can be trusted.
  */
-export class FileWriter {
+export class BackupFileWriter {
   lines = 0;
   readonly #hash = createHash('sha256');
   #piece: string;
 
   constructor(
-    header: Header,
+    header: BackupHeader,
     private readonly write: (piece: Uint8Array) => Promise<unknown> | undefined,
     private readonly pieceCharacters = PIECE_CHARACTERS,
   ) {
@@ -128,33 +128,35 @@ export class FileWriter {
   }
 
   /** Buffers the lines, and writes all pieces that they complete in a single write. */
-  async add(lines: readonly Line[]): Promise<void> {
+  async add(lines: readonly BackupLine[]): Promise<void> {
     this.lines += lines.length;
-    const sealed: Buffer[] = [];
+    const finished: Buffer[] = [];
     for (const line of lines) {
-      this.#piece += lineText(line);
-      if (this.#piece.length >= this.pieceCharacters) sealed.push(...this.#seal({}));
+      this.#piece += formatBackupLine(line);
+      if (this.#piece.length >= this.pieceCharacters) finished.push(...this.#finishPiece({}));
     }
-    if (sealed.length > 0) await this.write(Buffer.concat(sealed));
+    if (finished.length > 0) await this.write(Buffer.concat(finished));
   }
 
   /** Writes the roles and revocations into a checksum line, where earlier releases ignore them. */
   async addAccess(access: SavedAccess): Promise<void> {
-    await this.write(Buffer.concat(this.#seal({ access: accessToJson(access), cas: access.cas })));
+    await this.write(
+      Buffer.concat(this.#finishPiece({ access: accessToJson(access), cas: access.cas })),
+    );
   }
 
   async end(state: StateHash): Promise<void> {
-    const summary: Summary = { lines: this.lines, keys: state.keys, state: state.end() };
-    await this.write(Buffer.concat(this.#seal({ end: true, ...summary })));
+    const summary: BackupSummary = { lines: this.lines, keys: state.keys, state: state.end() };
+    await this.write(Buffer.concat(this.#finishPiece({ end: true, ...summary })));
   }
 
   /** Ends the current piece. Returns it with its checksum line, which also carries `fields`. */
-  #seal(fields: object): [piece: Buffer, seal: Buffer] {
+  #finishPiece(fields: object): [piece: Buffer, seal: Buffer] {
     const piece = Buffer.from(this.#piece);
     this.#piece = '';
     const sha256 = this.#hash.update(piece).copy().digest('hex');
-    const seal = Buffer.from(`${JSON.stringify({ sha256, ...fields })}\n`);
-    this.#hash.update(seal);
-    return [piece, seal];
+    const checksumLine = Buffer.from(`${JSON.stringify({ sha256, ...fields })}\n`);
+    this.#hash.update(checksumLine);
+    return [piece, checksumLine];
   }
 }

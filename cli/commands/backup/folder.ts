@@ -5,29 +5,29 @@ import { pipeline, type Readable } from 'node:stream';
 import { promisify } from 'node:util';
 import { createGunzip, gzip } from 'node:zlib';
 import { syncFolder } from '../../../src/io/sync-folder.js';
-import { PRIVATE } from '../../output/output-file.js';
-import { damaged } from './file-format.js';
+import { PRIVATE_FILE_MODE } from '../../output/output-file.js';
+import { damagedBackupError } from './file-format.js';
 
 /**
  * The directory in which `kvctl backup` stores its files and `kvctl restore` finds them. `read` and
  * `write` work with uncompressed data. The simulation tests have an in-memory implementation.
  */
-export interface Folder {
-  names(): Promise<string[]>;
+export interface BackupFolder {
+  listNames(): Promise<string[]>;
   /** Returns the stored size of a file, in bytes. */
-  bytesOf(name: string): Promise<number>;
+  readSize(name: string): Promise<number>;
   read(name: string): AsyncIterable<Uint8Array> | Iterable<Uint8Array>;
   /**
    * Creates a file, lets `fill` append to it, and syncs it. If that fails, the partial file
    * remains.
    */
-  write<T>(name: string, fill: (append: Append) => Promise<T>): Promise<T>;
+  write<T>(name: string, fill: (append: AppendPiece) => Promise<T>): Promise<T>;
   /** Renames and removals are durable when they resolve. */
   rename(from: string, to: string): Promise<void>;
   remove(name: string): Promise<void>;
 }
 
-export type Append = (piece: Uint8Array) => Promise<unknown> | undefined;
+export type AppendPiece = (piece: Uint8Array) => Promise<unknown> | undefined;
 
 /**
  * Chunks are large because each one costs a round trip to a zlib thread, which then waits for the
@@ -43,14 +43,14 @@ const INCREMENT_CHUNK_BYTES = 64 * 1024;
 const GZIP = { level: 1, chunkSize: CHUNK_BYTES };
 
 /** Returns a folder that stores gzip-compressed files under `path`. */
-export function diskFolder(path: string): Folder {
+export function openDiskFolder(path: string): BackupFolder {
   const sync = (): Promise<void> => syncFolder(path);
   return {
-    names: () => readdir(path),
-    bytesOf: async (name) => (await stat(join(path, name))).size,
-    read: (name) => unzipped(name, createReadStream(join(path, name))),
+    listNames: () => readdir(path),
+    readSize: async (name) => (await stat(join(path, name))).size,
+    read: (name) => gunzipChunks(name, createReadStream(join(path, name))),
     async write(name, fill) {
-      const handle = await open(join(path, name), 'wx', PRIVATE);
+      const handle = await open(join(path, name), 'wx', PRIVATE_FILE_MODE);
       let writing = Promise.resolve();
       try {
         // One piece is written while the next is being produced, so a failure surfaces one piece
@@ -77,7 +77,7 @@ export function diskFolder(path: string): Folder {
 }
 
 /** Decompresses `source`, and reports invalid gzip data as damage to the backup file `name`. */
-export async function* unzipped(
+export async function* gunzipChunks(
   name: string,
   source: Readable | AsyncIterable<Uint8Array>,
 ): AsyncGenerator<Uint8Array> {
@@ -87,6 +87,8 @@ export async function* unzipped(
     yield* pipeline(source, createGunzip({ chunkSize }), () => {});
   } catch (error) {
     const { code, message } = error as NodeJS.ErrnoException;
-    throw code?.startsWith('Z_') === true ? damaged(name, `is damaged: ${message}`) : error;
+    throw code?.startsWith('Z_') === true
+      ? damagedBackupError(name, `is damaged: ${message}`)
+      : error;
   }
 }

@@ -1,6 +1,6 @@
-import { backupNames, openFile, secondOf, unlessDamaged } from './chain.js';
-import { damaged } from './file-format.js';
-import type { Folder } from './folder.js';
+import { listBackupNames, openBackupFile, parseFileTime, ignoreDamage } from './chain.js';
+import { damagedBackupError } from './file-format.js';
+import type { BackupFolder } from './folder.js';
 
 // Detects backup files that are missing from a folder.
 //
@@ -15,14 +15,14 @@ const MARKER = /^latest-(\d{8}T\d{6}Z-(?:full|changes))$/;
  * Returns the backup name in the newest marker. A copy of the folder may also contain older
  * markers.
  */
-export async function markedLatest(folder: Folder): Promise<string | undefined> {
-  return (await markersOf(folder)).at(-1)?.replace(MARKER, '$1.jsonl.gz');
+export async function readLatestMarker(folder: BackupFolder): Promise<string | undefined> {
+  return (await listMarkers(folder)).at(-1)?.replace(MARKER, '$1.jsonl.gz');
 }
 
 /** Writes the marker for the backup `name`, and removes all other markers. */
-export async function markLatest(folder: Folder, name: string): Promise<void> {
+export async function writeLatestMarker(folder: BackupFolder, name: string): Promise<void> {
   const marker = `latest-${name.replace('.jsonl.gz', '')}`;
-  const markers = await markersOf(folder);
+  const markers = await listMarkers(folder);
   if (!markers.includes(marker)) await folder.write(marker, async () => {});
   for (const other of markers) if (other !== marker) await folder.remove(other);
 }
@@ -32,23 +32,31 @@ export async function markLatest(folder: Folder, name: string): Promise<void> {
  * be missing.
  */
 export async function checkNoneLostAfter(
-  folder: Folder,
+  folder: BackupFolder,
   name: string,
   atMs: number,
 ): Promise<void> {
-  const next = (await backupNames(folder)).find((other) => other > name);
-  const lost = await (next === undefined ? markedLatest(folder) : nameBefore(folder, next));
-  if (lost !== undefined && lost > name && secondOf(lost) <= atMs) {
-    throw damaged(lost, `is missing; the snapshot before it is --at ${name.split('-')[0]}`);
+  const next = (await listBackupNames(folder)).find((other) => other > name);
+  const lost = await (next === undefined
+    ? readLatestMarker(folder)
+    : readPredecessorName(folder, next));
+  if (lost !== undefined && lost > name && parseFileTime(lost) <= atMs) {
+    throw damagedBackupError(
+      lost,
+      `is missing; the snapshot before it is --at ${name.split('-')[0]}`,
+    );
   }
 }
 
 /** Returns the name of the preceding backup, according to the header of the backup `name`. */
-async function nameBefore(folder: Folder, name: string): Promise<string | undefined> {
-  const { header } = (await openFile(folder, name).catch(unlessDamaged)) ?? {};
+async function readPredecessorName(
+  folder: BackupFolder,
+  name: string,
+): Promise<string | undefined> {
+  const { header } = (await openBackupFile(folder, name).catch(ignoreDamage)) ?? {};
   return typeof header?.previous === 'string' ? header.previous : header?.after;
 }
 
-async function markersOf(folder: Folder): Promise<string[]> {
-  return (await folder.names()).filter((name) => MARKER.test(name)).sort();
+async function listMarkers(folder: BackupFolder): Promise<string[]> {
+  return (await folder.listNames()).filter((name) => MARKER.test(name)).sort();
 }

@@ -2,11 +2,11 @@
 // and `--check`) and `kvctl backup --check-latest`. A chain is a full backup plus its incremental
 // backups. An orphan is an incremental backup whose base has been deleted because of its age.
 
-import { refusal } from '../../output/failure.js';
+import { refusalError } from '../../output/failure.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../../output/format.js';
-import { isoTime } from '../../output/entry-view.js';
+import { formatIsoTime } from '../../output/entry-view.js';
 import {
-  figure,
+  numberColumn,
   note,
   printRows,
   printView,
@@ -16,33 +16,33 @@ import {
 import { Progress } from '../../output/progress.js';
 import type { BackupFile } from './backup-file.js';
 import {
-  backupNames,
+  listBackupNames,
   checkOrigin,
   openChain,
-  openFile,
+  openBackupFile,
   readChain,
-  secondOf,
-  type Chain,
+  parseFileTime,
+  type BackupChain,
 } from './chain.js';
-import type { Folder } from './folder.js';
+import type { BackupFolder } from './folder.js';
 import { checkNoneLostAfter } from './gaps.js';
 
 /** Opens the chain of the latest snapshot that was taken at or before `atMs`. */
-export async function chainAt(folder: Folder, atMs = Infinity): Promise<Chain> {
-  for (const name of (await backupNames(folder)).reverse()) {
-    if (secondOf(name) > atMs) continue;
-    const { momentMs, header } = await openFile(folder, name);
+export async function openChainAt(folder: BackupFolder, atMs = Infinity): Promise<BackupChain> {
+  for (const name of (await listBackupNames(folder)).reverse()) {
+    if (parseFileTime(name) > atMs) continue;
+    const { momentMs, header } = await openBackupFile(folder, name);
     if (momentMs > atMs) continue;
     await checkOrigin(folder, header);
     await checkNoneLostAfter(folder, name, atMs);
     return openChain(folder, name);
   }
-  const until = atMs === Infinity ? '' : ` up to ${isoTime(atMs)}`;
-  throw refusal('NO_BACKUP', `the folder has no complete backup${until}`);
+  const until = atMs === Infinity ? '' : ` up to ${formatIsoTime(atMs)}`;
+  throw refusalError('NO_BACKUP', `the folder has no complete backup${until}`);
 }
 
 /** Verifies a chain by reading it as a restore does, and returns its number of keys. */
-export async function checkChain(chain: Chain): Promise<number> {
+export async function checkChain(chain: BackupChain): Promise<number> {
   using progress = new Progress({ verb: 'checked', items: 'keys' });
   let keys = 0;
   for await (const { length } of readChain(chain)) progress.update((keys += length));
@@ -53,9 +53,9 @@ export async function checkChain(chain: Chain): Promise<number> {
  * Verifies the chains and orphans, and prints a summary. The last chain is the one that a restore
  * would use.
  */
-export async function printCheck(
+export async function checkAndPrintChains(
   format: OutputFormat,
-  chains: readonly Chain[],
+  chains: readonly BackupChain[],
   orphans: readonly BackupFile[] = [],
 ): Promise<void> {
   let keys = 0;
@@ -78,12 +78,12 @@ function namesOf(files: readonly BackupFile[]): string[] {
 }
 
 /** Opens the orphans, and a set of chains that together contain all other files, oldest first. */
-export async function allChains(
-  folder: Folder,
-): Promise<{ chains: Chain[]; orphans: BackupFile[] }> {
-  const chains = [await chainAt(folder)];
+export async function openAllChains(
+  folder: BackupFolder,
+): Promise<{ chains: BackupChain[]; orphans: BackupFile[] }> {
+  const chains = [await openChainAt(folder)];
   const orphans = await findOrphans(folder);
-  for (const name of (await backupNames(folder)).reverse()) {
+  for (const name of (await listBackupNames(folder)).reverse()) {
     if (![...chains.flat(), ...orphans].some((file) => file.name === name))
       chains.unshift(await openChain(folder, name));
   }
@@ -95,12 +95,12 @@ export async function allChains(
  * count as damage: a storage bucket's lifecycle rule removes the oldest files first, so a chain
  * loses its base.
  */
-async function findOrphans(folder: Folder): Promise<BackupFile[]> {
-  const names = await backupNames(folder);
+async function findOrphans(folder: BackupFolder): Promise<BackupFile[]> {
+  const names = await listBackupNames(folder);
   const [oldest = ''] = names;
   const orphans = new Map<string, BackupFile>();
   for (const name of names) {
-    const file = await openFile(folder, name);
+    const file = await openBackupFile(folder, name);
     const { after } = file.header;
     if (after !== undefined && (after < oldest || orphans.has(after))) orphans.set(name, file);
   }
@@ -108,23 +108,23 @@ async function findOrphans(folder: Folder): Promise<BackupFile[]> {
 }
 
 /** Throws unless the newest backup is intact and was taken within `withinMs` of now. */
-export async function checkLatest(
+export async function checkLatestBackup(
   format: OutputFormat,
-  folder: Folder,
+  folder: BackupFolder,
   withinMs: number,
 ): Promise<void> {
-  const chain = await chainAt(folder);
+  const chain = await openChainAt(folder);
   const { name, momentMs } = chain.at(-1) as BackupFile;
   const ageMs = Date.now() - momentMs;
   if (Math.abs(ageMs) > withinMs) {
     const age = `${formatDuration(Math.abs(ageMs))} ${ageMs > 0 ? 'old' : 'ahead of this clock'}`;
     const advice = 'Look at the log of the job that makes backups.';
-    throw refusal('BACKUP_TOO_OLD', `the newest backup, ${name}, is ${age}`, advice);
+    throw refusalError('BACKUP_TOO_OLD', `the newest backup, ${name}, is ${age}`, advice);
   }
-  await printCheck(format, [chain]);
+  await checkAndPrintChains(format, [chain]);
 }
 
-interface Listed {
+interface BackupRow {
   readonly file: string;
   readonly bytes: number;
   /** The snapshot time. It is absent if the file is unreadable, as is `keys`. */
@@ -133,24 +133,24 @@ interface Listed {
   readonly keys?: number;
 }
 
-const COLUMNS: readonly Column<Listed>[] = [
+const COLUMNS: readonly Column<BackupRow>[] = [
   { title: 'TIME', cell: ({ at }) => at ?? '-' },
   { title: 'KIND', cell: ({ kind }) => kind },
-  figure('KEYS', ({ keys }) => (keys === undefined ? '-' : formatCount(keys))),
-  figure('SIZE', ({ bytes }) => formatBytes(bytes)),
+  numberColumn('KEYS', ({ keys }) => (keys === undefined ? '-' : formatCount(keys))),
+  numberColumn('SIZE', ({ bytes }) => formatBytes(bytes)),
   { title: 'FILE', cell: ({ file }) => file },
 ];
 
 /** Prints a row for each backup file, including damaged ones, and then throws the first error. */
-export async function printList(format: OutputFormat, folder: Folder): Promise<void> {
-  const names = await backupNames(folder);
+export async function printBackupList(format: OutputFormat, folder: BackupFolder): Promise<void> {
+  const names = await listBackupNames(folder);
   const progress = new Progress({ verb: 'read', items: 'files', total: names.length });
-  const rows: Listed[] = [];
+  const rows: BackupRow[] = [];
   let failure: unknown;
   for (const name of names) {
-    const row = { file: name, bytes: await folder.bytesOf(name) };
+    const row = { file: name, bytes: await folder.readSize(name) };
     try {
-      const file = await openFile(folder, name);
+      const file = await openBackupFile(folder, name);
       const { at, kind } = file.header;
       rows.push({ at, kind, keys: (await file.verify()).keys, ...row });
     } catch (error) {

@@ -12,40 +12,40 @@ export interface Keyed {
 }
 
 /** Batches of items, in ascending key order. */
-export type Sorted<T> = AsyncIterable<readonly T[]> | Iterable<readonly T[]>;
+export type SortedBatches<T> = AsyncIterable<readonly T[]> | Iterable<readonly T[]>;
 
 /**
  * The items that two sequences have for one key. A side is undefined if its sequence lacks the key.
  */
-export interface Pair<A, B> extends Keyed {
+export interface KeyedPair<A, B> extends Keyed {
   readonly left: A | undefined;
   readonly right: B | undefined;
 }
 
-export function keyOf(name: string): Uint8Array {
+export function latin1ToKey(name: string): Uint8Array {
   return Buffer.from(name, 'latin1');
 }
 
 /** Formats a key for a message, in quotes. */
-export function shown(name: string): string {
-  return `"${bytesToDisplay(keyOf(name))}"`;
+export function quoteKey(name: string): string {
+  return `"${bytesToDisplay(latin1ToKey(name))}"`;
 }
 
 /**
  * Pairs the items of two sequences by key. Buffers one batch of each, and reads both to their ends.
  */
 export async function* mergeKeys<A extends Keyed, B extends Keyed>(
-  lefts: Sorted<A>,
-  rights: Sorted<B>,
-): AsyncGenerator<Pair<A, B>[]> {
-  const [a, b] = [new Reader(lefts), new Reader(rights)];
+  lefts: SortedBatches<A>,
+  rights: SortedBatches<B>,
+): AsyncGenerator<KeyedPair<A, B>[]> {
+  const [a, b] = [new BatchCursor(lefts), new BatchCursor(rights)];
   try {
     for (;;) {
       await a.fill();
       await b.fill();
-      if (a.isOver && b.isOver) return;
-      const pairs: Pair<A, B>[] = [];
-      while (!a.isDry && !b.isDry) {
+      if (a.isExhausted && b.isExhausted) return;
+      const pairs: KeyedPair<A, B>[] = [];
+      while (!a.needsFill && !b.needsFill) {
         const isLeftFirst =
           b.head === undefined || (a.head !== undefined && a.head.name < b.head.name);
         const { name } = (isLeftFirst ? a.head : b.head) as Keyed;
@@ -61,44 +61,44 @@ export async function* mergeKeys<A extends Keyed, B extends Keyed>(
 
 /** Merges two sequences into one. If both have a key, the item from `newer` wins. */
 export async function* overlay<T extends Keyed>(
-  older: Sorted<T>,
-  newer: Sorted<T>,
+  older: SortedBatches<T>,
+  newer: SortedBatches<T>,
 ): AsyncGenerator<T[]> {
   for await (const pairs of mergeKeys(older, newer))
     yield pairs.map(({ left, right }) => (right ?? left) as T);
 }
 
 /** A cursor over the items of a sorted sequence. */
-class Reader<T extends Keyed> {
-  isOver = false;
+class BatchCursor<T extends Keyed> {
+  isExhausted = false;
   readonly #batches: AsyncIterator<readonly T[]> | Iterator<readonly T[]>;
   #batch: readonly T[] = [];
-  #at = 0;
+  #index = 0;
 
-  constructor(list: Sorted<T>) {
+  constructor(list: SortedBatches<T>) {
     this.#batches =
       Symbol.asyncIterator in list ? list[Symbol.asyncIterator]() : list[Symbol.iterator]();
   }
 
   get head(): T | undefined {
-    return this.#batch[this.#at];
+    return this.#batch[this.#index];
   }
 
   /** Whether the current batch is used up and more may follow. */
-  get isDry(): boolean {
-    return !this.isOver && this.#at === this.#batch.length;
+  get needsFill(): boolean {
+    return !this.isExhausted && this.#index === this.#batch.length;
   }
 
   /** Consumes and returns the next item if it has this key. */
   take(name: string): T | undefined {
-    return this.head?.name === name ? this.#batch[this.#at++] : undefined;
+    return this.head?.name === name ? this.#batch[this.#index++] : undefined;
   }
 
   async fill(): Promise<void> {
-    while (this.isDry) {
+    while (this.needsFill) {
       const next = await this.#batches.next();
-      if (next.done === true) this.isOver = true;
-      else [this.#batch, this.#at] = [next.value, 0];
+      if (next.done === true) this.isExhausted = true;
+      else [this.#batch, this.#index] = [next.value, 0];
     }
   }
 

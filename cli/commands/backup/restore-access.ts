@@ -6,10 +6,10 @@ import { ACCESS_KEY, type AccessRecord } from '../../../src/core/access/access-r
 import { BUILT_IN_ROLES } from '../../../src/core/access/grant.js';
 import { KvError } from '../../../src/core/errors.js';
 import {
-  reportNodesWithRoles,
+  queryNodesRequiringRoles,
   storeAccess,
-  storedAccess,
-  untilInForce,
+  decodeStoredAccess,
+  waitUntilInForce,
 } from '../../admin/access/change-access.js';
 import {
   listEssentialCertificates,
@@ -17,7 +17,7 @@ import {
 } from '../../admin/access/lockouts.js';
 import { note } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { planAccess, type AccessPlan } from './access-plan.js';
+import { planAccessRestore, type AccessPlan } from './access-plan.js';
 import type { BackupFile } from './backup-file.js';
 import type { SavedAccess } from './file-format.js';
 import type { RestoreJob } from './restore-run.js';
@@ -26,7 +26,7 @@ import { dropForeignRevocations, formatNames } from './revocation-scope.js';
 import { findSavedAccess, formatAccessCounts } from './saved-access.js';
 
 /** What a restore did with the roles and revocations. These are fields of its JSON output. */
-export interface AccessResult {
+export interface AccessRestoreResult {
   readonly access: 'restored' | 'partial' | 'skipped' | 'not-in-backup' | 'not-permitted';
   readonly revocations: {
     readonly added: readonly string[];
@@ -42,7 +42,9 @@ export interface AccessResult {
   };
 }
 
-export function withoutRevocations(access: AccessResult['access']): AccessResult {
+export function resultWithoutRevocations(
+  access: AccessRestoreResult['access'],
+): AccessRestoreResult {
   return { access, revocations: { added: [], skipped: [], foreign: [] } };
 }
 
@@ -57,7 +59,7 @@ export async function restoreAccess(
   job: RestoreJob,
   settings: Settings,
   isDryRun: boolean,
-): Promise<AccessResult> {
+): Promise<AccessRestoreResult> {
   const saved = await findSavedAccess(job.chain, job.folder, note);
   if (saved === undefined) {
     if (settings.identity !== undefined) {
@@ -65,7 +67,7 @@ export async function restoreAccess(
         'warning: this backup has no roles and revocations, so a new cluster accepts revoked certificates and lacks custom roles. Set them with kvctl role load FILE, which replaces all custom roles.',
       );
     }
-    return withoutRevocations('not-in-backup');
+    return resultWithoutRevocations('not-in-backup');
   }
   const { cluster } = (job.chain.at(-1) as BackupFile).header;
   const target = settings.identity?.identity;
@@ -83,8 +85,8 @@ async function applyIfPermitted(
   settings: Settings,
   saved: SavedAccess,
   isDryRun: boolean,
-): Promise<AccessResult> {
-  if (saved.roles.size + saved.revoked.size === 0) return withoutRevocations('restored');
+): Promise<AccessRestoreResult> {
+  if (saved.roles.size + saved.revoked.size === 0) return resultWithoutRevocations('restored');
   const counts = formatAccessCounts(saved.roles.size, saved.revoked.size);
   try {
     return await retry(job, () => applyAccess(job, settings, saved, isDryRun));
@@ -96,7 +98,7 @@ async function applyIfPermitted(
       note(
         'That replaces all roles. If the cluster has custom roles, the admin runs `kvctl restore BACKUP` instead, which only adds.',
       );
-      return withoutRevocations('not-permitted');
+      return resultWithoutRevocations('not-permitted');
     }
     note(`Restoring ${counts} failed, so no key was written. --no-roles restores only the keys.`);
     throw error;
@@ -116,19 +118,19 @@ async function applyAccess(
   settings: Settings,
   saved: SavedAccess,
   isDryRun: boolean,
-): Promise<AccessResult> {
+): Promise<AccessRestoreResult> {
   const current = await kv.get(ACCESS_KEY);
   const { identity } = (chain.at(-1) as BackupFile).header;
   // The cluster that was backed up has the newer record. If it lacks a role, that role was deleted
   // on purpose.
   if (current !== undefined && identity !== '' && identity === kv.cluster().identity) {
     note('this is the cluster that was backed up, so it keeps its current roles and revocations');
-    return withoutRevocations('skipped');
+    return resultWithoutRevocations('skipped');
   }
 
-  const { nodes, wallMs } = await reportNodesWithRoles(settings);
+  const { nodes, wallMs } = await queryNodesRequiringRoles(settings);
   const issuedAtMs = listEssentialCertificates(nodes, settings);
-  let plan = planAccess(storedAccess(current), saved, issuedAtMs);
+  let plan = planAccessRestore(decodeStoredAccess(current), saved, issuedAtMs);
   if (plan.addedRoles.length + plan.addedRevocations.length === 0)
     return reportPlan(plan, saved, isDryRun);
   // The nodes check this too, but a dry run sends them no write.
@@ -138,14 +140,14 @@ async function applyAccess(
   const change = {
     edit(stored: Uint8Array | undefined): AccessRecord {
       // Plan again, because the record may have changed since it was read above.
-      plan = planAccess(storedAccess(stored), saved, issuedAtMs);
+      plan = planAccessRestore(decodeStoredAccess(stored), saved, issuedAtMs);
       return plan.record;
     },
   };
   const { version } = await storeAccess(kv, change, { nodes, wallMs });
   await Promise.all(
     nodes.map(async (node) => {
-      const reason = await untilInForce(node, version, settings, change);
+      const reason = await waitUntilInForce(node, version, settings, change);
       if (reason !== undefined)
         note(`warning: ${node.id} may not enforce the roles and revocations yet: ${reason}`);
     }),
@@ -154,7 +156,7 @@ async function applyAccess(
 }
 
 /** Prints what the plan adds and leaves out, and returns it as a result. */
-function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): AccessResult {
+function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): AccessRestoreResult {
   const { addedRoles, addedRevocations, conflictingRoles, skippedRevocations } = plan;
   const counts = formatAccessCounts(addedRoles.length, addedRevocations.length);
   if (addedRoles.length + addedRevocations.length === 0) note('no role or revocation to add');

@@ -3,33 +3,33 @@
 // `restoreKeys` then writes. Throughout, `name` is a key as latin1 text, `left` is its entry in the
 // backup and `right` is its entry in the cluster.
 
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { isReserved } from '../../../src/core/reserved-keys.js';
 import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Kv } from '../../../src/index.js';
 import { CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { jsonToBytes } from '../../output/byte-text.js';
-import { changesBy, type KeyChange } from '../../output/preview.js';
+import { predictChanges, type KeyChange } from '../../output/preview.js';
 import type { BackupFile } from './backup-file.js';
 import { isSameOrigin } from './chain.js';
-import { keyOf, mergeKeys, shown, type Keyed, type Pair } from './key-merge.js';
-import { OtherData, SomeKeys } from './other-data.js';
+import { latin1ToKey, mergeKeys, quoteKey, type Keyed, type KeyedPair } from './key-merge.js';
+import { RestoreConflicts, KeyCounter } from './restore-conflicts.js';
 import { pauseOrThrow } from './retry.js';
-import { selectedLines, targetOf, type Selection } from './selection.js';
+import { readSelectedLines, toTargetName, type RestoreSelection } from './selection.js';
 
 /** The maximum number of keys and bytes from the cluster that are compared in one batch. */
-const BATCH_KEYS = 256;
-const BATCH_BYTES = 1024 * 1024;
-const BATCHES_AT_ONCE = 6;
+const MAX_BATCH_KEYS = 256;
+const MAX_BATCH_BYTES = 1024 * 1024;
+const MAX_WRITE_BATCHES_IN_FLIGHT = 6;
 
-export interface RestoreJob extends Selection {
+export interface RestoreJob extends RestoreSelection {
   readonly kv: Kv<Uint8Array>;
   /**
    * How to treat keys in the target range that the backup lacks, or has with another value: fail
    * (the default), `--replace` or `--missing`.
    */
-  readonly others: 'refuse' | 'replace' | 'keep';
+  readonly onConflict: 'refuse' | 'replace' | 'keep';
   /** The connection's monotonic clock, wall clock and timer. */
   readonly time: { nowMs(): number; wallMs(): number; pause(ms: number): Promise<void> };
   /** How long to keep retrying a failing request. */
@@ -41,24 +41,24 @@ export interface RestoreJob extends Selection {
   readonly onKeys: (keys: number) => void;
 }
 
-type Result = 'written' | 'deleted' | 'unchanged' | 'kept' | 'expired';
+type KeyResult = 'written' | 'deleted' | 'unchanged' | 'kept' | 'expired';
 
 /** Counts what a restore has done so far. The counts are accurate even after a failure. */
-export class Tally {
+export class RestoreTally {
   readonly counts = { written: 0, deleted: 0, unchanged: 0, kept: 0, expired: 0 };
   /** Keys that were kept, although the backup has another value for them. */
-  readonly notRestored = new SomeKeys();
+  readonly notRestored = new KeyCounter();
   /** Whether a write that is not in `counts` may have taken effect. */
   hasUncountedWrites = false;
 }
 
-interface Stored extends Keyed {
+interface KeyEntry extends Keyed {
   readonly value: Uint8Array;
   readonly expiresAtMs: number | undefined;
 }
 
 /** A key in the backup (left) and in the cluster (right). */
-type Compared = Pair<Stored, Stored>;
+type EntryPair = KeyedPair<KeyEntry, KeyEntry>;
 
 /**
  * Reads all files without writing anything, and throws if the restore must not start. Returns the
@@ -66,39 +66,42 @@ type Compared = Pair<Stored, Stored>;
  */
 export async function checkRestore(job: RestoreJob): Promise<number> {
   const { limits, name: cluster, identity } = job.kv.cluster();
-  const others = new OtherData();
-  const expired = new SomeKeys();
+  const conflicts = new RestoreConflicts();
+  const expired = new KeyCounter();
   let keys = 0;
-  for await (const pairs of mergeKeys(backedUp(job), job.others === 'refuse' ? present(job) : [])) {
+  for await (const pairs of mergeKeys(
+    readBackupEntries(job),
+    job.onConflict === 'refuse' ? readClusterEntries(job) : [],
+  )) {
     for (const { name, left, right } of pairs) {
       if (right !== undefined && !isEqual(left, right))
-        (left === undefined ? others.extra : others.differing).add(name);
+        (left === undefined ? conflicts.extra : conflicts.differing).add(name);
       if (left === undefined) continue;
       keys++;
       if (valueToPut(job, left) === undefined) expired.add(name);
-      const problem = whyUnfit(left, limits);
+      const problem = findEntryProblem(left, limits);
       if (problem === undefined) continue;
-      throw usageError(`the key ${shown(name)} ${problem}`, 'Nothing was written.');
+      throw usageError(`the key ${quoteKey(name)} ${problem}`, 'Nothing was written.');
     }
     job.onKeys(keys);
   }
   // Whether there is nothing to restore: all selected keys have expired, or one of those named by
   // --key has.
-  const isInVain = job.keys === undefined ? expired.count === keys : expired.count > 0;
-  if (isInVain && job.others === 'replace') await refuseToDelete(job, expired);
-  if (others.count === 0) return keys;
-  if (job.from !== job.to) throw others.refusal('otherPlace');
+  const hasNothingToRestore = job.keys === undefined ? expired.count === keys : expired.count > 0;
+  if (hasNothingToRestore && job.onConflict === 'replace') await refuseToDelete(job, expired);
+  if (conflicts.count === 0) return keys;
+  if (job.from !== job.to) throw conflicts.toError('otherPlace');
   const { header } = job.chain.at(-1) as BackupFile;
   const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
-  throw others.refusal(isSameCluster ? 'later' : 'otherCluster');
+  throw conflicts.toError(isSameCluster ? 'later' : 'otherCluster');
 }
 
 /**
  * Throws if the cluster has any selected key, because `--replace` would delete it without restoring
  * anything in its place.
  */
-async function refuseToDelete(job: RestoreJob, expired: SomeKeys): Promise<void> {
-  for await (const { length } of present(job)) {
+async function refuseToDelete(job: RestoreJob, expired: KeyCounter): Promise<void> {
+  for await (const { length } of readClusterEntries(job)) {
     if (length === 0) continue;
     const cause =
       expired.count === 0 ? 'the backup has no key' : `${expired.text} expired after the backup`;
@@ -110,34 +113,37 @@ async function refuseToDelete(job: RestoreJob, expired: SomeKeys): Promise<void>
 }
 
 /** Yields the changes that {@link restoreKeys} would make now, for `--dry-run`. */
-export async function* changesOf(job: RestoreJob, tally: Tally): AsyncGenerator<KeyChange[]> {
-  for await (const pairs of toWrite(job, tally)) {
+export async function* previewRestore(
+  job: RestoreJob,
+  tally: RestoreTally,
+): AsyncGenerator<KeyChange[]> {
+  for await (const pairs of findKeysToWrite(job, tally)) {
     yield pairs.flatMap(({ name, left, right }) => {
       const type = valueToPut(job, left) === undefined ? 'delete' : 'put';
-      return changesBy(type, keyOf(name), right !== undefined);
+      return predictChanges(type, latin1ToKey(name), right !== undefined);
     });
   }
 }
 
 /** Writes the keys that differ, under new versions. {@link checkRestore} must have passed. */
-export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
-  const underWay: Promise<PromiseSettledResult<number>[]>[] = [];
+export async function restoreKeys(job: RestoreJob, tally: RestoreTally): Promise<void> {
+  const inFlight: Promise<PromiseSettledResult<number>[]>[] = [];
   const finishOldest = async (): Promise<void> => {
-    for (const result of (await underWay.shift()) ?? [])
+    for (const result of (await inFlight.shift()) ?? [])
       if (result.status === 'rejected') throw result.reason;
   };
-  const write = (pair: Compared) =>
+  const write = (pair: EntryPair) =>
     writeUntilDone(job, pair, tally).then((result) => tally.counts[result]++);
   try {
-    for await (const pairs of toWrite(job, tally)) {
+    for await (const pairs of findKeysToWrite(job, tally)) {
       const writes = Promise.allSettled(pairs.map(write));
-      if (underWay.push(writes) === BATCHES_AT_ONCE) await finishOldest();
+      if (inFlight.push(writes) === MAX_WRITE_BATCHES_IN_FLIGHT) await finishOldest();
     }
-    while (underWay.length > 0) await finishOldest();
+    while (inFlight.length > 0) await finishOldest();
   } finally {
-    await Promise.all(underWay);
+    await Promise.all(inFlight);
   }
-  if (job.others !== 'refuse' || tally.notRestored.count === 0) return;
+  if (job.onConflict !== 'refuse' || tally.notRestored.count === 0) return;
   const problem = `an application has written ${tally.notRestored.text} during the restore`;
   const advice =
     'Only those were not restored. Stop the application, and run this again to see your options.';
@@ -145,47 +151,47 @@ export async function restore(job: RestoreJob, tally: Tally): Promise<void> {
 }
 
 /** Yields the keys that need a put or a delete, and counts the others in `tally`. */
-async function* toWrite(job: RestoreJob, tally: Tally): AsyncGenerator<Compared[]> {
+async function* findKeysToWrite(job: RestoreJob, tally: RestoreTally): AsyncGenerator<EntryPair[]> {
   let keys = 0;
-  for await (const pairs of mergeKeys(backedUp(job), present(job))) {
-    const writes: Compared[] = [];
+  for await (const pairs of mergeKeys(readBackupEntries(job), readClusterEntries(job))) {
+    const writes: EntryPair[] = [];
     for (const pair of pairs) {
       const { name, left, right } = pair;
       if (left !== undefined) keys++;
       if (right !== undefined && isEqual(left, right)) tally.counts.unchanged++;
-      else if (right === undefined || job.others === 'replace') writes.push(pair);
-      else keep(tally, name, left);
+      else if (right === undefined || job.onConflict === 'replace') writes.push(pair);
+      else countKept(tally, name, left);
     }
     yield writes;
     job.onKeys(keys);
   }
 }
 
-function keep(tally: Tally, name: string, saved: Stored | undefined): void {
+function countKept(tally: RestoreTally, name: string, saved: KeyEntry | undefined): void {
   tally.counts.kept++;
   if (saved !== undefined) tally.notRestored.add(name);
 }
 
 /** Returns undefined if the backup lacks the key, or if its value has expired since the backup. */
-function valueToPut({ time }: RestoreJob, saved: Stored | undefined): Uint8Array | undefined {
+function valueToPut({ time }: RestoreJob, saved: KeyEntry | undefined): Uint8Array | undefined {
   return (saved?.expiresAtMs ?? Infinity) > time.wallMs() ? saved?.value : undefined;
 }
 
 /** Puts or deletes one key, and retries until that succeeds or `giveUpMs` has passed. */
 async function writeUntilDone(
   job: RestoreJob,
-  { name, left, right }: Compared,
-  tally: Tally,
-): Promise<Result> {
+  { name, left, right }: EntryPair,
+  tally: RestoreTally,
+): Promise<KeyResult> {
   const { kv, time } = job;
-  const key = keyOf(name);
-  const beganMs = time.nowMs();
+  const key = latin1ToKey(name);
+  const startedAtMs = time.nowMs();
   const expiresAtMs = left?.expiresAtMs;
   let value = valueToPut(job, left);
   for (;;) {
     try {
       if (value === undefined && right === undefined) return 'expired';
-      if (job.others === 'keep') {
+      if (job.onConflict === 'keep') {
         const { swapped } = await kv.cas(key, { expect: 'absent', expiresAtMs }, value);
         return swapped ? 'written' : 'kept';
       }
@@ -195,13 +201,13 @@ async function writeUntilDone(
       if (shadowedBy === undefined) return value === undefined ? 'deleted' : 'written';
       // The write lost to a newer version, such as a delete from a clock that is slightly ahead.
       // The retry gets a higher version.
-      throw new KvError('UNAVAILABLE', `newer writes keep hiding the key ${shown(name)}`, {
+      throw new KvError('UNAVAILABLE', `newer writes keep hiding the key ${quoteKey(name)}`, {
         outcome: 'unknown',
       });
     } catch (error) {
       if (!(error instanceof KvError) || error.outcome !== 'none') tally.hasUncountedWrites = true;
       if (value !== undefined && isJustExpired(job, error, expiresAtMs)) value = undefined;
-      else await pauseOrThrow(job, error, beganMs);
+      else await pauseOrThrow(job, error, startedAtMs);
     }
   }
 }
@@ -215,8 +221,8 @@ function isJustExpired({ kv, time }: RestoreJob, error: unknown, expiresAtMs = I
   return isRefused && expiresAtMs <= time.wallMs() + 3 * kv.cluster().maxDriftMs;
 }
 
-async function* backedUp(selection: Selection): AsyncGenerator<Stored[]> {
-  for await (const lines of selectedLines(selection)) {
+async function* readBackupEntries(selection: RestoreSelection): AsyncGenerator<KeyEntry[]> {
+  for await (const lines of readSelectedLines(selection)) {
     yield lines.map(({ name, value, expiresAt }) => ({
       name,
       value: typeof value === 'string' ? Buffer.from(value) : (jsonToBytes(value) as Uint8Array),
@@ -229,11 +235,12 @@ async function* backedUp(selection: Selection): AsyncGenerator<Stored[]> {
  * Yields the selected keys that exist in the cluster. Each key is read before the restore writes
  * it.
  */
-async function* present(job: RestoreJob): AsyncGenerator<Stored[]> {
-  if (job.keys === undefined) return yield* presentIn(job, keyOf(job.to), prefixEnd(keyOf(job.to)));
+async function* readClusterEntries(job: RestoreJob): AsyncGenerator<KeyEntry[]> {
+  if (job.keys === undefined)
+    return yield* scanRange(job, latin1ToKey(job.to), prefixEnd(latin1ToKey(job.to)));
   for (const name of job.keys) {
-    const key = keyOf(targetOf(job, name));
-    yield* presentIn(job, key, keyAfter(key));
+    const key = latin1ToKey(toTargetName(job, name));
+    yield* scanRange(job, key, keyAfter(key));
   }
 }
 
@@ -241,13 +248,13 @@ async function* present(job: RestoreJob): AsyncGenerator<Stored[]> {
  * Scans from `first` up to but excluding `lt`. After a retryable failure, it resumes behind the
  * last key read.
  */
-async function* presentIn(
+async function* scanRange(
   job: RestoreJob,
   first: Uint8Array,
   lt: Uint8Array | undefined,
-): AsyncGenerator<Stored[]> {
+): AsyncGenerator<KeyEntry[]> {
   let last: Uint8Array | undefined;
-  let batch: Stored[] = [];
+  let batch: KeyEntry[] = [];
   let bytes = 0;
   for (let failingSinceMs: number | undefined; ;) {
     try {
@@ -256,8 +263,8 @@ async function* presentIn(
         last = key;
         failingSinceMs = undefined;
         bytes += value.length;
-        batch.push({ name: latin1Of(key), value, expiresAtMs });
-        if (batch.length < BATCH_KEYS && bytes < BATCH_BYTES) continue;
+        batch.push({ name: toLatin1(key), value, expiresAtMs });
+        if (batch.length < MAX_BATCH_KEYS && bytes < MAX_BATCH_BYTES) continue;
         yield batch;
         [batch, bytes] = [[], 0];
       }
@@ -269,19 +276,19 @@ async function* presentIn(
   }
 }
 
-function isEqual(a: Stored | undefined, b: Stored): boolean {
+function isEqual(a: KeyEntry | undefined, b: KeyEntry): boolean {
   return (
     a !== undefined && a.expiresAtMs === b.expiresAtMs && Buffer.compare(a.value, b.value) === 0
   );
 }
 
 /** Returns the reason why the cluster cannot store an entry, or undefined if it can. */
-function whyUnfit(
-  { name, value }: Stored,
+function findEntryProblem(
+  { name, value }: KeyEntry,
   { maxKeyBytes, maxValueBytes }: { maxKeyBytes: number; maxValueBytes: number },
 ): string | undefined {
   if (name.length === 0 || name.length > maxKeyBytes) return `must have 1 to ${maxKeyBytes} bytes`;
-  if (isReserved(keyOf(name))) return 'belongs to the store itself';
+  if (isReserved(latin1ToKey(name))) return 'belongs to the store itself';
   if (value.length <= maxValueBytes) return undefined;
   return `has a value of ${value.length} bytes, and --max-value-bytes of the nodes is ${maxValueBytes}`;
 }

@@ -6,7 +6,7 @@ import { stat } from 'node:fs/promises';
 import { InvalidArgumentError, Option, type Command } from 'commander';
 import { accessToJson } from '../../../src/core/access/access-record.js';
 import { KvError } from '../../../src/core/errors.js';
-import { notFound, usageError } from '../../output/failure.js';
+import { notFoundError, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { formatCount, formatDuration, formatItems } from '../../output/format.js';
 import { note, printView, writeData, type OutputFormat } from '../../output/output.js';
@@ -15,28 +15,40 @@ import { Progress } from '../../output/progress.js';
 import {
   keyArgument,
   keyHexOption,
-  outputOf,
-  settingsOf,
+  outputFormatOf,
+  resolveSettings,
   type Settings,
 } from '../../options/settings.js';
 import type { BackupFile } from './backup-file.js';
-import type { Chain } from './chain.js';
-import { lineText } from './file-format.js';
-import { diskFolder, type Folder } from './folder.js';
-import { allChains, chainAt, checkChain, printCheck, printList } from './inspect.js';
-import { giveUpOption, withLongRun, type LongRun } from './long-run.js';
-import { changesOf, checkRestore, restore, Tally, type RestoreJob } from './restore-run.js';
+import type { BackupChain } from './chain.js';
+import { formatBackupLine } from './file-format.js';
+import { openDiskFolder, type BackupFolder } from './folder.js';
+import {
+  openAllChains,
+  openChainAt,
+  checkChain,
+  checkAndPrintChains,
+  printBackupList,
+} from './inspect.js';
+import { giveUpOption, withBackupContext, type BackupContext } from './backup-context.js';
+import {
+  previewRestore,
+  checkRestore,
+  restoreKeys,
+  RestoreTally,
+  type RestoreJob,
+} from './restore-run.js';
 import {
   mayRestoreAccess,
   restoreAccess,
-  withoutRevocations,
-  type AccessResult,
+  resultWithoutRevocations,
+  type AccessRestoreResult,
 } from './restore-access.js';
 import { dropForeignRevocations } from './revocation-scope.js';
 import { findSavedAccess } from './saved-access.js';
-import { select, selectedLines, selectKeys, type Selection } from './selection.js';
+import { selectPrefix, readSelectedLines, selectKeys, type RestoreSelection } from './selection.js';
 import { withSingleFile } from './single-file.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 
 interface RestoreOptions {
   /** In epoch milliseconds. */
@@ -63,10 +75,10 @@ const TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(?:\.\d{1,3})?)?(?:Z|[+-]\d\d:\d
 /**
  * Creates an option that conflicts with the other modes, and with the options in `alsoConflicts`.
  */
-const mode = (name: string, description: string, ...without: string[]): Option =>
+const modeOption = (name: string, description: string, ...alsoConflicts: string[]): Option =>
   new Option(`--${name}`, description).conflicts([
     ...MODES.filter((other) => other !== name),
-    ...without,
+    ...alsoConflicts,
   ]);
 
 export function restoreCommand(): Command {
@@ -75,7 +87,7 @@ export function restoreCommand(): Command {
     .option(
       '--at <time>',
       'use the latest snapshot at or before this time (default: the newest)',
-      timeArgument,
+      parseSnapshotTime,
     )
     .option('--prefix <prefix>', 'select only keys with this prefix')
     .addOption(
@@ -86,15 +98,18 @@ export function restoreCommand(): Command {
     .option('--to <prefix>', 'restore under this prefix or key instead of the original one')
     .addOption(keyHexOption())
     .addOption(
-      mode('replace', 'overwrite keys that differ, and delete keys that are not in the backup'),
+      modeOption(
+        'replace',
+        'overwrite keys that differ, and delete keys that are not in the backup',
+      ),
     )
-    .addOption(mode('missing', 'restore only keys that do not exist, using compare-and-set'))
+    .addOption(modeOption('missing', 'restore only keys that do not exist, using compare-and-set'))
     .addOption(dryRunOption().conflicts(['list', 'check', 'print']))
-    .addOption(mode('list', 'list the snapshots', 'at', 'prefix', 'key', 'to'))
-    .addOption(mode('check', 'read and verify the files', 'prefix', 'key', 'to'))
-    .addOption(mode('print', 'print the keys in export format'))
+    .addOption(modeOption('list', 'list the snapshots', 'at', 'prefix', 'key', 'to'))
+    .addOption(modeOption('check', 'read and verify the files', 'prefix', 'key', 'to'))
+    .addOption(modeOption('print', 'print the keys in export format'))
     .addOption(
-      mode(
+      modeOption(
         'print-roles',
         'print the roles and revocations, for kvctl role load',
         'prefix',
@@ -137,7 +152,7 @@ Examples:
  * Parses `--at`, as an ISO 8601 time or in the compact form of file names. A time in whole seconds
  * includes all of that second, because file names are no more precise.
  */
-export function timeArgument(text: string): number {
+export function parseSnapshotTime(text: string): number {
   const full = text.replace(/^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)$/, '$1-$2-$3:$4:$5');
   const [, day, seconds] = TIME.exec(full) ?? [];
   const atMs = Date.parse(full);
@@ -161,42 +176,45 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
   if (stats?.isDirectory() !== true) {
     if (options.list || options.at !== undefined) throw usageError('--list and --at need a folder');
     return withSingleFile(path, stats?.isFile() === true, (file) =>
-      useChain([file], options, command),
+      runOnChain([file], options, command),
     );
   }
-  const folder = diskFolder(path);
-  if (options.list) return printList(outputOf(command), folder);
+  const folder = openDiskFolder(path);
+  if (options.list) return printBackupList(outputFormatOf(command), folder);
   if (options.check && options.at === undefined) {
-    const { chains, orphans } = await allChains(folder);
-    return printCheck(outputOf(command), chains, orphans);
+    const { chains, orphans } = await openAllChains(folder);
+    return checkAndPrintChains(outputFormatOf(command), chains, orphans);
   }
-  return useChain(await chainAt(folder, options.at), options, command, folder);
+  return runOnChain(await openChainAt(folder, options.at), options, command, folder);
 }
 
 /** Checks, prints or restores the chain, depending on the options. */
-async function useChain(
-  chain: Chain,
+async function runOnChain(
+  chain: BackupChain,
   options: RestoreOptions,
   command: Command,
-  folder?: Folder,
+  folder?: BackupFolder,
 ): Promise<void> {
-  const nameOf = (text: string) => latin1Of(keyArgument(text, options.keyHex));
-  const [prefix, to] = [options.prefix, options.to].map((text) => text && nameOf(text));
-  const keys = options.key?.map(nameOf);
-  const selection = { ...(keys ? selectKeys(chain, keys, to) : select(chain, prefix, to)), folder };
+  const toLatin1Key = (text: string) => toLatin1(keyArgument(text, options.keyHex));
+  const [prefix, to] = [options.prefix, options.to].map((text) => text && toLatin1Key(text));
+  const keys = options.key?.map(toLatin1Key);
+  const selection = {
+    ...(keys ? selectKeys(chain, keys, to) : selectPrefix(chain, prefix, to)),
+    folder,
+  };
   if (options.check) {
-    await printCheck(outputOf(command), [chain]);
+    await checkAndPrintChains(outputFormatOf(command), [chain]);
   } else if (options.printRoles) {
     await checkChain(chain);
     const saved = await findSavedAccess(chain, folder, note);
     if (saved === undefined) {
-      throw notFound(
+      throw notFoundError(
         'this backup has no roles and revocations',
         'They are saved since 0.6.0, by a backup with an identity and without --prefix.',
       );
     }
     const { cluster } = (chain.at(-1) as BackupFile).header;
-    const target = settingsOf(command).identity?.identity;
+    const target = resolveSettings(command).identity?.identity;
     const { access } = dropForeignRevocations(saved, cluster, target, note);
     if (target === undefined && saved.revoked.size > 0)
       note(
@@ -205,12 +223,12 @@ async function useChain(
     await writeData(`${JSON.stringify(accessToJson(access))}\n`);
   } else if (options.print) {
     await checkChain(chain);
-    for await (const lines of selectedLines(selection))
-      await writeData(lines.map(lineText).join(''));
+    for await (const lines of readSelectedLines(selection))
+      await writeData(lines.map(formatBackupLine).join(''));
   } else {
-    const settings = settingsOf(command);
-    await withLongRun(settings, (run) =>
-      write(run, selection, options, settings, outputOf(command)),
+    const settings = resolveSettings(command);
+    await withBackupContext(settings, (run) =>
+      restoreToCluster(run, selection, options, settings, outputFormatOf(command)),
     );
   }
 }
@@ -219,9 +237,9 @@ async function useChain(
  * Checks for conflicts, restores roles and revocations, and then restores the keys. With
  * `--dry-run`, it prints the changes instead.
  */
-async function write(
-  { kv, time, signal }: LongRun,
-  selection: Selection,
+async function restoreToCluster(
+  { kv, time, signal }: BackupContext,
+  selection: RestoreSelection,
   options: RestoreOptions,
   settings: Settings,
   format: OutputFormat,
@@ -233,7 +251,7 @@ async function write(
   const job: RestoreJob = {
     ...selection,
     kv,
-    others: options.replace ? 'replace' : options.missing ? 'keep' : 'refuse',
+    onConflict: options.replace ? 'replace' : options.missing ? 'keep' : 'refuse',
     time,
     giveUpMs: options.giveUp,
     onKeys(keys) {
@@ -246,36 +264,36 @@ async function write(
   const includesAccess = isWholeCluster && options.roles;
   const access = includesAccess
     ? await restoreAccess(job, settings, options.dryRun === true)
-    : withoutRevocations('skipped');
-  const tally = new Tally();
+    : resultWithoutRevocations('skipped');
+  const tally = new RestoreTally();
   tally.hasUncountedWrites = includesAccess && mayRestoreAccess(settings);
   if (options.dryRun) {
     const preview = new Preview(format);
-    for await (const changes of changesOf(job, tally)) await preview.add(changes);
+    for await (const changes of previewRestore(job, tally)) await preview.add(changes);
     await preview.end();
   } else {
     progress = new Progress({ verb: 'restored', items: 'keys', total: keys });
-    await restore(job, tally)
+    await restoreKeys(job, tally)
       .finally(() => progress.stop())
-      .catch((error: unknown) => Promise.reject(asPartlyDone(error, tally)));
+      .catch((error: unknown) => Promise.reject(toPartialRestoreError(error, tally)));
     await printCounts(format, at, keys, tally, access);
   }
   if (keys === 0) note('warning: the backup has no key. Is it the right one?');
-  else if (options.missing) tellWhatIsLeft(tally, options);
+  else if (options.missing) noteUnrestoredKeys(tally, options);
 }
 
 function printCounts(
   format: OutputFormat,
   at: string,
   keys: number,
-  { counts }: Tally,
-  access: AccessResult,
+  { counts }: RestoreTally,
+  access: AccessRestoreResult,
 ) {
   const durationMs = Math.round(performance.now());
-  const each = Object.entries(counts)
+  const countTexts = Object.entries(counts)
     .filter(([result, count]) => count > 0 || result === 'written' || result === 'deleted')
     .map(([result, count]) => `${formatCount(count)} ${result}`);
-  const text = `${formatItems(keys, 'key')} in ${formatDuration(durationMs)}: ${each.join(', ')}`;
+  const text = `${formatItems(keys, 'key')} in ${formatDuration(durationMs)}: ${countTexts.join(', ')}`;
   return printView(format, { at, keys, ...counts, durationMs, ...access }, `${text}\n`);
 }
 
@@ -283,7 +301,10 @@ function printCounts(
  * Explains what `--missing` has left unchanged, because the user may have expected more to be
  * restored.
  */
-function tellWhatIsLeft({ counts, notRestored }: Tally, { dryRun }: RestoreOptions): void {
+function noteUnrestoredKeys(
+  { counts, notRestored }: RestoreTally,
+  { dryRun }: RestoreOptions,
+): void {
   if (!dryRun && counts.written === 0)
     note('Keys that were deleted before this snapshot are in an earlier one: see --list and --at.');
   if (notRestored.count > 0)
@@ -296,7 +317,10 @@ function tellWhatIsLeft({ counts, notRestored }: Tally, { dryRun }: RestoreOptio
  * Prints the progress so far, and converts an error to one that describes the whole restore. The
  * error of a single write may say that it had no effect, although other writes did.
  */
-export function asPartlyDone(error: unknown, { counts, hasUncountedWrites }: Tally): unknown {
+export function toPartialRestoreError(
+  error: unknown,
+  { counts, hasUncountedWrites }: RestoreTally,
+): unknown {
   note(`Before it stopped: ${formatChanges(counts)}.`);
   if (!(error instanceof KvError)) return error;
   const next = error.retryable ? 'run the same command again' : 'correct the cause, then repeat it';

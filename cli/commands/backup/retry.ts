@@ -26,12 +26,12 @@ export async function pauseOrThrow(
 
 /** Repeats an idempotent action until it succeeds or the policy gives up. */
 export async function retry<T>(policy: RetryPolicy, action: () => Promise<T>): Promise<T> {
-  const beganMs = policy.time.nowMs();
+  const startedAtMs = policy.time.nowMs();
   for (;;) {
     try {
       return await action();
     } catch (error) {
-      await pauseOrThrow(policy, error, beganMs);
+      await pauseOrThrow(policy, error, startedAtMs);
     }
   }
 }

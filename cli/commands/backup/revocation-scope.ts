@@ -2,7 +2,7 @@
 // to. A backup records the certificate authorities (CAs) of its cluster in the field `cas`.
 
 import { createHash } from 'node:crypto';
-import { publicKeyOf } from '../../../src/wire/tls/certificate.js';
+import { exportPublicKey } from '../../../src/wire/tls/certificate.js';
 import type { Identity } from '../../../src/wire/tls/identity.js';
 import type { SavedAccess } from './file-format.js';
 
@@ -13,7 +13,7 @@ import type { SavedAccess } from './file-format.js';
  */
 export function hashCaKeys({ roots, issuers }: Identity): string[] {
   const hashes = [...roots, ...issuers].map((ca) =>
-    createHash('sha256').update(publicKeyOf(ca), 'base64').digest('hex'),
+    createHash('sha256').update(exportPublicKey(ca), 'base64').digest('hex'),
   );
   return [...new Set(hashes)];
 }

@@ -12,9 +12,9 @@ import type { Kv } from '../../../src/index.js';
 import { addRevocations } from '../../admin/access/lockouts.js';
 import { formatItems } from '../../output/format.js';
 import type { BackupFile } from './backup-file.js';
-import { backupNames, openFile, type Chain } from './chain.js';
-import { isDamage, type SavedAccess } from './file-format.js';
-import type { Folder } from './folder.js';
+import { listBackupNames, openBackupFile, type BackupChain } from './chain.js';
+import { isDamagedBackupError, type SavedAccess } from './file-format.js';
+import type { BackupFolder } from './folder.js';
 
 type Note = (line: string) => void;
 
@@ -46,8 +46,8 @@ export async function fetchAccess(
  * that was revoked later.
  */
 export async function findSavedAccess(
-  chain: Chain,
-  folder: Folder | undefined,
+  chain: BackupChain,
+  folder: BackupFolder | undefined,
   note: Note,
 ): Promise<SavedAccess | undefined> {
   const last = chain.at(-1) as BackupFile;
@@ -56,37 +56,39 @@ export async function findSavedAccess(
   if (source?.access === undefined) return undefined;
   if (source !== last)
     note(`warning: ${last.name} has no roles and revocations; using those of ${source.name}`);
-  return later?.access === undefined ? source.access : addLater(source.access, later.access);
+  return later?.access === undefined
+    ? source.access
+    : addLaterRevocations(source.access, later.access);
 }
 
 /**
  * Adds the revocations of a later backup. The certificate authority may have been replaced in
  * between, so the result lists the authorities (`cas`) of both.
  */
-function addLater(first: SavedAccess, later: SavedAccess): SavedAccess {
-  const revoking = [first, later].filter(({ revoked }) => revoked.size > 0);
-  const isKnown = revoking.every(({ cas }) => cas !== undefined);
+function addLaterRevocations(first: SavedAccess, later: SavedAccess): SavedAccess {
+  const withRevocations = [first, later].filter(({ revoked }) => revoked.size > 0);
+  const areCasKnown = withRevocations.every(({ cas }) => cas !== undefined);
   return {
     roles: first.roles,
     revoked: addRevocations(first.revoked, later.revoked, new Map()).revoked,
-    cas: isKnown ? [...(first.cas ?? []), ...(later.cas ?? [])] : undefined,
+    cas: areCasKnown ? [...(first.cas ?? []), ...(later.cas ?? [])] : undefined,
   };
 }
 
 /** Returns the newest intact file after `afterName` that contains roles and revocations. */
 async function findNewestWithAccess(
-  folder: Folder,
+  folder: BackupFolder,
   afterName: string,
   note: Note,
 ): Promise<BackupFile | undefined> {
-  const laterNames = (await backupNames(folder)).filter((name) => name > afterName);
+  const laterNames = (await listBackupNames(folder)).filter((name) => name > afterName);
   for (const name of laterNames.reverse()) {
     try {
-      const file = await openFile(folder, name);
+      const file = await openBackupFile(folder, name);
       await file.verify();
       if (file.access !== undefined) return file;
     } catch (error) {
-      if (!isDamage(error)) throw error;
+      if (!isDamagedBackupError(error)) throw error;
       note(`warning: ${error.message}; revocations that only this file has are not restored`);
     }
   }

@@ -7,19 +7,19 @@ import { access, constants, open, rm, type FileHandle } from 'node:fs/promises';
 import { tmpdir } from 'node:os';
 import { dirname, join } from 'node:path';
 import { TextDecoder } from 'node:util';
-import { refusal, usageError } from '../../output/failure.js';
-import { openInput, withoutFirst } from '../../input/input.js';
+import { refusalError, usageError } from '../../output/failure.js';
+import { openInput, skipBytes } from '../../input/input.js';
 import { note } from '../../output/output.js';
-import { PRIVATE } from '../../output/output-file.js';
+import { PRIVATE_FILE_MODE } from '../../output/output-file.js';
 import { BackupFile } from './backup-file.js';
-import { ABANDONED } from './file-format.js';
-import { unzipped } from './folder.js';
+import { ABANDONED_LINE } from './file-format.js';
+import { gunzipChunks } from './folder.js';
 
 const CHUNK_BYTES = 64 * 1024;
-const GZIP_START = 0x1f;
+const GZIP_FIRST_BYTE = 0x1f;
 /** Maps the first byte of a byte order mark to its encoding. */
 const ENCODINGS: Partial<Record<number, string>> = { 0xff: 'utf-16le', 0xfe: 'utf-16be' };
-const NEW_START = Buffer.from(`\n${ABANDONED}`);
+const RESTART_MARKER = Buffer.from(`\n${ABANDONED_LINE}`);
 
 /** Runs `use` with the full backup in a file or pipe, which may be gzip-compressed. */
 export async function withSingleFile(
@@ -31,9 +31,11 @@ export async function withSingleFile(
   await using handle = await (isFile ? open(path) : spool(path));
   const { buffer } = await handle.read(Buffer.alloc(1), 0, 1, 0);
   const text = () =>
-    asWritten(buffer[0] === GZIP_START ? unzipped(name, chunksOf(handle)) : chunksOf(handle));
-  const start = await abandonedBytes(text());
-  const file = await BackupFile.open(name, () => withoutFirst(start, text()));
+    normalizeText(
+      buffer[0] === GZIP_FIRST_BYTE ? gunzipChunks(name, readChunks(handle)) : readChunks(handle),
+    );
+  const start = await countAbandonedBytes(text());
+  const file = await BackupFile.open(name, () => skipBytes(start, text()));
   if (file.header.kind !== 'full') {
     throw usageError(`${name} is an increment`, `Name its folder, with --at ${file.header.at}`);
   }
@@ -44,7 +46,7 @@ export async function withSingleFile(
  * Undoes the changes that Windows shells and terminals make to text: UTF-16 encoding, carriage
  * returns and blank lines. The backup's checksums verify the result.
  */
-async function* asWritten(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
+async function* normalizeText(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
   let decoder: TextDecoder | undefined;
   // Stands in for the previous chunk's last character, so that line breaks are also collapsed
   // across chunks.
@@ -63,14 +65,14 @@ async function* asWritten(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buf
 }
 
 /** Returns the offset just after the last `ABANDONED_LINE`, or 0 if there is none. */
-async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
+async function countAbandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
   let [read, abandoned] = [0, 0];
   let window = Buffer.alloc(0);
   for await (const chunk of chunks) {
     read += chunk.length;
-    window = Buffer.concat([window.subarray(-NEW_START.length), chunk]);
-    const at = window.lastIndexOf(NEW_START);
-    if (at !== -1) abandoned = read - window.length + at + NEW_START.length;
+    window = Buffer.concat([window.subarray(-RESTART_MARKER.length), chunk]);
+    const index = window.lastIndexOf(RESTART_MARKER);
+    if (index !== -1) abandoned = read - window.length + index + RESTART_MARKER.length;
   }
   return abandoned;
 }
@@ -82,18 +84,18 @@ async function abandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
 async function spool(path: string): Promise<FileHandle> {
   const { chunks } = openInput(path === '-' ? undefined : path, 'pipe a backup into this command');
   const folder = await chooseSpoolFolder();
-  const explain = ({ code = 'EIO', message }: NodeJS.ErrnoException): never => {
-    throw refusal(
+  const throwSpoolError = ({ code = 'EIO', message }: NodeJS.ErrnoException): never => {
+    throw refusalError(
       code,
       `cannot keep a temporary copy of the input in ${folder}: ${message}`,
       'Nothing was restored. Set TMPDIR to a writable folder with room for the backup, or name a file.',
     );
   };
-  const place = join(folder, `kvctl-restore-${randomUUID()}`);
-  const handle = await open(place, 'wx+', PRIVATE).catch(explain);
-  await rm(place);
+  const tempPath = join(folder, `kvctl-restore-${randomUUID()}`);
+  const handle = await open(tempPath, 'wx+', PRIVATE_FILE_MODE).catch(throwSpoolError);
+  await rm(tempPath);
   for await (const chunk of chunks as AsyncIterable<Buffer>)
-    await handle.appendFile(chunk).catch(explain);
+    await handle.appendFile(chunk).catch(throwSpoolError);
   return handle;
 }
 
@@ -109,11 +111,16 @@ async function chooseSpoolFolder(): Promise<string> {
   return dirname(data);
 }
 
-async function* chunksOf(handle: FileHandle): AsyncGenerator<Uint8Array> {
-  for (let at = 0; ;) {
-    const { buffer, bytesRead } = await handle.read(Buffer.alloc(CHUNK_BYTES), 0, CHUNK_BYTES, at);
+async function* readChunks(handle: FileHandle): AsyncGenerator<Uint8Array> {
+  for (let position = 0; ;) {
+    const { buffer, bytesRead } = await handle.read(
+      Buffer.alloc(CHUNK_BYTES),
+      0,
+      CHUNK_BYTES,
+      position,
+    );
     if (bytesRead === 0) return;
-    at += bytesRead;
+    position += bytesRead;
     yield buffer.subarray(0, bytesRead);
   }
 }

@@ -8,26 +8,26 @@ import { formatVersion } from '../../../src/core/records/version.js';
 import { keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Entry } from '../../../src/index.js';
 import { bytesToJson, jsonToBytes } from '../../output/byte-text.js';
-import { isoTime } from '../../output/entry-view.js';
+import { formatIsoTime } from '../../output/entry-view.js';
 import type { BackupFile } from './backup-file.js';
-import { readChain, unlessDamaged, type Chain, type Origin } from './chain.js';
+import { readChain, ignoreDamage, type BackupChain, type BackupOrigin } from './chain.js';
 import {
-  FileWriter,
-  FORMAT,
+  BackupFileWriter,
+  BACKUP_FORMAT_VERSION,
   StateHash,
-  type Header,
-  type Line,
+  type BackupHeader,
+  type BackupLine,
   type SavedAccess,
 } from './file-format.js';
-import type { Append } from './folder.js';
-import { keyOf, mergeKeys, type Pair } from './key-merge.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import type { AppendPiece } from './folder.js';
+import { latin1ToKey, mergeKeys, type KeyedPair } from './key-merge.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 
-export interface Writing {
-  readonly origin: Origin;
+export interface BackupWriteTask {
+  readonly origin: BackupOrigin;
   readonly snapshot: Snapshot;
   /** The files that the new file builds on. It is empty for a full backup. */
-  readonly chain: Chain;
+  readonly chain: BackupChain;
   /** The name of the last backup that was made in the folder. */
   readonly previous?: string | undefined;
   /** The partial file of an interrupted backup. Its values need not be fetched again. */
@@ -42,7 +42,7 @@ export interface Writing {
   readonly onKeys: (keys: number) => Promise<void>;
 }
 
-export interface Counts {
+export interface BackupCounts {
   readonly keys: number;
   readonly changed: number;
   readonly deleted: number;
@@ -53,16 +53,21 @@ export interface Counts {
  * The lines of one key in three sources: `left.left` is from the chain, `left.right` from the
  * partial file, and `right` from the snapshot, where the value may be omitted.
  */
-type Compared = Pair<Pair<Line, Line>, Line>;
+type KeySources = KeyedPair<KeyedPair<BackupLine, BackupLine>, BackupLine>;
 
-export function headerOf({ origin, snapshot, chain, previous }: Writing): Header {
+export function buildBackupHeader({
+  origin,
+  snapshot,
+  chain,
+  previous,
+}: BackupWriteTask): BackupHeader {
   const after = chain.at(-1)?.name;
   const kind = after === undefined ? 'full' : 'changes';
   return {
-    backup: FORMAT,
+    backup: BACKUP_FORMAT_VERSION,
     kind,
     ...origin,
-    at: isoTime(snapshot.momentMs),
+    at: formatIsoTime(snapshot.momentMs),
     ...(after !== undefined && { after }),
     ...(previous !== undefined && previous !== after && { previous }),
   };
@@ -72,13 +77,16 @@ export function headerOf({ origin, snapshot, chain, previous }: Writing): Header
  * Writes how the snapshot differs from the chain. The versions of all keys are compared, because a
  * write may arrive late with an old version, and the tombstone of a delete may have been collected.
  */
-export async function writeSnapshot(writing: Writing, append: Append): Promise<Counts> {
-  const file = new FileWriter(headerOf(writing), append, writing.pieceCharacters);
+export async function writeSnapshot(
+  task: BackupWriteTask,
+  append: AppendPiece,
+): Promise<BackupCounts> {
+  const file = new BackupFileWriter(buildBackupHeader(task), append, task.pieceCharacters);
   const state = new StateHash();
   let deleted = 0;
-  for await (const pairs of compare(writing)) {
-    const lines = await withValues(writing.snapshot, pairs);
-    const changes: Line[] = [];
+  for await (const pairs of joinSources(task)) {
+    const lines = await fillInValues(task.snapshot, pairs);
+    const changes: BackupLine[] = [];
     for (const [i, { name, left }] of pairs.entries()) {
       const line = lines[i];
       if (line?.version === left?.left?.version) continue;
@@ -87,70 +95,80 @@ export async function writeSnapshot(writing: Writing, append: Append): Promise<C
     }
     state.add(lines.filter((line) => line !== undefined));
     await file.add(changes);
-    await writing.onKeys(state.keys);
+    await task.onKeys(state.keys);
   }
   // The roles and revocations are read last, to include what was revoked while the backup ran.
-  const access = await writing.fetchAccess?.();
+  const access = await task.fetchAccess?.();
   if (access !== undefined) await file.addAccess(access);
   await file.end(state);
   return { keys: state.keys, changed: file.lines - deleted, deleted, access };
 }
 
 /** Joins the chain, the partial file and the snapshot by key. */
-function compare({ origin, snapshot, chain, part }: Writing): AsyncIterable<Compared[]> {
+function joinSources({
+  origin,
+  snapshot,
+  chain,
+  part,
+}: BackupWriteTask): AsyncIterable<KeySources[]> {
   const chainMs = chain.at(-1)?.momentMs ?? 0;
   // The scan omits the values of versions up to this time, which the files probably contain.
   let valuesAfterMs = part?.momentMs ?? chainMs;
-  async function* readPart(): AsyncGenerator<Line[]> {
+  async function* readPartialFile(): AsyncGenerator<BackupLine[]> {
     try {
       if (part !== undefined) yield* part.lines();
     } catch (error) {
-      unlessDamaged(error);
+      ignoreDamage(error);
     }
     // The partial file has no further keys, so only the chain can supply values from here on.
     valuesAfterMs = chainMs;
   }
-  async function* scan(): AsyncGenerator<Line[]> {
+  async function* scan(): AsyncGenerator<BackupLine[]> {
     const prefix = jsonToBytes(origin.prefix) as Uint8Array;
-    const pages = snapshot.scan(prefix, prefixEnd(prefix) ?? keyOf(''), () => valuesAfterMs);
-    for await (const entries of pages) yield entries.map(lineOf);
+    const pages = snapshot.scan(prefix, prefixEnd(prefix) ?? latin1ToKey(''), () => valuesAfterMs);
+    for await (const entries of pages) yield entries.map(toBackupLine);
   }
-  return mergeKeys(mergeKeys(readChain(chain), readPart()), scan());
+  return mergeKeys(mergeKeys(readChain(chain), readPartialFile()), scan());
 }
 
 /**
  * Returns the snapshot's line for each pair, or undefined if the snapshot lacks the key. An omitted
  * value is taken from a file that has the same version, or else fetched with a second scan.
  */
-async function withValues(
+async function fillInValues(
   snapshot: Snapshot,
-  pairs: readonly Compared[],
-): Promise<(Line | undefined)[]> {
-  const lacking = new Map<string, number>();
-  const lines = pairs.map(({ name, left: saved, right: line }, at) => {
+  pairs: readonly KeySources[],
+): Promise<(BackupLine | undefined)[]> {
+  const indexesToFetch = new Map<string, number>();
+  const lines = pairs.map(({ name, left: saved, right: line }, index) => {
     if (line === undefined || line.value !== undefined) return line;
     if (saved?.left?.version === line.version) return saved.left;
     if (saved?.right?.version === line.version) return saved.right;
-    lacking.set(name, at);
+    indexesToFetch.set(name, index);
     return undefined;
   });
-  if (lacking.size === 0) return lines;
-  const keys = [...lacking.keys()].map(keyOf);
+  if (indexesToFetch.size === 0) return lines;
+  const keys = [...indexesToFetch.keys()].map(latin1ToKey);
   const pages = snapshot.scan(keys[0] as Uint8Array, keyAfter(keys.at(-1) as Uint8Array), () => 0);
   for await (const entries of pages) {
     for (const entry of entries) {
-      const at = lacking.get(latin1Of(entry.key));
-      if (at !== undefined) lines[at] = lineOf(entry);
+      const index = indexesToFetch.get(toLatin1(entry.key));
+      if (index !== undefined) lines[index] = toBackupLine(entry);
     }
   }
   return lines;
 }
 
-function lineOf({ key, value, version, expiresAtMs }: Entry<Uint8Array | undefined>): Line {
+function toBackupLine({
+  key,
+  value,
+  version,
+  expiresAtMs,
+}: Entry<Uint8Array | undefined>): BackupLine {
   return {
-    name: latin1Of(key),
+    name: toLatin1(key),
     value: value && bytesToJson(value),
     version: formatVersion(version),
-    expiresAt: expiresAtMs === undefined ? undefined : isoTime(expiresAtMs),
+    expiresAt: expiresAtMs === undefined ? undefined : formatIsoTime(expiresAtMs),
   };
 }

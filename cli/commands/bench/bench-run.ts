@@ -5,13 +5,18 @@ import { prefixEnd } from '../../../src/core/scans/key-range.js';
 import { sum } from '../../../src/observe/histogram.js';
 import type { Codec, Kv } from '../../../src/index.js';
 import { AcknowledgedPrefix } from '../import/acknowledged-prefix.js';
-import { Dice } from './dice.js';
+import { BenchRandom } from './bench-random.js';
 import { createKeyChooser, type KeyChooser } from './key-chooser.js';
-import { runClosedLoop, runOpenLoop, type Extent } from './load.js';
+import { runClosedLoop, runOpenLoop, type RunLimit } from './load.js';
 import { BenchRecords } from './records.js';
-import { createMix, OPERATIONS, type OperationKind, type Workload } from './workloads.js';
+import {
+  createOperationChooser,
+  OPERATIONS,
+  type OperationKind,
+  type Workload,
+} from './workloads.js';
 import { Benchmark } from './benchmark.js';
-import { perSecondOf } from '../../output/format.js';
+import { computeRatePerSecond } from '../../output/format.js';
 
 export interface BenchOptions {
   readonly records: number;
@@ -32,7 +37,7 @@ const LOAD_IN_FLIGHT = 512;
  * deadline.
  */
 const LOAD_BYTES_IN_FLIGHT = 16 * 1024 * 1024;
-const LONGEST_SCAN = 100;
+const MAX_SCAN_KEYS = 100;
 
 /** Passes values on without a copy. This is safe because the benchmark never changes a value. */
 export const sharedBytesCodec: Codec<Uint8Array> = {
@@ -42,14 +47,14 @@ export const sharedBytesCodec: Codec<Uint8Array> = {
 };
 
 export class BenchRun extends Benchmark<OperationKind> {
-  readonly #dice: Dice;
-  readonly #store: BenchRecords;
-  readonly #mix: () => OperationKind;
-  readonly #choose: KeyChooser;
+  readonly #random: BenchRandom;
+  readonly #records: BenchRecords;
+  readonly #chooseOperation: () => OperationKind;
+  readonly #chooseRecord: KeyChooser;
   /** The exclusive upper bound of scans. */
-  readonly #end: Uint8Array | undefined;
+  readonly #scanEnd: Uint8Array | undefined;
   /** The number of the next record to insert. */
-  #next: number;
+  #nextRecord: number;
   /**
    * Counts the leading records whose inserts have all finished. Operations choose only among those.
    */
@@ -61,12 +66,12 @@ export class BenchRun extends Benchmark<OperationKind> {
     { shares, distribution }: Workload,
   ) {
     super();
-    this.#dice = new Dice(options.seed);
-    this.#store = new BenchRecords(options.prefix, options.valueBytes, this.#dice);
-    this.#mix = createMix(shares, this.#dice);
-    this.#choose = createKeyChooser(distribution, this.#dice);
-    this.#end = prefixEnd(Buffer.from(options.prefix));
-    this.#next = options.records;
+    this.#random = new BenchRandom(options.seed);
+    this.#records = new BenchRecords(options.prefix, options.valueBytes, this.#random);
+    this.#chooseOperation = createOperationChooser(shares, this.#random);
+    this.#chooseRecord = createKeyChooser(distribution, this.#random);
+    this.#scanEnd = prefixEnd(Buffer.from(options.prefix));
+    this.#nextRecord = options.records;
     this.#inserted = new AcknowledgedPrefix(options.records);
   }
 
@@ -78,20 +83,20 @@ export class BenchRun extends Benchmark<OperationKind> {
     let next = 0;
     let stored = 0;
     const store = async () => {
-      await this.kv.put(this.#store.key(next++), this.#store.nextValue());
+      await this.kv.put(this.#records.key(next++), this.#records.nextValue());
       if (++stored % 1_000 === 0) onProgress(stored);
     };
-    const fitting = Math.ceil(LOAD_BYTES_IN_FLIGHT / Math.max(1, this.options.valueBytes));
+    const maxPutsByBytes = Math.ceil(LOAD_BYTES_IN_FLIGHT / Math.max(1, this.options.valueBytes));
     const all = { operations: this.options.records, durationMs: Infinity };
-    await runClosedLoop(store, Math.min(LOAD_IN_FLIGHT, fitting), all);
+    await runClosedLoop(store, Math.min(LOAD_IN_FLIGHT, maxPutsByBytes), all);
     onProgress(stored);
   }
 
-  async measure(extent: Extent): Promise<void> {
+  async measure(extent: RunLimit): Promise<void> {
     const { inFlight, rate } = this.options;
-    const run = (beganMs: number) => {
-      const operation = this.#mix();
-      return this.tally.count(operation, beganMs, this.#carryOut(operation));
+    const run = (startedAtMs: number) => {
+      const operation = this.#chooseOperation();
+      return this.tally.track(operation, startedAtMs, this.#execute(operation));
     };
     this.tally.durationMs += await (rate === undefined
       ? runClosedLoop(run, inFlight, extent)
@@ -101,13 +106,13 @@ export class BenchRun extends Benchmark<OperationKind> {
   /** Returns everything measured so far. Throws the first failure if no operation succeeded. */
   result() {
     const { errors, firstError } = this.tally;
-    const all = OPERATIONS.map((kind) => [kind, this.tally.of(kind).summary()] as const);
+    const all = OPERATIONS.map((kind) => [kind, this.tally.latenciesOf(kind).summary()] as const);
     const operations = sum(all.map(([, { count }]) => count));
     if (operations === 0 && firstError !== undefined) throw firstError;
     return {
       seconds: Math.round(this.tally.durationMs) / 1_000,
       operations,
-      perSecond: perSecondOf(operations, this.tally.durationMs),
+      perSecond: computeRatePerSecond(operations, this.tally.durationMs),
       errors,
       firstError: firstError instanceof Error ? firstError.message : undefined,
       missing: this.tally.misses,
@@ -115,12 +120,12 @@ export class BenchRun extends Benchmark<OperationKind> {
     };
   }
 
-  #carryOut(operation: OperationKind): Promise<unknown> {
+  #execute(operation: OperationKind): Promise<unknown> {
     switch (operation) {
       case 'read':
-        return this.#read(this.#chosenKey());
+        return this.#read(this.#chooseKey());
       case 'update':
-        return this.kv.put(this.#chosenKey(), this.#store.nextValue());
+        return this.kv.put(this.#chooseKey(), this.#records.nextValue());
       case 'insert':
         return this.#insert();
       case 'scan':
@@ -135,28 +140,33 @@ export class BenchRun extends Benchmark<OperationKind> {
   }
 
   async #insert(): Promise<void> {
-    const number = this.#next++;
+    const number = this.#nextRecord++;
     try {
-      await this.kv.put(this.#store.key(number), this.#store.nextValue());
+      await this.kv.put(this.#records.key(number), this.#records.nextValue());
     } finally {
       // A failed insert counts as done too. Otherwise no later record would ever be read.
-      this.#inserted.done(number, 0);
+      this.#inserted.markDone(number, 0);
     }
   }
 
   async #scan(): Promise<void> {
-    const limit = 1 + this.#dice.below(LONGEST_SCAN);
-    const entries = this.kv.scan({ gte: this.#chosenKey(), lt: this.#end, limit, pageSize: limit });
+    const limit = 1 + this.#random.below(MAX_SCAN_KEYS);
+    const entries = this.kv.scan({
+      gte: this.#chooseKey(),
+      lt: this.#scanEnd,
+      limit,
+      pageSize: limit,
+    });
     for await (const _ of entries);
   }
 
   async #modify(): Promise<void> {
-    const key = this.#chosenKey();
+    const key = this.#chooseKey();
     await this.#read(key);
-    await this.kv.put(key, this.#store.nextValue());
+    await this.kv.put(key, this.#records.nextValue());
   }
 
-  #chosenKey(): Uint8Array {
-    return this.#store.key(this.#choose(this.#inserted.records));
+  #chooseKey(): Uint8Array {
+    return this.#records.key(this.#chooseRecord(this.#inserted.records));
   }
 }

@@ -8,13 +8,13 @@ import type { BenchRun, BenchOptions } from './bench-run.js';
 import { DISTRIBUTIONS, type Distribution } from './key-chooser.js';
 import type { Benchmark } from './benchmark.js';
 import type { LatencySummary } from '../../admin/latencies.js';
-import { oneRoundOf, ROUNDS, type Extent } from './load.js';
+import { computeRoundLimit, ROUNDS, type RunLimit } from './load.js';
 import { WORKLOADS, type Workload, type WorkloadName } from './workloads.js';
 import { printable } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
 import { formatCount, formatDuration, formatItems } from '../../output/format.js';
 import { usageError } from '../../output/failure.js';
-import { figure, note, printView, renderTable, type Column } from '../../output/output.js';
+import { numberColumn, note, printView, renderTable, type Column } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import { durationOption, type Settings } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -75,7 +75,10 @@ export function benchCommand(): KvCommand {
       `
 Workloads:
 ${Object.entries(WORKLOADS)
-  .map(([name, { about, distribution }]) => `  ${name.padEnd(4)} ${about} (${distribution})`)
+  .map(
+    ([name, { description, distribution }]) =>
+      `  ${name.padEnd(4)} ${description} (${distribution})`,
+  )
   .join('\n')}
   cas  uncontended compare-and-sets and LINEARIZABLE gets, alternating with QUORUM puts and gets,
        each for --seconds
@@ -110,10 +113,11 @@ Examples:
  * A run ends when it reaches --operations or --seconds, or after `DEFAULT_SECONDS` if neither is
  * given.
  */
-function extentOf({ operations, seconds, rate }: BenchFlags): Extent {
-  const most = operations ?? Infinity;
-  if (seconds !== undefined) return { operations: most, durationMs: seconds * 1_000 };
-  if (operations === undefined) return { operations: most, durationMs: DEFAULT_SECONDS * 1_000 };
+function computeRunLimit({ operations, seconds, rate }: BenchFlags): RunLimit {
+  const maxOperations = operations ?? Infinity;
+  if (seconds !== undefined) return { operations: maxOperations, durationMs: seconds * 1_000 };
+  if (operations === undefined)
+    return { operations: maxOperations, durationMs: DEFAULT_SECONDS * 1_000 };
   const durationMs = rate === undefined ? Infinity : (operations / rate) * 1_000;
   return { operations, durationMs };
 }
@@ -130,8 +134,8 @@ async function measureWorkload(workload: Workload, flags: BenchFlags, settings: 
     const { BenchRun, sharedBytesCodec } = await import('./bench-run.js');
     const run = new BenchRun(kv.withCodec(sharedBytesCodec), flags, { ...workload, distribution });
     if (flags.load && flags.workload !== 'put') await load(run, records);
-    const beside = await (flags.echo ? measureBesideEcho : measureAlone)(run, flags);
-    return { result: run.result(), echo: beside };
+    const echoResult = await (flags.echo ? measureWithEcho : measureWithoutEcho)(run, flags);
+    return { result: run.result(), echo: echoResult };
   });
   // The cluster's throughput as a multiple of the echo server's.
   const timesEcho =
@@ -149,7 +153,10 @@ async function measureWorkload(workload: Workload, flags: BenchFlags, settings: 
     echo,
     timesEcho,
   };
-  const table = latencyTable({ ...result.latencies, ...(echo && { 'gRPC echo': echo.latency }) });
+  const table = formatLatencyTable({
+    ...result.latencies,
+    ...(echo && { 'gRPC echo': echo.latency }),
+  });
   const summary = `${formatCount(result.perSecond)} operations/s (${formatCount(result.operations)} in ${result.seconds.toFixed(1)} s)`;
   const compared = echo
     ? `, ${timesEcho} times the ${formatCount(echo.perSecond)}/s of a bare gRPC echo`
@@ -160,18 +167,18 @@ async function measureWorkload(workload: Workload, flags: BenchFlags, settings: 
   if (result.missing > 0) note(`${formatItems(result.missing, 'read')} found no record`);
 }
 
-async function measureAlone(run: BenchRun, flags: BenchFlags): Promise<undefined> {
+async function measureWithoutEcho(run: BenchRun, flags: BenchFlags): Promise<undefined> {
   note(`warming up for ${formatDuration(flags.warmup)}`);
   await run.warmUp(flags.warmup);
   note('measuring');
-  await run.measure(extentOf(flags));
+  await run.measure(computeRunLimit(flags));
 }
 
 /**
  * Measures the cluster and a bare gRPC echo server alternately, and returns the echo server's
  * result.
  */
-async function measureBesideEcho(run: BenchRun, flags: BenchFlags) {
+async function measureWithEcho(run: BenchRun, flags: BenchFlags) {
   const { EchoRun } = await import('./echo-run.js');
   await using echo = await EchoRun.start(flags.valueBytes, flags.inFlight);
   note(`warming up for ${formatDuration(flags.warmup)}, the cluster and a bare gRPC echo server`);
@@ -184,13 +191,13 @@ async function measureBesideEcho(run: BenchRun, flags: BenchFlags) {
  */
 async function measureInRounds(
   runs: readonly Benchmark<string>[],
-  what: string,
+  label: string,
   flags: BenchFlags,
 ) {
   for (const run of runs) await run.warmUp(flags.warmup);
   for (let round = 1; round <= ROUNDS; round++) {
-    note(`${what}, round ${round} of ${ROUNDS}`);
-    for (const run of runs) await run.measure(oneRoundOf(extentOf(flags)));
+    note(`${label}, round ${round} of ${ROUNDS}`);
+    for (const run of runs) await run.measure(computeRoundLimit(computeRunLimit(flags)));
   }
 }
 
@@ -213,8 +220,8 @@ async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> 
     await measureInRounds([run], 'measuring', flags);
     return run.result();
   });
-  const table = latencyTable(result.measures, [
-    figure('PER SECOND', ([, it]) => formatCount(it.perSecond)),
+  const table = formatLatencyTable(result.measures, [
+    numberColumn('PER SECOND', ([, it]) => formatCount(it.perSecond)),
   ]);
   const [cas, gets] = [result.casOfPuts, result.linearOfQuorumGets].map((x) => Math.round(x * 100));
   const summary = `compare-and-sets at ${cas} % of the rate of QUORUM puts, LINEARIZABLE gets at ${gets} % of QUORUM gets`;
@@ -229,7 +236,7 @@ function noteErrors(errors: Readonly<Record<string, number>>): void {
     note(`${formatItems(times, 'operation')} failed with ${code}`);
 }
 
-const LATENCIES = {
+const LATENCY_COLUMNS = {
   MEAN: 'meanMs',
   P50: 'p50Ms',
   P90: 'p90Ms',
@@ -239,16 +246,16 @@ const LATENCIES = {
 } as const;
 
 /** Formats a table with a row for each kind of operation. */
-function latencyTable<T extends LatencySummary>(
+function formatLatencyTable<T extends LatencySummary>(
   rows: Record<string, T>,
-  more: Column<[string, T]>[] = [],
+  extraColumns: Column<[string, T]>[] = [],
 ): string {
   const columns: Column<[string, T]>[] = [
     { title: 'OPERATION', cell: ([name]) => name },
-    ...more,
-    figure('COUNT', ([, row]) => formatCount(row.count)),
+    ...extraColumns,
+    numberColumn('COUNT', ([, row]) => formatCount(row.count)),
   ];
-  for (const [title, field] of Object.entries(LATENCIES))
-    columns.push(figure(title, ([, row]) => `${row[field].toFixed(2)} ms`));
+  for (const [title, field] of Object.entries(LATENCY_COLUMNS))
+    columns.push(numberColumn(title, ([, row]) => `${row[field].toFixed(2)} ms`));
   return renderTable(columns, Object.entries(rows));
 }

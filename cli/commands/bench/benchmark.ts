@@ -1,11 +1,11 @@
 // The base class of the benchmarks that `kvctl bench` runs, and the measurements that they collect.
 
 import { KvError } from '../../../src/core/errors.js';
-import type { Extent } from './load.js';
+import type { RunLimit } from './load.js';
 import { Latencies } from '../../admin/latencies.js';
 
 /** The latencies, by kind of operation, and the errors of a benchmark. */
-class Tally<Kind extends string> {
+class Measurements<Kind extends string> {
   /** How many operations failed, by error code. */
   readonly errors: Record<string, number> = {};
   firstError: unknown;
@@ -15,7 +15,7 @@ class Tally<Kind extends string> {
   durationMs = 0;
   readonly #latencies = new Map<Kind, Latencies>();
 
-  of(kind: Kind): Latencies {
+  latenciesOf(kind: Kind): Latencies {
     let latencies = this.#latencies.get(kind);
     if (latencies === undefined) this.#latencies.set(kind, (latencies = new Latencies()));
     return latencies;
@@ -25,10 +25,10 @@ class Tally<Kind extends string> {
    * Awaits an operation that started at `startedAtMs`, and records its latency or error. Never
    * rejects.
    */
-  async count(kind: Kind, beganMs: number, operation: Promise<unknown>): Promise<void> {
+  async track(kind: Kind, startedAtMs: number, operation: Promise<unknown>): Promise<void> {
     try {
       await operation;
-      this.of(kind).record(performance.now() - beganMs);
+      this.latenciesOf(kind).record(performance.now() - startedAtMs);
     } catch (error) {
       this.firstError ??= error;
       const code = error instanceof KvError ? error.code : 'INTERNAL';
@@ -38,14 +38,14 @@ class Tally<Kind extends string> {
 }
 
 export abstract class Benchmark<Kind extends string> {
-  protected tally = new Tally<Kind>();
+  protected tally = new Measurements<Kind>();
 
   /** Runs operations until `limit` is reached, and adds their measurements to `tally`. */
-  abstract measure(extent: Extent): Promise<void>;
+  abstract measure(limit: RunLimit): Promise<void>;
 
   /** Runs operations and discards the measurements, so that caches and compiled code are warm. */
   async warmUp(durationMs: number): Promise<void> {
     await this.measure({ operations: Infinity, durationMs });
-    this.tally = new Tally();
+    this.tally = new Measurements();
   }
 }

@@ -1,8 +1,8 @@
 import type { Kv, Version } from '../../../src/index.js';
-import { Dice } from './dice.js';
-import { runClosedLoop, type Extent } from './load.js';
+import { BenchRandom } from './bench-random.js';
+import { runClosedLoop, type RunLimit } from './load.js';
 import { BenchRecords } from './records.js';
-import { perSecondOf } from '../../output/format.js';
+import { computeRatePerSecond } from '../../output/format.js';
 import { Benchmark } from './benchmark.js';
 import type { BenchOptions } from './bench-run.js';
 
@@ -21,8 +21,8 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
  * compare-and-set expects the version that the previous one wrote to its record.
  */
 export class CasRun extends Benchmark<CasOperation> {
-  readonly #plain: BenchRecords;
-  readonly #compared: BenchRecords;
+  readonly #quorumRecords: BenchRecords;
+  readonly #casRecords: BenchRecords;
   /** The last known version of each record in `#casRecords`, by record number. */
   readonly #versions: Version[] = [];
   /**
@@ -38,10 +38,10 @@ export class CasRun extends Benchmark<CasOperation> {
     private readonly options: BenchOptions,
   ) {
     super();
-    const dice = new Dice(options.seed);
+    const random = new BenchRandom(options.seed);
     const { prefix, valueBytes } = options;
-    this.#plain = new BenchRecords(`${prefix}quorum/`, valueBytes, dice);
-    this.#compared = new BenchRecords(`${prefix}cas/`, valueBytes, dice);
+    this.#quorumRecords = new BenchRecords(`${prefix}quorum/`, valueBytes, random);
+    this.#casRecords = new BenchRecords(`${prefix}cas/`, valueBytes, random);
     this.#free = Array.from({ length: options.records }, (_, number) => number);
   }
 
@@ -50,9 +50,9 @@ export class CasRun extends Benchmark<CasOperation> {
     let next = 0;
     const store = async () => {
       const number = next++;
-      const value = this.#plain.nextValue();
-      await this.kv.put(this.#plain.key(number), value, QUORUM);
-      const { version } = await this.kv.put(this.#compared.key(number), value, LINEARIZABLE);
+      const value = this.#quorumRecords.nextValue();
+      await this.kv.put(this.#quorumRecords.key(number), value, QUORUM);
+      const { version } = await this.kv.put(this.#casRecords.key(number), value, LINEARIZABLE);
       this.#versions[number] = version;
       if (next % 1_000 === 0) onProgress(next);
     };
@@ -62,11 +62,11 @@ export class CasRun extends Benchmark<CasOperation> {
   }
 
   /** Measures each kind of operation up to `limit`, and adds to the result. */
-  async measure(extent: Extent): Promise<void> {
+  async measure(limit: RunLimit): Promise<void> {
     const { inFlight } = this.options;
     for (const operation of KINDS) {
-      const run = (beganMs: number) => this.#operate(operation, beganMs);
-      this.tally.of(operation).durationMs += await runClosedLoop(run, inFlight, extent);
+      const run = (startedAtMs: number) => this.#runOnFreeRecord(operation, startedAtMs);
+      this.tally.latenciesOf(operation).durationMs += await runClosedLoop(run, inFlight, limit);
     }
   }
 
@@ -76,9 +76,9 @@ export class CasRun extends Benchmark<CasOperation> {
    */
   result() {
     const ratio = (a: CasOperation, b: CasOperation) =>
-      Math.round((this.#measureOf(a).perSecond / this.#measureOf(b).perSecond) * 100) / 100;
+      Math.round((this.#summarize(a).perSecond / this.#summarize(b).perSecond) * 100) / 100;
     return {
-      measures: Object.fromEntries(KINDS.map((kind) => [kind, this.#measureOf(kind)])),
+      measures: Object.fromEntries(KINDS.map((kind) => [kind, this.#summarize(kind)])),
       lost: this.tally.misses,
       errors: this.tally.errors,
       casOfPuts: ratio('compare-and-set', 'QUORUM put'),
@@ -86,21 +86,25 @@ export class CasRun extends Benchmark<CasOperation> {
     };
   }
 
-  async #operate(operation: CasOperation, beganMs: number): Promise<void> {
+  async #runOnFreeRecord(operation: CasOperation, startedAtMs: number): Promise<void> {
     const { records } = this.options;
     const number = this.#free[this.#taken++ % records] as number;
-    await this.tally.count(operation, beganMs, this.#carryOut(operation, number));
+    await this.tally.track(operation, startedAtMs, this.#execute(operation, number));
     this.#free[this.#returned++ % records] = number;
   }
 
-  #carryOut(operation: CasOperation, number: number): Promise<unknown> {
+  #execute(operation: CasOperation, number: number): Promise<unknown> {
     switch (operation) {
       case 'QUORUM put':
-        return this.kv.put(this.#plain.key(number), this.#plain.nextValue(), QUORUM);
+        return this.kv.put(
+          this.#quorumRecords.key(number),
+          this.#quorumRecords.nextValue(),
+          QUORUM,
+        );
       case 'QUORUM get':
-        return this.kv.get(this.#plain.key(number), QUORUM);
+        return this.kv.get(this.#quorumRecords.key(number), QUORUM);
       case 'LINEARIZABLE get':
-        return this.kv.get(this.#compared.key(number), LINEARIZABLE);
+        return this.kv.get(this.#casRecords.key(number), LINEARIZABLE);
       case 'compare-and-set':
         return this.#compareAndSet(number);
     }
@@ -108,8 +112,8 @@ export class CasRun extends Benchmark<CasOperation> {
 
   async #compareAndSet(number: number): Promise<void> {
     const version = this.#versions[number] as Version;
-    const value = this.#compared.nextValue();
-    const result = await this.kv.cas(this.#compared.key(number), { expect: { version } }, value);
+    const value = this.#casRecords.nextValue();
+    const result = await this.kv.cas(this.#casRecords.key(number), { expect: { version } }, value);
     if (result.swapped) {
       this.#versions[number] = result.version;
     } else {
@@ -120,12 +124,12 @@ export class CasRun extends Benchmark<CasOperation> {
     }
   }
 
-  #measureOf(operation: CasOperation) {
-    const latencies = this.tally.of(operation);
+  #summarize(operation: CasOperation) {
+    const latencies = this.tally.latenciesOf(operation);
     if (latencies.count === 0 && this.tally.firstError !== undefined) throw this.tally.firstError;
     return {
       ...latencies.summary(),
-      perSecond: perSecondOf(latencies.count, latencies.durationMs),
+      perSecond: computeRatePerSecond(latencies.count, latencies.durationMs),
     };
   }
 }

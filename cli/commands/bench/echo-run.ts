@@ -2,10 +2,10 @@ import { spawn, type ChildProcess } from 'node:child_process';
 import { once } from 'node:events';
 import { createInterface } from 'node:readline';
 import type { EchoClient } from '../../../src/wire/server/echo.js';
-import { refusal } from '../../output/failure.js';
+import { refusalError } from '../../output/failure.js';
 import { Benchmark } from './benchmark.js';
-import { runClosedLoop, type Extent } from './load.js';
-import { perSecondOf } from '../../output/format.js';
+import { runClosedLoop, type RunLimit } from './load.js';
+import { computeRatePerSecond } from '../../output/format.js';
 
 /**
  * The baseline for `kvctl bench --echo`. It measures how many unary calls per second a bare grpc-js
@@ -31,23 +31,24 @@ export class EchoRun extends Benchmark<'echo'> {
     const exited = once(server, 'exit');
     const lines = createInterface({ input: server.stdout });
     const [endpoint] = (await Promise.race([once(lines, 'line'), exited])) as [unknown];
-    if (typeof endpoint !== 'string') throw refusal('ECHO_FAILED', 'the echo server did not start');
+    if (typeof endpoint !== 'string')
+      throw refusalError('ECHO_FAILED', 'the echo server did not start');
     const { openEchoClient } = await import('../../../src/wire/server/echo.js');
     const value = Buffer.alloc(bytes, 1);
     return new EchoRun(server, exited, openEchoClient(endpoint), value, inFlight);
   }
 
-  async measure(extent: Extent): Promise<void> {
-    const run = async (beganMs: number) => {
+  async measure(limit: RunLimit): Promise<void> {
+    const run = async (startedAtMs: number) => {
       await this.client.echo(this.bytes);
-      this.tally.of('echo').record(performance.now() - beganMs);
+      this.tally.latenciesOf('echo').record(performance.now() - startedAtMs);
     };
-    this.tally.durationMs += await runClosedLoop(run, this.inFlight, extent);
+    this.tally.durationMs += await runClosedLoop(run, this.inFlight, limit);
   }
 
   result() {
-    const latency = this.tally.of('echo').summary();
-    return { perSecond: perSecondOf(latency.count, this.tally.durationMs), latency };
+    const latency = this.tally.latenciesOf('echo').summary();
+    return { perSecond: computeRatePerSecond(latency.count, this.tally.durationMs), latency };
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

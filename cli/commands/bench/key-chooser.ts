@@ -1,7 +1,7 @@
 // The random distributions with which `kvctl bench` picks the record for each request. They follow
 // the YCSB benchmark.
 
-import { scatter32, type Dice } from './dice.js';
+import { scatter32, type BenchRandom } from './bench-random.js';
 
 export const DISTRIBUTIONS = ['zipfian', 'uniform', 'latest'] as const;
 /** `zipfian`: a few records get most requests. `latest`: the newest records get most requests. */
@@ -10,18 +10,18 @@ export type Distribution = (typeof DISTRIBUTIONS)[number];
 /** Picks the record of a request, from 0 to `count` - 1. */
 export type KeyChooser = (count: number) => number;
 
-export function createKeyChooser(distribution: Distribution, dice: Dice): KeyChooser {
+export function createKeyChooser(distribution: Distribution, random: BenchRandom): KeyChooser {
   switch (distribution) {
     case 'uniform':
-      return (count) => dice.below(count);
+      return (count) => random.below(count);
     case 'latest': {
-      const zipf = new Zipf(dice);
+      const zipf = new Zipf(random);
       return (count) => count - 1 - zipf.rank(count);
     }
     case 'zipfian': {
       // As in YCSB, ranks are drawn from a huge constant range and then hashed onto the records. If
       // the range grew with the record count, the set of popular records would change.
-      const zipf = new Zipf(dice, SCRAMBLED_RANGE, SCRAMBLED_ZETA);
+      const zipf = new Zipf(random, SCRAMBLED_RANGE, SCRAMBLED_ZETA);
       return (count) => {
         const rank = zipf.rank(SCRAMBLED_RANGE);
         return scatter32(rank ^ Math.floor(rank / 0x1_0000_0000)) % count;
@@ -45,7 +45,7 @@ export class Zipf {
 
   /** `zeta` is the sum of 1/i^theta for i from 1 to `count`. */
   constructor(
-    private readonly dice: Dice,
+    private readonly random: BenchRandom,
     private count = 0,
     private zeta = 0,
   ) {
@@ -55,7 +55,7 @@ export class Zipf {
   /** Draws a rank below `count`. `count` may grow between calls, and must not shrink. */
   rank(count: number): number {
     if (count > this.count) this.#grow(count);
-    const drawn = this.dice.fraction();
+    const drawn = this.random.fraction();
     const scaled = drawn * this.zeta;
     if (scaled < 1) return 0;
     if (scaled < 1 + 0.5 ** THETA) return Math.min(1, count - 1);

@@ -4,10 +4,10 @@
 /**
  * Runs one operation, whose latency counts from `startedAtMs`. In an open loop, it must not reject.
  */
-export type Operate = (beganMs: number) => Promise<void>;
+export type RunOperation = (startedAtMs: number) => Promise<void>;
 
 /** A run stops when it reaches either of these limits. */
-export interface Extent {
+export interface RunLimit {
   readonly operations: number;
   readonly durationMs: number;
 }
@@ -18,28 +18,28 @@ export interface Extent {
  */
 export const ROUNDS = 5;
 
-export function oneRoundOf({ operations, durationMs }: Extent): Extent {
+export function computeRoundLimit({ operations, durationMs }: RunLimit): RunLimit {
   return { operations: Math.ceil(operations / ROUNDS), durationMs: durationMs / ROUNDS };
 }
 
 /** Closed loop: keeps `inFlight` operations in flight. Resolves with the duration in ms. */
 export async function runClosedLoop(
-  run: Operate,
+  run: RunOperation,
   inFlight: number,
-  extent: Extent,
+  limit: RunLimit,
 ): Promise<number> {
   const startedMs = performance.now();
-  const endMs = startedMs + extent.durationMs;
-  let begun = 0;
-  const follow = async () => {
-    while (begun < extent.operations) {
+  const endMs = startedMs + limit.durationMs;
+  let startedCount = 0;
+  const runWorker = async () => {
+    while (startedCount < limit.operations) {
       const nowMs = performance.now();
       if (nowMs >= endMs) return;
-      begun++;
+      startedCount++;
       await run(nowMs);
     }
   };
-  await Promise.all(Array.from({ length: inFlight }, follow));
+  await Promise.all(Array.from({ length: inFlight }, runWorker));
   return performance.now() - startedMs;
 }
 
@@ -57,34 +57,34 @@ const TICK_MS = 1;
  * Operations that are due within the same millisecond start together.
  */
 export function runOpenLoop(
-  run: Operate,
+  run: RunOperation,
   perSecond: number,
   inFlight: number,
-  extent: Extent,
+  limit: RunLimit,
 ): Promise<number> {
-  const total = Math.min(extent.operations, Math.floor((perSecond * extent.durationMs) / 1_000));
+  const total = Math.min(limit.operations, Math.floor((perSecond * limit.durationMs) / 1_000));
   const startedMs = performance.now();
-  let begun = 0;
-  let underWay = 0;
+  let startedCount = 0;
+  let runningCount = 0;
   return new Promise((resolve) => {
-    const ended = () => {
-      underWay--;
-      beginWhatIsDue();
-      if (begun === total && underWay === 0) resolve(performance.now() - startedMs);
+    const onFinished = () => {
+      runningCount--;
+      startDueOperations();
+      if (startedCount === total && runningCount === 0) resolve(performance.now() - startedMs);
     };
-    const beginWhatIsDue = () => {
+    const startDueOperations = () => {
       const nowMs = performance.now();
-      while (begun < total && underWay < inFlight) {
-        const dueMs = startedMs + Math.ceil((begun * 1_000) / perSecond / TICK_MS) * TICK_MS;
+      while (startedCount < total && runningCount < inFlight) {
+        const dueMs = startedMs + Math.ceil((startedCount * 1_000) / perSecond / TICK_MS) * TICK_MS;
         if (dueMs > nowMs) return;
-        begun++;
-        underWay++;
-        void run(dueMs).then(ended);
+        startedCount++;
+        runningCount++;
+        void run(dueMs).then(onFinished);
       }
     };
     const tick = () => {
-      beginWhatIsDue();
-      if (begun < total) setTimeout(tick, TICK_MS);
+      startDueOperations();
+      if (startedCount < total) setTimeout(tick, TICK_MS);
     };
     if (total === 0) resolve(0);
     else tick();

@@ -1,9 +1,9 @@
-import { scatter32, type Dice } from './dice.js';
+import { scatter32, type BenchRandom } from './bench-random.js';
 
 /** Puts cycle through this many pregenerated values. */
-const VALUES = 64;
+const VALUE_POOL_SIZE = 64;
 /** Only this many keys are cached, which bounds memory. Others are built on each use. */
-const MOST_KEPT = 1_000_000;
+const MAX_CACHED_KEYS = 1_000_000;
 
 /**
  * Generates the keys and values that `kvctl bench` writes. Values are random bytes, so that they do
@@ -17,10 +17,10 @@ export class BenchRecords {
   constructor(
     private readonly prefix: string,
     valueBytes: number,
-    dice: Dice,
+    random: BenchRandom,
   ) {
-    this.#values = Array.from({ length: VALUES }, () =>
-      Uint8Array.from({ length: valueBytes }, () => dice.below(256)),
+    this.#values = Array.from({ length: VALUE_POOL_SIZE }, () =>
+      Uint8Array.from({ length: valueBytes }, () => random.below(256)),
     );
   }
 
@@ -29,14 +29,16 @@ export class BenchRecords {
    * consecutive records are not neighbors.
    */
   key(number: number): Uint8Array {
-    return number < MOST_KEPT ? (this.#keys[number] ??= this.#made(number)) : this.#made(number);
+    return number < MAX_CACHED_KEYS
+      ? (this.#keys[number] ??= this.#buildKey(number))
+      : this.#buildKey(number);
   }
 
-  #made(number: number): Uint8Array {
+  #buildKey(number: number): Uint8Array {
     return Buffer.from(`${this.prefix}user${scatter32(number).toString(16).padStart(8, '0')}`);
   }
 
   nextValue(): Uint8Array {
-    return this.#values[this.#puts++ % VALUES] as Uint8Array;
+    return this.#values[this.#puts++ % VALUE_POOL_SIZE] as Uint8Array;
   }
 }

@@ -2,10 +2,10 @@
 // write and read consistency levels and at several delays after the write.
 
 import { sum } from '../../../src/observe/histogram.js';
-import { unavailable, usageError } from '../../output/failure.js';
+import { unavailableError, usageError } from '../../output/failure.js';
 import { formatCount, formatItems, formatMs } from '../../output/format.js';
-import { reportNodes } from '../../admin/node-reports.js';
-import { figure, note, printView, renderTable, type Column } from '../../output/output.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
+import { numberColumn, note, printView, renderTable, type Column } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import type { Latency, LevelPair } from '../../admin/view-types.js';
 import { DELAYS_MS, StalenessProbe } from '../../admin/staleness.js';
@@ -13,18 +13,18 @@ import { DELAYS_MS, StalenessProbe } from '../../admin/staleness.js';
 const COLUMNS: readonly Column<LevelPair>[] = [
   { title: 'WRITE', cell: ({ write }) => write },
   { title: 'READ', cell: ({ read }) => read },
-  figure('PUT P50', ({ writeLatency }) => latencyText(writeLatency, 'p50Ms')),
-  figure('P99', ({ writeLatency }) => latencyText(writeLatency, 'p99Ms')),
-  figure('GET P50', ({ readLatency }) => latencyText(readLatency, 'p50Ms')),
-  figure('P99', ({ readLatency }) => latencyText(readLatency, 'p99Ms')),
-  ...DELAYS_MS.map((ms, at) =>
-    figure<LevelPair>(ms === 0 ? 'STALE AT ONCE' : `+${ms} MS`, ({ after }) => {
-      const { reads = 0, stale = 0 } = after[at] ?? {};
+  numberColumn('PUT P50', ({ writeLatency }) => formatQuantile(writeLatency, 'p50Ms')),
+  numberColumn('P99', ({ writeLatency }) => formatQuantile(writeLatency, 'p99Ms')),
+  numberColumn('GET P50', ({ readLatency }) => formatQuantile(readLatency, 'p50Ms')),
+  numberColumn('P99', ({ readLatency }) => formatQuantile(readLatency, 'p99Ms')),
+  ...DELAYS_MS.map((ms, index) =>
+    numberColumn<LevelPair>(ms === 0 ? 'STALE AT ONCE' : `+${ms} MS`, ({ after }) => {
+      const { reads = 0, stale = 0 } = after[index] ?? {};
       return reads === 0 ? '-' : `${((100 * stale) / reads).toFixed(1)} %`;
     }),
   ),
-  figure('READS', ({ readLatency }) => formatCount(readLatency.count)),
-  figure('FAILED', ({ errors }) => formatCount(sum(Object.values(errors)))),
+  numberColumn('READS', ({ readLatency }) => formatCount(readLatency.count)),
+  numberColumn('FAILED', ({ errors }) => formatCount(sum(Object.values(errors)))),
   // A read cannot be stale if the read and write quorums overlap.
   { title: 'MAY BE STALE', cell: ({ overlaps }) => (overlaps ? 'no' : 'yes') },
 ];
@@ -39,7 +39,7 @@ export async function reportStaleness(
 ): Promise<void> {
   if (settings.consistency !== undefined)
     throw usageError('--staleness: does not go with --consistency, because it tries all levels');
-  const probe = new StalenessProbe(settings, await reportNodes(settings), prefix, seconds);
+  const probe = new StalenessProbe(settings, await fetchClusterStatus(settings), prefix, seconds);
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => probe.stop());
   note(`measuring for ${seconds} s`);
   await probe.run();
@@ -50,9 +50,9 @@ export async function reportStaleness(
       `${formatItems(result.keysLeft, 'key')} could not be deleted, and will expire in a minute`,
     );
   if (result.pairs.every(({ readLatency }) => readLatency.count === 0))
-    throw unavailable('no read succeeded', 'Run kvctl doctor.');
+    throw unavailableError('no read succeeded', 'Run kvctl doctor.');
 }
 
-function latencyText(latency: Latency, quantile: 'p50Ms' | 'p99Ms'): string {
+function formatQuantile(latency: Latency, quantile: 'p50Ms' | 'p99Ms'): string {
   return latency.count === 0 ? '-' : formatMs(latency[quantile]);
 }

@@ -4,7 +4,7 @@ import { parseSetting } from '../../../src/node/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 import {
   loadCaFolder,
-  FOLDER_OPTION,
+  CA_FOLDER_OPTION,
   type IssueOptions,
   validForOption,
   printIssued,
@@ -16,19 +16,19 @@ type AddOptions = IssueOptions & { role: string; address?: string };
  * `kvctl cert add` issues one more identity file (a private key and its TLS certificate) from the
  * certificate authority folder that `kvctl cert init` created.
  */
-export function addCommand(): KvCommand {
+export function certAddCommand(): KvCommand {
   return new KvCommand('add', 'create an identity for an application, user or new node')
     .argument('<name>', 'name that identifies the holder in the audit log and in revocations')
     .requiredOption(
       '--role <role>',
       'reader, writer, admin, node, or a custom role defined with `kvctl role`',
     )
-    .requiredOption(...FOLDER_OPTION)
+    .requiredOption(...CA_FOLDER_OPTION)
     .option('--address <address>', 'address of a new node: HOST:PORT/ZONE (/ZONE is optional)')
     .addOption(validForOption('398d'))
-    .action(async (given: string, options: AddOptions, command: KvCommand) => {
+    .action(async (nameArgument: string, options: AddOptions, command: KvCommand) => {
       // Names and roles follow the rule for node ids.
-      const name = parseSetting('node', given, 'name');
+      const name = parseSetting('node', nameArgument, 'name');
       const role = parseSetting('node', options.role, '--role');
       const { address, validFor } = options;
       const [member] =

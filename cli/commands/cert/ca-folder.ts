@@ -13,7 +13,7 @@ import { syncFolder } from '../../../src/io/sync-folder.js';
 import {
   isSignedBy,
   NODE_ROLE,
-  validityOf,
+  parseValidity,
   type Validity,
 } from '../../../src/wire/tls/certificate.js';
 import { parsePem, type Identity } from '../../../src/wire/tls/identity.js';
@@ -21,14 +21,14 @@ import { IdentitySource, readPem } from '../../../src/wire/tls/identity-source.j
 import { usageError } from '../../output/failure.js';
 import { OutputFile } from '../../output/output-file.js';
 import { parseSetting } from '../../../src/node/settings.js';
-import { issue, issueAuthority, type Certified } from './issue.js';
+import { issueCertificate, issueAuthority, type CertifiedKey } from './issue.js';
 
 const DAY_MS = 86_400_000;
-const CA_LIFE_MS = 3_653 * DAY_MS;
-const IDENTITY_LIFE_MS = 398 * DAY_MS;
+const CA_VALIDITY_MS = 3_653 * DAY_MS;
+const IDENTITY_VALIDITY_MS = 398 * DAY_MS;
 
 /** Describes a file that a command has written. */
-export interface Issued {
+export interface IssuedFile {
   readonly file: string;
   readonly name: string;
   readonly role: string;
@@ -38,24 +38,24 @@ export interface Issued {
   readonly host?: string | undefined;
 }
 
-export interface Renewal {
+export interface RenewalOptions {
   /**
    * The validity period of the new certificates. By default, each keeps the length of its current
    * one.
    */
-  readonly lifeMs?: number | undefined;
+  readonly validForMs?: number | undefined;
   /** A new member list to write to the files. */
   readonly members?: readonly Member[] | undefined;
   /**
    * Fetches the time at which each name was revoked. `credentials` are the identities to connect
    * with, admins first.
    */
-  readonly revoked?:
-    ((askers: IdentitySource[]) => Promise<ReadonlyMap<string, number>>) | undefined;
+  readonly fetchRevocations?:
+    ((credentials: IdentitySource[]) => Promise<ReadonlyMap<string, number>>) | undefined;
   /**
    * Is called for each identity that is not renewed because it is revoked or no longer a member.
    */
-  readonly onSkip?: (name: string, why: string) => void;
+  readonly onSkip?: (name: string, reason: string) => void;
 }
 
 /** The contents of `ca.pem`. */
@@ -67,9 +67,9 @@ interface CaState {
    */
   readonly founders?: string | undefined;
   /** Normally one CA. During a CA rotation, the old CA followed by the new one. */
-  readonly authorities: readonly Certified[];
+  readonly authorities: readonly CertifiedKey[];
   /** How many of the three runs of a CA rotation are complete. See {@link CaFolder.replaceCa}. */
-  readonly runs: number;
+  readonly rotationRuns: number;
 }
 
 /** A folder with `ca.pem` and the identity files that it has signed. */
@@ -84,28 +84,34 @@ export class CaFolder {
     folder: string,
     cluster: string,
     members: readonly Member[],
-    lifeMs?: number,
-  ): Promise<Issued[]> {
+    validForMs?: number,
+  ): Promise<IssuedFile[]> {
     // Some file systems are case-insensitive.
-    const names = ['ca', 'admin', ...members.map(({ id }) => id.toLowerCase())];
-    const twice = names.find((name, at) => names.indexOf(name) !== at);
-    if (twice !== undefined) throw usageError(`--members: two files would be named ${twice}.pem`);
+    const listNames = ['ca', 'admin', ...members.map(({ id }) => id.toLowerCase())];
+    const duplicate = listNames.find((name, index) => listNames.indexOf(name) !== index);
+    if (duplicate !== undefined)
+      throw usageError(`--members: two files would be named ${duplicate}.pem`);
     if (existsSync(folder)) {
       throw usageError(
         `${folder} exists already`,
         'Nothing was changed. Use `kvctl cert add` or `kvctl cert renew`, or name a new folder with --in.',
       );
     }
-    const authority = await issueAuthority(cluster, fromNow(CA_LIFE_MS));
+    const authority = await issueAuthority(cluster, validityFromNow(CA_VALIDITY_MS));
     await mkdir(folder, { mode: 0o700 });
     // Keep the private keys out of Git, because the folder is often created inside a repository.
     await writeFile(join(folder, '.gitignore'), '*\n');
-    const ca = new CaFolder(folder, { cluster, members, authorities: [authority], runs: 0 });
-    await ca.#save();
-    const endsAtMs = validityOf(authority.certificate).notAfterMs;
-    const issued: Issued[] = [{ file: ca.#fileOf('ca'), name: 'ca', role: 'ca', endsAtMs }];
-    for (const { id } of members) issued.push(await ca.#write(id, NODE_ROLE, lifeMs));
-    return [...issued, await ca.#write('admin', 'admin', lifeMs)];
+    const ca = new CaFolder(folder, {
+      cluster,
+      members,
+      authorities: [authority],
+      rotationRuns: 0,
+    });
+    await ca.#saveCa();
+    const endsAtMs = parseValidity(authority.certificate).notAfterMs;
+    const issued: IssuedFile[] = [{ file: ca.#fileOf('ca'), name: 'ca', role: 'ca', endsAtMs }];
+    for (const { id } of members) issued.push(await ca.#issueIdentity(id, NODE_ROLE, validForMs));
+    return [...issued, await ca.#issueIdentity('admin', 'admin', validForMs)];
   }
 
   static open(folder: string): CaFolder {
@@ -128,7 +134,7 @@ export class CaFolder {
    * Returns the names of all identities in the folder. It skips `ca.pem` and the `._` metadata
    * files of macOS.
    */
-  async names(): Promise<string[]> {
+  async listNames(): Promise<string[]> {
     const files = (await readdir(this.folder)).filter((file) =>
       /^(?!ca\.pem$|\._).+\.pem$/.test(file),
     );
@@ -137,11 +143,11 @@ export class CaFolder {
 
   /** Returns the text of an identity file. Throws unless this CA has issued it to `name`. */
   read(name: string): string {
-    return readPem(this.#identity(name).given);
+    return readPem(this.#loadIdentity(name).pathOrPem);
   }
 
   /** Issues one more identity. `member` is given for a node that is not yet in the member list. */
-  async add(name: string, role: string, lifeMs?: number, member?: Member): Promise<Issued> {
+  async add(name: string, role: string, validForMs?: number, member?: Member): Promise<IssuedFile> {
     const { members } = this.state;
     if (existsSync(this.#fileOf(name))) {
       throw usageError(
@@ -162,8 +168,8 @@ export class CaFolder {
       const others = members.filter(({ id, address }) => id !== name && address !== member.address);
       this.#setMembers([...others, member]);
     }
-    const issued = await this.#write(name, role, lifeMs);
-    await this.#save();
+    const issued = await this.#issueIdentity(name, role, validForMs);
+    await this.#saveCa();
     return issued;
   }
 
@@ -172,18 +178,24 @@ export class CaFolder {
    * `due` selects the identities in the last third of their validity period. Revoked names and
    * former members are renewed only if they are named explicitly.
    */
-  async renew(which: 'due' | 'all' | readonly string[], renewal: Renewal = {}): Promise<Issued[]> {
-    const { lifeMs, members } = renewal;
-    const found = await this.#identities(typeof which === 'string' ? undefined : which);
+  async renew(
+    which: 'due' | 'all' | readonly string[],
+    renewal: RenewalOptions = {},
+  ): Promise<IssuedFile[]> {
+    const { validForMs, members } = renewal;
+    const found = await this.#loadIdentities(typeof which === 'string' ? undefined : which);
     if (members !== undefined) this.#setMembers(members);
     const due = which === 'due' ? found.filter(({ identity }) => isDue(identity)) : found;
-    const chosen = typeof which === 'string' ? await this.#admitted(due, found, renewal) : found;
+    const chosen =
+      typeof which === 'string' ? await this.#filterRenewable(due, found, renewal) : found;
     if (chosen.length === 0 && members === undefined) return [];
     const { cluster, authorities } = this.state;
-    const renewed = authorities.map((each) => issueAuthority(cluster, fromNow(CA_LIFE_MS), each));
+    const renewed = authorities.map((each) =>
+      issueAuthority(cluster, validityFromNow(CA_VALIDITY_MS), each),
+    );
     this.state = { ...this.state, authorities: await Promise.all(renewed) };
-    await this.#save();
-    return this.#rewrite(chosen, lifeMs);
+    await this.#saveCa();
+    return this.#reissue(chosen, validForMs);
   }
 
   /**
@@ -196,27 +208,27 @@ export class CaFolder {
    * A run counts only when all its files are written, so an interrupted run is repeated.
    */
   async replaceCa(
-    renewal: Renewal = {},
-  ): Promise<{ readonly run: number; readonly issued: Issued[] }> {
-    const found = await this.#identities();
-    const identities = await this.#admitted(found, found, renewal);
-    const { cluster, authorities, runs } = this.state;
+    renewal: RenewalOptions = {},
+  ): Promise<{ readonly run: number; readonly issued: IssuedFile[] }> {
+    const found = await this.#loadIdentities();
+    const identities = await this.#filterRenewable(found, found, renewal);
+    const { cluster, authorities, rotationRuns } = this.state;
     if (authorities.length === 1) {
-      const next = await issueAuthority(cluster, fromNow(CA_LIFE_MS));
+      const next = await issueAuthority(cluster, validityFromNow(CA_VALIDITY_MS));
       this.state = { ...this.state, authorities: [...authorities, next] };
-      await this.#save();
+      await this.#saveCa();
     }
-    const run = runs + 1;
+    const run = rotationRuns + 1;
     this.state =
       run === 3
-        ? { ...this.state, authorities: authorities.slice(1), runs: 0 }
-        : { ...this.state, runs: run };
-    const issued = await this.#rewrite(identities, renewal.lifeMs);
+        ? { ...this.state, authorities: authorities.slice(1), rotationRuns: 0 }
+        : { ...this.state, rotationRuns: run };
+    const issued = await this.#reissue(identities, renewal.validForMs);
     // Move skipped identities away, because a file signed by the old CA would make every later
     // renewal fail.
-    for (const { given } of run === 3 ? found.filter((one) => !identities.includes(one)) : [])
-      await rename(given, `${given}.old`);
-    await this.#save();
+    for (const { pathOrPem } of run === 3 ? found.filter((one) => !identities.includes(one)) : [])
+      await rename(pathOrPem, `${pathOrPem}.old`);
+    await this.#saveCa();
     return { run, issued };
   }
 
@@ -225,8 +237,12 @@ export class CaFolder {
    * a node's first start derives the cluster from them. Only their addresses are updated.
    */
   #setMembers(next: readonly Member[]): void {
-    const members = parseSetting('members', listOf(next), 'the member list');
-    const first = parseSetting('members', this.state.founders ?? listOf(this.members), 'founders');
+    const members = parseSetting('members', formatMemberList(next), 'the member list');
+    const first = parseSetting(
+      'members',
+      this.state.founders ?? formatMemberList(this.members),
+      'founders',
+    );
     const moved = first.map((founder) => ({
       ...founder,
       address: members.find(({ id }) => id === founder.id)?.address ?? founder.address,
@@ -235,8 +251,8 @@ export class CaFolder {
     // address twice, so in that case the old addresses stay, and nodes find each other through
     // their seeds.
     const isValid = new Set(moved.map(({ address }) => address)).size === moved.length;
-    const founders = listOf(isValid ? moved : first);
-    const hasChanged = this.state.founders !== undefined || founders !== listOf(members);
+    const founders = formatMemberList(isValid ? moved : first);
+    const hasChanged = this.state.founders !== undefined || founders !== formatMemberList(members);
     this.state = { ...this.state, members, founders: hasChanged ? founders : undefined };
   }
 
@@ -244,32 +260,34 @@ export class CaFolder {
    * Returns `wanted` without revoked names and former members, which a new certificate would
    * readmit.
    */
-  async #admitted(
+  async #filterRenewable(
     wanted: readonly IdentitySource[],
     all: readonly IdentitySource[],
-    { revoked, onSkip }: Renewal,
+    { fetchRevocations, onSkip }: RenewalOptions,
   ): Promise<IdentitySource[]> {
     const revocations = new Revocations();
-    const askers = ['admin', NODE_ROLE].flatMap((role) =>
+    const credentials = ['admin', NODE_ROLE].flatMap((role) =>
       all.filter(({ identity }) => identity.holder.role === role),
     );
-    if (revoked !== undefined && wanted.length > 0) revocations.replace(await revoked(askers));
+    if (fetchRevocations !== undefined && wanted.length > 0)
+      revocations.replace(await fetchRevocations(credentials));
     return wanted.filter(({ identity: { holder } }) => {
       const hasLeft =
         holder.role === NODE_ROLE && !this.members.some(({ id }) => id === holder.name);
-      const why =
-        revocations.refusalOf(holder) ?? (hasLeft ? 'it is not in the member list' : undefined);
-      if (why !== undefined) onSkip?.(holder.name, why);
-      return why === undefined;
+      const reason =
+        revocations.findRejectionReason(holder) ??
+        (hasLeft ? 'it is not in the member list' : undefined);
+      if (reason !== undefined) onSkip?.(holder.name, reason);
+      return reason === undefined;
     });
   }
 
   /** Reads and checks all identities first, so that a bad file leaves the folder unchanged. */
-  async #identities(names?: readonly string[]): Promise<IdentitySource[]> {
-    return (names ?? (await this.names())).map((name) => this.#identity(name));
+  async #loadIdentities(listNames?: readonly string[]): Promise<IdentitySource[]> {
+    return (listNames ?? (await this.listNames())).map((name) => this.#loadIdentity(name));
   }
 
-  #identity(name: string): IdentitySource {
+  #loadIdentity(name: string): IdentitySource {
     const source = new IdentitySource(this.#fileOf(name));
     const { identity, label } = source;
     // Without this check, anyone who can put a file into the folder could get it signed.
@@ -283,45 +301,49 @@ export class CaFolder {
     );
   }
 
-  async #rewrite(
+  async #reissue(
     identities: readonly IdentitySource[],
-    lifeMs: number | undefined,
-  ): Promise<Issued[]> {
-    const issued: Issued[] = [];
+    validForMs: number | undefined,
+  ): Promise<IssuedFile[]> {
+    const issued: IssuedFile[] = [];
     for (const { identity } of identities) {
       const { name, role, notAfterMs, notBeforeMs } = identity.holder;
-      issued.push(await this.#write(name, role, lifeMs ?? notAfterMs - notBeforeMs));
+      issued.push(await this.#issueIdentity(name, role, validForMs ?? notAfterMs - notBeforeMs));
     }
     return issued;
   }
 
   /** Issues a new key and certificate, and writes them to the identity's file. */
-  async #write(name: string, role: string, lifeMs = IDENTITY_LIFE_MS): Promise<Issued> {
-    const { cluster, members, authorities, runs } = this.state;
+  async #issueIdentity(
+    name: string,
+    role: string,
+    validForMs = IDENTITY_VALIDITY_MS,
+  ): Promise<IssuedFile> {
+    const { cluster, members, authorities, rotationRuns } = this.state;
     // The new CA signs from the second run of a rotation on. After the third, it is the only CA.
-    const signer = authorities[runs === 2 ? 1 : 0] as Certified;
+    const signer = authorities[rotationRuns === 2 ? 1 : 0] as CertifiedKey;
     // Strips the port, and the brackets of an IPv6 address.
     const host = members.find(({ id }) => id === name)?.address.replace(/^\[|\]?:\d+$/g, '');
     // Quorate checks only the URI. Clients in other languages check the host.
     const hosts = role === NODE_ROLE ? [...new Set([name, host ?? name, 'localhost'])] : [];
-    const validity = fromNow(lifeMs);
+    const validity = validityFromNow(validForMs);
     const uris = [`quorate://${cluster}/${role}/${name}`];
-    const own = await issue(signer, { name, uris, hosts, ...validity });
+    const own = await issueCertificate(signer, { name, uris, hosts, ...validity });
     // The signer comes last, so that a file that is truncated anywhere is not a valid identity.
     const trusted = [...authorities.filter((each) => each !== signer), signer].map(
       ({ certificate }) => certificate,
     );
-    await this.#replace(name, `${memberLines(this.state)}${pemOf(own, trusted)}`);
+    await this.#replaceFile(name, `${formatMemberLines(this.state)}${formatPem(own, trusted)}`);
     return { file: this.#fileOf(name), name, role, endsAtMs: validity.notAfterMs, host };
   }
 
-  #save(): Promise<void> {
-    const { cluster, authorities, runs } = this.state;
-    const head = `cluster: ${cluster}\n${memberLines(this.state)}new-ca runs: ${runs}\n`;
-    return this.#replace('ca', head + authorities.map((each) => pemOf(each)).join(''));
+  #saveCa(): Promise<void> {
+    const { cluster, authorities, rotationRuns } = this.state;
+    const head = `cluster: ${cluster}\n${formatMemberLines(this.state)}new-ca runs: ${rotationRuns}\n`;
+    return this.#replaceFile('ca', head + authorities.map((each) => formatPem(each)).join(''));
   }
 
-  async #replace(name: string, text: string): Promise<void> {
+  async #replaceFile(name: string, text: string): Promise<void> {
     await OutputFile.replace(this.#fileOf(name), text);
     await syncFolder(this.folder);
   }
@@ -331,8 +353,8 @@ export class CaFolder {
   }
 }
 
-export function pemOf(
-  { key, certificate }: Certified,
+export function formatPem(
+  { key, certificate }: CertifiedKey,
   trusted: readonly X509Certificate[] = [],
 ): string {
   return [key.export({ type: 'pkcs8', format: 'pem' }), certificate, ...trusted]
@@ -346,16 +368,16 @@ function parseState(text: string): CaState {
     const certificate = certificates.find((each) => each.ca && each.checkPrivateKey(key));
     return certificate === undefined ? [] : { key, certificate };
   });
-  const runs = Number(/^new-ca runs: ([0-2])\s/m.exec(text)?.[1]);
-  if (Number.isNaN(runs) || authorities.length < (runs === 0 ? 1 : 2)) {
+  const rotationRuns = Number(/^new-ca runs: ([0-2])\s/m.exec(text)?.[1]);
+  if (Number.isNaN(rotationRuns) || authorities.length < (rotationRuns === 0 ? 1 : 2)) {
     throw new Error('it is not the complete file of a CA');
   }
   const cluster = parseSetting('cluster', /cluster: (\S+)/.exec(text)?.[1] ?? '', 'cluster');
   const members = parseSetting('members', list, 'members');
-  return { cluster, members, founders, authorities, runs };
+  return { cluster, members, founders, authorities, rotationRuns };
 }
 
-function listOf(members: readonly Member[]): string {
+function formatMemberList(members: readonly Member[]): string {
   return members.map(({ id, address, zone }) => `${id}=${address}/${zone}`).join(',');
 }
 
@@ -363,9 +385,9 @@ function listOf(members: readonly Member[]): string {
  * The period is not backdated, because a new certificate must not look older than a revocation of
  * its name.
  */
-function fromNow(lifeMs: number): Validity {
+function validityFromNow(validForMs: number): Validity {
   const notBeforeMs = Math.floor(Date.now() / 1_000) * 1_000;
-  return { notBeforeMs, notAfterMs: notBeforeMs + lifeMs };
+  return { notBeforeMs, notAfterMs: notBeforeMs + validForMs };
 }
 
 /**
@@ -373,11 +395,11 @@ function fromNow(lifeMs: number): Validity {
  * validity period.
  */
 function isDue({ holder, issuers }: Identity): boolean {
-  return [holder, ...issuers.map(validityOf)].some(
+  return [holder, ...issuers.map(parseValidity)].some(
     ({ notBeforeMs, notAfterMs }) => notAfterMs - Date.now() <= (notAfterMs - notBeforeMs) / 3,
   );
 }
 
-function memberLines({ members, founders }: CaState): string {
-  return `members: ${listOf(members)}\n${founders === undefined ? '' : `founders: ${founders}\n`}`;
+function formatMemberLines({ members, founders }: CaState): string {
+  return `members: ${formatMemberList(members)}\n${founders === undefined ? '' : `founders: ${founders}\n`}`;
 }

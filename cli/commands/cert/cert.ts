@@ -1,10 +1,10 @@
-import { checkCommand } from './check.js';
-import { showCommand } from './show.js';
+import { certCheckCommand } from './check.js';
+import { certShowCommand } from './show.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { initCommand } from './init.js';
-import { addCommand } from './add.js';
-import { renewCommand } from './renew.js';
-import { secretsCommand } from './secrets.js';
+import { certInitCommand } from './init.js';
+import { certAddCommand } from './add.js';
+import { certRenewCommand } from './renew.js';
+import { certSecretsCommand } from './secrets.js';
 
 /**
  * `kvctl cert` groups the commands that manage identity files. Each file holds the private key and
@@ -12,10 +12,10 @@ import { secretsCommand } from './secrets.js';
  */
 export function certCommand(): KvCommand {
   return new KvCommand('cert', 'create, renew and check TLS identity files')
-    .addCommand(initCommand())
-    .addCommand(addCommand())
-    .addCommand(renewCommand())
-    .addCommand(secretsCommand())
-    .addCommand(showCommand())
-    .addCommand(checkCommand());
+    .addCommand(certInitCommand())
+    .addCommand(certAddCommand())
+    .addCommand(certRenewCommand())
+    .addCommand(certSecretsCommand())
+    .addCommand(certShowCommand())
+    .addCommand(certCheckCommand());
 }

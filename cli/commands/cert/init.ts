@@ -2,7 +2,7 @@ import { Option } from 'commander';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { usageError } from '../../output/failure.js';
 import { parseSetting } from '../../../src/node/settings.js';
-import { kubernetesMembers } from './kubernetes.js';
+import { buildKubernetesMembers } from './kubernetes.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { loadCaFolder, type IssueOptions, validForOption, printIssued } from './issue-options.js';
 
@@ -12,7 +12,7 @@ type InitOptions = Partial<IssueOptions> & { members?: string; kubernetes?: stri
  * `kvctl cert init` sets up TLS for a cluster. It creates a folder with a certificate authority
  * (CA) and the first identity files, each of which holds a private key and its certificate.
  */
-export function initCommand(): KvCommand {
+export function certInitCommand(): KvCommand {
   return new KvCommand(
     'init',
     'create a folder with a CA, an identity for each node, and an admin identity',
@@ -33,7 +33,7 @@ export function initCommand(): KvCommand {
     .action(async (name: string, options: InitOptions, command: KvCommand) => {
       const cluster = parseSetting('cluster', name, 'cluster');
       const { in: folder = cluster, kubernetes, validFor } = options;
-      const members = initialMembers(options);
+      const members = parseInitialMembers(options);
       const CaFolder = await loadCaFolder();
       const issued = await CaFolder.init(folder, cluster, members, validFor);
       if (kubernetes !== undefined)
@@ -42,8 +42,8 @@ export function initCommand(): KvCommand {
     });
 }
 
-function initialMembers({ members, kubernetes }: InitOptions): Member[] {
-  if (kubernetes !== undefined) return kubernetesMembers(kubernetes);
+function parseInitialMembers({ members, kubernetes }: InitOptions): Member[] {
+  if (kubernetes !== undefined) return buildKubernetesMembers(kubernetes);
   if (members !== undefined) return parseSetting('members', members, '--members');
   throw usageError('specify the nodes with --members <list> or --kubernetes <namespace>');
 }

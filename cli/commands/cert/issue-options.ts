@@ -1,10 +1,10 @@
 // The options and output that are shared by the `kvctl cert` subcommands that issue identity files.
 
 import { Option } from 'commander';
-import { NODE_ROLE, toSecond } from '../../../src/wire/tls/certificate.js';
+import { NODE_ROLE, formatCertificateTime } from '../../../src/wire/tls/certificate.js';
 import { printFields, printRows } from '../../output/output.js';
-import { durationBetween, outputOf } from '../../options/settings.js';
-import type { Issued } from './ca-folder.js';
+import { createDurationParser, outputFormatOf } from '../../options/settings.js';
+import type { IssuedFile } from './ca-folder.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 /**
@@ -13,7 +13,10 @@ import { KvCommand } from '../../options/kv-command.js';
  */
 export const loadCaFolder = async () => (await import('./ca-folder.js')).CaFolder;
 
-export const FOLDER_OPTION = ['--in <folder>', 'CA folder created by `kvctl cert init`'] as const;
+export const CA_FOLDER_OPTION = [
+  '--in <folder>',
+  'CA folder created by `kvctl cert init`',
+] as const;
 
 export interface IssueOptions {
   /** The folder of the certificate authority (`--in`). */
@@ -22,22 +25,22 @@ export interface IssueOptions {
   readonly validFor?: number;
 }
 
-export function validForOption(byDefault: string): Option {
-  const about = `certificate validity period, 10s to 3650d (default: ${byDefault})`;
+export function validForOption(defaultText: string): Option {
+  const description = `certificate validity period, 10s to 3650d (default: ${defaultText})`;
   const rule = 'a duration of 10s to 3650d with its unit: 12h, 90d';
-  const parse = durationBetween(10_000, 3_650 * 86_400_000, rule);
-  return new Option('--valid-for <duration>', about).argParser(parse);
+  const parse = createDurationParser(10_000, 3_650 * 86_400_000, rule);
+  return new Option('--valid-for <duration>', description).argParser(parse);
 }
 
 /** Prints the files that were written. The table format also says what to do with each. */
-export function printIssued(command: KvCommand, issued: readonly Issued[]): Promise<void> {
-  const format = outputOf(command);
-  const fields = issued.map((each) => [each.file, adviceOn(each)] as const);
+export function printIssued(command: KvCommand, issued: readonly IssuedFile[]): Promise<void> {
+  const format = outputFormatOf(command);
+  const fields = issued.map((each) => [each.file, formatAdvice(each)] as const);
   if (format === 'table') return printFields(format, fields, issued);
   return printRows(format, [{ title: 'FILE', cell: ({ file }) => file }], issued);
 }
 
-function adviceOn({ name, role, host, endsAtMs }: Issued): string {
+function formatAdvice({ name, role, host, endsAtMs }: IssuedFile): string {
   if (name === 'ca')
     return 'signs identities. Keep it where you keep root passwords, and off the nodes';
   // The node is a pod of the Helm chart.
@@ -46,5 +49,5 @@ function adviceOn({ name, role, host, endsAtMs }: Issued): string {
   if (role === NODE_ROLE) return `copy it to ${host ?? name}`;
   return name === 'admin'
     ? 'yours'
-    : `give it to ${name}: role ${role}, until ${toSecond(endsAtMs)}`;
+    : `give it to ${name}: role ${role}, until ${formatCertificateTime(endsAtMs)}`;
 }

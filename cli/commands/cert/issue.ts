@@ -17,7 +17,7 @@ import * as x509 from '@peculiar/x509';
 import type { Validity } from '../../../src/wire/tls/certificate.js';
 
 /** A private key and its certificate. */
-export interface Certified {
+export interface CertifiedKey {
   readonly key: KeyObject;
   readonly certificate: X509Certificate;
 }
@@ -38,34 +38,44 @@ const ALGORITHM = { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' };
 export function issueAuthority(
   cluster: string,
   validity: Validity,
-  renewed?: Certified,
-): Promise<Certified> {
-  const key = renewed?.key ?? newKey();
+  renewed?: CertifiedKey,
+): Promise<CertifiedKey> {
+  const key = renewed?.key ?? generatePrivateKey();
   // Some TLS libraries find an issuer by its name alone, so two CAs must not share one.
   const name =
     renewed === undefined
       ? new x509.Name([{ O: [cluster] }, { CN: [`Quorate CA ${randomBytes(4).toString('hex')}`] }])
-      : subjectOf(renewed);
-  return sign({ name, key }, { name, key }, validity, [
+      : parseSubjectName(renewed);
+  return signCertificate({ name, key }, { name, key }, validity, [
     new x509.BasicConstraintsExtension(true, 0, true),
     new x509.KeyUsagesExtension(x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign, true),
   ]);
 }
 
 /** Creates a new key, and a certificate for it that is signed by `authority`. */
-export function issue(authority: Certified, request: CertificateRequest): Promise<Certified> {
+export function issueCertificate(
+  authority: CertifiedKey,
+  request: CertificateRequest,
+): Promise<CertifiedKey> {
   const { name, uris, hosts } = request;
   const { serverAuth, clientAuth } = x509.ExtendedKeyUsage;
-  const subject = { name: new x509.Name([{ CN: [name] }]), key: newKey() };
-  return sign(subject, { name: subjectOf(authority), key: authority.key }, request, [
-    new x509.BasicConstraintsExtension(false, undefined, true),
-    new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
-    new x509.ExtendedKeyUsageExtension(hosts.length > 0 ? [serverAuth, clientAuth] : [clientAuth]),
-    new x509.SubjectAlternativeNameExtension([
-      ...uris.map((value) => ({ type: 'url', value }) as const),
-      ...hosts.map((value) => ({ type: isIP(value) === 0 ? 'dns' : 'ip', value }) as const),
-    ]),
-  ]);
+  const subject = { name: new x509.Name([{ CN: [name] }]), key: generatePrivateKey() };
+  return signCertificate(
+    subject,
+    { name: parseSubjectName(authority), key: authority.key },
+    request,
+    [
+      new x509.BasicConstraintsExtension(false, undefined, true),
+      new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
+      new x509.ExtendedKeyUsageExtension(
+        hosts.length > 0 ? [serverAuth, clientAuth] : [clientAuth],
+      ),
+      new x509.SubjectAlternativeNameExtension([
+        ...uris.map((value) => ({ type: 'url', value }) as const),
+        ...hosts.map((value) => ({ type: isIP(value) === 0 ? 'dns' : 'ip', value }) as const),
+      ]),
+    ],
+  );
 }
 
 /** The subject or issuer of a certificate. `key` is its private key. */
@@ -74,40 +84,40 @@ interface Party {
   readonly key: KeyObject;
 }
 
-export async function sign(
+export async function signCertificate(
   subject: Party,
   issuer: Party,
   validity: Validity,
   extensions: readonly x509.Extension[],
-): Promise<Certified> {
+): Promise<CertifiedKey> {
   const pkcs8 = issuer.key.export({ type: 'pkcs8', format: 'der' });
   const certificate = await x509.X509CertificateGenerator.create({
     subject: subject.name,
     issuer: issuer.name,
     notBefore: new Date(validity.notBeforeMs),
     notAfter: new Date(validity.notAfterMs),
-    publicKey: publicKeyOf(subject),
+    publicKey: derivePublicKey(subject),
     signingKey: await webcrypto.subtle.importKey('pkcs8', pkcs8, ALGORITHM, false, ['sign']),
     signingAlgorithm: ALGORITHM,
     extensions: [
       ...extensions,
-      await x509.SubjectKeyIdentifierExtension.create(publicKeyOf(subject)),
-      await x509.AuthorityKeyIdentifierExtension.create(publicKeyOf(issuer)),
+      await x509.SubjectKeyIdentifierExtension.create(derivePublicKey(subject)),
+      await x509.AuthorityKeyIdentifierExtension.create(derivePublicKey(issuer)),
     ],
   });
   return { key: subject.key, certificate: new X509Certificate(certificate.toString('pem')) };
 }
 
-export function newKey(): KeyObject {
+export function generatePrivateKey(): KeyObject {
   return generateKeyPairSync('ec', { namedCurve: ALGORITHM.namedCurve }).privateKey;
 }
 
-function publicKeyOf({ key }: Party): x509.PublicKey {
+function derivePublicKey({ key }: Party): x509.PublicKey {
   return new x509.PublicKey(
     createPublicKey(key).export({ type: 'spki', format: 'pem' }).toString(),
   );
 }
 
-export function subjectOf({ certificate }: Certified): x509.Name {
+export function parseSubjectName({ certificate }: CertifiedKey): x509.Name {
   return new x509.X509Certificate(certificate.toString()).subjectName;
 }

@@ -20,7 +20,7 @@ export interface KubernetesSecret {
 }
 
 /** Returns the three pods that form a new cluster, each in its own zone. */
-export function kubernetesMembers(namespace: string): Member[] {
+export function buildKubernetesMembers(namespace: string): Member[] {
   if (!DNS_LABEL.test(namespace)) throw usageError(`--kubernetes: a namespace ${DNS_LABEL_RULE}`);
   return ['a', 'b', 'c'].map((zone, ordinal) => {
     const id = `quorate-${ordinal}`;
@@ -32,10 +32,10 @@ export function kubernetesMembers(namespace: string): Member[] {
  * Builds one Secret for all nodes, because the pods of a StatefulSet cannot mount different
  * Secrets.
  */
-export async function nodesSecret(folder: CaFolder): Promise<KubernetesSecret> {
+export async function buildNodesSecret(folder: CaFolder): Promise<KubernetesSecret> {
   // A pod that loses its file fails only at its next restart, so a node is left out only if it is
   // missing from both the member list and the folder.
-  const pods = (await folder.names()).filter((name) => POD_NAME.test(name));
+  const pods = (await folder.listNames()).filter((name) => POD_NAME.test(name));
   const ids = new Set([...folder.members.map(({ id }) => id), ...pods]);
   const files = [...ids].map((id): [string, string] => {
     if (POD_NAME.test(id)) return [`${id}.pem`, folder.read(id)];
@@ -44,20 +44,20 @@ export async function nodesSecret(folder: CaFolder): Promise<KubernetesSecret> {
       'Create the folder with `kvctl cert init CLUSTER --kubernetes NAMESPACE`.',
     );
   });
-  return secretOf(NODES_SECRET, files);
+  return buildSecret(NODES_SECRET, files);
 }
 
-export function clientSecret(folder: CaFolder, name: string): KubernetesSecret {
+export function buildClientSecret(folder: CaFolder, name: string): KubernetesSecret {
   const secretName = `quorate-${name}`;
   if (!DNS_LABEL.test(name)) throw usageError(`${name}: a name for a Secret ${DNS_LABEL_RULE}`);
   if (secretName === NODES_SECRET)
     throw usageError(`${name}: the Secret ${NODES_SECRET} is reserved for the nodes`);
   if (folder.members.some(({ id }) => id === name))
     throw usageError(`${name} is a node`, 'Use --nodes to print the Secret of all nodes.');
-  return secretOf(secretName, [['identity.pem', folder.read(name)]]);
+  return buildSecret(secretName, [['identity.pem', folder.read(name)]]);
 }
 
-function secretOf(name: string, files: readonly [string, string][]): KubernetesSecret {
+function buildSecret(name: string, files: readonly [string, string][]): KubernetesSecret {
   const data = Object.fromEntries(
     files.map(([file, text]) => [file, Buffer.from(text).toString('base64')]),
   );

@@ -7,23 +7,23 @@ import type { Member } from '../../../src/core/cluster/placement.js';
 import { usageError } from '../../output/failure.js';
 import { note } from '../../output/output.js';
 import { parseSetting } from '../../../src/node/settings.js';
-import { settingsOf } from '../../options/settings.js';
-import type { Renewal } from './ca-folder.js';
-import { askRevoked } from './revoked-names.js';
+import { resolveSettings } from '../../options/settings.js';
+import type { RenewalOptions } from './ca-folder.js';
+import { fetchRevokedNames } from './revoked-names.js';
 import { KvCommand } from '../../options/kv-command.js';
 import {
   loadCaFolder,
-  FOLDER_OPTION,
+  CA_FOLDER_OPTION,
   type IssueOptions,
   validForOption,
   printIssued,
 } from './issue-options.js';
 
-const AGAIN =
+const NEXT_RUN_ADVICE =
   'Copy all files to their machines, wait 5 s, see that `kvctl cert check` passes, and then run this command again.';
-const AFTER_RUN = [
-  `Run 1 of 3: the files trust both CAs, and the old one has signed them. ${AGAIN}`,
-  `Run 2 of 3: the files trust both CAs, and the new one has signed them. ${AGAIN}`,
+const ROTATION_MESSAGES = [
+  `Run 1 of 3: the files trust both CAs, and the old one has signed them. ${NEXT_RUN_ADVICE}`,
+  `Run 2 of 3: the files trust both CAs, and the new one has signed them. ${NEXT_RUN_ADVICE}`,
   'Run 3 of 3: the files trust only the new CA. Copy all files to their machines. A minute later, nothing that the old CA has signed is connected.',
 ];
 type RenewOptions = IssueOptions & {
@@ -34,13 +34,13 @@ type RenewOptions = IssueOptions & {
   address?: string;
 };
 
-export function renewCommand(): KvCommand {
+export function certRenewCommand(): KvCommand {
   return new KvCommand('renew', 'issue new keys and certificates; no restart is required')
     .argument(
       '[names...]',
       'identities to renew (default: those in the last third of their validity period)',
     )
-    .requiredOption(...FOLDER_OPTION)
+    .requiredOption(...CA_FOLDER_OPTION)
     .option('--all', 'renew all identities in the folder')
     .option(
       '--new-ca',
@@ -66,30 +66,30 @@ export function renewCommand(): KvCommand {
         throw usageError('names: --all and --new-ca renew all identities, and take no names');
       }
       const folder = (await loadCaFolder()).open(options.in);
-      const members = membersAfter(folder.members, names, options);
+      const members = parseNewMembers(folder.members, names, options);
       const hasEndpoints = command.getOptionValueSourceWithGlobals('endpoints') !== 'default';
       let isAnySkipped = false;
-      const renewal: Renewal = {
-        lifeMs: options.validFor,
+      const renewal: RenewalOptions = {
+        validForMs: options.validFor,
         members,
-        revoked: options.offline
+        fetchRevocations: options.offline
           ? undefined
-          : (askers) => askRevoked(settingsOf(command), askers, hasEndpoints),
-        onSkip(name, why) {
+          : (credentials) => fetchRevokedNames(resolveSettings(command), credentials, hasEndpoints),
+        onSkip(name, reason) {
           isAnySkipped = true;
           note(
-            `skipped ${name}: ${why}. Delete its file, or let it in again: kvctl cert renew ${name} --in ${options.in}`,
+            `skipped ${name}: ${reason}. Delete its file, or let it in again: kvctl cert renew ${name} --in ${options.in}`,
           );
         },
       };
       if (options.newCa) {
         const { run, issued } = await folder.replaceCa(renewal);
         await printIssued(command, issued);
-        note(AFTER_RUN[run - 1] as string);
+        note(ROTATION_MESSAGES[run - 1] as string);
         return;
       }
-      const unnamed = options.all || members ? 'all' : 'due';
-      const issued = await folder.renew(names.length > 0 ? names : unnamed, renewal);
+      const defaultSelection = options.all || members ? 'all' : 'due';
+      const issued = await folder.renew(names.length > 0 ? names : defaultSelection, renewal);
       await printIssued(command, issued);
       if (members !== undefined && names.length > 0)
         note(
@@ -104,14 +104,14 @@ export function renewCommand(): KvCommand {
  * Returns the member list that the options ask for, or undefined if they do not change it. A member
  * keeps its zone unless one is given.
  */
-function membersAfter(
+function parseNewMembers(
   members: readonly Member[],
   names: readonly string[],
   { members: list, address }: RenewOptions,
 ): Member[] | undefined {
   const parse = (texts: string[], origin: string): Member[] =>
-    parseSetting('members', texts, origin).map((member, at) => {
-      if (texts[at]?.includes('/')) return member;
+    parseSetting('members', texts, origin).map((member, index) => {
+      if (texts[index]?.includes('/')) return member;
       return { ...member, zone: members.find(({ id }) => id === member.id)?.zone ?? member.zone };
     });
   if (list !== undefined) return parse(list.split(','), '--members');

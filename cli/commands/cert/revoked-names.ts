@@ -1,8 +1,8 @@
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { KvError, messageOf } from '../../../src/core/errors.js';
-import { endpointsOf } from '../../../src/wire/tls/identity.js';
+import { parseMemberEndpoints } from '../../../src/wire/tls/identity.js';
 import type { IdentitySource } from '../../../src/wire/tls/identity-source.js';
-import { storedAccess } from '../../admin/access/change-access.js';
+import { decodeStoredAccess } from '../../admin/access/change-access.js';
 import { withKv } from '../../options/connection.js';
 import { note } from '../../output/output.js';
 import { parseEndpoints, type Settings } from '../../options/settings.js';
@@ -15,18 +15,18 @@ import { parseEndpoints, type Settings } from '../../options/settings.js';
  * revoked. Unless the user gave endpoints (`hasEndpoints`), it uses those listed in the identity
  * file.
  */
-export async function askRevoked(
+export async function fetchRevokedNames(
   settings: Settings,
   identities: readonly IdentitySource[],
   hasEndpoints: boolean,
 ): Promise<ReadonlyMap<string, number>> {
   let problem = 'the folder has no identity of an admin';
   for (const identity of settings.identity ? [settings.identity] : identities) {
-    const listed = hasEndpoints ? undefined : endpointsOf(identity.identity);
+    const listed = hasEndpoints ? undefined : parseMemberEndpoints(identity.identity);
     const endpoints = listed === undefined ? settings.endpoints : parseEndpoints(listed);
     try {
       const stored = await withKv({ ...settings, identity, endpoints }, (kv) => kv.get(ACCESS_KEY));
-      return storedAccess(stored).revoked;
+      return decodeStoredAccess(stored).revoked;
     } catch (error) {
       problem = messageOf(error);
       if (!(error instanceof KvError && error.code === 'UNAUTHENTICATED')) break;

@@ -1,20 +1,20 @@
 import { usageError } from '../../output/failure.js';
 import { writeData } from '../../output/output.js';
-import { clientSecret, nodesSecret } from './kubernetes.js';
+import { buildClientSecret, buildNodesSecret } from './kubernetes.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { loadCaFolder, FOLDER_OPTION } from './issue-options.js';
+import { loadCaFolder, CA_FOLDER_OPTION } from './issue-options.js';
 
 /**
  * `kvctl cert secrets` prints identity files (private key and certificate) from the folder of the
  * certificate authority as Kubernetes Secrets.
  */
-export function secretsCommand(): KvCommand {
+export function certSecretsCommand(): KvCommand {
   return new KvCommand('secrets', 'print identities as Kubernetes Secrets, for kubectl apply')
     .argument(
       '[names...]',
       'client identities; each becomes identity.pem in the Secret quorate-NAME',
     )
-    .requiredOption(...FOLDER_OPTION)
+    .requiredOption(...CA_FOLDER_OPTION)
     .option('--nodes', "include the Secret quorate-identities, with all nodes' identities")
     .details(
       `
@@ -28,8 +28,8 @@ Examples:
       if (names.length === 0 && !options.nodes)
         throw usageError('specify the names of identities, --nodes, or both');
       const folder = (await loadCaFolder()).open(options.in);
-      const items = names.map((name) => clientSecret(folder, name));
-      if (options.nodes) items.push(await nodesSecret(folder));
+      const items = names.map((name) => buildClientSecret(folder, name));
+      if (options.nodes) items.push(await buildNodesSecret(folder));
       await writeData(`${JSON.stringify({ apiVersion: 'v1', kind: 'List', items })}\n`);
     });
 }

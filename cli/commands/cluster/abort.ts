@@ -1,5 +1,5 @@
 import { KvCommand } from '../../options/kv-command.js';
-import { run } from './run-change.js';
+import { runMemberChange } from './run-change.js';
 
 /**
  * Defines `kvctl cluster abort`. An abort is submitted and followed like any other membership
@@ -9,5 +9,5 @@ export function abortCommand(): KvCommand {
   return new KvCommand(
     'abort',
     'cancel a membership change before requests switch to the new replicas',
-  ).action((_: unknown, self: KvCommand) => run(self, { kind: 'abort', absent: [] }));
+  ).action((_: unknown, self: KvCommand) => runMemberChange(self, { kind: 'abort', absent: [] }));
 }

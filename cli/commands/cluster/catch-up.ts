@@ -1,14 +1,18 @@
-import { zonesOf } from '../../../src/core/cluster/fault-tolerance.js';
+import { listZones } from '../../../src/core/cluster/fault-tolerance.js';
 import { repairAll } from '../../admin/repair-all.js';
-import { unavailable, usageError } from '../../output/failure.js';
+import { unavailableError, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
-import type { Look } from '../../admin/look.js';
+import type { ClusterStatus } from '../../admin/cluster-status.js';
 import { printable } from '../../output/byte-text.js';
 import { note, printView } from '../../output/output.js';
 import { durationOption, waitArgument, type Settings } from '../../options/settings.js';
 import { CatchUpState } from './catch-up-state.js';
-import { findChange, unsafeBecause, type StopCheck } from '../../admin/tolerance/stop-check.js';
-import { lookAtNewestList, pollForAnswer } from './stop-polling.js';
+import {
+  findMemberChange,
+  unsafeBecause,
+  type StopCheck,
+} from '../../admin/tolerance/stop-check.js';
+import { fetchStatusWithNewestList, pollUntilDecided } from './stop-polling.js';
 
 /** Defines `kvctl cluster catch-up`, which repairs the nodes of a zone after an outage. */
 export function catchUpCommand(): KvCommand {
@@ -44,7 +48,7 @@ Example:
       const view = { ok, zone, reason: check.reason, lagging: check.unavailable };
       await printView(settings.output, view, ok ? `${text}.\n` : '');
       if (!ok)
-        throw unavailable(
+        throw unavailableError(
           text,
           'Its local reads may be stale. Start or reconnect any node that is missing, and run the command again.',
         );
@@ -59,17 +63,17 @@ Example:
  */
 function catchUp(settings: Settings, zone: string, waitMs: number): Promise<StopCheck> {
   const state = new CatchUpState(zone);
-  let look: Look | undefined;
-  return pollForAnswer(settings, waitMs, async () => {
-    look = await lookAtNewestList(settings, look);
-    const change = findChange(look);
+  let status: ClusterStatus | undefined;
+  return pollUntilDecided(settings, waitMs, async () => {
+    status = await fetchStatusWithNewestList(settings, status);
+    const change = findMemberChange(status);
     if (change !== undefined) return unsafeBecause(`members are changing: ${change}`);
-    const zones = zonesOf(look.nodes);
+    const zones = listZones(status.nodes);
     if (!zones.includes(zone))
       throw usageError(`there is no zone "${zone}"`, `The cluster has ${zones.join(', ')}.`);
-    const rows = await repairAll(state.findRepairable(look), settings);
+    const rows = await repairAll(state.findRepairable(status), settings);
     for (const row of rows) if (row.unreachable && row.error?.code === 'FORBIDDEN') throw row.error;
-    state.record(look, rows);
-    return state.check(look);
+    state.record(status, rows);
+    return state.check(status);
   });
 }

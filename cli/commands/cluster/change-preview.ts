@@ -4,17 +4,17 @@
 import { reportTolerance, type Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
-import { rosterAfter, type MemberChange } from '../../../src/core/members/member-change.js';
+import { applyChange, type MemberChange } from '../../../src/core/members/member-change.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import type { ChangeBegun } from '../../../src/io/messages/member-rpcs.js';
-import { placementOf, type Look } from '../../admin/look.js';
+import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.js';
+import { buildPlacement, type ClusterStatus } from '../../admin/cluster-status.js';
 import { printable } from '../../output/byte-text.js';
 import { formatBytes } from '../../output/format.js';
 import { describeCluster, withMembers } from '../../admin/node-reports.js';
-import { figure, renderTable, type Column } from '../../output/output.js';
+import { numberColumn, renderTable, type Column } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
 import { forecastDisks, type DiskForecast } from '../../admin/tolerance/disk-forecast.js';
-import { warnOfLayout } from '../../admin/findings/layout-risks.js';
+import { listLayoutWarnings } from '../../admin/findings/layout-risks.js';
 import {
   formatChange,
   formatTolerance,
@@ -35,13 +35,13 @@ export interface ChangePreview {
 export async function previewChange(
   settings: Settings,
   change: MemberChange,
-  checked: ChangeBegun,
+  dryRun: MemberChangeStarted,
 ): Promise<ChangePreview> {
   const cluster = await describeCluster(settings);
   const { members, replicationFactor: replication } = cluster;
   // Nodes before 0.6.0 do not send the plan, which also has the addresses and zones of new nodes.
   const planned =
-    checked.planned ?? rosterAfter({ members, replication }, change, checked.listVersion);
+    dryRun.planned ?? applyChange({ members, replication }, change, dryRun.listVersion);
   const joining = planned.members
     .filter(({ id }) => !idsOf(members).includes(id))
     .map((member) => ({ ...member, address: member.address || NO_ADDRESS }));
@@ -52,19 +52,19 @@ export async function previewChange(
     idsOf(all),
     (node) => node,
   );
-  const look = { cluster, nodes };
+  const status = { cluster, nodes };
   const [before, after] = [
-    placementOf(look),
+    buildPlacement(status),
     createPlacement(planned.members, planned.replication),
   ];
   const disks = forecastDisks(nodes, before, after);
   const warnings = [
-    ...warnOfDownMembers(look, change),
-    ...warnOfLayout(look, after),
-    ...disks.flatMap(warnOfDisk),
+    ...listDownMemberWarnings(status, change),
+    ...listLayoutWarnings(status, after),
+    ...disks.flatMap(listDiskWarnings),
   ];
   if (
-    !checked.planned &&
+    !dryRun.planned &&
     settings.identity &&
     change.kind === 'add' &&
     change.nodes.some(({ zone }) => zone === '')
@@ -80,7 +80,10 @@ export async function previewChange(
  * Returns a warning for each unresponsive member that the change does not declare absent or lost,
  * because the change would wait for it.
  */
-export function warnOfDownMembers({ cluster, nodes }: Look, change: MemberChange): string[] {
+export function listDownMemberWarnings(
+  { cluster, nodes }: ClusterStatus,
+  change: MemberChange,
+): string[] {
   const declared = change.kind === 'rescue' ? change.lost : change.absent;
   return idsOf(nodes.filter(({ report }) => report === undefined))
     .filter((id) => idsOf(cluster.members).includes(id) && !declared.includes(id))
@@ -90,25 +93,26 @@ export function warnOfDownMembers({ cluster, nodes }: Look, change: MemberChange
     );
 }
 
-function warnOfDisk({ node, incomingBytes, roomBytes = Infinity }: DiskForecast): string[] {
+function listDiskWarnings({ node, incomingBytes, roomBytes = Infinity }: DiskForecast): string[] {
   if (incomingBytes <= roomBytes) return [];
   return [
     `The disk of ${node} will probably be full: it must copy about ${formatBytes(incomingBytes)}, and has room for ${formatBytes(roomBytes)}. Enlarge it, delete keys, or add a node first. \`kvctl cluster abort\` gives up a change that has begun.`,
   ];
 }
 
-const formatKnown = (bytes: number | undefined) => (bytes === undefined ? '?' : formatBytes(bytes));
+const formatOptionalBytes = (bytes: number | undefined) =>
+  bytes === undefined ? '?' : formatBytes(bytes);
 
 const DISK_COLUMNS: readonly Column<DiskForecast>[] = [
   { title: 'NODE', cell: ({ node }) => node },
-  figure('PARTITIONS', (disk) =>
+  numberColumn('PARTITIONS', (disk) =>
     formatChange(`${disk.partitionsBefore}`, `${disk.partitionsAfter}`),
   ),
-  figure('EXPECTED DISK USE', (disk) =>
-    formatChange(formatKnown(disk.storeBytes), formatBytes(disk.expectedBytes)),
+  numberColumn('EXPECTED DISK USE', (disk) =>
+    formatChange(formatOptionalBytes(disk.storeBytes), formatBytes(disk.expectedBytes)),
   ),
-  figure('TO COPY', ({ incomingBytes }) => formatBytes(incomingBytes)),
-  figure('ROOM', ({ roomBytes }) => formatKnown(roomBytes)),
+  numberColumn('TO COPY', ({ incomingBytes }) => formatBytes(incomingBytes)),
+  numberColumn('ROOM', ({ roomBytes }) => formatOptionalBytes(roomBytes)),
 ];
 
 export function renderPreview({ faultTolerance, disks, warnings }: ChangePreview): string {

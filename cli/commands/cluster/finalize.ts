@@ -1,5 +1,5 @@
 import { KvError } from '../../../src/core/errors.js';
-import { reportNodes, withNode, type NodeReport } from '../../admin/node-reports.js';
+import { fetchClusterStatus, withNode, type NodeReport } from '../../admin/node-reports.js';
 import { listArgument } from '../../options/settings.js';
 import { printView } from '../../output/output.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -21,10 +21,12 @@ All members must be serving with the new release. Requests are not interrupted. 
 fails, it is safe to run it again. A new cluster finalizes automatically.`,
     )
     .run(async (settings, { dead = [] }: { readonly dead?: string[] }) => {
-      const { nodes } = await reportNodes(settings);
-      const finalizing = withNode(newestOf(nodes), settings, (node) => node.finalize(dead));
+      const { nodes } = await fetchClusterStatus(settings);
+      const finalizing = withNode(findNewestEndpoint(nodes), settings, (node) =>
+        node.finalize(dead),
+      );
       const finalized = await finalizing.catch((error: unknown) => {
-        throw withAdvice(asKvError(error));
+        throw withFinalizeAdvice(asKvError(error));
       });
       const sentence =
         finalized.length === 0
@@ -35,30 +37,32 @@ fails, it is safe to run it again. A new cluster finalizes automatically.`,
     });
 }
 
-const IF_UNKNOWN =
+const UNKNOWN_OUTCOME_ADVICE =
   'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.';
 
 /**
  * Replaces the advice of an error that may have taken effect, because the generic advice does not
  * warn that a downgrade may no longer be possible.
  */
-export function withAdvice(error: KvError): KvError {
+export function withFinalizeAdvice(error: KvError): KvError {
   const { code, message, outcome } = error;
-  return outcome === 'none' ? error : new KvError(code, message, { outcome, advice: IF_UNKNOWN });
+  return outcome === 'none'
+    ? error
+    : new KvError(code, message, { outcome, advice: UNKNOWN_OUTCOME_ADVICE });
 }
 
 /**
  * Returns the endpoint of the node that supports the most features. An older node would find
  * nothing to finalize.
  */
-function newestOf(nodes: readonly NodeReport[]): string {
-  const [newest] = nodes.toSorted((a, b) => featureCount(b) - featureCount(a));
+function findNewestEndpoint(nodes: readonly NodeReport[]): string {
+  const [newest] = nodes.toSorted((a, b) => countFeatures(b) - countFeatures(a));
   if (newest?.report?.upgrade !== undefined) return newest.endpoint;
   throw new KvError('NOT_SUPPORTED', 'no node that answers runs a release after 0.1.0', {
     advice: 'Nothing was changed. Upgrade all nodes first.',
   });
 }
 
-function featureCount({ report }: NodeReport): number {
+function countFeatures({ report }: NodeReport): number {
   return report?.upgrade?.knows.length ?? 0;
 }

@@ -1,16 +1,16 @@
 // `kvctl cluster members` prints the member list as a matrix of gossip states. A "belief" is one
 // node's gossip state for another member: alive, suspect or dead.
 
-import type { BeliefReport } from '../../../src/wire/messages/reports.js';
+import type { GossipStatusReport } from '../../../src/wire/messages/reports.js';
 import { formatDuration } from '../../output/format.js';
-import { reportNodes, type NodeReport } from '../../admin/node-reports.js';
+import { fetchClusterStatus, type NodeReport } from '../../admin/node-reports.js';
 import { note, printRows, type Column } from '../../output/output.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 /** With more members, the table has one summary column instead of a column for each node. */
-const MAX_MATRIX = 9;
+const MAX_MATRIX_MEMBERS = 9;
 
-type MemberRow = ReturnType<typeof memberRows>[number];
+type MemberRow = ReturnType<typeof buildMemberRows>[number];
 
 export function membersCommand(): KvCommand {
   return new KvCommand('members', "list the members, and each node's view of which ones are alive")
@@ -24,10 +24,10 @@ Nodes prefer replicas that they consider alive. Gossip never changes the member 
 placement.`,
     )
     .run(async (settings) => {
-      const { cluster, nodes } = await reportNodes(settings);
-      const rows = memberRows(nodes);
-      await printRows(settings.output, memberColumns(rows), rows, memberView);
-      for (const line of memberNotes(nodes)) note(line);
+      const { cluster, nodes } = await fetchClusterStatus(settings);
+      const rows = buildMemberRows(nodes);
+      await printRows(settings.output, buildMemberColumns(rows), rows, toMemberJson);
+      for (const line of listMemberNotes(nodes)) note(line);
       const { clusterName, clusterId, placementVersion, replicationFactor } = cluster;
       note(
         `cluster ${clusterName} (${clusterId}), placement ${placementVersion}, replication factor ${replicationFactor}`,
@@ -39,7 +39,7 @@ placement.`,
  * Builds a row for each member, with every other node's belief about it. `belief` is undefined if
  * the node `by` did not respond.
  */
-export function memberRows(nodes: readonly NodeReport[]) {
+export function buildMemberRows(nodes: readonly NodeReport[]) {
   return nodes.map(({ id, address, zone }) => ({
     id,
     address,
@@ -53,24 +53,24 @@ export function memberRows(nodes: readonly NodeReport[]) {
   }));
 }
 
-export function memberColumns(rows: readonly MemberRow[]): Column<MemberRow>[] {
+export function buildMemberColumns(rows: readonly MemberRow[]): Column<MemberRow>[] {
   const columns: Column<MemberRow>[] = [
     { title: 'NODE', cell: ({ id }) => id },
     { title: 'ADDRESS', cell: ({ address }) => address },
     { title: 'ZONE', cell: ({ zone }) => zone },
   ];
-  if (rows.length > MAX_MATRIX) {
-    return [...columns, { title: 'BELIEVED', cell: ({ believed }) => summaryOf(believed) }];
+  if (rows.length > MAX_MATRIX_MEMBERS) {
+    return [...columns, { title: 'BELIEVED', cell: ({ believed }) => summarizeBeliefs(believed) }];
   }
   for (const { id } of rows) {
-    const cell = ({ id: of, believed }: MemberRow) =>
-      of === id ? '-' : beliefText(believed.find(({ by }) => by === id)?.belief);
+    const cell = ({ id: memberId, believed }: MemberRow) =>
+      memberId === id ? '-' : formatBelief(believed.find(({ by }) => by === id)?.belief);
     columns.push({ title: `BY ${id}`, cell });
   }
   return columns;
 }
 
-function beliefText(belief: BeliefReport | undefined): string {
+function formatBelief(belief: GossipStatusReport | undefined): string {
   if (belief === undefined) return '?';
   return belief.status === 'alive' ? 'alive' : `${belief.status} ${formatDuration(belief.forMs)}`;
 }
@@ -79,7 +79,7 @@ function beliefText(belief: BeliefReport | undefined): string {
  * Counts the beliefs, and names the nodes that disagree with most others: `alive by 97, dead by 2
  * (n5, n7)`.
  */
-function summaryOf(believed: MemberRow['believed']): string {
+function summarizeBeliefs(believed: MemberRow['believed']): string {
   const byStatus = new Map<string, string[]>();
   for (const { by, belief } of believed) {
     const status = belief?.status ?? '?';
@@ -87,12 +87,15 @@ function summaryOf(believed: MemberRow['believed']): string {
   }
   return [...byStatus]
     .sort(([, a], [, b]) => b.length - a.length)
-    .map(([status, by], at) => `${status} by ${by.length}${at === 0 ? '' : ` (${by.join(', ')})`}`)
+    .map(
+      ([status, by], index) =>
+        `${status} by ${by.length}${index === 0 ? '' : ` (${by.join(', ')})`}`,
+    )
     .join(', ');
 }
 
 /** Returns notes about members with a new address, and about nodes that did not respond. */
-function memberNotes(nodes: readonly NodeReport[]): string[] {
+function listMemberNotes(nodes: readonly NodeReport[]): string[] {
   const moved = new Map<string, string>();
   for (const { report } of nodes) {
     for (const { nodeId, address } of report?.members ?? []) {
@@ -109,7 +112,7 @@ function memberNotes(nodes: readonly NodeReport[]): string[] {
 }
 
 /** Converts a row to its JSON output, which is documented in cli/README.md. */
-function memberView({ id, address, zone, believed }: MemberRow) {
+function toMemberJson({ id, address, zone, believed }: MemberRow) {
   return {
     id,
     address,

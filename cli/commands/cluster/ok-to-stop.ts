@@ -2,11 +2,11 @@ import { KvError } from '../../../src/core/errors.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { asKvError, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
-import type { Look } from '../../admin/look.js';
+import type { ClusterStatus } from '../../admin/cluster-status.js';
 import { withNode } from '../../admin/node-reports.js';
 import { listArgument, waitArgument, type Settings } from '../../options/settings.js';
-import { checkStop, findChange, type StopCheck } from '../../admin/tolerance/stop-check.js';
-import { lookAtNewestList, pollForAnswer, reportAnswer } from './stop-polling.js';
+import { checkStop, findMemberChange, type StopCheck } from '../../admin/tolerance/stop-check.js';
+import { fetchStatusWithNewestList, pollUntilDecided, reportStopCheck } from './stop-polling.js';
 
 /** Defines `kvctl cluster ok-to-stop`, a read-only check for scripts that restart nodes. */
 export function okToStopCommand(): KvCommand {
@@ -36,25 +36,26 @@ Example:
     )
     .run(async (settings, named: string[], { wait = 0 }: { wait?: number }) => {
       const nodes = [...new Set(named)];
-      await reportAnswer(settings, nodes, await waitForAnswer(settings, nodes, wait));
+      await reportStopCheck(settings, nodes, await waitUntilSafe(settings, nodes, wait));
     });
 }
 
 /** Repeats the check until its result is final or `waitMs` has passed. */
-function waitForAnswer(
+function waitUntilSafe(
   settings: Settings,
   ids: readonly string[],
   waitMs: number,
 ): Promise<StopCheck> {
-  const known = new Set<string>();
-  let look: Look | undefined;
-  return pollForAnswer(settings, waitMs, async () => {
-    look = await lookAtNewestList(settings, look);
-    for (const { id } of look.nodes) known.add(id);
+  const seenMemberIds = new Set<string>();
+  let status: ClusterStatus | undefined;
+  return pollUntilDecided(settings, waitMs, async () => {
+    status = await fetchStatusWithNewestList(settings, status);
+    for (const { id } of status.nodes) seenMemberIds.add(id);
     // During a change, the list lacks the nodes that are joining or leaving.
-    if (findChange(look) === undefined)
-      for (const id of ids) if (!known.has(id)) await requireAtEndpoint(id, settings, look);
-    return checkStop(look, ids, settings);
+    if (findMemberChange(status) === undefined)
+      for (const id of ids)
+        if (!seenMemberIds.has(id)) await requireAtEndpoint(id, settings, status);
+    return checkStop(status, ids, settings);
   });
 }
 
@@ -62,21 +63,25 @@ function waitForAnswer(
  * Throws unless the non-member `id` responds at one of --endpoints. A removed node may stop, but a
  * mistyped id must never be reported as safe.
  */
-async function requireAtEndpoint(id: string, settings: Settings, look: Look): Promise<void> {
-  const answers = await Promise.all(
+async function requireAtEndpoint(
+  id: string,
+  settings: Settings,
+  status: ClusterStatus,
+): Promise<void> {
+  const responses = await Promise.all(
     settings.endpoints.map((endpoint) =>
       withNode(endpoint, settings, (node) => node.describe()).catch(asKvError),
     ),
   );
-  const isThere = answers.some(
-    (answer) =>
-      !(answer instanceof KvError) &&
-      answer.nodeId === id &&
-      answer.clusterId === look.cluster.clusterId,
+  const isFound = responses.some(
+    (response) =>
+      !(response instanceof KvError) &&
+      response.nodeId === id &&
+      response.clusterId === status.cluster.clusterId,
   );
-  if (isThere) return;
+  if (isFound) return;
   throw usageError(
     `there is no member "${id}"`,
-    `The cluster has ${idsOf(look.nodes).join(', ')}. For a node that was removed, add its address to --endpoints.`,
+    `The cluster has ${idsOf(status.nodes).join(', ')}. For a node that was removed, add its address to --endpoints.`,
   );
 }

@@ -7,7 +7,7 @@ import {
 } from '../../../src/core/cluster/placement.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { describeCluster } from '../../admin/node-reports.js';
-import { figure, printFields, printRows, type Column } from '../../output/output.js';
+import { numberColumn, printFields, printRows, type Column } from '../../output/output.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
@@ -26,11 +26,12 @@ export function placementCommand(): KvCommand {
       const format = settings.output;
       const { members, replicationFactor, placementVersion } = await describeCluster(settings);
       const placement = createPlacement(members, replicationFactor, placementVersion);
-      if (options.key === undefined) return printRows(format, SHARE_COLUMNS, sharesOf(placement));
+      if (options.key === undefined)
+        return printRows(format, SHARE_COLUMNS, countPartitionsPerNode(placement));
       const key = keyArgument(options.key, options.keyHex);
       const partition = partitionOf(hash32(key));
       const nodes = (placement.preference[partition] ?? []).map(
-        (at) => placement.members[at]?.id ?? '',
+        (index) => placement.members[index]?.id ?? '',
       );
       const fields = Object.entries({
         key: bytesToDisplay(key),
@@ -41,19 +42,19 @@ export function placementCommand(): KvCommand {
     });
 }
 
-const SHARE_COLUMNS: readonly Column<ReturnType<typeof sharesOf>[number]>[] = [
+const SHARE_COLUMNS: readonly Column<ReturnType<typeof countPartitionsPerNode>[number]>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'ZONE', cell: ({ zone }) => zone },
-  figure('PARTITIONS', ({ partitions }) => String(partitions)),
-  figure('FIRST OF', ({ first }) => String(first)),
+  numberColumn('PARTITIONS', ({ partitions }) => String(partitions)),
+  numberColumn('FIRST OF', ({ first }) => String(first)),
 ];
 
 /** For each member: how many partitions it stores, and in how many it is the first replica. */
-export function sharesOf({ members, preference }: Placement) {
-  return members.map(({ id, zone }, at) => ({
+export function countPartitionsPerNode({ members, preference }: Placement) {
+  return members.map(({ id, zone }, index) => ({
     node: id,
     zone,
-    partitions: preference.filter((list) => list.includes(at)).length,
-    first: preference.filter(([best]) => best === at).length,
+    partitions: preference.filter((list) => list.includes(index)).length,
+    first: preference.filter(([best]) => best === index).length,
   }));
 }

@@ -6,12 +6,12 @@
 import type { KvError } from '../../../src/core/errors.js';
 import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
-import { asKvError, unavailable } from '../../output/failure.js';
+import { asKvError, unavailableError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { running, type Look } from '../../admin/look.js';
-import { reportNodes, statusOf, withNode } from '../../admin/node-reports.js';
+import { listResponding, type ClusterStatus } from '../../admin/cluster-status.js';
+import { fetchClusterStatus, fetchNodeStatus, withNode } from '../../admin/node-reports.js';
 import { note } from '../../output/output.js';
-import { interrupted, interruption } from '../../process/interruption.js';
+import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import {
   durationOption,
   parseEndpoints,
@@ -19,7 +19,7 @@ import {
   type Settings,
 } from '../../options/settings.js';
 import { safeBecause, unsafeBecause, type StopCheck } from '../../admin/tolerance/stop-check.js';
-import { lookAtNewestList, pollForAnswer, reportAnswer } from './stop-polling.js';
+import { fetchStatusWithNewestList, pollUntilDecided, reportStopCheck } from './stop-polling.js';
 import { decideTurn, isOutOfService } from '../../admin/tolerance/stop-turn.js';
 
 const IF_DOWN_ADVICE =
@@ -48,22 +48,26 @@ Examples:
   kvctl cluster prepare-stop n2 && ssh db2 systemctl restart quorate
   kvctl cluster prepare-stop 127.0.0.1:7101 --wait 570s   # in a preStop hook`,
     )
-    .run(async (given, name: string, { wait }: { wait: number }) => {
-      const settings = name.includes(':') ? { ...given, endpoints: parseEndpoints(name) } : given;
+    .run(async (baseSettings, name: string, { wait }: { wait: number }) => {
+      const settings = name.includes(':')
+        ? { ...baseSettings, endpoints: parseEndpoints(name) }
+        : baseSettings;
       const deadlineMs = performance.now() + wait;
       const { endpoint, through, status } = await findNode(name, settings, wait);
       const { nodeId, release, conditions } = status;
       if (!conditions?.stopIntent)
         note(`warning: release ${release} cannot reserve a turn, so stop only one node at a time`);
-      using stop = interruption('once', () => interrupted(`interrupted; ${nodeId} keeps running`));
+      using stop = listenForInterrupt('once', () =>
+        interruptedError(`interrupted; ${nodeId} keeps running`),
+      );
       const check = await withNode(through ? `${through}/${nodeId}` : endpoint, settings, (node) =>
         waitForTurn(node, settings, deadlineMs - performance.now(), stop.signal),
       );
-      await reportAnswer(settings, [nodeId], check);
+      await reportStopCheck(settings, [nodeId], check);
     });
 }
 
-type FoundNode = Awaited<ReturnType<typeof statusOf>>;
+type FoundNode = Awaited<ReturnType<typeof fetchNodeStatus>>;
 
 /**
  * Fetches the node's status. It retries, because a preStop hook that gave up on a busy node would
@@ -71,12 +75,12 @@ type FoundNode = Awaited<ReturnType<typeof statusOf>>;
  */
 async function findNode(name: string, settings: Settings, waitMs: number): Promise<FoundNode> {
   let found: FoundNode | undefined;
-  const { reason } = await pollForAnswer(settings, waitMs, async () => {
-    found = await statusOf(name, settings).catch(failIfNotRunning);
+  const { reason } = await pollUntilDecided(settings, waitMs, async () => {
+    found = await fetchNodeStatus(name, settings).catch(failIfNotRunning);
     return safeBecause('it responds');
   });
   if (found !== undefined) return found;
-  throw unavailable(`the node did not respond: ${reason}`, IF_DOWN_ADVICE);
+  throw unavailableError(`the node did not respond: ${reason}`, IF_DOWN_ADVICE);
 }
 
 /** Waits until the node may stop. Its announcement stays in place only if the result is `yes`. */
@@ -86,34 +90,34 @@ export async function waitForTurn(
   waitMs: number,
   signal?: AbortSignal,
 ): Promise<StopCheck> {
-  let look: Look | undefined;
+  let status: ClusterStatus | undefined;
   let nodeId = '';
   const checkOnce = async (isConfirming = false): Promise<StopCheck> => {
     signal?.throwIfAborted();
-    const own = await node.status({ brief: true }).catch(failIfNotRunning);
-    nodeId = own.nodeId;
-    if (isOutOfService(own)) {
+    const nodeStatus = await node.status({ brief: true }).catch(failIfNotRunning);
+    nodeId = nodeStatus.nodeId;
+    if (isOutOfService(nodeStatus)) {
       // Announce anyway, because the node may begin to serve before it stops. Errors are ignored,
       // because the node refuses the call until it has read the roles.
       await node.announceStop('stopping').catch(asKvError);
-      return safeBecause(`it is ${own.state}, so the cluster does not rely on it`);
+      return safeBecause(`it is ${nodeStatus.state}, so the cluster does not rely on it`);
     }
-    look = await lookAtNewestList(settings, look);
-    const { check, intent } = decideTurn(look, own.nodeId, settings);
+    status = await fetchStatusWithNewestList(settings, status);
+    const { check, intent } = decideTurn(status, nodeStatus.nodeId, settings);
     // A release that reports no intent cannot take announcements.
-    if (!own.conditions?.stopIntent) return check;
+    if (!nodeStatus.conditions?.stopIntent) return check;
     const previous = await node.announceStop(intent);
     // A yes counts only if `stopping` was announced before the check. Of two callers that announce
     // first and check afterwards, at least one sees the other.
-    const wasAnnounced = own.conditions.stopIntent === 'stopping' && previous === 'stopping';
+    const wasAnnounced = nodeStatus.conditions.stopIntent === 'stopping' && previous === 'stopping';
     if (check.answer !== 'yes' || wasAnnounced) return check;
     return isConfirming ? unsafeBecause('its reservation was lost') : checkOnce(true);
   };
 
   let result: StopCheck | undefined;
   try {
-    result = await pollForAnswer(settings, waitMs, checkOnce);
-    if (result.answer === 'yes') await announceToPeers(nodeId, settings, look).catch(asKvError);
+    result = await pollUntilDecided(settings, waitMs, checkOnce);
+    if (result.answer === 'yes') await announceToPeers(nodeId, settings, status).catch(asKvError);
     return result;
   } finally {
     // If this call fails, the announcement expires instead.
@@ -125,8 +129,14 @@ export async function waitForTurn(
  * Tells the running members that the node was given its turn, so that they can tell a shutdown from
  * an outage once it is gone. If this fails, a shutdown only has to wait longer.
  */
-async function announceToPeers(id: string, settings: Settings, look?: Look): Promise<void> {
-  const peers = running(look ?? (await reportNodes(settings))).filter((peer) => peer.id !== id);
+async function announceToPeers(
+  id: string,
+  settings: Settings,
+  status?: ClusterStatus,
+): Promise<void> {
+  const peers = listResponding(status ?? (await fetchClusterStatus(settings))).filter(
+    (peer) => peer.id !== id,
+  );
   await Promise.all(
     peers.map(({ endpoint }) =>
       withNode(endpoint, settings, (peer) => peer.announcePeerStop(id)).catch(asKvError),
@@ -140,5 +150,5 @@ async function announceToPeers(id: string, settings: Settings, look?: Look): Pro
  */
 function failIfNotRunning(error: KvError): never {
   if (error.socketError !== 'ECONNREFUSED') throw error;
-  throw unavailable(`the node is not running: ${error.message}`, IF_DOWN_ADVICE);
+  throw unavailableError(`the node is not running: ${error.message}`, IF_DOWN_ADVICE);
 }

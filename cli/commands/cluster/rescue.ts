@@ -1,6 +1,6 @@
 import { listArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { run } from './run-change.js';
+import { runMemberChange } from './run-change.js';
 
 /**
  * Defines `kvctl cluster rescue`, a forced membership change for a cluster that has lost its
@@ -17,6 +17,6 @@ export function rescueCommand(): KvCommand {
       '\nAll other members must be running. Never restart a lost member with its old data folder.',
     )
     .action(({ lost }: { lost: string[] }, self: KvCommand) =>
-      run(self, { kind: 'rescue', lost, absent: [] }),
+      runMemberChange(self, { kind: 'rescue', lost, absent: [] }),
     );
 }

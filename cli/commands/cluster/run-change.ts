@@ -8,20 +8,20 @@ import { PARTITIONS, type Member } from '../../../src/core/cluster/placement.js'
 import { KvError } from '../../../src/core/errors.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import type { ChangeBegun, ChangeProgress } from '../../../src/io/messages/member-rpcs.js';
+import type { MemberChangeStarted, ChangeProgress } from '../../../src/io/messages/member-rpcs.js';
 import { asKvError, CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { printable } from '../../output/byte-text.js';
 import { note, printView } from '../../output/output.js';
-import { listArgument, settingsOf, type Settings } from '../../options/settings.js';
-import { ChangeClient, type ChangeWatcher } from '../../admin/follow-change.js';
+import { listArgument, resolveSettings, type Settings } from '../../options/settings.js';
+import { ChangeClient, type ChangeWatcher } from '../../admin/change-client.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { previewChange, renderPreview, type ChangePreview } from './change-preview.js';
 
 /** What a change is waiting for is printed only after this delay, because most waits end sooner. */
-const QUIET_MS = 2_000;
-const NOTHING = 'There is nothing to change.';
+const WAIT_NOTICE_DELAY_MS = 2_000;
+const NO_CHANGE_MESSAGE = 'There is nothing to change.';
 
-export interface Flags {
+export interface MemberChangeFlags {
   /** Members that are down, and that the change must not wait for. */
   readonly absent: string[];
   readonly dead?: true;
@@ -35,7 +35,7 @@ export const DEAD_OPTION = [
 ] as const;
 
 /** Creates a command with the --absent and --dry-run options. */
-export function changing(name: string, description: string): KvCommand {
+export function createMemberChangeCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .addOption(
       new Option(
@@ -55,28 +55,29 @@ export function changing(name: string, description: string): KvCommand {
  * Previews and executes a change. With --dry-run, or for a rescue without --yes, it stops after the
  * preview.
  */
-export async function run(command: KvCommand, change: MemberChange): Promise<void> {
-  const settings = settingsOf(command);
-  const { dryRun, yes } = command.opts<Flags>();
+export async function runMemberChange(command: KvCommand, change: MemberChange): Promise<void> {
+  const settings = resolveSettings(command);
+  const { dryRun, yes } = command.opts<MemberChangeFlags>();
   const client = new ChangeClient(settings);
-  const view = new ChangeView(() => checkAndPreview(client, change, settings));
+  const view = new ChangeProgressView(() => checkAndPreview(client, change, settings));
   try {
-    const { listVersion, step, members } = await client.progress(true);
-    for (const warning of warningsBefore(change, members, settings)) note(`warning: ${warning}`);
+    const { listVersion, step, members } = await client.fetchProgress(true);
+    for (const warning of listWarningsBefore(change, members, settings))
+      note(`warning: ${warning}`);
     if (dryRun || (change.kind === 'rescue' && !yes)) {
       const begun = await checkAndPreview(client, change, settings);
-      await print(settings, begun, linesOf(begun));
+      await printChangeResult(settings, begun, describeChange(begun));
       if (!dryRun) throw usageError('nothing was changed', 'To proceed, add --yes.');
       note('This was a dry run. Nothing was changed.');
       return;
     }
-    const end = await client.carryOut(change, view).finally(() => view.stop());
-    const isSame = step === 'none' && end.listVersion === listVersion;
-    const result = isSame
-      ? NOTHING
+    const end = await client.execute(change, view).finally(() => view.stop());
+    const isUnchanged = step === 'none' && end.listVersion === listVersion;
+    const result = isUnchanged
+      ? NO_CHANGE_MESSAGE
       : `The change is ${change.kind === 'abort' ? 'given up' : 'over'}.`;
-    await print(settings, end, [`${result} ${membersLine(end)}`]);
-    for (const line of adviceAfter(change, end, settings)) note(line);
+    await printChangeResult(settings, end, [`${result} ${formatMembers(end)}`]);
+    for (const line of listAdviceAfter(change, end, settings)) note(line);
   } catch (error) {
     if (!(error instanceof KvError) || error.code !== 'REFUSED') throw error;
     throw new CommandFailure(EXIT.conflict, error.code, error.message, error.advice);
@@ -91,13 +92,14 @@ async function checkAndPreview(
   client: ChangeClient,
   change: MemberChange,
   settings: Settings,
-): Promise<ChangeBegun & Partial<ChangePreview>> {
+): Promise<MemberChangeStarted & Partial<ChangePreview>> {
   const checked = await client.begin(change, true);
   // An empty description means that there is nothing to change.
   if (checked.change === '') return checked;
   try {
     // Once data is moving, the sizes of the stores no longer show the state before the change.
-    if (change.kind !== 'rescue' && (await client.progress(true)).step !== 'none') return checked;
+    if (change.kind !== 'rescue' && (await client.fetchProgress(true)).step !== 'none')
+      return checked;
     const preview = await previewChange(settings, change, checked);
     note(renderPreview(preview));
     return { ...checked, ...preview };
@@ -108,33 +110,33 @@ async function checkAndPreview(
 }
 
 /** Shows a progress bar while data is copied, and the nodes that the change is waiting for. */
-class ChangeView implements ChangeWatcher {
+class ChangeProgressView implements ChangeWatcher {
   #bar: Progress | undefined;
-  readonly #shown = { verb: 'copied ahead', items: 'records', total: 0 };
-  #waits = '';
+  readonly #barOptions = { verb: 'copied ahead', items: 'records', total: 0 };
+  #waitsText = '';
   /** When to print the current waits. Infinity once they have been printed. */
-  #tellAtMs = Infinity;
+  #printWaitsAtMs = Infinity;
 
   constructor(readonly beforeBegin: () => Promise<unknown>) {}
 
-  onBegun(begun: ChangeBegun): void {
-    if (begun.change !== '') for (const line of linesOf(begun)) note(line);
+  onBegun(begun: MemberChangeStarted): void {
+    if (begun.change !== '') for (const line of describeChange(begun)) note(line);
   }
 
   onProgress({ step, copied, total, waits }: ChangeProgress): void {
     if (step === 'copying' && total > 0) {
       // The total is an estimate, which grows with the writes.
-      this.#shown.total = total;
+      this.#barOptions.total = total;
       const start = { startDone: copied, startItems: copied };
-      this.#bar ??= new Progress(Object.assign(this.#shown, start));
+      this.#bar ??= new Progress(Object.assign(this.#barOptions, start));
       this.#bar.update(copied);
     } else this.stop();
-    const text = waits.map(waitLine).join('\n');
-    if (text !== this.#waits) this.#tellAtMs = performance.now() + QUIET_MS;
-    this.#waits = text;
-    if (text === '' || performance.now() < this.#tellAtMs) return;
-    this.#tellAtMs = Infinity;
-    for (const wait of waits) (this.#bar ?? { note }).note(waitLine(wait));
+    const text = waits.map(formatWait).join('\n');
+    if (text !== this.#waitsText) this.#printWaitsAtMs = performance.now() + WAIT_NOTICE_DELAY_MS;
+    this.#waitsText = text;
+    if (text === '' || performance.now() < this.#printWaitsAtMs) return;
+    this.#printWaitsAtMs = Infinity;
+    for (const wait of waits) (this.#bar ?? { note }).note(formatWait(wait));
   }
 
   stop(): void {
@@ -147,33 +149,33 @@ class ChangeView implements ChangeWatcher {
  * Describes a change. For a rescue, `endangered` lists the partitions that may lose acknowledged
  * writes, and `withoutCopy` those with no replica left.
  */
-function linesOf({ change, endangered, withoutCopy }: ChangeBegun): string[] {
-  if (endangered.length === 0) return [change || NOTHING];
+function describeChange({ change, endangered, withoutCopy }: MemberChangeStarted): string[] {
+  if (endangered.length === 0) return [change || NO_CHANGE_MESSAGE];
   const which =
     endangered.length === PARTITIONS
       ? 'all partitions'
       : `${endangered.length} of ${PARTITIONS} partitions`;
   const percent = Math.max(Math.round((100 * withoutCopy.length) / PARTITIONS), 1);
-  const gone = `About ${percent} % of all keys are lost, however old they are: no copy is left of ${withoutCopy.length} of ${PARTITIONS} partitions.`;
+  const lostKeysText = `About ${percent} % of all keys are lost, however old they are: no copy is left of ${withoutCopy.length} of ${PARTITIONS} partitions.`;
   return [
     change,
-    ...(withoutCopy.length > 0 ? [gone] : []),
+    ...(withoutCopy.length > 0 ? [lostKeysText] : []),
     `Too few replicas are left of ${which}. There, what only the lost nodes had acknowledged is gone.`,
     'A transaction may then be left with only some of its changes.',
     'After the rescue, `kvctl restore --missing` puts lost keys back from a backup.',
   ];
 }
 
-export function waitLine({ node, reason, silent }: ChangeProgress['waits'][number]): string {
+export function formatWait({ node, reason, silent }: ChangeProgress['waits'][number]): string {
   return `waiting for ${node}: ${reason}${silent ? `. Start it. Or, if it is down and no client reaches it, repeat the change with --absent ${node}, which may lose the writes at ONE and at the LOCAL levels that reached only ${node}` : ''}`;
 }
 
-export function membersLine({ members, replication }: ChangeProgress): string {
+export function formatMembers({ members, replication }: ChangeProgress): string {
   return `Members: ${idsOf(members).join(', ')}; replication factor ${replication}.`;
 }
 
 /** Warnings about a change that is valid, but probably not what the operator expects. */
-function* warningsBefore(
+function* listWarningsBefore(
   change: MemberChange,
   members: readonly Member[],
   { identity }: Settings,
@@ -196,7 +198,7 @@ function* warningsBefore(
 }
 
 /** Yields the warnings and follow-up steps to print after a completed change. */
-function* adviceAfter(
+function* listAdviceAfter(
   change: MemberChange,
   end: ChangeProgress,
   { identity }: Settings,
@@ -205,9 +207,9 @@ function* adviceAfter(
   if (identity && change.kind === 'add' && unzoned.length < end.members.length)
     for (const id of idsOf(change.nodes).filter((one) => unzoned.includes(one)))
       yield `warning: ${id} is in the zone "default". To move it: kvctl cluster zone ${id} ZONE`;
-  if (end.members.length > 1) yield* end.withoutSeeds.map(seedsWarning);
-  const isOfOne = change.kind === 'remove' || change.kind === 'replace';
-  for (const id of change.kind === 'rescue' ? change.lost : isOfOne ? [change.id] : []) {
+  if (end.members.length > 1) yield* end.withoutSeeds.map(formatSeedsWarning);
+  const removesOneNode = change.kind === 'remove' || change.kind === 'replace';
+  for (const id of change.kind === 'rescue' ? change.lost : removesOneNode ? [change.id] : []) {
     if (change.kind === 'rescue') yield `Never start ${id} again with its data folder.`;
     else if (change.absent.includes(id))
       yield `${id} is no longer needed. Writes at ONE and at the LOCAL levels that reached only ${id} are lost.`;
@@ -216,22 +218,26 @@ function* adviceAfter(
   }
 }
 
-export function seedsWarning(id: string): string {
+export function formatSeedsWarning(id: string): string {
   return `warning: with an empty folder, ${id} would begin a new cluster. Add --seeds to its flags.`;
 }
 
-export function print({ output }: Settings, view: object, lines: readonly string[]): Promise<void> {
+export function printChangeResult(
+  { output }: Settings,
+  view: object,
+  lines: readonly string[],
+): Promise<void> {
   return printView(output, view, `${lines.map(printable).join('\n')}\n`);
 }
 
 /** Parses `ID[=HOST:PORT][/ZONE]`. An omitted address is empty. */
-export function nodeOf(text: string, zone = ''): Member {
-  const [, id = '', address = '', own = zone] =
+export function parseNodeArgument(text: string, zone = ''): Member {
+  const [, id = '', address = '', nodeZone = zone] =
     /^([^=/]*)(?:=([^/]*))?(?:\/(.*))?$/.exec(text) ?? [];
-  return { id, address, zone: own };
+  return { id, address, zone: nodeZone };
 }
 
 /** Returns the members given in --absent, plus node `id` if --dead is set. */
-export function absentOf(id: string, { absent, dead }: Flags): string[] {
+export function listAbsentMembers(id: string, { absent, dead }: MemberChangeFlags): string[] {
   return dead ? [...absent, id] : absent;
 }

@@ -3,61 +3,77 @@
 
 import { printable } from '../../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../../output/format.js';
-import { isoTime } from '../../output/entry-view.js';
-import { unavailable, type CommandFailure } from '../../output/failure.js';
-import { connectedText, reported, reportNodes, type NodeReport } from '../../admin/node-reports.js';
+import { formatIsoTime } from '../../output/entry-view.js';
+import { unavailableError, type CommandFailure } from '../../output/failure.js';
 import {
-  figure,
+  formatConnectedPeers,
+  reportColumn,
+  fetchClusterStatus,
+  type NodeReport,
+} from '../../admin/node-reports.js';
+import {
+  numberColumn,
   note,
   printRows,
   renderTable,
   writeData,
   type Column,
 } from '../../output/output.js';
-import { REPAIR_COLUMNS, repairNotes } from '../../admin/repair-view.js';
-import { upgradeLines } from '../../admin/upgrade-view.js';
-import { identityNotes } from '../../admin/identity-notes.js';
+import { REPAIR_COLUMNS, listRepairNotes } from '../../admin/repair-view.js';
+import { describeUpgrade } from '../../admin/upgrade-view.js';
+import { listIdentityWarnings } from '../../admin/identity-notes.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
-import { seedsWarning } from './run-change.js';
-import { copyFindings, isCopy, orRescue, reportedAt } from '../../admin/next-step.js';
-import type { Look } from '../../admin/look.js';
-import { cutOffNote, reachesMajority } from '../../admin/peers.js';
+import { formatSeedsWarning } from './run-change.js';
+import {
+  checkStaleCopies,
+  isStaleCopy,
+  appendRescueAdvice,
+  reporterAddressOf,
+} from '../../admin/recovery-advice.js';
+import type { ClusterStatus } from '../../admin/cluster-status.js';
+import { describeLostMajority, reachesMajority } from '../../admin/peers.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { findLayoutMistakes } from '../../admin/findings/layout-risks.js';
 import { formatTolerance, renderTolerance } from '../../admin/tolerance/tolerance-view.js';
 import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
-import { START_SILENT, requireAllAnswered, notServingFailure } from '../../admin/node-failures.js';
+import {
+  UNRESPONSIVE_NODE_ADVICE,
+  requireAllResponded,
+  checkAllServing,
+} from '../../admin/node-failures.js';
 
 const STATUS_COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
-  { title: 'ADDRESS', cell: reportedAt },
+  { title: 'ADDRESS', cell: reporterAddressOf },
   { title: 'ZONE', cell: ({ zone }) => zone },
-  { title: 'STATE', cell: stateOf },
-  reported('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
-  figure('RTT', ({ roundTripMs }) => (roundTripMs === undefined ? '-' : formatMs(roundTripMs))),
-  reported('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
-  reported('KEYS', ({ contents }) => contents?.keys, formatCount),
-  reported('WRITES', ({ writes }) => writes, formatCount),
-  reported('READS', ({ reads }) => reads, formatCount),
-  reported('REPAIRS', ({ repairs }) => repairs, formatCount),
-  reported('SHED', ({ shed }) => shed, formatCount),
-  reported('IN FLIGHT', ({ inFlight }) => inFlight, formatCount),
-  reported('STORE', ({ storeBytes }) => storeBytes, formatBytes),
-  reported('LIVE', ({ contents }) => contents?.liveBytes, formatBytes),
-  reported('DEAD', ({ contents }) => contents?.deadBytes, formatBytes),
-  reported('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
-  reported('PEERS', ({ peers }) => peers, connectedText),
-  reported('RELEASE', ({ release }) => release),
+  { title: 'STATE', cell: formatState },
+  reportColumn('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
+  numberColumn('RTT', ({ roundTripMs }) =>
+    roundTripMs === undefined ? '-' : formatMs(roundTripMs),
+  ),
+  reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  reportColumn('KEYS', ({ contents }) => contents?.keys, formatCount),
+  reportColumn('WRITES', ({ writes }) => writes, formatCount),
+  reportColumn('READS', ({ reads }) => reads, formatCount),
+  reportColumn('REPAIRS', ({ repairs }) => repairs, formatCount),
+  reportColumn('SHED', ({ shed }) => shed, formatCount),
+  reportColumn('IN FLIGHT', ({ inFlight }) => inFlight, formatCount),
+  reportColumn('STORE', ({ storeBytes }) => storeBytes, formatBytes),
+  reportColumn('LIVE', ({ contents }) => contents?.liveBytes, formatBytes),
+  reportColumn('DEAD', ({ contents }) => contents?.deadBytes, formatBytes),
+  reportColumn('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
+  reportColumn('PEERS', ({ peers }) => peers, formatConnectedPeers),
+  reportColumn('RELEASE', ({ release }) => release),
 ];
 
 /**
  * Scripts find the cells of `-o raw` by position, so the raw columns never change. The table shows
  * KEYS in place of COMMIT, which jumps at each start of a node and means little to an operator.
  */
-const COMMIT = reported('COMMIT', ({ commitCounter }) => commitCounter, formatCount);
+const COMMIT_COLUMN = reportColumn('COMMIT', ({ commitCounter }) => commitCounter, formatCount);
 const RAW_STATUS_COLUMNS = STATUS_COLUMNS.filter(
   ({ title }) => !['LIVE', 'DEAD', 'RELEASE'].includes(title),
-).map((column) => (column.title === 'KEYS' ? COMMIT : column));
+).map((column) => (column.title === 'KEYS' ? COMMIT_COLUMN : column));
 
 export function statusCommand(): KvCommand {
   return new KvCommand(
@@ -94,41 +110,42 @@ worst case after one more node or zone fails. For a LOCAL level, the failed zone
 The last lines list the features that all nodes support, and the next step of a pending upgrade.`,
     )
     .run(async (settings) => {
-      const { cluster, nodes } = await reportNodes(settings);
+      const { cluster, nodes } = await fetchClusterStatus(settings);
       const format = settings.output ?? 'table';
       const columns = format === 'raw' ? RAW_STATUS_COLUMNS : STATUS_COLUMNS;
-      await printRows(format, columns, nodes, nodeView);
+      await printRows(format, columns, nodes, toNodeJson);
       if (format === 'table') {
         await writeData(`\n${renderTable(REPAIR_COLUMNS, nodes)}`);
         const tolerance = formatTolerance(reportLiveTolerance({ cluster, nodes }));
         await writeData(`\n${renderTolerance(tolerance, 'NOW')}`);
-        await writeData(`\n${upgradeLines(nodes).map(printable).join('\n')}\n`);
+        await writeData(`\n${describeUpgrade(nodes).map(printable).join('\n')}\n`);
       }
       const change = nodes.map(({ report }) => report?.memberChange?.change).find(Boolean);
       if (change !== undefined) note(`${change}; see \`kvctl cluster changes\``);
       for (const node of nodes) {
         const { id, report, reason } = node;
-        if (report?.memberChange?.needsSeeds === true) note(seedsWarning(id));
-        const name = isCopy(node) ? `${id} at ${reportedAt(node)}` : id;
+        if (report?.memberChange?.needsSeeds === true) note(formatSeedsWarning(id));
+        const name = isStaleCopy(node) ? `${id} at ${reporterAddressOf(node)}` : id;
         if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);
-        if (report?.state === 'serving' && !reachesMajority(report)) note(cutOffNote(report));
+        if (report?.state === 'serving' && !reachesMajority(report))
+          note(describeLostMajority(report));
         for (const fault of report?.faults ?? []) note(`${id} has an injected fault: ${fault}`);
-        for (const line of [...repairNotes(node), ...storeNotes(node)]) note(line);
+        for (const line of [...listRepairNotes(node), ...describeDamagedStores(node)]) note(line);
         if (report === undefined) note(`${id} cannot be reached: ${reason}`);
       }
-      for (const line of identityNotes(nodes, Date.now())) note(line);
+      for (const line of listIdentityWarnings(nodes, Date.now())) note(line);
       for (const { sentence, advice } of findLayoutMistakes({ cluster, nodes }))
         note(printable(`warning: ${sentence} ${advice}`));
-      for (const { sentence, advice } of copyFindings({ cluster, nodes }))
+      for (const { sentence, advice } of checkStaleCopies({ cluster, nodes }))
         note(`${sentence} ${advice}`);
-      requireAllAnswered(nodes, orRescue(START_SILENT, { cluster, nodes }));
-      const failure = notServingFailure(nodes) ?? splitFailure({ cluster, nodes });
+      requireAllResponded(nodes, appendRescueAdvice(UNRESPONSIVE_NODE_ADVICE, { cluster, nodes }));
+      const failure = checkAllServing(nodes) ?? checkMajorityConnected({ cluster, nodes });
       if (failure !== undefined) throw failure;
     });
 }
 
 /** Describes the damaged stores that a node has moved aside and kept, which take up disk space. */
-function storeNotes({ id, report }: NodeReport): string[] {
+function describeDamagedStores({ id, report }: NodeReport): string[] {
   // Until the node is rebuilt, --trust-folder may have to recover the data from such a store.
   const advice = (folder: string): string =>
     report?.state === 'serving' || report?.state === 'read-only'
@@ -136,30 +153,32 @@ function storeNotes({ id, report }: NodeReport): string[] {
       : `Keep ${folder} until ${id} serves: it may hold the only copy of some writes`;
   return (report?.setAside ?? []).map(
     ({ folder, atMs, reason, bytes }) =>
-      `${id} has kept a damaged store of ${formatBytes(bytes)} since ${isoTime(atMs)} (${reason}). ${advice(folder)}`,
+      `${id} has kept a damaged store of ${formatBytes(bytes)} since ${formatIsoTime(atMs)} (${reason}). ${advice(folder)}`,
   );
 }
 
 /** Returns a failure unless a majority of the members is connected. */
-function splitFailure(look: Look): CommandFailure | undefined {
-  const able = look.nodes.filter(({ report }) => report !== undefined && reachesMajority(report));
-  if (able.length >= majority(look.nodes.length)) return undefined;
-  const quorum = reportLiveTolerance(look).find(({ level }) => level === 'QUORUM');
+function checkMajorityConnected(status: ClusterStatus): CommandFailure | undefined {
+  const connected = status.nodes.filter(
+    ({ report }) => report !== undefined && reachesMajority(report),
+  );
+  if (connected.length >= majority(status.nodes.length)) return undefined;
+  const quorum = reportLiveTolerance(status).find(({ level }) => level === 'QUORUM');
   const effect = quorum?.now === 1 ? 'the membership cannot be changed' : 'requests at QUORUM fail';
-  return unavailable(
+  return unavailableError(
     `no majority of the members can talk to each other: ${effect}`,
     'If nodes have moved, start them with their new addresses in --members or --seeds. `kvctl doctor` shows which links fail.',
   );
 }
 
 /** Converts a node to its JSON output: its own report, plus what kvctl measured. */
-function nodeView({ id, address, zone, report, roundTripMs, reason }: NodeReport) {
+function toNodeJson({ id, address, zone, report, roundTripMs, reason }: NodeReport) {
   if (report === undefined) return { id, address, zone, reachable: false, reason };
   const { nodeId: _, hlc: __, ...status } = report;
   return { id, address, zone, reachable: true, roundTripMs, ...status };
 }
 
-function stateOf({ report }: NodeReport): string {
+function formatState({ report }: NodeReport): string {
   if (report === undefined) return 'unreachable';
   return report.faults.length > 0 ? `${report.state}, faults` : report.state;
 }

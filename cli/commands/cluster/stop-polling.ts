@@ -3,14 +3,18 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../../src/core/errors.js';
-import { CommandFailure, EXIT, unavailable } from '../../output/failure.js';
-import { lookAgain, type Look } from '../../admin/look.js';
+import { CommandFailure, EXIT, unavailableError } from '../../output/failure.js';
+import { refreshStatus, type ClusterStatus } from '../../admin/cluster-status.js';
 import { printable } from '../../output/byte-text.js';
 import { formatNames } from '../../output/format.js';
-import { reportNodes } from '../../admin/node-reports.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { isJson, note, printView } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { listLeadOf, unsafeBecause, type StopCheck } from '../../admin/tolerance/stop-check.js';
+import {
+  memberListLeadOf,
+  unsafeBecause,
+  type StopCheck,
+} from '../../admin/tolerance/stop-check.js';
 
 const POLL_MS = 500;
 
@@ -18,7 +22,7 @@ const POLL_MS = 500;
  * Repeats a check until its result is final or the time is up, and prints each new reason for
  * waiting. A retryable error counts as `not-now`.
  */
-export async function pollForAnswer(
+export async function pollUntilDecided(
   settings: Settings,
   waitMs: number,
   checkOnce: () => Promise<StopCheck>,
@@ -43,17 +47,17 @@ export async function pollForAnswer(
  * Fetches every member's status. If the member list came from a node that missed a membership
  * change, fetches again through a node with a newer list.
  */
-export async function lookAtNewestList(
+export async function fetchStatusWithNewestList(
   settings: Settings,
-  earlier: Look | undefined,
-): Promise<Look> {
-  const look = await (earlier ? lookAgain(settings, earlier) : reportNodes(settings));
-  const newer = look.nodes.find((node) => listLeadOf(node, look) > 0);
-  return newer ? reportNodes({ ...settings, endpoints: [newer.endpoint] }) : look;
+  earlier: ClusterStatus | undefined,
+): Promise<ClusterStatus> {
+  const status = await (earlier ? refreshStatus(settings, earlier) : fetchClusterStatus(settings));
+  const newer = status.nodes.find((node) => memberListLeadOf(node, status) > 0);
+  return newer ? fetchClusterStatus({ ...settings, endpoints: [newer.endpoint] }) : status;
 }
 
 /** Prints the result. Unless it is `yes`, throws the failure that sets the exit code. */
-export async function reportAnswer(
+export async function reportStopCheck(
   settings: Settings,
   nodes: readonly string[],
   check: StopCheck,
@@ -64,7 +68,7 @@ export async function reportAnswer(
   );
   await printView(settings.output, { ok, nodes, ...check }, ok ? `${text}.\n` : '');
   if (check.answer === 'not-now')
-    throw unavailable(text, 'Run `kvctl doctor` for advice, or allow more time with --wait.');
+    throw unavailableError(text, 'Run `kvctl doctor` for advice, or allow more time with --wait.');
   if (check.answer === 'never') {
     const advice = 'Stop fewer nodes, add replicas, or name the level you need in --consistency.';
     throw new CommandFailure(EXIT.conflict, 'REFUSED', text, advice);

@@ -4,16 +4,21 @@ import { withKv } from '../../options/connection.js';
 import { CommandFailure, EXIT, usageError } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { printFields, type OutputFormat } from '../../output/output.js';
-import { interruption } from '../../process/interruption.js';
-import { onceHeld, release, runWhile, type HeldLease } from '../../process/run-while.js';
-import { type LeaseFlags, thisProcess, leaseCommand } from './lease-command.js';
+import { listenForInterrupt } from '../../process/interruption.js';
+import {
+  acquireAndRun,
+  releaseLease,
+  runWhileHeld,
+  type HeldLease,
+} from '../../process/run-while.js';
+import { type LeaseFlags, defaultHolderName, createLeaseCommand } from './lease-command.js';
 
 /**
  * `kvctl elect` campaigns in a leader election, and holds the leadership while a command runs or
  * until it is stopped. With `--observe`, it only prints the leaders.
  */
 export function electCommand(): KvCommand {
-  return leaseCommand(
+  return createLeaseCommand(
     'elect',
     'take part in a leader election, or observe one',
     'candidate name shown to others',
@@ -42,24 +47,25 @@ Examples:
   kvctl elect scheduler --as "$(hostname)" ./scheduler
   kvctl elect scheduler --observe -o jsonl`,
     )
-    .run(async (settings, name: string, words: string[], options: LeaseFlags) => {
+    .run(async (settings, name: string, commandLine: string[], options: LeaseFlags) => {
       const format = settings.output ?? 'table';
       if (options.observe === true) {
-        if (words.length > 0) throw usageError('--observe: does not go with a command');
+        if (commandLine.length > 0) throw usageError('--observe: does not go with a command');
         return withKv(settings, (kv) => observe(kv, name, format));
       }
       process.exitCode = await withKv(settings, async (kv) => {
-        const { as: value = thisProcess(), ttl: ttlMs, wait: waitMs } = options;
-        return onceHeld(
+        const { as: value = defaultHolderName(), ttl: ttlMs, wait: waitMs } = options;
+        return acquireAndRun(
           kv,
           { what: `leadership of ${name}`, key: `election/${name}` },
           (signal) => kv.election(name, { ttlMs }).campaign(value, { signal, waitMs }),
-          async (held, stopped) => {
-            const { token } = held;
+          async (lease, stopped) => {
+            const { token } = lease;
             const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
-            if (words.length > 0) return runWhile(held, words, environment, options.grace);
+            if (commandLine.length > 0)
+              return runWhileHeld(lease, commandLine, environment, options.grace);
             await printLeader(format, { value, token });
-            return lead(held, stopped);
+            return holdLeadership(lease, stopped);
           },
         );
       });
@@ -67,17 +73,17 @@ Examples:
 }
 
 /** Holds the leadership until it is lost or `stopped` aborts, and returns the exit code. */
-async function lead(held: HeldLease, stopped: AbortSignal): Promise<number> {
-  if (!stopped.aborted && !held.signal.aborted)
-    await Promise.race([once(stopped, 'abort'), once(held.signal, 'abort')]);
-  if (held.signal.aborted)
-    throw new CommandFailure(EXIT.lost, 'LOST', (held.signal.reason as Error).message);
-  return (await release(held)) ? EXIT.ok : EXIT.lost;
+async function holdLeadership(lease: HeldLease, stopped: AbortSignal): Promise<number> {
+  if (!stopped.aborted && !lease.signal.aborted)
+    await Promise.race([once(stopped, 'abort'), once(lease.signal, 'abort')]);
+  if (lease.signal.aborted)
+    throw new CommandFailure(EXIT.lost, 'LOST', (lease.signal.reason as Error).message);
+  return (await releaseLease(lease)) ? EXIT.ok : EXIT.lost;
 }
 
 /** Prints the current leader and each new one, until SIGINT or SIGTERM arrives. */
 async function observe(kv: Kv<Uint8Array>, name: string, format: OutputFormat): Promise<void> {
-  using stopped = interruption();
+  using stopped = listenForInterrupt();
   for await (const leader of kv.election(name).observe({ signal: stopped.signal }))
     await printLeader(format === 'json' ? 'jsonl' : format, leader);
 }

@@ -3,7 +3,7 @@
 
 import { hostname } from 'node:os';
 import { KvCommand } from '../../options/kv-command.js';
-import { waitArgument, durationBetween, graceOption } from '../../options/settings.js';
+import { waitArgument, createDurationParser, graceOption } from '../../options/settings.js';
 
 /** The parsed options. Durations are in milliseconds. */
 export interface LeaseFlags {
@@ -17,16 +17,20 @@ export interface LeaseFlags {
   readonly observe?: true;
 }
 
-export const thisProcess = (): string => `${hostname()}:${process.pid}`;
+export const defaultHolderName = (): string => `${hostname()}:${process.pid}`;
 
 /** Creates a command with the lease options. `holderHelp` is the help text of `--as`. */
-export function leaseCommand(name: string, description: string, holder: string): KvCommand {
+export function createLeaseCommand(
+  name: string,
+  description: string,
+  holderHelp: string,
+): KvCommand {
   return new KvCommand(name, description)
-    .option('--as <text>', `${holder} (default: HOST:PID)`)
+    .option('--as <text>', `${holderHelp} (default: HOST:PID)`)
     .option(
       '--ttl <duration>',
       'lease duration: how long others wait if the holder dies, 100ms to 24h (default: 10s)',
-      durationBetween(100, 86_400_000, 'a duration of 100ms to 24h with its unit: 30s, 5m'),
+      createDurationParser(100, 86_400_000, 'a duration of 100ms to 24h with its unit: 30s, 5m'),
     )
     .option(
       '--wait <duration>',

@@ -1,14 +1,14 @@
 import { withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { onceHeld, runWhile } from '../../process/run-while.js';
-import { type LeaseFlags, thisProcess, leaseCommand } from './lease-command.js';
+import { acquireAndRun, runWhileHeld } from '../../process/run-while.js';
+import { type LeaseFlags, defaultHolderName, createLeaseCommand } from './lease-command.js';
 
 /**
  * `kvctl lock` acquires a distributed lock, runs a child process while it holds the lock's lease,
  * and exits with the child's exit code.
  */
 export function lockCommand(): KvCommand {
-  return leaseCommand(
+  return createLeaseCommand(
     'lock',
     'run a command while holding a lock',
     'holder name shown to waiting processes',
@@ -41,14 +41,20 @@ Examples:
   kvctl lock nightly --wait 0 -- ./backup.sh
   kvctl lock deploy --ttl 30s --wait 1m -- make deploy`,
     )
-    .run(async (settings, name: string, words: string[], options: LeaseFlags) => {
+    .run(async (settings, name: string, commandLine: string[], options: LeaseFlags) => {
       process.exitCode = await withKv(settings, (kv) => {
-        const { as = thisProcess(), ttl: ttlMs, wait: waitMs, grace } = options;
-        return onceHeld(
+        const { as = defaultHolderName(), ttl: ttlMs, wait: waitMs, grace } = options;
+        return acquireAndRun(
           kv,
           { what: `lock ${name}`, key: `lock/${name}` },
           (signal) => kv.lock(name, { as, signal, ttlMs, waitMs }),
-          (held) => runWhile(held, words, { QUORATE_LOCK: name, QUORATE_TOKEN: held.token }, grace),
+          (lease) =>
+            runWhileHeld(
+              lease,
+              commandLine,
+              { QUORATE_LOCK: name, QUORATE_TOKEN: lease.token },
+              grace,
+            ),
         );
       });
     });

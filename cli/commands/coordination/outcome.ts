@@ -12,7 +12,7 @@ import { KvCommand } from '../../options/kv-command.js';
 const RESULTS = {
   applied: [EXIT.ok, 'it took effect'],
   lost: [EXIT.conflict, 'the key did not hold what was expected, so nothing was written'],
-  never: [EXIT.notFound, 'it has not taken effect, and never will'],
+  never: [EXIT.notFoundError, 'it has not taken effect, and never will'],
   forgotten: [EXIT.error, 'too old to know whether it took effect; if it has not, it never will'],
 } as const;
 
@@ -37,9 +37,9 @@ Example:
       if (parseRequestId(id) === undefined) throw usageError(`"${id}" is not a request id`);
       const outcome = await withKv(settings, (kv) => kv.outcome(id));
       const version = 'version' in outcome ? outcome.version : undefined;
-      const told = version === undefined ? {} : { version: formatVersion(version) };
+      const versionField = version === undefined ? {} : { version: formatVersion(version) };
       const [exitCode, meaning] = RESULTS[outcome.result];
-      const view = { result: outcome.result, ...told };
+      const view = { result: outcome.result, ...versionField };
       const fields = Object.entries({ ...view, means: meaning });
       await printFields(settings.output, fields, { requestId: id, ...view });
       process.exitCode = exitCode;

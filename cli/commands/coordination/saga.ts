@@ -3,12 +3,12 @@
 // run has a log under `saga/NAME/run/ID` and, while it is unfinished, a lease under
 // `saga/NAME/open/ID`.
 
-import { parseRunLog, statusOf } from '../../../src/client/sagas/run-log.js';
+import { parseRunLog, buildSagaStatus } from '../../../src/client/sagas/run-log.js';
 import type { Kv, SagaStatus } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
-import { notFound } from '../../output/failure.js';
+import { notFoundError } from '../../output/failure.js';
 import { note, printFields, printRows, type Column } from '../../output/output.js';
-import { isoTime, writtenAt } from '../../output/entry-view.js';
+import { formatIsoTime, writtenAt } from '../../output/entry-view.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 /** A run as it appears in JSON output. It is documented in cli/README.md. */
@@ -21,7 +21,7 @@ interface RunView extends Pick<SagaStatus<unknown>, 'done' | 'failed' | 'failure
 
 type ListFlags = { all?: true; limit: number; namespace?: string };
 /** `details` holds the run's input and step results, which only `saga show` prints. */
-type Row = { readonly view: RunView; readonly problem: string; readonly more: object };
+type Row = { readonly view: RunView; readonly problem: string; readonly details: object };
 
 const COLUMNS: readonly Column<Row>[] = [
   { title: 'SAGA', cell: ({ view }) => view.saga },
@@ -79,13 +79,13 @@ export function sagaCommand(): KvCommand {
       const run = await withKv(settings, (kv) =>
         readRun(kv.namespace(`${options.namespace ?? ''}saga/`), saga, id),
       );
-      if (run === undefined) throw notFound(`the saga ${saga} has no run ${id}`);
-      const { view, more } = run;
+      if (run === undefined) throw notFoundError(`the saga ${saga} has no run ${id}`);
+      const { view, details } = run;
       const fields = [
         ...COLUMNS.map((column) => [column.title.toLowerCase(), column.cell(run)] as const),
-        ...Object.entries(more).map(([name, value]) => [name, JSON.stringify(value)] as const),
+        ...Object.entries(details).map(([name, value]) => [name, JSON.stringify(value)] as const),
       ];
-      await printFields(settings.output, fields, { ...view, ...more });
+      await printFields(settings.output, fields, { ...view, ...details });
     });
   return new KvCommand('saga', 'inspect saga runs').addCommand(list).addCommand(show);
 }
@@ -105,19 +105,19 @@ async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Ro
     const startedAt = writtenAt(stored.version);
     const progress = { done: [], failed: undefined, failures: 0, error };
     const view = { saga, id, state: 'unreadable', startedAt, ...progress } as const;
-    return { view, problem: error, more: { input: null, results: {} } };
+    return { view, problem: error, details: { input: null, results: {} } };
   }
-  const status = statusOf(log, lease, Date.now() + kv.cluster().clockOffsetMs);
+  const status = buildSagaStatus(log, lease, Date.now() + kv.cluster().clockOffsetMs);
   const { state, input = null, done, results, failed, failures, error } = status;
-  const startedAt = isoTime(status.startedAtMs);
-  const what = failed === undefined ? 'next step' : `undo of ${log.done.at(-1)?.name}`;
+  const startedAt = formatIsoTime(status.startedAtMs);
+  const failingAction = failed === undefined ? 'next step' : `undo of ${log.done.at(-1)?.name}`;
   const problems = [
     failed && `${failed.step}: ${failed.error}`,
-    failures > 0 && `${what}, attempt ${failures}: ${error}`,
+    failures > 0 && `${failingAction}, attempt ${failures}: ${error}`,
   ];
   return {
     view: { saga, id, state, startedAt, done, failed, failures, error },
     problem: problems.filter(Boolean).join('; '),
-    more: { input, results },
+    details: { input, results },
   };
 }

@@ -1,7 +1,7 @@
 // `kvctl transact` reads checks, puts and deletes as JSON lines, and commits them as one atomic
 // transaction. It reads and validates the whole input before it writes anything.
 
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import { formatVersion, parseVersion } from '../../../src/core/records/version.js';
 import {
@@ -12,11 +12,11 @@ import type { CommitResult, Transaction } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
 import { usageError } from '../../output/failure.js';
 import { parseOperation, readOperations } from '../keys/batch-line.js';
-import { BrokenInput } from '../../input/broken-input.js';
+import { UnreadableInputError } from '../../input/unreadable-input-error.js';
 import type { InputRecord } from '../../input/record-assembler.js';
 import { openInput } from '../../input/input.js';
 import { bytesToJson, jsonToBytes } from '../../output/byte-text.js';
-import { lostTo, requireLinearizable } from '../keys/cas-view.js';
+import { comparisonFailedError, requireLinearizable } from '../keys/cas-view.js';
 import { entryView } from '../../output/entry-view.js';
 import { printFields, printView, type Format } from '../../output/output.js';
 import { dryRunOption, Preview, type PlannedWrite } from '../../output/preview.js';
@@ -57,15 +57,17 @@ Example:
     .run(async (settings, file: string | undefined, { encoding, dryRun }: TransactOptions) => {
       requireLinearizable(settings, 'a transaction');
       const lines = await readLines(file, encoding).catch((error: unknown) => {
-        if (!(error instanceof BrokenInput)) throw error;
+        if (!(error instanceof UnreadableInputError)) throw error;
         const advice = 'See --help for the form of the input, and for --encoding.';
-        throw new BrokenInput(`${error.message}; nothing was written`, advice);
+        throw new UnreadableInputError(`${error.message}; nothing was written`, advice);
       });
       await withKv(settings, async (kv) => {
         const transaction = kv.transaction();
-        const all = lines.flatMap((record) => addLine(transaction, record));
+        const allWrites = lines.flatMap((record) => addLine(transaction, record));
         // If a key is written several times, the last write wins.
-        const writes = [...new Map(all.map((write) => [latin1Of(write.key), write])).values()];
+        const writes = [
+          ...new Map(allWrites.map((write) => [toLatin1(write.key), write])).values(),
+        ];
         if (!dryRun) return printCommit(settings.output, await transaction.commit(), writes);
         const bytes = writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
         if (bytes > MAX_TRANSACTION_BYTES)
@@ -74,7 +76,7 @@ Example:
             `${bytes} bytes in all, the limit is ${MAX_TRANSACTION_BYTES}`,
           );
         const preview = new Preview(settings.output);
-        for (const write of writes) await preview.try(kv, write);
+        for (const write of writes) await preview.simulate(kv, write);
         await preview.end();
       });
     });
@@ -85,9 +87,9 @@ async function readLines(file?: string, encoding?: string): Promise<InputRecord[
   const lines: InputRecord[] = [];
   for await (const records of await readOperations(input, encoding)) {
     for (const record of records) {
-      if ('problem' in record) throw badLine(record, record.problem);
+      if ('problem' in record) throw invalidLineError(record, record.problem);
       if (lines.push(record) > MAX_LINES)
-        throw badLine(record, `the limit is ${MAX_LINES} operations`);
+        throw invalidLineError(record, `the limit is ${MAX_LINES} operations`);
     }
   }
   if (lines.length === 0) throw usageError('the input has no operation; nothing was written');
@@ -102,10 +104,10 @@ function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): Pla
   const json = Object('value' in record && record.value) as Fields;
   try {
     const added = (json['op'] === 'check' ? addCheck : addChange)(transaction, json);
-    if (typeof added === 'string') throw badLine(record, added);
+    if (typeof added === 'string') throw invalidLineError(record, added);
     return added;
   } catch (error) {
-    throw error instanceof KvError ? badLine(record, error.message) : error;
+    throw error instanceof KvError ? invalidLineError(record, error.message) : error;
   }
 }
 
@@ -136,7 +138,7 @@ function addCheck(transaction: Transaction<Uint8Array>, json: Fields): PlannedWr
   return [];
 }
 
-function badLine({ line }: InputRecord, problem: string): Error {
+function invalidLineError({ line }: InputRecord, problem: string): Error {
   return usageError(`line ${line}: ${problem}; nothing was written`);
 }
 
@@ -162,5 +164,5 @@ async function printCommit(
   const { key, found } = result;
   const view = { committed, key: bytesToJson(key), requestId, found: found && entryView(found) };
   await printView(format, view, '');
-  throw lostTo(key, found);
+  throw comparisonFailedError(key, found);
 }

@@ -3,19 +3,19 @@
 
 import { formatVersion } from '../../../src/core/records/version.js';
 import { formatMs } from '../../output/format.js';
-import { isoTime } from '../../output/entry-view.js';
-import { reported, reportNodes, type NodeReport } from '../../admin/node-reports.js';
+import { formatIsoTime } from '../../output/entry-view.js';
+import { reportColumn, fetchClusterStatus, type NodeReport } from '../../admin/node-reports.js';
 import { note, printRows, type Column } from '../../output/output.js';
-import { requireAllAnswered } from '../../admin/node-failures.js';
+import { requireAllResponded } from '../../admin/node-failures.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const COLUMNS: readonly Column<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
-  reported('WALL CLOCK', ({ wallMs }) => isoTime(wallMs)),
-  reported('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
-  reported('HLC AHEAD', ({ hlc, wallMs }) => `${Math.max(0, hlc.wallMs - wallMs)} ms`, String),
-  reported('HLC', ({ hlc }) => formatVersion(hlc)),
-  reported('REFUSALS', ({ driftRefusals }) => driftRefusals, String),
+  reportColumn('WALL CLOCK', ({ wallMs }) => formatIsoTime(wallMs)),
+  reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  reportColumn('HLC AHEAD', ({ hlc, wallMs }) => `${Math.max(0, hlc.wallMs - wallMs)} ms`, String),
+  reportColumn('HLC', ({ hlc }) => formatVersion(hlc)),
+  reportColumn('REFUSALS', ({ driftRefusals }) => driftRefusals, String),
   { title: 'STATE', cell: ({ report }) => report?.state ?? 'unreachable' },
 ];
 
@@ -29,17 +29,17 @@ HLC AHEAD  how far the node's hybrid logical clock is ahead of its wall clock
 REFUSALS   requests rejected with CLOCK_DRIFT since the node started`,
     )
     .run(async (settings) => {
-      const { cluster, nodes } = await reportNodes(settings);
-      await printRows(settings.output, COLUMNS, nodes, clockView);
+      const { cluster, nodes } = await fetchClusterStatus(settings);
+      await printRows(settings.output, COLUMNS, nodes, toClockJson);
       for (const { id, report } of nodes) {
         if (report?.state === 'quarantined') note(`${id} is quarantined: ${report.reason}`);
       }
       note(`The cluster tolerates a clock drift of ${cluster.maxDriftMs} ms.`);
-      requireAllAnswered(nodes);
+      requireAllResponded(nodes);
     });
 }
 
-function clockView({ id, report, reason }: NodeReport) {
+function toClockJson({ id, report, reason }: NodeReport) {
   if (report === undefined) return { id, reachable: false, reason };
   const { wallMs, offsetMs, hlc, driftRefusals, state } = report;
   return {

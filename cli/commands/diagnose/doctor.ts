@@ -8,27 +8,27 @@ import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { reservedKey } from '../../../src/core/reserved-keys.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { printable } from '../../output/byte-text.js';
-import { reportNodes } from '../../admin/node-reports.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { isJson, note, printView } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { findingsOf } from '../../admin/findings/findings.js';
-import { running, type SeenMember } from '../../admin/look.js';
+import { collectFindings } from '../../admin/findings/findings.js';
+import { listResponding, type ObservedMember } from '../../admin/cluster-status.js';
 import { describeOutdatedSettings, isLocalCluster } from '../../admin/findings/setting-findings.js';
-import { verdictOf, type Finding } from '../../admin/verdict.js';
+import { computeVerdict, type Finding } from '../../admin/verdict.js';
 import { asKvError, EXIT } from '../../output/failure.js';
 import { KvCommand } from '../../options/kv-command.js';
 import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { describeTradeOffs, isAboutLayout } from '../../admin/findings/layout-risks.js';
 import { reportLiveTolerance } from '../../admin/tolerance/unavailable-nodes.js';
 
-const BETWEEN_LOOKS_MS = 1_000;
+const SAMPLE_INTERVAL_MS = 1_000;
 /** The minimum time that a node gets to return its status, unless --timeout is given. */
-const ANSWER_WITHIN_MS = 3_000;
+const MIN_STATUS_TIMEOUT_MS = 3_000;
 /**
  * On a machine that is short of CPU, handshakes are slow too. So the default timeout is at least
  * this many times what kvctl took to start.
  */
-const START_TIMES = 4;
+const STARTUP_TIME_FACTOR = 4;
 
 interface Diagnosis {
   readonly verdict: string;
@@ -38,7 +38,7 @@ interface Diagnosis {
   readonly faultTolerance: readonly Tolerance[];
 }
 
-interface Flags {
+interface DoctorFlags {
   readonly quiet?: true;
   readonly probe?: true;
   readonly acceptLayout?: true;
@@ -52,21 +52,24 @@ export function doctorCommand(): KvCommand {
     .details(
       '\nExit codes: 0 no findings, 1 a problem needs attention, 5 something is failing now.',
     )
-    .run(async (settings, options: Flags, command: KvCommand) => {
+    .run(async (settings, options: DoctorFlags, command: KvCommand) => {
       const { output, timeoutMs } = settings;
       const isDefault = command.getOptionValueSourceWithGlobals('timeout') === 'default';
       // `performance.now()` is the time since this process started.
-      const scaledMs = Math.min(Math.round(START_TIMES * performance.now()), MAX_TIMEOUT_MS);
-      const statusTimeoutMs = isDefault ? Math.max(ANSWER_WITHIN_MS, scaledMs) : timeoutMs;
-      const found = await diagnose({ ...settings, statusTimeoutMs }, options.probe);
-      const findings = found.findings.filter(
+      const scaledMs = Math.min(
+        Math.round(STARTUP_TIME_FACTOR * performance.now()),
+        MAX_TIMEOUT_MS,
+      );
+      const statusTimeoutMs = isDefault ? Math.max(MIN_STATUS_TIMEOUT_MS, scaledMs) : timeoutMs;
+      const unfiltered = await diagnose({ ...settings, statusTimeoutMs }, options.probe);
+      const findings = unfiltered.findings.filter(
         (each) => !(options.acceptLayout && isAboutLayout(each)),
       );
-      const diagnosis = { ...found, findings };
+      const diagnosis = { ...unfiltered, findings };
       if (findings.length > 0) {
-        process.exitCode = findings.some(({ fails }) => fails) ? EXIT.unavailable : EXIT.error;
+        process.exitCode = findings.some(({ fails }) => fails) ? EXIT.unavailableError : EXIT.error;
       } else if (options.quiet) return;
-      await printView(output, diagnosis, diagnosisText(diagnosis));
+      await printView(output, diagnosis, formatDiagnosis(diagnosis));
       if (!isJson(output)) for (const line of diagnosis.notes) note(printable(line));
     });
 }
@@ -75,42 +78,63 @@ export function doctorCommand(): KvCommand {
  * Samples all members twice, a second apart, and derives the findings. Rejects with UNAVAILABLE if
  * no endpoint responds.
  */
-export async function diagnose(given: Settings, probes = false): Promise<Diagnosis> {
-  const settings = { ...given, timeoutMs: Math.max(given.timeoutMs, given.statusTimeoutMs) };
-  const told = new Map<string, Pick<SeenMember, 'welcome' | 'slow'>>();
-  const slowErrors: KvError[] = [];
-  const keepError = (error: unknown) => void slowErrors.push(asKvError(error));
-  const probed = new Map<string, KvError | undefined>();
-  const { cluster, nodes } = await reportNodes(settings, async (client, { nodeId, load }) => {
-    const pause = sleep(BETWEEN_LOOKS_MS);
-    const welcome = await client.describe();
-    told.set(nodeId, { welcome, slow: load && (await client.slow().catch(keepError)) });
-    if (load && probes) probed.set(nodeId, await probe(client, nodeId).catch(asKvError));
-    await pause;
-  }).catch((cause: unknown) => {
+export async function diagnose(baseSettings: Settings, shouldProbe = false): Promise<Diagnosis> {
+  const settings = {
+    ...baseSettings,
+    timeoutMs: Math.max(baseSettings.timeoutMs, baseSettings.statusTimeoutMs),
+  };
+  const detailsByNode = new Map<string, Pick<ObservedMember, 'welcome' | 'slow'>>();
+  const slowCallErrors: KvError[] = [];
+  const recordSlowCallError = (error: unknown) => void slowCallErrors.push(asKvError(error));
+  const probeErrors = new Map<string, KvError | undefined>();
+  const { cluster, nodes } = await fetchClusterStatus(
+    settings,
+    async (client, { nodeId, load }) => {
+      const pause = sleep(SAMPLE_INTERVAL_MS);
+      const welcome = await client.describe();
+      detailsByNode.set(nodeId, {
+        welcome,
+        slow: load && (await client.slow().catch(recordSlowCallError)),
+      });
+      if (load && shouldProbe)
+        probeErrors.set(nodeId, await probe(client, nodeId).catch(asKvError));
+      await pause;
+    },
+  ).catch((cause: unknown) => {
     if (!(cause instanceof KvError) || cause.code !== 'TIMED_OUT') throw cause;
     throw new KvError('UNAVAILABLE', cause.message, { cause });
   });
-  const look = { cluster, nodes: nodes.map((node) => ({ ...node, ...told.get(node.id) })) };
-  const notes = running(look)
+  const status = {
+    cluster,
+    nodes: nodes.map((node) => ({ ...node, ...detailsByNode.get(node.id) })),
+  };
+  const notes = listResponding(status)
     .filter(({ report }) => !report.load)
     .map(({ id, report }) => `${id} runs ${report.release}, which cannot tell about its load.`);
   for (const { id, reason, isOutOfReach } of nodes)
     if (isOutOfReach) notes.push(`${id} was not examined: ${reason}.`);
-  if (isLocalCluster(look) && running(look).some(({ report }) => report.conditions?.unsafeFaults))
+  if (
+    isLocalCluster(status) &&
+    listResponding(status).some(({ report }) => report.conditions?.unsafeFaults)
+  )
     notes.push('This local cluster runs with --unsafe-faults, so that you can try failures.');
-  if (slowErrors.some(({ code }) => code === 'FORBIDDEN')) {
+  if (slowCallErrors.some(({ code }) => code === 'FORBIDDEN')) {
     notes.push('Hot keys and the addresses of clients are left out: they need the role admin.');
   }
-  notes.push(...describeTradeOffs(look), ...describeOutdatedSettings(look));
-  const findings = [...findingsOf(look), ...failedProbes(probed)].map((each) => ({
+  notes.push(...describeTradeOffs(status), ...describeOutdatedSettings(status));
+  const findings = [...collectFindings(status), ...toProbeFindings(probeErrors)].map((each) => ({
     ...each,
     fails: each.fails ?? false,
   }));
-  return { verdict: verdictOf(look), findings, notes, faultTolerance: reportLiveTolerance(look) };
+  return {
+    verdict: computeVerdict(status),
+    findings,
+    notes,
+    faultTolerance: reportLiveTolerance(status),
+  };
 }
 
-export function diagnosisText({ verdict, findings }: Omit<Diagnosis, 'faultTolerance'>): string {
+export function formatDiagnosis({ verdict, findings }: Omit<Diagnosis, 'faultTolerance'>): string {
   const lines = findings.flatMap(({ sentence, advice, because }) => {
     const indent = because === undefined ? '  ' : '    ';
     return [`${indent}${sentence}`, `${indent}  -> ${advice}`];
@@ -119,8 +143,8 @@ export function diagnosisText({ verdict, findings }: Omit<Diagnosis, 'faultToler
   return `${[verdict, ...lines].map(printable).join('\n')}\n`;
 }
 
-function failedProbes(probed: Map<string, KvError | undefined>): Finding[] {
-  return [...probed].flatMap(([node, error]) => {
+function toProbeFindings(probeErrors: Map<string, KvError | undefined>): Finding[] {
+  return [...probeErrors].flatMap(([node, error]) => {
     if (error === undefined) return [];
     if (error.code === 'FORBIDDEN')
       throw new KvError('FORBIDDEN', '--probe needs the right to write all keys');

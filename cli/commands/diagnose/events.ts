@@ -1,54 +1,68 @@
 import { setTimeout as sleep } from 'node:timers/promises';
 import { KvError } from '../../../src/core/errors.js';
 import type { LoggedEvent } from '../../../src/wire/messages/reports.js';
-import { reportNodes } from '../../admin/node-reports.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { isJson, note, printRows, writeData } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { askEach, lookAgain, type Look } from '../../admin/look.js';
+import {
+  queryAllNodesSettled,
+  refreshStatus,
+  type ClusterStatus,
+} from '../../admin/cluster-status.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { type NodeEvent, readEvents, inOrder, eventLine } from '../../admin/node-events.js';
+import {
+  type NodeEvent,
+  readEvents,
+  mergeEventsByTime,
+  formatEventLine,
+} from '../../admin/node-events.js';
 
 /** Defines `kvctl events`, which merges the log lines that the nodes keep in memory. */
 export function eventsCommand(): KvCommand {
   return new KvCommand('events', 'show the last 1,000 log lines of every node, ordered by time')
     .option('-f, --follow', 'keep printing new lines, polling once per second')
     .run(async (settings, { follow }: { follow?: true }) => {
-      const look = await reportNodes(settings);
-      const events = await readEvents(settings, look);
+      const status = await fetchClusterStatus(settings);
+      const events = await readEvents(settings, status);
       const output = follow && settings.output === 'json' ? 'jsonl' : settings.output;
       const print = (rows: NodeEvent[]) =>
-        isJson(output) ? printRows(output, [], rows) : writeData(rows.map(eventLine).join(''));
+        isJson(output)
+          ? printRows(output, [], rows)
+          : writeData(rows.map(formatEventLine).join(''));
       await print(events);
-      if (follow) for await (const more of laterEvents(settings, look, events)) await print(more);
+      if (follow)
+        for await (const more of followEvents(settings, status, events)) await print(more);
     });
 }
 
 /** Polls all nodes every second, forever, and yields the events that have not been shown yet. */
-async function* laterEvents(
+async function* followEvents(
   settings: Settings,
-  first: Look,
+  initialStatus: ClusterStatus,
   shown: NodeEvent[],
 ): AsyncIterable<NodeEvent[]> {
-  const last = new Map<string, LoggedEvent>(shown.map((event) => [event.node, event]));
-  let look = first;
-  for (let isLost = false; ;) {
+  const lastEventByNode = new Map<string, LoggedEvent>(shown.map((event) => [event.node, event]));
+  let status = initialStatus;
+  for (let isDisconnected = false; ;) {
     await sleep(1_000);
     try {
-      look = await lookAgain(settings, look);
-      isLost = false;
+      status = await refreshStatus(settings, status);
+      isDisconnected = false;
     } catch (error) {
       if (!(error instanceof KvError) || !error.retryable) throw error;
-      if (!isLost) note('warning: no node answers; trying again');
-      isLost = true;
+      if (!isDisconnected) note('warning: no node answers; trying again');
+      isDisconnected = true;
     }
-    const { answers } = await askEach(settings, look, (client) => client.events());
-    for (const [node, { events }] of answers) {
+    const { answers: responses } = await queryAllNodesSettled(settings, status, (client) =>
+      client.events(),
+    );
+    for (const [node, { events }] of responses) {
       // Drop all events up to the last one shown. After a restart that one is not found, so all are
       // new.
-      const { sequence, atMs } = last.get(node) ?? {};
+      const { sequence, atMs } = lastEventByNode.get(node) ?? {};
       events.splice(0, events.findIndex((e) => e.sequence === sequence && e.atMs === atMs) + 1);
-      for (const event of events) last.set(node, event);
+      for (const event of events) lastEventByNode.set(node, event);
     }
-    yield inOrder(look, answers);
+    yield mergeEventsByTime(status, responses);
   }
 }

@@ -9,8 +9,8 @@ import type {
 } from '../../../src/wire/messages/reports.js';
 import { printable } from '../../output/byte-text.js';
 import { formatBytes, formatCount, formatDuration, formatMs } from '../../output/format.js';
-import { isoTime } from '../../output/entry-view.js';
-import { statusOf } from '../../admin/node-reports.js';
+import { formatIsoTime } from '../../output/entry-view.js';
+import { fetchNodeStatus } from '../../admin/node-reports.js';
 import {
   printFields,
   renderTable,
@@ -18,8 +18,8 @@ import {
   type Column,
   type Field,
 } from '../../output/output.js';
-import { hintedText, roundText } from '../../admin/repair-view.js';
-import { notServingFailure } from '../../admin/node-failures.js';
+import { formatPendingHints, formatRepairRound } from '../../admin/repair-view.js';
+import { checkAllServing } from '../../admin/node-failures.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
@@ -29,8 +29,8 @@ const PEER_COLUMNS: readonly Column<PeerStatusReport>[] = [
     title: 'STATE',
     cell: ({ state, quarantined }) => (quarantined ? `${state}, quarantined` : state),
   },
-  { title: 'RTT', align: 'right', cell: (peer) => measured(peer, peer.roundTripMs) },
-  { title: 'OFFSET', align: 'right', cell: (peer) => measured(peer, peer.offsetMs) },
+  { title: 'RTT', align: 'right', cell: (peer) => formatIfConnected(peer, peer.roundTripMs) },
+  { title: 'OFFSET', align: 'right', cell: (peer) => formatIfConnected(peer, peer.offsetMs) },
   { title: 'REASON', cell: ({ reason }) => reason },
 ];
 
@@ -41,32 +41,32 @@ export function nodeCommand(): KvCommand {
   )
     .argument('[node]', 'node id or HOST:PORT (default: the first endpoint)')
     .run(async (settings, name: string | undefined) => {
-      const { endpoint, address, through, status } = await statusOf(
+      const { endpoint, address, through, status } = await fetchNodeStatus(
         name ?? (settings.endpoints[0] as string),
         settings,
       );
       const format = settings.output ?? 'table';
       const { peers, faults } = status;
-      const way = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');
+      const route = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');
       const fields: Field[] = [
-        ['node', `${status.nodeId} at ${way}`],
+        ['node', `${status.nodeId} at ${route}`],
         ['cluster', `${status.clusterName} (${status.clusterId})`],
         ['cluster identity', status.clusterIdentity || 'not known'],
         ['release', status.release],
         ['state', status.reason === '' ? status.state : `${status.state}: ${status.reason}`],
         ['up', formatDuration(status.uptimeMs)],
-        ['wall clock', isoTime(status.wallMs)],
+        ['wall clock', formatIsoTime(status.wallMs)],
         ['HLC', formatVersion(status.hlc)],
         ['writer', status.writer],
         ['incarnation', status.incarnation],
         ['offset', `${formatMs(status.offsetMs)} from the median of its peers`],
         ['drift refusals', formatCount(status.driftRefusals)],
         ['commit counter', formatCount(status.commitCounter)],
-        ['keys', contentsText(status.contents)],
+        ['keys', formatKeyCounts(status.contents)],
         ['writes', formatCount(status.writes)],
         ['reads', formatCount(status.reads)],
         ['read repairs', formatCount(status.repairs)],
-        ['hints owed', hintedText(status.hints)],
+        ['hints owed', formatPendingHints(status.hints)],
         ['hints delivered', formatCount(status.hints.delivered)],
         ['hints dropped', formatCount(status.hints.dropped)],
         ['hash trees', status.repair.treesReady ? 'ready' : 'being rebuilt'],
@@ -77,11 +77,13 @@ export function nodeCommand(): KvCommand {
           `${formatCount(status.repair.keys)} records, ${formatBytes(status.repair.bytes)}`,
         ],
         ['unreadable keys', formatCount(status.repair.corruptKeys)],
-        ...status.repair.rounds.map((round) => ['last compared', roundText(round)] as const),
+        ...status.repair.rounds.map(
+          (round) => ['last compared', formatRepairRound(round)] as const,
+        ),
         ['shed', formatCount(status.shed)],
         ['watches', formatCount(status.watches?.calls ?? 0)],
         ['in flight', formatCount(status.inFlight)],
-        ['store', storeText(status)],
+        ['store', formatStoreSize(status)],
         ['memory', formatBytes(status.memoryBytes)],
         ...faults.map((fault) => ['injected fault', printable(fault)] as const),
       ];
@@ -90,18 +92,18 @@ export function nodeCommand(): KvCommand {
       if (format === 'table' && peers.length > 0) {
         await writeData(`\n${renderTable(PEER_COLUMNS, peers)}`);
       }
-      const failure = notServingFailure([{ id: status.nodeId, report: status }]);
+      const failure = checkAllServing([{ id: status.nodeId, report: status }]);
       if (failure !== undefined) throw failure;
     });
   return new KvCommand('node', 'inspect a single node').addCommand(command);
 }
 
-function contentsText(contents: ContentsReport | undefined): string {
+function formatKeyCounts(contents: ContentsReport | undefined): string {
   if (contents === undefined) return 'not known yet';
   return `${formatCount(contents.keys)}, and ${formatCount(contents.tombstones)} tombstones of deleted ones`;
 }
 
-function storeText({ storeBytes, contents }: NodeStatusReport): string {
+function formatStoreSize({ storeBytes, contents }: NodeStatusReport): string {
   const { liveBytes, deadBytes } = contents ?? {};
   const size = formatBytes(storeBytes);
   if (liveBytes === undefined || deadBytes === undefined) return size;
@@ -112,6 +114,6 @@ function storeText({ storeBytes, contents }: NodeStatusReport): string {
  * Formats a measurement for a connected peer. Without a connection nothing is measured, and the
  * last value would mislead.
  */
-function measured({ state }: PeerStatusReport, ms: number): string {
+function formatIfConnected({ state }: PeerStatusReport, ms: number): string {
   return state === 'connected' ? formatMs(ms) : '-';
 }

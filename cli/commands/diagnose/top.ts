@@ -3,77 +3,84 @@
 
 import { setTimeout as sleep } from 'node:timers/promises';
 import { formatBytes, formatCount, formatMs } from '../../output/format.js';
-import { reportNodes } from '../../admin/node-reports.js';
-import { figure, printRows, renderTable, writeData, type Column } from '../../output/output.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
+import {
+  numberColumn,
+  printRows,
+  renderTable,
+  writeData,
+  type Column,
+} from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { diagnose, diagnosisText } from './doctor.js';
-import { eventLine, readEvents } from '../../admin/node-events.js';
-import { lookAgain, type Look } from '../../admin/look.js';
-import { readSlow } from '../../admin/slow-requests.js';
-import { slowText } from './slow.js';
-import { verdictOf } from '../../admin/verdict.js';
+import { diagnose, formatDiagnosis } from './doctor.js';
+import { formatEventLine, readEvents } from '../../admin/node-events.js';
+import { refreshStatus, type ClusterStatus } from '../../admin/cluster-status.js';
+import { fetchSlowRequests } from '../../admin/slow-requests.js';
+import { renderSlowRequests } from './slow.js';
+import { computeVerdict } from '../../admin/verdict.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { asKvError } from '../../output/failure.js';
-import { rowOf } from '../../admin/node-load.js';
+import { computeNodeLoad } from '../../admin/node-load.js';
 
-const EVERY_MS = 1_000;
-const KEYS = 'n nodes   d doctor   s slow   e events   q quit';
+const REFRESH_INTERVAL_MS = 1_000;
+const KEY_HELP = 'n nodes   d doctor   s slow   e events   q quit';
 const CTRL_C = '\u0003';
 /** Switches to the terminal's alternate screen, hides the cursor and disables line wrapping. */
-const ENTER = '\u001B[?1049h\u001B[?25l\u001B[?7l';
-const LEAVE = '\u001B[?7h\u001B[?25h\u001B[?1049l';
-const CLEAR = '\u001B[H\u001B[J';
+const ENTER_ALT_SCREEN = '\u001B[?1049h\u001B[?25l\u001B[?7l';
+const LEAVE_ALT_SCREEN = '\u001B[?7h\u001B[?25h\u001B[?1049l';
+const CLEAR_SCREEN = '\u001B[H\u001B[J';
 
-type Row = ReturnType<typeof rowOf>;
+type NodeLoadRow = ReturnType<typeof computeNodeLoad>;
 
-const COLUMNS: readonly Column<Row>[] = [
+const COLUMNS: readonly Column<NodeLoadRow>[] = [
   { title: 'NODE', cell: ({ id }) => id },
   { title: 'STATE', cell: ({ state }) => state },
-  load('REQ/S', 'requestsPerSecond', formatCount),
-  load('ERR/S', 'errorsPerSecond', formatCount),
-  load('GET P99', 'getP99Ms', formatMs),
-  load('PUT P99', 'putP99Ms', formatMs),
-  load('SYNC P99', 'syncP99Ms', formatMs),
-  load('BUSY', 'busyShare', (share) => `${Math.round(share * 100)} %`),
-  load('HINTS', 'hints', formatCount),
-  load('MEMORY', 'memoryBytes', formatBytes),
+  loadColumn('REQ/S', 'requestsPerSecond', formatCount),
+  loadColumn('ERR/S', 'errorsPerSecond', formatCount),
+  loadColumn('GET P99', 'getP99Ms', formatMs),
+  loadColumn('PUT P99', 'putP99Ms', formatMs),
+  loadColumn('SYNC P99', 'syncP99Ms', formatMs),
+  loadColumn('BUSY', 'busyShare', (share) => `${Math.round(share * 100)} %`),
+  loadColumn('HINTS', 'hints', formatCount),
+  loadColumn('MEMORY', 'memoryBytes', formatBytes),
 ];
 
 /** Renders one screen. `lines` is the available height. */
-type View = (settings: Settings, look: Look, lines: number) => string | Promise<string>;
+type View = (settings: Settings, status: ClusterStatus, lines: number) => string | Promise<string>;
 
 /** The views, by the key that selects them. */
 const VIEWS: Readonly<Record<string, View>> = {
-  n: (_, look) => nodesText(look),
-  d: async (settings) => diagnosisText(await diagnose(settings)),
-  s: async (settings, look, limit) => slowText((await readSlow(settings, look, { limit })).rows),
-  e: async (settings, look, lines) =>
-    (await readEvents(settings, look)).slice(-lines).map(eventLine).join(''),
+  n: (_, status) => renderNodes(status),
+  d: async (settings) => formatDiagnosis(await diagnose(settings)),
+  s: async (settings, status, limit) =>
+    renderSlowRequests((await fetchSlowRequests(settings, status, { limit })).rows),
+  e: async (settings, status, lines) =>
+    (await readEvents(settings, status)).slice(-lines).map(formatEventLine).join(''),
 };
 
 export function topCommand(): KvCommand {
   return new KvCommand('top', 'show live load and latency for every node, updated once per second')
     .details(
-      `\nKeys: ${KEYS}\nWithout a terminal, or with --output, prints a one-second sample and exits.`,
+      `\nKeys: ${KEY_HELP}\nWithout a terminal, or with --output, prints a one-second sample and exits.`,
     )
     .run(async (settings) => {
       const { output = 'table' } = settings;
-      const first = await reportNodes(settings);
+      const initialStatus = await fetchClusterStatus(settings);
       if (!settings.output && process.stdout.isTTY && process.stdin.isTTY)
-        return live(settings, first);
-      await sleep(EVERY_MS);
-      const look = await lookAgain(settings, first);
-      if (output === 'table') await writeData(nodesText(look));
-      else await printRows(output, COLUMNS, look.nodes.map(rowOf));
+        return runInteractive(settings, initialStatus);
+      await sleep(REFRESH_INTERVAL_MS);
+      const status = await refreshStatus(settings, initialStatus);
+      if (output === 'table') await writeData(renderNodes(status));
+      else await printRows(output, COLUMNS, status.nodes.map(computeNodeLoad));
     });
 }
 
 /** Redraws the selected view every second and after each key press, until the process exits. */
-async function live(settings: Settings, first: Look): Promise<never> {
-  let look = first;
+async function runInteractive(settings: Settings, initialStatus: ClusterStatus): Promise<never> {
+  let status = initialStatus;
   let view = VIEWS['n'] as View;
   let wake: (() => void) | undefined;
-  process.on('exit', () => process.stdout.write(LEAVE));
+  process.on('exit', () => process.stdout.write(LEAVE_ALT_SCREEN));
   for (const signal of ['SIGTERM', 'SIGINT']) process.on(signal, () => process.exit());
   process.stdin.setRawMode(true).setEncoding('utf8');
   process.stdin.on('data', (key: string) => {
@@ -81,33 +88,33 @@ async function live(settings: Settings, first: Look): Promise<never> {
     view = VIEWS[key.charAt(0)] ?? view;
     wake?.();
   });
-  await writeData(ENTER);
+  await writeData(ENTER_ALT_SCREEN);
   for (;;) {
-    const due = new Promise<void>((resolve) => {
+    const nextRefresh = new Promise<void>((resolve) => {
       wake = resolve;
-      setTimeout(resolve, EVERY_MS);
+      setTimeout(resolve, REFRESH_INTERVAL_MS);
     });
     const lines = Math.max((process.stdout.rows || 24) - 2, 1);
     let text: string;
     try {
-      look = await lookAgain(settings, look);
-      text = await view(settings, look, lines);
+      status = await refreshStatus(settings, status);
+      text = await view(settings, status, lines);
     } catch (error) {
       text = asKvError(error).message;
     }
-    await writeData(`${CLEAR}${KEYS}\n\n${text.split('\n', lines).join('\n')}`);
-    await due;
+    await writeData(`${CLEAR_SCREEN}${KEY_HELP}\n\n${text.split('\n', lines).join('\n')}`);
+    await nextRefresh;
   }
 }
 
-function nodesText(look: Look): string {
-  return `${verdictOf(look)}\n${renderTable(COLUMNS, look.nodes.map(rowOf))}`;
+function renderNodes(status: ClusterStatus): string {
+  return `${computeVerdict(status)}\n${renderTable(COLUMNS, status.nodes.map(computeNodeLoad))}`;
 }
 
-function load(
+function loadColumn(
   title: string,
-  field: Exclude<keyof Row, 'id' | 'state'>,
+  field: Exclude<keyof NodeLoadRow, 'id' | 'state'>,
   format: (value: number) => string,
-): Column<Row> {
-  return figure(title, ({ [field]: value }) => (value === undefined ? '-' : format(value)));
+): Column<NodeLoadRow> {
+  return numberColumn(title, ({ [field]: value }) => (value === undefined ? '-' : format(value)));
 }

@@ -3,7 +3,7 @@ import type { TraceApi, TraceContext, TraceSpan } from '../../../src/client/opti
 import type { Span } from '../../../src/wire/messages/reports.js';
 
 /** The context key under which the parent span's id is stored. */
-const PARENT = Symbol('parent');
+const PARENT_SPAN_KEY = Symbol('parent');
 
 /**
  * A minimal implementation of the OpenTelemetry trace API, which `kvctl trace` passes to the SDK to
@@ -14,37 +14,45 @@ export class TraceRecorder implements TraceApi {
   /** The spans that have ended. */
   readonly spans: Span[] = [];
   /** A placeholder for the active span, which carries the trace id and the sampled flag. */
-  readonly #root = this.#start('', '', {});
+  readonly #root = this.#startSpan('', '', {});
 
   getActiveSpan(): TraceSpan {
     return this.#root;
   }
 
   setSpan(context: TraceContext, span: TraceSpan): TraceContext {
-    return context.setValue(PARENT, span.spanContext().spanId);
+    return context.setValue(PARENT_SPAN_KEY, span.spanContext().spanId);
   }
 
   getTracer(): ReturnType<TraceApi['getTracer']> {
     return {
       startSpan: (name, { attributes }, context) =>
-        this.#start(name, (context?.getValue(PARENT) as string | undefined) ?? '', attributes),
+        this.#startSpan(
+          name,
+          (context?.getValue(PARENT_SPAN_KEY) as string | undefined) ?? '',
+          attributes,
+        ),
     };
   }
 
-  #start(name: string, parentId: string, attributes: Record<string, string | number>): TraceSpan {
+  #startSpan(
+    name: string,
+    parentId: string,
+    attributes: Record<string, string | number>,
+  ): TraceSpan {
     const { traceId } = this;
     const spanId = randomBytes(8).toString('hex');
-    const beganMs = performance.now();
+    const startedAtMs = performance.now();
     const texts = Object.fromEntries(Object.entries(attributes).map(([key, to]) => [key, `${to}`]));
     const span = { traceId, spanId, parentId, name, node: 'kvctl', error: '', texts, numbers: {} };
     return {
       spanContext: () => ({ traceId, spanId, traceFlags: 1 }),
-      updateName: (to) => (span.name = to),
+      updateName: (newName) => (span.name = newName),
       setAttribute: (key, value) => (texts[key] = value),
       setStatus: ({ message = '' }) => (span.error = message),
       end: () => {
-        const atMs = performance.timeOrigin + beganMs;
-        this.spans.push({ ...span, atMs, tookMs: performance.now() - beganMs, kind: 'CLIENT' });
+        const atMs = performance.timeOrigin + startedAtMs;
+        this.spans.push({ ...span, atMs, tookMs: performance.now() - startedAtMs, kind: 'CLIENT' });
       },
     };
   }

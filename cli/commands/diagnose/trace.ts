@@ -4,11 +4,11 @@ import { delCommand } from '../keys/del.js';
 import { getCommand } from '../keys/get.js';
 import { putCommand } from '../keys/put.js';
 import { scanCommand } from '../keys/scan.js';
-import { asKvError, notFound, usageError } from '../../output/failure.js';
-import { reportNodes } from '../../admin/node-reports.js';
+import { asKvError, notFoundError, usageError } from '../../output/failure.js';
+import { fetchClusterStatus } from '../../admin/node-reports.js';
 import { isJson, note, printRows, writeData } from '../../output/output.js';
 import type { Settings } from '../../options/settings.js';
-import { traceText } from '../../admin/trace-view.js';
+import { renderTrace } from '../../admin/trace-view.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { readSpans } from '../../admin/trace-spans.js';
 
@@ -25,10 +25,10 @@ The timeline goes to stderr. The request's output and exit code are the same as 
 
 Example:
   kvctl trace put greeting hello --consistency ALL`);
-  const draw = (spans: readonly Span[]) => traceText(spans, trace.opts()['allSpans'] === true);
+  const draw = (spans: readonly Span[]) => renderTrace(spans, trace.opts()['allSpans'] === true);
   for (const request of [getCommand(), putCommand(), delCommand(), casCommand(), scanCommand()]) {
     request.hook('preAction', async () => {
-      request.setOptionValue('tracing', await tracingWith(draw));
+      request.setOptionValue('tracing', await createTracing(draw));
     });
     trace.addCommand(request);
   }
@@ -37,9 +37,9 @@ Example:
     .run(async (settings, id: string) => {
       if (!/^[\da-f]{32}$/i.test(id)) throw usageError('id: must be 32 hexadecimal digits');
       const { output } = settings;
-      const spans = await readSpans(settings, await reportNodes(settings), id.toLowerCase());
+      const spans = await readSpans(settings, await fetchClusterStatus(settings), id.toLowerCase());
       const advice = 'A node keeps its last 8,192 spans, until it stops.';
-      if (spans.length === 0) throw notFound(`no node has trace ${id}`, advice);
+      if (spans.length === 0) throw notFoundError(`no node has trace ${id}`, advice);
       if (isJson(output)) await printRows(output, [], spans);
       else await writeData(draw(spans));
     });
@@ -50,7 +50,9 @@ Example:
  * Creates the `tracing` setting: a recorder for the client's spans, and a callback that adds the
  * nodes' spans after the request and prints the timeline.
  */
-async function tracingWith(draw: (spans: readonly Span[]) => string): Promise<Settings['tracing']> {
+async function createTracing(
+  draw: (spans: readonly Span[]) => string,
+): Promise<Settings['tracing']> {
   // Loaded late, so that other commands start fast.
   const { TraceRecorder } = await import('./trace-recorder.js');
   const api = new TraceRecorder();
@@ -58,7 +60,7 @@ async function tracingWith(draw: (spans: readonly Span[]) => string): Promise<Se
   const showSpans = async (settings: Settings): Promise<void> => {
     if (spans.length === 0) return;
     try {
-      spans.push(...(await readSpans(settings, await reportNodes(settings), traceId)));
+      spans.push(...(await readSpans(settings, await fetchClusterStatus(settings), traceId)));
     } catch (error) {
       // The request may have taken effect, so its own result must decide the exit code.
       note(`warning: the spans of the nodes are left out: ${asKvError(error).message}`);

@@ -8,7 +8,7 @@ export class AcknowledgedPrefix {
    * The finished records beyond the prefix. It maps a record's index to its end offset in the
    * input.
    */
-  readonly #doneEnds = new Map<number, number>();
+  readonly #endOffsetsAhead = new Map<number, number>();
 
   /** `records` and `byte` are the length of the prefix, in records and in bytes of the input. */
   constructor(
@@ -19,15 +19,15 @@ export class AcknowledgedPrefix {
   /**
    * Marks record `index` (counted from 0) as finished. Call it once for each record, in any order.
    */
-  done(index: number, endByte: number): void {
+  markDone(index: number, endByte: number): void {
     if (index !== this.records) {
-      this.#doneEnds.set(index, endByte);
+      this.#endOffsetsAhead.set(index, endByte);
       return;
     }
     for (let end: number | undefined = endByte; end !== undefined;) {
       this.byte = end;
-      this.#doneEnds.delete(this.records);
-      end = this.#doneEnds.get(++this.records);
+      this.#endOffsetsAhead.delete(this.records);
+      end = this.#endOffsetsAhead.get(++this.records);
     }
   }
 }

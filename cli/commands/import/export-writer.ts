@@ -6,11 +6,11 @@ import { decodeText } from '../../../src/client/codec.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Entry } from '../../../src/index.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
-import { isoTime } from '../../output/entry-view.js';
-import { refusal, type CommandFailure } from '../../output/failure.js';
-import { compactJson, memberTexts, parseJson } from '../../input/json-text.js';
+import { formatIsoTime } from '../../output/entry-view.js';
+import { refusalError, type CommandFailure } from '../../output/failure.js';
+import { compactJson, splitJsonMembers, parseJson } from '../../input/json-text.js';
 import type { RecordFormat } from '../../input/record-reader.js';
-import { arrayWriter } from '../../output/json-array.js';
+import { createArrayWriter } from '../../output/json-array.js';
 
 export interface ExportWriter {
   /**
@@ -35,19 +35,20 @@ export interface ExportPlan {
 }
 
 export function createExportWriter(plan: ExportPlan): ExportWriter {
-  const text = plan.valuesOnly ? valueText : entryText;
-  if (plan.format === 'json') return arrayWriter(text);
-  if (plan.format === 'csv') return plan.valuesOnly ? recordTable(plan) : entryTable(plan);
+  const text = plan.valuesOnly ? formatJsonValue : formatExportEntry;
+  if (plan.format === 'json') return createArrayWriter(text);
+  if (plan.format === 'csv')
+    return plan.valuesOnly ? createValueCsvWriter(plan) : createEntryCsvWriter(plan);
   return { entry: (entry) => `${text(entry)}\n`, end: () => '' };
 }
 
-export function entryText({ key, value, version, expiresAtMs }: Entry<Uint8Array>): string {
-  const expiresAt = expiresAtMs === undefined ? undefined : isoTime(expiresAtMs);
+export function formatExportEntry({ key, value, version, expiresAtMs }: Entry<Uint8Array>): string {
+  const expiresAt = expiresAtMs === undefined ? undefined : formatIsoTime(expiresAtMs);
   const texts = { key: bytesToJson(key), value: bytesToJson(value) };
   return JSON.stringify({ ...texts, version: formatVersion(version), expiresAt });
 }
 
-function valueText(entry: Entry<Uint8Array>): string {
+function formatJsonValue(entry: Entry<Uint8Array>): string {
   const text = decodeText(entry.value);
   if (text === undefined || !parseJson(text).ok) {
     throw notExportable(entry, 'is not JSON', 'Export without --values.');
@@ -56,8 +57,8 @@ function valueText(entry: Entry<Uint8Array>): string {
 }
 
 /** Writes a CSV row with the key, value, version and expiry time of each entry. */
-function entryTable({ separator }: ExportPlan): ExportWriter {
-  const names = csvRow(['key', 'value', 'version', 'expiresAt'], separator);
+function createEntryCsvWriter({ separator }: ExportPlan): ExportWriter {
+  const headerRow = formatCsvRow(['key', 'value', 'version', 'expiresAt'], separator);
   let isFirst = true;
   return {
     entry(entry) {
@@ -65,13 +66,13 @@ function entryTable({ separator }: ExportPlan): ExportWriter {
       if (text === undefined || !isUtf8(entry.key)) {
         throw notExportable(entry, 'is not text', 'CSV holds only text; use --format jsonl.');
       }
-      const header = isFirst ? names : '';
+      const header = isFirst ? headerRow : '';
       isFirst = false;
       const { keyText, version, expiresAtMs } = entry;
-      const expiresAt = expiresAtMs === undefined ? '' : isoTime(expiresAtMs);
-      return header + csvRow([keyText, text, formatVersion(version), expiresAt], separator);
+      const expiresAt = expiresAtMs === undefined ? '' : formatIsoTime(expiresAtMs);
+      return header + formatCsvRow([keyText, text, formatVersion(version), expiresAt], separator);
     },
-    end: () => (isFirst ? names : ''),
+    end: () => (isFirst ? headerRow : ''),
   };
 }
 
@@ -79,7 +80,7 @@ function entryTable({ separator }: ExportPlan): ExportWriter {
  * Writes each value, which must be a JSON object, as a CSV row. A field without a column would be
  * lost, so it is an error.
  */
-function recordTable(plan: ExportPlan): ExportWriter {
+function createValueCsvWriter(plan: ExportPlan): ExportWriter {
   const { separator } = plan;
   let { columns } = plan;
   let isFirst = true;
@@ -104,19 +105,22 @@ function recordTable(plan: ExportPlan): ExportWriter {
       }
       // Non-string fields are copied as they were written, because parsed numbers could lose
       // digits.
-      const written = memberTexts(compactJson(text));
+      const fieldTexts = splitJsonMembers(compactJson(text));
       const cells = known.map((name) => {
         const value = Object.hasOwn(fields, name) ? fields[name] : undefined;
         if (value === undefined || value === null) return '';
-        return typeof value === 'string' ? value : (written.get(name) as string);
+        return typeof value === 'string' ? value : (fieldTexts.get(name) as string);
       });
       // `kvctl import` and spreadsheets skip a row of blanks, unless its cells are quoted.
-      const quoted = cells.every((cell) => cell.trim() === '');
-      const before = isFirst ? csvRow(known, separator, ODD_NAME) : '';
+      const isBlankRow = cells.every((cell) => cell.trim() === '');
+      const header = isFirst ? formatCsvRow(known, separator, AMBIGUOUS_COLUMN_NAME) : '';
       isFirst = false;
-      return before + csvRow(cells, separator, quoted ? /^/ : undefined);
+      return header + formatCsvRow(cells, separator, isBlankRow ? /^/ : undefined);
     },
-    end: () => (isFirst && columns !== undefined ? csvRow(columns, separator, ODD_NAME) : ''),
+    end: () =>
+      isFirst && columns !== undefined
+        ? formatCsvRow(columns, separator, AMBIGUOUS_COLUMN_NAME)
+        : '',
   };
 }
 
@@ -124,12 +128,16 @@ function recordTable(plan: ExportPlan): ExportWriter {
  * Matches column names that need quotes, because `kvctl import` would otherwise misread the header.
  * Another separator, surrounding blanks and an empty name each have a meaning there.
  */
-const ODD_NAME = /[;|\t]|^\s|\s$|^$/;
+const AMBIGUOUS_COLUMN_NAME = /[;|\t]|^\s|\s$|^$/;
 
 /** Formats a row. Cells that need quotes get them, and so do cells that match `alsoQuote`. */
-function csvRow(cells: readonly string[], separator: string, quoted = NEEDS_QUOTES): string {
+function formatCsvRow(
+  cells: readonly string[],
+  separator: string,
+  alsoQuote = NEEDS_QUOTES,
+): string {
   const texts = cells.map((cell) =>
-    quoted.test(cell) || NEEDS_QUOTES.test(cell) || cell.includes(separator)
+    alsoQuote.test(cell) || NEEDS_QUOTES.test(cell) || cell.includes(separator)
       ? `"${cell.replaceAll('"', '""')}"`
       : cell,
   );
@@ -140,5 +148,5 @@ const NEEDS_QUOTES = /[",\r\n]/;
 
 function notExportable(entry: Entry<Uint8Array>, problem: string, advice: string): CommandFailure {
   const message = `the value of ${bytesToDisplay(entry.key)} ${problem}`;
-  return refusal('NOT_EXPORTABLE', message, advice);
+  return refusalError('NOT_EXPORTABLE', message, advice);
 }

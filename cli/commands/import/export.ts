@@ -11,7 +11,7 @@ import { OutputFile } from '../../output/output-file.js';
 import { Progress } from '../../output/progress.js';
 import { extensionOf, RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
-import { interrupted, interruption } from '../../process/interruption.js';
+import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 interface ExportOptions {
@@ -26,7 +26,7 @@ interface ExportOptions {
 
 const SEPARATORS = [',', ';', '|', 'tab'];
 /** Output is buffered up to this length before it is written. */
-const PIECE_CHARACTERS = 64 * 1024;
+const BUFFER_CHARACTERS = 64 * 1024;
 
 export function exportCommand(): KvCommand {
   return new KvCommand('export', 'export keys and values to a JSON or CSV file')
@@ -78,20 +78,20 @@ Examples:
       await withKv(settings, async (kv) => {
         // The file is opened after connecting, so that a wrong endpoint leaves the disk untouched.
         const output = file === undefined || file === '-' ? undefined : await OutputFile.open(file);
-        using stopped = interruption('once');
+        using stopped = listenForInterrupt('once');
         const { signal } = stopped;
         try {
           const entries = kv.scan({ prefix, consistency: settings.consistency, signal });
           const write = (text: string) =>
             output === undefined ? writeData(text) : output.write(text);
           if (options.bom === true) await write('\ufeff');
-          const beganMs = performance.now();
+          const startedAtMs = performance.now();
           const keys = await writeAll(entries, writer, write);
           await output?.commit();
-          note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - beganMs)}`);
+          note(`${formatItems(keys, 'key')} in ${formatDuration(performance.now() - startedAtMs)}`);
         } catch (error) {
           await output?.abandon();
-          throw signal.aborted ? interrupted(`${signal.reason}: stopped`) : error;
+          throw signal.aborted ? interruptedError(`${signal.reason}: stopped`) : error;
         }
       });
     });
@@ -105,15 +105,15 @@ async function writeAll(
 ): Promise<number> {
   using progress = new Progress({ verb: 'exported', items: 'keys' });
   let keys = 0;
-  let piece = '';
+  let buffered = '';
   for await (const entry of entries) {
-    piece += writer.entry(entry);
+    buffered += writer.entry(entry);
     keys++;
-    if (piece.length < PIECE_CHARACTERS) continue;
-    await write(piece);
-    piece = '';
+    if (buffered.length < BUFFER_CHARACTERS) continue;
+    await write(buffered);
+    buffered = '';
     progress.update(keys);
   }
-  await write(piece + writer.end());
+  await write(buffered + writer.end());
   return keys;
 }

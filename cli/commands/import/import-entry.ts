@@ -2,16 +2,16 @@
 // expiry to store, or into the reason why the record is rejected.
 
 import { jsonToBytes } from '../../output/byte-text.js';
-import { fieldText } from '../../input/json-text.js';
+import { findFieldText } from '../../input/json-text.js';
 import { fieldOf, renderKey, type KeyTemplate } from './key-template.js';
-import { leasePlanText, type LeasePlan } from './leased-keys.js';
+import { describeLeasePlan, type LeasePlan } from './leased-keys.js';
 import type { InputRecord } from '../../input/record-assembler.js';
 import {
-  EXPIRES_AT,
-  expiryIn,
-  optionOf,
-  OWN_EXPIRY_FIELDS,
-  TTL,
+  EXPIRES_AT_FIELD,
+  readExpiry,
+  formatExpiryOption,
+  BUILT_IN_EXPIRY_FIELDS,
+  TTL_FIELD,
   type ExpiryField,
   type ImportedExpiry,
 } from './record-expiry.js';
@@ -50,31 +50,37 @@ const BASE64_MARKS = new Map(Object.entries({ true: true, 1: true, false: false,
  * Describes the plan for the checkpoint file, so that a resumed import can check that it has the
  * same options. Equal texts mean equal plans.
  */
-export function planText(plan: ImportPlan): string {
+export function describeImportPlan(plan: ImportPlan): string {
   const { key, valueField, ttlMs, expiryFields = [], leases } = plan;
   const from = key === undefined ? 'entries' : `--key ${key.source}`;
   const value = valueField === undefined ? '' : ` --value ${valueField.join('.')}`;
-  const fields = expiryFields.map((field) => ` ${optionOf(field)}`).join('');
-  return `${from}${value}${fields}${ttlMs === undefined ? '' : ` --ttl ${ttlMs}ms`}${leasePlanText(leases)}`;
+  const fields = expiryFields.map((field) => ` ${formatExpiryOption(field)}`).join('');
+  return `${from}${value}${fields}${ttlMs === undefined ? '' : ` --ttl ${ttlMs}ms`}${describeLeasePlan(leases)}`;
 }
 
 /** Returns the fields that a CSV header must have, with dots in nested names. */
-export function neededFields({ key, valueField, expiryFields = [] }: ImportPlan): string[] {
-  const parts = key === undefined ? [['key'], ['value']] : [...key.fields];
-  if (valueField !== undefined) parts.push(valueField);
-  return [...parts, ...expiryFields.map(({ path }) => path)].map((path) => path.join('.'));
+export function listRequiredFields({ key, valueField, expiryFields = [] }: ImportPlan): string[] {
+  const paths = key === undefined ? [['key'], ['value']] : [...key.fields];
+  if (valueField !== undefined) paths.push(valueField);
+  return [...paths, ...expiryFields.map(({ path }) => path)].map((path) => path.join('.'));
 }
 
 /** Returns the fields that the plan reads if a record has them. */
-export function usedFields(plan: ImportPlan): string[] {
-  return [...neededFields(plan), ...ownExpiryFields(plan).map(({ path }) => path.join('.'))];
+export function listUsedFields(plan: ImportPlan): string[] {
+  return [
+    ...listRequiredFields(plan),
+    ...builtInExpiryFields(plan).map(({ path }) => path.join('.')),
+  ];
 }
 
 /**
  * Returns whether the record's `base64` field marks its `value` field as encoded. Returns undefined
  * if there is no valid mark, or if the plan does not store the `value` field.
  */
-export function base64Mark({ key, valueField }: ImportPlan, record: unknown): boolean | undefined {
+export function parseBase64Mark(
+  { key, valueField }: ImportPlan,
+  record: unknown,
+): boolean | undefined {
   if (key !== undefined && (valueField?.length !== 1 || valueField[0] !== 'value'))
     return undefined;
   const mark = fieldOf(record, ['base64']);
@@ -86,23 +92,26 @@ export function base64Mark({ key, valueField }: ImportPlan, record: unknown): bo
  * Returns the key, value and expiry of a record, or the reason why it is rejected. The SDK checks
  * the sizes later.
  */
-export function entryOf(plan: ImportPlan, record: InputRecord): ImportEntry {
+export function toImportEntry(plan: ImportPlan, record: InputRecord): ImportEntry {
   if ('problem' in record) return { ok: false, reason: record.problem, text: record.text };
   const reject = (reason: string): ImportEntry => ({ ok: false, reason, text: record.json });
-  const key = keyIn(plan, record);
+  const key = extractKey(plan, record);
   if (typeof key === 'string') return reject(key);
-  const value = valueIn(plan, record);
+  const value = extractValue(plan, record);
   if (typeof value === 'string') return reject(value);
-  const expiry = expiryOf(plan, record);
+  const expiry = extractExpiry(plan, record);
   return typeof expiry === 'string' ? reject(expiry) : { ok: true, key, value, expiry };
 }
 
 // The functions below return one component of an entry, or a string with the reason why the record
 // is rejected.
 
-type Parsed = Extract<InputRecord, { json: string }>;
+type ParsedRecord = Extract<InputRecord, { json: string }>;
 
-function keyIn({ key: template }: ImportPlan, { value, json }: Parsed): Uint8Array | string {
+function extractKey(
+  { key: template }: ImportPlan,
+  { value, json }: ParsedRecord,
+): Uint8Array | string {
   if (template === undefined) {
     const problem = `has no "key" that is ${BYTES_RULE}; to make keys from other fields, give --key`;
     return jsonToBytes(fieldOf(value, ['key'])) ?? problem;
@@ -111,9 +120,12 @@ function keyIn({ key: template }: ImportPlan, { value, json }: Parsed): Uint8Arr
   return key.ok ? (jsonToBytes(key.key) ?? 'its key holds half a surrogate pair') : key.reason;
 }
 
-function valueIn(plan: ImportPlan, { value: record, json }: Parsed): Uint8Array | string {
-  const encoded = base64Mark(plan, record) === true && fieldOf(record, ['value']);
-  if (typeof encoded === 'string') return decoded(encoded);
+function extractValue(
+  plan: ImportPlan,
+  { value: record, json }: ParsedRecord,
+): Uint8Array | string {
+  const encoded = parseBase64Mark(plan, record) === true && fieldOf(record, ['value']);
+  if (typeof encoded === 'string') return decodeBase64(encoded);
   const { key, valueField } = plan;
   if (key === undefined) {
     const problem = `has no "value" that is ${BYTES_RULE}; to store it as JSON, give --key '{key}' --value value`;
@@ -123,28 +135,28 @@ function valueIn(plan: ImportPlan, { value: record, json }: Parsed): Uint8Array 
   const value = fieldOf(record, valueField);
   if (value === undefined) return `has no field "${valueField.join('.')}"`;
   // Other values are stored as JSON, as they were written. Parsed numbers would lose digits.
-  const text = typeof value === 'string' ? value : fieldText(json, valueField);
+  const text = typeof value === 'string' ? value : findFieldText(json, valueField);
   return jsonToBytes(text) ?? 'its value holds half a surrogate pair';
 }
 
 /** Tolerates line breaks and missing padding, which some encoders produce. */
-function decoded(text: string): Uint8Array | string {
+function decodeBase64(text: string): Uint8Array | string {
   const digits = text.replaceAll(/\s/g, '');
   const base64 = digits.padEnd(4 * Math.ceil(digits.length / 4), '=');
   return jsonToBytes({ base64 }) ?? 'is marked "base64", but its "value" is not base64';
 }
 
-function expiryOf(
+function extractExpiry(
   plan: ImportPlan,
-  { value: record, isLeased }: Parsed,
+  { value: record, isLeased }: ParsedRecord,
 ): ImportedExpiry | string | undefined {
   if (isLeased && plan.leases !== undefined && plan.leases.kind !== 'skip')
     return { ttlMs: plan.leases.ttlMs };
-  for (const field of [...(plan.expiryFields ?? []), ...ownExpiryFields(plan)]) {
-    const expiry = expiryIn(record, field);
+  for (const field of [...(plan.expiryFields ?? []), ...builtInExpiryFields(plan)]) {
+    const expiry = readExpiry(record, field);
     if (expiry === undefined) continue;
-    const isTwofold = field === EXPIRES_AT && expiryIn(record, TTL) !== undefined;
-    return isTwofold ? 'has both "expiresAt" and "ttl"' : expiry;
+    const hasBoth = field === EXPIRES_AT_FIELD && readExpiry(record, TTL_FIELD) !== undefined;
+    return hasBoth ? 'has both "expiresAt" and "ttl"' : expiry;
   }
   return plan.ttlMs === undefined ? undefined : { ttlMs: plan.ttlMs };
 }
@@ -153,6 +165,6 @@ function expiryOf(
  * Returns the expiry fields that are read without an option. There are none with `--key`, because
  * records are then the user's own data, in which those names could mean anything.
  */
-function ownExpiryFields({ key }: ImportPlan): readonly ExpiryField[] {
-  return key === undefined ? OWN_EXPIRY_FIELDS : [];
+function builtInExpiryFields({ key }: ImportPlan): readonly ExpiryField[] {
+  return key === undefined ? BUILT_IN_EXPIRY_FIELDS : [];
 }

@@ -8,7 +8,7 @@ import type { PutTarget } from './import-pump.js';
  * Creates the stand-in for the cluster to which `kvctl import --dry-run` sends its puts. It rejects
  * the puts that the cluster would reject, and lists the others in `preview`.
  */
-export function previewTarget(kv: Kv<Uint8Array>, preview: Preview): PutTarget {
+export function createPreviewTarget(kv: Kv<Uint8Array>, preview: Preview): PutTarget {
   const { clockOffsetMs } = kv.cluster();
   return {
     async put(key, value, expiry) {
@@ -17,7 +17,7 @@ export function previewTarget(kv: Kv<Uint8Array>, preview: Preview): PutTarget {
         const refused = checkExpiry(now, expiry.expiresAtMs);
         if (refused !== undefined) throw refused;
       }
-      await preview.try(kv, { type: 'put', key, value });
+      await preview.simulate(kv, { type: 'put', key, value });
     },
   };
 }

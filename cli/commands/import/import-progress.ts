@@ -6,7 +6,7 @@ import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { AcknowledgedPrefix } from './acknowledged-prefix.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
-import { PRIVATE } from '../../output/output-file.js';
+import { PRIVATE_FILE_MODE } from '../../output/output-file.js';
 import { readResumePoint, writeResumePoint, type InputIdentity } from './resume-point.js';
 
 export interface ImportProgressOptions {
@@ -42,7 +42,7 @@ interface Rejection {
  * Formats a message for each rejection. It identifies the record by its line, and also by its
  * number if records share lines, as in a JSON array.
  */
-export function rejectionLines(rejections: readonly Rejection[]): string[] {
+export function formatRejections(rejections: readonly Rejection[]): string[] {
   const sharesLines = rejections.some(({ index, line }) => index >= line);
   return rejections.map(
     ({ index, line, reason }) =>
@@ -53,9 +53,9 @@ export function rejectionLines(rejections: readonly Rejection[]): string[] {
 /** Counts stored and rejected records, and saves where an interrupted import can continue. */
 export class ImportProgress {
   private readonly options: ImportProgressOptions;
-  readonly #prefix: AcknowledgedPrefix;
+  readonly #finishedPrefix: AcknowledgedPrefix;
   readonly #pending = new Map<number, PendingRecord>();
-  readonly #rejects: number | undefined;
+  readonly #rejectsFd: number | undefined;
   /** How many records earlier runs have finished. This run skips them. */
   readonly resumedAfter: number;
   readonly duplicates = new DuplicateKeys();
@@ -91,52 +91,52 @@ export class ImportProgress {
       resumeFile === undefined || isRestart ? undefined : readResumePoint(resumeFile, input, plan);
     this.resumedAfter = point?.records ?? 0;
     this.rejected = point?.rejected ?? 0;
-    this.#prefix = new AcknowledgedPrefix(point?.records, point?.byte);
-    this.#rejects =
+    this.#finishedPrefix = new AcknowledgedPrefix(point?.records, point?.byte);
+    this.#rejectsFd =
       rejectsFile === undefined || isDryRun
         ? undefined
-        : openSync(rejectsFile, point === undefined ? 'w' : 'a', PRIVATE);
+        : openSync(rejectsFile, point === undefined ? 'w' : 'a', PRIVATE_FILE_MODE);
   }
 
   /** The number of records before the first unfinished one, including those of earlier runs. */
   get records(): number {
-    return this.#prefix.records;
+    return this.#finishedPrefix.records;
   }
 
   /** The offset in the input at which those records end. */
   get byte(): number {
-    return this.#prefix.byte;
+    return this.#finishedPrefix.byte;
   }
 
-  begin(index: number, record: PendingRecord): void {
+  recordStarted(index: number, record: PendingRecord): void {
     this.#pending.set(index, record);
   }
 
   recordStored(index: number): void {
     this.stored++;
-    this.#end(index);
+    this.#markFinished(index);
   }
 
   recordExpired(index: number): void {
     this.expired++;
-    this.#end(index);
+    this.#markFinished(index);
   }
 
   recordSkipped(index: number): void {
     this.skipped++;
-    this.#end(index);
+    this.#markFinished(index);
   }
 
   recordRejected(index: number, reason: string): void {
     const { line, text } = this.#pending.get(index) as PendingRecord;
     this.rejected++;
     if (this.options.resumeFile !== undefined) this.#rejectedAhead.add(index);
-    if (this.firstRejections.length < REJECTIONS_SHOWN)
+    if (this.firstRejections.length < MAX_REJECTIONS_SHOWN)
       this.firstRejections.push({ index, line, reason });
-    if (this.#rejects !== undefined) {
-      writeSync(this.#rejects, `${JSON.stringify({ line, reason, text })}\n`);
+    if (this.#rejectsFd !== undefined) {
+      writeSync(this.#rejectsFd, `${JSON.stringify({ line, reason, text })}\n`);
     }
-    this.#end(index);
+    this.#markFinished(index);
   }
 
   /** Writes the resume point. Throws if it cannot be written. */
@@ -160,17 +160,17 @@ export class ImportProgress {
   }
 
   close(): void {
-    if (this.#rejects !== undefined) closeSync(this.#rejects);
+    if (this.#rejectsFd !== undefined) closeSync(this.#rejectsFd);
   }
 
-  #end(index: number): void {
+  #markFinished(index: number): void {
     const { endByte } = this.#pending.get(index) as PendingRecord;
     this.#pending.delete(index);
-    this.#prefix.done(index, endByte);
+    this.#finishedPrefix.markDone(index, endByte);
   }
 }
 
-const REJECTIONS_SHOWN = 10;
+const MAX_REJECTIONS_SHOWN = 10;
 
 /**
  * Counts keys that occur more than once. It stores only 53-bit hashes, so with a million distinct
@@ -180,7 +180,7 @@ export class DuplicateKeys {
   readonly #hashes = new Set<number>();
   count = 0;
   /** The first few duplicates, as examples for the user. */
-  readonly first: { readonly line: number; readonly key: string }[] = [];
+  readonly examples: { readonly line: number; readonly key: string }[] = [];
 
   constructor(private readonly capacity = 2_000_000) {}
 
@@ -189,12 +189,12 @@ export class DuplicateKeys {
     return this.#hashes.size >= this.capacity;
   }
 
-  see(key: Uint8Array, line: number): void {
+  add(key: Uint8Array, line: number): void {
     // Combines 32 and 21 bits into the 53 bits that a number holds exactly.
     const hash = hash32(key) * 0x20_0000 + (hash32(key, 1) >>> 11);
     if (this.#hashes.has(hash)) {
       this.count++;
-      if (this.first.length < 3) this.first.push({ line, key: bytesToDisplay(key) });
+      if (this.examples.length < 3) this.examples.push({ line, key: bytesToDisplay(key) });
     } else if (!this.isFull) {
       this.#hashes.add(hash);
     }

@@ -3,7 +3,7 @@
 
 import { setMaxListeners } from 'node:events';
 import { setTimeout as sleep } from 'node:timers/promises';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import type { ImportedExpiry } from './record-expiry.js';
@@ -33,7 +33,7 @@ export interface PumpOptions {
   /**
    * Is called with the error when puts begin to fail, and with undefined when they succeed again.
    */
-  onTrouble(error: KvError | undefined): void;
+  onRetryingChange(error: KvError | undefined): void;
   /**
    * Is called once, when `error` stops the import. The next `offer` or `drain` throws that error.
    */
@@ -41,9 +41,9 @@ export interface PumpOptions {
 }
 
 /** Bounds the total size of the values in flight, and thereby memory use. */
-const MAX_BYTES_UNDER_WAY = 32 * 1024 * 1024;
-const FIRST_PAUSE_MS = 100;
-const LONGEST_PAUSE_MS = 2_000;
+const MAX_BYTES_IN_FLIGHT = 32 * 1024 * 1024;
+const INITIAL_BACKOFF_MS = 100;
+const MAX_BACKOFF_MS = 2_000;
 
 /**
  * Runs many puts concurrently, and retries each until it is acknowledged.
@@ -53,10 +53,10 @@ const LONGEST_PAUSE_MS = 2_000;
  * never in flight together.
  */
 export class ImportPump {
-  readonly #keys = new Set<string>();
-  #bytes = 0;
+  readonly #keysInFlight = new Set<string>();
+  #bytesInFlight = 0;
   #failure: unknown;
-  #troubled = false;
+  #isRetrying = false;
   #wake: (() => void) | undefined;
   readonly #stop = new AbortController();
 
@@ -81,24 +81,24 @@ export class ImportPump {
   ): Promise<void> | undefined {
     if (this.#failure !== undefined) throw this.#failure;
     if (this.#stop.signal.aborted) throw new Error('the import was stopped');
-    const name = latin1Of(key);
+    const name = toLatin1(key);
     if (
-      this.#keys.size >= this.options.concurrency ||
-      (this.#bytes > 0 && this.#bytes + value.length > MAX_BYTES_UNDER_WAY) ||
-      this.#keys.has(name)
+      this.#keysInFlight.size >= this.options.concurrency ||
+      (this.#bytesInFlight > 0 && this.#bytesInFlight + value.length > MAX_BYTES_IN_FLIGHT) ||
+      this.#keysInFlight.has(name)
     ) {
-      return this.ended();
+      return this.waitForPut();
     }
-    this.#keys.add(name);
-    this.#bytes += value.length;
+    this.#keysInFlight.add(name);
+    this.#bytesInFlight += value.length;
     void this.#putUntilDone(index, key, value, expiry)
       .catch((error: unknown) => this.#fail(error, index))
-      .then(() => this.#ended(name, value.length));
+      .then(() => this.#onPutFinished(name, value.length));
     return undefined;
   }
 
   /** Resolves when the next put finishes. A put must be in flight, and only one caller may wait. */
-  ended(): Promise<void> {
+  waitForPut(): Promise<void> {
     return new Promise((resolve) => {
       this.#wake = resolve;
     });
@@ -106,7 +106,7 @@ export class ImportPump {
 
   /** Resolves when no put is in flight. Throws the error that has stopped the import. */
   async drain(): Promise<void> {
-    while (this.#keys.size > 0) await this.ended();
+    while (this.#keysInFlight.size > 0) await this.waitForPut();
     if (this.#failure !== undefined) throw this.#failure;
   }
 
@@ -121,23 +121,23 @@ export class ImportPump {
     value: Uint8Array,
     expiry: ImportedExpiry | undefined,
   ): Promise<void> {
-    const beganMs = performance.now();
-    for (let pauseMs = FIRST_PAUSE_MS; ; pauseMs = Math.min(pauseMs * 2, LONGEST_PAUSE_MS)) {
+    const startedAtMs = performance.now();
+    for (let pauseMs = INITIAL_BACKOFF_MS; ; pauseMs = Math.min(pauseMs * 2, MAX_BACKOFF_MS)) {
       try {
         const result = await this.kv.put(key, value, expiry);
-        this.#setTrouble(undefined);
+        this.#updateRetrying(undefined);
         this.options.onDone(index, result === SKIPPED);
         return;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
-        if (isAboutTheRecord(error)) {
+        if (isRecordError(error)) {
           if (hadExpired(error, expiry)) this.options.onExpired(index);
           else this.options.onRejected(index, error);
           return;
         }
-        const isLate = performance.now() - beganMs >= this.options.giveUpMs;
-        if (!error.retryable || isLate) throw error;
-        this.#setTrouble(error);
+        const hasTimedOut = performance.now() - startedAtMs >= this.options.giveUpMs;
+        if (!error.retryable || hasTimedOut) throw error;
+        this.#updateRetrying(error);
         const { signal } = this.#stop;
         await sleep(pauseMs, undefined, { signal }).catch(() => Promise.reject(error));
       }
@@ -151,15 +151,15 @@ export class ImportPump {
     this.options.onFailure(error, index);
   }
 
-  #setTrouble(error: KvError | undefined): void {
-    if (this.#troubled === (error !== undefined)) return;
-    this.#troubled = !this.#troubled;
-    this.options.onTrouble(error);
+  #updateRetrying(error: KvError | undefined): void {
+    if (this.#isRetrying === (error !== undefined)) return;
+    this.#isRetrying = !this.#isRetrying;
+    this.options.onRetryingChange(error);
   }
 
-  #ended(name: string, valueBytes: number): void {
-    this.#keys.delete(name);
-    this.#bytes -= valueBytes;
+  #onPutFinished(name: string, valueBytes: number): void {
+    this.#keysInFlight.delete(name);
+    this.#bytesInFlight -= valueBytes;
     this.#wake?.();
     this.#wake = undefined;
   }
@@ -177,6 +177,6 @@ function hadExpired(error: KvError, expiry: ImportedExpiry | undefined): boolean
 }
 
 /** Returns whether the record itself was rejected, so that other records may still succeed. */
-function isAboutTheRecord({ field }: KvError): boolean {
+function isRecordError({ field }: KvError): boolean {
   return field === 'key' || field === 'value' || field === 'expiresAtMs';
 }

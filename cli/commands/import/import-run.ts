@@ -3,31 +3,31 @@
 // from which an interrupted import continues.
 
 import { formatCount } from '../../output/format.js';
-import { BrokenInput, IMPORTING_AGAIN } from '../../input/broken-input.js';
-import { refusal, type CommandFailure } from '../../output/failure.js';
-import { entryOf, type ImportPlan } from './import-entry.js';
+import { UnreadableInputError, REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
+import { refusalError, type CommandFailure } from '../../output/failure.js';
+import { toImportEntry, type ImportPlan } from './import-entry.js';
 import type { ImportProgress } from './import-progress.js';
 import { ImportPump, type PumpOptions, type PutTarget } from './import-pump.js';
 import { openRecords, type SourceOptions } from '../../input/record-source.js';
 import { openInput, type Input } from '../../input/input.js';
-import { isSkipped } from './leased-keys.js';
+import { isSkippedByLeasePlan } from './leased-keys.js';
 import { note } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import type { RecordBatches } from '../../input/record-assembler.js';
 import { UnusedFields } from './unused-fields.js';
-import { interrupted, interruption } from '../../process/interruption.js';
+import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 
 export interface ImportSettings extends Pick<PumpOptions, 'concurrency' | 'giveUpMs'> {
   readonly source: SourceOptions;
 }
 
-const SAVE_EVERY_MS = 2_000;
-const PROGRESS_EVERY_MS = 200;
+const SAVE_INTERVAL_MS = 2_000;
+const PROGRESS_INTERVAL_MS = 200;
 /**
  * How many records the import may run ahead of the first unfinished one. This bounds memory use,
  * and the number of records that are stored again after an interruption.
  */
-const LONGEST_LEAD = 16_384;
+const MAX_RECORDS_AHEAD = 16_384;
 
 /**
  * Stores the records of `input`, starting at the resume point. If an error or a signal stops the
@@ -41,30 +41,30 @@ export async function runImport(
   importProgress: ImportProgress,
 ): Promise<void> {
   let progress: Progress | undefined;
-  const tell = (text: string) => (progress ?? { note }).note(text);
+  const notify = (text: string) => (progress ?? { note }).note(text);
   const pump = new ImportPump(kv, {
     ...settings,
     onDone: (index, wasSkipped) =>
       wasSkipped ? importProgress.recordSkipped(index) : importProgress.recordStored(index),
     onRejected: (index, error) => importProgress.recordRejected(index, error.message),
     onExpired: (index) => importProgress.recordExpired(index),
-    onTrouble: (error) =>
-      tell(
+    onRetryingChange: (error) =>
+      notify(
         error === undefined
           ? 'Puts succeed again.'
           : `Puts fail and are retried: ${error.message} [${error.code}]`,
       ),
     onFailure: (_error, index) => {
       if (!signal.aborted)
-        tell(`Stopping, because record ${formatCount(index + 1)} could not be stored.`);
+        notify(`Stopping, because record ${formatCount(index + 1)} could not be stored.`);
       // Close the input, because the loop that reads it may be waiting for more data.
       input.chunks.destroy();
     },
   });
-  using stopped = interruption('once');
+  using stopped = listenForInterrupt('once');
   const { signal } = stopped;
   signal.addEventListener('abort', () => {
-    tell(`${signal.reason}: waiting for the puts in flight`);
+    notify(`${signal.reason}: waiting for the puts in flight`);
     pump.stop();
     input.chunks.destroy();
   });
@@ -75,38 +75,38 @@ export async function runImport(
     } catch (error) {
       // The import can continue, but after an interruption it would start from the beginning.
       const warning = 'warning: the progress cannot be saved, and an interruption would lose it';
-      if (!isWarned) tell(`${warning}: ${(error as Error).message}`);
+      if (!isWarned) notify(`${warning}: ${(error as Error).message}`);
       isWarned = true;
     }
   };
-  const saving = setInterval(save, SAVE_EVERY_MS);
+  const saveTimer = setInterval(save, SAVE_INTERVAL_MS);
   const show = () => progress?.update(importProgress.byte, importProgress.records);
-  const showing = setInterval(show, PROGRESS_EVERY_MS);
+  const progressTimer = setInterval(show, PROGRESS_INTERVAL_MS);
   try {
-    const { batches, hasPlaces } = await openRecords(input, settings.source, tell);
+    const { batches, hasFileOffsets } = await openRecords(input, settings.source, notify);
     progress = new Progress({
       verb: 'imported',
       items: 'records',
-      total: hasPlaces ? input.stats?.size : undefined,
+      total: hasFileOffsets ? input.stats?.size : undefined,
       startDone: importProgress.byte,
       startItems: importProgress.records,
     });
-    await pumpRecords(batches, pump, plan, importProgress, (text) => tell(`warning: ${text}`));
+    await pumpRecords(batches, pump, plan, importProgress, (text) => notify(`warning: ${text}`));
     await pump.drain();
     importProgress.finish();
   } catch (error) {
     // The records before a malformed part of the input are valid, so their puts are retried as
     // usual.
-    if (!(error instanceof BrokenInput)) pump.stop();
+    if (!(error instanceof UnreadableInputError)) pump.stop();
     const failure = await pump.drain().catch((putFailure: unknown) => putFailure);
     // Once the input is corrected it is a different file, for which no resume point is valid.
-    if (error instanceof BrokenInput) importProgress.finish();
+    if (error instanceof UnreadableInputError) importProgress.finish();
     else save();
     if (!signal.aborted) throw failure ?? error;
-    throw interrupted(`${signal.reason} after ${formatCount(importProgress.records)} records`);
+    throw interruptedError(`${signal.reason} after ${formatCount(importProgress.records)} records`);
   } finally {
-    clearInterval(saving);
-    clearInterval(showing);
+    clearInterval(saveTimer);
+    clearInterval(progressTimer);
     progress?.stop();
   }
 }
@@ -128,7 +128,7 @@ export async function checkExpiryFields(
   try {
     const { batches } = await openRecords(input, source, () => {});
     for await (const records of batches) {
-      for (const record of records) if ('value' in record) unused.see(record.value);
+      for (const record of records) if ('value' in record) unused.inspect(record.value);
       if (unused.hasSeenExpiryFields) return;
       hasRecords ||= records.length > 0;
     }
@@ -155,22 +155,24 @@ async function pumpRecords(
       const isLeased = 'value' in record && record.isLeased === true;
       if (isLeased) importProgress.leased++;
       if ('value' in record)
-        for (const text of unused.see(record.value)) warn(`${text}. ${IMPORTING_AGAIN}`);
+        for (const text of unused.inspect(record.value)) warn(`${text}. ${REIMPORT_WARNING}`);
       if (index < resumedAfter) {
         // An earlier release may have split the same file into different records.
-        if (++index === resumedAfter && endByte !== resumedByte) throw doesNotFit(resumedAfter);
+        if (++index === resumedAfter && endByte !== resumedByte)
+          throw resumeMismatchError(resumedAfter);
         continue;
       }
-      while (index - importProgress.records >= LONGEST_LEAD) await pump.ended();
+      while (index - importProgress.records >= MAX_RECORDS_AHEAD) await pump.waitForPut();
       const text = 'json' in record ? record.json : record.text;
-      importProgress.begin(index, { line, endByte, text });
-      const entry = entryOf(plan, record);
-      if (entry.ok && isSkipped(plan.leases, isLeased)) {
+      importProgress.recordStarted(index, { line, endByte, text });
+      const entry = toImportEntry(plan, record);
+      if (entry.ok && isSkippedByLeasePlan(plan.leases, isLeased)) {
         importProgress.recordSkipped(index);
       } else if (entry.ok) {
-        importProgress.duplicates.see(entry.key, line);
+        importProgress.duplicates.add(entry.key, line);
         const offer = () => pump.offer(index, entry.key, entry.value, entry.expiry);
-        for (let room = offer(); room !== undefined; room = offer()) await room;
+        for (let capacityFreed = offer(); capacityFreed !== undefined; capacityFreed = offer())
+          await capacityFreed;
       } else {
         importProgress.recordRejected(index, entry.reason);
       }
@@ -180,10 +182,10 @@ async function pumpRecords(
   if (index > 0) for (const text of unused.end()) warn(text);
 }
 
-function doesNotFit(records: number): CommandFailure {
-  return refusal(
+function resumeMismatchError(records: number): CommandFailure {
+  return refusalError(
     'RESUME_REFUSED',
     `record ${formatCount(records)} does not end where the resume file says`,
-    `Start from the beginning with --restart. ${IMPORTING_AGAIN}`,
+    `Start from the beginning with --restart. ${REIMPORT_WARNING}`,
   );
 }

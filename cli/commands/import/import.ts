@@ -3,24 +3,34 @@
 // resume point, so that an interrupted import can continue.
 
 import { InvalidArgumentError } from 'commander';
-import { BrokenInput, IMPORTING_AGAIN } from '../../input/broken-input.js';
+import { UnreadableInputError, REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
 import { printable } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
-import { formatCount, formatDuration, formatItems, perSecondOf } from '../../output/format.js';
+import {
+  formatCount,
+  formatDuration,
+  formatItems,
+  computeRatePerSecond,
+} from '../../output/format.js';
 import { EXIT, usageError } from '../../output/failure.js';
 import { FOREIGN_STORES } from '../../input/foreign-export.js';
 import { openInput } from '../../input/input.js';
-import { neededFields, planText, type ImportPlan } from './import-entry.js';
-import { ImportProgress, rejectionLines } from './import-progress.js';
+import { listRequiredFields, describeImportPlan, type ImportPlan } from './import-entry.js';
+import { ImportProgress, formatRejections } from './import-progress.js';
 import { checkExpiryFields, runImport } from './import-run.js';
 import { parseKeyTemplate } from './key-template.js';
-import { expiringTarget, leasePlanOf, leaseWarning, type LeaseOptions } from './leased-keys.js';
+import {
+  createAddTtlTarget,
+  buildLeasePlan,
+  formatLeaseWarning,
+  type LeaseOptions,
+} from './leased-keys.js';
 import { note, printFields, type Format } from '../../output/output.js';
-import { dryRunOption, Preview, TRIES_AT_ONCE } from '../../output/preview.js';
-import { previewTarget } from './import-preview.js';
-import { expiryFieldArgument, type ExpiryField } from './record-expiry.js';
+import { dryRunOption, Preview, MAX_DRY_RUN_CONCURRENCY } from '../../output/preview.js';
+import { createPreviewTarget } from './import-preview.js';
+import { createExpiryFieldParser, type ExpiryField } from './record-expiry.js';
 import { RECORD_FORMATS, type RecordFormat } from '../../input/record-reader.js';
-import { identityOf } from './resume-point.js';
+import { identifyInput } from './resume-point.js';
 import { durationOption, encodingOption, ttlArgument } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
@@ -60,7 +70,7 @@ export function importCommand(): KvCommand {
     .option(
       '--separator <character>',
       'CSV field separator: , ; | or tab (default: detected from the header)',
-      separatorArgument,
+      parseSeparator,
     )
     .choice(
       '--from <store>',
@@ -83,12 +93,12 @@ export function importCommand(): KvCommand {
     .option(
       '--ttl-field <field[:unit]>',
       "read each record's TTL from this field; numbers need a unit, as in ttl:s",
-      expiryFieldArgument('ttl'),
+      createExpiryFieldParser('ttl'),
     )
     .option(
       '--expires-field <field[:unit]>',
       "read each record's expiry time from this field: ISO 8601, or a Unix timestamp if you add a unit",
-      expiryFieldArgument('expires'),
+      createExpiryFieldParser('expires'),
     )
     .addOption(dryRunOption())
     .option('--rejects <file>', 'write rejected records to this file, as JSON lines')
@@ -121,14 +131,14 @@ Examples:
   etcdctl get '' --prefix -w json | kvctl import --from etcd --lease-ttl 10m`,
     )
     .run(async (settings, file: string | undefined, options: ImportOptions) => {
-      const plan = planOf(options);
+      const plan = buildImportPlan(options);
       const input = openInput(file, 'name a file to import, or pipe one in');
       const preview = options.dryRun && new Preview(settings.output);
-      const beside = input.path === '-' ? undefined : `${input.path}.quorate-resume`;
-      const resumeFile = options.resumeFile ?? beside;
+      const defaultResumeFile = input.path === '-' ? undefined : `${input.path}.quorate-resume`;
+      const resumeFile = options.resumeFile ?? defaultResumeFile;
       const progress = new ImportProgress({
-        input: identityOf(input.path, input.stats),
-        plan: planText(plan) + readingText(options),
+        input: identifyInput(input.path, input.stats),
+        plan: describeImportPlan(plan) + describeInputOptions(options),
         resumeFile,
         rejectsFile: options.rejects,
         isDryRun: options.dryRun === true,
@@ -137,21 +147,24 @@ Examples:
       if (progress.resumedAfter > 0) {
         note(`Continuing after record ${formatCount(progress.resumedAfter)} (from ${resumeFile}).`);
       }
-      if (plan.ttlMs !== undefined && isDump(options)) warn(ttlWarning(options));
-      const beganMs = performance.now();
+      if (plan.ttlMs !== undefined && isDump(options)) warn(formatTtlWarning(options));
+      const startedAtMs = performance.now();
       const { format, encoding, separator, from, giveUp: giveUpMs } = options;
       const readsKeys = options.dryRun ?? options.onlyLeased;
-      const concurrency = Math.min(options.concurrency, readsKeys ? TRIES_AT_ONCE : Infinity);
-      const source = { format, encoding, separator, from, fields: neededFields(plan) };
+      const concurrency = Math.min(
+        options.concurrency,
+        readsKeys ? MAX_DRY_RUN_CONCURRENCY : Infinity,
+      );
+      const source = { format, encoding, separator, from, fields: listRequiredFields(plan) };
       try {
         await checkExpiryFields(input, plan, source);
         await withKv(settings, (kv) => {
-          const plain = preview ? previewTarget(kv, preview) : kv;
-          const target = options.onlyLeased ? expiringTarget(kv, preview) : plain;
+          const defaultTarget = preview ? createPreviewTarget(kv, preview) : kv;
+          const target = options.onlyLeased ? createAddTtlTarget(kv, preview) : defaultTarget;
           return runImport(target, input, plan, { source, concurrency, giveUpMs }, progress);
         });
       } catch (error) {
-        if (!preview) noteHowFar(progress, resumeFile, error);
+        if (!preview) notePartialProgress(progress, resumeFile, error);
         throw error;
       } finally {
         progress.close();
@@ -159,15 +172,16 @@ Examples:
       }
       if (preview && progress.expired > 0)
         note(`It would skip ${formatItems(progress.expired, 'expired record')}.`);
-      await (preview?.end() ?? printReport(settings.output, progress, performance.now() - beganMs));
+      await (preview?.end() ??
+        printReport(settings.output, progress, performance.now() - startedAtMs));
       if (progress.leased > 0 && plan.leases === undefined && plan.ttlMs === undefined)
-        note(leaseWarning(progress.leased, preview !== undefined));
+        note(formatLeaseWarning(progress.leased, preview !== undefined));
       if (progress.rejected > 0) process.exitCode = EXIT.error;
     });
 }
 
 /** Validates the options, and builds the plan for converting records to keys and values. */
-function planOf(options: ImportOptions): ImportPlan {
+function buildImportPlan(options: ImportOptions): ImportPlan {
   const { key, value, from, ttl, ttlField, expiresField } = options;
   const expiryFields = [ttlField, expiresField].filter((field) => field !== undefined);
   if (value !== undefined && key === undefined) throw usageError('--value goes with --key');
@@ -182,7 +196,7 @@ function planOf(options: ImportOptions): ImportPlan {
     valueField: value?.split('.'),
     ttlMs: ttl,
     expiryFields,
-    leases: leasePlanOf(options),
+    leases: buildLeasePlan(options),
   };
 }
 
@@ -194,17 +208,17 @@ function isDump({ key, value, ttlField, expiresField }: ImportOptions): boolean 
   return key === undefined || value === 'value' || (ttlField ?? expiresField) !== undefined;
 }
 
-function ttlWarning({ from, leaseTtl }: ImportOptions): string {
+function formatTtlWarning({ from, leaseTtl }: ImportOptions): string {
   const isEtcd = from !== undefined && from !== 'consul';
   const instead =
     isEtcd && leaseTtl === undefined
       ? ' To expire only the keys that had a lease, give --lease-ttl instead.'
       : '';
-  return `--ttl covers all keys that get no other expiry, so permanent keys will expire too.${instead} To undo it, import again without --ttl. ${IMPORTING_AGAIN}`;
+  return `--ttl covers all keys that get no other expiry, so permanent keys will expire too.${instead} To undo it, import again without --ttl. ${REIMPORT_WARNING}`;
 }
 
 /** Tells the user how far the import got before this error stopped it. */
-function noteHowFar(
+function notePartialProgress(
   progress: ImportProgress,
   resumeFile: string | undefined,
   error: unknown,
@@ -214,12 +228,12 @@ function noteHowFar(
       `Done so far: ${formatItems(progress.records, 'record')}. To continue there, run the same command again (progress is in ${resumeFile}).`,
     );
   } else if (progress.stored > 0) {
-    const canGoOn = resumeFile === undefined && !(error instanceof BrokenInput);
-    const again = canGoOn
+    const couldResume = resumeFile === undefined && !(error instanceof UnreadableInputError);
+    const resumeHint = couldResume
       ? ' With --resume-file, the next import could continue after an interruption.'
       : '';
-    note(`Stored before the error: ${formatItems(progress.stored, 'record')}.${again}`);
-  } else if (error instanceof BrokenInput) {
+    note(`Stored before the error: ${formatItems(progress.stored, 'record')}.${resumeHint}`);
+  } else if (error instanceof UnreadableInputError) {
     note('Nothing was stored.');
   }
 }
@@ -229,13 +243,13 @@ function noteHowFar(
  * that an import resumes only with the same options. Without any it is empty, as in the resume
  * files of earlier releases.
  */
-function readingText({ encoding, separator, from }: ImportOptions): string {
+function describeInputOptions({ encoding, separator, from }: ImportOptions): string {
   return Object.entries({ encoding, separator, from })
     .map(([name, value]) => (value === undefined ? '' : ` --${name} ${value}`))
     .join('');
 }
 
-function separatorArgument(text: string): string {
+function parseSeparator(text: string): string {
   const separator = text === 'tab' || text === '\\t' ? '\t' : text;
   if (separator.length === 1 && !/["\r\n]/.test(separator)) return separator;
   throw new InvalidArgumentError('It must be one character, or "tab".');
@@ -256,7 +270,7 @@ function printReport(format: Format, progress: ImportProgress, durationMs: numbe
     duplicatesAreMore: duplicates.isFull,
     resumedAfter,
     durationMs: Math.round(durationMs),
-    perSecond: perSecondOf(stored, durationMs),
+    perSecond: computeRatePerSecond(stored, durationMs),
   };
   const fields = Object.entries({
     stored: formatCount(stored),
@@ -275,7 +289,7 @@ function noteProblems(
   { rejected, firstRejections, duplicates }: ImportProgress,
   { rejects: file, dryRun }: ImportOptions,
 ): void {
-  for (const line of rejectionLines(firstRejections)) note(printable(line));
+  for (const line of formatRejections(firstRejections)) note(printable(line));
   if (rejected > firstRejections.length) {
     const where =
       file === undefined || dryRun
@@ -283,7 +297,7 @@ function noteProblems(
         : `All of them are in ${file}`;
     note(`${formatCount(rejected)} records were rejected. ${where}.`);
   }
-  for (const { line, key } of duplicates.first) {
+  for (const { line, key } of duplicates.examples) {
     note(
       `duplicate: line ${line}: an earlier record has the key ${key} too; the later record wins`,
     );

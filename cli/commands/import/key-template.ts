@@ -2,7 +2,12 @@
 // record's fields.
 
 import { usageError } from '../../output/failure.js';
-import { atPath, fieldText, mayLoseDigits, numberText } from '../../input/json-text.js';
+import {
+  findAtPath,
+  findFieldText,
+  mayLoseDigits,
+  formatKeyNumber,
+} from '../../input/json-text.js';
 
 /**
  * A parsed template such as `city/{country}/{name}`. Literal texts and fields alternate, starting
@@ -48,10 +53,10 @@ export function parseKeyTemplate(source: string, warn?: (line: string) => void):
       "Example: --key 'city/{country}/{name}'",
     );
   }
-  const told = new Set<string>();
+  const warnedFields = new Set<string>();
   const onEmptyField = (field: string, key: string): void => {
-    if (told.has(field)) return;
-    told.add(field);
+    if (warnedFields.has(field)) return;
+    warnedFields.add(field);
     warn?.(`field "${field}" is empty in some records, which get keys like ${JSON.stringify(key)}`);
   };
   return { source, texts, fields, onEmptyField };
@@ -64,9 +69,9 @@ export function parseKeyTemplate(source: string, warn?: (line: string) => void):
  */
 export function renderKey(template: KeyTemplate, record: unknown, json: string): RenderedKey {
   let key = template.texts[0] as string;
-  let empty: string[] | undefined;
-  for (let at = 0; at < template.fields.length; at++) {
-    const path = template.fields[at] as readonly string[];
+  let emptyFields: string[] | undefined;
+  for (let index = 0; index < template.fields.length; index++) {
+    const path = template.fields[index] as readonly string[];
     const value = fieldOf(record, path);
     if (value === undefined) return { ok: false, reason: `has no field "${path.join('.')}"` };
     if (value === null || typeof value === 'object') {
@@ -77,17 +82,17 @@ export function renderKey(template: KeyTemplate, record: unknown, json: string):
       typeof value === 'string'
         ? value
         : typeof value === 'number' && mayLoseDigits(json)
-          ? numberText(value, fieldText(json, path) ?? '')
+          ? formatKeyNumber(value, findFieldText(json, path) ?? '')
           : JSON.stringify(value);
-    if (text === '') (empty ??= []).push(path.join('.'));
-    key += text + (template.texts[at + 1] as string);
+    if (text === '') (emptyFields ??= []).push(path.join('.'));
+    key += text + (template.texts[index + 1] as string);
   }
-  if (empty !== undefined) for (const field of empty) template.onEmptyField(field, key);
+  if (emptyFields !== undefined) for (const field of emptyFields) template.onEmptyField(field, key);
   return { ok: true, key };
 }
 
 export function fieldOf(record: unknown, path: readonly string[]): unknown {
-  return atPath(record, path, ownField);
+  return findAtPath(record, path, ownField);
 }
 
 function ownField(value: unknown, name: string): unknown {

@@ -29,7 +29,7 @@ export interface LeaseOptions {
 /**
  * Returns undefined if leased keys are imported like all others. Throws if the options conflict.
  */
-export function leasePlanOf(options: LeaseOptions): LeasePlan | undefined {
+export function buildLeasePlan(options: LeaseOptions): LeasePlan | undefined {
   const { from, ttl, leaseTtl, skipLeased, onlyLeased } = options;
   if (onlyLeased && (leaseTtl === undefined || ttl !== undefined))
     throw usageError('--only-leased needs --lease-ttl, and does not go with --ttl');
@@ -42,7 +42,7 @@ export function leasePlanOf(options: LeaseOptions): LeasePlan | undefined {
 }
 
 /** Formats the plan as options, for the checkpoint file of a resumable import. */
-export function leasePlanText(plan: LeasePlan | undefined): string {
+export function describeLeasePlan(plan: LeasePlan | undefined): string {
   if (plan === undefined) return '';
   if (plan.kind === 'skip') return ' --skip-leased';
   return ` --lease-ttl ${plan.ttlMs}ms${plan.kind === 'expire-only' ? ' --only-leased' : ''}`;
@@ -52,7 +52,7 @@ export function leasePlanText(plan: LeasePlan | undefined): string {
  * Returns whether a record is left out: `skip` omits leased keys, and `expire-only` omits all
  * others.
  */
-export function isSkipped(plan: LeasePlan | undefined, isLeased: boolean): boolean {
+export function isSkippedByLeasePlan(plan: LeasePlan | undefined, isLeased: boolean): boolean {
   return plan?.kind === (isLeased ? 'skip' : 'expire-only');
 }
 
@@ -60,7 +60,7 @@ export function isSkipped(plan: LeasePlan | undefined, isLeased: boolean): boole
  * Explains how to make the leased keys expire. After a real import the keys exist, and applications
  * may have changed them, so neither skipping them nor importing all keys again is right.
  */
-export function leaseWarning(leasedKeys: number, isDryRun: boolean): string {
+export function formatLeaseWarning(leasedKeys: number, isDryRun: boolean): string {
   const keys = `warning: ${formatItems(leasedKeys, 'key')} had a lease in etcd, and will not expire here.`;
   const firstImport =
     '--lease-ttl 10m to expire only such keys, or --skip-leased to leave them out';
@@ -73,7 +73,7 @@ export function leaseWarning(leasedKeys: number, isDryRun: boolean): string {
  * Creates the target for the puts of `--only-leased`. It adds the TTL to a key only if the key is
  * unchanged since it was imported.
  */
-export function expiringTarget(kv: Kv<Uint8Array>, preview: Preview | undefined): PutTarget {
+export function createAddTtlTarget(kv: Kv<Uint8Array>, preview: Preview | undefined): PutTarget {
   return {
     async put(key, value, expiry) {
       const entry = await kv.getEntry(key, { consistency: 'QUORUM' });

@@ -22,16 +22,20 @@ export interface ExpiryField {
   readonly unit: Unit | undefined;
 }
 
-export const EXPIRES_AT: ExpiryField = { kind: 'expires', path: ['expiresAt'], unit: undefined };
-export const TTL: ExpiryField = { kind: 'ttl', path: ['ttl'], unit: undefined };
+export const EXPIRES_AT_FIELD: ExpiryField = {
+  kind: 'expires',
+  path: ['expiresAt'],
+  unit: undefined,
+};
+export const TTL_FIELD: ExpiryField = { kind: 'ttl', path: ['ttl'], unit: undefined };
 
 /**
  * The field names that `export`, `batch` and the SDK use, which need no option. The first one that
  * a record has applies.
  */
-export const OWN_EXPIRY_FIELDS: readonly ExpiryField[] = [
-  EXPIRES_AT,
-  TTL,
+export const BUILT_IN_EXPIRY_FIELDS: readonly ExpiryField[] = [
+  EXPIRES_AT_FIELD,
+  TTL_FIELD,
   { kind: 'expires', path: ['expiresAtMs'], unit: 'ms' },
   { kind: 'ttl', path: ['ttlMs'], unit: 'ms' },
 ];
@@ -39,10 +43,10 @@ export const OWN_EXPIRY_FIELDS: readonly ExpiryField[] = [
 /**
  * An expiry in the distant past. The import counts such a record as expired, and does not store it.
  */
-const LONG_AGO = { expiresAtMs: 1 };
+const ALREADY_EXPIRED = { expiresAtMs: 1 };
 
 /** Returns a commander argument parser for `FIELD` or `FIELD:UNIT`. */
-export function expiryFieldArgument(kind: ExpiryField['kind']) {
+export function createExpiryFieldParser(kind: ExpiryField['kind']) {
   return (text: string, earlier?: ExpiryField): ExpiryField => {
     if (earlier !== undefined) throw new InvalidArgumentError('It may be given only once.');
     const [, name, unit] = /^([^:]+)(?::(ms|s|m|h|d))?$/.exec(text) ?? [];
@@ -52,7 +56,7 @@ export function expiryFieldArgument(kind: ExpiryField['kind']) {
 }
 
 /** Formats the command-line option that selects this field. */
-export function optionOf({ kind, path, unit }: ExpiryField): string {
+export function formatExpiryOption({ kind, path, unit }: ExpiryField): string {
   const argument = path.join('.') + (unit === undefined ? '' : `:${unit}`);
   return `--${kind}-field ${/^[\w.:-]+$/.test(argument) ? argument : `'${argument}'`}`;
 }
@@ -61,23 +65,27 @@ export function optionOf({ kind, path, unit }: ExpiryField): string {
  * Guesses the option that would read this value correctly. Only the user can know, so the result is
  * just advice.
  */
-export function likelyOption(path: readonly string[], value: unknown): string {
-  const number = numberIn(value);
+export function suggestExpiryOption(path: readonly string[], value: unknown): string {
+  const number = toNumber(value);
   if (number === undefined) {
     const kind = parseTtlMs(String(value)) === undefined ? 'expires' : 'ttl';
-    return optionOf({ kind, path, unit: undefined });
+    return formatExpiryOption({ kind, path, unit: undefined });
   }
   const name = path.at(-1) as string;
   // A current Unix time is above 1e9 and below 1e11 in seconds, and above 1e12 in milliseconds.
   // Redis's PTTL and PEXPIRE count milliseconds.
   const isMs = /(?:ms|millis)$|^p(?:ttl|expire)/i.test(name) || number >= 1e11;
   const isTime = /at(?:_?ms)?$/i.test(name) || number >= (isMs ? 1e12 : 1e9);
-  const option = optionOf({ kind: isTime ? 'expires' : 'ttl', path, unit: isMs ? 'ms' : 's' });
+  const option = formatExpiryOption({
+    kind: isTime ? 'expires' : 'ttl',
+    path,
+    unit: isMs ? 'ms' : 's',
+  });
   return `${option} if it counts ${isMs ? 'milliseconds' : 'seconds'}${isTime ? ' since 1970' : ''}`;
 }
 
 /** Empty text counts as absent, because CSV has empty cells. */
-export function isGiven(value: unknown): boolean {
+export function isFieldPresent(value: unknown): boolean {
   return value !== undefined && value !== null && value !== '';
 }
 
@@ -85,31 +93,34 @@ export function isGiven(value: unknown): boolean {
  * Returns the expiry in one field of a record, or a string that says why it is invalid. Returns
  * undefined if the field is absent or -1, which means no expiry.
  */
-export function expiryIn(record: unknown, field: ExpiryField): ImportedExpiry | string | undefined {
+export function readExpiry(
+  record: unknown,
+  field: ExpiryField,
+): ImportedExpiry | string | undefined {
   const value = fieldOf(record, field.path);
-  if (!isGiven(value)) return undefined;
-  const number = numberIn(value);
+  if (!isFieldPresent(value)) return undefined;
+  const number = toNumber(value);
   if (number === -1) return undefined;
   const { kind, path, unit } = field;
   const name = `"${path.join('.')}"`;
-  if (number === undefined) return expiryInText(field, name, value);
+  if (number === undefined) return parseExpiryText(field, name, value);
   if (unit === undefined)
-    return `has a number without a unit in ${name}: give ${likelyOption(path, value)}`;
+    return `has a number without a unit in ${name}: give ${suggestExpiryOption(path, value)}`;
   if (number === 0)
     return `has 0 in ${name}, which may mean that it expires never or already; write -1 for never`;
   const ms = Math.round(number * UNIT_MS[unit]);
   if (kind === 'ttl') {
-    if (ms <= MAX_TTL_MS) return ms > 0 ? { ttlMs: ms } : LONG_AGO;
+    if (ms <= MAX_TTL_MS) return ms > 0 ? { ttlMs: ms } : ALREADY_EXPIRED;
     return `has a ${name} of more than ten years; is it a time, or in another unit?`;
   }
   // Any current Unix time in seconds falls in early 1970 if it is read as milliseconds.
   if (ms >= 1e9 && ms < 1e10) return `has in ${name} a time in 1970; is it in another unit?`;
   if (ms > MAX_WALL_MS)
-    return `has in ${name} a time thousands of years away: give ${likelyOption(path, value)}`;
-  return { expiresAtMs: Math.max(ms, LONG_AGO.expiresAtMs) };
+    return `has in ${name} a time thousands of years away: give ${suggestExpiryOption(path, value)}`;
+  return { expiresAtMs: Math.max(ms, ALREADY_EXPIRED.expiresAtMs) };
 }
 
-function expiryInText(
+function parseExpiryText(
   { kind, unit }: ExpiryField,
   name: string,
   value: unknown,
@@ -127,7 +138,7 @@ function expiryInText(
 }
 
 /** Also accepts a number written as text, because CSV has only text. */
-function numberIn(value: unknown): number | undefined {
+function toNumber(value: unknown): number | undefined {
   if (typeof value === 'number') return value;
   return typeof value === 'string' && /^\s*-?\d+(?:\.\d+)?\s*$/.test(value)
     ? Number(value)
@@ -140,7 +151,7 @@ const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(?::\d\d(?:\.\d{1,9})?)?(?:Z|[+-]\
 function parseIsoTime(text: string): number | undefined {
   const day = ISO_TIME.exec(text)?.[1];
   const timeMs = day === undefined ? Number.NaN : Date.parse(text);
-  const isDay =
+  const isValidDate =
     !Number.isNaN(timeMs) && new Date(`${day}T00:00Z`).toISOString().startsWith(`${day}`);
-  return isDay ? timeMs : undefined;
+  return isValidDate ? timeMs : undefined;
 }

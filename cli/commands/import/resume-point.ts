@@ -3,9 +3,9 @@
 
 import { renameSync, writeFileSync, type Stats } from 'node:fs';
 import * as v from 'valibot';
-import { refusal, type CommandFailure } from '../../output/failure.js';
-import { readIfThere } from '../../process/system.js';
-import { IMPORTING_AGAIN } from '../../input/broken-input.js';
+import { refusalError, type CommandFailure } from '../../output/failure.js';
+import { readFileIfExists } from '../../process/system.js';
+import { REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
 
 const count = v.pipe(v.number(), v.integer(), v.minValue(0));
 const schema = v.strictObject({
@@ -28,7 +28,7 @@ const schema = v.strictObject({
 type ResumePoint = Omit<v.InferOutput<typeof schema>, 'format'>;
 export type InputIdentity = ResumePoint['input'];
 
-export function identityOf(path: string, stats: Stats | undefined): InputIdentity {
+export function identifyInput(path: string, stats: Stats | undefined): InputIdentity {
   return { path, bytes: stats?.size ?? 0, modifiedMs: Math.floor(stats?.mtimeMs ?? 0) };
 }
 
@@ -41,7 +41,7 @@ export function readResumePoint(
   input: InputIdentity,
   plan: string,
 ): ResumePoint | undefined {
-  const text = readIfThere(file);
+  const text = readFileIfExists(file);
   if (text === undefined) return undefined;
   const { success, output: point } = v.safeParse(v.pipe(v.string(), v.parseJson(), schema), text);
   if (!success) throw cannotResume(file, 'is damaged, or not a resume file');
@@ -61,6 +61,6 @@ export function writeResumePoint(file: string, point: ResumePoint): void {
 }
 
 function cannotResume(file: string, problem: string): CommandFailure {
-  const advice = `Start from the beginning with --restart, or name another file with --resume-file. ${IMPORTING_AGAIN}`;
-  return refusal('RESUME_REFUSED', `the resume file ${file} ${problem}`, advice);
+  const advice = `Start from the beginning with --restart, or name another file with --resume-file. ${REIMPORT_WARNING}`;
+  return refusalError('RESUME_REFUSED', `the resume file ${file} ${problem}`, advice);
 }

@@ -11,7 +11,7 @@ import { writtenView } from '../../output/written-view.js';
 import { readJson } from '../../input/record-source.js';
 import { openText } from '../../input/text-encoding.js';
 
-const NAMES = { get: 'get', put: 'put', del: 'delete', delete: 'delete' } as const;
+const OPERATION_TYPES = { get: 'get', put: 'put', del: 'delete', delete: 'delete' } as const;
 
 /**
  * Parses a line of a batch, such as `{"op":"put","key":"a","value":"b","ttl":"30s"}`. Only a put
@@ -25,10 +25,10 @@ export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { pr
   const { op, key, value, ttl, ...rest } = json as Record<string, unknown>;
   const [unknown] = Object.keys(rest);
   if (unknown !== undefined) return { problem: `has an unknown field "${unknown}"` };
-  if (typeof op !== 'string' || !Object.hasOwn(NAMES, op)) {
+  if (typeof op !== 'string' || !Object.hasOwn(OPERATION_TYPES, op)) {
     return { problem: 'op: must be "get", "put" or "del"' };
   }
-  const type = NAMES[op as keyof typeof NAMES];
+  const type = OPERATION_TYPES[op as keyof typeof OPERATION_TYPES];
   const keyBytes = jsonToBytes(key);
   if (keyBytes === undefined) return { problem: 'key: must be text or {"base64": ...}' };
   if (type !== 'put') {
@@ -45,29 +45,29 @@ export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { pr
   return ttlMs === undefined ? { problem: `ttl: must be ${TTL_RULE}` } : { ...put, ttlMs };
 }
 
-export function resultLine(
+export function formatResultLine(
   operation: BatchOperation<Uint8Array>,
   result: BatchResult<Uint8Array>,
 ): string {
   const op = operation.type === 'delete' ? 'del' : operation.type;
-  const about = { op, key: bytesToJson(operation.key as Uint8Array) };
+  const operationFields = { op, key: bytesToJson(operation.key as Uint8Array) };
   if (!result.ok) {
     const { message, ...error } = errorView(result.error);
     // Remove the operation's index in the SDK batch from the message, because it is not the line
     // number.
     const problem = message.replace(/^operations\[\d+\]\.?/, '');
-    return line({ ok: false, ...about, error: { ...error, message: problem } });
+    return line({ ok: false, ...operationFields, error: { ...error, message: problem } });
   }
   if (result.type === 'get') {
     return result.entry === undefined
-      ? line({ ok: true, ...about, found: false })
+      ? line({ ok: true, ...operationFields, found: false })
       : line({ ok: true, op, found: true, ...entryView(result.entry) });
   }
   return line({ ok: true, op, ...writtenView(operation.key as Uint8Array, result.written) });
 }
 
 /** Formats the result for an input line that is not a valid operation. */
-export function problemLine(lineNumber: number, problem: string): string {
+export function formatProblemLine(lineNumber: number, problem: string): string {
   const error = errorView(usageError(`line ${lineNumber}: ${problem}`, ''));
   return line({ ok: false, line: lineNumber, error });
 }

@@ -2,12 +2,22 @@
 // prints one result line for each. A batch is not atomic.
 
 import type { BatchResult, Kv } from '../../../src/index.js';
-import { parseOperation, problemLine, readOperations, resultLine } from './batch-line.js';
+import {
+  parseOperation,
+  formatProblemLine,
+  readOperations,
+  formatResultLine,
+} from './batch-line.js';
 import { withKv } from '../../options/connection.js';
 import { openInput, type Input } from '../../input/input.js';
 import { printable } from '../../output/byte-text.js';
-import { dryRunOption, formatChanges, Preview, TRIES_AT_ONCE } from '../../output/preview.js';
-import { interrupted, interruption } from '../../process/interruption.js';
+import {
+  dryRunOption,
+  formatChanges,
+  Preview,
+  MAX_DRY_RUN_CONCURRENCY,
+} from '../../output/preview.js';
+import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { note, writeData } from '../../output/output.js';
 import type { InputRecord } from '../../input/record-assembler.js';
 import { encodingOption, type Settings } from '../../options/settings.js';
@@ -44,9 +54,9 @@ Example:
 }
 
 async function runBatch(settings: Settings, input: Input, options: BatchOptions): Promise<void> {
-  const answers = new Answers();
+  const runner = new BatchRunner();
   await withKv(settings, async (kv) => {
-    using stopped = interruption('once', (name) => interrupted(`${name}: stopped`));
+    using stopped = listenForInterrupt('once', (name) => interruptedError(`${name}: stopped`));
     const { signal } = stopped;
     // Close the input, because the loop may be waiting for more data.
     signal.addEventListener('abort', () => input.chunks.destroy());
@@ -54,19 +64,19 @@ async function runBatch(settings: Settings, input: Input, options: BatchOptions)
       for await (const records of await readOperations(input, options.encoding)) {
         for (let from = 0; from < records.length; from += options.atOnce) {
           signal.throwIfAborted();
-          await writeData(await answers.to(records.slice(from, from + options.atOnce), kv));
+          await writeData(await runner.run(records.slice(from, from + options.atOnce), kv));
         }
       }
     } catch (error) {
       throw signal.aborted ? signal.reason : error;
     } finally {
-      if (answers.writes > 0) note(`${formatChanges(answers)}.`);
+      if (runner.writes > 0) note(`${formatChanges(runner)}.`);
     }
   });
-  const { lines, failed, unknown } = answers;
+  const { lines, failed, unknown } = runner;
   if (failed === 0) return;
-  const doubt = unknown === 0 ? '' : `; ${unknown} of them may have taken effect`;
-  note(`${failed} of ${lines} operations failed${doubt}`);
+  const unknownNote = unknown === 0 ? '' : `; ${unknown} of them may have taken effect`;
+  note(`${failed} of ${lines} operations failed${unknownNote}`);
   process.exitCode = EXIT.error;
 }
 
@@ -74,12 +84,12 @@ async function previewBatch(settings: Settings, input: Input, options: BatchOpti
   const preview = new Preview(settings.output);
   await withKv(settings, async (kv) => {
     for await (const records of await readOperations(input, options.encoding)) {
-      for (let from = 0; from < records.length; from += TRIES_AT_ONCE) {
-        const some = records.slice(from, from + TRIES_AT_ONCE);
-        const problems = await Promise.all(some.map((one) => previewLine(kv, preview, one)));
-        for (const [at, problem] of problems.entries()) {
+      for (let from = 0; from < records.length; from += MAX_DRY_RUN_CONCURRENCY) {
+        const group = records.slice(from, from + MAX_DRY_RUN_CONCURRENCY);
+        const problems = await Promise.all(group.map((record) => previewLine(kv, preview, record)));
+        for (const [index, problem] of problems.entries()) {
           if (problem === undefined) continue;
-          note(`line ${some[at]?.line} would fail: ${printable(problem)}`);
+          note(`line ${group[index]?.line} would fail: ${printable(problem)}`);
           process.exitCode = EXIT.error;
         }
       }
@@ -98,7 +108,7 @@ async function previewLine(
   if ('problem' in operation) return operation.problem;
   try {
     if (operation.type !== 'get')
-      await preview.try(kv, { ...operation, key: operation.key as Uint8Array });
+      await preview.simulate(kv, { ...operation, key: operation.key as Uint8Array });
     return undefined;
   } catch (error) {
     if (asKvError(error).code !== 'INVALID_ARGUMENT') throw error;
@@ -113,7 +123,7 @@ interface BatchOptions {
 }
 
 /** Runs groups of input lines, and counts their outcomes. */
-class Answers {
+class BatchRunner {
   lines = 0;
   failed = 0;
   /** The number of failed operations that may have taken effect. */
@@ -127,16 +137,18 @@ class Answers {
   deleted = 0;
 
   /** Runs the records concurrently, and returns one result line for each, in order. */
-  async to(records: readonly InputRecord[], kv: Kv<Uint8Array>): Promise<string> {
+  async run(records: readonly InputRecord[], kv: Kv<Uint8Array>): Promise<string> {
     this.lines += records.length;
-    const parsed = records.map((one) => ('problem' in one ? one : parseOperation(one.value)));
-    const operations = parsed.flatMap((one) => ('problem' in one ? [] : [one]));
+    const parsed = records.map((record) =>
+      'problem' in record ? record : parseOperation(record.value),
+    );
+    const operations = parsed.flatMap((record) => ('problem' in record ? [] : [record]));
     const results = operations.length === 0 ? [] : await kv.batch(operations);
     let next = 0;
-    const lines = parsed.map((operation, at) => {
+    const lines = parsed.map((operation, index) => {
       if ('problem' in operation) {
         this.failed++;
-        return problemLine((records[at] as InputRecord).line, operation.problem);
+        return formatProblemLine((records[index] as InputRecord).line, operation.problem);
       }
       const result = results[next++] as BatchResult<Uint8Array>;
       if (!result.ok) this.failed++;
@@ -145,7 +157,7 @@ class Answers {
       // A write is shadowed, and has no effect, if the key already has a newer version.
       if (result.ok && result.type !== 'get' && result.written.shadowedBy === undefined)
         this[result.type === 'put' ? 'written' : 'deleted']++;
-      return resultLine(operation, result);
+      return formatResultLine(operation, result);
     });
     return lines.join('');
   }

@@ -28,14 +28,17 @@ export async function printCas(
   const { found, requestId, receipt } = result;
   const details = { found: found && entryView(found), receipt: receipt && receiptView(receipt) };
   await printView(format, { key: bytesToJson(key), swapped: false, requestId, ...details }, '');
-  throw lostTo(key, found);
+  throw comparisonFailedError(key, found);
 }
 
 /**
  * Builds the error for a failed comparison. `found` is what the key holds instead, or undefined if
  * it is absent.
  */
-export function lostTo(key: Uint8Array, found: Entry<Uint8Array> | undefined): CommandFailure {
+export function comparisonFailedError(
+  key: Uint8Array,
+  found: Entry<Uint8Array> | undefined,
+): CommandFailure {
   const name = bytesToDisplay(key);
   return new CommandFailure(
     EXIT.conflict,
@@ -56,7 +59,7 @@ export interface ExpectFlags {
  * Returns the condition of `--if-version`, `--if-value` or `--if-absent`, or undefined if none was
  * given.
  */
-export function expectOf(flags: ExpectFlags): Expect<Uint8Array> | undefined {
+export function parseExpectFlags(flags: ExpectFlags): Expect<Uint8Array> | undefined {
   const { ifVersion, ifValue, ifAbsent } = flags;
   const given = [ifVersion, ifValue, ifAbsent].filter((flag) => flag !== undefined);
   if (given.length > 1) throw usageError('--if-version, --if-value, --if-absent: give one of them');
@@ -72,8 +75,11 @@ export function expectOf(flags: ExpectFlags): Expect<Uint8Array> | undefined {
 }
 
 /** Refuses any other --consistency, because a compare-and-set always runs at LINEARIZABLE. */
-export function requireLinearizable({ consistency }: Settings, what = 'a compare-and-set'): void {
+export function requireLinearizable(
+  { consistency }: Settings,
+  operationName = 'a compare-and-set',
+): void {
   if (consistency !== undefined && consistency !== 'LINEARIZABLE') {
-    throw usageError(`--consistency ${consistency}: ${what} is always LINEARIZABLE`);
+    throw usageError(`--consistency ${consistency}: ${operationName} is always LINEARIZABLE`);
   }
 }

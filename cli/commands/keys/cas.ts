@@ -4,7 +4,7 @@ import { usageError } from '../../output/failure.js';
 import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-type Flags = KeyFlags & { readonly delete?: true };
+type CasFlags = KeyFlags & { readonly delete?: true };
 
 /** `kvctl cas` atomically replaces or deletes a key's value if it equals the expected value. */
 export function casCommand(): KvCommand {
@@ -35,15 +35,27 @@ Examples:
   kvctl cas stock/7 3 2
   kvctl cas owner ada --delete`,
     )
-    .run(async (settings, name: string, old: string, text: string | undefined, flags: Flags) => {
-      requireLinearizable(settings);
-      if ((text === undefined) !== (flags.delete === true)) {
-        throw usageError('give either NEXT or --delete');
-      }
-      const key = keyArgument(name, flags.keyHex);
-      const next = text === undefined ? undefined : Buffer.from(text);
-      const how = { expect: { value: Buffer.from(old) }, receipt: flags.receipt, ttlMs: flags.ttl };
-      const result = await withKv(settings, (kv) => kv.cas(key, how, next));
-      await printCas(settings.output, key, result);
-    });
+    .run(
+      async (
+        settings,
+        name: string,
+        expectedText: string,
+        nextText: string | undefined,
+        flags: CasFlags,
+      ) => {
+        requireLinearizable(settings);
+        if ((nextText === undefined) !== (flags.delete === true)) {
+          throw usageError('give either NEXT or --delete');
+        }
+        const key = keyArgument(name, flags.keyHex);
+        const next = nextText === undefined ? undefined : Buffer.from(nextText);
+        const casOptions = {
+          expect: { value: Buffer.from(expectedText) },
+          receipt: flags.receipt,
+          ttlMs: flags.ttl,
+        };
+        const result = await withKv(settings, (kv) => kv.cas(key, casOptions, next));
+        await printCas(settings.output, key, result);
+      },
+    );
 }

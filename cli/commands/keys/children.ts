@@ -1,7 +1,7 @@
 // Treats the flat key space as a directory tree, for `kvctl ls` and `kvctl du`. Under the prefix
 // `user/`, the key `user/1` is a child key, and `user/eu/2` belongs to the child prefix `user/eu/`.
 
-import { bufferOf } from '../../../src/core/bytes.js';
+import { asBuffer } from '../../../src/core/bytes.js';
 import { compareKeys, hasPrefix, keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Kv, ScanOptions } from '../../../src/index.js';
 
@@ -12,18 +12,18 @@ const MAX_SCAN_KEYS = 10_000;
 /**
  * One level of the tree: the part of each key that follows `prefix`, up to the next `delimiter`.
  */
-export interface Level extends Pick<ScanOptions, 'consistency'> {
+export interface KeyLevel extends Pick<ScanOptions, 'consistency'> {
   readonly prefix: Uint8Array;
   /** Must not be empty. */
   readonly delimiter: string;
 }
 
-export interface Child {
+export interface KeyChild {
   readonly type: 'key' | 'prefix';
   readonly name: Uint8Array;
 }
 
-export interface Usage {
+export interface PrefixUsage {
   readonly type: 'prefix' | 'total';
   readonly prefix: Uint8Array;
   keys: number;
@@ -39,9 +39,9 @@ type Scanner = Pick<Kv<Uint8Array>, 'scan'>;
  */
 export async function* listChildren(
   kv: Scanner,
-  level: Level,
+  level: KeyLevel,
   onProgress: (children: number) => void,
-): AsyncGenerator<Child> {
+): AsyncGenerator<KeyChild> {
   const { prefix, consistency } = level;
   const lt = prefixEnd(prefix);
   let gte = prefix;
@@ -68,12 +68,12 @@ export async function* listChildren(
 /** Yields the usage of each child prefix in order, and then the total of all keys of the prefix. */
 export async function* measureChildren(
   kv: Scanner,
-  level: Level,
+  level: KeyLevel,
   onProgress: (keys: number) => void,
-): AsyncGenerator<Usage> {
+): AsyncGenerator<PrefixUsage> {
   const { prefix, consistency } = level;
-  const total: Usage = { type: 'total', prefix, keys: 0, bytes: 0 };
-  let current: Usage | undefined;
+  const total: PrefixUsage = { type: 'total', prefix, keys: 0, bytes: 0 };
+  let current: PrefixUsage | undefined;
   for await (const { key, value } of kv.scan({ prefix, consistency })) {
     if (current === undefined || !hasPrefix(key, current.prefix)) {
       if (current !== undefined) yield current;
@@ -90,8 +90,8 @@ export async function* measureChildren(
   yield total;
 }
 
-function findChild(key: Uint8Array, { prefix, delimiter }: Level): Child {
-  const at = bufferOf(key).indexOf(delimiter, prefix.length);
-  if (at < 0) return { type: 'key', name: key };
-  return { type: 'prefix', name: key.subarray(0, at + Buffer.byteLength(delimiter)) };
+function findChild(key: Uint8Array, { prefix, delimiter }: KeyLevel): KeyChild {
+  const index = asBuffer(key).indexOf(delimiter, prefix.length);
+  if (index < 0) return { type: 'key', name: key };
+  return { type: 'prefix', name: key.subarray(0, index + Buffer.byteLength(delimiter)) };
 }

@@ -2,11 +2,11 @@ import { withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { printView } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
-import { type PrefixFlags, prefixCommand, parsePrefix } from './listing.js';
+import { type PrefixFlags, createPrefixCommand, parsePrefix } from './listing.js';
 
 /** `kvctl count` prints the number of live keys, in the whole cluster or under a prefix. */
 export function countCommand(): KvCommand {
-  return prefixCommand('count', 'count keys')
+  return createPrefixCommand('count', 'count keys')
     .details(
       `
 Deleted and expired keys are excluded. Keys that are written or deleted while the command runs may

@@ -9,7 +9,7 @@ import { usageError } from '../../output/failure.js';
 import { formatCount, formatItems } from '../../output/format.js';
 import { note, printFields } from '../../output/output.js';
 import { dryRunOption, Preview } from '../../output/preview.js';
-import { interrupted, interruption } from '../../process/interruption.js';
+import { interruptedError, listenForInterrupt } from '../../process/interruption.js';
 import { Progress } from '../../output/progress.js';
 import { keyArgument, keyHexOption, type KeyFlags, type Settings } from '../../options/settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../../output/written-view.js';
@@ -17,7 +17,7 @@ import { KvCommand } from '../../options/kv-command.js';
 
 /** How many keys --prefix deletes in one batch. */
 const PAGE_KEYS = 1_000;
-const DELETES_THE_REST = 'The same command deletes the rest.';
+const RERUN_ADVICE = 'The same command deletes the rest.';
 
 interface DelOptions extends KeyFlags {
   readonly prefix?: string;
@@ -54,76 +54,76 @@ Examples:
         if (keyTexts.length > 0) throw usageError('--prefix does not go with keys');
         if (options.receipt === true) throw usageError('--receipt goes with keys, not --prefix');
         const prefix = keyArgument(options.prefix, isHex);
-        return (options.dryRun ? previewAll : deleteAll)(settings, prefix);
+        return (options.dryRun ? previewPrefix : deletePrefixAndPrint)(settings, prefix);
       }
       if (keyTexts.length === 0) throw usageError("missing required argument 'keys'");
       const keys = keyTexts.map((text) => keyArgument(text, isHex));
       if (options.dryRun) return previewKeys(settings, keys);
-      const all = await withKv(settings, async (kv) => {
+      const results = await withKv(settings, async (kv) => {
         const written = [];
         try {
           for (const key of keys) written.push(await kv.delete(key, { receipt }));
         } catch (error) {
-          throw keys.length === 1 ? error : aboutKey(error, keys, written.length);
+          throw keys.length === 1 ? error : addKeyToError(error, keys, written.length);
         } finally {
-          const views = written.map((one, at) => writtenView(keys[at] as Uint8Array, one));
+          const views = written.map((one, index) => writtenView(keys[index] as Uint8Array, one));
           if (views.length > 0) await printWritten(settings.output, views);
         }
         return written;
       });
-      const { length } = all.filter(({ shadowedBy }) => shadowedBy === undefined);
+      const { length } = results.filter(({ shadowedBy }) => shadowedBy === undefined);
       if (keys.length > 1) note(`${formatItems(length, 'key')} deleted.`);
-      failIfShadowed(all);
+      failIfShadowed(results);
     });
 }
 
 async function previewKeys(settings: Settings, keys: readonly Uint8Array[]): Promise<void> {
   const preview = new Preview(settings.output);
   await withKv(settings, async (kv) => {
-    for (const key of keys) await preview.try(kv, { type: 'delete', key });
+    for (const key of keys) await preview.simulate(kv, { type: 'delete', key });
   });
   await preview.end();
 }
 
-async function previewAll(settings: Settings, prefix: Uint8Array): Promise<void> {
+async function previewPrefix(settings: Settings, prefix: Uint8Array): Promise<void> {
   const preview = new Preview(settings.output);
   await withKv(settings, async (kv) => {
-    for await (const keys of pagesOf(kv, prefix))
+    for await (const keys of scanKeyPages(kv, prefix))
       await preview.add(keys.map((key) => ({ change: 'delete', key })));
   });
   await preview.end();
 }
 
-async function deleteAll(settings: Settings, prefix: Uint8Array): Promise<void> {
-  const { deleted, hidden } = await withKv(settings, async (kv) => {
-    using stopped = interruption('once');
-    return await deleteUnder(kv, prefix, stopped.signal);
+async function deletePrefixAndPrint(settings: Settings, prefix: Uint8Array): Promise<void> {
+  const { deleted, shadowed } = await withKv(settings, async (kv) => {
+    using stopped = listenForInterrupt('once');
+    return await deleteByPrefix(kv, prefix, stopped.signal);
   });
   await printFields(settings.output, [['deleted', formatCount(deleted)]], { deleted });
-  failIfShadowed(hidden);
+  failIfShadowed(shadowed);
 }
 
 /**
  * Deletes the keys that a scan finds, page by page. If it fails or is interrupted, the error says
  * how many were deleted.
  */
-export async function deleteUnder(
+export async function deleteByPrefix(
   kv: Pick<Kv<Uint8Array>, 'scan' | 'batch'>,
   prefix: Uint8Array,
   signal: AbortSignal,
-): Promise<{ deleted: number; hidden: Written[] }> {
+): Promise<{ deleted: number; shadowed: Written[] }> {
   using progress = new Progress({ verb: 'deleted', items: 'keys' });
-  const hidden: Written[] = [];
+  const shadowed: Written[] = [];
   let deleted = 0;
   let mayHaveDeleted = false;
   try {
-    for await (const keys of pagesOf(kv, prefix, signal)) {
+    for await (const keys of scanKeyPages(kv, prefix, signal)) {
       const results = await kv.batch(keys.map((key) => ({ type: 'delete', key })));
       for (const result of results) {
         mayHaveDeleted ||= result.ok || result.error.outcome === 'unknown';
         if (!result.ok || result.type !== 'delete') continue;
         if (result.written.shadowedBy === undefined) deleted++;
-        else hidden.push(result.written);
+        else shadowed.push(result.written);
       }
       progress.update(deleted);
       for (const result of results) if (!result.ok) throw result.error;
@@ -131,13 +131,13 @@ export async function deleteUnder(
     }
   } catch (error) {
     const done = `${formatItems(deleted, 'key')} deleted`;
-    if (signal.aborted) throw interrupted(`${signal.reason}: ${done}`, DELETES_THE_REST);
-    throw mayHaveDeleted && error instanceof KvError ? stoppedAfter(error, done) : error;
+    if (signal.aborted) throw interruptedError(`${signal.reason}: ${done}`, RERUN_ADVICE);
+    throw mayHaveDeleted && error instanceof KvError ? toPartialDeleteError(error, done) : error;
   }
-  return { deleted, hidden };
+  return { deleted, shadowed };
 }
 
-async function* pagesOf(
+async function* scanKeyPages(
   kv: Pick<Kv<Uint8Array>, 'scan'>,
   prefix: Uint8Array,
   signal?: AbortSignal,
@@ -152,20 +152,20 @@ async function* pagesOf(
  * Wraps the error that stopped a --prefix delete. The last request may have had no effect, but
  * earlier ones did, so the outcome is unknown.
  */
-function stoppedAfter(error: KvError, done: string): KvError {
+function toPartialDeleteError(error: KvError, done: string): KvError {
   const { code, message, receipt } = error;
-  const advice = error.retryable ? `${error.advice} ${DELETES_THE_REST}` : error.advice;
+  const advice = error.retryable ? `${error.advice} ${RERUN_ADVICE}` : error.advice;
   const details = { ...(receipt && { receipt }), cause: error, advice };
   return new KvError(code, `${done}, then: ${message}`, { ...details, outcome: 'unknown' });
 }
 
 /** Adds to an error which of several keys failed, and how many were not attempted. */
-function aboutKey(error: unknown, keys: readonly Uint8Array[], at: number): unknown {
+function addKeyToError(error: unknown, keys: readonly Uint8Array[], index: number): unknown {
   if (!(error instanceof KvError)) return error;
-  const left = keys.length - at - 1;
-  const untried = left === 0 ? '' : `; ${left} after it not tried`;
+  const remaining = keys.length - index - 1;
+  const untried = remaining === 0 ? '' : `; ${remaining} after it not tried`;
   const { code, outcome, node, receipt } = error;
-  const key = `key ${at + 1} of ${keys.length}, "${bytesToDisplay(keys[at] as Uint8Array)}"`;
+  const key = `key ${index + 1} of ${keys.length}, "${bytesToDisplay(keys[index] as Uint8Array)}"`;
   const details = { outcome, ...(node && { node }), ...(receipt && { receipt }), cause: error };
   return new KvError(code, `${key}${untried}: ${error.message}`, details);
 }

@@ -6,17 +6,17 @@ import { KvCommand } from '../../options/kv-command.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { formatBytes, formatCount } from '../../output/format.js';
 import { Progress } from '../../output/progress.js';
-import { measureChildren, type Usage } from './children.js';
+import { measureChildren, type PrefixUsage } from './children.js';
 import {
   type LevelFlags,
   type ListingFormat,
   NEWLINE,
-  levelCommand,
+  createLevelCommand,
   parseLevel,
   printStream,
 } from './listing.js';
 
-const USAGES: ListingFormat<Usage> = {
+const USAGE_FORMAT: ListingFormat<PrefixUsage> = {
   header: formatUsage('KEYS', 'SIZE', 'PREFIX'),
   table: ({ type, prefix, keys, bytes }) =>
     formatUsage(
@@ -30,7 +30,7 @@ const USAGES: ListingFormat<Usage> = {
 };
 
 export function duCommand(): KvCommand {
-  return levelCommand('du', 'print the number of keys and bytes under each child prefix')
+  return createLevelCommand('du', 'print the number of keys and bytes under each child prefix')
     .details(
       `
 The last line is the total, including keys that have no child prefix. Sizes cover live keys and
@@ -46,7 +46,7 @@ Examples:
       await withKv(settings, async (kv) => {
         using progress = new Progress({ verb: 'read', items: 'keys' });
         const usages = measureChildren(kv, level, (keys) => progress.update(keys));
-        await printStream(settings.output, USAGES, usages, progress);
+        await printStream(settings.output, USAGE_FORMAT, usages, progress);
       });
     });
 }

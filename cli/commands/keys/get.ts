@@ -2,7 +2,7 @@ import { formatVersion } from '../../../src/core/records/version.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
 import { entryView, writtenAt } from '../../output/entry-view.js';
-import { notFound, receiptView, replicaLine } from '../../output/failure.js';
+import { notFoundError, receiptView, formatReplicaLine } from '../../output/failure.js';
 import { note, printFields, printView, writeData } from '../../output/output.js';
 import { keyArgument, keyHexOption, type KeyFlags } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
@@ -34,9 +34,11 @@ Examples:
       const format = settings.output ?? 'raw';
       if (entry === undefined) {
         await printView(format, { key: bytesToJson(key), found: false }, '');
-        throw notFound(`${bytesToDisplay(key)} is absent`);
+        throw notFoundError(`${bytesToDisplay(key)} is absent`);
       }
-      const replicas = entry.receipt ? receiptView(entry.receipt).replicas.map(replicaLine) : [];
+      const replicas = entry.receipt
+        ? receiptView(entry.receipt).replicas.map(formatReplicaLine)
+        : [];
       if (format !== 'raw') {
         const { key: keyView, ...found } = entryView(entry);
         const view = { key: keyView, found: true, ...found };

@@ -2,14 +2,14 @@
 // the key hierarchy: the part of each key between a prefix and the next delimiter.
 
 import { NO_BYTES } from '../../../src/core/bytes.js';
-import { rangeOf } from './scan.js';
+import { parseKeyRange } from './scan.js';
 import { usageError } from '../../output/failure.js';
-import { arrayWriter } from '../../output/json-array.js';
+import { createArrayWriter } from '../../output/json-array.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { jsonText, writeData, type Format } from '../../output/output.js';
+import { formatJsonOutput, writeData, type Format } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import { keyHexOption, type Settings } from '../../options/settings.js';
-import type { Level } from './children.js';
+import type { KeyLevel } from './children.js';
 
 export interface PrefixFlags {
   readonly prefix?: string;
@@ -32,7 +32,7 @@ export interface ListingFormat<T> {
 export const NEWLINE = Buffer.from('\n');
 
 /** Creates a command that takes a key prefix, as an argument or as `--prefix`. */
-export function prefixCommand(name: string, description: string): KvCommand {
+export function createPrefixCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .argument('[prefix]', 'include only keys with this prefix (same as --prefix)')
     .option('--prefix <prefix>', 'include only keys with this prefix')
@@ -40,8 +40,8 @@ export function prefixCommand(name: string, description: string): KvCommand {
 }
 
 /** Creates a command that takes a key prefix and a `--delimiter`. */
-export function levelCommand(name: string, description: string): KvCommand {
-  return prefixCommand(name, description).option(
+export function createLevelCommand(name: string, description: string): KvCommand {
+  return createPrefixCommand(name, description).option(
     '--delimiter <text>',
     'separator between the levels of a key',
     '/',
@@ -49,14 +49,14 @@ export function levelCommand(name: string, description: string): KvCommand {
 }
 
 export function parsePrefix(argument: string | undefined, flags: PrefixFlags): Uint8Array {
-  return rangeOf(argument, flags).prefix ?? NO_BYTES;
+  return parseKeyRange(argument, flags).prefix ?? NO_BYTES;
 }
 
 export function parseLevel(
   { consistency }: Settings,
   argument: string | undefined,
   flags: LevelFlags,
-): Level {
+): KeyLevel {
   if (flags.delimiter === '') throw usageError('--delimiter must not be empty');
   return { prefix: parsePrefix(argument, flags), delimiter: flags.delimiter, consistency };
 }
@@ -68,7 +68,7 @@ export async function printStream<T>(
   rows: AsyncIterable<T>,
   progress: Progress,
 ): Promise<void> {
-  const array = arrayWriter((row: T) => `  ${JSON.stringify(layout.json(row))}`);
+  const array = createArrayWriter((row: T) => `  ${JSON.stringify(layout.json(row))}`);
   // A line of a JSON array ends only when the next one begins, so the progress display would
   // overwrite it.
   if (format === 'json' && process.stdout.isTTY) progress.stop();
@@ -78,7 +78,7 @@ export async function printStream<T>(
     // same terminal.
     progress.clear();
     if (format === 'json') await writeData(array.entry(row));
-    else if (format === 'jsonl') await writeData(jsonText(format, layout.json(row)));
+    else if (format === 'jsonl') await writeData(formatJsonOutput(format, layout.json(row)));
     else await writeData(format === 'raw' ? layout.raw(row) : header + layout.table(row));
     header = '';
   }

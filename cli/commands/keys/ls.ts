@@ -5,17 +5,17 @@ import { withKv } from '../../options/connection.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { Progress } from '../../output/progress.js';
-import { listChildren, type Child } from './children.js';
+import { listChildren, type KeyChild } from './children.js';
 import {
   type LevelFlags,
   type ListingFormat,
   NEWLINE,
-  levelCommand,
+  createLevelCommand,
   parseLevel,
   printStream,
 } from './listing.js';
 
-const CHILDREN: ListingFormat<Child> = {
+const CHILD_FORMAT: ListingFormat<KeyChild> = {
   header: '',
   table: ({ name }) => `${bytesToDisplay(name)}\n`,
   raw: ({ name }) => Buffer.concat([name, NEWLINE]),
@@ -23,7 +23,7 @@ const CHILDREN: ListingFormat<Child> = {
 };
 
 export function lsCommand(): KvCommand {
-  return levelCommand('ls', 'list one level of keys, treating prefixes as folders')
+  return createLevelCommand('ls', 'list one level of keys, treating prefixes as folders')
     .details(
       `
 Prints one name per line, without a header. For example, given the keys user/1, user/eu/2 and
@@ -40,7 +40,7 @@ Examples:
       await withKv(settings, async (kv) => {
         using progress = new Progress({ verb: 'listed', items: 'names' });
         const children = listChildren(kv, level, (names) => progress.update(names));
-        await printStream(settings.output, CHILDREN, children, progress);
+        await printStream(settings.output, CHILD_FORMAT, children, progress);
       });
     });
 }

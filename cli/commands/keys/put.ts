@@ -1,13 +1,13 @@
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
-import { expectOf, printCas, requireLinearizable, type ExpectFlags } from './cas-view.js';
+import { parseExpectFlags, printCas, requireLinearizable, type ExpectFlags } from './cas-view.js';
 import { withKv } from '../../options/connection.js';
 import { usageError } from '../../output/failure.js';
-import { openInput, readPiped, readWhole } from '../../input/input.js';
+import { openInput, readPipedValue, readEntireInput } from '../../input/input.js';
 import { keyArgument, keyHexOption, ttlArgument, type KeyFlags } from '../../options/settings.js';
 import { failIfShadowed, printWritten, writtenView } from '../../output/written-view.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-type Options = KeyFlags & ExpectFlags & { readonly file?: string };
+type PutFlags = KeyFlags & ExpectFlags & { readonly file?: string };
 
 /**
  * `kvctl put` stores a value under a key. With an `--if-...` option, the write is a
@@ -50,17 +50,19 @@ Examples:
   kvctl put jvm --ttl 1h -- -Xmx512m
   date | kvctl put now --consistency ALL`,
     )
-    .run(async (settings, keyText: string, valueText: string | undefined, options: Options) => {
+    .run(async (settings, keyText: string, valueText: string | undefined, options: PutFlags) => {
       const key = keyArgument(keyText, options.keyHex);
-      const value = await valueOf(valueText, options.file);
-      const put = { receipt: options.receipt, ttlMs: options.ttl };
-      const expect = expectOf(options);
+      const value = await readValue(valueText, options.file);
+      const putOptions = { receipt: options.receipt, ttlMs: options.ttl };
+      const expect = parseExpectFlags(options);
       if (expect !== undefined) {
         requireLinearizable(settings);
-        const result = await withKv(settings, (kv) => kv.cas(key, { ...put, expect }, value));
+        const result = await withKv(settings, (kv) =>
+          kv.cas(key, { ...putOptions, expect }, value),
+        );
         return printCas(settings.output, key, result);
       }
-      const written = await withKv(settings, (kv) => kv.put(key, value, put));
+      const written = await withKv(settings, (kv) => kv.put(key, value, putOptions));
       await printWritten(settings.output, [writtenView(key, written)]);
       // The write is shadowed, and has no effect, if the key already has a newer version.
       failIfShadowed([written]);
@@ -68,7 +70,7 @@ Examples:
 }
 
 /** Reads the value from the argument, from a file or from standard input. */
-async function valueOf(text: string | undefined, file: string | undefined): Promise<Uint8Array> {
+async function readValue(text: string | undefined, file: string | undefined): Promise<Uint8Array> {
   if (text !== undefined && file !== undefined) {
     throw usageError('VALUE and --file both give the value');
   }
@@ -76,9 +78,9 @@ async function valueOf(text: string | undefined, file: string | undefined): Prom
   // The nodes enforce the real limit. This one prevents loading a huge file that was named by
   // mistake.
   const { maxFrameBytes } = DEFAULT_LIMITS;
-  const named = file ?? text;
-  if (named !== undefined) return readWhole(openInput(named, ''), maxFrameBytes);
-  const piped = await readPiped(maxFrameBytes);
+  const path = file ?? text;
+  if (path !== undefined) return readEntireInput(openInput(path, ''), maxFrameBytes);
+  const piped = await readPipedValue(maxFrameBytes);
   if (piped !== undefined) return piped;
   throw usageError(
     'no value: none was given, and none was piped in for this command alone',

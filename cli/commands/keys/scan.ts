@@ -3,13 +3,13 @@
 
 import { bytesToDisplay } from '../../output/byte-text.js';
 import { withKv } from '../../options/connection.js';
-import { entryView, isoTime } from '../../output/entry-view.js';
+import { entryView, formatIsoTime } from '../../output/entry-view.js';
 import { usageError } from '../../output/failure.js';
 import { renderTable, writeData, type Column } from '../../output/output.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import type { Entry } from '../../../src/index.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { arrayWriter } from '../../output/json-array.js';
+import { createArrayWriter } from '../../output/json-array.js';
 
 export interface ScanFlags {
   readonly prefix?: string;
@@ -21,21 +21,27 @@ export interface ScanFlags {
   readonly keyHex?: true;
 }
 
-type Found = Entry<Uint8Array | undefined>;
+type ScannedEntry = Entry<Uint8Array | undefined>;
 
-const KEY: Column<Found> = { title: 'KEY', cell: ({ key }) => bytesToDisplay(key) };
-const VALUE: Column<Found> = { title: 'VALUE', cell: ({ value }) => valueStart(value) };
-const VERSION: Column<Found> = { title: 'VERSION', cell: (entry) => entryView(entry).version };
-const EXPIRES_AT: Column<Found> = {
+const KEY: Column<ScannedEntry> = { title: 'KEY', cell: ({ key }) => bytesToDisplay(key) };
+const VALUE: Column<ScannedEntry> = {
+  title: 'VALUE',
+  cell: ({ value }) => formatValuePreview(value),
+};
+const VERSION: Column<ScannedEntry> = {
+  title: 'VERSION',
+  cell: (entry) => entryView(entry).version,
+};
+const EXPIRES_AT: Column<ScannedEntry> = {
   title: 'EXPIRES AT',
-  cell: ({ expiresAtMs }) => (expiresAtMs === undefined ? '-' : isoTime(expiresAtMs)),
+  cell: ({ expiresAtMs }) => (expiresAtMs === undefined ? '-' : formatIsoTime(expiresAtMs)),
 };
 const PREVIEW_CHARACTERS = 60;
 /** Tables are printed in blocks of this many rows, so that memory stays bounded for any scan. */
-const ROWS_A_BLOCK = 500;
+const ROWS_PER_BLOCK = 500;
 
 /** Creates a command that takes a key range, which {@link parseKeyRange} parses. */
-export function rangeCommand(name: string, description: string): KvCommand {
+export function createRangeCommand(name: string, description: string): KvCommand {
   return new KvCommand(name, description)
     .argument('[prefix]', 'include only keys with this prefix (same as --prefix)')
     .option('--prefix <prefix>', 'include only keys with this prefix')
@@ -44,7 +50,7 @@ export function rangeCommand(name: string, description: string): KvCommand {
 }
 
 export function scanCommand(): KvCommand {
-  return rangeCommand('scan', 'print keys in order, with their values')
+  return createRangeCommand('scan', 'print keys in order, with their values')
     .option('--reverse', 'scan in descending key order')
     .count('--limit <n>', 'print at most this many keys', 1, Number.MAX_SAFE_INTEGER)
     .option('--keys-only', 'omit the values; add -o raw to print only keys')
@@ -63,7 +69,7 @@ Examples:
   kvctl scan --prefix city/ --keys-only -o raw > keys.txt`,
     )
     .run(async (settings, argument: string | undefined, options: ScanFlags) => {
-      const range = rangeOf(argument, options);
+      const range = parseKeyRange(argument, options);
       const { keysOnly = false, reverse, limit } = options;
       const columns = keysOnly ? [KEY, VERSION] : [KEY, VALUE, VERSION];
       await withKv(settings, async (kv) => {
@@ -79,20 +85,20 @@ Examples:
           case 'jsonl':
             return printEach(entries, (entry) => `${JSON.stringify(entryView(entry))}\n`);
           case 'raw':
-            return printEach(entries, rawLine);
+            return printEach(entries, formatRawEntry);
         }
       });
     });
 }
 
 /** Formats an entry as its unescaped key, a tab, its unescaped value and a line break. */
-export function rawLine({ key, value }: Found): Uint8Array {
+export function formatRawEntry({ key, value }: ScannedEntry): Uint8Array {
   const cells = value === undefined ? [key] : [key, Buffer.from('\t'), value];
   return Buffer.concat([...cells, Buffer.from('\n')]);
 }
 
 /** Converts the prefix argument, `--prefix`, `--from` and `--to` to the bounds of a scan. */
-export function rangeOf(argument: string | undefined, options: ScanFlags) {
+export function parseKeyRange(argument: string | undefined, options: ScanFlags) {
   const isHex = options.keyHex;
   if (argument !== undefined && options.prefix !== undefined) {
     throw usageError('the argument and --prefix both give the prefix');
@@ -109,53 +115,56 @@ export function rangeOf(argument: string | undefined, options: ScanFlags) {
 }
 
 async function printEach(
-  entries: AsyncIterable<Found>,
-  line: (entry: Found) => string | Uint8Array,
+  entries: AsyncIterable<ScannedEntry>,
+  line: (entry: ScannedEntry) => string | Uint8Array,
 ): Promise<void> {
   for await (const entry of entries) {
     // A promise is returned only when the output buffer is full.
-    const full = writeData(line(entry));
-    if (full !== undefined) await full;
+    const drained = writeData(line(entry));
+    if (drained !== undefined) await drained;
   }
 }
 
-async function printArray(entries: AsyncIterable<Found>): Promise<void> {
-  const array = arrayWriter((entry: Found) => `  ${JSON.stringify(entryView(entry))}`);
+async function printArray(entries: AsyncIterable<ScannedEntry>): Promise<void> {
+  const array = createArrayWriter((entry: ScannedEntry) => `  ${JSON.stringify(entryView(entry))}`);
   await printEach(entries, (entry) => array.entry(entry));
   await writeData(array.end());
 }
 
 async function printBlocks(
-  entries: AsyncIterable<Found>,
-  columns: readonly Column<Found>[],
+  entries: AsyncIterable<ScannedEntry>,
+  columns: readonly Column<ScannedEntry>[],
 ): Promise<void> {
-  let block: Found[] = [];
-  let shown: readonly Column<Found>[] = [];
+  let block: ScannedEntry[] = [];
+  let printedColumns: readonly Column<ScannedEntry>[] = [];
   const print = async () => {
-    const expires = shown.length > columns.length || block.some(({ expiresAtMs }) => expiresAtMs);
-    const wanted = expires ? [...columns, EXPIRES_AT] : columns;
-    const table = renderTable(wanted, block);
+    const expires =
+      printedColumns.length > columns.length || block.some(({ expiresAtMs }) => expiresAtMs);
+    const blockColumns = expires ? [...columns, EXPIRES_AT] : columns;
+    const table = renderTable(blockColumns, block);
     // The header is printed for the first block, and again when the first expiring value adds a
     // column.
-    await writeData(wanted.length === shown.length ? table.slice(table.indexOf('\n') + 1) : table);
-    shown = wanted;
+    await writeData(
+      blockColumns.length === printedColumns.length ? table.slice(table.indexOf('\n') + 1) : table,
+    );
+    printedColumns = blockColumns;
     block = [];
   };
   for await (const entry of entries) {
     block.push(entry);
-    if (block.length === ROWS_A_BLOCK) await print();
+    if (block.length === ROWS_PER_BLOCK) await print();
   }
-  if (shown.length === 0 || block.length > 0) await print();
+  if (printedColumns.length === 0 || block.length > 0) await print();
 }
 
 /** Returns the start of a value as text, for a table cell. */
-export function valueStart(value: Uint8Array | undefined): string {
+export function formatValuePreview(value: Uint8Array | undefined): string {
   if (value === undefined) return '';
   // Text that is cut inside a character would be mistaken for binary data. A long value is
   // therefore cut between characters, well beyond the preview, and the preview is cut from the
   // decoded text.
   const text = bytesToDisplay(
-    value.length > 4_096 ? wholeCharacters(value.subarray(0, 256)) : value,
+    value.length > 4_096 ? dropLastCharacter(value.subarray(0, 256)) : value,
   );
   return text.length > PREVIEW_CHARACTERS ? `${text.slice(0, PREVIEW_CHARACTERS)}…` : text;
 }
@@ -164,7 +173,7 @@ export function valueStart(value: Uint8Array | undefined): string {
  * Drops the last UTF-8 character, which may be incomplete. Continuation bytes have the form
  * 10xxxxxx.
  */
-function wholeCharacters(bytes: Uint8Array): Uint8Array {
+function dropLastCharacter(bytes: Uint8Array): Uint8Array {
   let end = bytes.length;
   while (end > bytes.length - 4 && ((bytes[end - 1] as number) & 0xc0) === 0x80) end--;
   return bytes.subarray(0, Math.max(end - 1, 0));

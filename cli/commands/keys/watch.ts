@@ -8,14 +8,20 @@ import type { WatchChange } from '../../../src/client/watch/change.js';
 import { withKv } from '../../options/connection.js';
 import { EXIT, usageError } from '../../output/failure.js';
 import { bytesToDisplay } from '../../output/byte-text.js';
-import { entryView, isoTime } from '../../output/entry-view.js';
+import { entryView, formatIsoTime } from '../../output/entry-view.js';
 import { OutputFile } from '../../output/output-file.js';
-import { dataFlushed, isJson, note, writeData, type OutputFormat } from '../../output/output.js';
+import { flushStdout, isJson, note, writeData, type OutputFormat } from '../../output/output.js';
 import { ChangeCommand } from '../../process/change-command.js';
 import { graceOption, keyArgument, keyHexOption } from '../../options/settings.js';
-import { rangeCommand, rangeOf, rawLine, valueStart, type ScanFlags } from './scan.js';
-import { interruption } from '../../process/interruption.js';
-import { readIfThere } from '../../process/system.js';
+import {
+  createRangeCommand,
+  parseKeyRange,
+  formatRawEntry,
+  formatValuePreview,
+  type ScanFlags,
+} from './scan.js';
+import { listenForInterrupt } from '../../process/interruption.js';
+import { readFileIfExists } from '../../process/system.js';
 
 interface WatchOptions extends ScanFlags {
   readonly key?: string;
@@ -27,16 +33,16 @@ interface WatchOptions extends ScanFlags {
   readonly grace: number;
 }
 
-type Seen = WatchChange<Uint8Array | undefined>;
+type WatchEvent = WatchChange<Uint8Array | undefined>;
 
 /**
  * A healthy watch receives an event every few seconds. After this much silence, the command prints
  * a warning.
  */
-const SILENT_MS = 15_000;
+const SILENCE_WARNING_MS = 15_000;
 
 export function watchCommand(): KvCommand {
-  return rangeCommand('watch', 'print changes to keys as they happen')
+  return createRangeCommand('watch', 'print changes to keys as they happen')
     .option('--key <key>', 'watch only this key')
     .option('--all', 'print the existing keys first')
     .option('--expiry', 'print an "expire" event when a previously printed value expires')
@@ -77,20 +83,20 @@ Examples:
       if (consistency !== 'QUORUM' && consistency !== 'ONE')
         throw usageError('a watch reads at --consistency QUORUM or ONE');
       const { exec, resume, keysOnly, expiry } = options;
-      const range = rangeOf(argument, options);
+      const range = parseKeyRange(argument, options);
       const key = options.key === undefined ? undefined : keyArgument(options.key, options.keyHex);
       if (key !== undefined && Object.keys(range).length > 0)
         throw usageError('--key does not go with a prefix, --from and --to');
-      const from = savedToken(resume) || (options.all === true ? 'everything' : 'now');
+      const from = readSavedToken(resume) || (options.all === true ? 'everything' : 'now');
       await withKv(settings, async (kv) => {
-        using ended = interruption('once');
+        using ended = listenForInterrupt('once');
         const { signal } = ended;
         const handler = exec === undefined ? undefined : new ChangeCommand(exec, options.grace);
         try {
-          await follow(
+          await consumeChanges(
             kv.watch({ ...range, key, keysOnly, expiry, consistency, from, signal }),
             resume,
-            (change) => handler?.run(change, signal) ?? writeData(lineOf(change, output)),
+            (change) => handler?.run(change, signal) ?? writeData(formatEvent(change, output)),
           );
         } catch (error) {
           if (error instanceof KvError && error.field === 'from') {
@@ -111,53 +117,57 @@ Examples:
  * Handles each change, and only then saves its token in `file`, so that a resumed watch misses
  * nothing.
  */
-async function follow(
-  changes: AsyncIterable<Seen>,
+async function consumeChanges(
+  changes: AsyncIterable<WatchEvent>,
   file: string | undefined,
-  handle: (change: Seen) => Promise<unknown> | undefined,
+  handle: (change: WatchEvent) => Promise<unknown> | undefined,
 ): Promise<void> {
   let saved = '';
   let isWaiting = true;
-  const silence = setTimeout(() => {
+  const silenceTimer = setTimeout(() => {
     if (isWaiting) note('warning: the watch may be behind; see `kvctl cluster status`');
-  }, SILENT_MS);
+  }, SILENCE_WARNING_MS);
   try {
     for await (const change of changes) {
       isWaiting = false;
       await handle(change);
       if (file !== undefined && change.token !== saved) {
-        await dataFlushed();
+        await flushStdout();
         await OutputFile.replace(file, `${change.token}\n`);
         saved = change.token;
       }
       isWaiting = true;
-      silence.refresh();
+      silenceTimer.refresh();
     }
   } finally {
-    clearTimeout(silence);
+    clearTimeout(silenceTimer);
   }
 }
 
 /** Returns an empty string if no token has been saved yet. */
-function savedToken(path: string | undefined): string {
+function readSavedToken(path: string | undefined): string {
   if (path === undefined) return '';
   try {
-    return readIfThere(path)?.trim() ?? '';
+    return readFileIfExists(path)?.trim() ?? '';
   } catch (error) {
     throw usageError(`--resume: ${path} cannot be read: ${(error as Error).message}`);
   }
 }
 
 /** Formats one event. A watch never ends, so the `json` format also prints one line per event. */
-function lineOf(change: Seen, format: OutputFormat): string | Uint8Array {
+function formatEvent(change: WatchEvent, format: OutputFormat): string | Uint8Array {
   const { type } = change;
   // A resolved event is a progress marker: the changes before its time have been delivered.
   if (type === 'resolved')
-    return isJson(format) ? `${JSON.stringify({ type, at: isoTime(change.atMs) })}\n` : '';
+    return isJson(format) ? `${JSON.stringify({ type, at: formatIsoTime(change.atMs) })}\n` : '';
   if (type === 'reset') return `${isJson(format) ? JSON.stringify({ type }) : type}\n`;
   const entry = type === 'put' ? change : Object.assign(change, { value: undefined });
   if (isJson(format)) return `${JSON.stringify({ type, ...entryView(entry) })}\n`;
-  if (format === 'raw') return Buffer.concat([Buffer.from(`${type}\t`), rawLine(entry)]);
-  const cells = [type.padEnd('delete'.length), bytesToDisplay(entry.key), valueStart(entry.value)];
+  if (format === 'raw') return Buffer.concat([Buffer.from(`${type}\t`), formatRawEntry(entry)]);
+  const cells = [
+    type.padEnd('delete'.length),
+    bytesToDisplay(entry.key),
+    formatValuePreview(entry.value),
+  ];
   return `${cells.join('  ')}  ${formatVersion(entry.version)}\n`;
 }

@@ -6,7 +6,7 @@ import type { Command, Option } from 'commander';
 export interface Completion {
   readonly words: readonly (readonly [word: string, description: string])[];
   /** Whether the shell should also offer file names. */
-  readonly files: boolean;
+  readonly offersFiles: boolean;
 }
 
 /** Matches the flags of options whose value is a file name. */
@@ -16,25 +16,25 @@ const FILE_PLACEHOLDER = /<(?:file|path|folder)>/i;
  * Completes the last of `words`, the words after `kvctl` on the command line. Commands and options
  * are read from `program`, so a new command needs no change here.
  */
-export function complete(program: Command, words: readonly string[]): Completion {
+export function completeWords(program: Command, words: readonly string[]): Completion {
   const current = words.at(-1) ?? '';
   let command = program;
   let argumentsSeen = 0;
   // The option whose value is the next word, if any.
-  let valueOf: Option | undefined;
+  let pendingOption: Option | undefined;
   for (const word of words.slice(0, -1)) {
-    if (valueOf !== undefined) {
-      valueOf = undefined;
+    if (pendingOption !== undefined) {
+      pendingOption = undefined;
     } else if (word.startsWith('-')) {
       const option = word.includes('=') ? undefined : findOption(command, word);
-      valueOf = option?.required || option?.optional ? option : undefined;
+      pendingOption = option?.required || option?.optional ? option : undefined;
     } else {
       const sub = command.commands.find((known) => known.name() === word);
       if (sub === undefined) argumentsSeen++;
       else command = sub;
     }
   }
-  if (valueOf !== undefined) return valuesOf(valueOf, current, '');
+  if (pendingOption !== undefined) return completeOptionValue(pendingOption, current, '');
   if (current.startsWith('-')) return completeOption(command, current);
   const visible = command.createHelp().visibleCommands(command);
   const commands = visible.map((sub) => [sub.name(), sub.description()] as const);
@@ -43,7 +43,7 @@ export function complete(program: Command, words: readonly string[]): Completion
   const choices = (argument?.argChoices ?? []).map((choice) => [choice, ''] as const);
   return {
     words: [...commands, ...choices].filter(([word]) => word.startsWith(current)),
-    files: argument?.name() === 'file' && argumentsSeen < registeredArguments.length,
+    offersFiles: argument?.name() === 'file' && argumentsSeen < registeredArguments.length,
   };
 }
 
@@ -52,16 +52,18 @@ function completeOption(command: Command, current: string): Completion {
   if (assignment !== null) {
     const [, name = '', value = ''] = assignment;
     const option = findOption(command, name);
-    return option === undefined ? { words: [], files: false } : valuesOf(option, value, `${name}=`);
+    return option === undefined
+      ? { words: [], offersFiles: false }
+      : completeOptionValue(option, value, `${name}=`);
   }
-  const words = optionsOf(command)
+  const words = collectOptions(command)
     .filter(({ hidden }) => !hidden)
     .map(({ long, short, description }) => [long ?? short ?? '', description] as const);
   return {
     words: [...words, ['--help', 'explain the command'] as const].filter(([word]) =>
       word.startsWith(current),
     ),
-    files: false,
+    offersFiles: false,
   };
 }
 
@@ -69,31 +71,31 @@ function completeOption(command: Command, current: string): Completion {
  * Completes an option's value. `prefix` is `--name=` if the value is in the same word, and
  * otherwise empty.
  */
-function valuesOf(option: Option, current: string, before: string): Completion {
+function completeOptionValue(option: Option, current: string, prefix: string): Completion {
   const words = (option.argChoices ?? [])
     .filter((choice) => choice.toLowerCase().startsWith(current.toLowerCase()))
-    .map((choice) => [before + choice, ''] as const);
-  return { words, files: before === '' && FILE_PLACEHOLDER.test(option.flags) };
+    .map((choice) => [prefix + choice, ''] as const);
+  return { words, offersFiles: prefix === '' && FILE_PLACEHOLDER.test(option.flags) };
 }
 
 function findOption(command: Command, word: string): Option | undefined {
-  return optionsOf(command).find(({ long, short }) => long === word || short === word);
+  return collectOptions(command).find(({ long, short }) => long === word || short === word);
 }
 
 /** Returns the command's own options and those of its ancestors. */
-function optionsOf(command: Command): readonly Option[] {
+function collectOptions(command: Command): readonly Option[] {
   return command.parent === null
     ? command.options
-    : [...command.options, ...optionsOf(command.parent)];
+    : [...command.options, ...collectOptions(command.parent)];
 }
 
 /**
  * Formats one line per candidate: the word, a tab and its description. A final line `:files` asks
  * the shell to complete file names.
  */
-export function completionText({ words, files }: Completion): string {
+export function formatCompletion({ words, offersFiles }: Completion): string {
   const lines = words.map(([word, description]) => `${word}\t${description.split('\n')[0]}\n`);
-  return lines.join('') + (files ? ':files\n' : '');
+  return lines.join('') + (offersFiles ? ':files\n' : '');
 }
 
 /**

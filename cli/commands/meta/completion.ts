@@ -1,6 +1,6 @@
 import { writeData } from '../../output/output.js';
 import { Argument, Command } from 'commander';
-import { complete, COMPLETION_SCRIPTS, completionText } from './complete.js';
+import { completeWords, COMPLETION_SCRIPTS, formatCompletion } from './complete.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 /** `kvctl completion` prints the script that sets up tab completion in a shell. */
@@ -28,6 +28,6 @@ export function completeCommand(program: Command): Command {
     .allowUnknownOption()
     .helpOption(false)
     .action(async (words: string[]) => {
-      await writeData(completionText(complete(program, words)));
+      await writeData(formatCompletion(completeWords(program, words)));
     });
 }

@@ -27,7 +27,7 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
         progress.update(rows.length);
       });
       const { corruptKeys } = (await client.status()).repair;
-      if (corruptKeys > 0) throw stillDamaged(node, corruptKeys);
+      if (corruptKeys > 0) throw createStillDamagedError(node, corruptKeys);
     } catch (error) {
       if (rows.length === 0 || !(error instanceof KvError)) throw error;
       // The step that failed may have had no effect, but the command has had one.
@@ -47,7 +47,7 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
   });
 }
 
-function stillDamaged(node: string, count: number): KvError {
+function createStillDamagedError(node: string, count: number): KvError {
   return new KvError('UNAVAILABLE', `${node} still has ${formatItems(count, 'damaged record')}`, {
     advice:
       'Another replica may be slow: run the command again, or stop a node that hangs. A node of release 0.1.0 must be upgraded first.',

@@ -4,13 +4,13 @@
 import { formatVersion, type Version } from '../../../src/core/records/version.js';
 import type { ExplainedReplica } from '../../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
-import { isoTime, writtenAt } from '../../output/entry-view.js';
-import { figure, printView, renderTable, type Column } from '../../output/output.js';
-import { roundText } from '../../admin/repair-view.js';
+import { formatIsoTime, writtenAt } from '../../output/entry-view.js';
+import { numberColumn, printView, renderTable, type Column } from '../../output/output.js';
+import { formatRepairRound } from '../../admin/repair-view.js';
 import { copyView } from '../../output/replica-copies.js';
 import { keyArgument, keyHexOption } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
-import { type KeyState, gatherCopies, verdictOnCopies } from '../../admin/key-copies.js';
+import { type KeyState, gatherCopies, checkCopies } from '../../admin/key-copies.js';
 
 export function explainCommand(): KvCommand {
   return new KvCommand('explain', "show each replica's copy of a key, and explain which one wins")
@@ -37,7 +37,7 @@ Example:
       const key = keyArgument(keyText, options.keyHex);
       const { report, cluster, states } = await gatherCopies(key, settings);
       const winners = report.winner.split(',').map((id) => id.trim());
-      const copies = renderTable(columns(winners), report.replicas);
+      const copies = renderTable(buildCopyColumns(winners), report.replicas);
       const text = [
         `${bytesToDisplay(key)}  partition ${report.partition}, as ${cluster.nodeId} sees it\n`,
         copies,
@@ -51,13 +51,13 @@ Example:
         winners: winners.filter((id) => id !== ''),
         why: report.why,
         replicas: report.replicas.map(copyView),
-        nodes: states.map(stateView),
+        nodes: states.map(toStateJson),
       };
       const { output } = settings;
       // Raw output is the first table without its header line.
       await printView(output, view, output === 'raw' ? copies.replace(/^.*\n/, '') : text);
-      const verdict = verdictOnCopies(report);
-      if (verdict !== undefined) throw verdict;
+      const failure = checkCopies(report);
+      if (failure !== undefined) throw failure;
     });
 }
 
@@ -67,15 +67,15 @@ const STATE_COLUMNS: readonly Column<KeyState>[] = [
     title: 'OWES IT TO',
     cell: ({ local }) => (local ? local.hintsOwed.join(', ') || 'nobody' : '-'),
   },
-  { title: 'HORIZON PROMISED', cell: ({ local }) => horizonText(local?.promised) },
-  { title: 'COMMITTED', cell: ({ local }) => horizonText(local?.committed) },
+  { title: 'HORIZON PROMISED', cell: ({ local }) => formatHorizon(local?.promised) },
+  { title: 'COMMITTED', cell: ({ local }) => formatHorizon(local?.committed) },
   {
     title: 'LAST COMPARED',
-    cell: ({ local, reason }) => reason ?? local?.rounds.map(roundText).join('; ') ?? '',
+    cell: ({ local, reason }) => reason ?? local?.rounds.map(formatRepairRound).join('; ') ?? '',
   },
 ];
 
-function horizonText(horizon: Version | undefined): string {
+function formatHorizon(horizon: Version | undefined): string {
   return horizon === undefined ? '-' : writtenAt(horizon);
 }
 
@@ -83,7 +83,7 @@ function horizonText(horizon: Version | undefined): string {
  * Converts a replica's repair state to its JSON output, in which "fence" means the tombstone GC
  * horizon.
  */
-function stateView({ node, local, reason }: KeyState) {
+function toStateJson({ node, local, reason }: KeyState) {
   if (local === undefined) return { node, reachable: false, reason };
   const { hintsOwed, promised, committed, rounds } = local;
   return {
@@ -96,27 +96,29 @@ function stateView({ node, local, reason }: KeyState) {
   };
 }
 
-function columns(winners: readonly string[]): readonly Column<ExplainedReplica>[] {
+function buildCopyColumns(winners: readonly string[]): readonly Column<ExplainedReplica>[] {
   return [
     { title: 'REPLICA', cell: ({ node }) => node },
     { title: 'WINS', cell: ({ node }) => (winners.includes(node) ? 'yes' : '') },
-    { title: 'HOLDS', cell: (replica) => holds(replica) },
+    { title: 'HOLDS', cell: (replica) => describeCopy(replica) },
     { title: 'VERSION', cell: ({ version }) => (version ? formatVersion(version) : '-') },
     { title: 'WRITTEN AT', cell: ({ version }) => (version ? writtenAt(version) : '-') },
     { title: 'DIGEST', cell: ({ digest }) => digest || '-' },
-    figure('VALUE', sizeOf),
-    figure('RECORD', ({ result, recordBytes }) => (result === 'found' ? `${recordBytes} B` : '-')),
+    numberColumn('VALUE', formatValueSize),
+    numberColumn('RECORD', ({ result, recordBytes }) =>
+      result === 'found' ? `${recordBytes} B` : '-',
+    ),
   ];
 }
 
-function holds(replica: ExplainedReplica): string {
+function describeCopy(replica: ExplainedReplica): string {
   const { result, tombstone, expiresAtMs, expired, hidden, reason } = replica;
   if (reason !== '') return `${result}: ${reason}`;
   if (tombstone) return hidden ? 'tombstone, to be dropped' : 'tombstone';
   if (expiresAtMs === undefined) return result;
-  return `${result}, ${expired ? 'expired' : 'expires'} ${isoTime(expiresAtMs)}`;
+  return `${result}, ${expired ? 'expired' : 'expires'} ${formatIsoTime(expiresAtMs)}`;
 }
 
-function sizeOf({ result, tombstone, valueBytes }: ExplainedReplica): string {
+function formatValueSize({ result, tombstone, valueBytes }: ExplainedReplica): string {
   return result === 'found' && !tombstone ? `${valueBytes} B` : '-';
 }

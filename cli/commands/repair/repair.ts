@@ -4,10 +4,14 @@
 import { KvError } from '../../../src/core/errors.js';
 import type { PeerRepairReport } from '../../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration } from '../../output/format.js';
-import { unavailable, usageError, type CommandFailure } from '../../output/failure.js';
-import { adviceOnSilent, reportNodes, type NodeReport } from '../../admin/node-reports.js';
-import { withoutName } from '../../admin/repair-view.js';
-import { figure, note, printRows, type Column } from '../../output/output.js';
+import { unavailableError, usageError, type CommandFailure } from '../../output/failure.js';
+import {
+  chooseUnresponsiveAdvice,
+  fetchClusterStatus,
+  type NodeReport,
+} from '../../admin/node-reports.js';
+import { stripNodePrefix } from '../../admin/repair-view.js';
+import { numberColumn, note, printRows, type Column } from '../../output/output.js';
 import { acceptLoss } from './accept-loss.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
@@ -16,15 +20,15 @@ import { type RepairRow, repairAll } from '../../admin/repair-all.js';
 const COLUMNS: readonly Column<RepairRow>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   { title: 'WITH', cell: (row) => (row.unreachable ? '-' : row.peer) },
-  { title: 'RESULT', cell: (row) => resultOf(row) },
-  counted('KEYS', ({ differing }) => formatCount(differing)),
-  counted('PULLED', ({ pulled }) => formatCount(pulled)),
-  counted('PUSHED', ({ pushed }) => formatCount(pushed)),
-  counted('BYTES', ({ bytes }) => formatBytes(bytes)),
-  counted('TOOK', ({ durationMs }) => formatDuration(durationMs)),
+  { title: 'RESULT', cell: (row) => formatResult(row) },
+  numericColumn('KEYS', ({ differing }) => formatCount(differing)),
+  numericColumn('PULLED', ({ pulled }) => formatCount(pulled)),
+  numericColumn('PUSHED', ({ pushed }) => formatCount(pushed)),
+  numericColumn('BYTES', ({ bytes }) => formatBytes(bytes)),
+  numericColumn('TOOK', ({ durationMs }) => formatDuration(durationMs)),
 ];
 
-interface Flags {
+interface RepairFlags {
   readonly node?: string;
   readonly acceptLoss?: boolean;
 }
@@ -56,45 +60,45 @@ Examples:
   kvctl repair --node n2 && kvctl verify
   kvctl repair --node n2 --accept-loss`,
     )
-    .run(async (settings, { node: only, acceptLoss: accepts }: Flags) => {
-      if (accepts === true && only === undefined) {
+    .run(async (settings, { node: nodeId, acceptLoss: shouldAcceptLoss }: RepairFlags) => {
+      if (shouldAcceptLoss === true && nodeId === undefined) {
         throw usageError(
           '--accept-loss needs --node',
           '`kvctl cluster status` names the nodes with damaged records.',
         );
       }
-      const { nodes } = await reportNodes(settings);
-      const named = nodes.find(({ id }) => id === only);
-      if (only !== undefined && named === undefined) {
+      const { nodes } = await fetchClusterStatus(settings);
+      const named = nodes.find(({ id }) => id === nodeId);
+      if (nodeId !== undefined && named === undefined) {
         const known = idsOf(nodes).join(', ');
-        throw usageError(`--node: there is no node "${only}"`, `The cluster has ${known}.`);
+        throw usageError(`--node: there is no node "${nodeId}"`, `The cluster has ${known}.`);
       }
-      if (accepts === true && named !== undefined) {
+      if (shouldAcceptLoss === true && named !== undefined) {
         if (named.report === undefined)
           throw new KvError('UNAVAILABLE', `${named.id} cannot be reached: ${named.reason}`);
         return acceptLoss(named.id, named.endpoint, settings);
       }
       const rows = await repairAll(named ? [named] : nodes, settings);
       const format = settings.output ?? 'table';
-      await printRows(format, COLUMNS, rows, viewOf);
-      if (format === 'table') note(`\n${summaryOf(rows)}`);
-      const failure = failureOf(rows, nodes);
+      await printRows(format, COLUMNS, rows, toRepairJson);
+      if (format === 'table') note(`\n${summarizeRepair(rows)}`);
+      const failure = checkRepairComplete(rows, nodes);
       if (failure !== undefined) throw failure;
     });
 }
 
-export function summaryOf(rows: readonly RepairRow[]): string {
+export function summarizeRepair(rows: readonly RepairRow[]): string {
   const done = rows.filter((row) => !row.unreachable);
   const copied = done.reduce((sum, { pulled, pushed }) => sum + pulled + pushed, 0);
   const bytes = done.reduce((sum, row) => sum + row.bytes, 0);
-  const isWhole = failureOf(rows) === undefined;
+  const isComplete = checkRepairComplete(rows) === undefined;
   if (copied === 0) {
-    return isWhole
+    return isComplete
       ? 'Nothing differed, so there was nothing to repair.'
       : 'Nothing was repaired, but not all nodes could be compared.';
   }
   const what = `${formatCount(copied)} ${copied === 1 ? 'record was' : 'records were'} copied, with ${formatBytes(bytes)} of traffic`;
-  return isWhole
+  return isComplete
     ? `Repaired: ${what}.`
     : `Partly repaired: ${what}. Not all nodes could be compared.`;
 }
@@ -103,41 +107,41 @@ export function summaryOf(rows: readonly RepairRow[]): string {
  * Returns a failure unless every pair of nodes was compared. Both nodes of a pair attempt the
  * comparison, and one success is enough.
  */
-export function failureOf(
+export function checkRepairComplete(
   rows: readonly RepairRow[],
   nodes: readonly NodeReport[] = [],
 ): CommandFailure | undefined {
-  const silent = rows.filter((row) => row.unreachable).map(({ node }) => node);
+  const unreachableIds = rows.filter((row) => row.unreachable).map(({ node }) => node);
   const pairs = rows
     .filter((row) => !row.unreachable)
     .map((row) => ({ ...row, pair: [row.node, row.peer].sort().join(' with ') }));
   const compared = new Set(pairs.filter(({ complete }) => complete).map(({ pair }) => pair));
-  const apart = pairs
-    .filter(({ pair, peer }) => !compared.has(pair) && !silent.includes(peer))
+  const uncomparedPairs = pairs
+    .filter(({ pair, peer }) => !compared.has(pair) && !unreachableIds.includes(peer))
     .map(({ pair }) => pair);
-  const missing = [...silent, ...new Set(apart)];
+  const missing = [...unreachableIds, ...new Set(uncomparedPairs)];
   if (missing.length === 0) return undefined;
-  return unavailable(
+  return unavailableError(
     `could not be compared: ${missing.join(', ')}`,
-    adviceOnSilent(
+    chooseUnresponsiveAdvice(
       nodes,
       'They are not running, or cannot reach each other; see `kvctl cluster status`. They repair the rest by themselves once they are connected.',
     ),
   );
 }
 
-function resultOf(row: RepairRow): string {
+function formatResult(row: RepairRow): string {
   if (row.unreachable) return `unreachable: ${row.reason}`;
-  if (!row.complete) return `incomplete: ${withoutName(row.peer, row.reason)}`;
+  if (!row.complete) return `incomplete: ${stripNodePrefix(row.peer, row.reason)}`;
   return row.differing === 0 ? 'equal' : 'repaired';
 }
 
-function counted(title: string, cell: (row: PeerRepairReport) => string): Column<RepairRow> {
-  return figure(title, (row) => (row.unreachable ? '-' : cell(row)));
+function numericColumn(title: string, cell: (row: PeerRepairReport) => string): Column<RepairRow> {
+  return numberColumn(title, (row) => (row.unreachable ? '-' : cell(row)));
 }
 
 /** Converts a row to its JSON output, which is documented in cli/README.md. */
-function viewOf(row: RepairRow) {
+function toRepairJson(row: RepairRow) {
   if (row.unreachable) return { node: row.node, reachable: false, reason: row.reason };
   const { unreachable: _, reason, ...rest } = row;
   return { ...rest, reachable: true, ...(reason !== '' && { reason }) };

@@ -9,18 +9,33 @@ import type {
 } from '../../../src/wire/messages/reports.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { formatCount, formatDuration, formatItems } from '../../output/format.js';
-import { asKvError, differs, unavailable, type CommandFailure } from '../../output/failure.js';
-import { bestConnected, reportNodes, withNode } from '../../admin/node-reports.js';
-import { jsonText, note, renderTable, writeData, type Format } from '../../output/output.js';
+import {
+  asKvError,
+  replicasDifferError,
+  unavailableError,
+  type CommandFailure,
+} from '../../output/failure.js';
+import {
+  findBestConnectedEndpoint,
+  fetchClusterStatus,
+  withNode,
+} from '../../admin/node-reports.js';
+import {
+  formatJsonOutput,
+  note,
+  renderTable,
+  writeData,
+  type Format,
+} from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
-import { withoutName } from '../../admin/repair-view.js';
-import { COPY_COLUMNS, copyRows, copyView } from '../../output/replica-copies.js';
+import { stripNodePrefix } from '../../admin/repair-view.js';
+import { COPY_COLUMNS, buildCopyRows, copyView } from '../../output/replica-copies.js';
 import type { Settings } from '../../options/settings.js';
 import { KvCommand } from '../../options/kv-command.js';
 
-const DEFAULT_LISTED = 100;
-const MAX_LISTED = 10_000;
-const LIMIT_HELP = `maximum number of differing keys to list, up to ${formatCount(MAX_LISTED)}`;
+const DEFAULT_LISTED_KEYS = 100;
+const MAX_LISTED_KEYS = 10_000;
+const LIMIT_HELP = `maximum number of differing keys to list, up to ${formatCount(MAX_LISTED_KEYS)}`;
 
 export interface Verification {
   readonly summary: VerifySummaryReport;
@@ -44,7 +59,7 @@ interface CheckedDisk extends DiskCheckReport {
 
 export function verifyCommand(): KvCommand {
   return new KvCommand('verify', 'compare all replicas of all keys, and show where they differ')
-    .count('--limit <n>', LIMIT_HELP, 1, MAX_LISTED, DEFAULT_LISTED)
+    .count('--limit <n>', LIMIT_HELP, 1, MAX_LISTED_KEYS, DEFAULT_LISTED_KEYS)
     .option(
       '--deep',
       'first make each node read all its records from disk, both by scan and by key',
@@ -69,16 +84,16 @@ Examples:
   kvctl verify -o json | jq '.differences[].key'`,
     )
     .run(async (settings, { limit, deep }: { limit: number; deep?: true }) => {
-      const found = await verify(settings, limit, deep);
-      await writeData(textOf(found, settings.output));
-      const verdict = verdictOn(found);
-      if (verdict !== undefined) throw verdict;
+      const verification = await verify(settings, limit, deep);
+      await writeData(formatVerification(verification, settings.output));
+      const failure = checkVerification(verification);
+      if (failure !== undefined) throw failure;
     });
 }
 
 async function verify(settings: Settings, limit: number, deep?: true): Promise<Verification> {
   const disks = deep && (await checkDisks(settings));
-  const endpoint = await bestConnected(settings);
+  const endpoint = await findBestConnectedEndpoint(settings);
   using progress = new Progress({ verb: 'compared', items: 'partitions', total: PARTITIONS });
   const differences: DifferenceReport[] = [];
   const summary = await withNode(endpoint, settings, (node) =>
@@ -89,7 +104,7 @@ async function verify(settings: Settings, limit: number, deep?: true): Promise<V
     }),
   );
   const isEqual = summary.differing === 0 && summary.compared === summary.partitions;
-  const damaged = isEqual ? await damagedNodes(settings, deep) : [];
+  const damaged = isEqual ? await findDamagedNodes(settings, deep) : [];
   return { summary, differences, disks, damaged };
 }
 
@@ -97,8 +112,8 @@ async function verify(settings: Settings, limit: number, deep?: true): Promise<V
  * Queries the nodes for corrupt records. A comparison cannot reveal those of a key that has only
  * one replica.
  */
-async function damagedNodes(settings: Settings, deep?: true) {
-  const { cluster, nodes } = await reportNodes(settings);
+async function findDamagedNodes(settings: Settings, deep?: true) {
+  const { cluster, nodes } = await fetchClusterStatus(settings);
   if (!deep && Math.min(cluster.replicationFactor, nodes.length) === 1)
     note('Each key has only one replica, so nothing is compared. --deep checks the disk.');
   return nodes
@@ -107,13 +122,13 @@ async function damagedNodes(settings: Settings, deep?: true) {
 }
 
 async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
-  const { nodes } = await reportNodes(settings);
-  const unread = { records: 0, misread: 0, misreadKeys: [] };
-  const disks = nodes.map(({ id }): CheckedDisk => ({ node: id, ...unread }));
+  const { nodes } = await fetchClusterStatus(settings);
+  const emptyCheck = { records: 0, misread: 0, misreadKeys: [] };
+  const disks = nodes.map(({ id }): CheckedDisk => ({ node: id, ...emptyCheck }));
   using progress = new Progress({ verb: 'read', items: 'records' });
-  const checks = nodes.map(async ({ id: node, endpoint, reason }, at) => {
-    const record = (news: Partial<CheckedDisk>): void => {
-      disks[at] = { ...(disks[at] as CheckedDisk), ...news, node };
+  const checks = nodes.map(async ({ id: node, endpoint, reason }, index) => {
+    const record = (update: Partial<CheckedDisk>): void => {
+      disks[index] = { ...(disks[index] as CheckedDisk), ...update, node };
       progress.update(disks.reduce((sum, disk) => sum + disk.records, 0));
     };
     if (reason !== undefined) return record({ reason });
@@ -124,36 +139,39 @@ async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
   return disks;
 }
 
-export function summaryLines(found: Verification): string[] {
-  const { damaged = [], disks = [] } = found;
+export function summarizeVerification(verification: Verification): string[] {
+  const { damaged = [], disks = [] } = verification;
   return [
-    ...comparisonLines(found),
+    ...describeComparison(verification),
     ...damaged.map(({ node, records }) => `${node} has ${formatItems(records, 'damaged record')}.`),
-    ...disks.map(diskLine),
+    ...disks.map(describeDiskCheck),
   ];
 }
 
-function diskLine({ node, records, misread, misreadKeys, reason }: CheckedDisk): string {
+function describeDiskCheck({ node, records, misread, misreadKeys, reason }: CheckedDisk): string {
   const read = `${node} has read ${formatItems(records, 'record')} from disk`;
   if (misread > 0) {
     return `${read}; a scan and a get disagree on ${formatCount(misread)}: ${misreadKeys.map((key) => bytesToDisplay(key)).join(', ')}`;
   }
-  return reason === undefined ? `${read}.` : `${read}, but not all: ${withoutName(node, reason)}`;
+  return reason === undefined
+    ? `${read}.`
+    : `${read}, but not all: ${stripNodePrefix(node, reason)}`;
 }
 
-function comparisonLines(found: Verification): string[] {
-  const { summary, differences } = found;
+function describeComparison(verification: Verification): string[] {
+  const { summary, differences } = verification;
   const { partitions, compared, differing, differingPartitions, uncompared, durationMs } = summary;
   const took = formatDuration(durationMs);
   const missing = uncompared.map(
-    ({ node, reason }) => `${node} was not compared: ${withoutName(node, reason)}`,
+    ({ node, reason }) => `${node} was not compared: ${stripNodePrefix(node, reason)}`,
   );
   if (differing === 0) {
     if (compared < partitions) {
       const lacking = `in ${partitions - compared} of ${partitions} partitions not all replicas could be compared`;
       return [`No difference was found, but ${lacking}. Compared in ${took}.`, ...missing];
     }
-    const equal = verdictOn(found) === undefined ? 'All replicas of all keys are equal. ' : '';
+    const equal =
+      checkVerification(verification) === undefined ? 'All replicas of all keys are equal. ' : '';
     return [`${equal}Compared in ${took}.`];
   }
   const unlisted = differing - differences.length;
@@ -169,52 +187,52 @@ function comparisonLines(found: Verification): string[] {
  * Returns the failure that sets the exit code, or undefined if all replicas of all keys were
  * compared and are equal.
  */
-export function verdictOn(found: Verification): CommandFailure | undefined {
-  const { summary, damaged = [], disks = [] } = found;
+export function checkVerification(verification: Verification): CommandFailure | undefined {
+  const { summary, damaged = [], disks = [] } = verification;
   const { differing, compared, partitions } = summary;
   const misreading = disks.filter(({ misread }) => misread > 0);
   if (misreading.length > 0) {
-    return differs(
-      `a scan and a get read keys differently on ${namesOf(misreading)}`,
+    return replicasDifferError(
+      `a scan and a get read keys differently on ${joinNodeIds(misreading)}`,
       'Stop the node, delete the file versions-ordered in its data folder, and start it: it then repairs its store. Do one node at a time.',
     );
   }
   if (damaged.length > 0) {
-    return differs(
-      `records are damaged on ${namesOf(damaged)}`,
+    return replicasDifferError(
+      `records are damaged on ${joinNodeIds(damaged)}`,
       'Other replicas repair them by themselves. If there are none, `kvctl doctor` says what to do.',
     );
   }
   if (differing > 0) {
-    return differs(
+    return replicasDifferError(
       `replicas differ on ${formatItems(differing, 'key')}`,
       'Connected replicas repair this by themselves; `kvctl repair` does it now. If it stays, `kvctl cluster status` shows what is wrong.',
     );
   }
   if (compared === partitions) {
-    const unread = disks.filter(({ reason }) => reason !== undefined);
-    if (unread.length === 0) return undefined;
-    return unavailable(
-      `${namesOf(unread)} could not read all records`,
+    const incompleteDisks = disks.filter(({ reason }) => reason !== undefined);
+    if (incompleteDisks.length === 0) return undefined;
+    return unavailableError(
+      `${joinNodeIds(incompleteDisks)} could not read all records`,
       'The node must be up, within reach, and of release 0.3.0 or later; see `kvctl cluster status`.',
     );
   }
-  return unavailable(
-    `${namesOf(summary.uncompared)} could not be compared`,
+  return unavailableError(
+    `${joinNodeIds(summary.uncompared)} could not be compared`,
     'The node is down, paused, being rebuilt, or cut off from the others; see `kvctl cluster status`. Once it is connected again, differences are repaired by themselves.',
   );
 }
 
-function namesOf(nodes: readonly { readonly node: string }[]): string {
+function joinNodeIds(nodes: readonly { readonly node: string }[]): string {
   return nodes.map(({ node }) => node).join(', ');
 }
 
 /** Converts a verification to its JSON output, which is documented in cli/README.md. */
-export function verificationView(found: Verification) {
-  const { summary, differences, damaged = [], disks } = found;
+export function toVerificationJson(verification: Verification) {
+  const { summary, differences, damaged = [], disks } = verification;
   const { partitions, compared, differing, differingPartitions, uncompared, durationMs } = summary;
   return {
-    equal: verdictOn(found) === undefined,
+    equal: checkVerification(verification) === undefined,
     partitions,
     compared,
     differingPartitions,
@@ -236,14 +254,14 @@ export function verificationView(found: Verification) {
   };
 }
 
-function textOf(found: Verification, format: Format): string {
-  if (format === 'json') return jsonText(format, verificationView(found));
+function formatVerification(verification: Verification, format: Format): string {
+  if (format === 'json') return formatJsonOutput(format, toVerificationJson(verification));
   if (format === 'jsonl') {
-    const { differences, ...summary } = verificationView(found);
+    const { differences, ...summary } = toVerificationJson(verification);
     const lines = [...differences.map((difference) => ({ difference })), { summary }];
-    return lines.map((line) => jsonText(format, line)).join('');
+    return lines.map((line) => formatJsonOutput(format, line)).join('');
   }
-  const table = renderTable(COPY_COLUMNS, found.differences.flatMap(copyRows));
+  const table = renderTable(COPY_COLUMNS, verification.differences.flatMap(buildCopyRows));
   if (format === 'raw') return table.replace(/^.*\n/, '');
-  return `${found.differences.length > 0 ? `${table}\n` : ''}${summaryLines(found).join('\n')}\n`;
+  return `${verification.differences.length > 0 ? `${table}\n` : ''}${summarizeVerification(verification).join('\n')}\n`;
 }

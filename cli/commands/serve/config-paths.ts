@@ -8,9 +8,9 @@ import { homedir } from 'node:os';
 import { dirname, isAbsolute, join, resolve } from 'node:path';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import { contextFile } from '../../../src/node/identity-file.js';
-import { refuseUrl } from '../../../src/node/paths.js';
+import { checkLocalPath } from '../../../src/node/paths.js';
 
-export interface GivenPath {
+export interface PathSetting {
   readonly path: string;
   /** How messages refer to the setting, such as `--data`. */
   readonly origin: string;
@@ -19,14 +19,14 @@ export interface GivenPath {
 }
 
 /** Files that identify a data folder, even if its store is damaged. */
-const SIGNS_OF_DATA = ['CURRENT', 'LOCK', 'MEMBERS.json'];
+const DATA_FOLDER_FILES = ['CURRENT', 'LOCK', 'MEMBERS.json'];
 
 /**
  * Expands `~` as a shell would, and resolves a relative path in a config file against that file's
  * folder.
  */
-export function meantPath({ path, origin, file }: GivenPath): string {
-  refuseUrl(origin, path);
+export function resolveIntendedPath({ path, origin, file }: PathSetting): string {
+  checkLocalPath(origin, path);
   if (/^~(?:$|[/\\])/.test(path)) return join(homedir(), path.slice(1));
   if (path.startsWith('~') && !existsSync(path))
     throw invalidArgument(origin, `only ~ and ~/ are expanded; write ${path} as a full path`);
@@ -38,39 +38,47 @@ export function meantPath({ path, origin, file }: GivenPath): string {
  * overlook the data that release 0.2.0 stored there and serve an empty store. Throws if two
  * different folders hold data.
  */
-export function dataFolderOf(given: GivenPath, warn: (line: string) => void): string {
-  const [meant, literal] = [meantPath(given), resolve(given.path)];
-  if (!hasData(literal)) return meant;
-  if (!hasData(meant)) return insteadOf(meant, given, warn);
-  if (realpathSync(meant) === realpathSync(literal)) return meant;
-  throw new KvError('INVALID_ARGUMENT', `${given.origin}: both ${meant} and ${literal} hold data`, {
-    advice: 'Set data to the full path of the folder that this node has used last.',
-  });
+export function resolveDataFolder(setting: PathSetting, warn: (line: string) => void): string {
+  const [intended, literal] = [resolveIntendedPath(setting), resolve(setting.path)];
+  if (!hasData(literal)) return intended;
+  if (!hasData(intended)) return fallBackToLiteralPath(intended, setting, warn);
+  if (realpathSync(intended) === realpathSync(literal)) return intended;
+  throw new KvError(
+    'INVALID_ARGUMENT',
+    `${setting.origin}: both ${intended} and ${literal} hold data`,
+    {
+      advice: 'Set data to the full path of the folder that this node has used last.',
+    },
+  );
 }
 
 /**
  * Resolves the `identity` setting, the node's TLS key and certificate. It may also be PEM text or
  * the name of a saved context, which are returned unchanged.
  */
-export function identityOf(given: GivenPath, warn: (line: string) => void): string {
-  const { path } = given;
+export function resolveIdentityPath(setting: PathSetting, warn: (line: string) => void): string {
+  const { path } = setting;
   if (path.includes('-----')) return path;
   const context = contextFile(path);
   if (context !== undefined && existsSync(context)) return path;
-  const meant = meantPath(given);
-  if (existsSync(meant)) return meant;
-  if (existsSync(resolve(path))) return insteadOf(meant, given, warn);
-  return context === undefined ? meant : path;
+  const intended = resolveIntendedPath(setting);
+  if (existsSync(intended)) return intended;
+  if (existsSync(resolve(path))) return fallBackToLiteralPath(intended, setting, warn);
+  return context === undefined ? intended : path;
 }
 
 function hasData(folder: string): boolean {
-  return SIGNS_OF_DATA.some((name) => existsSync(join(folder, name)));
+  return DATA_FOLDER_FILES.some((name) => existsSync(join(folder, name)));
 }
 
-function insteadOf(meant: string, given: GivenPath, warn: (line: string) => void): string {
-  const literal = resolve(given.path);
+function fallBackToLiteralPath(
+  intended: string,
+  setting: PathSetting,
+  warn: (line: string) => void,
+): string {
+  const literal = resolve(setting.path);
   warn(
-    `${given.origin} means ${meant}, but was found at ${literal}, which is used. A start in another working folder would miss it: move it, or set its full path`,
+    `${setting.origin} means ${intended}, but was found at ${literal}, which is used. A start in another working folder would miss it: move it, or set its full path`,
   );
   return literal;
 }

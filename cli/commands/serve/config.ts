@@ -5,20 +5,20 @@ import { readFileSync } from 'node:fs';
 import { parse as parseToml, TomlError } from 'smol-toml';
 import { invalidArgument, KvError } from '../../../src/core/errors.js';
 import {
-  configFrom,
+  buildNodeConfig,
   SETTINGS,
   type NodeConfig,
   type SettingName,
 } from '../../../src/node/settings.js';
 import { decodeFile } from '../../input/text-encoding.js';
-import { dataFolderOf, identityOf, meantPath } from './config-paths.js';
+import { resolveDataFolder, resolveIdentityPath, resolveIntendedPath } from './config-paths.js';
 import { openIdentity } from '../../options/settings.js';
 
 export { SETTINGS };
 
-const PATHS: Partial<Record<SettingName, typeof dataFolderOf>> = {
-  data: dataFolderOf,
-  identity: identityOf,
+const PATH_RESOLVERS: Partial<Record<SettingName, typeof resolveDataFolder>> = {
+  data: resolveDataFolder,
+  identity: resolveIdentityPath,
 };
 
 /**
@@ -26,7 +26,7 @@ const PATHS: Partial<Record<SettingName, typeof dataFolderOf>> = {
  * --config, those that kvctl passes to child processes, and those that Kubernetes sets for a
  * Service named quorate.
  */
-const OTHER_VARIABLES =
+const NON_SETTING_VARIABLES =
   /^QUORATE_(?:CONFIG|LOCK|ELECTION|TOKEN|CHANGE|KEY|KEY_HEX|VERSION|SERVICE_\w+|PORT_\d\w+)$/;
 
 export interface ConfigSources {
@@ -41,22 +41,22 @@ export interface ConfigSources {
 }
 
 /** `max-drift-ms` becomes `QUORATE_MAX_DRIFT_MS`. */
-export function environmentName(setting: string): string {
+export function toEnvironmentName(setting: string): string {
   return `QUORATE_${setting.toUpperCase().replaceAll('-', '_')}`;
 }
 
 /** Flags override the environment, which overrides the file, which overrides the defaults. */
 export function loadConfig(sources: ConfigSources): NodeConfig {
   const { flags, environment, isTerminal, warn = () => {} } = sources;
-  for (const variable of Object.keys(environment).filter(isUnknown))
+  for (const variable of Object.keys(environment).filter(isUnknownVariable))
     warn(`${variable} is no setting, and is ignored; kvctl serve --help lists them`);
-  const file = sources.file && meantPath({ path: sources.file, origin: 'config' });
-  const fromFile = file ? readFile(file) : {};
-  return configFrom({
+  const file = sources.file && resolveIntendedPath({ path: sources.file, origin: 'config' });
+  const fromFile = file ? readConfigFile(file) : {};
+  return buildNodeConfig({
     find(setting) {
       const [found, ...others] = [
         { value: flags[setting], origin: `--${setting}` },
-        { value: environment[environmentName(setting)], origin: environmentName(setting) },
+        { value: environment[toEnvironmentName(setting)], origin: toEnvironmentName(setting) },
         { value: fromFile[setting], origin: `${setting} in ${file}`, file },
       ].filter(({ value }) => value !== undefined && value !== '');
       if (found === undefined) return undefined;
@@ -64,35 +64,35 @@ export function loadConfig(sources: ConfigSources): NodeConfig {
       for (const other of others) {
         if (String(other.value) !== String(value)) warn(`${origin} overrides ${other.origin}`);
       }
-      const place = PATHS[setting];
-      if (place === undefined || typeof value !== 'string') return found;
-      return { origin, value: place({ ...found, path: value }, warn) };
+      const resolvePath = PATH_RESOLVERS[setting];
+      if (resolvePath === undefined || typeof value !== 'string') return found;
+      return { origin, value: resolvePath({ ...found, path: value }, warn) };
     },
     whenMissing: (setting) =>
-      `missing; set --${setting}, ${environmentName(setting)}, or ${setting} in the config file`,
+      `missing; set --${setting}, ${toEnvironmentName(setting)}, or ${setting} in the config file`,
     openIdentity,
     isTerminal,
   });
 }
 
-function isUnknown(variable: string): boolean {
+function isUnknownVariable(variable: string): boolean {
   return (
     variable.startsWith('QUORATE_') &&
-    !OTHER_VARIABLES.test(variable) &&
-    !SETTINGS.some(({ name }) => environmentName(name) === variable)
+    !NON_SETTING_VARIABLES.test(variable) &&
+    !SETTINGS.some(({ name }) => toEnvironmentName(name) === variable)
   );
 }
 
-function readFile(path: string): Record<string, unknown> {
+function readConfigFile(path: string): Record<string, unknown> {
   let table: Record<string, unknown>;
   try {
     table = parseToml(decodeFile(readFileSync(path)));
   } catch (error) {
-    const why =
+    const reason =
       error instanceof TomlError
         ? `line ${error.line}: ${error.message.split('\n', 1)[0] ?? ''}`
         : (error as Error).message;
-    throw new KvError('INVALID_ARGUMENT', `config file ${path}: ${why}`, { cause: error });
+    throw new KvError('INVALID_ARGUMENT', `config file ${path}: ${reason}`, { cause: error });
   }
   const known: string[] = SETTINGS.map(({ name }) => name);
   const key = Object.keys(table).find((name) => !known.includes(name));

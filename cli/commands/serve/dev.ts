@@ -14,7 +14,7 @@ import { serve } from './serve.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const DEFAULT_PORT = 7101;
-const CLEAN_UP_MS = 30_000;
+const CLEANUP_GRACE_MS = 30_000;
 
 export function devCommand(): KvCommand {
   const cluster = new KvCommand(
@@ -47,9 +47,9 @@ async function runDevNode(options: { port: number; data?: string }): Promise<voi
   const data = options.data ?? mkdtempSync(join(tmpdir(), 'quorate-dev-'));
   const endpoint = `127.0.0.1:${options.port}`;
   const flags = { cluster: 'dev', node: 'n1', members: `n1=${endpoint}`, replication: 1, data };
-  const where = options.port === DEFAULT_PORT ? '' : ` --endpoints ${endpoint}`;
+  const endpointsFlag = options.port === DEFAULT_PORT ? '' : ` --endpoints ${endpoint}`;
   if (options.data === undefined) note('The data is deleted at the end. --data FOLDER keeps it.');
-  note(`Try: npx kvctl put greeting hello${where}`);
+  note(`Try: npx kvctl put greeting hello${endpointsFlag}`);
   try {
     // The environment may describe a real node, which this one must not become.
     await serve(loadConfig({ flags, environment: {}, file: undefined, isTerminal: true }));
@@ -66,7 +66,7 @@ async function runCluster(args: readonly string[]): Promise<void> {
   // child's cleanup short.
   process.on('SIGINT', (signal) => process.stdin.isTTY || child.kill(signal));
   // The guard stops the child if this process is killed.
-  const guard = new OrphanGuard(CLEAN_UP_MS);
+  const guard = new OrphanGuard(CLEANUP_GRACE_MS);
   const child = spawn(process.execPath, [main, ...args], { stdio: 'inherit', env });
   if (child.pid !== undefined) guard.add(child.pid);
   const [code, signal] = (await once(child, 'exit')) as [number | null, NodeJS.Signals];

@@ -6,12 +6,12 @@ import { metric, type Metric, type MetricSample } from './prometheus-text.js';
  * Converts a node's load statistics (requests, disk, event loop and process) to Prometheus metrics
  * for `/metrics`. An empty array in place of a value omits a metric that is unavailable.
  */
-export function loadMetrics(load: LoadStatus): Metric[] {
+export function buildLoadMetrics(load: LoadStatus): Metric[] {
   const { disk, loop, peers, resources: used } = load;
   const phases = ['wait', 'lookup', 'sync'] as const;
   const byPeer = (field: 'readP99Ms' | 'repairedAgoMs'): MetricSample[] =>
     peers.map((peer) => ({ labels: { peer: peer.nodeId }, value: peer[field] / 1_000 }));
-  const ours = [
+  const quorateMetrics = [
     metric(
       'requests_total',
       'Requests of clients that were answered.',
@@ -20,15 +20,23 @@ export function loadMetrics(load: LoadStatus): Metric[] {
     histogram(
       'request_duration_seconds',
       'Time from arrival to answer, without requests refused at once and waiting watches.',
-      load.durations.flatMap(({ took, ...labels }) => buckets(took, labels)),
+      load.durations.flatMap(({ took, ...labels }) => toHistogramSamples(took, labels)),
     ),
     histogram(
       'commit_duration_seconds',
       'Phases of group commits.',
-      phases.flatMap((phase) => buckets(disk[phase], { phase })),
+      phases.flatMap((phase) => toHistogramSamples(disk[phase], { phase })),
     ),
-    histogram('store_read_duration_seconds', 'Lookups on the disk.', buckets(disk.reads)),
-    histogram('event_loop_delay_seconds', 'How late a timer fires.', buckets(loop.delay)),
+    histogram(
+      'store_read_duration_seconds',
+      'Lookups on the disk.',
+      toHistogramSamples(disk.reads),
+    ),
+    histogram(
+      'event_loop_delay_seconds',
+      'How late a timer fires.',
+      toHistogramSamples(loop.delay),
+    ),
     metric('event_loop_busy_seconds_total', 'Time spent working.', used.loopBusyMs / 1_000),
     metric('commit_records_total', 'Records committed.', load.commitRecords),
     metric('commit_waiting', 'Writes that wait for the disk.', load.commitWaiting),
@@ -56,7 +64,7 @@ export function loadMetrics(load: LoadStatus): Metric[] {
     metric('memory_limit_bytes', 'Memory of the container or machine.', used.memoryLimitBytes),
   ];
   return [
-    ...ours.map((each) => ({ ...each, name: `quorate_${each.name}` })),
+    ...quorateMetrics.map((each) => ({ ...each, name: `quorate_${each.name}` })),
     metric('process_cpu_seconds_total', 'User and system CPU time.', used.cpuMs / 1_000),
     metric('process_start_time_seconds', 'Unix time of the start.', used.startedAtMs / 1_000),
     metric(
@@ -73,18 +81,18 @@ function histogram(name: string, help: string, samples: MetricSample[]): Metric 
   return { name, help, type: 'histogram', samples };
 }
 
-const BOUNDS = [...BUCKETS_MS.map((ms) => String(ms / 1_000)), '+Inf'];
+const BUCKET_BOUNDS_SECONDS = [...BUCKETS_MS.map((ms) => String(ms / 1_000)), '+Inf'];
 
 /** Converts per-bucket counts to the cumulative samples of a Prometheus histogram. */
-function buckets(
+function toHistogramSamples(
   { counts, sumMs }: Durations,
   labels: Record<string, string> = {},
 ): MetricSample[] {
   return [
-    ...BOUNDS.map((le, at) => ({
+    ...BUCKET_BOUNDS_SECONDS.map((le, index) => ({
       suffix: '_bucket',
       labels: { ...labels, le },
-      value: sum(counts.slice(0, at + 1)),
+      value: sum(counts.slice(0, index + 1)),
     })),
     { suffix: '_sum', labels, value: sumMs / 1_000 },
     { suffix: '_count', labels, value: sum(counts) },

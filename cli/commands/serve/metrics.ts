@@ -8,12 +8,12 @@ import { listenOptions } from '../../../src/wire/server/listen.js';
 import { NODE_STATES, type NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import {
   metric,
-  PROMETHEUS_TEXT,
-  prometheusText,
+  PROMETHEUS_CONTENT_TYPE,
+  formatPrometheusText,
   type Metric,
   type MetricSample,
 } from './prometheus-text.js';
-import { loadMetrics } from './load-metrics.js';
+import { buildLoadMetrics } from './load-metrics.js';
 import { Readiness } from './readiness.js';
 
 export interface MetricsServer {
@@ -36,7 +36,7 @@ export async function serveMetrics(
   const readiness = new Readiness();
   const server = createServer((request, response) => {
     const [path] = (request.url ?? '').split('?', 1);
-    answer(path, status, readiness, response).catch((error: unknown) => {
+    handleRequest(path, status, readiness, response).catch((error: unknown) => {
       response.writeHead(500).end(`${String(error)}\n`);
     });
   });
@@ -50,7 +50,7 @@ export async function serveMetrics(
   };
 }
 
-async function answer(
+async function handleRequest(
   path: string | undefined,
   status: StatusSource,
   readiness: Readiness,
@@ -63,18 +63,19 @@ async function answer(
   const report = await status();
   if (typeof report === 'string') return notReady(`waiting: ${report}`);
   if (path === '/metrics') {
-    const text = metricsText(report);
-    return response.writeHead(200, { 'content-type': PROMETHEUS_TEXT }).end(text);
+    const text = formatNodeMetrics(report);
+    return response.writeHead(200, { 'content-type': PROMETHEUS_CONTENT_TYPE }).end(text);
   }
-  const why = readiness.whyNotReady(report);
-  return why === undefined ? response.end(`${report.state}\n`) : notReady(why);
+  const reason = readiness.findUnreadyReason(report);
+  return reason === undefined ? response.end(`${report.state}\n`) : notReady(reason);
 }
 
 /** Converts a status report to metrics. Units are seconds and bytes, as Prometheus recommends. */
-function statusMetrics(report: NodeStatusReport): Metric[] {
+function buildStatusMetrics(report: NodeStatusReport): Metric[] {
   const { contents, hints, identity, memberChange, members, peers, repair, watches } = report;
   const { clusterName: cluster, clusterId: cluster_id, release, transactions } = report;
-  const owedTo = (id: string) => hints.owed.find(({ target }) => target === id)?.keys ?? 0;
+  const countPendingHints = (id: string) =>
+    hints.owed.find(({ target }) => target === id)?.keys ?? 0;
   return [
     metric('info', 'Always 1. The labels name the node, its cluster and its release.', [
       sample({ cluster, cluster_id, release }, 1),
@@ -139,7 +140,7 @@ function statusMetrics(report: NodeStatusReport): Metric[] {
     metric(
       'hints_owed',
       'Keys kept for a node that missed the write.',
-      members.map(({ nodeId }) => sample({ target: nodeId }, owedTo(nodeId))),
+      members.map(({ nodeId }) => sample({ target: nodeId }, countPendingHints(nodeId))),
     ),
     metric('hints_delivered_total', 'Hints delivered.', hints.delivered),
     metric('hints_dropped_total', 'Hints dropped. Anti-entropy repairs those keys.', hints.dropped),
@@ -197,8 +198,11 @@ function sample(labels: Record<string, string>, value: number | boolean): Metric
   return { labels, value: Number(value) };
 }
 
-export function metricsText(report: NodeStatusReport): string {
-  const metrics = statusMetrics(report).map((each) => ({ ...each, name: `quorate_${each.name}` }));
-  const load = report.load ? loadMetrics(report.load) : [];
-  return prometheusText([...metrics, ...load], { node: report.nodeId });
+export function formatNodeMetrics(report: NodeStatusReport): string {
+  const metrics = buildStatusMetrics(report).map((each) => ({
+    ...each,
+    name: `quorate_${each.name}`,
+  }));
+  const load = report.load ? buildLoadMetrics(report.load) : [];
+  return formatPrometheusText([...metrics, ...load], { node: report.nodeId });
 }

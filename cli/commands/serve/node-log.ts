@@ -6,7 +6,7 @@ import type { NodeConfig } from '../../../src/node/settings.js';
 /**
  * How much of the log is buffered while it cannot be written. Later lines are dropped and counted.
  */
-const MAX_WAITING_BYTES = 256 * 1024;
+const MAX_BUFFERED_BYTES = 256 * 1024;
 const RETRY_MS = 1_000;
 
 const STDERR = 2;
@@ -33,7 +33,7 @@ export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
       timestamp: pino.stdTimeFunctions.isoTime,
       formatters: { level: (label) => ({ level: label }) },
     },
-    { write: (line) => output.write(logFormat === 'json' ? line : prettyLine(line)) },
+    { write: (line) => output.write(logFormat === 'json' ? line : formatPrettyLine(line)) },
   );
   // `always` logs at level info, even if the configured level would filter that out.
   const unfiltered = log.child({}, { level: 'info' });
@@ -46,10 +46,10 @@ export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
  * once there is space.
  */
 export class LogOutput {
-  #waiting = Buffer.alloc(0);
-  #lost = 0;
+  #buffered = Buffer.alloc(0);
+  #droppedLines = 0;
   #reason = '';
-  #retry: NodeJS.Timeout | undefined;
+  #retryTimer: NodeJS.Timeout | undefined;
 
   /**
    * `writeBytes` returns how many bytes it has written, or throws. `onLost` is called with the number of
@@ -63,34 +63,34 @@ export class LogOutput {
   write(line: string): void {
     this.#flush();
     const bytes = Buffer.from(line);
-    const isFull = this.#waiting.length + bytes.length > MAX_WAITING_BYTES;
+    const isFull = this.#buffered.length + bytes.length > MAX_BUFFERED_BYTES;
     // After the first dropped line, all others are dropped too until the buffer has been written.
     // This leaves a single gap, and the warning about it appears exactly there.
-    if (isFull || this.#lost > 0) this.#lost += 1;
-    else this.#waiting = Buffer.concat([this.#waiting, bytes]);
+    if (isFull || this.#droppedLines > 0) this.#droppedLines += 1;
+    else this.#buffered = Buffer.concat([this.#buffered, bytes]);
     this.#flush();
   }
 
   #flush(): void {
     try {
-      while (this.#waiting.length > 0) {
-        this.#waiting = this.#waiting.subarray(this.writeBytes(this.#waiting));
+      while (this.#buffered.length > 0) {
+        this.#buffered = this.#buffered.subarray(this.writeBytes(this.#buffered));
       }
     } catch (error) {
       const { code, message } = error as NodeJS.ErrnoException;
       this.#reason = code === 'EAGAIN' ? 'the reader of the log was too slow' : message;
-      this.#retry ??= setInterval(() => this.#flush(), RETRY_MS).unref();
+      this.#retryTimer ??= setInterval(() => this.#flush(), RETRY_MS).unref();
       return;
     }
-    clearInterval(this.#retry);
-    this.#retry = undefined;
-    const lost = this.#lost;
-    this.#lost = 0;
+    clearInterval(this.#retryTimer);
+    this.#retryTimer = undefined;
+    const lost = this.#droppedLines;
+    this.#droppedLines = 0;
     if (lost > 0) this.onLost(lost, this.#reason);
   }
 }
 
-function prettyLine(line: string): string {
+function formatPrettyLine(line: string): string {
   const { level, time, node, msg, ...fields } = JSON.parse(line) as Record<string, unknown>;
   const rest = Object.entries(fields)
     .map(([key, value]) => ` ${key}=${JSON.stringify(value)}`)

@@ -1,7 +1,7 @@
 // Formats metrics in the Prometheus text exposition format, for a node's `/metrics` endpoint.
 
 /** Content type of the text format of Prometheus, version 0.0.4. */
-export const PROMETHEUS_TEXT = 'text/plain; version=0.0.4; charset=utf-8';
+export const PROMETHEUS_CONTENT_TYPE = 'text/plain; version=0.0.4; charset=utf-8';
 
 export interface MetricSample {
   readonly labels?: Readonly<Record<string, string>>;
@@ -25,7 +25,7 @@ export function metric(name: string, help: string, value: number | MetricSample[
 }
 
 /** Formats metrics. Every sample gets the `common` labels. Metrics without samples are left out. */
-export function prometheusText(
+export function formatPrometheusText(
   metrics: readonly Metric[],
   common: Readonly<Record<string, string>>,
 ): string {
@@ -33,10 +33,10 @@ export function prometheusText(
     .filter(({ samples }) => samples.length > 0)
     .map(({ name, help, type, samples }) =>
       [
-        `# HELP ${name} ${escaped(help)}\n`,
+        `# HELP ${name} ${escapeText(help)}\n`,
         `# TYPE ${name} ${type}\n`,
         ...samples.map(({ suffix = '', labels, value }) => {
-          const text = labelText({ ...labels, ...common });
+          const text = formatLabels({ ...labels, ...common });
           return `${name}${suffix}${text} ${value}\n`;
         }),
       ].join(''),
@@ -44,13 +44,13 @@ export function prometheusText(
     .join('\n');
 }
 
-function labelText(labels: Readonly<Record<string, string>>): string {
+function formatLabels(labels: Readonly<Record<string, string>>): string {
   const pairs = Object.entries(labels).map(
-    ([name, value]) => `${name}="${escaped(value).replaceAll('"', '\\"')}"`,
+    ([name, value]) => `${name}="${escapeText(value).replaceAll('"', '\\"')}"`,
   );
   return pairs.length === 0 ? '' : `{${pairs.join(',')}}`;
 }
 
-function escaped(text: string): string {
+function escapeText(text: string): string {
   return text.replaceAll('\\', '\\\\').replaceAll('\n', '\\n');
 }

@@ -2,7 +2,12 @@ import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { formatNames } from '../../output/format.js';
 
 /** The states in which a node accepts no requests, not even reads. */
-const NOT_READY: ReadonlySet<string> = new Set(['waiting', 'removed', 'refilling', 'stopping']);
+const NOT_READY_STATES: ReadonlySet<string> = new Set([
+  'waiting',
+  'removed',
+  'refilling',
+  'stopping',
+]);
 
 /**
  * How long after its start a node waits for its peers to reach it. Kubernetes caches DNS records
@@ -20,20 +25,20 @@ export class Readiness {
   #hasBeenReady = false;
 
   /** Returns the reason why the node is not ready, or undefined if it is ready. */
-  whyNotReady(report: NodeStatusReport): string | undefined {
+  findUnreadyReason(report: NodeStatusReport): string | undefined {
     const { state, reason, conditions, uptimeMs } = report;
-    if (NOT_READY.has(state)) return `${state}: ${reason}`;
+    if (NOT_READY_STATES.has(state)) return `${state}: ${reason}`;
     if (conditions?.cutOff) return 'cut off: it reaches no majority of the replicas for most keys';
     // Checked only at startup: later, one faulty peer could otherwise make all other nodes unready.
     if (this.#hasBeenReady || uptimeMs >= MAX_PEER_WAIT_MS) return undefined;
-    const awaited = report.members
+    const awaitedPeers = report.members
       .filter(
         ({ nodeId, status }) => status !== 'dead' && conditions?.unheardPeers.includes(nodeId),
       )
       .map(({ nodeId }) => nodeId);
-    if (awaited.length > 0) {
+    if (awaitedPeers.length > 0) {
       const seconds = Math.ceil((MAX_PEER_WAIT_MS - uptimeMs) / 1_000);
-      return `starting: ${formatNames(awaited)} cannot reach this node yet. It waits up to ${seconds} s more, in case a DNS cache has its old address`;
+      return `starting: ${formatNames(awaitedPeers)} cannot reach this node yet. It waits up to ${seconds} s more, in case a DNS cache has its old address`;
     }
     this.#hasBeenReady = true;
     return undefined;

@@ -12,7 +12,7 @@ import type { Log } from '../../../src/io/ports/log.js';
 import type * as NodeModule from '../../../src/node/run-node.js';
 import type { NodeOptions, RunningNode } from '../../../src/node/run-node.js';
 import { camelCase, SETTINGS, type NodeConfig } from '../../../src/node/settings.js';
-import { environmentName, loadConfig } from './config.js';
+import { toEnvironmentName, loadConfig } from './config.js';
 import { CommandFailure, EXIT } from '../../output/failure.js';
 import { formatBytes } from '../../output/format.js';
 import { note } from '../../output/output.js';
@@ -31,7 +31,7 @@ export function serveCommand(): KvCommand {
   );
   for (const { name, placeholder, help } of SETTINGS) {
     const flag = placeholder === '' ? `--${name}` : `--${name} <${placeholder}>`;
-    command.addOption(new Option(flag, `${help} [env: ${environmentName(name)}]`));
+    command.addOption(new Option(flag, `${help} [env: ${toEnvironmentName(name)}]`));
   }
   return command
     .details(
@@ -49,8 +49,10 @@ Examples:
     )
     .action(async (_options: unknown, self: KvCommand) => {
       // --identity is also a global option of kvctl, which consumes it first.
-      const given = self.optsWithGlobals<Record<string, unknown>>();
-      const flags = Object.fromEntries(SETTINGS.map(({ name }) => [name, given[camelCase(name)]]));
+      const options = self.optsWithGlobals<Record<string, unknown>>();
+      const flags = Object.fromEntries(
+        SETTINGS.map(({ name }) => [name, options[camelCase(name)]]),
+      );
       const file = self.getOptionValue('config') as string | undefined;
       const warnings: string[] = [];
       let config: NodeConfig;
@@ -65,10 +67,10 @@ Examples:
       } catch (error) {
         // There is no log yet, so print the warnings here. A misspelled variable may be why a
         // setting is missing.
-        if (given['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
+        if (options['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
         throw error;
       }
-      const zone = given['zone'] as string | undefined;
+      const zone = options['zone'] as string | undefined;
       await serve({ ...config, explicit: { ...config.explicit, zone } }, warnings);
     });
 }
@@ -78,7 +80,7 @@ Examples:
  * handling and health checks are set up before it.
  */
 export async function serve(config: NodeConfig, warnings: readonly string[] = []): Promise<void> {
-  const signalled = new Promise<NodeJS.Signals>((resolve) => {
+  const stopSignal = new Promise<NodeJS.Signals>((resolve) => {
     // A second signal changes nothing: the shutdown is in progress, and takes at most `graceMs`.
     process.on('SIGTERM', resolve).on('SIGINT', resolve);
   });
@@ -92,15 +94,19 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   logSettings(config, log);
 
   let node: RunningNode | undefined;
-  let waitsFor = 'it is starting';
-  const metrics = await metricsOf(() => node?.status() ?? Promise.resolve(waitsFor), config, log);
+  let waitingReason = 'it is starting';
+  const metrics = await startMetricsServer(
+    () => node?.status() ?? Promise.resolve(waitingReason),
+    config,
+    log,
+  );
   const stopping = new AbortController();
-  const onWaiting = (reason: string) => (waitsFor = reason);
-  const starting = start({ ...config, signal: stopping.signal, onWaiting }, log).then(
+  const onWaiting = (reason: string) => (waitingReason = reason);
+  const starting = startNode({ ...config, signal: stopping.signal, onWaiting }, log).then(
     (started) => (node = started),
   );
   // Waits for a signal, but throws if the startup fails first.
-  const signal = await Promise.race([signalled, starting.then(() => signalled)]);
+  const signal = await Promise.race([stopSignal, starting.then(() => stopSignal)]);
   log.info(
     { event: 'node.stopping', signal, graceMs: config.graceMs },
     `${signal}: stopping; requests in flight may take up to ${config.graceMs} ms`,
@@ -114,12 +120,12 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   log.info({ event: 'node.stopped' }, 'stopped');
 }
 
-async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
-  const { runNode } = loadNode();
+async function startNode(options: NodeOptions, log: Log): Promise<RunningNode> {
+  const { runNode } = loadNodeModule();
   // Tune the garbage collector, so that unused buffers are freed sooner.
   collectYoungBuffers();
-  if (options.memory?.isTight === true) collectBuffersEarly();
-  const node = await runNode({ ...options, environment: process.env }, log).catch(cannotListen);
+  if (options.memory?.isLowMemory === true) collectBuffersEarly();
+  const node = await runNode({ ...options, environment: process.env }, log).catch(throwListenError);
   const { endpoint, clusterName: cluster, clusterId } = node;
   log.info(
     { event: 'node.started', endpoint, cluster, clusterId, pid: process.pid },
@@ -132,7 +138,7 @@ async function start(options: NodeOptions, log: Log): Promise<RunningNode> {
  * Loads the node's code with `require`. `import` would open over a hundred modules at once, which
  * exceeds a low file descriptor limit.
  */
-function loadNode(): typeof NodeModule {
+function loadNodeModule(): typeof NodeModule {
   const load = createRequire(import.meta.url);
   // Node.js 22.12 warns that `require` is experimental here, in lines that would break a JSON log.
   const emitWarning = process.emitWarning.bind(process);
@@ -202,7 +208,7 @@ function ignoreSignals(log: Log): void {
  * Starts the metrics server, if a port is configured. A port that is in use aborts the node's
  * startup.
  */
-async function metricsOf(
+async function startMetricsServer(
   status: StatusSource,
   { metricsPort, metricsHost, data, node }: NodeConfig,
   log: Log,
@@ -219,8 +225,9 @@ async function metricsOf(
   } catch (error) {
     // If the node is already running, its data folder is locked, and advice to use another port
     // would mislead.
-    const locked = await (await import('../../../src/io/level/folder-lock.js')).lockedError(data);
-    if (locked) throw (await import('../../../src/replica/failure.js')).storeFailure(locked, node);
+    const locked = await (await import('../../../src/io/level/folder-lock.js')).findLockError(data);
+    if (locked)
+      throw (await import('../../../src/replica/failure.js')).toStoreKvError(locked, node);
     throw new CommandFailure(
       EXIT.error,
       'CANNOT_LISTEN',
@@ -235,7 +242,7 @@ async function metricsOf(
  * During startup, UNAVAILABLE means that the node cannot listen on its address. It is reported as
  * such, because the usual advice for that code would mislead.
  */
-function cannotListen(cause: unknown): never {
+function throwListenError(cause: unknown): never {
   if (!(cause instanceof KvError) || cause.code !== 'UNAVAILABLE') throw cause;
   const message = `listen: ${cause.message}`;
   throw new CommandFailure(EXIT.error, 'CANNOT_LISTEN', message, cause.advice, { cause });

@@ -2,38 +2,40 @@
 // that the user triggers, and `useLiveQuery` for data that must stay up to date.
 
 import { useEffect, useRef, useState } from 'preact/hooks';
-import type { Failure, CallInput, Name, CallOutput, Paced } from '../api.js';
-import { amend, here } from './address.js';
+import type { Failure, CallInput, CallName, CallOutput, Throttled } from '../api.js';
+import { replaceParams, currentRoute } from './router.js';
 
 const RETRY_MS = 1_000;
 
-type Answer<N extends Name> =
+type CallResult<N extends CallName> =
   | { readonly data: CallOutput<N>; readonly failure?: undefined }
   | { readonly data?: undefined; readonly failure: Failure };
 
 /** A completed call that the user triggered, with its input and result. */
-export type Act = { [N in Name]: { name: N; input: CallInput<N> } & Answer<N> }[Name];
+export type UserAction = {
+  [N in CallName]: { name: N; input: CallInput<N> } & CallResult<N>;
+}[CallName];
 
 /** Listeners that are called after each user action. */
-export const actListeners = new Set<(act: Act) => void>();
+export const actionListeners = new Set<(act: UserAction) => void>();
 
 /**
  * Moves the access token from the URL to local storage, so that URLs are safe to show and other
  * tabs can use the token. Any site can link here with a wrong token, so it is stored only if the
  * server accepts it.
  */
-export async function keepToken(): Promise<void> {
-  const { token } = here().params;
+export async function storeToken(): Promise<void> {
+  const { token } = currentRoute().params;
   if (token === undefined) return;
-  amend({ token: undefined });
+  replaceParams({ token: undefined });
   if ((await call('probe', {}, token)).data) localStorage.setItem('token', token);
 }
 
-async function call<N extends Name>(
+async function call<N extends CallName>(
   name: N,
   input: CallInput<N>,
   token = localStorage.getItem('token'),
-): Promise<Answer<N>> {
+): Promise<CallResult<N>> {
   try {
     const response = await fetch(`api/${name}`, {
       method: 'POST',
@@ -50,28 +52,28 @@ async function call<N extends Name>(
 }
 
 /** Provides `act`, which sends a call once, without retries. All live queries then refresh. */
-export function useAct() {
+export function useAction() {
   const [isBusy, setBusy] = useState(false);
   const [failure, setFailure] = useState<Failure>();
-  const act = async <N extends Name>(name: N, input: CallInput<N>): Promise<Answer<N>> => {
+  const act = async <N extends CallName>(name: N, input: CallInput<N>): Promise<CallResult<N>> => {
     setBusy(true);
-    const answer = await call(name, input);
+    const response = await call(name, input);
     setBusy(false);
-    setFailure(answer.failure);
-    for (const listener of actListeners) listener({ name, input, ...answer } as Act);
-    return answer;
+    setFailure(response.failure);
+    for (const listener of actionListeners) listener({ name, input, ...response } as UserAction);
+    return response;
   };
   return { act, isBusy, failure, setFailure };
 }
 
-export interface Live<N extends Name> {
+export interface LiveQuery<N extends CallName> {
   /** The last successful result. While `isLoading` is set, it belongs to the previous input. */
   readonly data: CallOutput<N> | undefined;
   readonly failure: Failure | undefined;
   readonly isLoading: boolean;
 }
 
-interface Refresh<N extends Name> {
+interface RefreshOptions<N extends CallName> {
   /** The delay before the next poll. Without one, only a user action or `fingerprint` refreshes. */
   readonly everyMs?: (data: CallOutput<N>) => number | undefined;
   /** The query is repeated whenever this value changes. */
@@ -82,56 +84,58 @@ interface Refresh<N extends Name> {
  * Keeps the result of a call up to date, and retries after failures. At most one call is in flight,
  * and none is sent while the page is hidden.
  */
-export function useLive<N extends Name>(
+export function useLiveQuery<N extends CallName>(
   name: N,
   input: CallInput<N>,
-  refresh: Refresh<N>,
-): Live<N> {
-  const asked = JSON.stringify(input);
-  const [last, setLast] = useState<Partial<Omit<Live<N>, 'isLoading'>> & { asked?: string }>({});
-  const askAgain = useRef(() => {});
-  useEffect(() => askAgain.current(), [refresh.fingerprint]);
+  refresh: RefreshOptions<N>,
+): LiveQuery<N> {
+  const inputJson = JSON.stringify(input);
+  const [last, setLast] = useState<
+    Partial<Omit<LiveQuery<N>, 'isLoading'>> & { inputJson?: string }
+  >({});
+  const requestRefresh = useRef(() => {});
+  useEffect(() => requestRefresh.current(), [refresh.fingerprint]);
   useEffect(() => {
     let timer: number | undefined;
-    let restsUntilMs = 0;
-    let isAsking = false;
+    let cooldownUntilMs = 0;
+    let isInFlight = false;
     let isOutdated = false;
-    let isEnded = false;
-    const ask = async (): Promise<void> => {
+    let isDisposed = false;
+    const fetchData = async (): Promise<void> => {
       // If a call is already in flight, its result may be outdated, so another one follows it.
-      isOutdated = isAsking;
-      if (isAsking || isEnded || document.hidden) return;
+      isOutdated = isInFlight;
+      if (isInFlight || isDisposed || document.hidden) return;
       clearTimeout(timer);
-      isAsking = true;
-      const beganMs = performance.now();
+      isInFlight = true;
+      const startedAtMs = performance.now();
       const { data, failure } = await call(name, input);
-      isAsking = false;
-      if (isEnded) return;
-      setLast((old) => ({ asked, failure, data: data ?? old.data }));
-      const tookMs = performance.now() - beganMs;
-      restsUntilMs = beganMs + ((data as Partial<Paced> | undefined)?.restMs ?? 0);
-      if (isOutdated) return againAfterRest();
+      isInFlight = false;
+      if (isDisposed) return;
+      setLast((old) => ({ inputJson, failure, data: data ?? old.data }));
+      const tookMs = performance.now() - startedAtMs;
+      cooldownUntilMs = startedAtMs + ((data as Partial<Throttled> | undefined)?.cooldownMs ?? 0);
+      if (isOutdated) return refreshAfterCooldown();
       const everyMs = data ? refresh.everyMs?.(data) : RETRY_MS;
       if (everyMs === undefined) return;
       // Slow calls are repeated less often.
-      againAfterRest(Math.max(everyMs - tookMs, tookMs));
+      refreshAfterCooldown(Math.max(everyMs - tookMs, tookMs));
     };
-    const again = () => void ask();
-    const againAfterRest = (atLeastMs = 0) => {
+    const refreshNow = () => void fetchData();
+    const refreshAfterCooldown = (minDelayMs = 0) => {
       clearTimeout(timer);
-      timer = setTimeout(again, Math.max(restsUntilMs - performance.now(), atLeastMs));
+      timer = setTimeout(refreshNow, Math.max(cooldownUntilMs - performance.now(), minDelayMs));
     };
-    askAgain.current = () => (isAsking ? again() : againAfterRest());
-    actListeners.add(again);
-    document.addEventListener('visibilitychange', again);
-    again();
+    requestRefresh.current = () => (isInFlight ? refreshNow() : refreshAfterCooldown());
+    actionListeners.add(refreshNow);
+    document.addEventListener('visibilitychange', refreshNow);
+    refreshNow();
     return () => {
-      isEnded = true;
+      isDisposed = true;
       clearTimeout(timer);
-      actListeners.delete(again);
-      document.removeEventListener('visibilitychange', again);
+      actionListeners.delete(refreshNow);
+      document.removeEventListener('visibilitychange', refreshNow);
     };
-  }, [name, asked]);
-  const isLoading = last.asked !== asked;
+  }, [name, inputJson]);
+  const isLoading = last.inputJson !== inputJson;
   return { data: last.data, failure: isLoading ? undefined : last.failure, isLoading };
 }

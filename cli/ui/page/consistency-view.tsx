@@ -4,25 +4,25 @@
 import { useState } from 'preact/hooks';
 import { formatItems } from '../../output/format.js';
 import type { Latency, LevelPair } from '../../admin/view-types.js';
-import type { ViewProps } from './address.js';
-import { useAct, useLive } from './calls.js';
-import { count, ms, NONE, time } from './format.js';
+import type { ViewProps } from './router.js';
+import { useAction, useLiveQuery } from './calls.js';
+import { displayCount, displayMs, NONE, displayTime } from './format.js';
 import {
-  Await,
-  Blank,
+  QueryResult,
+  EmptyState,
   Card,
-  Choice,
+  Dropdown,
   FailureNotice,
-  Status,
-  Rows,
-  Trouble,
+  StatusBadge,
+  ResultTable,
+  FailureState,
   type TableColumn,
-} from './parts.js';
+} from './components.js';
 
 const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
-const NO_NODE = { code: 'UNAVAILABLE', message: 'the probe needs a node', advice: '' };
+const NO_NODE_FAILURE = { code: 'UNAVAILABLE', message: 'the probe needs a node', advice: '' };
 /** The column titles for the delays between a write and the read that checks it. */
-const DELAYS = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
+const DELAY_TITLES = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
 
 const COLUMNS: readonly TableColumn<LevelPair>[] = [
   ['Write', ({ write, read }) => <strong class={read === 'ONE' ? '' : 'ditto'}>{write}</strong>],
@@ -30,29 +30,33 @@ const COLUMNS: readonly TableColumn<LevelPair>[] = [
   [
     'Promise',
     ({ overlaps }) => (
-      <Status tone={overlaps ? 'good' : 'idle'}>{overlaps ? 'never stale' : 'may be stale'}</Status>
+      <StatusBadge tone={overlaps ? 'good' : 'idle'}>
+        {overlaps ? 'never stale' : 'may be stale'}
+      </StatusBadge>
     ),
   ],
-  ['Write p50 / p99', ({ writeLatency }) => <Took {...writeLatency} />, 'figure'],
-  ['Read p50 / p99', ({ readLatency }) => <Took {...readLatency} />, 'figure'],
-  ...DELAYS.map((title, at): TableColumn<LevelPair> => [
+  ['Write p50 / p99', ({ writeLatency }) => <LatencyCell {...writeLatency} />, 'figure'],
+  ['Read p50 / p99', ({ readLatency }) => <LatencyCell {...readLatency} />, 'figure'],
+  ...DELAY_TITLES.map((title, index): TableColumn<LevelPair> => [
     title,
-    ({ after }) => <Share {...after[at]} />,
+    ({ after }) => <StaleReadsCell {...after[index]} />,
     'figure',
   ]),
-  ['Reads', ({ readLatency }) => count(readLatency.count), 'figure muted'],
-  ['Failed', ({ errors }) => <Errors errors={errors} />, 'figure'],
+  ['Reads', ({ readLatency }) => displayCount(readLatency.count), 'figure muted'],
+  ['Failed', ({ errors }) => <ErrorsCell errors={errors} />, 'figure'],
 ];
 
 export function ConsistencyView({ cluster }: ViewProps) {
-  const live = useLive('probe', {}, { everyMs: ({ isRunning }) => (isRunning ? 400 : 1_000) });
-  const { act, isBusy, failure: refusal } = useAct();
+  const live = useLiveQuery('probe', {}, { everyMs: ({ isRunning }) => (isRunning ? 400 : 1_000) });
+  const { act, isBusy, failure: actionFailure } = useAction();
   const [duration, setDuration] = useState('10 s');
   const isRunning = live.data?.isRunning === true;
   const seconds = Number.parseInt(duration, 10);
-  const press = () => void (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }));
-  const isReachable = cluster.nodes.some(({ answers }) => answers);
-  const measuredAt = live.data?.run && `Measured at ${time(live.data.startedAtMs).slice(0, -4)}`;
+  const toggleProbe = () =>
+    void (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }));
+  const isReachable = cluster.nodes.some(({ isResponding: responses }) => responses);
+  const measuredAt =
+    live.data?.run && `Measured at ${displayTime(live.data.startedAtMs).slice(0, -4)}`;
   return (
     <>
       <div class="headline">
@@ -62,36 +66,40 @@ export function ConsistencyView({ cluster }: ViewProps) {
         </div>
         {!cluster.readOnly && (
           <div class="row">
-            <Choice label="For" value={duration} options={DURATIONS} onChange={setDuration} />
+            <Dropdown label="For" value={duration} options={DURATIONS} onChange={setDuration} />
             <button
               class="primary"
               disabled={!isReachable && !isRunning}
               aria-busy={isBusy}
-              onClick={press}
+              onClick={toggleProbe}
             >
               {isRunning ? 'Stop' : 'Measure'}
             </button>
           </div>
         )}
       </div>
-      <FailureNotice failure={refusal} />
+      <FailureNotice failure={actionFailure} />
       <Card
         title="Pairs of levels"
         class="flush pairs"
         note={isRunning || live.data?.failure ? undefined : measuredAt}
-        aside={isRunning && <progress aria-label="Measuring" value={live.data?.progress} />}
+        actions={isRunning && <progress aria-label="Measuring" value={live.data?.progress} />}
       >
-        <Await live={live}>
+        <QueryResult live={live}>
           {({ run, failure }) => {
-            if (failure) return <Trouble failure={failure} />;
-            if (!isReachable && !run) return <Trouble failure={NO_NODE} />;
+            if (failure) return <FailureState failure={failure} />;
+            if (!isReachable && !run) return <FailureState failure={NO_NODE_FAILURE} />;
             if (run === undefined) return <NotMeasured cluster={cluster} />;
-            const left = `${formatItems(run.keysLeft, 'key')} could not be deleted, and will expire.`;
+            const leftoverWarning = `${formatItems(run.keysLeft, 'key')} could not be deleted, and will expire.`;
             return (
-              <Rows columns={COLUMNS} rows={run.pairs} warnings={run.keysLeft ? [left] : []} />
+              <ResultTable
+                columns={COLUMNS}
+                rows={run.pairs}
+                warnings={run.keysLeft ? [leftoverWarning] : []}
+              />
             );
           }}
-        </Await>
+        </QueryResult>
       </Card>
       <p class="muted">
         A read is never stale if it must meet a replica that has acknowledged the write. For the
@@ -105,30 +113,30 @@ export function ConsistencyView({ cluster }: ViewProps) {
 function NotMeasured({ cluster }: Pick<ViewProps, 'cluster'>) {
   if (cluster.readOnly) {
     return (
-      <Blank title="This console is read-only">
+      <EmptyState title="This console is read-only">
         The probe must write keys. Start the console without --read-only to run it.
-      </Blank>
+      </EmptyState>
     );
   }
   return (
-    <Blank title="Nothing measured yet">
+    <EmptyState title="Nothing measured yet">
       Press Measure to see what each level costs on this cluster, and what it buys.
       {cluster.local && '\nThen cut a node off in the view Cluster, and measure again.'}
-    </Blank>
+    </EmptyState>
   );
 }
 
-function Took({ count: samples, p50Ms, p99Ms }: Latency) {
+function LatencyCell({ count: samples, p50Ms, p99Ms }: Latency) {
   if (samples === 0) return <>{NONE}</>;
   return (
     <>
-      {ms(p50Ms).replace(' ms', '')} <span class="muted">/ {ms(p99Ms)}</span>
+      {displayMs(p50Ms).replace(' ms', '')} <span class="muted">/ {displayMs(p99Ms)}</span>
     </>
   );
 }
 
 /** Shows the percentage of reads that were stale. */
-function Share({ reads = 0, stale = 0 }: { reads?: number; stale?: number }) {
+function StaleReadsCell({ reads = 0, stale = 0 }: { reads?: number; stale?: number }) {
   if (reads === 0) return <span class="muted">{NONE}</span>;
   const percent = (100 * stale) / reads;
   return (
@@ -142,12 +150,12 @@ function Share({ reads = 0, stale = 0 }: { reads?: number; stale?: number }) {
   );
 }
 
-function Errors({ errors }: Pick<LevelPair, 'errors'>) {
+function ErrorsCell({ errors }: Pick<LevelPair, 'errors'>) {
   const all = Object.entries(errors);
   if (all.length === 0) return <span class="muted">0</span>;
   return (
     <span class="failed" title={all.map(([code, times]) => `${times} × ${code}`).join(', ')}>
-      {count(all.reduce((total, [, times]) => total + times, 0))}
+      {displayCount(all.reduce((total, [, times]) => total + times, 0))}
     </span>
   );
 }

@@ -3,14 +3,14 @@
 
 import { render, type ComponentType } from 'preact';
 import { useEffect } from 'preact/hooks';
-import { EVERY_MS } from '../api.js';
-import { addressOf, usePlace, type ViewProps } from './address.js';
-import { keepToken, useLive } from './calls.js';
+import { POLL_INTERVAL_MS } from '../api.js';
+import { buildUrl, useRoute, type ViewProps } from './router.js';
+import { storeToken, useLiveQuery } from './calls.js';
 import { ClusterView } from './cluster/cluster-view.js';
-import { healthOf } from './cluster/health.js';
+import { clusterHealth } from './cluster/health.js';
 import { ConsistencyView } from './consistency-view.js';
 import { KeysView } from './keys/keys-view.js';
-import { Blank, FailureNotice, Loading, Status, Trouble } from './parts.js';
+import { EmptyState, FailureNotice, Loading, StatusBadge, FailureState } from './components.js';
 import { RequestsView } from './requests-view.js';
 import { Tour } from './tour.js';
 
@@ -21,14 +21,18 @@ const VIEWS = new Map<string, readonly [title: string, ComponentType<ViewProps>]
   ['requests', ['Requests', RequestsView]],
 ]);
 
-const NotFound = () => <Blank title="There is no such view">Choose one above.</Blank>;
+const NotFound = () => <EmptyState title="There is no such view">Choose one above.</EmptyState>;
 
 function Console() {
-  const { view, params } = usePlace();
-  const { data: cluster, failure } = useLive('cluster', {}, { everyMs: () => EVERY_MS });
+  const { view, params } = useRoute();
+  const { data: cluster, failure } = useLiveQuery(
+    'cluster',
+    {},
+    { everyMs: () => POLL_INTERVAL_MS },
+  );
   const [title, View] = VIEWS.get(view) ?? ['Not found', NotFound];
-  const health = cluster && !failure ? healthOf(cluster) : undefined;
-  useEffect(() => void keepToken(), [params.token]);
+  const health = cluster && !failure ? clusterHealth(cluster) : undefined;
+  useEffect(() => void storeToken(), [params.token]);
   useEffect(() => {
     document.title = [title, cluster?.name, 'Quorate'].filter(Boolean).join(' · ');
   }, [title, cluster?.name]);
@@ -42,20 +46,20 @@ function Console() {
           </span>
           <nav class="tabs" aria-label="Views">
             {Array.from(VIEWS, ([name, [label]]) => (
-              <a key={name} href={addressOf(name)} aria-current={name === view && 'page'}>
+              <a key={name} href={buildUrl(name)} aria-current={name === view && 'page'}>
                 {label}
               </a>
             ))}
           </nav>
           {cluster?.readOnly && <span class="chip">Read-only</span>}
           {cluster && <span class="chip">Cluster {cluster.name}</span>}
-          {health && <Status tone={health.tone}>{health.word}</Status>}
-          {failure && <Status tone="idle">Not connected</Status>}
+          {health && <StatusBadge tone={health.tone}>{health.label}</StatusBadge>}
+          {failure && <StatusBadge tone="idle">Not connected</StatusBadge>}
         </div>
       </header>
       <main class="page-width">
         {!cluster && (
-          <div class="card">{failure ? <Trouble failure={failure} /> : <Loading />}</div>
+          <div class="card">{failure ? <FailureState failure={failure} /> : <Loading />}</div>
         )}
         {cluster && (
           <FailureNotice failure={failure}>What you see below is out of date.</FailureNotice>
@@ -71,5 +75,5 @@ function Console() {
   );
 }
 
-await keepToken();
+await storeToken();
 render(<Console />, document.body);

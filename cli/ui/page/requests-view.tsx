@@ -2,42 +2,51 @@
 // logs and traces.
 
 import { useState } from 'preact/hooks';
-import { EVERY_MS, type LogRow, type RequestRow } from '../api.js';
-import { typedOf } from '../key-text.js';
-import { addressOf, amend, type ViewProps } from './address.js';
-import { useLive } from './calls.js';
-import { ms, NONE, time } from './format.js';
-import { Await, Blank, Card, Choice, Rows, Status, type TableColumn, type Tone } from './parts.js';
+import { POLL_INTERVAL_MS, type LogRow, type RequestRow } from '../api.js';
+import { toDisplayKey } from '../key-text.js';
+import { buildUrl, replaceParams, type ViewProps } from './router.js';
+import { useLiveQuery } from './calls.js';
+import { displayMs, NONE, displayTime } from './format.js';
+import {
+  QueryResult,
+  EmptyState,
+  Card,
+  Dropdown,
+  ResultTable,
+  StatusBadge,
+  type TableColumn,
+  type Tone,
+} from './components.js';
 import { TraceView } from './trace-view.js';
 
 const TABS = { slow: 'Slowest', failed: 'Failed', log: 'Log', trace: 'Trace' };
 const LEVEL_TONES: Readonly<Record<string, Tone>> = { warn: 'warn', error: 'bad', fatal: 'bad' };
 
-const LIVE = { everyMs: () => EVERY_MS };
+const POLLING = { everyMs: () => POLL_INTERVAL_MS };
 
-const withTrace = (text: string, id: string) => (
+const withTraceLink = (text: string, id: string) => (
   <>
-    <bdi>{text}</bdi> {id && <a href={addressOf('requests', { tab: 'trace', id })}>Trace</a>}
+    <bdi>{text}</bdi> {id && <a href={buildUrl('requests', { tab: 'trace', id })}>Trace</a>}
   </>
 );
 
 const REQUEST_COLUMNS: readonly TableColumn<RequestRow>[] = [
-  ['Time', ({ atMs }) => time(atMs), 'muted'],
-  ['Took', ({ tookMs }) => ms(tookMs), 'figure'],
+  ['Time', ({ atMs }) => displayTime(atMs), 'muted'],
+  ['Took', ({ tookMs }) => displayMs(tookMs), 'figure'],
   ['Request', ({ operation }) => operation],
   ['Level', ({ level }) => level, 'muted'],
-  ['Key', ({ key }) => <bdi class="mono">{typedOf(key)}</bdi>, 'long'],
+  ['Key', ({ key }) => <bdi class="mono">{toDisplayKey(key)}</bdi>, 'long'],
   ['Through', ({ through }) => through],
   ['Waited for', ({ waitedFor }) => waitedFor.join(', ') || NONE],
-  ['Details', ({ details, traceId }) => withTrace(details, traceId), 'long'],
+  ['Details', ({ details, traceId }) => withTraceLink(details, traceId), 'long'],
 ];
 
 const LOG_COLUMNS: readonly TableColumn<LogRow>[] = [
-  ['Time', ({ atMs }) => time(atMs), 'muted'],
+  ['Time', ({ atMs }) => displayTime(atMs), 'muted'],
   ['Node', ({ node }) => <strong>{node}</strong>],
-  ['Level', ({ level }) => <Status tone={LEVEL_TONES[level] ?? 'idle'}>{level}</Status>],
+  ['Level', ({ level }) => <StatusBadge tone={LEVEL_TONES[level] ?? 'idle'}>{level}</StatusBadge>],
   ['Event', ({ event }) => <span class="mono">{event}</span>],
-  ['Message', ({ message, traceId }) => withTrace(message, traceId), 'long wide'],
+  ['Message', ({ message, traceId }) => withTraceLink(message, traceId), 'long wide'],
 ];
 
 export function RequestsView(props: ViewProps) {
@@ -53,7 +62,7 @@ export function RequestsView(props: ViewProps) {
           {Object.entries(TABS).map(([name, title]) => (
             <a
               key={name}
-              href={addressOf('requests', { tab: name })}
+              href={buildUrl('requests', { tab: name })}
               aria-current={name === tab && 'page'}
             >
               {title}
@@ -69,18 +78,18 @@ export function RequestsView(props: ViewProps) {
 }
 
 function Requests({ failed }: { failed: boolean }) {
-  const live = useLive('requests', { failed }, LIVE);
+  const live = useLiveQuery('requests', { failed }, POLLING);
   const title = failed ? 'The last failed requests' : 'The slowest requests of the last 15 minutes';
-  const none = failed ? 'No request has failed' : 'No requests yet';
+  const emptyTitle = failed ? 'No request has failed' : 'No requests yet';
   return (
     <Card title={title} class="flush">
-      <Await live={live}>
+      <QueryResult live={live}>
         {(found) => (
-          <Rows columns={REQUEST_COLUMNS} {...found}>
-            <Blank title={none}>They appear here as they happen.</Blank>
-          </Rows>
+          <ResultTable columns={REQUEST_COLUMNS} {...found}>
+            <EmptyState title={emptyTitle}>They appear here as they happen.</EmptyState>
+          </ResultTable>
         )}
-      </Await>
+      </QueryResult>
     </Card>
   );
 }
@@ -88,12 +97,17 @@ function Requests({ failed }: { failed: boolean }) {
 function Log({ cluster, params: { node = '' } }: ViewProps) {
   const [text, setText] = useState('');
   const [level, setLevel] = useState('');
-  const live = useLive('log', { node, text, warningsOnly: level !== '' }, LIVE);
+  const live = useLiveQuery('log', { node, text, warningsOnly: level !== '' }, POLLING);
   const nodes = ['', ...cluster.nodes.map(({ id }) => id)];
   const filters = (
     <>
-      <Choice label="Level" value={level} options={['', 'warn and above']} onChange={setLevel} />
-      <Choice label="Node" value={node} options={nodes} onChange={(to) => amend({ node: to })} />
+      <Dropdown label="Level" value={level} options={['', 'warn and above']} onChange={setLevel} />
+      <Dropdown
+        label="Node"
+        value={node}
+        options={nodes}
+        onChange={(to) => replaceParams({ node: to })}
+      />
       <input
         type="search"
         aria-label="Filter"
@@ -104,14 +118,14 @@ function Log({ cluster, params: { node = '' } }: ViewProps) {
     </>
   );
   return (
-    <Card title="The newest lines of the log" label="Log" class="flush" aside={filters}>
-      <Await live={live}>
+    <Card title="The newest lines of the log" label="Log" class="flush" actions={filters}>
+      <QueryResult live={live}>
         {(found) => (
-          <Rows columns={LOG_COLUMNS} {...found}>
-            <Blank title="No such lines">Each node keeps its last 1,000 lines.</Blank>
-          </Rows>
+          <ResultTable columns={LOG_COLUMNS} {...found}>
+            <EmptyState title="No such lines">Each node keeps its last 1,000 lines.</EmptyState>
+          </ResultTable>
         )}
-      </Await>
+      </QueryResult>
     </Card>
   );
 }

@@ -3,23 +3,23 @@
 
 import { useState } from 'preact/hooks';
 import type { RequestResult, SpanRow } from '../api.js';
-import { fromTyped, typedOf } from '../key-text.js';
-import { amend, type ViewProps } from './address.js';
-import { useAct, useLive } from './calls.js';
-import { ms } from './format.js';
-import { Receipt, RouteChoice, routeOf } from './keys/request.js';
+import { fromDisplayKey, toDisplayKey } from '../key-text.js';
+import { replaceParams, type ViewProps } from './router.js';
+import { useAction, useLiveQuery } from './calls.js';
+import { displayMs } from './format.js';
+import { Receipt, RequestOptionsPicker, parseRequestOptions } from './keys/request.js';
 import {
-  Await,
-  Blank,
+  QueryResult,
+  EmptyState,
   FailureNotice,
   Card,
   KeyInput,
-  Segments,
-  Status,
-  submitting,
-  Rows,
+  SegmentedControl,
+  StatusBadge,
+  handleSubmit,
+  ResultTable,
   type TableColumn,
-} from './parts.js';
+} from './components.js';
 
 type Operation = 'Get' | 'Put';
 
@@ -32,19 +32,19 @@ const scratchPut = () => ({
 });
 
 export function TraceView({ cluster, params }: ViewProps) {
-  const { act, isBusy, failure } = useAct();
+  const { act, isBusy, failure } = useAction();
   const [operation, setOperation] = useState<Operation>('Get');
   const [key, setKey] = useState('');
   const [last, setLast] = useState<RequestResult>();
   const send = async () => {
-    const route = routeOf(params);
-    const answer = await (operation === 'Get'
+    const route = parseRequestOptions(params);
+    const response = await (operation === 'Get'
       ? act('get', { ...route, key })
       : act('put', { ...route, ...scratchPut() }));
-    setLast(answer.data);
-    amend({ id: answer.data?.traceId });
+    setLast(response.data);
+    replaceParams({ id: response.data?.traceId });
   };
-  const id = typedOf(params.id);
+  const id = toDisplayKey(params.id);
   const idField = (
     <input
       class="mono"
@@ -52,14 +52,14 @@ export function TraceView({ cluster, params }: ViewProps) {
       aria-label="Trace id"
       placeholder="Trace id"
       value={id}
-      onInput={(event) => amend({ id: fromTyped(event.currentTarget.value.trim()) })}
+      onInput={(event) => replaceParams({ id: fromDisplayKey(event.currentTarget.value.trim()) })}
     />
   );
   return (
     <>
-      <form class="card" aria-label="Trace a request" onSubmit={submitting(send)}>
+      <form class="card" aria-label="Trace a request" onSubmit={handleSubmit(send)}>
         <div class="row">
-          <Segments
+          <SegmentedControl
             label="Operation"
             value={operation}
             options={cluster.readOnly ? ['Get'] : ['Get', 'Put']}
@@ -74,7 +74,7 @@ export function TraceView({ cluster, params }: ViewProps) {
             name={operation === 'Put' ? '' : key}
             onKey={setKey}
           />
-          <RouteChoice cluster={cluster} params={params} />
+          <RequestOptionsPicker cluster={cluster} params={params} />
           <button class="primary" aria-busy={isBusy}>
             Send and trace
           </button>
@@ -82,11 +82,11 @@ export function TraceView({ cluster, params }: ViewProps) {
       </form>
       <FailureNotice failure={failure} />
       {last && last.traceId === params.id && <Receipt outcome={{ ...last, traceId: undefined }} />}
-      <Card title="Where the time went" label="Trace" class="flush" aside={idField}>
+      <Card title="Where the time went" label="Trace" class="flush" actions={idField}>
         {id === '' ? (
-          <Blank title={last && !last.traceId ? 'The nodes gave no trace' : 'No trace yet'}>
+          <EmptyState title={last && !last.traceId ? 'The nodes gave no trace' : 'No trace yet'}>
             Send a request above, or paste the id of a trace. Traces need the role admin.
-          </Blank>
+          </EmptyState>
         ) : (
           <Waterfall key={id} id={id} />
         )}
@@ -100,35 +100,35 @@ function Waterfall({ id }: { id: string }) {
   const [untilMs] = useState(() => Date.now() + 5_000);
   const everyMs = () => (Date.now() < untilMs ? 1_000 : undefined);
   return (
-    <Await live={useLive('trace', { id }, { everyMs })}>
+    <QueryResult live={useLiveQuery('trace', { id }, { everyMs })}>
       {(found) => (
-        <Rows columns={columnsOf(found.wholeMs)} {...found}>
-          <Blank title="No node has this trace">A node keeps its last 8,192 spans.</Blank>
-        </Rows>
+        <ResultTable columns={buildSpanColumns(found.wholeMs)} {...found}>
+          <EmptyState title="No node has this trace">A node keeps its last 8,192 spans.</EmptyState>
+        </ResultTable>
       )}
-    </Await>
+    </QueryResult>
   );
 }
 
-function columnsOf(wholeMs: number): TableColumn<SpanRow>[] {
-  const share = (partMs: number) => `${(100 * partMs) / wholeMs}%`;
+function buildSpanColumns(totalMs: number): TableColumn<SpanRow>[] {
+  const toPercent = (partMs: number) => `${(100 * partMs) / totalMs}%`;
   return [
     [
       'Span',
       ({ label, depth, error }) => (
         <span style={{ paddingLeft: `${16 * depth}px` }}>
-          {label} {error && <Status tone="bad">{error}</Status>}
+          {label} {error && <StatusBadge tone="bad">{error}</StatusBadge>}
         </span>
       ),
     ],
     ['Node', ({ node }) => <strong>{node}</strong>],
-    ['Took', ({ tookMs }) => ms(tookMs), 'figure'],
+    ['Took', ({ tookMs }) => displayMs(tookMs), 'figure'],
     [
-      `0 to ${ms(wholeMs)}; hollow bars wait for another node`,
+      `0 to ${displayMs(totalMs)}; hollow bars wait for another node`,
       ({ fromMs, tookMs, isCall, error }) => (
         <i
           class={`bar ${isCall ? 'call' : ''} ${error ? 'bad' : 'accent'}`}
-          style={{ marginLeft: share(fromMs), width: share(tookMs) }}
+          style={{ marginLeft: toPercent(fromMs), width: toPercent(tookMs) }}
         />
       ),
       'wide',

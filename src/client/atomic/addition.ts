@@ -2,9 +2,9 @@
 // `atomic.ts` sends their total to a node, which adds it to the counter. Unlike a compare-and-set,
 // this needs no read and cannot conflict with other clients.
 
-import type { Applied } from '../ordering/draft.js';
-import type { Group } from '../ordering/group.js';
-import { Add } from '../requests/requests.js';
+import type { AppliedVersions } from '../ordering/draft.js';
+import type { CallGroup } from '../ordering/call-group.js';
+import { ClientCounterAdd } from '../requests/requests.js';
 
 /** One `counter.add` call. It keeps the counter's existing expiry. */
 export interface Addition {
@@ -14,11 +14,11 @@ export interface Addition {
   /** The counter's value after this addition. Set only if a node performed the addition. */
   sum?: number;
   /** The counter's value after an earlier request that completed while this addition was queued. */
-  seen?: number;
+  lastKnownValue?: number;
 }
 
 /** The first `length` additions of a group, combined into one request. */
-interface Combined {
+interface CombinedAdditions {
   readonly length: number;
   readonly total: number;
   readonly ttlMs: number | undefined;
@@ -28,7 +28,7 @@ interface Combined {
  * A counter of smaller magnitude is far from overflowing, even if other clients add to it
  * meanwhile.
  */
-const HALF_OF_SAFE = 2 ** 52;
+const HALF_MAX_SAFE_INTEGER = 2 ** 52;
 
 /**
  * Sends the total of a group of additions in one request, and gives each call its running sum.
@@ -37,30 +37,31 @@ const HALF_OF_SAFE = 2 ** 52;
  * Returns false if the caller must fall back to compare-and-set: the calls are not all additions, a
  * node lacks the feature, or the key does not hold a counter that can accept them.
  */
-export async function addOnNode<T extends { readonly addition: Addition | undefined }>(
-  group: Group<T, Applied>,
+export async function tryAddOnNode<T extends { readonly addition: Addition | undefined }>(
+  group: CallGroup<T, AppliedVersions>,
   key: Uint8Array,
 ): Promise<boolean> {
   const { calls: open, retry } = group;
   if (open.length === 0) return true;
   const additions = open.flatMap(({ task }) => task.addition ?? []);
   if (additions.length < open.length) return false;
-  const { length, total, ttlMs } = firstRequest(additions);
+  const { length, total, ttlMs } = combineAdditions(additions);
   const feature = ttlMs === undefined ? 'add' : 'add-with-ttl';
-  if (length === 0 || !retry.connection.map.knows(feature)) return false;
+  if (length === 0 || !retry.connection.map.allNodesSupport(feature)) return false;
   const calls = open.slice(0, length);
   const added = await group.write<{ readonly sum: number | undefined }>(
     calls,
-    (plan, outlet) => new Add(retry.connection, key, total, { ...plan, ttlMs }, outlet),
+    (plan, outlet) =>
+      new ClientCounterAdd(retry.connection, key, total, { ...plan, ttlMs }, outlet),
   );
   if (added === undefined) return true;
   if (added.sum === undefined) {
-    group.lost();
+    group.recordConflict();
     return false;
   }
-  let reached = added.sum - total;
-  for (const addition of additions.slice(0, length)) addition.sum = reached += addition.delta;
-  for (const addition of additions.slice(length)) addition.seen = added.sum;
+  let runningSum = added.sum - total;
+  for (const addition of additions.slice(0, length)) addition.sum = runningSum += addition.delta;
+  for (const addition of additions.slice(length)) addition.lastKnownValue = added.sum;
   for (const call of calls) call.done({ version: undefined, versions: [] });
   return true;
 }
@@ -76,21 +77,21 @@ export async function addOnNode<T extends { readonly addition: Addition | undefi
  *   the first TTL at or after a nonzero delta. A request carries one TTL, so these two must be
  *   equal.
  */
-function firstRequest(additions: readonly Addition[]): Combined {
-  const seen = Math.abs(additions[0]?.seen ?? Infinity);
-  let request: Combined = { length: 0, total: 0, ttlMs: undefined };
+function combineAdditions(additions: readonly Addition[]): CombinedAdditions {
+  const lastKnownValue = Math.abs(additions[0]?.lastKnownValue ?? Infinity);
+  let request: CombinedAdditions = { length: 0, total: 0, ttlMs: undefined };
   let total = 0;
-  let distance = 0;
+  let absoluteTotal = 0;
   let ttlMs: number | undefined;
   let ttlIfAbsentMs: number | undefined;
-  for (const [at, addition] of additions.entries()) {
+  for (const [index, addition] of additions.entries()) {
     total += addition.delta;
-    distance += Math.abs(addition.delta);
+    absoluteTotal += Math.abs(addition.delta);
     ttlMs ??= addition.ttlMs;
-    if (distance > 0) ttlIfAbsentMs ??= addition.ttlMs;
-    const hasOneSign = Math.abs(total) === distance && Number.isSafeInteger(total);
-    if (!hasOneSign && seen + distance >= HALF_OF_SAFE) break;
-    if (total !== 0 && ttlMs === ttlIfAbsentMs) request = { length: at + 1, total, ttlMs };
+    if (absoluteTotal > 0) ttlIfAbsentMs ??= addition.ttlMs;
+    const hasOneSign = Math.abs(total) === absoluteTotal && Number.isSafeInteger(total);
+    if (!hasOneSign && lastKnownValue + absoluteTotal >= HALF_MAX_SAFE_INTEGER) break;
+    if (total !== 0 && ttlMs === ttlIfAbsentMs) request = { length: index + 1, total, ttlMs };
   }
   return request;
 }

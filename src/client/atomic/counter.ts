@@ -5,8 +5,8 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import type { Codec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { AtomicOptions, Counter } from '../linearizable.js';
-import { checkInteger, type Plan } from '../requests/request-options.js';
-import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
+import { checkInteger, type RequestPlan } from '../requests/request-options.js';
+import { checkOptions, KNOWN_OPTIONS, reportUnknown } from '../requests/known-options.js';
 import { transactorOf } from '../transactions/inserts.js';
 import type { Addition } from './addition.js';
 import { updateAtomically } from './atomic.js';
@@ -29,36 +29,36 @@ export const counterCodec: Codec<number> = {
  * with concurrent additions, whatever their options. `buildPlan` resolves a call's options against
  * the Kv's defaults.
  */
-export function counterOf(
+export function createCounter(
   kv: Kv<number>,
   key: Uint8Array,
-  planOf: (options: AtomicOptions) => Plan,
+  buildPlan: (options: AtomicOptions) => RequestPlan,
 ): Counter {
-  const { parts } = transactorOf(kv);
-  const { connection, prefix } = parts;
-  const stored = Buffer.concat([prefix, key]);
+  const { parts: deps } = transactorOf(kv);
+  const { connection, prefix } = deps;
+  const fullKey = Buffer.concat([prefix, key]);
   return {
     async get(options = {}) {
-      reportUnknown(connection, 'counter.get', KNOWN.deadline, options);
+      reportUnknown(connection, 'counter.get', KNOWN_OPTIONS.deadline, options);
       const { timeoutMs, signal } = options ?? {};
       return (await kv.get(key, { timeoutMs, signal, consistency: 'LINEARIZABLE' })) ?? 0;
     },
     async add(delta = 1, options = {}) {
       checkInteger('delta', delta, MIN_SAFE_INTEGER, MAX_SAFE_INTEGER);
-      checkOptions(connection, 'counter.add', KNOWN.counterAdd, options);
+      checkOptions(connection, 'counter.add', KNOWN_OPTIONS.counterAdd, options);
       const { ttlMs, signal } = options;
-      const plan = planOf({ ttlMs, signal, timeoutMs: options.timeoutMs });
+      const plan = buildPlan({ ttlMs, signal, timeoutMs: options.timeoutMs });
       const addition: Addition = { delta, ttlMs: plan.ttlMs };
-      const add = (sum: number | undefined) => addTo(sum, delta);
-      const { value } = await connection.window.during(() =>
-        updateAtomically(parts, stored, add, { keepTtl: true }, plan, addition),
+      const add = (sum: number | undefined) => applyDelta(sum, delta);
+      const { value } = await connection.window.trackTask(() =>
+        updateAtomically(deps, fullKey, add, { keepTtl: true }, plan, addition),
       );
       return addition.sum ?? value ?? 0;
     },
   };
 }
 
-function addTo(sum: number | undefined, delta: number): number | undefined {
+function applyDelta(sum: number | undefined, delta: number): number | undefined {
   // Adding 0 to an absent counter does not create it.
   if (sum === undefined && delta === 0) return undefined;
   const next = (sum ?? 0) + delta;

@@ -2,34 +2,38 @@
 // into the results that the caller receives.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
-import { named } from '../requests/items.js';
+import { withErrorPath } from '../requests/items.js';
 import type { BatchOperation, BatchResult, Entry, Written, Key } from '../options.js';
 import {
   checkNoLifetime,
   checkObject,
-  planOfItem,
-  type Plan,
+  planBatchItem,
+  type RequestPlan,
 } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
-import { notSent } from '../requests/attempts.js';
-import { KNOWN, reportUnknown } from '../requests/known-options.js';
+import { toUnsentError } from '../requests/attempts.js';
+import { KNOWN_OPTIONS, reportUnknown } from '../requests/known-options.js';
 
 interface PreparedItem {
   readonly key: Uint8Array;
   /** Undefined for a get or a delete. */
   readonly value: Uint8Array | undefined;
-  readonly plan: Plan;
+  readonly plan: RequestPlan;
 }
 
 /**
  * Checks an item's shape and option names. An error here fails the whole batch before anything is
  * sent.
  */
-export function checkItem(owner: Connection, item: BatchOperation<unknown>, index: number): void {
+export function checkItem(
+  connection: Connection,
+  item: BatchOperation<unknown>,
+  index: number,
+): void {
   checkObject(`operations[${index}]`, item);
   const { type } = item;
   if (type === 'get' || type === 'put' || type === 'delete')
-    reportUnknown(owner, `a ${type} of a batch`, KNOWN.item[type], item);
+    reportUnknown(connection, `a ${type} of a batch`, KNOWN_OPTIONS.item[type], item);
 }
 
 /**
@@ -39,19 +43,19 @@ export function checkItem(owner: Connection, item: BatchOperation<unknown>, inde
 export function prepareItem<V>(
   operation: BatchOperation<V>,
   name: string,
-  plans: { readonly read: Plan; readonly write: Plan },
+  plans: { readonly read: RequestPlan; readonly write: RequestPlan },
   storedKey: (key: Key) => Uint8Array,
   encode: (value: V) => Uint8Array,
 ): PreparedItem | KvError {
   try {
-    return named(name, () => {
+    return withErrorPath(name, () => {
       const key = storedKey(operation.key);
       const { type } = operation;
       if (type === 'get') return { key, value: undefined, plan: plans.read };
       if (type !== 'put' && type !== 'delete')
         throw invalidArgument('type', 'must be get, put or delete');
       const value = type === 'put' ? encode(operation.value) : undefined;
-      const plan = planOfItem(plans.write, operation);
+      const plan = planBatchItem(plans.write, operation);
       if (type === 'delete') checkNoLifetime(plan);
       return { key, value, plan };
     });
@@ -64,17 +68,17 @@ export function prepareItem<V>(
  * Builds the caller's result for each item. Items at index `startedCount` and above were never
  * started.
  */
-export function batchResults<V>(
-  list: readonly BatchOperation<V>[],
+export function buildBatchResults<V>(
+  operations: readonly BatchOperation<V>[],
   results: readonly unknown[],
-  begun: number,
+  startedCount: number,
 ): BatchResult<V>[] {
-  return list.map((operation, index): BatchResult<V> => {
+  return operations.map((operation, index): BatchResult<V> => {
     const { type } = operation;
     const result = results[index];
     if (result instanceof KvError) {
-      const version = type === 'get' || index < begun ? undefined : operation.version;
-      return { ok: false, type, error: notSent(result, version) };
+      const version = type === 'get' || index < startedCount ? undefined : operation.version;
+      return { ok: false, type, error: toUnsentError(result, version) };
     }
     return type === 'get'
       ? { ok: true, type, entry: result as Entry<V> | undefined }

@@ -3,29 +3,29 @@
 
 import { KvError } from '../../core/errors.js';
 import { ClientOperation } from '../requests/operation.js';
-import type { Outlet } from '../requests/operation.js';
+import type { ResultSink } from '../requests/operation.js';
 import type { Connection } from '../connection.js';
-import type { Backlogged } from '../ordering/backlog.js';
-import { abortWith, releaseFrom } from '../requests/signals.js';
+import type { BackloggedBatch } from '../ordering/backlog.js';
+import { linkToSignal, unlinkFromSignal } from '../requests/signals.js';
 
 /**
  * The maximum number of operations that one batch has in flight. It is large enough to fill
  * messages and group commits, and small enough not to overload a node.
  */
-const LANES = 512;
+const MAX_IN_FLIGHT = 512;
 
 /** Tells a `Batch` how to turn its items into operations. */
-interface ItemKind<T, R> {
+interface BatchStrategy<T, R> {
   /** Whether any item may write. */
   readonly writes: boolean;
   /** If set, no operation starts after the first failure, and `run` resolves then. */
-  readonly untilFailure: boolean;
+  readonly stopsOnFailure: boolean;
   /** Returns the item's key, or undefined if the item sends no request. */
   keyOf(item: T): Uint8Array | undefined;
   /**
    * Creates the item's operation, which reports to `sink`. If it throws a KvError, the item fails.
    */
-  make(item: T, outlet: Outlet<R>, index: number): ClientOperation;
+  createOperation(item: T, sink: ResultSink<R>, index: number): ClientOperation;
 }
 
 export interface BatchOutcome<R> {
@@ -34,7 +34,7 @@ export interface BatchOutcome<R> {
   /** The failure that occurred first, which need not have the lowest index. */
   readonly firstFailure: { readonly index: number; readonly error: KvError } | undefined;
   /** How many items were started, counting from index 0. */
-  readonly begun: number;
+  readonly startedCount: number;
 }
 
 /**
@@ -45,16 +45,16 @@ export interface BatchOutcome<R> {
  * A batch that writes registers its unstarted items in the connection's backlog. A later call on
  * one of their keys starts that item early, which keeps the calls on each key in order.
  */
-export class Batch<T, R> implements Outlet<R>, Backlogged {
+export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   /** The operation of an item while it is in flight, then its result. */
   readonly #results: (ClientOperation | R | KvError | undefined)[];
   #firstFailure: BatchOutcome<R>['firstFailure'];
-  #begun = 0;
+  #startedCount = 0;
   /** The indexes of items that were started early because of a later call on the same key. */
   #startedEarly: Set<number> | undefined;
   #isBacklogged = false;
-  #underWay = 0;
-  #beginning = false;
+  #inFlight = 0;
+  #isStarting = false;
   #stopped = false;
   #resolve: ((outcome: BatchOutcome<R>) => void) | undefined;
 
@@ -62,7 +62,7 @@ export class Batch<T, R> implements Outlet<R>, Backlogged {
     private readonly connection: Connection,
     private readonly items: readonly T[],
     private readonly signal: AbortSignal | undefined,
-    private readonly kind: ItemKind<T, R>,
+    private readonly strategy: BatchStrategy<T, R>,
   ) {
     this.#results = items.map(() => undefined);
   }
@@ -70,16 +70,16 @@ export class Batch<T, R> implements Outlet<R>, Backlogged {
   run(): Promise<BatchOutcome<R>> {
     return new Promise((resolve) => {
       this.#resolve = resolve;
-      if (this.signal !== undefined) abortWith(this.signal, this);
-      this.#begin();
-      this.#isBacklogged = this.kind.writes && this.#hasMore;
+      if (this.signal !== undefined) linkToSignal(this.signal, this);
+      this.#startMore();
+      this.#isBacklogged = this.strategy.writes && this.#hasMore;
       if (this.#isBacklogged) this.connection.backlog.add(this);
     });
   }
 
   *unstartedKeys(): Iterable<readonly [number, Uint8Array]> {
-    for (let index = this.#begun; index < this.items.length; index++) {
-      const key = this.kind.keyOf(this.items[index] as T);
+    for (let index = this.#startedCount; index < this.items.length; index++) {
+      const key = this.strategy.keyOf(this.items[index] as T);
       if (key !== undefined) yield [index, key];
     }
   }
@@ -91,59 +91,59 @@ export class Batch<T, R> implements Outlet<R>, Backlogged {
   }
 
   get #hasMore(): boolean {
-    return !this.#stopped && this.#begun < this.items.length;
+    return !this.#stopped && this.#startedCount < this.items.length;
   }
 
   /**
    * Starts operations up to the limit, and finishes the batch when none remain. An operation that
    * completes synchronously calls this again, so `#isStarting` guards against reentry.
    */
-  #begin(): void {
-    if (this.#beginning) return;
-    this.#beginning = true;
+  #startMore(): void {
+    if (this.#isStarting) return;
+    this.#isStarting = true;
     const { backlog } = this.connection;
-    while (this.#hasMore && this.#underWay < LANES) {
-      const index = this.#begun;
-      const key = this.kind.keyOf(this.items[index] as T);
+    while (this.#hasMore && this.#inFlight < MAX_IN_FLIGHT) {
+      const index = this.#startedCount;
+      const key = this.strategy.keyOf(this.items[index] as T);
       if (key !== undefined && this.#startedEarly?.has(index) !== true)
         backlog.startBefore(key, this, index);
       if (this.#stopped) break;
-      this.#begun++;
+      this.#startedCount++;
       if (this.#startedEarly?.has(index) !== true) this.#start(index);
     }
-    this.#beginning = false;
+    this.#isStarting = false;
     if (this.#hasMore) return;
     if (this.#isBacklogged) backlog.delete(this);
     this.#isBacklogged = false;
-    const failedEarly = this.kind.untilFailure && this.#firstFailure !== undefined;
-    if (failedEarly || this.#underWay === 0) this.#finish();
+    const failedEarly = this.strategy.stopsOnFailure && this.#firstFailure !== undefined;
+    if (failedEarly || this.#inFlight === 0) this.#finish();
   }
 
   #start(index: number): void {
-    this.#underWay++;
+    this.#inFlight++;
     let operation: ClientOperation;
     try {
-      operation = this.kind.make(this.items[index] as T, this, index);
+      operation = this.strategy.createOperation(this.items[index] as T, this, index);
     } catch (error) {
-      if (error instanceof KvError) return this.failed(index, error);
+      if (error instanceof KvError) return this.onFailure(index, error);
       throw error;
     }
     this.#results[index] = operation;
     this.connection.start(operation);
   }
 
-  done(index: number, result: R): void {
+  onSuccess(index: number, result: R): void {
     this.#results[index] = result;
-    this.#underWay--;
-    this.#begin();
+    this.#inFlight--;
+    this.#startMore();
   }
 
-  failed(index: number, error: KvError): void {
+  onFailure(index: number, error: KvError): void {
     this.#results[index] = error;
-    this.#underWay--;
+    this.#inFlight--;
     this.#firstFailure ??= { index, error };
-    if (this.kind.untilFailure) this.#stopped = true;
-    this.#begin();
+    if (this.strategy.stopsOnFailure) this.#stopped = true;
+    this.#startMore();
   }
 
   /** Called when the signal fires. */
@@ -154,18 +154,18 @@ export class Batch<T, R> implements Outlet<R>, Backlogged {
       const item = this.#results[index];
       if (item instanceof ClientOperation) item.abort(cause);
     }
-    for (let index = this.#begun; index < this.items.length; index++)
+    for (let index = this.#startedCount; index < this.items.length; index++)
       if (this.#startedEarly?.has(index) !== true) this.#results[index] = error;
-    this.#firstFailure ??= { index: this.#begun, error };
-    this.#begin();
+    this.#firstFailure ??= { index: this.#startedCount, error };
+    this.#startMore();
   }
 
   #finish(): void {
-    if (this.signal !== undefined) releaseFrom(this.signal, this);
+    if (this.signal !== undefined) unlinkFromSignal(this.signal, this);
     this.#resolve?.({
       results: this.#results as (R | KvError | undefined)[],
       firstFailure: this.#firstFailure,
-      begun: this.#begun,
+      startedCount: this.#startedCount,
     });
   }
 }

@@ -7,12 +7,12 @@ import { rethrowWithCallerStack } from '../requests/caller-stack.js';
  */
 export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   #page: readonly P[] = [];
-  #at = 0;
+  #index = 0;
   #isClosed = false;
   /** The number of `next` calls that wait for a page. */
   #waiting = 0;
   /** Resolves when the latest of those calls has settled. */
-  #turn: Promise<void> = Promise.resolve();
+  #lastCall: Promise<void> = Promise.resolve();
 
   /** `read` turns an item into the value to return. If it throws, the iteration ends. */
   constructor(
@@ -25,7 +25,7 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   }
 
   next(): Promise<IteratorResult<T, undefined>> {
-    if (this.#waiting === 0 && this.#at < this.#page.length) {
+    if (this.#waiting === 0 && this.#index < this.#page.length) {
       try {
         return Promise.resolve({ done: false, value: this.#take() });
       } catch (error) {
@@ -34,9 +34,9 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
     }
     // The caller may call `next` again before the previous call has resolved, so queue the calls.
     this.#waiting++;
-    const item = this.#turn.then(() => this.#fetch());
-    const answered = (): void => void this.#waiting--;
-    this.#turn = item.then(answered, answered);
+    const item = this.#lastCall.then(() => this.#fetch());
+    const onSettled = (): void => void this.#waiting--;
+    this.#lastCall = item.then(onSettled, onSettled);
     return item.catch(rethrowWithCallerStack);
   }
 
@@ -49,15 +49,15 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   }
 
   #take(): T {
-    return this.read(this.#page[this.#at++] as P);
+    return this.read(this.#page[this.#index++] as P);
   }
 
   async #fetch(): Promise<IteratorResult<T, undefined>> {
-    while (this.#at >= this.#page.length) {
+    while (this.#index >= this.#page.length) {
       const { done, value } = await this.pages.next();
       if (done === true || this.#isClosed) return { done: true, value: undefined };
       this.#page = value.records;
-      this.#at = 0;
+      this.#index = 0;
     }
     try {
       return { done: false, value: this.#take() };

@@ -1,15 +1,15 @@
 // Counts or deletes all keys under a prefix, page by page. Both operations report progress after
 // each page, and can be resumed from a reported position.
 
-import { hexOf, NO_BYTES } from '../../core/bytes.js';
+import { toHex, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { keyAfter, prefixEnd } from '../../core/scans/key-range.js';
 import { DEFAULT_PAGE_SIZE, type ScannedPage } from './scan.js';
-import { keyBytes } from '../keys.js';
+import { prefixKey } from '../keys.js';
 import type { Kv } from '../kv.js';
 import type { BatchOptions, Key, ScanOptions } from '../options.js';
 import { checkFunction, checkInteger, checkObject } from '../requests/request-options.js';
-import { partlyDone } from '../pattern-context.js';
+import { toPartialFailure } from '../pattern-context.js';
 import type { PrefixOptions, PrefixProgress } from '../patterns.js';
 
 type BytesKv = Kv<Uint8Array>;
@@ -31,7 +31,7 @@ export async function countPrefix(
     const last = page.records.at(-1);
     if (last === undefined) continue;
     count += page.count;
-    await onProgress?.({ count, after: hexOf(last.key.subarray(namespace.length)) });
+    await onProgress?.({ count, after: toHex(last.key.subarray(namespace.length)) });
   }
   return count;
 }
@@ -44,13 +44,13 @@ export async function deletePrefix(
   kv: BytesKv,
   prefix: Key,
   options: PrefixOptions,
-  isSpared: (key: Uint8Array) => boolean = () => false,
+  shouldSkip: (key: Uint8Array) => boolean = () => false,
 ): Promise<number> {
   let mayHaveDeleted = false;
   try {
     return await sumOverPages(kv, prefix, options, async (keys, request) => {
       const results = await kv.batch(
-        keys.filter((key) => !isSpared(key)).map((key) => ({ type: 'delete', key })),
+        keys.filter((key) => !shouldSkip(key)).map((key) => ({ type: 'delete', key })),
         request,
       );
       mayHaveDeleted ||= results.some((result) => result.ok || result.error.outcome === 'unknown');
@@ -64,7 +64,7 @@ export async function deletePrefix(
     });
   } catch (error) {
     throw mayHaveDeleted
-      ? partlyDone(error, 'Some keys may be deleted. Call it again for the rest.')
+      ? toPartialFailure(error, 'Some keys may be deleted. Call it again for the rest.')
       : error;
   }
 }
@@ -74,7 +74,7 @@ async function sumOverPages(
   kv: BytesKv,
   prefix: Key,
   options: PrefixOptions,
-  countOf: (keys: Uint8Array[], request: BatchOptions) => Promise<number>,
+  processPage: (keys: Uint8Array[], request: BatchOptions) => Promise<number>,
 ): Promise<number> {
   const { from, onProgress } = options;
   const scan = planScan(prefix, options);
@@ -82,16 +82,16 @@ async function sumOverPages(
   const request = { consistency, zone, timeoutMs, signal };
   let count = from?.count ?? 0;
   const keys: Uint8Array[] = [];
-  const endPage = async (): Promise<void> => {
+  const flushPage = async (): Promise<void> => {
     const last = keys.at(-1);
     if (last === undefined) return;
-    count += await countOf(keys.splice(0), request);
-    await onProgress?.({ count, after: hexOf(last) });
+    count += await processPage(keys.splice(0), request);
+    await onProgress?.({ count, after: toHex(last) });
   };
   for await (const { key } of kv.scan(scan)) {
-    if (keys.push(key) === (pageSize ?? DEFAULT_PAGE_SIZE)) await endPage();
+    if (keys.push(key) === (pageSize ?? DEFAULT_PAGE_SIZE)) await flushPage();
   }
-  await endPage();
+  await flushPage();
   return count;
 }
 
@@ -99,8 +99,11 @@ async function sumOverPages(
 function planScan(prefix: Key, options: PrefixOptions): ScanOptions {
   const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
   if (onProgress !== undefined) checkFunction('onProgress', onProgress);
-  const first = keyBytes(NO_BYTES, prefix, 'prefix');
-  const range = { gte: from === undefined ? first : resume(from, first), lt: prefixEnd(first) };
+  const first = prefixKey(NO_BYTES, prefix, 'prefix');
+  const range = {
+    gte: from === undefined ? first : parseResumeKey(from, first),
+    lt: prefixEnd(first),
+  };
   return { ...range, consistency, zone, timeoutMs, signal, pageSize, keysOnly: true };
 }
 
@@ -108,7 +111,7 @@ function planScan(prefix: Key, options: PrefixOptions): ScanOptions {
  * Returns the key at which to resume. Rejects progress from a different prefix, which would reach
  * keys outside this one.
  */
-function resume(from: PrefixProgress, prefix: Uint8Array): Uint8Array {
+function parseResumeKey(from: PrefixProgress, prefix: Uint8Array): Uint8Array {
   checkObject('from', from);
   checkInteger('from.count', from.count, 0, Number.MAX_SAFE_INTEGER);
   const after = Buffer.from(typeof from.after === 'string' ? from.after : '', 'hex');

@@ -4,7 +4,7 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
-import { wideningAt } from '../../core/load/distance.js';
+import { computeRoundTripScale } from '../../core/load/round-trip-scale.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
   decodeRecord,
@@ -15,10 +15,10 @@ import {
 } from '../../core/records/record.js';
 import type { NodePage, NodeScan } from '../../io/messages/link.js';
 import { nextTurn } from '../../io/ports/timers.js';
-import { retryPage, type PageFailure, type PageRetries } from '../requests/page-attempts.js';
-import type { Plan } from '../requests/request-options.js';
+import { retryPage, type PageFailure, type PageRetryOptions } from '../requests/page-attempts.js';
+import type { RequestPlan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
-import { abortWith, releaseFrom } from '../requests/signals.js';
+import { linkToSignal, unlinkFromSignal } from '../requests/signals.js';
 import type { OperationTrace } from '../requests/tracing.js';
 
 export const DEFAULT_PAGE_SIZE = 1_000;
@@ -26,7 +26,7 @@ export const DEFAULT_PAGE_SIZE = 1_000;
  * After a page with no live keys, the page size grows up to this limit. Larger pages would delay
  * other scans.
  */
-const GROWN_PAGE_SIZE = 4_000;
+const MAX_GROWN_PAGE_SIZE = 4_000;
 
 /** The range of a scan, in stored keys: they include the prefix of the namespace. */
 export interface ScanRange {
@@ -70,24 +70,24 @@ interface Page extends ScannedPage {
 export async function* scanPages(
   connection: Connection,
   range: ScanRange,
-  plan: Plan,
+  plan: RequestPlan,
 ): AsyncGenerator<ScannedPage, void, void> {
-  const { signal: callers } = plan;
+  const { signal: callerSignal } = plan;
   // Cancels the page in flight. Creating it costs as much as the rest of a short scan, so it is
   // created only if the caller has a signal or a page is prefetched.
-  let own: AbortController | undefined;
-  if (callers !== undefined) {
-    own = new AbortController();
-    if (callers.aborted) own.abort(callers.reason);
-    else abortWith(callers, own);
+  let controller: AbortController | undefined;
+  if (callerSignal !== undefined) {
+    controller = new AbortController();
+    if (callerSignal.aborted) controller.abort(callerSignal.reason);
+    else linkToSignal(callerSignal, controller);
   }
   // A fixed hash routes all pages to one node while it is healthy. Switching nodes would repeat TCP
   // slow start on connections that have been idle.
-  const keyHash = connection.anyHash();
-  const ask = (size: number, token: Uint8Array): Promise<Page> => {
+  const keyHash = connection.randomHash();
+  const requestPage = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
-    const pages = { plan, key: range.gte, keyHash, signal: own?.signal };
-    const page = fetchPage(connection, range, pages, size, token, trace);
+    const retryOptions = { plan, key: range.gte, keyHash, signal: controller?.signal };
+    const page = fetchPage(connection, range, retryOptions, size, token, trace);
     if (trace)
       page.then(
         () => trace.end(),
@@ -95,23 +95,23 @@ export async function* scanPages(
       );
     return page;
   };
-  let more = true;
+  let hasMore = true;
   try {
-    let left = range.limit;
-    let size = Math.min(left, range.pageSize ?? DEFAULT_PAGE_SIZE);
-    let next = ask(size, NO_BYTES);
+    let remaining = range.limit;
+    let size = Math.min(remaining, range.pageSize ?? DEFAULT_PAGE_SIZE);
+    let next = requestPage(size, NO_BYTES);
     let identity = '';
-    while (more) {
+    while (hasMore) {
       const { records, count, token } = await (identity === ''
         ? next
         : next.finally(() => checkSameCluster(connection, identity)));
       ({ identity } = connection.map);
-      left -= count;
-      more = token.length > 0 && left > 0;
-      if (more) {
-        size = nextSize(range.pageSize, pageSizeFor(connection), size, count, left);
-        own ??= new AbortController();
-        next = ask(size, token);
+      remaining -= count;
+      hasMore = token.length > 0 && remaining > 0;
+      if (hasMore) {
+        size = nextPageSize(range.pageSize, computePageSize(connection), size, count, remaining);
+        controller ??= new AbortController();
+        next = requestPage(size, token);
         // A failure is thrown when the page is awaited. Until then, this handler prevents an
         // unhandled rejection from ending the process.
         next.catch(() => undefined);
@@ -120,14 +120,15 @@ export async function* scanPages(
         await nextTurn(connection.timers);
       }
       // A page may contain more entries than the scan's limit allows.
-      yield left < 0
-        ? { records: records.slice(0, left), count: count + left }
+      yield remaining < 0
+        ? { records: records.slice(0, remaining), count: count + remaining }
         : { records, count };
     }
   } finally {
-    if (callers !== undefined && own !== undefined) releaseFrom(callers, own);
+    if (callerSignal !== undefined && controller !== undefined)
+      unlinkFromSignal(callerSignal, controller);
     // Aborting creates an error object, so do it only if a page may be in flight.
-    if (more) own?.abort();
+    if (hasMore) controller?.abort();
   }
 }
 
@@ -137,26 +138,29 @@ export async function* scanPages(
  * `remaining` entries could cost a round trip per such key. After a short page, it therefore
  * requests enough to find twice the remaining entries at the same density.
  */
-function nextSize(
-  given: number | undefined,
-  usual: number,
-  asked: number,
+function nextPageSize(
+  callerSize: number | undefined,
+  defaultSize: number,
+  requested: number,
   found: number,
-  left: number,
+  remaining: number,
 ): number {
-  if (found === 0) return given ?? Math.max(Math.min(2 * asked, GROWN_PAGE_SIZE), usual);
-  const wanted = found < asked ? Math.ceil((2 * left * asked) / found) : left;
-  return Math.min(wanted, given ?? usual);
+  if (found === 0)
+    return callerSize ?? Math.max(Math.min(2 * requested, MAX_GROWN_PAGE_SIZE), defaultSize);
+  const wanted = found < requested ? Math.ceil((2 * remaining * requested) / found) : remaining;
+  return Math.min(wanted, callerSize ?? defaultSize);
 }
 
 /**
  * Returns the default page size, which grows with the round-trip time. A page needs a majority of
  * replicas, so the median round trip is used.
  */
-export function pageSizeFor({ map }: Connection): number {
-  const distances = map.nodes.filter(({ open }) => open).map(({ distanceMs }) => distanceMs);
-  const middleMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;
-  return Math.min(DEFAULT_PAGE_SIZE * wideningAt(middleMs), MAX_SCAN_LIMIT);
+export function computePageSize({ map }: Connection): number {
+  const distances = map.nodes
+    .filter(({ open }) => open)
+    .map(({ minRoundTripMs }) => minRoundTripMs);
+  const medianMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;
+  return Math.min(DEFAULT_PAGE_SIZE * computeRoundTripScale(medianMs), MAX_SCAN_LIMIT);
 }
 
 /**
@@ -172,13 +176,13 @@ function checkSameCluster(connection: Connection, identity: string): void {
 async function fetchPage(
   connection: Connection,
   { gte, lt, reverse, keysOnly, countOnly = false }: ScanRange,
-  retries: PageRetries & { readonly plan: Plan },
+  retries: PageRetryOptions & { readonly plan: RequestPlan },
   limit: number,
   token: Uint8Array,
   trace: OperationTrace | undefined,
 ): Promise<Page> {
   const { level, zone } = retries.plan;
-  const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, unwanted) => {
+  const page = await retryPage<Page>(connection, retries, async ({ link }, timeoutMs, signal) => {
     const request: NodeScan = {
       kind: 'scan',
       gte,
@@ -193,9 +197,9 @@ async function fetchPage(
       timeoutMs,
       traceparent: NO_BYTES,
     };
-    const answer = await link.page(trace?.attempt(link, request) ?? request, unwanted);
-    const checked = answer.kind === 'page' ? verifiedPage(answer, keysOnly) : answer;
-    if ('code' in checked && !unwanted.aborted) trace?.answered(checked.code);
+    const response = await link.fetchPage(trace?.attempt(link, request) ?? request, signal);
+    const checked = response.kind === 'page' ? verifyPage(response, keysOnly) : response;
+    if ('code' in checked && !signal.aborted) trace?.endAttempt(checked.code);
     return checked;
   });
   // As after a get, the connection's later writes must have higher versions than all it has read.
@@ -208,7 +212,7 @@ async function fetchPage(
  * Verifies each record's checksum, as a get does. The headers of a keys-only scan have no checksum,
  * so only their format is checked.
  */
-export function verifiedPage(page: NodePage, keysOnly: boolean): Page | PageFailure {
+export function verifyPage(page: NodePage, keysOnly: boolean): Page | PageFailure {
   const records: ScannedRecord[] = [];
   for (const { key, record } of page.entries) {
     const fields = !keysOnly && isIntact(hash32(key), record) ? decodeRecord(record) : undefined;

@@ -5,13 +5,13 @@
 import { medianOffset } from '../../core/clocks/clock-health.js';
 import type { Clock } from '../../io/ports/clock.js';
 
-const SAMPLES = 8;
+const MAX_SAMPLES = 8;
 
 /**
  * If the wall clock moves by more than this relative to the monotonic clock, it has jumped, and
  * earlier samples are invalid.
  */
-export const JUMP_MS = 50;
+export const CLOCK_JUMP_THRESHOLD_MS = 50;
 
 interface Sample {
   readonly offsetMs: number;
@@ -33,8 +33,11 @@ export class OffsetSamples {
   add(serverWallMs: number, localWallMs: number, roundTripMs: number): void {
     const offsetMs = serverWallMs + roundTripMs / 2 - localWallMs;
     const agrees = (old: Sample) =>
-      Math.abs(old.offsetMs - offsetMs) <= (old.roundTripMs + roundTripMs) / 2 + JUMP_MS;
-    this.#samples = [...this.#samples.filter(agrees), { offsetMs, roundTripMs }].slice(-SAMPLES);
+      Math.abs(old.offsetMs - offsetMs) <=
+      (old.roundTripMs + roundTripMs) / 2 + CLOCK_JUMP_THRESHOLD_MS;
+    this.#samples = [...this.#samples.filter(agrees), { offsetMs, roundTripMs }].slice(
+      -MAX_SAMPLES,
+    );
   }
 
   clear(): void {
@@ -48,13 +51,16 @@ export class OffsetSamples {
    * An offset within that error counts as 0, because clocks that follow NTP agree more closely than
    * a round trip between busy processes can measure.
    */
-  best(): number | undefined {
-    let best: Sample | undefined;
+  bestOffsetMs(): number | undefined {
+    let bestOffsetMs: Sample | undefined;
     for (const sample of this.#samples) {
-      if (best === undefined || sample.roundTripMs <= best.roundTripMs) best = sample;
+      if (bestOffsetMs === undefined || sample.roundTripMs <= bestOffsetMs.roundTripMs)
+        bestOffsetMs = sample;
     }
-    if (best === undefined) return undefined;
-    return Math.abs(best.offsetMs) <= best.roundTripMs / 2 ? 0 : best.offsetMs;
+    if (bestOffsetMs === undefined) return undefined;
+    return Math.abs(bestOffsetMs.offsetMs) <= bestOffsetMs.roundTripMs / 2
+      ? 0
+      : bestOffsetMs.offsetMs;
   }
 }
 
@@ -74,15 +80,15 @@ export class ServerClock {
   /**
    * Wall time minus monotonic time at the last `detectJump`. It changes when the wall clock jumps.
    */
-  #aheadMs: number;
+  #lastWallLeadMs: number;
 
   constructor(private readonly clock: Clock) {
-    this.#aheadMs = this.#wallAheadMs();
+    this.#lastWallLeadMs = this.#readWallLeadMs();
   }
 
   wallMs(): number {
     const localMs = this.clock.wallMs();
-    return localMs + this.offsetMs + this.#setBackMs(localMs - this.clock.monotonicMs());
+    return localMs + this.offsetMs + this.#backwardJumpMs(localMs - this.clock.monotonicMs());
   }
 
   /**
@@ -92,7 +98,7 @@ export class ServerClock {
   update(nodes: readonly MeasuredNode[]): void {
     if (this.clock.isShared === true) return;
     const healthy = nodes.filter(({ quarantined }) => !quarantined);
-    const offsets = healthy.flatMap((node) => node.offsets.best() ?? []);
+    const offsets = healthy.flatMap((node) => node.offsets.bestOffsetMs() ?? []);
     if (offsets.length > 0) this.offsetMs = medianOffset(offsets);
   }
 
@@ -100,12 +106,12 @@ export class ServerClock {
    * Returns whether the local wall clock was set, or the machine slept, since the last call. If so,
    * the nodes' clocks must be measured again.
    */
-  jumped(): boolean {
-    const aheadMs = this.#wallAheadMs();
-    const jumped = Math.abs(aheadMs - this.#aheadMs) > JUMP_MS;
-    this.offsetMs += this.#setBackMs(aheadMs);
-    this.#aheadMs = aheadMs;
-    return jumped;
+  detectJump(): boolean {
+    const wallLeadMs = this.#readWallLeadMs();
+    const detectJump = Math.abs(wallLeadMs - this.#lastWallLeadMs) > CLOCK_JUMP_THRESHOLD_MS;
+    this.offsetMs += this.#backwardJumpMs(wallLeadMs);
+    this.#lastWallLeadMs = wallLeadMs;
+    return detectJump;
   }
 
   /**
@@ -113,12 +119,12 @@ export class ServerClock {
    * compensated immediately. A forward jump is not: it may be a sleep, after which the clock is
    * correct, so only new samples can tell.
    */
-  #setBackMs(aheadMs: number): number {
-    const backMs = this.#aheadMs - aheadMs;
-    return backMs > JUMP_MS && this.clock.isShared !== true ? backMs : 0;
+  #backwardJumpMs(wallLeadMs: number): number {
+    const backMs = this.#lastWallLeadMs - wallLeadMs;
+    return backMs > CLOCK_JUMP_THRESHOLD_MS && this.clock.isShared !== true ? backMs : 0;
   }
 
-  #wallAheadMs(): number {
+  #readWallLeadMs(): number {
     return this.clock.wallMs() - this.clock.monotonicMs();
   }
 }

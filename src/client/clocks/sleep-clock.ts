@@ -3,20 +3,20 @@
 
 import type { Clock } from '../../io/ports/clock.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
-import { JUMP_MS } from './server-clock.js';
+import { CLOCK_JUMP_THRESHOLD_MS } from './server-clock.js';
 
 /** No timer signals a sleep, so the clocks are compared at this interval while a lease is held. */
-const LOOK_MS = 100;
+const CHECK_INTERVAL_MS = 100;
 /**
  * How long after waking a renewal may take to confirm a lease that has expired by the wall clock.
  */
-const CONFIRM_MS = 1_000;
+const CONFIRM_GRACE_MS = 1_000;
 
 /** The lease of a lock, a job or a saga. Its times are those of a {@link SleepClock}. */
 export interface GuardedLease {
   /** Returns the send time of the last request that confirmed the lease. */
   confirmedAtMs(): number;
-  readonly lifeMs: number;
+  readonly durationMs: number;
   renew(): void;
   /** Tells the holder that the lease is lost. */
   lose(): void;
@@ -32,12 +32,12 @@ export interface GuardedLease {
 export class SleepClock {
   readonly #leases = new Set<GuardedLease>();
   /** The leases that have not been confirmed since the last jump. */
-  #inDoubt = new Set<GuardedLease>();
+  #unconfirmed = new Set<GuardedLease>();
   /** Wall time minus monotonic time at the last reading. A sleep increases it. */
-  #wallAheadMs = Infinity;
+  #lastWallLeadMs = Infinity;
   #sleptMs = 0;
   #wokeAtMs = -Infinity;
-  #stopLooking: CancelTimer | undefined;
+  #stopChecking: CancelTimer | undefined;
 
   constructor(
     private readonly clock: Clock,
@@ -50,14 +50,14 @@ export class SleepClock {
    */
   nowMs(): number {
     const monotonicMs = this.clock.monotonicMs();
-    const aheadMs = this.clock.wallMs() - monotonicMs;
-    const jumpMs = aheadMs - this.#wallAheadMs;
-    this.#wallAheadMs = aheadMs;
-    if (jumpMs > JUMP_MS && this.clock.isShared !== true) {
+    const wallLeadMs = this.clock.wallMs() - monotonicMs;
+    const jumpMs = wallLeadMs - this.#lastWallLeadMs;
+    this.#lastWallLeadMs = wallLeadMs;
+    if (jumpMs > CLOCK_JUMP_THRESHOLD_MS && this.clock.isShared !== true) {
       this.#sleptMs += jumpMs;
       this.#wokeAtMs = monotonicMs + this.#sleptMs;
-      this.#inDoubt = new Set(this.#leases);
-      this.timers.turn(() => this.#inDoubt.forEach((lease) => lease.renew()));
+      this.#unconfirmed = new Set(this.#leases);
+      this.timers.turn(() => this.#unconfirmed.forEach((lease) => lease.renew()));
     }
     return monotonicMs + this.#sleptMs;
   }
@@ -70,26 +70,26 @@ export class SleepClock {
     this.#leases.add(lease);
     // The machine may have slept while the lease was being acquired.
     if (lease.confirmedAtMs() < this.#wokeAtMs) {
-      this.#inDoubt.add(lease);
-      this.timers.turn(() => this.#inDoubt.has(lease) && lease.renew());
+      this.#unconfirmed.add(lease);
+      this.timers.turn(() => this.#unconfirmed.has(lease) && lease.renew());
     }
-    this.#stopLooking ??= this.timers.every(LOOK_MS, () => this.#look());
+    this.#stopChecking ??= this.timers.every(CHECK_INTERVAL_MS, () => this.#checkLeases());
     return () => {
       this.#leases.delete(lease);
-      this.#inDoubt.delete(lease);
+      this.#unconfirmed.delete(lease);
       if (this.#leases.size > 0) return;
-      this.#stopLooking?.();
-      this.#stopLooking = undefined;
+      this.#stopChecking?.();
+      this.#stopChecking = undefined;
     };
   }
 
-  #look(): void {
+  #checkLeases(): void {
     const nowMs = this.nowMs();
-    if (nowMs < this.#wokeAtMs + CONFIRM_MS) return;
-    for (const lease of this.#inDoubt) {
+    if (nowMs < this.#wokeAtMs + CONFIRM_GRACE_MS) return;
+    for (const lease of this.#unconfirmed) {
       const confirmedAtMs = lease.confirmedAtMs();
-      if (confirmedAtMs >= this.#wokeAtMs) this.#inDoubt.delete(lease);
-      else if (nowMs >= confirmedAtMs + lease.lifeMs) lease.lose();
+      if (confirmedAtMs >= this.#wokeAtMs) this.#unconfirmed.delete(lease);
+      else if (nowMs >= confirmedAtMs + lease.durationMs) lease.lose();
     }
   }
 }

@@ -6,7 +6,7 @@ import { MAX_RETRY_AGE_MS } from '../../core/limits.js';
 import type { CallOptions } from '../../io/messages/link.js';
 
 /** The fraction of its TTL that a value may lose to an old timestamp. */
-const LAG_SHARE = 0.1;
+const MAX_LAG_FRACTION = 0.1;
 
 /**
  * Adds `maxLagMs` to a write's options. The node rejects a timestamp that is older than this, and
@@ -14,7 +14,7 @@ const LAG_SHARE = 0.1;
  * paused cannot tell that they are behind.
  */
 export function withLagLimit(options: CallOptions, ttlMs = Infinity): CallOptions {
-  const maxLagMs = Math.ceil(LAG_SHARE * ttlMs);
+  const maxLagMs = Math.ceil(MAX_LAG_FRACTION * ttlMs);
   // Nodes always reject timestamps older than `MAX_RETRY_AGE_MS`, so a higher limit is unnecessary.
   return maxLagMs < MAX_RETRY_AGE_MS ? { ...options, maxLagMs } : options;
 }

@@ -42,7 +42,7 @@ export class HeldLock extends HeldLease implements Lock {
   }
 }
 
-export class Term extends HeldLease implements Leadership {
+export class HeldLeadership extends HeldLease implements Leadership {
   constructor(
     readonly value: string,
     lease: Lease,

@@ -5,7 +5,7 @@ import type { LeaseKv, LeaseRecord } from './lease-record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
 /** A watch that has delivered no event for this long may be lagging. */
-const SILENT_MS = 5_000;
+const MAX_SILENCE_MS = 5_000;
 
 /**
  * Watches the key of a lock or election (a lease), for its holder or for an observer. Events are
@@ -15,15 +15,15 @@ const SILENT_MS = 5_000;
 export class LeaseFeed {
   readonly #changes: AsyncIterator<Change<LeaseRecord>>;
   /** The event that has arrived but that `next` has not consumed yet. */
-  #news: Change<LeaseRecord> | undefined;
+  #pendingChange: Change<LeaseRecord> | undefined;
   /** Aborted to wake `next` when an event arrives. */
   #arrived = new AbortController();
   /**
    * Whether an event is being awaited. Stays true after the watch has ended, so that it is not read
    * again.
    */
-  #isPulling = false;
-  #heardMs = -Infinity;
+  #isFetching = false;
+  #lastEventAtMs = -Infinity;
   #wasReset = false;
 
   constructor(
@@ -38,8 +38,8 @@ export class LeaseFeed {
    * The monotonic time until which the watch is trusted to report changes, so that polling is
    * unnecessary.
    */
-  get liveUntilMs(): number {
-    return this.#heardMs + SILENT_MS;
+  get trustedUntilMs(): number {
+    return this.#lastEventAtMs + MAX_SILENCE_MS;
   }
 
   /**
@@ -52,13 +52,13 @@ export class LeaseFeed {
     waitMs: number,
     signal: AbortSignal,
   ): Promise<Entry<LeaseRecord> | 'free' | undefined> {
-    if (this.#news === undefined) {
-      if (!this.#isPulling) void this.#pull();
+    if (this.#pendingChange === undefined) {
+      if (!this.#isFetching) void this.#fetchNextChange();
       await this.connection.pause(waitMs, signal, this.#arrived.signal);
     }
-    const change = this.#news;
+    const change = this.#pendingChange;
     if (change === undefined) return undefined;
-    this.#news = undefined;
+    this.#pendingChange = undefined;
     const wasReset = this.#wasReset;
     this.#wasReset = change.type === 'reset';
     if (change.type === 'reset') return undefined;
@@ -72,17 +72,17 @@ export class LeaseFeed {
     void this.#changes.return?.();
   }
 
-  async #pull(): Promise<void> {
-    this.#isPulling = true;
+  async #fetchNextChange(): Promise<void> {
+    this.#isFetching = true;
     this.#arrived = new AbortController();
     const next = await this.#changes.next().catch(() => undefined);
     if (next === undefined || next.done === true) {
-      this.#heardMs = -Infinity;
+      this.#lastEventAtMs = -Infinity;
       return;
     }
-    this.#isPulling = false;
-    this.#news = next.value;
-    this.#heardMs = this.connection.nowMs();
+    this.#isFetching = false;
+    this.#pendingChange = next.value;
+    this.#lastEventAtMs = this.connection.nowMs();
     this.#arrived.abort('arrived');
   }
 }

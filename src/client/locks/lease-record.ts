@@ -30,7 +30,7 @@ export interface LeaseRecord {
  * are waiting for. It makes new contenders join the queue of waiters. The key also keeps its Paxos
  * ballot lease, which saves a prepare phase. SDKs of all releases read it as an expired lease.
  */
-export const PASSED_ON: LeaseRecord = { holder: '', ttlMs: 0 };
+export const HANDOVER_RECORD: LeaseRecord = { holder: '', ttlMs: 0 };
 
 const WEEK_MS = 7 * 86_400_000;
 
@@ -43,8 +43,8 @@ const WEEK_MS = 7 * 86_400_000;
  * than the error of a wrong time zone. Each renewal restarts that time. If {@link HANDOVER_RECORD}
  * expires early, a waiter merely loses its place in the queue.
  */
-export function lifetimeOf(record: LeaseRecord): { readonly ttlMs: number } {
-  return { ttlMs: record === PASSED_ON ? 60_000 : record.ttlMs + WEEK_MS };
+export function storageTtlOf(record: LeaseRecord): { readonly ttlMs: number } {
+  return { ttlMs: record === HANDOVER_RECORD ? 60_000 : record.ttlMs + WEEK_MS };
 }
 
 export const leaseCodec: Codec<LeaseRecord> = {
@@ -60,7 +60,7 @@ export const leaseCodec: Codec<LeaseRecord> = {
 };
 
 /** Returns the fencing token of the record's holder. */
-export function tokenOf({ version, value }: Entry<LeaseRecord>): string {
+export function fencingTokenOf({ version, value }: Entry<LeaseRecord>): string {
   return value.token ?? formatVersion(version);
 }
 
@@ -81,7 +81,7 @@ export interface LeaseKv extends Pick<Kv<LeaseRecord>, 'cas' | 'outcome' | 'watc
  */
 const lockAges = new WeakMap<Entry<unknown>, number>();
 
-export function noteLockAge(entry: Entry<unknown>, ageMs: number): void {
+export function recordLockAge(entry: Entry<unknown>, ageMs: number): void {
   lockAges.set(entry, ageMs);
 }
 

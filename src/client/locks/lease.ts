@@ -6,17 +6,17 @@ import { KvError, type ErrorCode, type KvErrorDetails } from '../../core/errors.
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { formatVersion, type Version } from '../../core/records/version.js';
 import type { Entry } from '../options.js';
-import { guardedController } from '../reason.js';
+import { createGuardedController } from '../callback-errors.js';
 import { LeaseFeed } from './lease-feed.js';
-import { lifetimeOf, PASSED_ON, type LeaseKv, type LeaseRecord } from './lease-record.js';
+import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from './lease-record.js';
 import type { Connection } from '../connection.js';
-import { abortWith, releaseFrom } from '../requests/signals.js';
-import type { Taking } from './lease-turns.js';
+import { linkToSignal, unlinkFromSignal } from '../requests/signals.js';
+import type { LeaseAcquisition } from './lease-fairness.js';
 
 /** The validated options of a lock or election. */
-export interface LeaseTerms {
+export interface LeaseConfig {
   /** Names the lease in error messages, for example `lock jobs`. */
-  readonly what: string;
+  readonly label: string;
   readonly key: string;
   readonly ttlMs: number;
   /** How long to wait for the lease, or Infinity for no limit. */
@@ -29,19 +29,19 @@ export interface LeaseTerms {
    * How long this connection may keep reacquiring the lease before it pauses to give others a
    * chance.
    */
-  readonly turnMs: number;
+  readonly maxStreakMs: number;
   readonly signal: AbortSignal | undefined;
   /** How the holder describes itself to others, such as a leader's value. */
   readonly value: string | undefined;
 }
 
 /** The holder renews the lease after this fraction of its TTL. */
-const RENEW_SHARE = 1 / 3;
+const RENEW_TTL_FRACTION = 1 / 3;
 /**
  * The holder stops relying on an unrenewed lease after this fraction of its TTL, to allow for clock
  * drift.
  */
-export const HOLD_SHARE = 0.9;
+export const HOLD_TTL_FRACTION = 0.9;
 const RETRY_MS = 100;
 const REPLACED_ADVICE = 'Acquire it again.';
 const TAKEN_ADVICE =
@@ -60,7 +60,7 @@ const WATCH_AFTER_MS = 200;
  * Nodes serve a limited number of watches. Beyond this many leases per connection, holders notice a
  * deletion at their next renewal.
  */
-const MAX_WATCHED = 256;
+const MAX_WATCHED_LEASES = 256;
 
 /**
  * A held lease. It renews itself until it is lost or released. Closing the connection releases it.
@@ -69,9 +69,9 @@ export class Lease {
   /** The fencing token. */
   readonly token: string;
   readonly #record: LeaseRecord;
-  readonly #lost = guardedController();
+  readonly #lost = createGuardedController();
   /** Aborted when the lease is released or lost. Stops the renewals, including one in flight. */
-  readonly #leaving = new AbortController();
+  readonly #stopped = new AbortController();
   readonly #renewing: Promise<void>;
   /** The monotonic time at which the last successful write was sent. */
   #renewedAtMs: number;
@@ -80,33 +80,33 @@ export class Lease {
    */
   #confirmedAtMs: number;
   /** Aborted to trigger an immediate renewal, when the lease may have been lost. */
-  #doubt = new AbortController();
-  readonly #stopGuard: () => void;
+  #renewNow = new AbortController();
+  readonly #stopSleepGuard: () => void;
   readonly #cancelWatch: () => void;
   #released: Promise<boolean> | undefined;
 
   constructor(
     private readonly kv: LeaseKv,
     private readonly connection: Connection,
-    private readonly terms: LeaseTerms,
+    private readonly config: LeaseConfig,
     record: LeaseRecord,
     private version: Version,
-    private readonly taking: Taking,
+    private readonly acquisition: LeaseAcquisition,
   ) {
     this.token = formatVersion(version);
     this.#record = { ...record, token: this.token };
-    this.#renewedAtMs = taking.sentAtMs;
-    this.#confirmedAtMs = taking.confirmedAtMs;
-    this.#stopGuard = connection.sleepClock.guard({
+    this.#renewedAtMs = acquisition.sentAtMs;
+    this.#confirmedAtMs = acquisition.confirmedAtMs;
+    this.#stopSleepGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.#confirmedAtMs,
-      lifeMs: terms.ttlMs * HOLD_SHARE,
-      renew: () => this.#doubt.abort('slept'),
-      lose: () => this.#lose('was not renewed after this machine slept, or its clock was set'),
+      durationMs: config.ttlMs * HOLD_TTL_FRACTION,
+      renew: () => this.#renewNow.abort('slept'),
+      lose: () => this.#markLost('was not renewed after this machine slept, or its clock was set'),
     });
-    this.#cancelWatch = connection.timers.after(WATCH_AFTER_MS, () => void this.#watch());
-    abortWith(connection.leaving, this);
-    connection.onReplaced.add(this.#loseWithCluster);
-    this.#renewing = this.#renew();
+    this.#cancelWatch = connection.timers.after(WATCH_AFTER_MS, () => void this.#watchKey());
+    linkToSignal(connection.closingSignal, this);
+    connection.onReplaced.add(this.#onClusterReplaced);
+    this.#renewing = this.#runRenewals();
   }
 
   /** Fires when the lease is lost or the connection is being closed. */
@@ -116,12 +116,12 @@ export class Lease {
 
   get held(): boolean {
     const ageMs = this.connection.sleepClock.nowMs() - this.#confirmedAtMs;
-    return !this.#leaving.signal.aborted && ageMs < this.terms.ttlMs * HOLD_SHARE;
+    return !this.#stopped.signal.aborted && ageMs < this.config.ttlMs * HOLD_TTL_FRACTION;
   }
 
   /** Removes the record if it is still this holder's. True if the lease was held until then. */
   release(): Promise<boolean> {
-    this.#released ??= this.connection.window.during(() => this.#release());
+    this.#released ??= this.connection.window.trackTask(() => this.#release());
     return this.#released;
   }
 
@@ -135,8 +135,8 @@ export class Lease {
    * Returns the lease's remaining time by the monotonic clock, which stops while the machine
    * sleeps.
    */
-  #leftMs(): number {
-    return this.#renewedAtMs + this.terms.ttlMs * HOLD_SHARE - this.connection.nowMs();
+  #remainingMs(): number {
+    return this.#renewedAtMs + this.config.ttlMs * HOLD_TTL_FRACTION - this.connection.nowMs();
   }
 
   /**
@@ -145,20 +145,20 @@ export class Lease {
    * when it needs the most.
    */
   #renewalDueInMs(): number {
-    const dueAtMs = this.#renewedAtMs + this.terms.ttlMs * RENEW_SHARE;
+    const dueAtMs = this.#renewedAtMs + this.config.ttlMs * RENEW_TTL_FRACTION;
     return Math.max(Math.ceil(dueAtMs - this.connection.nowMs()), 0);
   }
 
-  async #renew(): Promise<void> {
+  async #runRenewals(): Promise<void> {
     let waitMs = this.#renewalDueInMs();
     for (;;) {
-      const signals = [this.#leaving.signal, this.#doubt.signal];
-      await this.connection.pause(Math.min(waitMs, this.#leftMs()), ...signals);
-      if (this.#leaving.signal.aborted) return;
-      if (this.#doubt.signal.aborted) this.#doubt = new AbortController();
-      const leftMs = this.#leftMs();
-      if (leftMs <= 0) return this.#lose(`was not renewed within ${this.terms.ttlMs} ms`);
-      waitMs = await this.#renewOnce(leftMs);
+      const signals = [this.#stopped.signal, this.#renewNow.signal];
+      await this.connection.pause(Math.min(waitMs, this.#remainingMs()), ...signals);
+      if (this.#stopped.signal.aborted) return;
+      if (this.#renewNow.signal.aborted) this.#renewNow = new AbortController();
+      const remainingMs = this.#remainingMs();
+      if (remainingMs <= 0) return this.#markLost(`was not renewed within ${this.config.ttlMs} ms`);
+      waitMs = await this.#renewOnce(remainingMs);
     }
   }
 
@@ -166,30 +166,30 @@ export class Lease {
    * Triggers a renewal if the key is deleted or taken over. The renewal decides whether the lease
    * is lost, so a failed watch does no harm.
    */
-  async #watch(): Promise<void> {
+  async #watchKey(): Promise<void> {
     const { watchedLeases } = this.connection;
-    if (watchedLeases.size >= MAX_WATCHED) return;
+    if (watchedLeases.size >= MAX_WATCHED_LEASES) return;
     watchedLeases.add(this);
-    const { signal } = this.#leaving;
-    const feed = new LeaseFeed(this.kv, this.connection, this.terms.key);
+    const { signal } = this.#stopped;
+    const feed = new LeaseFeed(this.kv, this.connection, this.config.key);
     while (!signal.aborted) {
-      const found = await feed.next(this.version, this.terms.ttlMs, signal);
-      if (found === 'free' || (found && !this.#isOwn(found))) this.#doubt.abort('changed');
+      const found = await feed.next(this.version, this.config.ttlMs, signal);
+      if (found === 'free' || (found && !this.#isOwn(found))) this.#renewNow.abort('changed');
     }
     feed.close();
     watchedLeases.delete(this);
   }
 
   /** Renews the lease once. Returns how long to wait before the next renewal. */
-  async #renewOnce(leftMs: number): Promise<number> {
+  async #renewOnce(remainingMs: number): Promise<number> {
     const sentAtMs = this.connection.nowMs();
     const confirmedAtMs = this.connection.sleepClock.nowMs();
-    const { key } = this.terms;
+    const { key } = this.config;
     const options = {
-      ...lifetimeOf(this.#record),
+      ...storageTtlOf(this.#record),
       expect: { version: this.version },
-      timeoutMs: Math.min(leftMs, MAX_TIMEOUT_MS),
-      signal: this.#leaving.signal,
+      timeoutMs: Math.min(remainingMs, MAX_TIMEOUT_MS),
+      signal: this.#stopped.signal,
     };
     try {
       const result = await this.kv.cas(key, options, this.#record);
@@ -205,13 +205,13 @@ export class Lease {
         this.version = result.found.version;
         return 0;
       }
-      this.#lose('was taken away', { advice: TAKEN_ADVICE });
+      this.#markLost('was taken away', { advice: TAKEN_ADVICE });
       return 0;
     } catch (error) {
-      const isLeaving = this.#leaving.signal.aborted;
-      if (isLeaving || isForgotten(error) || (error instanceof KvError && error.retryable))
+      const isStopped = this.#stopped.signal.aborted;
+      if (isStopped || isEvictedRequest(error) || (error instanceof KvError && error.retryable))
         return RETRY_MS;
-      this.#lose('cannot be renewed', { cause: error });
+      this.#markLost('cannot be renewed', { cause: error });
       return 0;
     }
   }
@@ -220,41 +220,45 @@ export class Lease {
     return found?.value.holder === this.#record.holder;
   }
 
-  readonly #loseWithCluster = (): void =>
-    this.#lose('is lost: its cluster was replaced', { advice: REPLACED_ADVICE }, 'WRONG_CLUSTER');
+  readonly #onClusterReplaced = (): void =>
+    this.#markLost(
+      'is lost: its cluster was replaced',
+      { advice: REPLACED_ADVICE },
+      'WRONG_CLUSTER',
+    );
 
-  #lose(why: string, details: KvErrorDetails = {}, code: ErrorCode = 'TIMED_OUT'): void {
-    this.#leave();
-    this.#lost.abort(new KvError(code, `The ${this.terms.what} ${why}.`, details));
+  #markLost(why: string, details: KvErrorDetails = {}, code: ErrorCode = 'TIMED_OUT'): void {
+    this.#stop();
+    this.#lost.abort(new KvError(code, `The ${this.config.label} ${why}.`, details));
   }
 
-  #leave(): void {
+  #stop(): void {
     // Without a reason, each release would pay for an error with a stack trace.
-    this.#leaving.abort('left');
-    this.#stopGuard();
+    this.#stopped.abort('left');
+    this.#stopSleepGuard();
     this.#cancelWatch();
-    releaseFrom(this.connection.leaving, this);
-    this.connection.onReplaced.delete(this.#loseWithCluster);
+    unlinkFromSignal(this.connection.closingSignal, this);
+    this.connection.onReplaced.delete(this.#onClusterReplaced);
   }
 
   async #release(): Promise<boolean> {
     const wasHeld = this.held;
     // If only the wall clock considers the lease expired, a successful removal proves that nobody
     // took it over.
-    const wasInTime = !this.#leaving.signal.aborted && this.#leftMs() > 0;
-    this.#leave();
+    const wasInTime = !this.#stopped.signal.aborted && this.#remainingMs() > 0;
+    this.#stop();
     // A renewal in flight would change the version that the removal expects.
     await this.#renewing;
-    const { turn, sentAtMs } = this.taking;
-    const isWanted =
-      turn?.othersWait === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;
-    const next = isWanted ? PASSED_ON : undefined;
+    const { turn, sentAtMs } = this.acquisition;
+    const hasWaiters =
+      turn?.hasOtherWaiters === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;
+    const next = hasWaiters ? HANDOVER_RECORD : undefined;
     // Whether an earlier try, whose outcome is unknown, may have removed the record.
     let mayBeRemoved = false;
     for (;;) {
-      const options = { ...(next && lifetimeOf(next)), expect: { version: this.version } };
-      const result = await this.kv.cas(this.terms.key, options, next).catch((error: unknown) => {
-        if (isForgotten(error) && this.#leftMs() > 0) return undefined;
+      const options = { ...(next && storageTtlOf(next)), expect: { version: this.version } };
+      const result = await this.kv.cas(this.config.key, options, next).catch((error: unknown) => {
+        if (isEvictedRequest(error) && this.#remainingMs() > 0) return undefined;
         throw error;
       });
       if (result === undefined) {
@@ -265,8 +269,8 @@ export class Lease {
       if (!this.#isOwn(result.found)) return mayBeRemoved && wasHeld;
       this.version = result.found.version;
     }
-    const { key } = this.terms;
-    this.connection.leaseTurns.gaveUp(key, this.taking, this.connection.nowMs());
+    const { key } = this.config;
+    this.connection.leaseTurns.recordRelease(key, this.acquisition, this.connection.nowMs());
     return wasInTime;
   }
 }
@@ -276,6 +280,6 @@ export class Lease {
  * arrived, which can happen under heavy contention. Its outcome is then unknown. A lease can safely
  * try again anyway, because its record shows who holds it.
  */
-export function isForgotten(error: unknown): boolean {
+export function isEvictedRequest(error: unknown): boolean {
   return error instanceof KvError && error.code === 'REFUSED' && error.outcome === 'unknown';
 }

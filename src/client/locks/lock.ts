@@ -3,15 +3,15 @@
 
 import { invalidArgument } from '../../core/errors.js';
 import { encodeText } from '../codec.js';
-import { HeldLock, Term } from './held-lease.js';
-import type { LeaseTerms } from './lease.js';
+import { HeldLock, HeldLeadership } from './held-lease.js';
+import type { LeaseConfig } from './lease.js';
 import type { LeaseKv } from './lease-record.js';
 import type { Election, Lock, LockOptions } from '../linearizable.js';
 import { checkInteger, checkSignal } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
-import { HeldByOthers, takeLease } from './take-lease.js';
-import { leaders } from './election.js';
-import { checkOptions, KNOWN } from '../requests/known-options.js';
+import { LeaseHeldError, acquireLease } from './acquire-lease.js';
+import { observeLeaders } from './observe-leaders.js';
+import { checkOptions, KNOWN_OPTIONS } from '../requests/known-options.js';
 
 const DEFAULT_TTL_MS = 10_000;
 const MIN_TTL_MS = 100;
@@ -23,7 +23,7 @@ const MAX_WAIT_MS = Number.MAX_SAFE_INTEGER;
  * are often acquired in quick succession, and a pause each time would be slow. A lock therefore
  * pauses only every 2 seconds, which costs about 10% of its time.
  */
-const TURN_MS = { election: 0, lock: 2_000 } as const;
+const MAX_STREAK_MS = { election: 0, lock: 2_000 } as const;
 
 /** The locks and elections of one Kv. */
 export class Leases {
@@ -35,17 +35,21 @@ export class Leases {
   ) {}
 
   async lock(name: string, options: LockOptions): Promise<Lock> {
-    const terms = termsOf('lock', name, options);
-    return new HeldLock(name, await takeLease(this.kv, this.connection, terms));
+    const config = buildLeaseConfig('lock', name, options);
+    return new HeldLock(name, await acquireLease(this.kv, this.connection, config));
   }
 
   async tryLock(name: string, options: LockOptions): Promise<Lock | undefined> {
-    const terms = termsOf('lock', name, { ...options, signal: options.signal, waitMs: 0 });
+    const config = buildLeaseConfig('lock', name, {
+      ...options,
+      signal: options.signal,
+      waitMs: 0,
+    });
     try {
-      const trying = { ...terms, minRequestMs: this.timeoutMs };
-      return new HeldLock(name, await takeLease(this.kv, this.connection, trying));
+      const tryConfig = { ...config, minRequestMs: this.timeoutMs };
+      return new HeldLock(name, await acquireLease(this.kv, this.connection, tryConfig));
     } catch (error) {
-      if (error instanceof HeldByOthers) return undefined;
+      if (error instanceof LeaseHeldError) return undefined;
       throw error;
     }
   }
@@ -53,38 +57,42 @@ export class Leases {
   /** An election is a lock whose record also has the leader's `value`. */
   election(name: string, options: Pick<LockOptions, 'ttlMs'>): Election {
     const { kv, connection } = this;
-    const terms = termsOf('election', name, options);
+    const config = buildLeaseConfig('election', name, options);
     return {
       name,
-      async campaign(value, waiting = {}) {
-        checkOptions(connection, 'election.campaign', KNOWN.campaign, waiting);
+      async campaign(value, campaignOptions = {}) {
+        checkOptions(connection, 'election.campaign', KNOWN_OPTIONS.campaign, campaignOptions);
         encodeText('value', value);
-        const { waitMs, signal } = termsOf('election', name, waiting);
-        const lease = await takeLease(kv, connection, { ...terms, waitMs, signal, value });
-        return new Term(value, lease);
+        const { waitMs, signal } = buildLeaseConfig('election', name, campaignOptions);
+        const lease = await acquireLease(kv, connection, { ...config, waitMs, signal, value });
+        return new HeldLeadership(value, lease);
       },
-      observe(observing = {}) {
-        checkOptions(connection, 'election.observe', KNOWN.observe, observing);
-        if (observing.signal !== undefined) checkSignal(observing.signal);
-        return leaders(kv, connection, terms.key, observing.signal);
+      observe(observeOptions = {}) {
+        checkOptions(connection, 'election.observe', KNOWN_OPTIONS.observe, observeOptions);
+        if (observeOptions.signal !== undefined) checkSignal(observeOptions.signal);
+        return observeLeaders(kv, connection, config.key, observeOptions.signal);
       },
     };
   }
 }
 
 /** Validates the options and applies the defaults. */
-function termsOf(kind: 'lock' | 'election', name: string, options: LockOptions): LeaseTerms {
+function buildLeaseConfig(
+  kind: 'lock' | 'election',
+  name: string,
+  options: LockOptions,
+): LeaseConfig {
   if (typeof name !== 'string' || name === '') {
     throw invalidArgument('name', 'must be a string, and not empty');
   }
   const { as, ttlMs = DEFAULT_TTL_MS, waitMs = Infinity, signal } = options;
   if (as !== undefined) encodeText('as', as);
   return {
-    what: `${kind} ${name}`,
+    label: `${kind} ${name}`,
     key: `${kind}/${name}`,
     ttlMs: checkInteger('ttlMs', ttlMs, MIN_TTL_MS, MAX_LEASE_MS),
     waitMs: waitMs === Infinity ? waitMs : checkInteger('waitMs', waitMs, 0, MAX_WAIT_MS),
-    turnMs: TURN_MS[kind],
+    maxStreakMs: MAX_STREAK_MS[kind],
     signal: signal === undefined ? undefined : checkSignal(signal),
     value: as,
   };

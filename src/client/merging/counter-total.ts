@@ -14,17 +14,17 @@ import type { PatternContext } from '../pattern-context.js';
 /** A connection never writes to a shard again after leaving it idle for this long. */
 export const ABANDONED_AFTER_MS = 600_000;
 /** Readers wait much longer before they compact a shard, to allow for retries and clock skew. */
-const JOINED_AFTER_MS = 3_600_000;
+const COMPACT_AFTER_MS = 3_600_000;
 /** A read compacts shards only if at least this many are abandoned. */
-const FEWEST = 16;
-const MOST = 256;
+const MIN_SHARDS_TO_COMPACT = 16;
+const MAX_SHARDS_TO_COMPACT = 256;
 /**
  * Compaction fails if a replica is down or the client's role is read-only. That must not slow down
  * every read.
  */
 const PAUSE_AFTER_FAILURE_MS = 60_000;
 /** Sorts after the keys of the shards, which are hexadecimal. */
-const TOTAL = 'total';
+const TOTAL_KEY = 'total';
 
 /** The stored result of compaction. */
 interface Total {
@@ -52,66 +52,66 @@ const pausedUntilMs = new WeakMap<Connection, number>();
 export async function readCounter({ kv, connection, timeoutMs }: PatternContext): Promise<number> {
   const untilMs = connection.nowMs() + timeoutMs;
   const totals = kv.withCodec(json<Total>());
-  for (let after = await totals.getEntry(TOTAL); ;) {
+  for (let after = await totals.getEntry(TOTAL_KEY); ;) {
     const before = after;
     const joined = new Set(before?.value.joined);
     let sum = before?.value.sum ?? 0;
-    let old = 0;
-    for await (const share of sharesIn(kv)) {
-      if (!joined.has(share.keyText)) sum = exact(sum + share.value);
-      if (isOld(share, connection)) old++;
+    let compactableCount = 0;
+    for await (const shard of scanShards(kv)) {
+      if (!joined.has(shard.keyText)) sum = checkSafeSum(sum + shard.value);
+      if (isCompactable(shard, connection)) compactableCount++;
     }
-    after = await totals.getEntry(TOTAL);
+    after = await totals.getEntry(TOTAL_KEY);
     if (compareVersions(before?.version ?? ZERO_VERSION, after?.version ?? ZERO_VERSION) !== 0) {
       if (connection.nowMs() < untilMs) continue;
       throw new KvError('TIMED_OUT', `The total of the counter kept changing for ${timeoutMs} ms.`);
     }
-    if (old >= FEWEST) await tryToJoin(totals, connection);
+    if (compactableCount >= MIN_SHARDS_TO_COMPACT) await tryToCompact(totals, connection);
     return sum;
   }
 }
 
-async function tryToJoin(totals: Kv<Total>, connection: Connection): Promise<void> {
+async function tryToCompact(totals: Kv<Total>, connection: Connection): Promise<void> {
   if (connection.nowMs() < (pausedUntilMs.get(connection) ?? 0)) return;
   try {
     // Use ALL, because the last write to a shard may have reached only one replica.
-    await join(totals.with({ consistency: 'ALL' }), connection);
+    await compactShards(totals.with({ consistency: 'ALL' }), connection);
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
     pausedUntilMs.set(connection, connection.nowMs() + PAUSE_AFTER_FAILURE_MS);
   }
 }
 
-async function join(kv: Kv<Total>, connection: Connection): Promise<void> {
-  const before = await kv.getEntry(TOTAL);
+async function compactShards(kv: Kv<Total>, connection: Connection): Promise<void> {
+  const before = await kv.getEntry(TOTAL_KEY);
   if (before === undefined || before.value.joined.length === 0) {
     let sum = before?.value.sum ?? 0;
     const joined: string[] = [];
-    for await (const share of sharesIn(kv)) {
-      if (!isOld(share, connection)) continue;
-      sum = exact(sum + share.value);
-      if (joined.push(share.keyText) === MOST) break;
+    for await (const shard of scanShards(kv)) {
+      if (!isCompactable(shard, connection)) continue;
+      sum = checkSafeSum(sum + shard.value);
+      if (joined.push(shard.keyText) === MAX_SHARDS_TO_COMPACT) break;
     }
     const expect = before ? { version: before.version } : 'absent';
-    await kv.cas(TOTAL, { expect }, { sum, joined });
+    await kv.cas(TOTAL_KEY, { expect }, { sum, joined });
   }
   // A read at ALL returns only a value that all replicas have.
-  const total = await kv.getEntry(TOTAL);
+  const total = await kv.getEntry(TOTAL_KEY);
   if (total === undefined) return;
   await Promise.all(total.value.joined.map((key) => kv.delete(key)));
-  await kv.cas(TOTAL, { expect: { version: total.version } }, { ...total.value, joined: [] });
+  await kv.cas(TOTAL_KEY, { expect: { version: total.version } }, { ...total.value, joined: [] });
 }
 
-function sharesIn(kv: Pick<Kv<unknown>, 'withCodec'>): AsyncIterable<Entry<number>> {
-  return kv.withCodec(counterCodec).scan({ lt: TOTAL });
+function scanShards(kv: Pick<Kv<unknown>, 'withCodec'>): AsyncIterable<Entry<number>> {
+  return kv.withCodec(counterCodec).scan({ lt: TOTAL_KEY });
 }
 
-function isOld({ version }: Entry<number>, connection: Connection): boolean {
-  return connection.wallMs() - version.wallMs > JOINED_AFTER_MS;
+function isCompactable({ version }: Entry<number>, connection: Connection): boolean {
+  return connection.wallMs() - version.wallMs > COMPACT_AFTER_MS;
 }
 
 /** Returns `sum`, or throws if it is not a safe integer. */
-export function exact(sum: number): number {
+export function checkSafeSum(sum: number): number {
   if (Number.isSafeInteger(sum)) return sum;
   throw invalidArgument('sum', 'is beyond the whole numbers that JavaScript represents exactly');
 }

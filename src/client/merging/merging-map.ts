@@ -2,8 +2,8 @@ import { compareVersions } from '../../core/records/version.js';
 import { encodeText } from '../codec.js';
 import { json } from '../json.js';
 import type { Entry } from '../options.js';
-import { copyOfJson } from '../requests/entry.js';
-import { partlyDone, type PatternContext } from '../pattern-context.js';
+import { cloneJson } from '../requests/entry.js';
+import { toPartialFailure, type PatternContext } from '../pattern-context.js';
 import type { MergingMap, MergingSet } from './merging-types.js';
 
 /**
@@ -12,7 +12,7 @@ import type { MergingMap, MergingSet } from './merging-types.js';
  * A key is written only once, so writes never conflict. Ordinary replica repair performs the merge:
  * it keeps the keys of both sides, except those that either side has deleted.
  */
-export function mergingMapOn<T>({ kv: keys, connection }: PatternContext): MergingMap<T> {
+export function createMergingMap<T>({ kv: keys, connection }: PatternContext): MergingMap<T> {
   const kv = keys.withCodec(json<T>());
   /** Scans the entries under `prefix`, and returns them in ascending version order. */
   const observe = async (prefix?: string): Promise<Entry<T>[]> => {
@@ -20,29 +20,31 @@ export function mergingMapOn<T>({ kv: keys, connection }: PatternContext): Mergi
     for await (const entry of kv.scan({ prefix })) entries.push(entry);
     return entries.sort((a, b) => compareVersions(a.version, b.version));
   };
-  const remove = (seen: readonly Entry<T>[]) =>
-    Promise.all(seen.map(({ key }) => kv.delete(key))).catch((error: unknown) => {
-      throw partlyDone(error, 'Earlier values may still be there. Make the same call again.');
+  const remove = (observed: readonly Entry<T>[]) =>
+    Promise.all(observed.map(({ key }) => kv.delete(key))).catch((error: unknown) => {
+      throw toPartialFailure(error, 'Earlier values may still be there. Make the same call again.');
     });
-  const getAll = async (field: string) => (await observe(tagsOf(field))).map(({ value }) => value);
+  const getAll = async (field: string) =>
+    (await observe(buildFieldPrefix(field))).map(({ value }) => value);
   return {
-    async set(field, given) {
-      const value = copyOfJson(given, connection.strict);
-      const seen = await observe(tagsOf(field));
+    async set(field, input) {
+      const value = cloneJson(input, connection.strict);
+      const observed = await observe(buildFieldPrefix(field));
       // The put comes first, so that a failure before the removal leaves the field with a value.
-      await kv.put(tagsOf(field) + connection.randomId(), value);
-      await remove(seen);
+      await kv.put(buildFieldPrefix(field) + connection.randomId(), value);
+      await remove(observed);
     },
-    delete: async (field) => (await remove(await observe(tagsOf(field)))).length > 0,
+    delete: async (field) => (await remove(await observe(buildFieldPrefix(field)))).length > 0,
     get: async (field) => (await getAll(field)).at(-1),
     getAll,
-    entries: async () => new Map((await observe()).map((entry) => [fieldOf(entry), entry.value])),
+    entries: async () =>
+      new Map((await observe()).map((entry) => [parseField(entry), entry.value])),
   };
 }
 
 /** Implements `kv.mergingSet` as a map whose fields are the members. */
-export function mergingSetOn(context: PatternContext): MergingSet {
-  const map = mergingMapOn<true>(context);
+export function createMergingSet(context: PatternContext): MergingSet {
+  const map = createMergingMap<true>(context);
   return {
     add: (member) => map.set(member, true),
     delete: (member) => map.delete(member),
@@ -55,11 +57,11 @@ export function mergingSetOn(context: PatternContext): MergingSet {
  * Returns the prefix of a field's keys. The field is quoted, so that no field's prefix matches
  * another field.
  */
-function tagsOf(field: string): string {
+function buildFieldPrefix(field: string): string {
   encodeText('field', field);
   return `${JSON.stringify(field)}/`;
 }
 
-function fieldOf({ keyText }: Entry<unknown>): string {
+function parseField({ keyText }: Entry<unknown>): string {
   return JSON.parse(keyText.slice(0, keyText.lastIndexOf('/'))) as string;
 }

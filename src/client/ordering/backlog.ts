@@ -1,7 +1,7 @@
 import { hash32 } from '../../core/records/hash.js';
 
 /** A batch of writes (`kv.batch` or `kv.putMany`) that has not started all its items yet. */
-export interface Backlogged {
+export interface BackloggedBatch {
   /** Returns the index and key of each item that has not started. */
   unstartedKeys(): Iterable<readonly [index: number, key: Uint8Array]>;
   /** Starts an item ahead of its turn. Does nothing if the batch has stopped. */
@@ -19,21 +19,24 @@ export class Backlog {
   /**
    * Batches whose items are not in `#items` yet. Indexing is deferred until another call needs it.
    */
-  readonly #unlisted = new Set<Backlogged>();
+  readonly #unindexed = new Set<BackloggedBatch>();
   /** The items that have not started, by key hash and in call order. */
-  readonly #items = new Map<number, { readonly batch: Backlogged; readonly index: number }[]>();
+  readonly #items = new Map<
+    number,
+    { readonly batch: BackloggedBatch; readonly index: number }[]
+  >();
 
   get isEmpty(): boolean {
-    return this.#unlisted.size + this.#items.size === 0;
+    return this.#unindexed.size + this.#items.size === 0;
   }
 
-  add(batch: Backlogged): void {
-    this.#unlisted.add(batch);
+  add(batch: BackloggedBatch): void {
+    this.#unindexed.add(batch);
   }
 
   /** Removes a batch that will start no more items. */
-  delete(batch: Backlogged): void {
-    if (this.#unlisted.delete(batch)) return;
+  delete(batch: BackloggedBatch): void {
+    if (this.#unindexed.delete(batch)) return;
     for (const [, key] of batch.unstartedKeys()) {
       const hash = hash32(key);
       const others = this.#items.get(hash)?.filter((item) => item.batch !== batch) ?? [];
@@ -46,10 +49,11 @@ export class Backlog {
    * Starts the pending items that have `key`. If the caller is itself an item, identified by
    * `batch` and `index`, starts only the items before it.
    */
-  startBefore(key: Uint8Array, batch?: Backlogged, index?: number): void {
-    const unlisted = this.#unlisted;
+  startBefore(key: Uint8Array, batch?: BackloggedBatch, index?: number): void {
+    const unindexed = this.#unindexed;
     // A batch starts its own items in order, so no index is needed if it is the only batch.
-    if (unlisted.size > 1 || (unlisted.size === 1 && !(batch && unlisted.has(batch)))) this.#list();
+    if (unindexed.size > 1 || (unindexed.size === 1 && !(batch && unindexed.has(batch))))
+      this.#indexBatches();
     if (this.#items.size === 0) return;
     const hash = hash32(key);
     // Look the list up again each time, because starting an item may end and remove its batch.
@@ -61,14 +65,14 @@ export class Backlog {
     }
   }
 
-  #list(): void {
-    for (const batch of this.#unlisted) {
+  #indexBatches(): void {
+    for (const batch of this.#unindexed) {
       for (const [index, key] of batch.unstartedKeys()) {
         const hash = hash32(key);
         if (this.#items.get(hash)?.push({ batch, index }) === undefined)
           this.#items.set(hash, [{ batch, index }]);
       }
     }
-    this.#unlisted.clear();
+    this.#unindexed.clear();
   }
 }

@@ -7,22 +7,22 @@
 import { compareVersions, versionBelow, type Version } from '../../core/records/version.js';
 import {
   asPut,
-  type PartWrite,
+  type ItemWrite,
   type ValueWithExpiry,
 } from '../../core/transactions/transaction.js';
 import { nextTurn } from '../../io/ports/timers.js';
 import type { Connection } from '../connection.js';
-import { FUNCTIONS_MS } from '../tuning.js';
-import type { Call, Group } from './group.js';
+import { CALLBACK_SLICE_MS } from '../tuning.js';
+import type { QueuedCall, CallGroup } from './call-group.js';
 
 /** For each connection, the end of the time slice for callbacks in this event loop turn. */
-const functionsUntilMs = new WeakMap<Connection, number>();
+const sliceEndMs = new WeakMap<Connection, number>();
 
 /** The values of an update's keys, in the order of its `names`. Undefined for an absent key. */
-export type Held = readonly (ValueWithExpiry | undefined)[];
+export type KeyValues = readonly (ValueWithExpiry | undefined)[];
 
 /** One call's read-modify-write of one or more keys. */
-export interface Update {
+export interface QueuedUpdate {
   readonly names: readonly string[];
   /**
    * Whether all changed keys must get the same version. If so, a later call in the same draft must
@@ -33,11 +33,11 @@ export interface Update {
    * Computes a write for each key, or undefined to leave the key unchanged. It may run many times,
    * and must not modify `values`.
    */
-  change(held: Held): readonly (PartWrite | undefined)[];
+  change(values: KeyValues): readonly (ItemWrite | undefined)[];
 }
 
 /** The versions that an update reports to its caller. */
-export interface Applied {
+export interface AppliedVersions {
   /** The lowest new version among the changed keys, or undefined if none changed. */
   readonly version: Version | undefined;
   /** Each key's version after the update, or undefined if the key was absent and still is. */
@@ -45,11 +45,11 @@ export interface Applied {
 }
 
 /** The value and version that a read found. */
-export type Read = ValueWithExpiry & { readonly version: Version };
+export type VersionedValue = ValueWithExpiry & { readonly version: Version };
 
 /** A write to one key. `writer` is the index in `Draft.writers` of the call that made it. */
-interface Step {
-  readonly write: PartWrite;
+interface DraftWrite {
+  readonly write: ItemWrite;
   readonly writer: number;
 }
 
@@ -60,15 +60,15 @@ interface Step {
  * that may never be stored, so it completes only in {@link Draft.completeCalls}, even if it threw
  * or changed nothing.
  */
-export class Draft<T extends Update> {
+export class Draft<T extends QueuedUpdate> {
   /** The calls that change something. */
-  readonly writers: Call<T, Applied>[] = [];
+  readonly writers: QueuedCall<T, AppliedVersions>[] = [];
   /** The keys that the calls' results depend on, whose versions the write must check. */
   readonly names = new Set<string>();
   /** The latest write to each changed key. */
-  readonly #last = new Map<string, Step>();
+  readonly #latestWrites = new Map<string, DraftWrite>();
   /** One function per applied call, which resolves or rejects it given the stored version. */
-  readonly #endings: ((version: Version | undefined) => void)[] = [];
+  readonly #completions: ((version: Version | undefined) => void)[] = [];
   /** Whether any of the writers has `needsOneVersion`. */
   #needsOneVersion = false;
 
@@ -76,14 +76,14 @@ export class Draft<T extends Update> {
    * Runs `build`, which invokes application callbacks. If callbacks have used up this event loop
    * turn's time slice, it first waits for a later turn.
    */
-  static async inTime<D>(connection: Connection, make: () => D): Promise<D> {
-    while (connection.nowMs() > (functionsUntilMs.get(connection) ?? Infinity))
+  static async runInTimeSlice<D>(connection: Connection, build: () => D): Promise<D> {
+    while (connection.nowMs() > (sliceEndMs.get(connection) ?? Infinity))
       await nextTurn(connection.timers);
-    if (!functionsUntilMs.has(connection)) {
-      functionsUntilMs.set(connection, connection.nowMs() + FUNCTIONS_MS);
-      connection.timers.turn(() => functionsUntilMs.delete(connection));
+    if (!sliceEndMs.has(connection)) {
+      sliceEndMs.set(connection, connection.nowMs() + CALLBACK_SLICE_MS);
+      connection.timers.turn(() => sliceEndMs.delete(connection));
     }
-    return make();
+    return build();
   }
 
   /**
@@ -91,53 +91,54 @@ export class Draft<T extends Update> {
    * that does not fit, for example because the new values would exceed `maxBytes`.
    */
   constructor(
-    { retry: { connection } }: Group<T, Applied>,
-    calls: readonly Call<T, Applied>[],
-    private readonly read: ReadonlyMap<string, Read | undefined>,
+    { retry: { connection } }: CallGroup<T, AppliedVersions>,
+    calls: readonly QueuedCall<T, AppliedVersions>[],
+    private readonly read: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,
   ) {
     const untilMs = Math.min(
-      functionsUntilMs.get(connection) ?? Infinity,
-      connection.nowMs() + (calls[0]?.functionsMs ?? 0),
+      sliceEndMs.get(connection) ?? Infinity,
+      connection.nowMs() + (calls[0]?.maxCallbackMs ?? 0),
     );
     for (const call of calls) {
-      if (call.isOver) continue;
+      if (call.hasEnded) continue;
       if (!this.#apply(call, maxBytes)) break;
-      if (this.writers.length === 0) this.stored(undefined);
+      if (this.writers.length === 0) this.completeCalls(undefined);
       else for (const name of call.task.names) this.names.add(name);
       if (connection.nowMs() > untilMs) break;
     }
   }
 
-  writeOf(name: string): PartWrite | undefined {
-    return this.#last.get(name)?.write;
+  writeOf(name: string): ItemWrite | undefined {
+    return this.#latestWrites.get(name)?.write;
   }
 
   /** Completes the applied calls, once their changes have been stored under `version`. */
-  stored(version: Version | undefined): void {
-    for (const end of this.#endings.splice(0)) end(version);
+  completeCalls(version: Version | undefined): void {
+    for (const end of this.#completions.splice(0)) end(version);
   }
 
   /** Runs one call's update. Returns false if the call must wait for a later draft. */
-  #apply(call: Call<T, Applied>, maxBytes: number): boolean {
+  #apply(call: QueuedCall<T, AppliedVersions>, maxBytes: number): boolean {
     const { task, scope } = call;
     const { names } = task;
-    const held = names.map((name) => {
+    const values = names.map((name) => {
       const write = this.writeOf(name);
       return write === undefined ? this.read.get(name) : asPut(write);
     });
-    let writes: readonly (PartWrite | undefined)[];
+    let writes: readonly (ItemWrite | undefined)[];
     try {
-      writes = scope.runInAsyncScope(() => task.change(held));
+      writes = scope.runInAsyncScope(() => task.change(values));
     } catch (error) {
-      this.#endings.push(() => call.fail(error));
+      this.#completions.push(() => call.fail(error));
       return true;
     }
     const writer = this.writers.length;
-    const written = names.filter((_, at) => writes[at] !== undefined);
+    const written = names.filter((_, index) => writes[index] !== undefined);
     if (writer > 0 && written.length > 0) {
       const replacesAll =
-        written.length === this.#last.size && written.every((name) => this.#last.has(name));
+        written.length === this.#latestWrites.size &&
+        written.every((name) => this.#latestWrites.has(name));
       if ((this.#needsOneVersion || task.needsOneVersion === true) && !replacesAll) return false;
       if (this.#bytesWith(names, writes) > maxBytes) return false;
     }
@@ -145,19 +146,19 @@ export class Draft<T extends Update> {
       this.writers.push(call);
       this.#needsOneVersion ||= task.needsOneVersion === true;
     }
-    const steps = names.map((name, at) => {
-      const write = writes[at];
-      if (write !== undefined) this.#last.set(name, { write, writer });
-      return this.#last.get(name);
+    const draftWrites = names.map((name, index) => {
+      const write = writes[index];
+      if (write !== undefined) this.#latestWrites.set(name, { write, writer });
+      return this.#latestWrites.get(name);
     });
-    this.#endings.push((stored) => {
-      const versions = names.map((name, at) => {
-        const step = steps[at];
-        if (step === undefined) return this.read.get(name)?.version;
-        if (step.write.kind === 'delete' && writes[at] === undefined) return undefined;
-        return this.#versionOf(name, step, stored as Version);
+    this.#completions.push((completeCalls) => {
+      const versions = names.map((name, index) => {
+        const draftWrite = draftWrites[index];
+        if (draftWrite === undefined) return this.read.get(name)?.version;
+        if (draftWrite.write.kind === 'delete' && writes[index] === undefined) return undefined;
+        return this.#reportedVersion(name, draftWrite, completeCalls as Version);
       });
-      const changed = versions.filter((_, at) => writes[at] !== undefined) as Version[];
+      const changed = versions.filter((_, index) => writes[index] !== undefined) as Version[];
       call.done({ version: changed.sort(compareVersions)[0], versions });
     });
     return true;
@@ -168,15 +169,15 @@ export class Draft<T extends Update> {
    * the stored version, because a compare-and-set that expects that version would undo the later
    * change. It gets a version just below, which the key never actually has.
    */
-  #versionOf(name: string, step: Step, stored: Version): Version {
-    if (step === this.#last.get(name)) return stored;
-    return versionBelow(stored, this.writers.length - 1 - step.writer);
+  #reportedVersion(name: string, draftWrite: DraftWrite, completeCalls: Version): Version {
+    if (draftWrite === this.#latestWrites.get(name)) return completeCalls;
+    return versionBelow(completeCalls, this.writers.length - 1 - draftWrite.writer);
   }
 
   /** Returns the total size of the draft's new values if `writes` were added. */
-  #bytesWith(names: readonly string[], writes: readonly (PartWrite | undefined)[]): number {
+  #bytesWith(names: readonly string[], writes: readonly (ItemWrite | undefined)[]): number {
     let bytes = writes.reduce((sum, write) => sum + (asPut(write)?.value.length ?? 0), 0);
-    for (const [name, { write }] of this.#last)
+    for (const [name, { write }] of this.#latestWrites)
       if (writes[names.indexOf(name)] === undefined) bytes += asPut(write)?.value.length ?? 0;
     return bytes;
   }

@@ -12,7 +12,7 @@ import type { CallOptions } from '../../io/messages/link.js';
 import type { Written } from '../options.js';
 
 /** The size of `KeyOrder.#soleWrites`: a power of two, and twice the limit on writes in flight. */
-const LONE_SLOTS = 4_096;
+const SOLE_WRITE_SLOTS = 4_096;
 
 /**
  * Determines which writes of a key may be in flight together. Different kinds never are.
@@ -35,7 +35,7 @@ export interface OrderedWrite extends Waiter {
   readonly record: Uint8Array;
   readonly version: Version;
   /** The write's entry in its key's list. Undefined until the key needs a list. */
-  place: Place | undefined;
+  orderEntry: CallListEntry | undefined;
   /** Whether the write seems unable to reach enough replicas. */
   readonly isStuck: boolean;
   /** Whether later writes of the key can rely on `version` not being replaced by a higher one. */
@@ -43,105 +43,105 @@ export interface OrderedWrite extends Waiter {
   /** Sends a write that had to wait. */
   resume(): void;
   /** Completes a skipped `linear` write with `version`, after the write `by` has taken effect. */
-  overwritten?(version: Version, by: Written): void;
+  completeAsOverwritten?(version: Version, by: Written): void;
 }
 
 /** A write that has taken effect. */
-export interface Stored {
+export interface CompletedWrite {
   readonly write: OrderedWrite;
   readonly written: Written;
 }
 
 /** Waits for the writes of a key that began before it. */
-export interface Follower {
+export interface WriteFollower {
   /** `newest` is the write with the highest version, or undefined if none took effect. */
-  onWritesEnded(newest: Stored | undefined): void;
+  onWritesEnded(newest: CompletedWrite | undefined): void;
 }
 
 /** The per-key call lists of one connection. */
 export class KeyOrder {
-  readonly #lines = new HashChains<Line>();
+  readonly #lists = new HashChains<CallList>();
   /**
    * A fast path that avoids allocations. Most writes end before their key gets another call, so at
    * first a write only takes a slot here, chosen by key hash. It gets a list when a second call
    * arrives, or immediately if its slot is taken.
    */
-  readonly #lone = Array.from<OrderedWrite | undefined>({ length: LONE_SLOTS });
-  #loneCount = 0;
+  readonly #soleWrites = Array.from<OrderedWrite | undefined>({ length: SOLE_WRITE_SLOTS });
+  #soleWriteCount = 0;
 
   get isEmpty(): boolean {
-    return this.#lines.size + this.#loneCount === 0;
+    return this.#lists.size + this.#soleWriteCount === 0;
   }
 
   /** Returns true if the write may be sent now. Otherwise its `resume` is called later. */
   addWrite(write: OrderedWrite): boolean {
-    const line = this.#lineOf(write.key, write.keyHash);
-    const slot = write.keyHash & (LONE_SLOTS - 1);
-    if (line !== undefined) return line.addWrite(write);
-    if (this.#lone[slot] !== undefined) return this.#newLine(write).addWrite(write);
-    this.#lone[slot] = write;
-    this.#loneCount++;
+    const list = this.#findList(write.key, write.keyHash);
+    const slot = write.keyHash & (SOLE_WRITE_SLOTS - 1);
+    if (list !== undefined) return list.addWrite(write);
+    if (this.#soleWrites[slot] !== undefined) return this.#createList(write).addWrite(write);
+    this.#soleWrites[slot] = write;
+    this.#soleWriteCount++;
     return true;
   }
 
   /** Called when a write has ended, with its result if it has taken effect. */
   endWrite(write: OrderedWrite, written: Written | undefined, clock: { nowMs(): number }): void {
-    if (write.place === undefined) this.#freeSlot(write);
-    else write.place.line.end(write.place, written, clock);
+    if (write.orderEntry === undefined) this.#freeSlot(write);
+    else write.orderEntry.list.end(write.orderEntry, written, clock);
   }
 
   /**
    * Makes `follower` wait for the key's unfinished writes. If there are none, returns undefined and
    * never calls the follower.
    */
-  follow(key: Uint8Array, keyHash: number, follower: Follower): Place | undefined {
+  follow(key: Uint8Array, keyHash: number, follower: WriteFollower): CallListEntry | undefined {
     if (this.isEmpty) return undefined;
-    return this.#lineOf(key, keyHash)?.append(undefined, follower);
+    return this.#findList(key, keyHash)?.append(undefined, follower);
   }
 
   /** Returns the key's list, if any. A write in `#soleWrites` is first moved to a new list. */
-  #lineOf(key: Uint8Array, keyHash: number): Line | undefined {
-    const lone = this.#lone[keyHash & (LONE_SLOTS - 1)];
-    if (lone?.keyHash === keyHash && Buffer.compare(lone.key, key) === 0) {
-      this.#freeSlot(lone);
-      const line = this.#newLine(lone);
-      line.addWrite(lone);
-      return line;
+  #findList(key: Uint8Array, keyHash: number): CallList | undefined {
+    const soleWrite = this.#soleWrites[keyHash & (SOLE_WRITE_SLOTS - 1)];
+    if (soleWrite?.keyHash === keyHash && Buffer.compare(soleWrite.key, key) === 0) {
+      this.#freeSlot(soleWrite);
+      const list = this.#createList(soleWrite);
+      list.addWrite(soleWrite);
+      return list;
     }
-    for (let line = this.#lines.chain(keyHash); line !== undefined; line = line.next)
-      if (line.keyHash === keyHash && Buffer.compare(line.key, key) === 0) return line;
+    for (let list = this.#lists.chain(keyHash); list !== undefined; list = list.next)
+      if (list.keyHash === keyHash && Buffer.compare(list.key, key) === 0) return list;
     return undefined;
   }
 
-  #newLine({ key, keyHash }: OrderedWrite): Line {
-    const line = new Line(key, keyHash, this.#lines);
-    this.#lines.add(line);
-    return line;
+  #createList({ key, keyHash }: OrderedWrite): CallList {
+    const list = new CallList(key, keyHash, this.#lists);
+    this.#lists.add(list);
+    return list;
   }
 
   #freeSlot(write: OrderedWrite): void {
-    const slot = write.keyHash & (LONE_SLOTS - 1);
-    if (this.#lone[slot] !== write) return;
-    this.#lone[slot] = undefined;
-    this.#loneCount--;
+    const slot = write.keyHash & (SOLE_WRITE_SLOTS - 1);
+    if (this.#soleWrites[slot] !== write) return;
+    this.#soleWrites[slot] = undefined;
+    this.#soleWriteCount--;
   }
 }
 
 /** One write or follower in a key's {@link CallList}. */
-export class Place {
-  next: Place | undefined = undefined;
+export class CallListEntry {
+  next: CallListEntry | undefined = undefined;
   /** The state of the write. A follower's entry is always 'ended'. */
   state: 'waiting' | 'running' | 'ended' = 'ended';
   /** Set if the write has taken effect. */
   written: Written | undefined = undefined;
 
   constructor(
-    readonly line: Line,
+    readonly list: CallList,
     /** The position in the list, which increases from front to back. */
-    readonly number: number,
+    readonly position: number,
     readonly write: OrderedWrite | undefined,
     /** Cleared when the follower is notified early, by `skipStuckWrites`. */
-    public follower: Follower | undefined,
+    public follower: WriteFollower | undefined,
   ) {}
 
   get isVacant(): boolean {
@@ -172,78 +172,83 @@ export class Place {
       later = later.next
     )
       if (later.write?.hasFinalStamp === true)
-        return versionBelow(later.write.version, later.number - this.number);
+        return versionBelow(later.write.version, later.position - this.position);
     return undefined;
   }
 }
 
 /** The calls on one key, starting at its oldest unfinished write. It is deleted when it empties. */
-class Line implements Chained<Line> {
+class CallList implements Chained<CallList> {
   /** The next list in the same hash bucket. */
-  next: Line | undefined = undefined;
-  #first: Place | undefined = undefined;
-  #last: Place | undefined = undefined;
+  next: CallList | undefined = undefined;
+  #first: CallListEntry | undefined = undefined;
+  #last: CallListEntry | undefined = undefined;
   /** The highest-version successful write among those already removed from the front. */
-  #newest: Stored | undefined = undefined;
+  #newest: CompletedWrite | undefined = undefined;
   #running = 0;
   #lastStarted: OrderedWrite | undefined = undefined;
   /** The writes that may not be sent yet. Undefined if there are none. */
-  #waiting: WaitQueue<Place> | undefined = undefined;
+  #waiting: WaitQueue<CallListEntry> | undefined = undefined;
   #isStarting = false;
 
   constructor(
     readonly key: Uint8Array,
     readonly keyHash: number,
-    private readonly lines: HashChains<Line>,
+    private readonly lists: HashChains<CallList>,
   ) {}
 
-  append(write: OrderedWrite | undefined, follower: Follower | undefined): Place {
+  append(write: OrderedWrite | undefined, follower: WriteFollower | undefined): CallListEntry {
     const last = this.#last;
-    const place = new Place(this, last === undefined ? 0 : last.number + 1, write, follower);
-    if (last === undefined) this.#first = place;
-    else last.next = place;
-    return (this.#last = place);
+    const entry = new CallListEntry(
+      this,
+      last === undefined ? 0 : last.position + 1,
+      write,
+      follower,
+    );
+    if (last === undefined) this.#first = entry;
+    else last.next = entry;
+    return (this.#last = entry);
   }
 
   addWrite(write: OrderedWrite): boolean {
-    const place = (write.place = this.append(write, undefined));
+    const entry = (write.orderEntry = this.append(write, undefined));
     if (this.#waiting === undefined && this.#mayStart(write)) {
-      this.#noteStart(place);
+      this.#recordStart(entry);
     } else {
-      place.state = 'waiting';
-      (this.#waiting ??= new WaitQueue(write.arrivedMs)).add(place);
+      entry.state = 'waiting';
+      (this.#waiting ??= new WaitQueue(write.arrivedMs)).add(entry);
     }
-    return place.state === 'running';
+    return entry.state === 'running';
   }
 
   /** Called when the write of `place` has ended, with its result if it has taken effect. */
-  end(place: Place, written: Written | undefined, clock: { nowMs(): number }): void {
-    const wasRunning = place.state === 'running';
-    place.state = 'ended';
-    place.written = written;
+  end(entry: CallListEntry, written: Written | undefined, clock: { nowMs(): number }): void {
+    const wasRunning = entry.state === 'running';
+    entry.state = 'ended';
+    entry.written = written;
     if (wasRunning) this.#running--;
     const waiting = this.#waiting;
     if (waiting !== undefined) {
-      waiting.delete(place);
+      waiting.delete(entry);
       const nowMs = clock.nowMs();
-      if (wasRunning || written !== undefined) waiting.countEnd(nowMs < place.deadlineMs, nowMs);
+      if (wasRunning || written !== undefined) waiting.countEnd(nowMs < entry.deadlineMs, nowMs);
       // A write may end as soon as it starts, which re-enters this method. The outer call's loop
       // then starts the remaining writes.
-      if (!this.#isStarting) this.#startWaiting(waiting, place, nowMs);
+      if (!this.#isStarting) this.#startWaiting(waiting, entry, nowMs);
     }
-    this.#shorten();
+    this.#removeEnded();
   }
 
   /**
    * Returns the `linear` writes that were skipped in favor of `sent`, and still await its result.
    */
-  leftOutFor(sent: Place): OrderedWrite[] {
-    const leftOut: OrderedWrite[] = [];
-    for (const place of this.#waiting?.values() ?? []) {
-      if (place.number > sent.number) break;
-      leftOut.push(place.write as OrderedWrite);
+  findSkippedWrites(sent: CallListEntry): OrderedWrite[] {
+    const skipped: OrderedWrite[] = [];
+    for (const entry of this.#waiting?.values() ?? []) {
+      if (entry.position > sent.position) break;
+      skipped.push(entry.write as OrderedWrite);
     }
-    return leftOut;
+    return skipped;
   }
 
   /**
@@ -251,16 +256,20 @@ class Line implements Chained<Line> {
    * `force` is set. Thousands of reads may pass one stuck write, so this also unlinks the entries
    * that they leave behind.
    */
-  passStuckWrites(place: Place, mustEnd: boolean): void {
+  skipStuckWrites(entry: CallListEntry, force: boolean): void {
     let newest = this.#newest;
-    for (let one = this.#first; one !== place && one !== undefined; one = one.next) {
-      const sent = one.state === 'waiting' ? this.#lastStarted : one.write;
-      if (one.state !== 'ended' && sent?.isStuck !== true && !mustEnd) return;
-      newest = newerOf(newest, one);
-      while (one.next?.isVacant === true) one.next = one.next.next;
+    for (
+      let earlier = this.#first;
+      earlier !== entry && earlier !== undefined;
+      earlier = earlier.next
+    ) {
+      const sent = earlier.state === 'waiting' ? this.#lastStarted : earlier.write;
+      if (earlier.state !== 'ended' && sent?.isStuck !== true && !force) return;
+      newest = pickNewer(newest, earlier);
+      while (earlier.next?.isVacant === true) earlier.next = earlier.next.next;
     }
-    const { follower } = place;
-    place.follower = undefined;
+    const { follower } = entry;
+    entry.follower = undefined;
     follower?.onWritesEnded(newest);
   }
 
@@ -270,36 +279,36 @@ class Line implements Chained<Line> {
     );
   }
 
-  #noteStart(place: Place): void {
-    place.state = 'running';
+  #recordStart(entry: CallListEntry): void {
+    entry.state = 'running';
     this.#running++;
-    this.#lastStarted = place.write;
+    this.#lastStarted = entry.write;
   }
 
-  #startWaiting(waiting: WaitQueue<Place>, ended: Place, nowMs: number): void {
+  #startWaiting(waiting: WaitQueue<CallListEntry>, ended: CallListEntry, nowMs: number): void {
     this.#isStarting = true;
-    if (ended.written !== undefined) overwriteEarlier(waiting, ended, ended.written);
+    if (ended.written !== undefined) completeSkippedWrites(waiting, ended, ended.written);
     for (;;) {
-      if (this.#running === 0) waiting.refuseLate(nowMs);
+      if (this.#running === 0) waiting.shedOverdue(nowMs);
       const first = waiting.first?.write;
       if (first === undefined || !this.#mayStart(first)) break;
-      const place = nextToSend(waiting);
-      waiting.delete(place);
-      this.#noteStart(place);
-      place.write?.resume();
+      const entry = nextToSend(waiting);
+      waiting.delete(entry);
+      this.#recordStart(entry);
+      entry.write?.resume();
     }
     if (waiting.size === 0) this.#waiting = undefined;
     this.#isStarting = false;
   }
 
   /** Removes ended entries from the front and notifies their followers, which may append more. */
-  #shorten(): void {
-    for (let place = this.#first; place?.state === 'ended'; place = this.#first) {
-      this.#first = place.next;
-      place.next = undefined;
-      if (this.#first === undefined) this.lines.delete(this);
-      else this.#newest = newerOf(this.#newest, place);
-      place.follower?.onWritesEnded(this.#newest);
+  #removeEnded(): void {
+    for (let entry = this.#first; entry?.state === 'ended'; entry = this.#first) {
+      this.#first = entry.next;
+      entry.next = undefined;
+      if (this.#first === undefined) this.lists.delete(this);
+      else this.#newest = pickNewer(this.#newest, entry);
+      entry.follower?.onWritesEnded(this.#newest);
     }
   }
 }
@@ -308,13 +317,13 @@ class Line implements Chained<Line> {
  * Returns the first waiting write, or the last of consecutive `linear` ones. A write that requests
  * a receipt (a report of which replicas acknowledged it) is never skipped.
  */
-function nextToSend(waiting: WaitQueue<Place>): Place {
-  let chosen = waiting.first as Place;
+function nextToSend(waiting: WaitQueue<CallListEntry>): CallListEntry {
+  let chosen = waiting.first as CallListEntry;
   if (chosen.write?.writeKind !== 'linear') return chosen;
-  for (const place of waiting.values()) {
-    if (place.write?.writeKind !== 'linear') break;
-    chosen = place;
-    if (place.write.options.receipt) break;
+  for (const entry of waiting.values()) {
+    if (entry.write?.writeKind !== 'linear') break;
+    chosen = entry;
+    if (entry.write.options.receipt) break;
   }
   return chosen;
 }
@@ -323,12 +332,22 @@ function nextToSend(waiting: WaitQueue<Place>): Place {
  * Completes the writes that were skipped in favor of `last`. Each gets its own version just below
  * that of `last`, in call order.
  */
-function overwriteEarlier(waiting: WaitQueue<Place>, last: Place, written: Written): void {
-  for (let place; (place = waiting.first) !== undefined && place.number < last.number;)
-    place.write?.overwritten?.(versionBelow(written.version, last.number - place.number), written);
+function completeSkippedWrites(
+  waiting: WaitQueue<CallListEntry>,
+  last: CallListEntry,
+  written: Written,
+): void {
+  for (let entry; (entry = waiting.first) !== undefined && entry.position < last.position;)
+    entry.write?.completeAsOverwritten?.(
+      versionBelow(written.version, last.position - entry.position),
+      written,
+    );
 }
 
-function newerOf(newest: Stored | undefined, { write, written }: Place): Stored | undefined {
+function pickNewer(
+  newest: CompletedWrite | undefined,
+  { write, written }: CallListEntry,
+): CompletedWrite | undefined {
   if (write === undefined || written === undefined) return newest;
   const isOlder = newest && compareVersions(written.version, newest.written.version) < 0;
   return isOlder === true ? newest : { write, written };

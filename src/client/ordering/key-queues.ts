@@ -6,12 +6,12 @@
 
 import { WaitQueue } from '../../core/load/wait-queue.js';
 import type { Connection } from '../connection.js';
-import { Call, Group, type BatchStrategy } from './group.js';
+import { QueuedCall, CallGroup, type BatchStrategy } from './call-group.js';
 import type { RetryContext } from './retry-context.js';
 
 const byConnection = new WeakMap<Connection, KeyQueues>();
 
-type TakenGroup = { readonly calls: readonly Call[]; readonly queues: readonly Queue[] };
+type TakenGroup = { readonly calls: readonly QueuedCall[]; readonly queues: readonly Queue[] };
 
 /**
  * Executes `task` once this connection's earlier calls for any of `names` have ended. Adjacent
@@ -24,7 +24,7 @@ export function enqueue<T, R>(
   task: T,
 ): Promise<R> {
   const { connection } = retry;
-  if (retry.isOver()) return Promise.reject(retry.failure());
+  if (retry.mustStop()) return Promise.reject(retry.buildError());
   const queues = byConnection.get(connection) ?? new KeyQueues(connection);
   byConnection.set(connection, queues);
   return queues.add(retry, [...new Set(names)], strategy, task);
@@ -37,7 +37,7 @@ export function isQueued(connection: Connection, names: readonly string[]): bool
 }
 
 /** A strategy that never groups calls, and whose task is simply a function to run. */
-const ALONE: BatchStrategy<() => Promise<unknown>, unknown> = {
+const UNGROUPED: BatchStrategy<() => Promise<unknown>, unknown> = {
   startBatch: () => () => false,
   run: async ({ first }) => first.done(await first.task()),
 };
@@ -46,12 +46,12 @@ const ALONE: BatchStrategy<() => Promise<unknown>, unknown> = {
  * Runs `work` while no other call uses the names. `work` itself must stop when `retry` times out or
  * is canceled.
  */
-export function exclusively<R>(
+export function runExclusively<R>(
   retry: RetryContext,
   names: readonly string[],
   work: () => Promise<R>,
 ): Promise<R> {
-  return names.length === 0 ? work() : (enqueue(retry, names, ALONE, work) as Promise<R>);
+  return names.length === 0 ? work() : (enqueue(retry, names, UNGROUPED, work) as Promise<R>);
 }
 
 /**
@@ -83,17 +83,17 @@ class KeyQueues {
     const queues = names.map(
       (name) => this.#queues.get(name) ?? new Queue(name, connection.nowMs()),
     );
-    const call: Call<T, R> = new Call(retry, names, strategy, task, () => {
-      const wasServed = call.group !== undefined && retry.leftMs > 0;
+    const call: QueuedCall<T, R> = new QueuedCall(retry, names, strategy, task, () => {
+      const wasServed = call.group !== undefined && retry.remainingMs > 0;
       for (const queue of queues) {
-        queue.delete(call as Call);
+        queue.delete(call as QueuedCall);
         queue.countEnd(wasServed, connection.nowMs());
         this.#markChanged(queue);
       }
     });
     for (const queue of queues) {
       this.#queues.set(queue.name, queue);
-      queue.add(call as Call);
+      queue.add(call as QueuedCall);
       this.#markChanged(queue);
     }
     return call.result.promise;
@@ -112,7 +112,8 @@ class KeyQueues {
   #beginGroups(): void {
     // Shed the calls that have waited too long. Such a call also leaves its other queues, which
     // adds them to `#changed` and so to this loop.
-    for (const queue of this.#changed) if (!queue.isBusy) queue.refuseLate(this.connection.nowMs());
+    for (const queue of this.#changed)
+      if (!queue.isBusy) queue.shedOverdue(this.connection.nowMs());
     const changed = [...this.#changed];
     this.#changed.clear();
     const groups: TakenGroup[] = [];
@@ -129,21 +130,21 @@ class KeyQueues {
    * busy. A call joins if it is next in all its queues and is compatible with the calls before it.
    */
   #takeGroup(start: Queue): TakenGroup {
-    const calls: Call[] = [];
+    const calls: QueuedCall[] = [];
     const cursors = new Map<Queue, Cursor>([[start, new Cursor(start)]]);
-    let fits: ((call: Call) => boolean) | undefined;
+    let fits: ((call: QueuedCall) => boolean) | undefined;
     // A call that joins adds its other queues to the Map, and so to this loop.
     for (const cursor of cursors.values()) {
       for (let call; (call = cursor.call);) {
-        const ofCall = call.names.map((name) => {
+        const callCursors = call.names.map((name) => {
           const queue = this.#queues.get(name) as Queue;
           return cursors.get(queue) ?? new Cursor(queue);
         });
-        if (ofCall.some((one) => one.queue.isBusy || one.call !== call)) break;
+        if (callCursors.some((other) => other.queue.isBusy || other.call !== call)) break;
         if (fits === undefined) fits = startBatch(call);
         else if (!fits(call)) break;
         calls.push(call);
-        for (const one of ofCall) cursors.set(one.queue, one.next());
+        for (const other of callCursors) cursors.set(other.queue, other.next());
       }
     }
     const queues = calls.length > 0 ? [...cursors.keys()] : [];
@@ -152,7 +153,7 @@ class KeyQueues {
   }
 
   async #run({ calls, queues }: TakenGroup): Promise<void> {
-    await new Group(calls).run();
+    await new CallGroup(calls).run();
     for (const queue of queues) {
       queue.isBusy = false;
       this.#markChanged(queue);
@@ -160,16 +161,16 @@ class KeyQueues {
   }
 }
 
-function startBatch(first: Call): (next: Call) => boolean {
+function startBatch(first: QueuedCall): (next: QueuedCall) => boolean {
   const fits = first.strategy.startBatch(first.task);
-  return ({ strategy, task, isAlone }) =>
-    strategy === first.strategy && !isAlone && !first.isAlone && fits(task);
+  return ({ strategy, task, mustRunAlone }) =>
+    strategy === first.strategy && !mustRunAlone && !first.mustRunAlone && fits(task);
 }
 
 /** Iterates over a queue. `call` is the first one that has not joined the new group. */
 class Cursor {
-  call: Call | undefined;
-  readonly #rest: Iterator<Call, undefined>;
+  call: QueuedCall | undefined;
+  readonly #rest: Iterator<QueuedCall, undefined>;
 
   constructor(readonly queue: Queue) {
     this.#rest = queue.values();
@@ -183,7 +184,7 @@ class Cursor {
 }
 
 /** The calls for one name. A call stays until it ends, and `isBusy` is set while a group runs. */
-class Queue extends WaitQueue<Call> {
+class Queue extends WaitQueue<QueuedCall> {
   isBusy = false;
 
   constructor(

@@ -2,7 +2,7 @@
 // `atomic` or a transaction, which reads, writes, and starts over after a conflict.
 
 import { KvError, type KvErrorDetails } from '../../core/errors.js';
-import type { Plan } from '../requests/request-options.js';
+import type { RequestPlan } from '../requests/request-options.js';
 import type { Connection } from '../connection.js';
 import { CONFLICT_BACKOFF } from '../tuning.js';
 
@@ -37,7 +37,7 @@ export class RetryContext {
   constructor(
     readonly connection: Connection,
     /** The call's validated options, including its total timeout. */
-    readonly plan: Plan,
+    readonly plan: RequestPlan,
     /** When the call started, in cluster time. In a conflict, the older transaction wins. */
     readonly startedWallMs = Math.floor(connection.wallMs()),
     readonly deadlineMs = connection.nowMs() + plan.timeoutMs,
@@ -49,7 +49,7 @@ export class RetryContext {
     return this.cancellation?.signal ?? this.plan.signal;
   }
 
-  get leftMs(): number {
+  get remainingMs(): number {
     return this.deadlineMs - this.connection.nowMs();
   }
 
@@ -57,28 +57,30 @@ export class RetryContext {
    * Returns the options for the next request, with the remaining time as its timeout. Throws if the
    * call has timed out or been canceled, or the connection is closed.
    */
-  next(): Plan {
+  nextPlan(): RequestPlan {
     const { plan, signal } = this;
-    return { ...plan, timeoutMs: this.nextTimeoutMs(), wholeTimeoutMs: plan.timeoutMs, signal };
+    return { ...plan, timeoutMs: this.nextTimeoutMs(), callTimeoutMs: plan.timeoutMs, signal };
   }
 
   /** Returns the timeout for the next request. Throws in the same cases as {@link nextPlan}. */
   nextTimeoutMs(): number {
     this.connection.checkOpen(true);
-    if (this.isOver()) throw this.failure();
-    return Math.max(this.leftMs, 1);
+    if (this.mustStop()) throw this.buildError();
+    return Math.max(this.remainingMs, 1);
   }
 
   /** Whether the call was canceled, or has at most `neededMs` left. */
-  isOver(neededMs = 0): boolean {
-    return (this.cancellation ?? this.plan.signal)?.aborted === true || this.leftMs <= neededMs;
+  mustStop(neededMs = 0): boolean {
+    return (
+      (this.cancellation ?? this.plan.signal)?.aborted === true || this.remainingMs <= neededMs
+    );
   }
 
   /**
    * Builds the CANCELLED or TIMED_OUT error for a call that must stop. `write` identifies its write
    * in flight, if any, which makes the outcome unknown.
    */
-  failure(write?: KvErrorDetails): KvError {
+  buildError(write?: KvErrorDetails): KvError {
     const { signal } = this;
     const { timeoutMs } = this.plan;
     const details = write && { ...write, outcome: 'unknown' as const };
@@ -87,20 +89,20 @@ export class RetryContext {
       return new KvError('CANCELLED', message, { ...details, cause: signal.reason });
     }
     if (write) return new KvError('TIMED_OUT', `no answer within ${timeoutMs} ms`, details);
-    const why =
+    const reason =
       this.conflicts > 0
         ? `other requests kept using its keys for ${timeoutMs} ms`
         : `${timeoutMs} ms passed in reading and updating its keys, or behind other calls of this connection for them`;
-    return new KvError('TIMED_OUT', `${why}; nothing was written`);
+    return new KvError('TIMED_OUT', `${reason}; nothing was written`);
   }
 
   /**
    * Pauses for a random time after a conflict, so that the same transactions do not collide again.
    */
   backOff(): Promise<void> {
-    const { connection, signal, leftMs } = this;
+    const { connection, signal, remainingMs } = this;
     return connection.pause(
-      Math.min(connection.backoffMs(this.conflicts++, CONFLICT_BACKOFF), leftMs),
+      Math.min(connection.backoffMs(this.conflicts++, CONFLICT_BACKOFF), remainingMs),
       signal,
     );
   }

@@ -3,22 +3,22 @@
 
 import { compareVersions } from '../../core/records/version.js';
 import type { Connection } from '../connection.js';
-import { MAX_JOBS, type Candidate, type JobView, type NextJob } from './job-view.js';
+import { MAX_VIEW_JOBS, type CandidateJob, type JobView, type NextJob } from './job-view.js';
 import { STEAL_AFTER_MS } from './job-sharding.js';
 
 /**
  * One job in 32, chosen by its hash, is marked. A marked job starts a range unless one of the next
  * 31 jobs is also marked. A range therefore has at least 32 jobs, and about 90 on average.
  */
-const MARK_JOBS = 32;
+const MARK_INTERVAL_JOBS = 32;
 /** A worker that sees no competition merges ranges, up to this many jobs. */
-const LONE_JOBS = 256;
+const MAX_MERGED_JOBS = 256;
 /** The maximum time that the other jobs of a range wait for the response to its first claim. */
-const PROBE_MS = 1_000;
+const MAX_PROBE_WAIT_MS = 1_000;
 /** With fewer due jobs than this, the worker goes back to watching the queue. */
-const UNTIL_JOBS = 32;
+const MIN_BACKLOG_JOBS = 32;
 
-type View = ReadonlyMap<string, Candidate<unknown>>;
+type View = ReadonlyMap<string, CandidateJob<unknown>>;
 
 interface Range {
   readonly jobs: string[];
@@ -36,12 +36,12 @@ interface Range {
  * costs failed claims.
  */
 export class JobRanges<T> {
-  #free: string[][] = [];
+  #freeRanges: string[][] = [];
   /**
    * The keys of the jobs in this worker's range. Those before `#nextIndex` have been handed out.
    */
   #range: string[] = [];
-  #at = 0;
+  #nextIndex = 0;
   /** Whether a claim in the current range has succeeded. */
   #hasWon = false;
   /**
@@ -61,10 +61,10 @@ export class JobRanges<T> {
     private readonly connection: Connection,
     private readonly view: JobView<T>,
   ) {
-    this.#plan(view.jobs);
+    this.#planRanges(view.jobs);
   }
 
-  get last(): string | undefined {
+  get lastJobName(): string | undefined {
     return this.#range.at(-1);
   }
 
@@ -79,9 +79,9 @@ export class JobRanges<T> {
       if (typeof name === 'number') return name;
       if (name === undefined) {
         const before = view.jobs;
-        await view.look(MAX_JOBS, signal, this);
-        if (!view.hasDue(UNTIL_JOBS)) return undefined;
-        this.#plan(before);
+        await view.rebuild(MAX_VIEW_JOBS, signal, this);
+        if (!view.hasDue(MIN_BACKLOG_JOBS)) return undefined;
+        this.#planRanges(before);
         continue;
       }
       const job = view.jobs.get(name);
@@ -96,20 +96,21 @@ export class JobRanges<T> {
    * Finds the free ranges by comparing the previous scan with the current one, and starts one.
    * Neither scan may include jobs that this worker is running.
    */
-  #plan(before: View): void {
-    const ranges = rangesOf(before, this.view.jobs, this.view.nowMs());
-    const left = ranges.filter(({ jobs }) => jobs.length > 0);
+  #planRanges(before: View): void {
+    const ranges = splitIntoRanges(before, this.view.jobs, this.view.nowMs());
+    const nonEmpty = ranges.filter(({ jobs }) => jobs.length > 0);
     this.#sawConflict = ranges.some(({ isTaken }) => isTaken);
-    this.#free = left.filter(({ isTaken }) => !isTaken).map(({ jobs }) => jobs);
-    if (this.#hasWon && !this.#sawConflict) this.#free = [this.#free.flat().slice(0, LONE_JOBS)];
+    this.#freeRanges = nonEmpty.filter(({ isTaken }) => !isTaken).map(({ jobs }) => jobs);
+    if (this.#hasWon && !this.#sawConflict)
+      this.#freeRanges = [this.#freeRanges.flat().slice(0, MAX_MERGED_JOBS)];
     const nowMs = this.connection.nowMs();
-    if (this.#free.length > 0 || left.length === 0) this.#idleUntilMs = undefined;
+    if (this.#freeRanges.length > 0 || nonEmpty.length === 0) this.#idleUntilMs = undefined;
     else if (this.#idleUntilMs === undefined) this.#idleUntilMs = nowMs + STEAL_AFTER_MS;
     else {
-      const { jobs } = left[this.#draw(left.length)] as Range;
-      this.#free = [jobs.slice(jobs.length >> 1)];
+      const { jobs } = nonEmpty[this.#randomIndex(nonEmpty.length)] as Range;
+      this.#freeRanges = [jobs.slice(jobs.length >> 1)];
     }
-    this.#begin();
+    this.#startRange();
   }
 
   /**
@@ -118,44 +119,45 @@ export class JobRanges<T> {
    */
   #nextName(): string | number | undefined {
     const nowMs = this.connection.nowMs();
-    const probeMs = this.#probedAtMs + PROBE_MS - nowMs;
+    const probeMs = this.#probedAtMs + MAX_PROBE_WAIT_MS - nowMs;
     if (this.#probe !== undefined && probeMs > 0) return probeMs;
-    if (this.#at >= this.#range.length && !this.#hasWon && this.#free.length > 0) this.#begin();
+    if (this.#nextIndex >= this.#range.length && !this.#hasWon && this.#freeRanges.length > 0)
+      this.#startRange();
     const idleMs = (this.#idleUntilMs ?? 0) - nowMs;
-    return this.#range[this.#at++] ?? (idleMs > 0 ? idleMs : undefined);
+    return this.#range[this.#nextIndex++] ?? (idleMs > 0 ? idleMs : undefined);
   }
 
-  claimed(name: string, hasWon: boolean): void {
-    if (!hasWon) this.metRival(name);
+  onClaimResult(name: string, hasWon: boolean): void {
+    if (!hasWon) this.onConflict(name);
     else this.#hasWon ||= this.#range.includes(name);
-    this.ended(name);
+    this.onJobEnded(name);
   }
 
   /** Stops waiting for this job's claim. A job can also end without having been claimed. */
-  ended(name: string): void {
+  onJobEnded(name: string): void {
     if (name === this.#probe) this.#probe = undefined;
   }
 
   /** Records that another worker took this job, and leaves the rest of the range to that worker. */
-  metRival(name: string): void {
-    const at = this.#range.indexOf(name);
-    if (at < 0) return;
-    this.#range.length = at;
+  onConflict(name: string): void {
+    const index = this.#range.indexOf(name);
+    if (index < 0) return;
+    this.#range.length = index;
     this.#sawConflict = true;
   }
 
-  #begin(): void {
+  #startRange(): void {
     // If there is competition, choose at random. Workers that all tried the oldest range would
     // mostly conflict.
-    const choices = this.#sawConflict ? this.#free.length : 1;
-    this.#range = this.#free.splice(this.#draw(choices), 1)[0] ?? [];
-    this.#at = 0;
+    const choices = this.#sawConflict ? this.#freeRanges.length : 1;
+    this.#range = this.#freeRanges.splice(this.#randomIndex(choices), 1)[0] ?? [];
+    this.#nextIndex = 0;
     this.#hasWon = false;
     this.#probe = undefined;
   }
 
-  #draw(count: number): number {
-    return count > 1 ? this.connection.anyHash() % count : 0;
+  #randomIndex(count: number): number {
+    return count > 1 ? this.connection.randomHash() % count : 0;
   }
 }
 
@@ -163,18 +165,19 @@ export class JobRanges<T> {
  * Splits the due jobs into ranges. A job that was deleted or changed between the two scans starts a
  * range that is taken.
  */
-function rangesOf(before: View, now: View, wallMs: number): Range[] {
+function splitIntoRanges(before: View, now: View, wallMs: number): Range[] {
   const names = [...new Set([...before.keys(), ...now.keys()])].sort();
   const isMark = names.map(
-    (name) => ((now.get(name) ?? before.get(name))?.hash ?? 0) % MARK_JOBS === 0,
+    (name) => ((now.get(name) ?? before.get(name))?.hash ?? 0) % MARK_INTERVAL_JOBS === 0,
   );
   let range: Range = { jobs: [], isTaken: false };
   const ranges = [range];
-  for (const [at, name] of names.entries()) {
+  for (const [index, name] of names.entries()) {
     const [old, job] = [before.get(name), now.get(name)];
     const isTaken = !job || (!!old && compareVersions(old.version, job.version) !== 0);
-    const begins = isMark[at] && !isMark.slice(at + 1, at + MARK_JOBS).includes(true);
-    if (isTaken || begins) ranges.push((range = { jobs: [], isTaken }));
+    const startsRange =
+      isMark[index] && !isMark.slice(index + 1, index + MARK_INTERVAL_JOBS).includes(true);
+    if (isTaken || startsRange) ranges.push((range = { jobs: [], isTaken }));
     if (!isTaken && job.dueAtMs <= wallMs) range.jobs.push(name);
   }
   return ranges;

@@ -4,10 +4,10 @@
 
 import { KvError } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
-import { jsonCodec, objectIn, type Codec } from '../codec.js';
+import { jsonCodec, parseJsonFields, type Codec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Connection } from '../connection.js';
-import { isTransient, sortable } from '../pattern-context.js';
+import { isTransient, formatSortable } from '../pattern-context.js';
 import type { JobState } from './queue-types.js';
 
 /**
@@ -18,7 +18,7 @@ export interface QueueKeys<T> {
   /** The stored prefix of the queue, for messages. */
   readonly prefix: string;
   /** `job/DUE-VERSION`, followed by `#ID` if the caller gave an id. No key is used twice. */
-  readonly jobs: Kv<JobRecord<T> | Unreadable>;
+  readonly jobs: Kv<JobRecord<T> | UnreadableJob>;
   /**
    * `dead/KEY`: a job that has run out of attempts, stored as the JSON of a DeadLetter without its
    * id.
@@ -47,7 +47,7 @@ export interface JobRecord<T> {
 }
 
 /** The raw bytes of a value under `job/` that is not a valid job. */
-export class Unreadable {
+export class UnreadableJob {
   constructor(readonly value: Uint8Array) {}
 }
 
@@ -66,25 +66,25 @@ export const BOOKKEEPING_BYTES = 2_048;
 export const MAX_ERROR_LENGTH = 300;
 /** Job keys start with a timestamp, so they sort between this key and `AFTER_LAST_KEY`. */
 export const FIRST_KEY = '\0';
-export const AFTER_LAST_KEY = sortable(2 ** 48);
+export const AFTER_LAST_KEY = formatSortable(2 ** 48);
 
 /**
  * Creates the codec for jobs. Decoding never throws, because one bad value would otherwise abort
  * every scan of the queue.
  */
-export function jobCodec<T>(): Codec<JobRecord<T> | Unreadable> {
+export function createJobCodec<T>(): Codec<JobRecord<T> | UnreadableJob> {
   return {
     name: 'job',
     encode: (job) =>
-      job instanceof Unreadable ? job.value : jsonCodec.encode({ ...job, bytes: undefined }),
+      job instanceof UnreadableJob ? job.value : jsonCodec.encode({ ...job, bytes: undefined }),
     decode(bytes) {
-      const { data, dueAtMs = NaN, attempts = NaN, claim } = objectIn<JobRecord<T>>(bytes);
+      const { data, dueAtMs = NaN, attempts = NaN, claim } = parseJsonFields<JobRecord<T>>(bytes);
       const isJob =
         data !== undefined &&
         Number.isFinite(dueAtMs) &&
         Number.isSafeInteger(attempts) &&
         (claim === undefined || typeof claim === 'string');
-      if (!isJob) return new Unreadable(new Uint8Array(bytes));
+      if (!isJob) return new UnreadableJob(new Uint8Array(bytes));
       return { data, dueAtMs, attempts, claim, bytes: bytes.length };
     },
   };
@@ -93,21 +93,21 @@ export function jobCodec<T>(): Codec<JobRecord<T> | Unreadable> {
 /**
  * Returns a job's state at the wall time `nowMs`. A job whose lease has expired is waiting again.
  */
-export function stateOf(job: JobRecord<unknown> | Unreadable, nowMs: number): JobState {
-  if (job instanceof Unreadable) return 'dead';
+export function stateOf(job: JobRecord<unknown> | UnreadableJob, nowMs: number): JobState {
+  if (job instanceof UnreadableJob) return 'dead';
   if (job.dueAtMs <= nowMs) return 'waiting';
   return job.claim === undefined ? 'delayed' : 'running';
 }
 
 /** Decodes a key as text. Unlike an entry's `keyText`, it accepts invalid UTF-8. */
-export function textOf(key: Uint8Array): string {
+export function jobKeyToText(key: Uint8Array): string {
   return Buffer.from(key).toString();
 }
 
 /** Returns the caller-supplied id in a job's key, if it has one. */
-export function givenIdIn(key: string): string | undefined {
-  const at = key.indexOf('#');
-  return at < 0 ? undefined : key.slice(at + 1);
+export function parseCustomId(key: string): string | undefined {
+  const index = key.indexOf('#');
+  return index < 0 ? undefined : key.slice(index + 1);
 }
 
 /**
@@ -115,11 +115,11 @@ export function givenIdIn(key: string): string | undefined {
  * Resolves with the error to report to the application. Rejects after a transient failure, so that
  * the caller can retry.
  */
-export async function setAside(
+export async function moveUnreadableJob(
   { prefix, jobs, dead, unreadable, connection }: QueueKeys<unknown>,
-  { key, value, version }: FoundJob<Unreadable>,
+  { key, value, version }: FoundJob<UnreadableJob>,
 ): Promise<KvError> {
-  const name = textOf(key);
+  const name = jobKeyToText(key);
   const problem = `The key ${prefix}job/${name} does not hold a job`;
   const error = `${problem}. Its value was moved to ${prefix}unreadable/${name}.`;
   try {

@@ -10,7 +10,7 @@ export const STEAL_AFTER_MS = 50;
  * A worker that has claimed nothing for this long is busy or gone, and its jobs are assigned to
  * others.
  */
-const ACTIVE_MS = 2_000;
+const WORKER_IDLE_AFTER_MS = 2_000;
 
 /**
  * Assigns each job to one of the recently active workers by rendezvous hashing: the worker with the
@@ -20,42 +20,43 @@ const ACTIVE_MS = 2_000;
  * of the queue. Workers may disagree about an assignment, which only costs a failed claim.
  */
 export class JobSharding {
-  readonly #own: number;
+  readonly #workerId: number;
   readonly #seenAtMs = new Map<number, number>();
 
   constructor(private readonly connection: Connection) {
-    this.#own = connection.anyHash();
+    this.#workerId = connection.randomHash();
   }
 
   /** Returns a unique claim id of the form `WORKER-RANDOM`. */
   newClaim(): string {
-    return `${this.#own}-${this.connection.randomId()}`;
+    return `${this.#workerId}-${this.connection.randomId()}`;
   }
 
   /** Marks the worker that made this claim as active. */
-  saw(claim: string): void {
+  recordClaim(claim: string): void {
     this.#seenAtMs.set(Number.parseInt(claim, 10), this.connection.nowMs());
   }
 
-  forgetIdle(): void {
-    const sinceMs = this.connection.nowMs() - ACTIVE_MS;
+  forgetIdleWorkers(): void {
+    const sinceMs = this.connection.nowMs() - WORKER_IDLE_AFTER_MS;
     for (const [worker, atMs] of this.#seenAtMs) if (atMs < sinceMs) this.#seenAtMs.delete(worker);
   }
 
   /** Returns whether the job with this {@link hashJobKey} is assigned to this worker. */
-  isOwn(job: number): boolean {
-    const own = weightOf(this.#own, job);
-    for (const worker of this.#seenAtMs.keys()) if (weightOf(worker, job) > own) return false;
+  isAssignedToSelf(jobHash: number): boolean {
+    const ownWeight = computeWeight(this.#workerId, jobHash);
+    for (const worker of this.#seenAtMs.keys())
+      if (computeWeight(worker, jobHash) > ownWeight) return false;
     return true;
   }
 }
 
-export function hashOfJob(id: string): number {
+export function hashJobKey(id: string): number {
   return hash32(Buffer.from(id));
 }
 
 /** Mixes two hashes, with the constants of MurmurHash3. */
-function weightOf(worker: number, job: number): number {
-  const mixed = Math.imul(worker ^ job, 0x85eb_ca6b);
+function computeWeight(worker: number, jobHash: number): number {
+  const mixed = Math.imul(worker ^ jobHash, 0x85eb_ca6b);
   return Math.imul(mixed ^ (mixed >>> 13), 0xc2b2_ae35);
 }

@@ -12,22 +12,22 @@ import { DEFAULT_PAGE_SIZE } from '../bulk/scan.js';
 import {
   AFTER_LAST_KEY,
   FIRST_KEY,
-  textOf,
-  Unreadable,
+  jobKeyToText,
+  UnreadableJob,
   type FoundJob,
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
-import { sortable } from '../pattern-context.js';
-import { hashOfJob } from './job-sharding.js';
+import { formatSortable } from '../pattern-context.js';
+import { hashJobKey } from './job-sharding.js';
 
 /** The maximum number of jobs in the view. */
-export const MAX_JOBS = 768;
+export const MAX_VIEW_JOBS = 768;
 /** The number of keys in one page of a scan. */
 export const PAGE_JOBS = 256;
 /** The maximum total size of the values in the view. */
-const MAX_BYTES = 8 * 2 ** 20;
-const READ_BYTES = 2 * 2 ** 20;
+const MAX_VIEW_BYTES = 8 * 2 ** 20;
+const MAX_READ_BYTES = 2 * 2 ** 20;
 /**
  * The maximum size of `#postponed`. Further running or postponed jobs are read again after each
  * scan.
@@ -41,19 +41,19 @@ export const SWEEP_MS = 1_000;
  * A sweep must skip the tombstones of finished jobs, so sweeps may use only this fraction of the
  * time.
  */
-const SWEEP_SHARE = 0.1;
-const MAX_SWEEP_MS = 10_000;
+const SWEEP_TIME_FRACTION = 0.1;
+const MAX_SWEEP_INTERVAL_MS = 10_000;
 
-export type Value<T> = JobRecord<T> | Unreadable;
+export type JobValue<T> = JobRecord<T> | UnreadableJob;
 
 /** A job that is due, or the milliseconds to wait before trying again. */
-export type NextJob<T> = FoundJob<Value<T>> | number;
+export type NextJob<T> = FoundJob<JobValue<T>> | number;
 
 /**
  * A job in the view. If `value` is undefined, the job has not been read yet, and `dueAtMs` may be
  * too early.
  */
-export interface Candidate<T> extends FoundJob<Value<T> | undefined> {
+export interface CandidateJob<T> extends FoundJob<JobValue<T> | undefined> {
   readonly name: string;
   readonly hash: number;
   readonly dueAtMs: number;
@@ -63,11 +63,11 @@ export interface Candidate<T> extends FoundJob<Value<T> | undefined> {
  * Passed by a worker that claims ranges of consecutive jobs (job-ranges.ts), and therefore has no
  * watch.
  */
-interface Ranges {
+interface RangeStrategy {
   /** The last job of the worker's range. Reads stop there. */
-  readonly last: string | undefined;
+  readonly lastJobName: string | undefined;
   /** Called for a job that another worker has claimed or deleted. */
-  metRival(name: string): void;
+  onConflict(name: string): void;
 }
 
 /**
@@ -83,27 +83,27 @@ interface Ranges {
  */
 export class JobView<T> {
   /** The jobs by name. Each `rebuild` creates a new map. */
-  jobs = new Map<string, Candidate<T>>();
+  jobs = new Map<string, CandidateJob<T>>();
   #bytesInView = 0;
   /**
    * Jobs that are due later than their keys say, because they are running or waiting for a retry.
    */
   readonly #postponed = new Map<string, { readonly version: Version; readonly dueAtMs: number }>();
   /** The first key from which jobs may have been left out because the view was full. */
-  #moreFrom: string | undefined;
+  #truncatedAt: string | undefined;
   /**
    * Jobs that the scan in flight must ignore, chiefly those that the watch has reported since it
    * started. The scan may show an older state.
    */
-  #overtaken: Set<string> | undefined;
+  #superseded: Set<string> | undefined;
   #sweptAtMs = 0;
   #sweepEveryMs = SWEEP_MS;
   /** The size of the last value read, used to estimate the size of the next ones. */
   #jobBytes = 0;
   /** Jobs that `take` has returned and whose attempts have not ended. Scans skip them. */
-  readonly #own = new Set<string>();
+  readonly #taken = new Set<string>();
   /** The key at which the last `rebuild` started. */
-  #front = FIRST_KEY;
+  #scanStart = FIRST_KEY;
   /** Whether a job may have been missed or dropped since the last sweep began. */
   #isIncomplete = true;
   /**
@@ -124,22 +124,22 @@ export class JobView<T> {
    * Applies a put that the watch reported, or a delete if `job` is undefined. Returns whether the
    * worker must wake up, because the job is in the view or is the next to enter it.
    */
-  changed(name: string, job?: FoundJob<Value<T>>): boolean {
-    this.#overtaken?.add(name);
+  applyChange(name: string, job?: FoundJob<JobValue<T>>): boolean {
+    this.#superseded?.add(name);
     this.#drop(name);
     this.#postponed.delete(name);
     if (job === undefined) return false;
     const dueAtMs = dueAtMsOf(job.value);
     const isNext = dueAtMs < Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs);
-    return this.#note(name, job, dueAtMs) || isNext;
+    return this.#trackJob(name, job, dueAtMs) || isNext;
   }
 
   /**
    * Records that the worker is done with a job from {@link take}. Unless the job was deleted, a
    * sweep must find it again.
    */
-  ended(name: string, isDeleted: boolean): void {
-    this.#own.delete(name);
+  onJobEnded(name: string, isDeleted: boolean): void {
+    this.#taken.delete(name);
     if (!isDeleted) this.invalidate();
   }
 
@@ -149,7 +149,7 @@ export class JobView<T> {
   }
 
   /** Empties the view. The next `rebuild` starts at the beginning of the queue. */
-  forget(): void {
+  reset(): void {
     this.#clear();
     this.#sweptAtMs = 0;
     this.invalidate();
@@ -160,9 +160,9 @@ export class JobView<T> {
    * no capacity for them.
    */
   async extend(signal: AbortSignal): Promise<boolean> {
-    if (this.#moreFrom === undefined || this.jobs.size > MAX_JOBS - PAGE_JOBS) return false;
+    if (this.#truncatedAt === undefined || this.jobs.size > MAX_VIEW_JOBS - PAGE_JOBS) return false;
     this.invalidate();
-    await this.#scanKeys(this.#moreFrom, PAGE_JOBS, new Map(), signal);
+    await this.#scanKeys(this.#truncatedAt, PAGE_JOBS, new Map(), signal);
     return true;
   }
 
@@ -171,15 +171,15 @@ export class JobView<T> {
    * necessary. Returns undefined if the job turns out to be deleted or not due.
    */
   async take(
-    job: Candidate<T>,
+    job: CandidateJob<T>,
     signal: AbortSignal,
-    ranges?: Ranges,
-  ): Promise<FoundJob<Value<T>> | undefined> {
+    ranges?: RangeStrategy,
+  ): Promise<FoundJob<JobValue<T>> | undefined> {
     const { name, key, value, version } = job;
-    const found = value ? { key, value, version } : await this.#readFrom(job, signal, ranges);
+    const found = value ? { key, value, version } : await this.#readValues(job, signal, ranges);
     if (found === undefined) return undefined;
     this.#drop(name);
-    this.#own.add(name);
+    this.#taken.add(name);
     return found;
   }
 
@@ -187,8 +187,9 @@ export class JobView<T> {
   hasDue(count: number): boolean {
     if (this.jobs.size < count) return false;
     const nowMs = this.nowMs();
-    let left = count;
-    for (const { dueAtMs } of this.jobs.values()) if (dueAtMs <= nowMs && --left === 0) return true;
+    let remaining = count;
+    for (const { dueAtMs } of this.jobs.values())
+      if (dueAtMs <= nowMs && --remaining === 0) return true;
     return false;
   }
 
@@ -216,7 +217,10 @@ export class JobView<T> {
     if (this.#unexploredFrom !== undefined && this.#sweepNeededInMs() > 0) {
       const range = { gte: this.#unexploredFrom, lt: AFTER_LAST_KEY, keysOnly: true, limit: 1 };
       for await (const { key } of this.keys.jobs.scan({ ...range, signal }))
-        this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, firstDueAtMs(textOf(key)));
+        this.#delayedDueAtMs = Math.min(
+          this.#delayedDueAtMs,
+          parseOriginalDueAtMs(jobKeyToText(key)),
+        );
       this.#unexploredFrom = undefined;
     }
     // Recompute the minimum, because the job that determined it has usually been renewed or
@@ -224,7 +228,7 @@ export class JobView<T> {
     this.#postponedDueAtMs = Infinity;
     for (const { dueAtMs } of this.#postponed.values())
       this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
-    if (this.#sweepNeededInMs() <= 0) await this.look(count, signal);
+    if (this.#sweepNeededInMs() <= 0) await this.rebuild(count, signal);
   }
 
   /**
@@ -232,7 +236,7 @@ export class JobView<T> {
    * `SWEEP_MS`.
    */
   #sweepNeededInMs(): number {
-    if (this.#isIncomplete || this.#moreFrom !== undefined) return 0;
+    if (this.#isIncomplete || this.#truncatedAt !== undefined) return 0;
     return Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs) - SWEEP_MS + 1 - this.nowMs();
   }
 
@@ -240,25 +244,25 @@ export class JobView<T> {
    * Rebuilds the view with a scan: from the start of the queue if a sweep is allowed, and otherwise
    * from `#scanStart`.
    */
-  async look(count: number, signal: AbortSignal, ranges?: Ranges): Promise<void> {
+  async rebuild(count: number, signal: AbortSignal, ranges?: RangeStrategy): Promise<void> {
     const { connection } = this.keys;
-    const beganMs = connection.nowMs();
+    const startedAtMs = connection.nowMs();
     const before = this.#clear();
     const isSweep = this.sweepAllowedInMs() <= 0;
-    const first = [...before.keys()].sort()[0] ?? this.#front;
+    const first = [...before.keys()].sort()[0] ?? this.#scanStart;
     this.#isIncomplete = !isSweep;
     if (isSweep) {
-      this.#front = FIRST_KEY;
-      this.#unexploredFrom = sortable(this.nowMs() + SWEEP_MS);
+      this.#scanStart = FIRST_KEY;
+      this.#unexploredFrom = formatSortable(this.nowMs() + SWEEP_MS);
       this.#delayedDueAtMs = Infinity;
-    } else if (ranges !== undefined || first < this.#front) this.#front = first;
-    await this.#scanKeys(this.#front, Math.max(count, before.size), before, signal, ranges);
+    } else if (ranges !== undefined || first < this.#scanStart) this.#scanStart = first;
+    await this.#scanKeys(this.#scanStart, Math.max(count, before.size), before, signal, ranges);
     if (!isSweep) return;
     this.#sweptAtMs = this.nowMs();
     for (const [name, { dueAtMs }] of this.#postponed)
       if (dueAtMs < this.#sweptAtMs) this.#postponed.delete(name);
-    const everyMs = (connection.nowMs() - beganMs) / SWEEP_SHARE;
-    this.#sweepEveryMs = Math.min(Math.max(SWEEP_MS, everyMs), MAX_SWEEP_MS);
+    const everyMs = (connection.nowMs() - startedAtMs) / SWEEP_TIME_FRACTION;
+    this.#sweepEveryMs = Math.min(Math.max(SWEEP_MS, everyMs), MAX_SWEEP_INTERVAL_MS);
   }
 
   /**
@@ -268,15 +272,15 @@ export class JobView<T> {
   async #scanKeys(
     gte: string,
     wanted: number,
-    before: ReadonlyMap<string, Candidate<T>>,
+    before: ReadonlyMap<string, CandidateJob<T>>,
     signal: AbortSignal,
-    ranges?: Ranges,
+    ranges?: RangeStrategy,
   ): Promise<void> {
-    this.#moreFrom = undefined;
-    const lt = sortable(this.nowMs() + SWEEP_MS);
-    const overtaken = (this.#overtaken = new Set(this.#own));
+    this.#truncatedAt = undefined;
+    const lt = formatSortable(this.nowMs() + SWEEP_MS);
+    const superseded = (this.#superseded = new Set(this.#taken));
     // Without a limit, the scan would prefetch another page.
-    const limit = wanted + overtaken.size + this.#postponed.size + 1;
+    const limit = wanted + superseded.size + this.#postponed.size + 1;
     const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
     // The replicas always differ on jobs that are being processed, and QUORUM would reread those
     // one by one.
@@ -285,20 +289,22 @@ export class JobView<T> {
     let [count, seen] = [0, 0];
     try {
       for await (const { key, version } of this.keys.jobs.scan(range)) {
-        const name = textOf(key);
-        if ((++seen === limit || count === wanted) && !this.#isBeyond(name)) this.#moreFrom = name;
-        const known: Partial<Candidate<T>> | undefined =
+        const name = jobKeyToText(key);
+        if ((++seen === limit || count === wanted) && !this.#isPastTruncation(name))
+          this.#truncatedAt = name;
+        const known: Partial<CandidateJob<T>> | undefined =
           before.get(name) ?? this.#postponed.get(name);
-        const { value, dueAtMs = firstDueAtMs(name) } =
+        const { value, dueAtMs = parseOriginalDueAtMs(name) } =
           known?.version && compareVersions(known.version, version) === 0 ? known : {};
-        if (!overtaken.has(name) && this.#note(name, { key, value, version }, dueAtMs)) count++;
-        if (this.#isBeyond(name)) return;
+        if (!superseded.has(name) && this.#trackJob(name, { key, value, version }, dueAtMs))
+          count++;
+        if (this.#isPastTruncation(name)) return;
       }
     } catch (error) {
       this.invalidate();
       throw error;
     } finally {
-      this.#overtaken = undefined;
+      this.#superseded = undefined;
     }
   }
 
@@ -306,46 +312,46 @@ export class JobView<T> {
    * Reads the value of `first`, and prefetches the unread jobs that follow it. Returns `first` if
    * it still exists and is due.
    */
-  async #readFrom(
-    first: Candidate<T>,
+  async #readValues(
+    first: CandidateJob<T>,
     signal: AbortSignal,
-    ranges?: Ranges,
-  ): Promise<FoundJob<Value<T>> | undefined> {
-    const room = Math.min(READ_BYTES, MAX_BYTES - this.#bytesInView);
-    const most = Math.min(Math.max(Math.floor(room / (this.#jobBytes + 1)), 1), PAGE_JOBS);
-    const end = ranges?.last;
+    ranges?: RangeStrategy,
+  ): Promise<FoundJob<JobValue<T>> | undefined> {
+    const byteBudget = Math.min(MAX_READ_BYTES, MAX_VIEW_BYTES - this.#bytesInView);
+    const maxJobs = Math.min(Math.max(Math.floor(byteBudget / (this.#jobBytes + 1)), 1), PAGE_JOBS);
+    const end = ranges?.lastJobName;
     const following = [...this.jobs.values()]
       .filter(({ name }) => name >= first.name && (end === undefined || name <= end))
       .sort((a, b) => Buffer.compare(a.key, b.key));
     const unread = new Map([[first.name, first]]);
     let last = first;
     for (const job of following) {
-      if (job.value !== undefined || unread.size === most) break;
+      if (job.value !== undefined || unread.size === maxJobs) break;
       unread.set(job.name, (last = job));
     }
-    const overtaken = (this.#overtaken = new Set());
-    let found: FoundJob<Value<T>> | undefined;
+    const superseded = (this.#superseded = new Set());
+    let found: FoundJob<JobValue<T>> | undefined;
     let bytes = 0;
     const range = { gte: first.key, lt: keyAfter(last.key), signal };
     try {
       for await (const job of this.keys.jobs.scan(range)) {
-        const name = textOf(job.key);
+        const name = jobKeyToText(job.key);
         const dueAtMs = dueAtMsOf(job.value);
         this.#jobBytes = bytesOf(job.value);
-        if (unread.delete(name) && !overtaken.has(name)) {
-          if (claimOf(job.value) && dueAtMs > this.nowMs()) ranges?.metRival(name);
+        if (unread.delete(name) && !superseded.has(name)) {
+          if (claimOf(job.value) && dueAtMs > this.nowMs()) ranges?.onConflict(name);
           if (name === first.name && dueAtMs <= this.nowMs()) found = job;
-          else this.#note(name, job, dueAtMs);
+          else this.#trackJob(name, job, dueAtMs);
         }
         bytes += this.#jobBytes;
-        if (bytes > room && !unread.has(first.name)) return found;
+        if (bytes > byteBudget && !unread.has(first.name)) return found;
       }
     } finally {
-      this.#overtaken = undefined;
+      this.#superseded = undefined;
     }
     for (const deleted of unread.keys()) {
-      if (!overtaken.has(deleted)) this.#drop(deleted);
-      ranges?.metRival(deleted);
+      if (!superseded.has(deleted)) this.#drop(deleted);
+      ranges?.onConflict(deleted);
     }
     return found;
   }
@@ -354,36 +360,43 @@ export class JobView<T> {
    * Adds a job to the view if it is due soon and fits. Otherwise records when or where to look for
    * it. Returns whether the job is now in the view.
    */
-  #note(
+  #trackJob(
     name: string,
-    { key, value, version }: FoundJob<Value<T> | undefined>,
+    { key, value, version }: FoundJob<JobValue<T> | undefined>,
     dueAtMs: number,
   ): boolean {
     const soonMs = this.nowMs() + SWEEP_MS;
     const isNew = !this.jobs.has(name);
-    if (dueAtMs > soonMs || (isNew && this.#isBeyond(name))) {
+    if (dueAtMs > soonMs || (isNew && this.#isPastTruncation(name))) {
       this.#drop(name);
-      const isPostponed = dueAtMs > soonMs && firstDueAtMs(name) <= soonMs;
+      const isPostponed = dueAtMs > soonMs && parseOriginalDueAtMs(name) <= soonMs;
       if (isPostponed && this.#postponed.size < MAX_POSTPONED) {
         this.#postponed.set(name, { version, dueAtMs });
         this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
       } else this.#delayedDueAtMs = Math.min(this.#delayedDueAtMs, dueAtMs);
       return false;
     }
-    if (isNew && this.jobs.size >= MAX_JOBS) {
-      this.#moreFrom = name;
+    if (isNew && this.jobs.size >= MAX_VIEW_JOBS) {
+      this.#truncatedAt = name;
       return false;
     }
     this.#postponed.delete(name);
     this.#bytesInView -= bytesOf(this.jobs.get(name)?.value);
-    const kept = this.#bytesInView + bytesOf(value) <= MAX_BYTES ? value : undefined;
-    this.#bytesInView += bytesOf(kept);
-    this.jobs.set(name, { name, key, value: kept, version, dueAtMs, hash: hashOfJob(name) });
+    const cachedValue = this.#bytesInView + bytesOf(value) <= MAX_VIEW_BYTES ? value : undefined;
+    this.#bytesInView += bytesOf(cachedValue);
+    this.jobs.set(name, {
+      name,
+      key,
+      value: cachedValue,
+      version,
+      dueAtMs,
+      hash: hashJobKey(name),
+    });
     return true;
   }
 
   /** Empties the view and returns its previous contents. */
-  #clear(): ReadonlyMap<string, Candidate<T>> {
+  #clear(): ReadonlyMap<string, CandidateJob<T>> {
     const before = this.jobs;
     this.jobs = new Map();
     this.#bytesInView = 0;
@@ -395,8 +408,8 @@ export class JobView<T> {
     this.jobs.delete(name);
   }
 
-  #isBeyond(name: string): boolean {
-    return this.#moreFrom !== undefined && name >= this.#moreFrom;
+  #isPastTruncation(name: string): boolean {
+    return this.#truncatedAt !== undefined && name >= this.#truncatedAt;
   }
 
   /** Returns the wall time by the cluster's clock, which due times are based on. */
@@ -409,18 +422,18 @@ export class JobView<T> {
  * Parses the original due time from a job's key. It reads no more digits than a timestamp has, so
  * that a malformed key never appears later than the jobs that follow it.
  */
-function firstDueAtMs(name: string): number {
+function parseOriginalDueAtMs(name: string): number {
   return Number.parseInt(name.slice(0, AFTER_LAST_KEY.length), 10) || 0;
 }
 
-function dueAtMsOf(value: Value<unknown>): number {
-  return value instanceof Unreadable ? 0 : value.dueAtMs;
+function dueAtMsOf(value: JobValue<unknown>): number {
+  return value instanceof UnreadableJob ? 0 : value.dueAtMs;
 }
 
-export function claimOf(value: Value<unknown>): string | undefined {
-  return value instanceof Unreadable ? undefined : value.claim;
+export function claimOf(value: JobValue<unknown>): string | undefined {
+  return value instanceof UnreadableJob ? undefined : value.claim;
 }
 
-function bytesOf(value: Value<unknown> | undefined): number {
-  return value instanceof Unreadable ? value.value.length : (value?.bytes ?? 0);
+function bytesOf(value: JobValue<unknown> | undefined): number {
+  return value instanceof UnreadableJob ? value.value.length : (value?.bytes ?? 0);
 }

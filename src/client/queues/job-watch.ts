@@ -3,17 +3,17 @@
 // queue that rebuilds the view.
 
 import { KvError } from '../../core/errors.js';
-import { FIRST_KEY, textOf, type QueueKeys } from './job-record.js';
+import { FIRST_KEY, jobKeyToText, type QueueKeys } from './job-record.js';
 import {
   claimOf,
-  MAX_JOBS,
+  MAX_VIEW_JOBS,
   PAGE_JOBS,
-  type Candidate,
+  type CandidateJob,
   type JobView,
   type NextJob,
 } from './job-view.js';
 import { STEAL_AFTER_MS, type JobSharding } from './job-sharding.js';
-import { schedulerOf } from './scheduler.js';
+import { getWorkerScheduler } from './worker-scheduler.js';
 
 /**
  * With more jobs than this in the view, the watch pauses between pages. It then needs fewer pages,
@@ -25,12 +25,12 @@ const BACKLOG_PAUSE_MS = 100;
  * A failed claim shows that the view is stale, so the watch stops pausing until this many claims
  * have succeeded.
  */
-const CALM_WINS = 8;
+const WINS_BEFORE_PAUSING = 8;
 /**
  * How long to wait before trying again if the nodes do not support watches. They may have been
  * upgraded by then.
  */
-const WATCH_AGAIN_MS = 60_000;
+const UNSUPPORTED_RETRY_MS = 60_000;
 /**
  * A healthy watch sends `resolved` about once a second. After this long without one, periodic
  * sweeps resume.
@@ -43,7 +43,7 @@ const MAX_SILENCE_MS = 5_000;
  */
 export class JobWatch<T> {
   /** The next job is chosen at random from this many of the oldest. */
-  #spread = 1;
+  #choiceWidth = 1;
   /**
    * Tracks a period in which the watch was stopped and missed changes. It is 'open' until the watch
    * runs again, and then 'ended' until a scan has found what was missed.
@@ -64,20 +64,20 @@ export class JobWatch<T> {
   ) {}
 
   /** Records that the watch was stopped deliberately, and misses changes until it runs again. */
-  interrupted(): void {
+  onInterrupted(): void {
     this.#gap = 'open';
-    this.#distrust();
+    this.#markUnconfirmed();
   }
 
   /** Scans the queue if the view may be missing jobs. Fast workers scan more jobs at once. */
   async refresh(isFast: boolean, signal: AbortSignal): Promise<void> {
     if (this.#refreshInMs() > 0) return;
-    const count = isFast ? MAX_JOBS : PAGE_JOBS;
-    await schedulerOf(this.keys.connection).scanInTurn(() => {
+    const count = isFast ? MAX_VIEW_JOBS : PAGE_JOBS;
+    await getWorkerScheduler(this.keys.connection).runScan(() => {
       const hasGap = this.#gap === 'ended';
       if (hasGap) this.#gap = undefined;
       return hasGap || this.#trustedForMs() <= 0
-        ? this.view.look(count, signal)
+        ? this.view.rebuild(count, signal)
         : this.view.catchUp(count, signal);
     }, signal);
   }
@@ -87,11 +87,11 @@ export class JobWatch<T> {
    * assigned to this worker, and otherwise steals one that has been waiting.
    */
   async next(signal: AbortSignal): Promise<NextJob<T>> {
-    this.sharding.forgetIdle();
+    this.sharding.forgetIdleWorkers();
     for (;;) {
-      let job = this.#choose(Infinity);
+      let job = this.#chooseJob(Infinity);
       if (typeof job === 'number' && (await this.view.extend(signal))) continue;
-      if (typeof job === 'number') job = this.#choose(STEAL_AFTER_MS);
+      if (typeof job === 'number') job = this.#chooseJob(STEAL_AFTER_MS);
       if (typeof job === 'number') return Math.max(Math.min(job, this.#refreshInMs()), 0);
       const found = await this.view.take(job, signal);
       if (found !== undefined) return found;
@@ -102,42 +102,42 @@ export class JobWatch<T> {
    * Widens the random choice after a failed claim, because workers that all try the oldest job
    * would mostly conflict. Each success narrows it again.
    */
-  claimed(hasWon: boolean): void {
-    this.#spread = hasWon ? Math.max(this.#spread - 1, 1) : PAGE_JOBS;
+  onClaimResult(hasWon: boolean): void {
+    this.#choiceWidth = hasWon ? Math.max(this.#choiceWidth - 1, 1) : PAGE_JOBS;
   }
 
   /**
    * Applies the queue's changes to the view, and calls `onChange` to wake the worker. Returns when
    * `signal` fires or the watch should be restarted.
    */
-  async follow(signal: AbortSignal, onChange: () => void): Promise<void> {
+  async runWatch(signal: AbortSignal, onChange: () => void): Promise<void> {
     const { connection, jobs } = this.keys;
     let token = '';
     try {
       for await (const change of jobs.watch({ gte: FIRST_KEY, from: 'now', signal })) {
         if (signal.aborted) return;
-        if (change.type === 'resolved' && this.#resolved(change.atMs)) onChange();
+        if (change.type === 'resolved' && this.#onResolved(change.atMs)) onChange();
         if (change.type === 'reset') {
-          this.#distrust();
+          this.#markUnconfirmed();
           onChange();
         }
         if (change.type !== 'put' && change.type !== 'delete') continue;
         const job = change.type === 'put' ? change : undefined;
         const claim = job && claimOf(job.value);
-        if (claim) this.sharding.saw(claim);
-        if (this.view.changed(textOf(change.key), job)) onChange();
-        const isCalm = this.#spread < PAGE_JOBS - CALM_WINS;
+        if (claim) this.sharding.recordClaim(claim);
+        if (this.view.applyChange(jobKeyToText(change.key), job)) onChange();
+        const isUncontended = this.#choiceWidth < PAGE_JOBS - WINS_BEFORE_PAUSING;
         // Only the last change of a page has a new token.
-        if (change.token !== token && this.view.jobs.size > BACKLOG_JOBS && isCalm)
+        if (change.token !== token && this.view.jobs.size > BACKLOG_JOBS && isUncontended)
           await connection.pause(BACKLOG_PAUSE_MS, signal);
         ({ token } = change);
       }
     } catch (error) {
-      this.#distrust();
+      this.#markUnconfirmed();
       onChange();
       // If the nodes do not support watches, periodic sweeps find all jobs.
       if (!(error instanceof KvError && error.code === 'NOT_SUPPORTED')) throw error;
-      await connection.pause(WATCH_AGAIN_MS, signal);
+      await connection.pause(UNSUPPORTED_RETRY_MS, signal);
     }
   }
 
@@ -149,7 +149,7 @@ export class JobWatch<T> {
    * start proves that it has reached them. It therefore confirms the watch, and one more sweep
    * completes the view.
    */
-  #resolved(atMs: number): boolean {
+  #onResolved(atMs: number): boolean {
     const { connection } = this.keys;
     const hasGap = this.#gap === 'open';
     if (hasGap) this.#gap = 'ended';
@@ -162,7 +162,7 @@ export class JobWatch<T> {
     return !wasConfirmed;
   }
 
-  #distrust(): void {
+  #markUnconfirmed(): void {
     this.#startedAtMs = Infinity;
     this.#trustedUntilMs = undefined;
   }
@@ -182,15 +182,16 @@ export class JobWatch<T> {
    * Returns a due job, or the milliseconds until one is due. A job that is assigned to another
    * worker qualifies once it has been due for `stealAfterMs`.
    */
-  #choose(stealAfterMs: number): Candidate<T> | number {
+  #chooseJob(stealAfterMs: number): CandidateJob<T> | number {
     const nowMs = this.view.nowMs();
-    const due: Candidate<T>[] = [];
+    const due: CandidateJob<T>[] = [];
     let waitMs = Infinity;
     for (const job of this.view.jobs.values()) {
-      const inMs = job.dueAtMs - nowMs + (this.sharding.isOwn(job.hash) ? 0 : stealAfterMs);
+      const inMs =
+        job.dueAtMs - nowMs + (this.sharding.isAssignedToSelf(job.hash) ? 0 : stealAfterMs);
       if (inMs > 0) waitMs = Math.min(waitMs, inMs);
-      else if (due.push(job) >= this.#spread) break;
+      else if (due.push(job) >= this.#choiceWidth) break;
     }
-    return due[this.keys.connection.anyHash() % due.length] ?? waitMs;
+    return due[this.keys.connection.randomHash() % due.length] ?? waitMs;
   }
 }

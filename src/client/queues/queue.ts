@@ -2,29 +2,29 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
 import { formatVersion } from '../../core/records/version.js';
-import type { Part } from '../../core/transactions/transaction.js';
-import { bytesCodec, encodeText, jsonCodec, objectIn, textCodec } from '../codec.js';
+import type { TransactionItem } from '../../core/transactions/transaction.js';
+import { bytesCodec, encodeText, jsonCodec, parseJsonFields, textCodec } from '../codec.js';
 import { encodeJson } from '../requests/entry.js';
 import { checkInteger } from '../requests/request-options.js';
 import { queueCommit } from '../transactions/queued-commit.js';
-import type { Insert } from '../transactions/commit.js';
-import { INSERT, storedKeyIn, transactorOf, partFor } from '../transactions/inserts.js';
+import type { PatternInsert } from '../transactions/commit.js';
+import { INSERT, resolveStoredKey, transactorOf, findItem } from '../transactions/inserts.js';
 import type { TransactionOptions } from '../transactions/transaction-types.js';
 import {
   BOOKKEEPING_BYTES,
-  givenIdIn,
-  jobCodec,
+  parseCustomId,
+  createJobCodec,
   stateOf,
-  textOf,
-  Unreadable,
+  jobKeyToText,
+  UnreadableJob,
   type JobRecord,
   type QueueKeys,
 } from './job-record.js';
 import {
-  contextForSteps,
-  partlyDone,
-  partOf,
-  sortable,
+  allowContextWhileClosing,
+  toPartialFailure,
+  createJsonNamespace,
+  formatSortable,
   type PatternContext,
 } from '../pattern-context.js';
 import type {
@@ -36,7 +36,7 @@ import type {
   QueueStats,
 } from './queue-types.js';
 import { startWorker } from './worker.js';
-import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
+import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../requests/known-options.js';
 import { expectVersion } from '../requests/expect.js';
 
 const MAX_ID_BYTES = 256;
@@ -51,19 +51,19 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
  * A job with a caller-supplied id also has an index entry, `id/ID`, which is written in the same
  * transaction. A job that runs out of attempts moves to `dead/` as a dead letter.
  */
-export function queueOn<T>(context: PatternContext): Queue<T> {
+export function createJobQueue<T>(context: PatternContext): Queue<T> {
   const { connection } = context;
-  const keys = keysOf<T>(contextForSteps(context));
+  const keys = createQueueKeys<T>(allowContextWhileClosing(context));
   const { jobs, dead, ids, unreadable } = keys;
-  const letters = dead.withCodec(bytesCodec);
-  const commit = (parts: readonly Part[], insert: Insert) =>
-    transactorOf(jobs).call({}, (retry) => queueCommit(retry, parts, [insert]));
+  const rawDeadLetters = dead.withCodec(bytesCodec);
+  const commit = (items: readonly TransactionItem[], insert: PatternInsert) =>
+    transactorOf(jobs).call({}, (retry) => queueCommit(retry, items, [insert]));
   const add = async (data: T, options: AddOptions): Promise<AddResult> => {
     const { id, delayMs, json } = checkJob(keys, data, options);
-    if (!connection.isGreeted) {
+    if (!connection.hasConnected) {
       // Due times use the cluster's clock, which is known only after the first handshake with a
       // node.
-      await connection.greeted(context.timeoutMs);
+      await connection.waitUntilConnected(context.timeoutMs);
       return add(jsonCodec.decode(json) as T, { id, delayMs });
     }
     const state = delayMs > 0 ? 'delayed' : 'waiting';
@@ -72,27 +72,27 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
       await jobs.put(key, record);
       return { id: key, added: true, state };
     }
-    const insert = insertOf(keys, data, options);
+    const insert = buildJobInsert(keys, data, options);
     await commit([], insert);
     return { id, added: insert.existing === undefined, state: insert.existing ?? state };
   };
-  const revive = async (id: string): Promise<string | undefined> => {
+  const retryDeadLetter = async (id: string): Promise<string | undefined> => {
     const key = (await ids.get(id)) ?? id;
-    const { data } = objectIn<DeadLetter<T>>(await letters.get(key));
+    const { data } = parseJsonFields<DeadLetter<T>>(await rawDeadLetters.get(key));
     if (data === undefined) return undefined;
-    const givenId = givenIdIn(key);
-    if (givenId !== undefined) {
-      const deletion: Part = {
-        key: storedKeyIn(dead, key),
+    const customId = parseCustomId(key);
+    if (customId !== undefined) {
+      const deletion: TransactionItem = {
+        key: resolveStoredKey(dead, key),
         expect: NO_BYTES,
         write: { kind: 'delete' },
       };
-      await commit([deletion], insertOf(keys, data, { id: givenId }, key));
-      return givenId;
+      await commit([deletion], buildJobInsert(keys, data, { id: customId }, key));
+      return customId;
     }
     const { id: newId } = await add(data, {});
     await dead.delete(key).catch((error: unknown) => {
-      throw partlyDone(error, `The job was added as ${newId}. Remove the dead letter.`);
+      throw toPartialFailure(error, `The job was added as ${newId}. Remove the dead letter.`);
     });
     return newId;
   };
@@ -110,7 +110,7 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
       await jobs.delete(key, LINEARIZABLE);
       await dead.delete(key, LINEARIZABLE);
     } catch (error) {
-      throw partlyDone(error, 'Make the same call again.');
+      throw toPartialFailure(error, 'Make the same call again.');
     }
   };
   const queue: Queue<T> = {
@@ -125,28 +125,28 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
     work: (handler, options = {}) => startWorker(keys, handler, options),
     async stats(extra?: unknown) {
       reportExtra(connection, 'queue.stats', extra);
-      return connection.call(() => statsOf(keys));
+      return connection.call(() => collectStats(keys));
     },
     async *deadLetters(extra?: unknown) {
       reportExtra(connection, 'queue.deadLetters', extra);
-      for await (const entry of keysOf(context).dead.withCodec(bytesCodec).scan()) {
-        const key = textOf(entry.key);
+      for await (const entry of createQueueKeys(context).dead.withCodec(bytesCodec).scan()) {
+        const key = jobKeyToText(entry.key);
         const {
           data,
           attempts = 0,
           error = `The key ${keys.prefix}dead/${key} does not hold a dead letter.`,
           failedAtMs = entry.version.wallMs,
-        } = objectIn<DeadLetter<T>>(entry.value);
+        } = parseJsonFields<DeadLetter<T>>(entry.value);
         // A dead letter has no id entry if its job was removed while it was failing. Its key then
         // serves as its id.
-        const givenId = givenIdIn(key);
-        const id = givenId && (await ids.get(givenId)) === key ? givenId : key;
+        const customId = parseCustomId(key);
+        const id = customId && (await ids.get(customId)) === key ? customId : key;
         yield { id, data: data as T, attempts, error, failedAtMs };
       }
     },
     async retry(id, extra?: unknown) {
       reportExtra(connection, 'queue.retry', extra);
-      return connection.call(() => revive(id));
+      return connection.call(() => retryDeadLetter(id));
     },
     async remove(id, extra?: unknown) {
       reportExtra(connection, 'queue.remove', extra);
@@ -155,24 +155,24 @@ export function queueOn<T>(context: PatternContext): Queue<T> {
   };
   // This internal method lets transactions and sagas add a job as part of their commit.
   return Object.assign(queue, {
-    [INSERT]: (data: T, options: AddOptions) => insertOf(keys, data, options),
+    [INSERT]: (data: T, options: AddOptions) => buildJobInsert(keys, data, options),
   });
 }
 
-function keysOf<T>(context: PatternContext): QueueKeys<T> {
+function createQueueKeys<T>(context: PatternContext): QueueKeys<T> {
   const { kv, connection } = context;
   return {
-    prefix: textOf(transactorOf(kv).parts.prefix),
-    jobs: partOf(context, 'job/').withCodec(jobCodec<T>()),
-    dead: partOf(context, 'dead/'),
-    ids: partOf(context, 'id/').withCodec({ ...textCodec, decode: textOf }),
-    unreadable: partOf(context, 'unreadable/').withCodec(bytesCodec),
+    prefix: jobKeyToText(transactorOf(kv).parts.prefix),
+    jobs: createJsonNamespace(context, 'job/').withCodec(createJobCodec<T>()),
+    dead: createJsonNamespace(context, 'dead/'),
+    ids: createJsonNamespace(context, 'id/').withCodec({ ...textCodec, decode: jobKeyToText }),
+    unreadable: createJsonNamespace(context, 'unreadable/').withCodec(bytesCodec),
     connection,
   };
 }
 
 function checkJob<T>({ connection }: QueueKeys<T>, data: T, options: AddOptions) {
-  checkOptions(connection, 'queue.add', KNOWN.queueAdd, options);
+  checkOptions(connection, 'queue.add', KNOWN_OPTIONS.queueAdd, options);
   const { id } = options;
   if (id !== undefined && typeof id !== 'string')
     throw invalidArgument('id', 'must be a string. The data comes first: a job has no name.');
@@ -190,10 +190,10 @@ function checkJob<T>({ connection }: QueueKeys<T>, data: T, options: AddOptions)
 function newJob<T>({ connection }: QueueKeys<T>, data: T, delayMs: number) {
   const stamp = connection.stamp();
   const record: JobRecord<T> = { data, dueAtMs: stamp.wallMs + delayMs, attempts: 0 };
-  return { key: `${sortable(record.dueAtMs)}-${formatVersion(stamp)}`, record };
+  return { key: `${formatSortable(record.dueAtMs)}-${formatVersion(stamp)}`, record };
 }
 
-interface JobInsert extends Insert {
+interface JobInsert extends PatternInsert {
   /**
    * The state of the job that already had this id at the last commit attempt, or undefined if the
    * id was free.
@@ -205,42 +205,43 @@ interface JobInsert extends Insert {
  * Builds the transaction items that add a job unless its id is in use. `replaced` is the key of a
  * dead letter that is being requeued, which does not count as using the id.
  */
-function insertOf<T>(
+function buildJobInsert<T>(
   keys: QueueKeys<T>,
-  given: T,
+  input: T,
   options: AddOptions,
   replaced?: string,
 ): JobInsert {
   const { jobs, dead, ids, connection } = keys;
-  const { id, delayMs, json } = checkJob(keys, given, options);
+  const { id, delayMs, json } = checkJob(keys, input, options);
   // Copy the data, because the caller may modify its object before the commit.
   const data = jsonCodec.decode(json) as T;
-  const stateAt = async (key: string, request: TransactionOptions) => {
-    const linear = { ...request, ...LINEARIZABLE };
+  const readJobState = async (key: string, request: TransactionOptions) => {
+    const readOptions = { ...request, ...LINEARIZABLE };
     // Read the job first, because a dead letter is written before its job is deleted.
-    const job = await jobs.get(key, linear);
+    const job = await jobs.get(key, readOptions);
     if (job !== undefined) return stateOf(job, connection.stamp().wallMs);
-    return (await dead.withCodec(bytesCodec).getEntry(key, linear)) && 'dead';
+    return (await dead.withCodec(bytesCodec).getEntry(key, readOptions)) && 'dead';
   };
   const insert: JobInsert = {
     existing: undefined,
     connection,
     conflictsOn: id && `${keys.prefix}id ${id}`,
     isConditional: false,
-    async parts(earlier, request) {
-      if (!connection.isGreeted) await connection.greeted(request.timeoutMs, request.signal);
+    async items(earlier, request) {
+      if (!connection.hasConnected)
+        await connection.waitUntilConnected(request.timeoutMs, request.signal);
       const job = newJob(keys, data, delayMs);
       const key = id === undefined ? job.key : `${job.key}#${id}`;
       const write = { kind: 'put', value: jsonCodec.encode(job.record) } as const;
-      const put = { key: storedKeyIn(jobs, key), expect: NO_BYTES, write };
+      const put = { key: resolveStoredKey(jobs, key), expect: NO_BYTES, write };
       if (id === undefined) return [put];
-      const idKey = storedKeyIn(ids, id);
+      const idKey = resolveStoredKey(ids, id);
       // An earlier item of the same transaction already uses this id.
-      if (partFor(idKey, earlier)) return [];
+      if (findItem(idKey, earlier)) return [];
       const last = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
       const expect = expectVersion(last?.version);
       const mayExist = last?.value && last.value !== replaced;
-      insert.existing = mayExist ? await stateAt(last.value, request) : undefined;
+      insert.existing = mayExist ? await readJobState(last.value, request) : undefined;
       if (insert.existing !== undefined) return [{ key: idKey, expect, write: undefined }];
       return [put, { key: idKey, expect, write: { kind: 'put', value: textCodec.encode(key) } }];
     },
@@ -248,12 +249,12 @@ function insertOf<T>(
   return insert;
 }
 
-async function statsOf<T>({ jobs, dead, connection }: QueueKeys<T>): Promise<QueueStats> {
+async function collectStats<T>({ jobs, dead, connection }: QueueKeys<T>): Promise<QueueStats> {
   const stats = { waiting: 0, delayed: 0, running: 0, oldestAgeMs: 0, dead: 0 };
   for await (const { value } of jobs.scan()) {
     const nowMs = connection.stamp().wallMs;
     stats[stateOf(value, nowMs)] += 1;
-    if (!(value instanceof Unreadable))
+    if (!(value instanceof UnreadableJob))
       stats.oldestAgeMs = Math.max(stats.oldestAgeMs, nowMs - value.dueAtMs);
   }
   return { ...stats, dead: stats.dead + (await dead.count('')) };

@@ -3,20 +3,26 @@
 // lease expired and that may have crashed their previous worker, run one at a time.
 
 import { KvError } from '../../core/errors.js';
-import { callGuarded, reasonOf } from '../reason.js';
+import { callGuarded, formatThrown } from '../callback-errors.js';
 import { checkFunction, checkInteger } from '../requests/request-options.js';
-import { abortWith, releaseFrom } from '../requests/signals.js';
-import { DueJobs } from './due-jobs.js';
-import { Attempt, HANDLER_GRACE_MS, MAX_BACKOFF_MS, type Work } from './job.js';
-import { AFTER_LAST_KEY, setAside, textOf, Unreadable, type QueueKeys } from './job-record.js';
+import { linkToSignal, unlinkFromSignal } from '../requests/signals.js';
+import { JobSelector } from './job-selector.js';
+import { JobAttempt, HANDLER_GRACE_MS, MAX_BACKOFF_MS, type WorkerContext } from './job-attempt.js';
+import {
+  AFTER_LAST_KEY,
+  moveUnreadableJob,
+  jobKeyToText,
+  UnreadableJob,
+  type QueueKeys,
+} from './job-record.js';
 import { JobSharding } from './job-sharding.js';
 import { SWEEP_MS } from './job-view.js';
 import { isTransient } from '../pattern-context.js';
 import type { Job, JobHandler, QueueWorker, StopOptions, WorkOptions } from './queue-types.js';
-import { schedulerOf } from './scheduler.js';
-import { Suspects } from './suspects.js';
-import { Tasks } from '../tasks.js';
-import { checkOptions, KNOWN, reportUnknown } from '../requests/known-options.js';
+import { getWorkerScheduler } from './worker-scheduler.js';
+import { SuspectJobs } from './suspect-jobs.js';
+import { TaskGroup } from '../task-group.js';
+import { checkOptions, KNOWN_OPTIONS, reportUnknown } from '../requests/known-options.js';
 
 /** How often a worker checks whether a deferred suspect may start. The check sends no request. */
 const SUSPECT_CHECK_MS = 100;
@@ -24,10 +30,10 @@ const SUSPECT_CHECK_MS = 100;
  * A worker counts as fast if its handlers together finish a job at least this often. Fast workers
  * claim ranges of jobs from a backlog.
  */
-const FAST_MS = 8;
+const FAST_JOB_INTERVAL_MS = 8;
 const DAY_MS = 86_400_000;
 /** How long `stop` waits for the jobs of unfinished handlers to be requeued. */
-const GIVE_BACK_MS = 500;
+const REQUEUE_WAIT_MS = 500;
 
 /**
  * Starts a worker. `keys` must keep working while the connection closes, so that running jobs can
@@ -38,52 +44,52 @@ export function startWorker<T>(
   handler: JobHandler<T>,
   options: WorkOptions,
 ): QueueWorker {
-  checkOptions(keys.connection, 'queue.work', KNOWN.work, options);
+  checkOptions(keys.connection, 'queue.work', KNOWN_OPTIONS.work, options);
   checkFunction('handler', handler);
   keys.connection.checkOpen();
   return new Worker(keys, handler, options);
 }
 
 /** The default `onError`. It ignores handler failures and retryable errors. */
-function warnIfLasting(error: unknown, job?: Job): void {
+function warnIfPermanent(error: unknown, job?: Job): void {
   if (job !== undefined || (error instanceof KvError && error.retryable)) return;
   process.emitWarning(
-    `A worker of a Quorate queue continues after an error: ${reasonOf(error, 2_000)}`,
+    `A worker of a Quorate queue continues after an error: ${formatThrown(error, 2_000)}`,
   );
 }
 
 class Worker<T> implements QueueWorker {
-  readonly #work: Work<T>;
+  readonly #context: WorkerContext<T>;
   readonly #handler: JobHandler<T>;
   readonly #concurrency: number;
-  readonly #due: DueJobs<T>;
+  readonly #selector: JobSelector<T>;
   readonly #sharding: JobSharding;
-  readonly #suspects: Suspects<T>;
+  readonly #suspects: SuspectJobs<T>;
   /** Aborted when the worker stops claiming jobs. */
   readonly #stopping = new AbortController();
   /** Aborted when the timeout of `stop` elapses, which interrupts the running handlers. */
   readonly #aborting = new AbortController();
   /** The attempts whose results have not been stored yet. */
-  readonly #running = new Set<Attempt<T>>();
+  readonly #running = new Set<JobAttempt<T>>();
   /** The attempts that count against `concurrency`: those whose handlers are still awaited. */
-  readonly #handling = new Set<Attempt<T>>();
-  readonly #tasks: Tasks;
+  readonly #handling = new Set<JobAttempt<T>>();
+  readonly #tasks: TaskGroup;
   #wake: (() => void) | undefined;
   /**
    * Whether `#notify` was called during the current iteration, in which case the loop must not
    * sleep.
    */
-  #hasNews = false;
+  #wasNotified = false;
   /** A moving average of the time that a handler takes. */
-  #handlerMs = 0;
+  #averageHandlerMs = 0;
 
   constructor(keys: QueueKeys<T>, handler: JobHandler<T>, options: WorkOptions) {
-    const { timeoutMs, onError = warnIfLasting } = options;
+    const { timeoutMs, onError = warnIfPermanent } = options;
     checkFunction('onError', onError);
     const { signal } = this.#stopping;
     this.#handler = handler;
     this.#concurrency = checkInteger('concurrency', options.concurrency ?? 1, 1, 1_000);
-    this.#work = {
+    this.#context = {
       ...keys,
       retries: checkInteger('retries', options.retries ?? 3, 0, Number.MAX_SAFE_INTEGER),
       backoffMs: checkInteger('backoffMs', options.backoffMs ?? 1_000, 0, MAX_BACKOFF_MS),
@@ -95,29 +101,30 @@ class Worker<T> implements QueueWorker {
       aborting: this.#aborting.signal,
     };
     this.#sharding = new JobSharding(keys.connection);
-    this.#due = new DueJobs(keys, this.#sharding);
-    this.#suspects = new Suspects(keys, this.#due);
-    abortWith(keys.connection.leaving, this.#stopping);
+    this.#selector = new JobSelector(keys, this.#sharding);
+    this.#suspects = new SuspectJobs(keys, this.#selector);
+    linkToSignal(keys.connection.closingSignal, this.#stopping);
     signal.addEventListener('abort', () => this.#notify());
-    this.#tasks = new Tasks(keys.connection);
-    this.#repeat(() => this.#due.follow(signal, () => this.#notify()));
-    this.#repeat(() => this.#takeJob(signal));
-    const scheduler = schedulerOf(keys.connection);
-    const setAsideStrays = () => scheduler.scanInTurn(() => this.#setAsideStrays(signal), signal);
-    this.#tasks.start(() => this.#untilDone(setAsideStrays));
+    this.#tasks = new TaskGroup(keys.connection);
+    this.#repeat(() => this.#selector.runWatch(signal, () => this.#notify()));
+    this.#repeat(() => this.#startNextJob(signal));
+    const scheduler = getWorkerScheduler(keys.connection);
+    const moveStrayKeys = () => scheduler.runScan(() => this.#moveStrayKeys(signal), signal);
+    this.#tasks.start(() => this.#runWithRetries(moveStrayKeys));
   }
 
   async stop(options?: StopOptions): Promise<void> {
-    const { connection } = this.#work;
+    const { connection } = this.#context;
     // When `stop` is registered as a SIGTERM listener, it receives the signal's name.
-    if (typeof options !== 'string') reportUnknown(connection, 'worker.stop', KNOWN.stop, options);
+    if (typeof options !== 'string')
+      reportUnknown(connection, 'worker.stop', KNOWN_OPTIONS.stop, options);
     const timeoutMs = options?.timeoutMs;
     const deadline = new AbortController();
     if (timeoutMs !== undefined)
       void this.#abortAfter(checkInteger('timeoutMs', timeoutMs, 0, DAY_MS), deadline);
     this.#stopping.abort();
-    releaseFrom(connection.leaving, this.#stopping);
-    await this.#tasks.ended(deadline.signal);
+    unlinkFromSignal(connection.closingSignal, this.#stopping);
+    await this.#tasks.waitForAll(deadline.signal);
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -129,70 +136,76 @@ class Worker<T> implements QueueWorker {
    * aborts `deadline`.
    */
   async #abortAfter(timeoutMs: number, deadline: AbortController): Promise<void> {
-    const { connection, report, retries } = this.#work;
-    await connection.pause(timeoutMs, this.#tasks.over);
+    const { connection, report, retries } = this.#context;
+    await connection.pause(timeoutMs, this.#tasks.allEnded);
     this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
-    await connection.pause(HANDLER_GRACE_MS, this.#tasks.over);
+    await connection.pause(HANDLER_GRACE_MS, this.#tasks.allEnded);
     // If the leases of running jobs expired, the next worker would mistake this stop for a crash.
     // Requeue the jobs, unless they must not run twice.
     if (retries > 0)
       for (const attempt of this.#handling)
-        this.#tasks.start(() => attempt.giveBack(GIVE_BACK_MS).catch(report));
-    await connection.pause(GIVE_BACK_MS, this.#tasks.over);
+        this.#tasks.start(() => attempt.requeueWithoutPenalty(REQUEUE_WAIT_MS).catch(report));
+    await connection.pause(REQUEUE_WAIT_MS, this.#tasks.allEnded);
     deadline.abort();
   }
 
   /** Runs one iteration of the main loop: starts the next job, or sleeps until there may be one. */
-  async #takeJob(signal: AbortSignal): Promise<void> {
-    this.#hasNews = false;
+  async #startNextJob(signal: AbortSignal): Promise<void> {
+    this.#wasNotified = false;
     // The next job can be claimed while the result of the previous one is still being stored.
-    const hasRoom =
+    const hasCapacity =
       this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
-    if (!hasRoom) return this.#rest();
-    const isFast = this.#handlerMs <= FAST_MS * this.#concurrency;
+    if (!hasCapacity) return this.#sleep();
+    const isFast = this.#averageHandlerMs <= FAST_JOB_INTERVAL_MS * this.#concurrency;
     const next = await (this.#suspects.hasNext
       ? this.#suspects.next(signal)
-      : this.#due.next(isFast, signal));
+      : this.#selector.next(isFast, signal));
     if (next === undefined || signal.aborted) return;
     if (typeof next === 'number')
-      return this.#rest(this.#suspects.hasDeferred ? Math.min(next, SUSPECT_CHECK_MS) : next);
+      return this.#sleep(this.#suspects.hasDeferred ? Math.min(next, SUSPECT_CHECK_MS) : next);
     const { key, value, version } = next;
-    if (value instanceof Unreadable) {
-      const settingAside = setAside(this.#work, { key, value, version });
-      return this.#work.report(await settingAside.finally(() => this.#due.ended(textOf(key))));
+    if (value instanceof UnreadableJob) {
+      const moving = moveUnreadableJob(this.#context, { key, value, version });
+      return this.#context.report(
+        await moving.finally(() => this.#selector.onJobEnded(jobKeyToText(key))),
+      );
     }
-    const isSuspect = value.claim !== undefined && value.attempts <= this.#work.retries;
+    const isSuspect = value.claim !== undefined && value.attempts <= this.#context.retries;
     if (isSuspect && !this.#suspects.mayStart) return this.#suspects.defer(key);
-    const attempt = new Attempt(this.#work, { key, value, version }, this.#sharding.newClaim());
-    if (isSuspect) this.#suspects.started(attempt);
+    const attempt = new JobAttempt(
+      this.#context,
+      { key, value, version },
+      this.#sharding.newClaim(),
+    );
+    if (isSuspect) this.#suspects.onAttemptStarted(attempt);
     this.#running.add(attempt);
     this.#handling.add(attempt);
     // Run it as a call of the connection, so that `close` waits until the job is finished or
     // requeued.
-    this.#tasks.start(() => this.#work.connection.call(() => this.#run(attempt)));
+    this.#tasks.start(() => this.#context.connection.call(() => this.#run(attempt)));
   }
 
-  async #run(attempt: Attempt<T>): Promise<void> {
-    const { connection } = this.#work;
+  async #run(attempt: JobAttempt<T>): Promise<void> {
+    const { connection } = this.#context;
     try {
       const hasWon = await attempt.claim();
       const claimedAtMs = connection.nowMs();
-      this.#due.claimed(attempt.name, hasWon);
+      this.#selector.onClaimResult(attempt.name, hasWon);
       this.#notify();
       if (hasWon)
         await attempt.run(this.#handler, () => {
-          this.#handlerMs += (connection.nowMs() - claimedAtMs - this.#handlerMs) / 8;
+          this.#averageHandlerMs += (connection.nowMs() - claimedAtMs - this.#averageHandlerMs) / 8;
           this.#handling.delete(attempt);
           this.#notify();
         });
     } catch (error) {
-      this.#work.report(error);
+      this.#context.report(error);
       await connection.pause(SWEEP_MS, this.#stopping.signal);
     }
-    this.#due.ended(attempt.name, attempt.isFinished);
+    this.#selector.onJobEnded(attempt.name, attempt.isFinished);
     this.#handling.delete(attempt);
     this.#running.delete(attempt);
-    this.#suspects.ended(attempt);
+    this.#suspects.onAttemptEnded(attempt);
     this.#notify();
   }
 
@@ -200,50 +213,51 @@ class Worker<T> implements QueueWorker {
    * Moves away invalid values whose keys sort after all timestamps, such as keys that start with a
    * letter. Scans for due jobs end at the current time and never reach them.
    */
-  async #setAsideStrays(signal: AbortSignal): Promise<void> {
-    const strays = this.#work.jobs.scan({ gte: AFTER_LAST_KEY, signal });
+  async #moveStrayKeys(signal: AbortSignal): Promise<void> {
+    const strays = this.#context.jobs.scan({ gte: AFTER_LAST_KEY, signal });
     for await (const { key, value, version } of strays)
-      if (value instanceof Unreadable)
-        this.#work.report(await setAside(this.#work, { key, value, version }));
+      if (value instanceof UnreadableJob)
+        this.#context.report(await moveUnreadableJob(this.#context, { key, value, version }));
   }
 
   /** Runs `step` again and again, with a pause after each failure. */
   #repeat(step: () => Promise<void>): void {
     this.#tasks.start(async () => {
-      while (!this.#stopping.signal.aborted) await step().catch((error) => this.#failed(error));
+      while (!this.#stopping.signal.aborted)
+        await step().catch((error) => this.#reportAndPause(error));
     });
   }
 
   /** Runs `step` once, retrying it after transient failures. */
-  async #untilDone(step: () => Promise<void>): Promise<void> {
+  async #runWithRetries(step: () => Promise<void>): Promise<void> {
     while (!this.#stopping.signal.aborted) {
       try {
         return await step();
       } catch (error) {
-        await this.#failed(error);
+        await this.#reportAndPause(error);
         if (!isTransient(error)) return;
       }
     }
   }
 
-  async #failed(error: unknown): Promise<void> {
-    const { connection, stopping, report } = this.#work;
+  async #reportAndPause(error: unknown): Promise<void> {
+    const { connection, stopping, report } = this.#context;
     if (!stopping.aborted) report(error);
     await connection.pause(SWEEP_MS, stopping);
   }
 
   #notify(): void {
-    this.#hasNews = true;
+    this.#wasNotified = true;
     this.#wake?.();
   }
 
   /** Waits until `#notify` is called or `maxWaitMs` elapses. */
-  async #rest(atMostMs?: number): Promise<void> {
-    if (this.#hasNews) return;
+  async #sleep(maxWaitMs?: number): Promise<void> {
+    if (this.#wasNotified) return;
     const cancel =
-      atMostMs === undefined
+      maxWaitMs === undefined
         ? undefined
-        : schedulerOf(this.#work.connection).setAlarm(atMostMs, () => this.#notify());
+        : getWorkerScheduler(this.#context.connection).setAlarm(maxWaitMs, () => this.#notify());
     await new Promise<void>((resolve) => {
       this.#wake = resolve;
     });

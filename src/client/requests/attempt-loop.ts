@@ -3,12 +3,12 @@
 // it for gets, writes and commits, and `PageAttempts` for the pages of scans and watches.
 
 import { ERROR_CODES, type ErrorCode } from '../../core/errors.js';
-import type { CallKind, NodeAnswer } from '../../io/messages/link.js';
+import type { CallKind, NodeResponse } from '../../io/messages/link.js';
 import type { Connection } from '../connection.js';
 import type { CallClass } from '../routing/call-class.js';
 import type { NodeState } from '../routing/node-state.js';
 import { SWEEP_MS } from '../tuning.js';
-import { FAILURES_OF_THE_NODE, isOpen, type PastAttempt } from './attempts.js';
+import { NODE_FAILURE_CODES, isInFlight, type PastAttempt } from './attempts.js';
 import type { HedgedRequest } from './hedging.js';
 
 /**
@@ -33,18 +33,18 @@ import type { HedgedRequest } from './hedging.js';
 type Phase = 'queued' | 'asking' | 'pausing' | 'draining' | 'answered' | 'ended';
 
 /** The reason why a request has not succeeded so far. */
-interface Setback extends Pick<NodeAnswer, 'message' | 'receipt'> {
+interface RequestError extends Pick<NodeResponse, 'message' | 'receipt'> {
   readonly code: ErrorCode;
 }
 
 /** A node's error response to one attempt. */
-type Refusal = Setback & Pick<NodeAnswer, 'outcome' | 'isUnsent'>;
+type AttemptError = RequestError & Pick<NodeResponse, 'outcome' | 'isUnsent'>;
 
 /** With less time left than this, no further attempt is made. */
 export const MIN_ATTEMPT_MS = SWEEP_MS / 2;
 
 const NO_ATTEMPTS: readonly PastAttempt[] = [];
-const NO_ANSWER: Setback = { code: 'TIMED_OUT', message: '', receipt: undefined };
+const NO_RESPONSE: RequestError = { code: 'TIMED_OUT', message: '', receipt: undefined };
 
 /**
  * Runs the attempts of one request. A subclass sends them and provides the timer. `Call` is the
@@ -66,7 +66,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   /** The attempts that failed or were hedged. Routing prefers other nodes. */
   tried = NO_ATTEMPTS;
   protected phase: Phase = 'queued';
-  protected setback = NO_ANSWER;
+  protected lastError = NO_RESPONSE;
   /** The number of backoffs so far, which determines the length of the next one. */
   protected pauses = 0;
   // The latest attempt is kept in separate fields, so that a request that succeeds on the first try
@@ -98,7 +98,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /** False once the request has succeeded or ended, after which responses are ignored. */
-  protected get awaitsAnswer(): boolean {
+  protected get awaitsResponse(): boolean {
     return this.phase !== 'answered' && this.phase !== 'ended';
   }
 
@@ -106,7 +106,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   protected begin(nowMs: number): void {
     const node = this.route(nowMs);
     if (node === undefined) this.#awaitNode(nowMs);
-    else this.#ask(node, nowMs);
+    else this.#startAttempt(node, nowMs);
   }
 
   /** Handles the timer: considers a hedge if an attempt is in flight, and otherwise retries. */
@@ -121,11 +121,15 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /** Returns a node to hedge to while `node` has not responded, or undefined to keep waiting. */
-  protected second(node: NodeState, sentAtMs: number, nowMs: number): NodeState | undefined {
-    return this.connection.hedging.second(this, node, sentAtMs, nowMs);
+  protected chooseHedgeNode(
+    node: NodeState,
+    sentAtMs: number,
+    nowMs: number,
+  ): NodeState | undefined {
+    return this.connection.hedging.chooseHedgeNode(this, node, sentAtMs, nowMs);
   }
 
-  #ask(node: NodeState, nowMs: number): void {
+  #startAttempt(node: NodeState, nowMs: number): void {
     // Choosing a node may run an application callback, which may have canceled the request.
     if (this.hasEnded) return;
     const timeoutMs = Math.max(Math.ceil(this.deadlineMs - nowMs), 1);
@@ -134,21 +138,21 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.#call = call;
     this.#node = node;
     this.#sentAtMs = nowMs;
-    this.#awaitAnswer(node, nowMs);
+    this.#scheduleHedgeCheck(node, nowMs);
     this.send(node, call, nowMs, timeoutMs);
   }
 
-  #awaitAnswer(node: NodeState, nowMs: number): void {
+  #scheduleHedgeCheck(node: NodeState, nowMs: number): void {
     const { hedging } = this.connection;
-    this.sleepUntil(hedging.nextLookMs(this.callClass, node, this.#sentAtMs, nowMs));
+    this.sleepUntil(hedging.nextCheckMs(this.callClass, node, this.#sentAtMs, nowMs));
   }
 
   #hedge(node: NodeState, nowMs: number): void {
-    const other = this.second(node, this.#sentAtMs, nowMs);
-    if (other === undefined) return this.#awaitAnswer(node, nowMs);
+    const other = this.chooseHedgeNode(node, this.#sentAtMs, nowMs);
+    if (other === undefined) return this.#scheduleHedgeCheck(node, nowMs);
     this.tried = this.allAttempts();
-    this.setback = NO_ANSWER;
-    this.#ask(other, nowMs);
+    this.lastError = NO_RESPONSE;
+    this.#startAttempt(other, nowMs);
   }
 
   /** Whether `call` is the latest attempt and is still in flight. */
@@ -157,73 +161,73 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /** Records that an attempt has succeeded, and how long its node took. */
-  protected accept(call: Call): void {
+  protected onAttemptSucceeded(call: Call): void {
     const nowMs = this.connection.nowMs();
     let node = this.#node as NodeState;
     let sentAtMs = this.#sentAtMs;
     if (!this.isLatest(call)) {
-      const won = this.tried.find((past) => past.call === call) as PastAttempt;
-      ({ node, sentAtMs } = won);
-      this.tried = this.allAttempts().filter((past) => past !== won);
+      const winner = this.tried.find((past) => past.call === call) as PastAttempt;
+      ({ node, sentAtMs } = winner);
+      this.tried = this.allAttempts().filter((past) => past !== winner);
     }
     this.phase = 'answered';
-    node.times[this.callClass].measured(nowMs - sentAtMs, nowMs);
+    node.responseTimes[this.callClass].recordLatency(nowMs - sentAtMs, nowMs);
   }
 
   /** Records that an attempt has failed, and decides what to do next. */
-  protected refused(call: Call, refusal: Refusal): void {
-    if (!this.isLatest(call)) return this.#refusedLate(call, refusal);
-    const { code, outcome, message, receipt } = refusal;
+  protected onAttemptFailed(call: Call, error: AttemptError): void {
+    if (!this.isLatest(call)) return this.#onEarlierAttemptFailed(call, error);
+    const { code, outcome, message, receipt } = error;
     const node = this.#node as NodeState;
     const nowMs = this.connection.nowMs();
     this.phase = 'pausing';
-    if (code === 'TIMED_OUT' && refusal.isUnsent) {
-      this.setback = { ...this.setback, code, message };
+    if (code === 'TIMED_OUT' && error.isUnsent) {
+      this.lastError = { ...this.lastError, code, message };
       return this.giveUp();
     }
-    this.setback = refusal;
+    this.lastError = error;
     const sentAtMs = this.#sentAtMs;
     this.tried = [...this.tried, { node, call, sentAtMs, outcome, code, message, receipt }];
     if (code === 'QUARANTINED') node.quarantined = true;
     // A timeout may be due to a hot key, a long page or a short deadline, so it does not count
     // against the node. Only a probe can tell whether the node is slow.
-    else if (FAILURES_OF_THE_NODE.has(code) && code !== 'TIMED_OUT') node.failed(nowMs);
-    this.#goOn(node, nowMs);
-    if (code === 'NO_QUORUM' && !this.hasEnded) this.lacksQuorum(node, nowMs);
+    else if (NODE_FAILURE_CODES.has(code) && code !== 'TIMED_OUT') node.recordFailure(nowMs);
+    this.#continueAfterError(node, nowMs);
+    if (code === 'NO_QUORUM' && !this.hasEnded) this.onNoQuorum(node, nowMs);
   }
 
   /** Records the failure of an earlier, hedged attempt, which may prove that it had no effect. */
-  #refusedLate(call: Call, { code, outcome, message, receipt }: Refusal): void {
+  #onEarlierAttemptFailed(call: Call, { code, outcome, message, receipt }: AttemptError): void {
     const attempt = this.tried.find((past) => past.call === call);
     if (attempt === undefined) return;
     Object.assign(attempt, { code, outcome, message, receipt });
-    if (this.phase === 'draining') this.#goOn(attempt.node, this.connection.nowMs());
+    if (this.phase === 'draining') this.#continueAfterError(attempt.node, this.connection.nowMs());
   }
 
   /**
    * Called when `node` could not reach enough replicas. That node may itself be the one that is
    * partitioned, so it is marked as suspect.
    */
-  protected lacksQuorum(node: NodeState, _nowMs: number): void {
+  protected onNoQuorum(node: NodeState, _nowMs: number): void {
     this.connection.lagging.suspect(node, this.key);
   }
 
   /** Whether another attempt may succeed after an error with this code. */
-  protected mayPass(code: ErrorCode): boolean {
-    return ERROR_CODES[code].retryable || FAILURES_OF_THE_NODE.has(code);
+  protected isRetryable(code: ErrorCode): boolean {
+    return ERROR_CODES[code].retryable || NODE_FAILURE_CODES.has(code);
   }
 
   /** Chooses between retrying now, backing off and giving up, after an error from `node`. */
-  #goOn(node: NodeState, nowMs: number): void {
-    const { code } = this.setback;
-    if (!this.mayPass(code)) return this.drain();
+  #continueAfterError(node: NodeState, nowMs: number): void {
+    const { code } = this.lastError;
+    if (!this.isRetryable(code)) return this.drain();
     if (code === 'CLOCK_DRIFT') {
       // The pause must last until the clocks of the nodes are measured again.
       this.connection.resyncClock();
       return this.pause(nowMs, 2 * SWEEP_MS);
     }
-    const isFirstFailure = FAILURES_OF_THE_NODE.has(code) && this.tried.length === 1;
-    if (isFirstFailure && this.connection.map.hasOther(node, nowMs)) this.retry(nowMs);
+    const isFirstFailure = NODE_FAILURE_CODES.has(code) && this.tried.length === 1;
+    if (isFirstFailure && this.connection.map.hasOtherHealthyNode(node, nowMs)) this.retry(nowMs);
     else this.pause(nowMs);
   }
 
@@ -233,25 +237,29 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     const node = this.route(nowMs);
     if (node === undefined) this.#awaitNode(nowMs);
     else if (this.tried.length > 0 && !this.connection.budget.withdraw(nowMs)) this.pause(nowMs);
-    else this.#ask(node, nowMs);
+    else this.#startAttempt(node, nowMs);
   }
 
   /** Backs off because no node is connected. */
   #awaitNode(nowMs: number): void {
     const { connection } = this;
-    if (!this.tried.some(isOpen)) {
-      const message = `no node is connected: ${connection.unreachable()}`;
-      this.setback = { code: connection.unreachableCode(), message, receipt: this.setback.receipt };
+    if (!this.tried.some(isInFlight)) {
+      const message = `no node is connected: ${connection.describeUnreachable()}`;
+      this.lastError = {
+        code: connection.unreachableCode(),
+        message,
+        receipt: this.lastError.receipt,
+      };
     }
     this.pause(nowMs);
   }
 
-  protected pause(nowMs: number, leastMs = 0): void {
+  protected pause(nowMs: number, minDelayMs = 0): void {
     if (this.hasEnded) return;
     this.phase = 'pausing';
     const remainingMs = this.deadlineMs - nowMs;
     if (remainingMs < MIN_ATTEMPT_MS) return this.timeOut();
-    const delayMs = Math.max(this.connection.backoffMs(this.pauses++), leastMs);
+    const delayMs = Math.max(this.connection.backoffMs(this.pauses++), minDelayMs);
     // At most half of the remaining time, so that the last attempt has time too.
     this.sleepUntil(nowMs + Math.min(delayMs, remainingMs / 2));
   }
@@ -267,7 +275,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
    * `fresh` flag, which tells a node that no other attempt can take effect.
    */
   protected drain(): void {
-    if (!this.tried.some(isOpen)) return this.giveUp();
+    if (!this.tried.some(isInFlight)) return this.giveUp();
     this.phase = 'draining';
     this.sleepUntil(Infinity);
   }
@@ -282,7 +290,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
       const [node, call, sentAtMs] = [this.#node as NodeState, this.#call as Call, this.#sentAtMs];
       attempts.push({ node, call, sentAtMs, outcome: 'unknown', code: undefined, message: '' });
     }
-    for (const open of attempts.filter(isOpen))
+    for (const open of attempts.filter(isInFlight))
       open.message = `no answer in ${Math.round(this.connection.nowMs() - open.sentAtMs)} ms`;
     return attempts;
   }
@@ -291,7 +299,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   protected endAttempts(phase: 'answered' | 'ended'): void {
     const wasAsking = this.phase === 'asking';
     this.phase = phase;
-    for (const past of this.tried) if (isOpen(past)) this.cancel(past.node, past.call as Call);
+    for (const past of this.tried) if (isInFlight(past)) this.cancel(past.node, past.call as Call);
     if (wasAsking) this.cancel(this.#node as NodeState, this.#call as Call);
     if (phase === 'answered') this.tried = NO_ATTEMPTS;
   }

@@ -3,7 +3,7 @@
 
 import { ERROR_CODES, KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
-import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
+import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 
@@ -21,25 +21,25 @@ export interface PastAttempt {
   code: ErrorCode | undefined;
   /** The response's error message, or a note of how long the attempt has waited. */
   message: string;
-  receipt?: NodeAnswer['receipt'];
+  receipt?: NodeResponse['receipt'];
 }
 
-export function isOpen({ code }: PastAttempt): boolean {
+export function isInFlight({ code }: PastAttempt): boolean {
   return code === undefined;
 }
 
 /** An error message lists at most this many distinct responses, and only counts the rest. */
-const MAX_LISTED_ANSWERS = 6;
+const MAX_LISTED_RESPONSES = 6;
 
 /** Longer response messages are truncated to this length, except for the last long one. */
-const MAX_ANSWER_CHARACTERS = 100;
+const MAX_RESPONSE_CHARACTERS = 100;
 
 /**
  * Returns the outcome of a whole request, which is `none` only if that is the outcome of every
  * attempt. `wasSentBefore` means that the caller supplied the version to resend an earlier write,
  * which may have taken effect.
  */
-export function outcomeOf(attempts: readonly PastAttempt[], wasSentBefore: boolean): Outcome {
+export function combineOutcomes(attempts: readonly PastAttempt[], wasSentBefore: boolean): Outcome {
   if (wasSentBefore) return 'unknown';
   for (const attempt of attempts) if (attempt.outcome !== 'none') return 'unknown';
   return 'none';
@@ -53,7 +53,7 @@ export function outcomeOf(attempts: readonly PastAttempt[], wasSentBefore: boole
  * Retries continue until the deadline, so the final attempt often times out simply because it had
  * too little time. That timeout says nothing about the cause.
  */
-export function persistentRefusal(
+export function findPersistentError(
   attempts: readonly PastAttempt[],
   halfTimeMs: number,
 ): (PastAttempt & { code: ErrorCode }) | undefined {
@@ -62,7 +62,7 @@ export function persistentRefusal(
   const { code } = last;
   const early = attempts.filter(({ sentAtMs }) => sentAtMs < halfTimeMs);
   // One node's failure does not explain why another node was silent for so long.
-  if (FAILURES_OF_THE_NODE.has(code) && early.some(isOpen)) return undefined;
+  if (NODE_FAILURE_CODES.has(code) && early.some(isInFlight)) return undefined;
   const hasPersisted = ERROR_CODES[code].retryable && early.some((past) => past.code === code);
   return hasPersisted ? { ...last, code } : undefined;
 }
@@ -71,7 +71,7 @@ export function persistentRefusal(
  * Adjusts the error of a write that this call never sent. If the caller supplied a `version`, an
  * earlier call did send the write, so the outcome is unknown.
  */
-export function notSent(error: KvError, version: Version | undefined): KvError {
+export function toUnsentError(error: KvError, version: Version | undefined): KvError {
   if (version === undefined) return error;
   const { code, message, cause, advice, retryable } = error;
   return new KvError(code, message, { cause, advice, retryable, outcome: 'unknown', version });
@@ -81,35 +81,41 @@ export function notSent(error: KvError, version: Version | undefined): KvError {
  * Lists the responses and their nodes, oldest first, as in `n2, n3: NO_QUORUM, needs 2 of 3`. If
  * every message equals `knownMessage`, which the caller reports already, lists only the nodes.
  */
-export function describeAttempts(attempts: readonly PastAttempt[], known?: string): string {
-  if (attempts.every(({ message }) => message === known)) {
+export function describeAttempts(attempts: readonly PastAttempt[], knownMessage?: string): string {
+  if (attempts.every(({ message }) => message === knownMessage)) {
     return [...new Set(attempts.map(({ node }) => node.name))].join(', ');
   }
   // A long message often ends with the remedy, so the last one is included in full.
-  const lastLong = attempts.findLast(({ message }) => message.length > MAX_ANSWER_CHARACTERS);
-  const saidBy = new Map<string, Set<string>>();
+  const lastLong = attempts.findLast(({ message }) => message.length > MAX_RESPONSE_CHARACTERS);
+  const nodesByResponse = new Map<string, Set<string>>();
   for (const { node, code, message } of attempts) {
-    const text = message === lastLong?.message && message !== known ? message : shortened(message);
-    const said = code === undefined ? message : `${code}, ${text}`;
-    saidBy.set(said, (saidBy.get(said) ?? new Set<string>()).add(node.name));
+    const text =
+      message === lastLong?.message && message !== knownMessage ? message : truncate(message);
+    const description = code === undefined ? message : `${code}, ${text}`;
+    nodesByResponse.set(
+      description,
+      (nodesByResponse.get(description) ?? new Set<string>()).add(node.name),
+    );
   }
-  const all = [...saidBy].map(([said, nodes]) => `${[...nodes].join(', ')}: ${said}`);
-  const told = all.slice(-MAX_LISTED_ANSWERS);
-  const untold = all.length - told.length;
-  return (untold > 0 ? [`${untold} others before`, ...told] : told).join('; ');
+  const all = [...nodesByResponse].map(
+    ([description, nodes]) => `${[...nodes].join(', ')}: ${description}`,
+  );
+  const listed = all.slice(-MAX_LISTED_RESPONSES);
+  const omittedCount = all.length - listed.length;
+  return (omittedCount > 0 ? [`${omittedCount} others before`, ...listed] : listed).join('; ');
 }
 
 /**
  * Truncates a message at a word boundary. A node's message includes the errors of other nodes, and
  * would be too long to repeat for every attempt.
  */
-function shortened(message: string): string {
-  if (message.length <= MAX_ANSWER_CHARACTERS) return message;
-  return `${message.slice(0, message.lastIndexOf(' ', MAX_ANSWER_CHARACTERS))} ...`;
+function truncate(message: string): string {
+  if (message.length <= MAX_RESPONSE_CHARACTERS) return message;
+  return `${message.slice(0, message.lastIndexOf(' ', MAX_RESPONSE_CHARACTERS))} ...`;
 }
 
 /** Builds the error message of a request from its last failure and all its attempts. */
-export function failureMessage(
+export function formatFailureMessage(
   attempts: readonly PastAttempt[],
   lastCode: ErrorCode,
   lastMessage: string,
@@ -122,7 +128,7 @@ export function failureMessage(
       ? `not sent ${within}: too many other requests were in flight on this connection`
       : lastMessage;
   }
-  const count = countAttempts(attempts);
+  const count = formatAttemptCount(attempts);
   if (queuedMs > timeoutMs / 10) {
     const waited = `waited ${queuedMs} of its ${Math.ceil(timeoutMs)} ms in this connection's queue`;
     return `${waited}, behind other requests; then ${count}: ${describeAttempts(attempts)}`;
@@ -139,7 +145,7 @@ export function failureMessage(
  * Overrides the default advice for NO_QUORUM, which is to lower the consistency level. That is not
  * possible for a LINEARIZABLE request such as a transaction or a compare-and-set.
  */
-export function adviceOn(code: ErrorCode, level: Consistency): { readonly advice?: string } {
+export function overrideAdvice(code: ErrorCode, level: Consistency): { readonly advice?: string } {
   if (code !== 'NO_QUORUM' || level !== 'LINEARIZABLE') return {};
   return {
     advice: 'This request needs a majority of the replicas. See `kvctl cluster status`, and retry.',
@@ -147,12 +153,12 @@ export function adviceOn(code: ErrorCode, level: Consistency): { readonly advice
 }
 
 /** Formats the number of attempts, as in `1 attempt` or `3 attempts`. */
-export function countAttempts(attempts: readonly PastAttempt[]): string {
+export function formatAttemptCount(attempts: readonly PastAttempt[]): string {
   return attempts.length === 1 ? '1 attempt' : `${attempts.length} attempts`;
 }
 
 /** Errors that are caused by the node rather than the request, so another node may succeed. */
-export const FAILURES_OF_THE_NODE: ReadonlySet<ErrorCode> = new Set([
+export const NODE_FAILURE_CODES: ReadonlySet<ErrorCode> = new Set([
   'UNAVAILABLE',
   'TIMED_OUT',
   'STORE_FAILED',
@@ -162,8 +168,8 @@ export const FAILURES_OF_THE_NODE: ReadonlySet<ErrorCode> = new Set([
 ]);
 
 /** The error response that replaces a response whose record fails its checksum. */
-export const CORRUPT: NodeAnswer = {
-  ...SUCCEEDED,
+export const CORRUPT_RESPONSE: NodeResponse = {
+  ...SUCCESS_RESPONSE,
   code: 'RECORD_CORRUPT',
   message: 'the record in the answer fails its checksum',
 };

@@ -1,9 +1,9 @@
 // Converts between stored records and what the application sees. It builds the `Entry` objects that
 // reads return, and calls the application's codec, turning any failure into a KvError.
 
-import { hexOf } from '../../core/bytes.js';
+import { toHex } from '../../core/bytes.js';
 import { invalidArgument, KvError, messageOf } from '../../core/errors.js';
-import { changedOf, expiryOf, type RecordFields } from '../../core/records/record.js';
+import { changedVersionOf, expiryOf, type RecordFields } from '../../core/records/record.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { isBytes } from '../../core/realms.js';
 import type { Version } from '../../core/records/version.js';
@@ -31,7 +31,7 @@ class StoredEntry<V> implements Entry<V> {
 }
 
 /** The `keyText` property of an entry whose key is not valid UTF-8. Reading it throws. */
-const NO_TEXT: PropertyDescriptor = {
+const INVALID_KEY_TEXT: PropertyDescriptor = {
   get() {
     throw invalidArgument('key', 'is not UTF-8 text; read its bytes');
   },
@@ -39,8 +39,8 @@ const NO_TEXT: PropertyDescriptor = {
 
 /** Sets `keyText` as an own property, because spreading and JSON omit a class's getters. */
 export function setKeyText(entry: { readonly key: Uint8Array; keyText: string }): void {
-  const text = textOfKey(entry.key);
-  if (text === undefined) Object.defineProperty(entry, 'keyText', NO_TEXT);
+  const text = decodeKey(entry.key);
+  if (text === undefined) Object.defineProperty(entry, 'keyText', INVALID_KEY_TEXT);
   else entry.keyText = text;
 }
 
@@ -48,7 +48,7 @@ export function setKeyText(entry: { readonly key: Uint8Array; keyText: string })
  * Decodes a key, or returns undefined if it is not UTF-8. Short ASCII keys, which are the most
  * common, take a fast path that is several times quicker than a Buffer.
  */
-function textOfKey(key: Uint8Array): string | undefined {
+function decodeKey(key: Uint8Array): string | undefined {
   let bits = 0;
   for (let i = 0; i < key.length; i++) bits |= key[i] as number;
   if (bits >= 0x80 || key.length > 128) return decodeText(key);
@@ -59,17 +59,17 @@ function textOfKey(key: Uint8Array): string | undefined {
  * Returns the version at which the value last changed, which is the one that applications see. The
  * record's own version is higher if a later Paxos round accepted the same value again.
  */
-function changedAt(fields: RecordFields): Version {
+function visibleVersionOf(fields: RecordFields): Version {
   return fields.changed ?? fields.version;
 }
 
-export function entryOf<V>(
+export function buildEntry<V>(
   key: Uint8Array,
   value: V,
   fields: RecordFields,
   receipt?: Receipt,
 ): Entry<V> {
-  return new StoredEntry(key, value, changedAt(fields), fields.expiresAtMs, receipt);
+  return new StoredEntry(key, value, visibleVersionOf(fields), fields.expiresAtMs, receipt);
 }
 
 /**
@@ -88,8 +88,8 @@ export function setUndecodable<T extends { readonly value?: unknown }>(
 }
 
 /** Builds an entry for a `keysOnly` scan from a record's header. */
-export function keyEntryOf(key: Uint8Array, head: Uint8Array): Entry<undefined> {
-  return new StoredEntry(key, undefined, changedOf(head), expiryOf(head), undefined);
+export function buildKeyOnlyEntry(key: Uint8Array, header: Uint8Array): Entry<undefined> {
+  return new StoredEntry(key, undefined, changedVersionOf(header), expiryOf(header), undefined);
 }
 
 /** Throws INVALID_ARGUMENT if `codec` lacks a method. */
@@ -107,10 +107,10 @@ export function decodeValue<V>(codec: Codec<V>, bytes: Uint8Array, key?: Uint8Ar
   try {
     return codec.decode(bytes);
   } catch (thrown) {
-    const error = codecFailure(codec, 'decode', thrown);
+    const error = toCodecError(codec, 'decode', thrown);
     if (key === undefined) throw error;
     const text = decodeText(key);
-    const name = text === undefined ? `0x${hexOf(key)}` : JSON.stringify(text);
+    const name = text === undefined ? `0x${toHex(key)}` : JSON.stringify(text);
     throw new KvError(error.code, `${error.message} (key ${name})`, {
       cause: error.cause ?? error,
       advice: 'Read the key with the codec that wrote it, or replace or delete its value.',
@@ -122,7 +122,7 @@ export function decodeValue<V>(codec: Codec<V>, bytes: Uint8Array, key?: Uint8Ar
  * Deep-copies a value through JSON, for a call that writes it later, by which time the caller may
  * have changed the original.
  */
-export function copyOfJson<T>(value: T, strict: boolean): T {
+export function cloneJson<T>(value: T, strict: boolean): T {
   return jsonCodec.decode(encodeJson(value, strict)) as T;
 }
 
@@ -139,18 +139,18 @@ export function encodeValue<V>(codec: Codec<V>, value: V): Uint8Array {
   try {
     bytes = codec.encode(value);
   } catch (cause) {
-    throw codecFailure(codec, 'encode', cause);
+    throw toCodecError(codec, 'encode', cause);
   }
   if (isBytes(bytes)) return bytes;
   throw invalidArgument('value', `the ${codec.name} codec did not return a Uint8Array`);
 }
 
-function codecFailure(
+function toCodecError(
   codec: { readonly name: string },
-  did: 'encode' | 'decode',
+  action: 'encode' | 'decode',
   cause: unknown,
 ): KvError {
   if (cause instanceof KvError) return cause;
-  const message = `value: the ${codec.name} codec cannot ${did} it: ${messageOf(cause)}`;
+  const message = `value: the ${codec.name} codec cannot ${action} it: ${messageOf(cause)}`;
   return new KvError('INVALID_ARGUMENT', message, { cause });
 }

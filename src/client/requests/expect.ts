@@ -15,7 +15,7 @@ export function expectVersion(version: Version | undefined): Uint8Array {
 }
 
 /** Encodes the application's `expect` option. Throws INVALID_ARGUMENT if it is malformed. */
-export function expectationBytes<V>(
+export function encodeExpectOption<V>(
   expect: Expect<V>,
   encode: (value: V) => Uint8Array,
 ): Uint8Array {

@@ -3,15 +3,15 @@ import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import { isLocal } from '../../core/quorums/consistency.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { compareVersions, encodeVersion, type Version } from '../../core/records/version.js';
-import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
+import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
 import type { Connection } from '../connection.js';
 import { REQUEST_HOLD_MS, SWEEP_MS } from '../tuning.js';
-import type { Follower, Place, Stored } from '../ordering/key-order.js';
-import { ClientOperation, type Outlet } from './operation.js';
-import { recordInPlaceOfAnswer } from './own-writes.js';
-import { isOrdered, type Plan } from './request-options.js';
-import type { Reader } from './requests.js';
-import { isWriteLost, staleError } from './stale-reads.js';
+import type { WriteFollower, CallListEntry, CompletedWrite } from '../ordering/key-order.js';
+import { ClientOperation, type ResultSink } from './operation.js';
+import { recordFromOwnWrite } from './own-writes.js';
+import { isOrdered, type RequestPlan } from './request-options.js';
+import type { RecordReader } from './requests.js';
+import { isWriteLost, buildStaleError } from './stale-reads.js';
 
 /**
  * The request behind `kv.get`. The result is undefined if the key is absent, deleted or expired.
@@ -25,58 +25,67 @@ import { isWriteLost, staleError } from './stale-reads.js';
  * 3. If the response is older than the connection's latest write of the key, the get returns that
  *    write's record instead, or reads again with `minVersion` if the record cannot be used.
  */
-export class Get<R> extends ClientOperation<R | undefined> implements Follower {
+export class ClientGet<R> extends ClientOperation<R | undefined> implements WriteFollower {
   /** This get's entry in its key's call order. Set only while it waits for earlier writes. */
-  #place: Place | undefined = undefined;
+  #orderEntry: CallListEntry | undefined = undefined;
   /** A response that arrived before the earlier writes ended. */
-  #held: { readonly answer: NodeAnswer; readonly fields: RecordFields | undefined } | undefined =
+  #heldResponse:
+    { readonly response: NodeResponse; readonly fields: RecordFields | undefined } | undefined =
     undefined;
   /** The newest successful write among those that were unfinished when the get started. */
-  #newest: Stored | undefined = undefined;
+  #newestWrite: CompletedWrite | undefined = undefined;
   /** The result must have this version or a higher one. */
-  #least: Version | undefined = undefined;
+  #requiredVersion: Version | undefined = undefined;
 
   constructor(
     connection: Connection,
     key: Uint8Array,
-    plan: Plan,
-    private readonly reader: Reader<R>,
-    outlet: Outlet<R | undefined>,
+    plan: RequestPlan,
+    private readonly reader: RecordReader<R>,
+    sink: ResultSink<R | undefined>,
     index: number,
   ) {
-    super(connection, 'get', key, plan, outlet, index);
+    super(connection, 'get', key, plan, sink, index);
   }
 
   /**
    * Whether the level is ONE or zone-local. Applications choose those to get a result while other
    * replicas are unreachable, so such a get does not wait for writes that are stuck.
    */
-  get #prefersAnswer(): boolean {
+  get #prefersAvailability(): boolean {
     return this.plan.level === 'ONE' || isLocal(this.plan.level);
   }
 
-  override joinOrder(): boolean {
+  override joinKeyOrder(): boolean {
     if (!isOrdered(this.plan)) return true;
     const { order, recentWrites } = this.connection;
-    this.#least = recentWrites.missableAt(this.keyHash, this.plan.level, this.connection);
-    this.#place = order.follow(this.key, this.keyHash, this);
+    this.#requiredVersion = recentWrites.findMissableVersion(
+      this.keyHash,
+      this.plan.level,
+      this.connection,
+    );
+    this.#orderEntry = order.follow(this.key, this.keyHash, this);
     return true;
   }
 
-  onWritesEnded(newest: Stored | undefined): void {
+  onWritesEnded(newest: CompletedWrite | undefined): void {
     if (this.hasEnded) return;
-    this.#place = undefined;
+    this.#orderEntry = undefined;
     const version = newest?.written.version;
-    if (version && (this.#least === undefined || compareVersions(version, this.#least) >= 0)) {
-      this.#newest = newest;
-      this.#least = version;
+    if (
+      version &&
+      (this.#requiredVersion === undefined || compareVersions(version, this.#requiredVersion) >= 0)
+    ) {
+      this.#newestWrite = newest;
+      this.#requiredVersion = version;
     }
-    if (this.#held !== undefined) super.finish(this.#held.answer, this.#held.fields);
+    if (this.#heldResponse !== undefined)
+      super.finish(this.#heldResponse.response, this.#heldResponse.fields);
   }
 
   override wake(nowMs: number): void {
-    if (this.#held === undefined) super.wake(nowMs);
-    else if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
+    if (this.#heldResponse === undefined) super.wake(nowMs);
+    else if (this.#prefersAvailability) this.#skipStuckWrites(nowMs);
     else this.timeOutBehindWrite();
   }
 
@@ -84,46 +93,52 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
    * STALE means that no responding replica has `minVersion`. It is retried unless that write is
    * lost.
    */
-  protected override mayPass(code: ErrorCode): boolean {
-    if (code !== 'STALE') return super.mayPass(code);
-    return !isWriteLost(this.connection, this.plan, this.setback.receipt);
+  protected override isRetryable(code: ErrorCode): boolean {
+    if (code !== 'STALE') return super.isRetryable(code);
+    return !isWriteLost(this.connection, this.plan, this.lastError.receipt);
   }
 
-  protected override errorOf(code: ErrorCode, message: string, details: KvErrorDetails): KvError {
-    if (code !== 'STALE') return super.errorOf(code, message, details);
-    return staleError(this.connection, this.plan, message, details);
+  protected override createError(
+    code: ErrorCode,
+    message: string,
+    details: KvErrorDetails,
+  ): KvError {
+    if (code !== 'STALE') return super.createError(code, message, details);
+    return buildStaleError(this.connection, this.plan, message, details);
   }
 
-  protected override finish(answer: NodeAnswer, fields: RecordFields | undefined): void {
-    if (this.#place === undefined) return super.finish(answer, fields);
+  protected override finish(response: NodeResponse, fields: RecordFields | undefined): void {
+    if (this.#orderEntry === undefined) return super.finish(response, fields);
     const nowMs = this.connection.nowMs();
-    this.#held = { answer, fields };
+    this.#heldResponse = { response, fields };
     this.connection.window.wakeAt(this, this.deadlineMs);
     this.endAttempts('answered');
     this.connection.window.release(this, nowMs);
-    if (this.#prefersAnswer) this.#passStuckWrites(nowMs);
+    if (this.#prefersAvailability) this.#skipStuckWrites(nowMs);
   }
 
   /**
    * Stops waiting for the earlier writes if they are all stuck, or if the deadline is less than one
    * timer tick away. Otherwise checks again at the next tick.
    */
-  #passStuckWrites(nowMs: number): void {
-    this.#place?.line.passStuckWrites(this.#place, nowMs + SWEEP_MS >= this.deadlineMs);
+  #skipStuckWrites(nowMs: number): void {
+    this.#orderEntry?.list.skipStuckWrites(this.#orderEntry, nowMs + SWEEP_MS >= this.deadlineMs);
     if (!this.hasEnded) this.connection.window.wakeAt(this, nowMs + 1);
   }
 
-  protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {
-    const least = this.#least;
+  protected override succeed(response: NodeResponse, fields: RecordFields | undefined): void {
+    const requiredVersion = this.#requiredVersion;
     if (
-      least === undefined ||
-      (fields && compareVersions(fields.changed ?? fields.version, least) >= 0)
+      requiredVersion === undefined ||
+      (fields && compareVersions(fields.changed ?? fields.version, requiredVersion) >= 0)
     )
-      return this.#return(answer, fields);
-    const own =
-      this.#newest && recordInPlaceOfAnswer(this.#newest, this.plan, this.connection.wallMs());
-    if (own === undefined) this.#askAgain(least, () => this.#return(answer, fields));
-    else this.#return(SUCCEEDED, own);
+      return this.#deliver(response, fields);
+    const writtenRecord =
+      this.#newestWrite &&
+      recordFromOwnWrite(this.#newestWrite, this.plan, this.connection.wallMs());
+    if (writtenRecord === undefined)
+      this.#reread(requiredVersion, () => this.#deliver(response, fields));
+    else this.#deliver(SUCCESS_RESPONSE, writtenRecord);
   }
 
   /**
@@ -132,44 +147,44 @@ export class Get<R> extends ClientOperation<R | undefined> implements Follower {
    * response. Any other get reads once more without that requirement, because its first response
    * may also have missed a write that a majority has.
    */
-  #askAgain(least: Version, returnFirstAnswer: () => void): void {
+  #reread(requiredVersion: Version, returnFirstResponse: () => void): void {
     const { connection, plan } = this;
-    const leftMs = () => this.deadlineMs - connection.nowMs();
-    const patienceMs = this.#prefersAnswer ? REQUEST_HOLD_MS : LONG_SILENCE_MS;
-    this.#read(Math.min(leftMs() / 2, patienceMs), encodeVersion(least), (error) => {
+    const remainingMs = () => this.deadlineMs - connection.nowMs();
+    const maxWaitMs = this.#prefersAvailability ? REQUEST_HOLD_MS : LONG_SILENCE_MS;
+    this.#read(Math.min(remainingMs() / 2, maxWaitMs), encodeVersion(requiredVersion), (error) => {
       if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT') return this.fail(error);
       connection.recentWrites.forget(this.keyHash);
-      if (this.#prefersAnswer) returnFirstAnswer();
-      else this.#read(leftMs(), plan.minVersion, (last) => this.fail(last));
+      if (this.#prefersAvailability) returnFirstResponse();
+      else this.#read(remainingMs(), plan.minVersion, (last) => this.fail(last));
     });
   }
 
   /** Starts another get, whose result becomes the result of this one. */
   #read(timeoutMs: number, minVersion: Uint8Array, onFailed: (error: KvError) => void): void {
     const { connection, key, plan, reader } = this;
-    const again: Plan = {
+    const rereadPlan: RequestPlan = {
       ...plan,
       timeoutMs: Math.max(timeoutMs, 1),
-      wholeTimeoutMs: plan.wholeTimeoutMs ?? plan.timeoutMs,
+      callTimeoutMs: plan.callTimeoutMs ?? plan.timeoutMs,
       minVersion,
-      hasHadItsTurn: true,
+      skipsKeyOrder: true,
     };
-    const outlet: Outlet<R | undefined> = {
-      done: (_, result) => this.done(result),
-      failed: (_, error) => onFailed(error),
+    const sink: ResultSink<R | undefined> = {
+      onSuccess: (_, result) => this.done(result),
+      onFailure: (_, error) => onFailed(error),
     };
-    connection.start(new Get(connection, key, again, reader, outlet, 0));
+    connection.start(new ClientGet(connection, key, rereadPlan, reader, sink, 0));
   }
 
   /** Decodes the record and passes the result to the caller. */
-  #return(answer: NodeAnswer, fields: RecordFields | undefined): void {
+  #deliver(response: NodeResponse, fields: RecordFields | undefined): void {
     let result: R | undefined;
     if (fields !== undefined) {
       this.connection.observe(fields.version);
-      this.reader.saw?.(fields);
+      this.reader.onRecord?.(fields);
       if (!fields.tombstone) {
         try {
-          result = this.reader.read(this.key, fields, answer.receipt, answer.lockAgeMs);
+          result = this.reader.read(this.key, fields, response.receipt, response.lockAgeMs);
         } catch (error) {
           return this.fail(error as KvError);
         }

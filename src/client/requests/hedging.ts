@@ -1,8 +1,8 @@
 import type { RetryBudget } from '../../core/load/retry-budget.js';
-import { LONG_SILENCE_MS, MIN_SILENCE_MS, WAITING_SHARE } from '../../core/load/tuning.js';
+import { LONG_SILENCE_MS, MIN_SILENCE_MS, MAX_WAIT_FRACTION } from '../../core/load/tuning.js';
 import type { CallClass } from '../routing/call-class.js';
 import type { ClusterMap } from '../routing/cluster-map.js';
-import { probeOptionsFor, type LaggingNodes } from '../routing/lagging-nodes.js';
+import { buildProbeOptions, type LaggingNodes } from '../routing/lagging-nodes.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { RouteRequest } from '../routing/route-cost.js';
 import { REQUEST_HOLD_MS, SILENCE_MS, SWEEP_MS } from '../tuning.js';
@@ -38,8 +38,8 @@ export class Hedging {
   /**
    * Returns when to call {@link chooseHedgeNode} next, for an attempt sent to `node` at `sentAtMs`.
    */
-  nextLookMs(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): number {
-    const silentAtMs = heardAtMs(node, callClass, sentAtMs) + probeAfterMs(node, callClass);
+  nextCheckMs(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): number {
+    const silentAtMs = lastProgressAtMs(node, callClass, sentAtMs) + probeAfterMs(node, callClass);
     return Math.max(silentAtMs, nowMs + SWEEP_MS / 2);
   }
 
@@ -49,15 +49,18 @@ export class Hedging {
    * similar requests or, when no node has, if it responds to pings.
    */
   isOvertaken(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): boolean {
-    if (nowMs - sentAtMs < node.times[callClass].silenceMs(REQUEST_HOLD_MS)) return false;
-    const answers = ({ times }: NodeState) => nowMs - times[callClass].answeredMs < REQUEST_HOLD_MS;
+    if (nowMs - sentAtMs < node.responseTimes[callClass].silenceThresholdMs(REQUEST_HOLD_MS))
+      return false;
+    const hasRecentResponse = ({ responseTimes }: NodeState) =>
+      nowMs - responseTimes[callClass].lastResponseMs < REQUEST_HOLD_MS;
     return (
-      answers(node) || (!this.map.nodes.some(answers) && this.lagging.answersPings(node, sentAtMs))
+      hasRecentResponse(node) ||
+      (!this.map.nodes.some(hasRecentResponse) && this.lagging.respondsToPings(node, sentAtMs))
     );
   }
 
   /** Returns the node to send a hedged attempt to, or undefined to keep waiting for `node`. */
-  second(
+  chooseHedgeNode(
     request: HedgedRequest,
     node: NodeState,
     sentAtMs: number,
@@ -65,26 +68,26 @@ export class Hedging {
   ): NodeState | undefined {
     const { callClass } = request;
     if (node.link.isTransferring === true) node.transferredAtMs = nowMs;
-    const heardMs = heardAtMs(node, callClass, sentAtMs);
-    const silentAtMs = heardMs + probeAfterMs(node, callClass);
+    const lastProgressMs = lastProgressAtMs(node, callClass, sentAtMs);
+    const silentAtMs = lastProgressMs + probeAfterMs(node, callClass);
     if (nowMs < silentAtMs) return undefined;
     // A second coordinator would preempt the first one's Paxos rounds, so for those requests a
     // brief delay does not count as lagging.
-    const leastMs = isRound(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
-    this.lagging.suspect(node, request.key, leastMs, probeOptionsFor(request.options));
-    const maxWaitMs = WAITING_SHARE * (request.deadlineMs - sentAtMs);
+    const minMs = usesPaxos(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
+    this.lagging.suspect(node, request.key, minMs, buildProbeOptions(request.options));
+    const maxWaitMs = MAX_WAIT_FRACTION * (request.deadlineMs - sentAtMs);
     if (callClass === 'commit' && isOnlyBusy(node, silentAtMs, maxWaitMs, nowMs)) return undefined;
     // The node has responded to a probe that was sent after this attempt, but not to the attempt.
     const mayBeLost =
-      nowMs - heardMs >= node.times[callClass].silenceMs(LONG_SILENCE_MS) &&
-      node.answeredProbeAtMs > sentAtMs &&
-      !isRound(callClass);
+      nowMs - lastProgressMs >= node.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS) &&
+      node.respondedProbeSentAtMs > sentAtMs &&
+      !usesPaxos(callClass);
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined) return undefined;
     // Two coordinators of one commit slow each other down. If the first node was merely slow, a
     // burst of hedges would keep any commit from finishing. So commits are hedged one at a time
     // until the other node has responded to one.
-    if (callClass === 'commit' && other.times.commit.answeredMs <= heardMs) {
+    if (callClass === 'commit' && other.responseTimes.commit.lastResponseMs <= lastProgressMs) {
       if (nowMs - this.#hedgedCommitAtMs < MIN_SILENCE_MS) return undefined;
       this.#hedgedCommitAtMs = nowMs;
     }
@@ -95,7 +98,7 @@ export class Hedging {
 }
 
 /** Whether requests of this class run Paxos rounds. */
-function isRound(callClass: CallClass): callClass is 'linear' | 'commit' {
+function usesPaxos(callClass: CallClass): callClass is 'linear' | 'commit' {
   return callClass === 'linear' || callClass === 'commit';
 }
 
@@ -106,16 +109,16 @@ function isRound(callClass: CallClass): callClass is 'linear' | 'commit' {
  * commits are then only queued, and a hedge could abort them.
  */
 function isOnlyBusy(node: NodeState, silentAtMs: number, maxMs: number, nowMs: number): boolean {
-  const { unservedSinceMs, times } = node;
-  const commitMs = Math.max(times.commit.typicalMs, unservedSinceMs - silentAtMs);
+  const { unservedSinceMs, responseTimes } = node;
+  const commitMs = Math.max(responseTimes.commit.typicalMs, unservedSinceMs - silentAtMs);
   return nowMs - unservedSinceMs < Math.min(commitMs, maxMs);
 }
 
 /**
  * Returns when the node last showed progress on this class of requests, but at least `sentAtMs`.
  */
-function heardAtMs(node: NodeState, callClass: CallClass, sentAtMs: number): number {
-  return Math.max(sentAtMs, node.times[callClass].answeredMs, node.transferredAtMs);
+function lastProgressAtMs(node: NodeState, callClass: CallClass, sentAtMs: number): number {
+  return Math.max(sentAtMs, node.responseTimes[callClass].lastResponseMs, node.transferredAtMs);
 }
 
 /**
@@ -123,7 +126,7 @@ function heardAtMs(node: NodeState, callClass: CallClass, sentAtMs: number): num
  * typical response time, is capped because it could exceed the timeout after a slow period.
  */
 function probeAfterMs(node: NodeState, callClass: CallClass): number {
-  const leastMs = SILENCE_MS[isRound(callClass) ? callClass : 'plain'];
-  const usualMs = Math.min(node.times[callClass].silenceMs(), LONG_SILENCE_MS);
-  return Math.max(usualMs, leastMs + node.distanceMs);
+  const minMs = SILENCE_MS[usesPaxos(callClass) ? callClass : 'plain'];
+  const usualMs = Math.min(node.responseTimes[callClass].silenceThresholdMs(), LONG_SILENCE_MS);
+  return Math.max(usualMs, minMs + node.minRoundTripMs);
 }

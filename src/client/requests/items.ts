@@ -6,7 +6,7 @@ import type { BatchOutcome } from '../bulk/batch.js';
 import { typeOf } from '../codec.js';
 
 /** Returns `items`, or throws INVALID_ARGUMENT if they cannot be iterated. */
-export function iterable<T>(field: string, items: Iterable<T>): Iterable<T> {
+export function checkIterable<T>(field: string, items: Iterable<T>): Iterable<T> {
   if (typeof (items as Partial<Iterable<T>> | null | undefined)?.[Symbol.iterator] === 'function') {
     return items;
   }
@@ -17,12 +17,12 @@ export function iterable<T>(field: string, items: Iterable<T>): Iterable<T> {
  * Runs `prepare`, and prefixes the message of any KvError that it throws with `path`, as in
  * `entries[17].key: must not be empty`.
  */
-export function named<T>(place: string, prepare: () => T): T {
+export function withErrorPath<T>(path: string, prepare: () => T): T {
   try {
     return prepare();
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
-    throw new KvError(error.code, `${place}.${error.message}`, { cause: error.cause });
+    throw new KvError(error.code, `${path}.${error.message}`, { cause: error.cause });
   }
 }
 
@@ -31,11 +31,15 @@ export function named<T>(place: string, prepare: () => T): T {
  * `writes` and started several items, the outcome is unknown, because the others may have taken
  * effect.
  */
-export function throwFirst(outcome: BatchOutcome<unknown>, field: string, writes: boolean): void {
+export function throwFirstFailure(
+  outcome: BatchOutcome<unknown>,
+  field: string,
+  writes: boolean,
+): void {
   if (outcome.firstFailure === undefined) return;
   const { index, error } = outcome.firstFailure;
   throw new KvError(error.code, `${field}[${index}]: ${error.message}`, {
-    outcome: writes && outcome.begun > 1 ? 'unknown' : error.outcome,
+    outcome: writes && outcome.startedCount > 1 ? 'unknown' : error.outcome,
     cause: error,
     ...(error.node === undefined ? {} : { node: error.node }),
     ...(error.version === undefined ? {} : { version: error.version }),

@@ -3,7 +3,7 @@
 // unknown name causes a warning with a suggestion, or an error on a `strict` connection.
 
 import { invalidArgument } from '../../core/errors.js';
-import { sharedByAllCopies, tagOf } from '../../core/realms.js';
+import { getSharedGlobal, tagOf } from '../../core/realms.js';
 import { typeOf } from '../codec.js';
 import { isObject } from './request-options.js';
 import type { Kv } from '../kv.js';
@@ -54,7 +54,7 @@ type Complete<All, Listed> = [Exclude<All, Listed>] extends [never]
  * exactly the fields of `Options`. `untyped` adds names that are not in the type, but that the
  * method reads or rejects itself.
  */
-export function namesOf<Options>() {
+export function listOptions<Options>() {
   type All = keyof NonNullable<Options> & string;
   return <Listed extends All>(
     names: readonly Listed[] & Complete<All, Listed>,
@@ -74,27 +74,27 @@ export const DEFAULTS = ['consistency', 'profile', 'zone', 'timeoutMs'] as const
 const CLIENT = [...DEFAULTS, 'endpoints', 'identity', 'codec', 'trace', 'strict'] as const;
 
 /** The option names of each method. A new option does not compile until it is listed here. */
-export const KNOWN = {
-  connect: namesOf<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']),
-  createClient: namesOf<ClientOptions>()(CLIENT),
-  defaults: namesOf<KvDefaults>()(DEFAULTS),
-  profile: namesOf<KvDefaults['profile']>()(['read', 'write']),
-  deadline: namesOf<
+export const KNOWN_OPTIONS = {
+  connect: listOptions<ConnectOptions>()([...CLIENT, 'connectTimeoutMs', 'signal']),
+  createClient: listOptions<ClientOptions>()(CLIENT),
+  defaults: listOptions<KvDefaults>()(DEFAULTS),
+  profile: listOptions<KvDefaults['profile']>()(['read', 'write']),
+  deadline: listOptions<
     TransactionOptions | Parameters<Kv<unknown>['outcome']>[1] | Parameters<Counter['get']>[0]
   >()(DEADLINE),
-  lifetime: namesOf<Lifetime>()(LIFETIME),
-  transactionPut: namesOf<TransactionPutOptions>()([...LIFETIME, 'keepTtl']),
+  lifetime: listOptions<Lifetime>()(LIFETIME),
+  transactionPut: listOptions<TransactionPutOptions>()([...LIFETIME, 'keepTtl']),
 
-  get: namesOf<ReadOptions>()([...REQUEST, 'receipt', 'minVersion'], 'lockAge'),
-  put: namesOf<PutOptions>()([...LIFETIME, ...WRITE]),
-  delete: namesOf<WriteOptions>()(WRITE),
-  batch: namesOf<BatchOptions>()([...REQUEST, 'receipt'], ...LIFETIME, 'minVersion'),
+  get: listOptions<ReadOptions>()([...REQUEST, 'receipt', 'minVersion'], 'lockAge'),
+  put: listOptions<PutOptions>()([...LIFETIME, ...WRITE]),
+  delete: listOptions<WriteOptions>()(WRITE),
+  batch: listOptions<BatchOptions>()([...REQUEST, 'receipt'], ...LIFETIME, 'minVersion'),
   item: {
-    get: namesOf<Item<'get'>>()(['type', 'key']),
-    put: namesOf<Item<'put'>>()(['type', 'key', 'value', 'version', ...LIFETIME]),
-    delete: namesOf<Item<'delete'>>()(['type', 'key', 'version']),
+    get: listOptions<Item<'get'>>()(['type', 'key']),
+    put: listOptions<Item<'put'>>()(['type', 'key', 'value', 'version', ...LIFETIME]),
+    delete: listOptions<Item<'delete'>>()(['type', 'key', 'version']),
   },
-  scan: namesOf<ScanOptions>()([
+  scan: listOptions<ScanOptions>()([
     ...RANGE,
     'after',
     'reverse',
@@ -103,43 +103,49 @@ export const KNOWN = {
     'pageSize',
     ...REQUEST,
   ]),
-  prefix: namesOf<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']),
-  watch: namesOf<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']),
-  cached: namesOf<CachedOptions>()([...WATCH, 'timeoutMs', 'serveStale', 'onChange', 'onError']),
+  prefix: listOptions<PrefixOptions>()([...REQUEST, 'pageSize', 'onProgress', 'from']),
+  watch: listOptions<ExpiryWatchOptions>()([...WATCH, 'from', 'keysOnly', 'expiry']),
+  cached: listOptions<CachedOptions>()([
+    ...WATCH,
+    'timeoutMs',
+    'serveStale',
+    'onChange',
+    'onError',
+  ]),
 
-  cas: namesOf<CasOptions<unknown>>()(
+  cas: listOptions<CasOptions<unknown>>()(
     ['expect', ...LIFETIME, ...DEADLINE, 'receipt', 'version'],
     'consistency',
     'lockAge',
   ),
-  atomic: namesOf<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]),
-  atomicTogether: namesOf<AtomicTogetherOptions>()([
+  atomic: listOptions<AtomicOptions>()(['ttlMs', 'keepTtl', ...DEADLINE]),
+  atomicTogether: listOptions<AtomicTogetherOptions>()([
     'timeoutMs',
     'signal',
     'ttlMs',
     'keepTtl',
     'shareCommit',
   ]),
-  touch: namesOf<TouchOptions>()(['ttlMs', ...DEADLINE]),
-  counterAdd: namesOf<Parameters<Counter['add']>[1]>()(['ttlMs', ...DEADLINE]),
+  touch: listOptions<TouchOptions>()(['ttlMs', ...DEADLINE]),
+  counterAdd: listOptions<Parameters<Counter['add']>[1]>()(['ttlMs', ...DEADLINE]),
 
-  lock: namesOf<LockOptions>()(['ttlMs', 'as', 'waitMs', 'signal']),
-  tryLock: namesOf<Parameters<Kv<unknown>['tryLock']>[1]>()(['ttlMs', 'as', 'signal']),
-  election: namesOf<Parameters<Kv<unknown>['election']>[1]>()(['ttlMs']),
-  campaign: namesOf<Parameters<Election['campaign']>[1]>()(['waitMs', 'signal']),
-  observe: namesOf<Parameters<Election['observe']>[0]>()(['signal']),
+  lock: listOptions<LockOptions>()(['ttlMs', 'as', 'waitMs', 'signal']),
+  tryLock: listOptions<Parameters<Kv<unknown>['tryLock']>[1]>()(['ttlMs', 'as', 'signal']),
+  election: listOptions<Parameters<Kv<unknown>['election']>[1]>()(['ttlMs']),
+  campaign: listOptions<Parameters<Election['campaign']>[1]>()(['waitMs', 'signal']),
+  observe: listOptions<Parameters<Election['observe']>[0]>()(['signal']),
 
-  session: namesOf<SessionOptions>()(['token', 'maxStaleMs']),
-  sessionGet: namesOf<SessionReadOptions>()(['maxStaleMs', 'zone', 'receipt', ...DEADLINE]),
+  session: listOptions<SessionOptions>()(['token', 'maxStaleMs']),
+  sessionGet: listOptions<SessionReadOptions>()(['maxStaleMs', 'zone', 'receipt', ...DEADLINE]),
 
-  append: namesOf<AppendOptions>()(['expected', 'id', 'signal']),
-  transactionAppend: namesOf<Parameters<Transaction<unknown>['append']>[2]>()(['expected']),
-  streamRead: namesOf<StreamReadOptions>()(['from', 'signal']),
-  streamSnapshot: namesOf<StreamSnapshot<unknown>>()(['state', 'length']),
+  append: listOptions<AppendOptions>()(['expected', 'id', 'signal']),
+  transactionAppend: listOptions<Parameters<Transaction<unknown>['append']>[2]>()(['expected']),
+  streamRead: listOptions<StreamReadOptions>()(['from', 'signal']),
+  streamSnapshot: listOptions<StreamSnapshot<unknown>>()(['state', 'length']),
 
-  queueAdd: namesOf<AddOptions>()(['delayMs', 'id']),
-  stop: namesOf<StopOptions>()(['timeoutMs']),
-  work: namesOf<WorkOptions>()([
+  queueAdd: listOptions<AddOptions>()(['delayMs', 'id']),
+  stop: listOptions<StopOptions>()(['timeoutMs']),
+  work: listOptions<WorkOptions>()([
     'concurrency',
     'retries',
     'backoffMs',
@@ -148,9 +154,9 @@ export const KNOWN = {
     'onError',
   ]),
 
-  saga: namesOf<SagaOptions>()(['retries', 'concurrency', 'leaseMs', 'keepMs', 'onError']),
-  sagaStep: namesOf<SagaStep<unknown, unknown>>()(['name', 'run', 'undo', 'undoOnFailure']),
-  sagaRun: namesOf<Parameters<Saga<unknown>['run']>[2]>()(['signal']),
+  saga: listOptions<SagaOptions>()(['retries', 'concurrency', 'leaseMs', 'keepMs', 'onError']),
+  sagaStep: listOptions<SagaStep<unknown, unknown>>()(['name', 'run', 'undo', 'undoOnFailure']),
+  sagaRun: listOptions<Parameters<Saga<unknown>['run']>[2]>()(['signal']),
 };
 
 /**
@@ -158,7 +164,7 @@ export const KNOWN = {
  * and others) to the Quorate options that may be meant. Both sides are space-separated lists. The
  * first of our names that the method supports is suggested.
  */
-const HABITS: readonly (readonly [ours: string, theirs: string])[] = [
+const FOREIGN_NAMES: readonly (readonly [ours: string, theirs: string])[] = [
   ['ttlMs leaseMs keepMs', 'ttl ex px expire expires expiry expiration expirein expiresin maxage'],
   ['ttlMs leaseMs', 'lease duration expirationttl lockduration visibilitytimeout seconds'],
   ['expiresAtMs ttlMs', 'exat pxat expireat expiresat expiresatms'],
@@ -188,7 +194,7 @@ const HABITS: readonly (readonly [ours: string, theirs: string])[] = [
 ];
 
 /** Advice for names from other libraries that have no equivalent among the method's options. */
-const OTHER_WAYS: readonly (readonly [advice: string, theirs: string])[] = [
+const FOREIGN_NAME_ADVICE: readonly (readonly [advice: string, theirs: string])[] = [
   ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
   [
     'Only put, delete and cas can be sent again under a version. Ask kv.outcome instead.',
@@ -204,8 +210,8 @@ const NO_NAMES: OptionNames = new Set();
  * Bounds the set of emitted warnings. Data passed as options by mistake can have any number of
  * names.
  */
-const MOST_WARNINGS = 1_000;
-const warned = sharedByAllCopies('optionWarnings', new Set<string>());
+const MAX_WARNINGS = 1_000;
+const warned = getSharedGlobal('optionWarnings', new Set<string>());
 
 /** Throws if `options` is neither undefined nor an object. Then calls {@link reportUnknown}. */
 export function checkOptions(
@@ -217,7 +223,7 @@ export function checkOptions(
   if (options === undefined) return;
   if (!isObject(options)) {
     const problem = `must be an object, got ${typeOf(options)}`;
-    throw invalidArgument('options', `${problem}. ${usageOf(method, known)}`);
+    throw invalidArgument('options', `${problem}. ${formatUsage(method, known)}`);
   }
   reportUnknown(owner, method, known, options);
 }
@@ -230,18 +236,18 @@ export function reportUnknown(
   owner: Owner,
   method: string,
   known: OptionNames,
-  given: unknown,
+  value: unknown,
 ): void {
-  if (!isRecord(given)) {
-    if (given === undefined || given === null) return;
+  if (!isRecord(value)) {
+    if (value === undefined || value === null) return;
     // An object with a `signal`, such as an AbortController or a Request, works like `{ signal }`.
-    if (known.has('signal') && 'signal' in Object(given)) return;
-    report(owner, method, `unexpected argument (${typeOf(given)})`, usageOf(method, known));
+    if (known.has('signal') && 'signal' in Object(value)) return;
+    report(owner, method, `unexpected argument (${typeOf(value)})`, formatUsage(method, known));
     return;
   }
-  for (const name in given) {
-    if (known.has(name) || given[name] === undefined) continue;
-    const advice = suggestion(name, known) ?? usageOf(method, known);
+  for (const name in value) {
+    if (known.has(name) || value[name] === undefined) continue;
+    const advice = suggestOption(name, known) ?? formatUsage(method, known);
     report(owner, method, `unknown option ${JSON.stringify(name)}`, advice);
   }
 }
@@ -255,7 +261,8 @@ export function checkDefaults(
 ): void {
   checkOptions(owner, method, known, defaults);
   const { profile } = defaults;
-  if (isObject(profile)) reportUnknown(owner, `the profile of ${method}`, KNOWN.profile, profile);
+  if (isObject(profile))
+    reportUnknown(owner, `the profile of ${method}`, KNOWN_OPTIONS.profile, profile);
 }
 
 /** Like {@link reportUnknown}, for a surplus argument after the last one that the method takes. */
@@ -275,17 +282,17 @@ function report(owner: Owner, method: string, problem: string, advice: string): 
   if (owner !== undefined && 'strict' in owner && owner.strict === true) {
     throw invalidArgument(method, `${problem}. ${advice}`);
   }
-  const what = `${method}: ${problem}`;
-  if (warned.has(what) || warned.size === MOST_WARNINGS) return;
-  warned.add(what);
-  process.emitWarning(`${what} is ignored. ${advice}`, {
+  const warning = `${method}: ${problem}`;
+  if (warned.has(warning) || warned.size === MAX_WARNINGS) return;
+  warned.add(warning);
+  process.emitWarning(`${warning} is ignored. ${advice}`, {
     type: 'QuorateWarning',
     code: 'QUORATE_UNKNOWN_OPTION',
     detail: 'connect({ strict: true }) makes this an error.',
   });
 }
 
-function usageOf(method: string, known: OptionNames): string {
+function formatUsage(method: string, known: OptionNames): string {
   if (method === 'queue.add') return 'Call add(data, { delayMs, id }): a job has no name.';
   if (known.size === 0) return `${method} takes no options.`;
   // `lockAge` is an internal option, so it is not advertised.
@@ -296,27 +303,27 @@ function usageOf(method: string, known: OptionNames): string {
  * Returns advice for an unknown name. It tries our names in another case or without `Ms`, then
  * names from other libraries, and then typos.
  */
-function suggestion(name: string, known: OptionNames): string | undefined {
-  const given = name.toLowerCase().replaceAll(/[-_]/g, '');
-  const isHabit = ([, theirs]: readonly [string, string]) => theirs.split(' ').includes(given);
-  const habits = HABITS.filter(isHabit).flatMap(([ours]) => ours.split(' '));
+function suggestOption(name: string, known: OptionNames): string | undefined {
+  const input = name.toLowerCase().replaceAll(/[-_]/g, '');
+  const matchesInput = ([, theirs]: readonly [string, string]) => theirs.split(' ').includes(input);
+  const equivalents = FOREIGN_NAMES.filter(matchesInput).flatMap(([ours]) => ours.split(' '));
   const meant =
-    [...known].find((ours) => [given, `${given}ms`].includes(ours.toLowerCase())) ??
-    habits.find((ours) => known.has(ours)) ??
-    [...known].find((ours) => isTypoOf(ours.toLowerCase(), given));
-  if (meant === undefined) return OTHER_WAYS.find(isHabit)?.[0];
+    [...known].find((ours) => [input, `${input}ms`].includes(ours.toLowerCase())) ??
+    equivalents.find((ours) => known.has(ours)) ??
+    [...known].find((ours) => isTypoOf(ours.toLowerCase(), input));
+  if (meant === undefined) return FOREIGN_NAME_ADVICE.find(matchesInput)?.[0];
   return `Did you mean ${meant}${meant.endsWith('Ms') ? ' (in milliseconds)' : ''}?`;
 }
 
 /** Whether `input` is `ours` with one letter missing, added, wrong or swapped, or another unit. */
-function isTypoOf(ours: string, given: string): boolean {
-  if (ours.endsWith('ms') && given.startsWith(ours.slice(0, -2))) return true;
-  if (ours.length < 4 || given.length > ours.length + 1) return false;
+function isTypoOf(ours: string, input: string): boolean {
+  if (ours.endsWith('ms') && input.startsWith(ours.slice(0, -2))) return true;
+  if (ours.length < 4 || input.length > ours.length + 1) return false;
   const near = withoutOneLetter(ours);
-  return withoutOneLetter(given).some((shorter) => near.includes(shorter));
+  return withoutOneLetter(input).some((shorter) => near.includes(shorter));
 }
 
 /** Returns `word` itself and every variant of it with one letter removed. */
 function withoutOneLetter(word: string): string[] {
-  return [word, ...Array.from(word, (_, at) => word.slice(0, at) + word.slice(at + 1))];
+  return [word, ...Array.from(word, (_, index) => word.slice(0, index) + word.slice(index + 1))];
 }

@@ -15,29 +15,29 @@ import {
   operationName,
   type CallKind,
   type CallOptions,
-  type NodeAnswer,
+  type NodeResponse,
   type NodeCall,
 } from '../../io/messages/link.js';
 import { AttemptLoop, MIN_ATTEMPT_MS } from './attempt-loop.js';
 import {
-  CORRUPT,
-  adviceOn,
-  failureMessage,
-  FAILURES_OF_THE_NODE,
-  isOpen,
-  notSent,
-  outcomeOf,
-  persistentRefusal,
+  CORRUPT_RESPONSE,
+  overrideAdvice,
+  formatFailureMessage,
+  NODE_FAILURE_CODES,
+  isInFlight,
+  toUnsentError,
+  combineOutcomes,
+  findPersistentError,
   type PastAttempt,
 } from './attempts.js';
 import type { NodeState } from '../routing/node-state.js';
-import { classOf, type CallClass } from '../routing/call-class.js';
-import type { Plan } from './request-options.js';
+import { callClassOf, type CallClass } from '../routing/call-class.js';
+import type { RequestPlan } from './request-options.js';
 import type { Connection } from '../connection.js';
-import { abortWith, releaseFrom } from './signals.js';
-import { overloaded } from '../../core/load/wait-queue.js';
-import type { Permit, Ticket } from '../../core/load/window.js';
-import type { Queued } from './request-window.js';
+import { linkToSignal, unlinkFromSignal } from './signals.js';
+import { createOverloadedError } from '../../core/load/wait-queue.js';
+import type { Permit, WindowTicket } from '../../core/load/window.js';
+import type { WindowedRequest } from './request-window.js';
 import type { OperationTrace } from './tracing.js';
 
 const OVERLOAD_ADVICE =
@@ -51,13 +51,13 @@ const BEHIND_WRITE_ADVICE =
  * Receives the result of an operation. `index` is its position in a batch, or 0 for a single
  * request.
  */
-export interface Outlet<R> {
-  done(index: number, result: R): void;
+export interface ResultSink<R> {
+  onSuccess(index: number, result: R): void;
   /**
    * `isAsync` means that the method that started the operation has already returned, so the error's
    * stack trace does not show the caller.
    */
-  failed(index: number, error: KvError, isLate?: boolean): void;
+  onFailure(index: number, error: KvError, isAsync?: boolean): void;
 }
 
 /**
@@ -81,7 +81,7 @@ export interface Outlet<R> {
  */
 export abstract class ClientOperation<R = unknown>
   extends AttemptLoop<NodeCall>
-  implements NodeCall, Queued
+  implements NodeCall, WindowedRequest
 {
   readonly keyHash: number;
   readonly callClass: CallClass;
@@ -94,16 +94,16 @@ export abstract class ClientOperation<R = unknown>
   version: Version;
   timeoutMs: number;
   /** An error has revealed this version to a caller, so the write must never get a new one. */
-  isPinned = false;
+  isVersionPinned = false;
   /** The request seems unable to reach enough replicas, and has released its window slot. */
   isStuck = false;
 
   // These fields belong to the request window (`request-window.ts`).
   readonly arrivedMs: number;
   wakeAtMs: number;
-  previous: Queued | undefined = undefined;
-  next: Queued | undefined = undefined;
-  state: Ticket['state'] = 'outside';
+  previous: WindowedRequest | undefined = undefined;
+  next: WindowedRequest | undefined = undefined;
+  state: WindowTicket['state'] = 'outside';
   keyPermit: Permit | undefined = undefined;
   hasWaited = false;
 
@@ -115,15 +115,15 @@ export abstract class ClientOperation<R = unknown>
     connection: Connection,
     readonly kind: CallKind,
     readonly key: Uint8Array,
-    protected readonly plan: Plan,
-    protected readonly outlet: Outlet<R>,
+    protected readonly plan: RequestPlan,
+    protected readonly sink: ResultSink<R>,
     private readonly index = 0,
   ) {
     const nowMs = connection.nowMs();
     super(connection, nowMs + plan.timeoutMs);
     this.keyHash = hash32(key);
-    this.callClass = classOf(kind, plan.level);
-    this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isOfLock;
+    this.callClass = callClassOf(kind, plan.level);
+    this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isLockRequest;
     this.options = plan;
     // This is not a field initializer, because V8 would then tie the field to the object layout of
     // versions, which changes with the first stamp. In a program that only writes, V8 would then
@@ -133,7 +133,7 @@ export abstract class ClientOperation<R = unknown>
     this.arrivedMs = nowMs;
     this.wakeAtMs = this.deadlineMs;
     this.#trace = connection.tracing?.begin(operationName(kind), plan.level);
-    if (plan.signal !== undefined) abortWith(plan.signal, this);
+    if (plan.signal !== undefined) linkToSignal(plan.signal, this);
   }
 
   /** The size that counts against the window. It does not change with a new version. */
@@ -165,38 +165,38 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /** The timeout of the application's whole call, which may consist of several requests. */
-  get #limitMs(): number {
-    return this.plan.wholeTimeoutMs ?? this.plan.timeoutMs;
+  get #callTimeoutMs(): number {
+    return this.plan.callTimeoutMs ?? this.plan.timeoutMs;
   }
 
   /**
    * Delivers the result after a successful response. `fields` is the record that a get found, or
    * undefined if the key is absent. Must not throw.
    */
-  protected abstract succeed(answer: NodeAnswer, fields: RecordFields | undefined): void;
+  protected abstract succeed(response: NodeResponse, fields: RecordFields | undefined): void;
 
-  joinOrder(): boolean {
+  joinKeyOrder(): boolean {
     return true;
   }
 
   /** Ends the operation with a successful response. */
-  protected finish(answer: NodeAnswer, fields: RecordFields | undefined): void {
-    this.conclude();
-    this.succeed(answer, fields);
+  protected finish(response: NodeResponse, fields: RecordFields | undefined): void {
+    this.cleanUp();
+    this.succeed(response, fields);
   }
 
   /** Fails an operation that timed out while waiting for an earlier write of its key. */
   protected timeOutBehindWrite(): void {
-    const message = `an earlier write of the key by this connection had not ended within ${Math.ceil(this.#limitMs)} ms`;
+    const message = `an earlier write of the key by this connection had not ended within ${Math.ceil(this.#callTimeoutMs)} ms`;
     this.#interrupt('TIMED_OUT', message, { advice: BEHIND_WRITE_ADVICE });
   }
 
   protected done(result: R): void {
-    this.outlet.done(this.index, result);
+    this.sink.onSuccess(this.index, result);
   }
 
   protected fail(error: KvError): void {
-    this.outlet.failed(this.index, error, true);
+    this.sink.onFailure(this.index, error, true);
   }
 
   /** Cancels the operation, because its signal was aborted or the connection is closing. */
@@ -206,7 +206,7 @@ export abstract class ClientOperation<R = unknown>
 
   /** Called by the window when the request gets a slot. */
   start(nowMs: number): void {
-    this.connection.window.started(this);
+    this.connection.window.markInFlight(this);
     // While this write waited, a plain write or a node with an older release may have raised the
     // lowest request id that the key still accepts. A new version avoids being rejected for that.
     if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.restamp();
@@ -220,16 +220,18 @@ export abstract class ClientOperation<R = unknown>
   refuse(): void {
     const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
     const message = `not sent after a wait of ${waitedMs} ms: this connection is given more than the cluster or one key can take`;
-    const error = overloaded(message, OVERLOAD_ADVICE);
-    this.conclude(error.code);
-    this.fail(notSent(error, this.#ownStamp && this.kind !== 'get' ? this.version : undefined));
+    const error = createOverloadedError(message, OVERLOAD_ADVICE);
+    this.cleanUp(error.code);
+    this.fail(
+      toUnsentError(error, this.#isResend && this.kind !== 'get' ? this.version : undefined),
+    );
   }
 
   /**
    * Called at the connection's first handshake. Nothing has been sent yet, and the version came
    * from the unverified local clock, so it is replaced.
    */
-  greeted(nowMs: number): void {
+  onConnected(nowMs: number): void {
     if (this.#mayRestamp) this.#stampWith(this.connection.stamp());
     if (this.state === 'running') this.connection.window.wakeAt(this, nowMs);
   }
@@ -238,8 +240,8 @@ export abstract class ClientOperation<R = unknown>
    * Fails a write that may have taken effect in the old cluster, so that the new one does not
    * repeat it.
    */
-  clusterReplaced(): void {
-    if (this.kind === 'get' || outcomeOf(this.allAttempts(), false) === 'none') return;
+  onClusterReplaced(): void {
+    if (this.kind === 'get' || combineOutcomes(this.allAttempts(), false) === 'none') return;
     this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was in flight.', {
       advice: 'It was not sent to the new cluster. Read what that holds before you write again.',
     });
@@ -248,12 +250,12 @@ export abstract class ClientOperation<R = unknown>
   #interrupt(code: ErrorCode, message: string, details: KvErrorDetails): void {
     if (this.hasEnded) return;
     const attempts = this.allAttempts();
-    this.conclude(code);
+    this.cleanUp(code);
     this.fail(new KvError(code, message, { ...this.#outcomeDetails(attempts), ...details }));
   }
 
   protected override newCall(timeoutMs: number): NodeCall {
-    if (this.tried.length > 0) return new Retry(this, timeoutMs);
+    if (this.tried.length > 0) return new RetryAttempt(this, timeoutMs);
     this.timeoutMs = timeoutMs;
     return this;
   }
@@ -282,61 +284,64 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /** Handles a node's response to the attempt `call`. */
-  onAnswer(answer: NodeAnswer, call: NodeCall = this): void {
-    if (!this.awaitsAnswer) return;
-    const { code, record, version } = answer;
+  onResponse(response: NodeResponse, call: NodeCall = this): void {
+    if (!this.awaitsResponse) return;
+    const { code, record, version } = response;
     if (code !== undefined) {
-      if (this.isLatest(call)) this.#trace?.answered(code);
+      if (this.isLatest(call)) this.#trace?.endAttempt(code);
       // The versions of later writes must be above this one.
       if (version !== undefined) this.connection.observe(readVersion(version, 0));
-      return this.refused(call, { ...answer, code });
+      return this.onAttemptFailed(call, { ...response, code });
     }
     const fields = record && isIntact(this.keyHash, record) ? decodeRecord(record) : undefined;
-    if (record !== undefined && fields === undefined) return this.onAnswer(CORRUPT, call);
-    if (!this.isLatest(call)) this.#trace?.answered('CANCELLED');
-    this.accept(call);
-    this.finish(answer, fields);
+    if (record !== undefined && fields === undefined)
+      return this.onResponse(CORRUPT_RESPONSE, call);
+    if (!this.isLatest(call)) this.#trace?.endAttempt('CANCELLED');
+    this.onAttemptSucceeded(call);
+    this.finish(response, fields);
   }
 
-  protected override second(
+  protected override chooseHedgeNode(
     node: NodeState,
     sentAtMs: number,
     nowMs: number,
   ): NodeState | undefined {
     if (this.connection.hedging.isOvertaken(this.callClass, node, sentAtMs, nowMs))
-      this.#release(nowMs, false);
+      this.#markStuck(nowMs, false);
     return this.deadlineMs - nowMs < MIN_ATTEMPT_MS
       ? undefined
-      : super.second(node, sentAtMs, nowMs);
+      : super.chooseHedgeNode(node, sentAtMs, nowMs);
   }
 
-  protected override lacksQuorum(node: NodeState, nowMs: number): void {
-    this.#release(nowMs, true);
-    super.lacksQuorum(node, nowMs);
+  protected override onNoQuorum(node: NodeState, nowMs: number): void {
+    this.#markStuck(nowMs, true);
+    super.onNoQuorum(node, nowMs);
   }
 
   /**
    * Releases the window slot of a request that cannot reach its replicas. It may wait until its
    * deadline, and must not delay requests whose keys do have a quorum.
    */
-  #release(nowMs: number, hasNoQuorum: boolean): void {
+  #markStuck(nowMs: number, hasNoQuorum: boolean): void {
     this.isStuck = true;
     this.connection.window.release(this, nowMs);
     this.plan.onStuck?.(hasNoQuorum);
   }
 
-  protected override mayPass(code: ErrorCode): boolean {
-    return (super.mayPass(code) || this.#isStampTooLow(code)) && !this.#isStampRefusedAgain(code);
+  protected override isRetryable(code: ErrorCode): boolean {
+    return (
+      (super.isRetryable(code) || this.#isStampTooLow(code)) && !this.#isStampRejectedTwice(code)
+    );
   }
 
   /** Whether the caller supplied the version, to resend a write that may have taken effect. */
-  get #ownStamp(): boolean {
+  get #isResend(): boolean {
     return this.plan.version !== undefined;
   }
 
   /** Whether the version must not be replaced, even if the cluster rejects it. */
   protected get keepsStamp(): boolean {
-    return this.#ownStamp || this.isPinned;
+    return this.#isResend || this.isVersionPinned;
   }
 
   get #mayRestamp(): boolean {
@@ -356,7 +361,7 @@ export abstract class ClientOperation<R = unknown>
    * Whether a version that cannot be replaced has been rejected twice for clock drift. One
    * rejection may be due to that node's own clock, but after two, further attempts are useless.
    */
-  #isStampRefusedAgain(code: ErrorCode): boolean {
+  #isStampRejectedTwice(code: ErrorCode): boolean {
     if (code !== 'CLOCK_DRIFT' || !this.keepsStamp) return false;
     return this.tried.filter((attempt) => attempt.code === code).length > 1;
   }
@@ -366,10 +371,10 @@ export abstract class ClientOperation<R = unknown>
    * If the write was merely delayed, it keeps its version and drops the age limit instead.
    */
   #renewStamp(nowMs: number): void {
-    const { code } = this.setback;
+    const { code } = this.lastError;
     const isRefused = code === 'CLOCK_DRIFT' || this.#isStampTooLow(code);
     const hasAged = code === 'OVERLOADED' && this.isLinearWrite;
-    if (isRefused && this.#wasOnlySlow(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
+    if (isRefused && this.#wasOnlyDelayed(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
     else if ((isRefused || hasAged) && this.#mayRestamp) this.restamp();
   }
 
@@ -378,7 +383,7 @@ export abstract class ClientOperation<R = unknown>
    * and not because our clock was wrong. It must then be kept: with a new version, this write would
    * overwrite later writes from the same caller.
    */
-  #wasOnlySlow(nowMs: number): boolean {
+  #wasOnlyDelayed(nowMs: number): boolean {
     const { maxLagMs } = this.options;
     const ageMs = nowMs - this.arrivedMs;
     const clockErrorMs = this.connection.wallMs() - ageMs - this.version.wallMs;
@@ -392,12 +397,12 @@ export abstract class ClientOperation<R = unknown>
    * can. Only then may it get another version, because with two versions it could be applied twice.
    */
   get fresh(): boolean {
-    return this.record.length > 0 && outcomeOf(this.tried, this.#ownStamp) === 'none';
+    return this.record.length > 0 && combineOutcomes(this.tried, this.#isResend) === 'none';
   }
 
   /** Whether the last attempt's version was rejected, and the retry has not been sent yet. */
   protected get awaitsNewStamp(): boolean {
-    return this.phase === 'pausing' && this.setback.code === 'CLOCK_DRIFT' && this.fresh;
+    return this.phase === 'pausing' && this.lastError.code === 'CLOCK_DRIFT' && this.fresh;
   }
 
   protected restamp(version = this.connection.stamp()): void {
@@ -415,33 +420,33 @@ export abstract class ClientOperation<R = unknown>
   }
 
   protected override timeOut(): void {
-    const { code } = this.setback;
+    const { code } = this.lastError;
     // A cluster-wide error is more informative than a timeout, so it is kept. One node's failure is
     // not, if another attempt is still waiting for a response.
-    const isUnexplained = FAILURES_OF_THE_NODE.has(code) && this.tried.some(isOpen);
+    const isUnexplained = NODE_FAILURE_CODES.has(code) && this.tried.some(isInFlight);
     if (this.phase === 'asking' || isUnexplained || this.#isStampTooLow(code))
-      this.setback = { ...this.setback, code: 'TIMED_OUT' };
+      this.lastError = { ...this.lastError, code: 'TIMED_OUT' };
     this.giveUp();
   }
 
   protected override giveUp(): void {
     const attempts = this.allAttempts();
-    const refusal =
-      this.setback.code === 'TIMED_OUT'
-        ? persistentRefusal(attempts, this.deadlineMs - this.#limitMs / 2)
+    const persistentError =
+      this.lastError.code === 'TIMED_OUT'
+        ? findPersistentError(attempts, this.deadlineMs - this.#callTimeoutMs / 2)
         : undefined;
-    const { code, message: reason, receipt } = refusal ?? this.setback;
-    const decisive = refusal ?? attempts.at(-1);
+    const { code, message: reason, receipt } = persistentError ?? this.lastError;
+    const decisive = persistentError ?? attempts.at(-1);
     const queuedMs = code === 'TIMED_OUT' ? this.#queuedMs : 0;
-    const message = failureMessage(attempts, code, reason, this.#limitMs, queuedMs);
+    const message = formatFailureMessage(attempts, code, reason, this.#callTimeoutMs, queuedMs);
     // If the request spent most of its time waiting for the window, a timeout is no node's fault.
     const isOwnDelay =
-      code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#limitMs / 2);
-    this.conclude(code);
+      code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#callTimeoutMs / 2);
+    this.cleanUp(code);
     this.fail(
-      this.errorOf(code, message, {
+      this.createError(code, message, {
         ...this.#outcomeDetails(attempts),
-        ...(isOwnDelay ? { advice: OWN_DELAY_ADVICE } : adviceOn(code, this.options.level)),
+        ...(isOwnDelay ? { advice: OWN_DELAY_ADVICE } : overrideAdvice(code, this.options.level)),
         ...(decisive === undefined || isOwnDelay ? {} : { node: decisive.node.name }),
         ...(receipt === undefined ? {} : { receipt }),
       }),
@@ -449,7 +454,7 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /** Creates the error with which the request gives up. Subclasses can add advice. */
-  protected errorOf(code: ErrorCode, message: string, details: KvErrorDetails): KvError {
+  protected createError(code: ErrorCode, message: string, details: KvErrorDetails): KvError {
     return new KvError(code, message, details);
   }
 
@@ -460,7 +465,7 @@ export abstract class ClientOperation<R = unknown>
   #outcomeDetails(
     attempts: readonly PastAttempt[],
   ): Pick<KvErrorDetails, 'outcome' | 'version' | 'requestId'> {
-    const outcome = this.kind === 'get' ? 'none' : outcomeOf(attempts, this.#ownStamp);
+    const outcome = this.kind === 'get' ? 'none' : combineOutcomes(attempts, this.#isResend);
     if (outcome === 'none') return { outcome };
     const { version } = this;
     return this.options.level === 'LINEARIZABLE'
@@ -469,10 +474,10 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /** Releases everything that the operation holds. Call this before notifying the caller. */
-  protected conclude(error?: ErrorCode): void {
+  protected cleanUp(error?: ErrorCode): void {
     this.#trace?.end(error);
     this.endAttempts('ended');
-    if (this.plan.signal !== undefined) releaseFrom(this.plan.signal, this);
+    if (this.plan.signal !== undefined) unlinkFromSignal(this.plan.signal, this);
     this.connection.window.remove(this);
   }
 }
@@ -481,7 +486,7 @@ export abstract class ClientOperation<R = unknown>
  * An attempt after the first one. Each attempt is a separate object, so that a late response is not
  * mistaken for the response to another attempt.
  */
-class Retry implements NodeCall {
+class RetryAttempt implements NodeCall {
   constructor(
     private readonly operation: ClientOperation,
     readonly timeoutMs: number,
@@ -503,7 +508,7 @@ class Retry implements NodeCall {
     return this.operation.fresh;
   }
 
-  onAnswer(answer: NodeAnswer): void {
-    this.operation.onAnswer(answer, this);
+  onResponse(response: NodeResponse): void {
+    this.operation.onResponse(response, this);
   }
 }

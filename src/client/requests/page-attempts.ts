@@ -9,24 +9,24 @@ import type { CancelTimer } from '../../io/ports/timers.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
 import { AttemptLoop } from './attempt-loop.js';
-import { countAttempts, describeAttempts } from './attempts.js';
-import type { Plan } from './request-options.js';
-import { abortWith, releaseFrom } from './signals.js';
+import { formatAttemptCount, describeAttempts } from './attempts.js';
+import type { RequestPlan } from './request-options.js';
+import { linkToSignal, unlinkFromSignal } from './signals.js';
 
 export type PageFailure = Pick<NodeFailure, 'code' | 'message'>;
 
 /** Requests the page from one node. `signal` is aborted when the response is no longer needed. */
-type Ask<T> = (
+type FetchPage<T> = (
   node: NodeState,
   timeoutMs: number,
-  unwanted: CallSignal,
+  signal: CallSignal,
 ) => Promise<T | PageFailure>;
 
 interface PageOptions {
   /**
    * No retry starts after `timeoutMs`. The first attempt is always made, and none is interrupted.
    */
-  readonly plan: Pick<Plan, 'zone' | 'timeoutMs'> & Partial<Pick<Plan, 'isStep'>>;
+  readonly plan: Pick<RequestPlan, 'zone' | 'timeoutMs'> & Partial<Pick<RequestPlan, 'isStep'>>;
   /**
    * Whether the node deliberately holds the request open, as in a long poll. Such a request is not
    * hedged, but it is abandoned if the node starts to lag.
@@ -38,7 +38,7 @@ interface PageOptions {
   readonly keyHash: number;
 }
 
-export interface PageRetries extends PageOptions {
+export interface PageRetryOptions extends PageOptions {
   readonly signal: AbortSignal | undefined;
   /** May replace the node that routing has chosen. */
   readonly choose?: (best: NodeState) => NodeState | undefined;
@@ -77,7 +77,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     return new Promise((resolve, reject) => {
       this.#resolve = resolve;
       this.#reject = reject;
-      this.#guarded(() => this.begin(this.connection.nowMs()));
+      this.#runOrFail(() => this.begin(this.connection.nowMs()));
     });
   }
 
@@ -106,7 +106,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   protected override sleepUntil(atMs: number): void {
     const { connection, phase } = this;
     const delayMs = Math.max(atMs - connection.nowMs(), 1);
-    const wake = () => this.#guarded(() => this.wake(connection.nowMs()));
+    const wake = () => this.#runOrFail(() => this.wake(connection.nowMs()));
     this.#cancelTimer?.();
     if (phase === 'pausing') this.#cancelTimer = connection.timers.after(delayMs, wake);
     else if (phase === 'asking' && !this.isHeld)
@@ -115,24 +115,24 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
 
   protected override giveUp(): void {
     const { tried, options } = this;
-    const answers = describeAttempts(tried, tried.at(-1)?.message);
-    const story = ` (${countAttempts(tried)} at a page within ${options.timeoutMs} ms: ${answers})`;
-    this.fail(this.lastFailure(this.mayPass(this.setback.code) ? story : ''));
+    const responses = describeAttempts(tried, tried.at(-1)?.message);
+    const attemptSummary = ` (${formatAttemptCount(tried)} at a page within ${options.timeoutMs} ms: ${responses})`;
+    this.fail(this.buildLastError(this.isRetryable(this.lastError.code) ? attemptSummary : ''));
   }
 
   /**
    * Builds an error with the code of the last response, which is more informative than TIMED_OUT.
    */
-  protected lastFailure(story = ''): KvError {
+  protected buildLastError(attemptSummary = ''): KvError {
     const { connection } = this;
     const last = this.tried.at(-1);
     if (last?.code !== undefined)
-      return new KvError(last.code, last.message + story, { node: last.node.name });
-    const message = `No node is connected: ${connection.unreachable()}`;
+      return new KvError(last.code, last.message + attemptSummary, { node: last.node.name });
+    const message = `No node is connected: ${connection.describeUnreachable()}`;
     return new KvError(connection.unreachableCode(), message);
   }
 
-  #guarded(step: () => void): void {
+  #runOrFail(step: () => void): void {
     try {
       step();
     } catch (error) {
@@ -149,17 +149,17 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
 /** Fetches one page of a scan or snapshot. Retries after a failure, on another node if possible. */
 export function retryPage<T extends { readonly token: Uint8Array }>(
   connection: Connection,
-  retries: PageRetries,
-  ask: Ask<T>,
+  retries: PageRetryOptions,
+  fetchPage: FetchPage<T>,
 ): Promise<T> {
   const { signal } = retries;
-  return connection.window.during(() => {
+  return connection.window.trackTask(() => {
     connection.budget.deposit();
-    if (signal?.aborted === true) throw cancelled(signal.reason);
-    const page = new RangePage(connection, retries, ask);
+    if (signal?.aborted === true) throw cancelledError(signal.reason);
+    const page = new RangePage(connection, retries, fetchPage);
     if (signal === undefined) return page.run();
-    abortWith(signal, page);
-    return page.run().finally(() => releaseFrom(signal, page));
+    linkToSignal(signal, page);
+    return page.run().finally(() => unlinkFromSignal(signal, page));
   });
 }
 
@@ -168,32 +168,32 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
 
   constructor(
     connection: Connection,
-    private readonly retries: PageRetries,
-    private readonly ask: Ask<T>,
+    private readonly retries: PageRetryOptions,
+    private readonly fetchPage: FetchPage<T>,
   ) {
     super(connection, retries);
   }
 
   abort(cause: unknown): void {
-    this.fail(cancelled(cause));
+    this.fail(cancelledError(cause));
   }
 
   protected override route(nowMs: number): NodeState | undefined {
     this.connection.checkOpen(this.retries.plan.isStep);
-    if (++this.#tries === 2) this.retries.onFirstRetry?.(this.lastFailure());
-    return this.#chosen(super.route(nowMs));
+    if (++this.#tries === 2) this.retries.onFirstRetry?.(this.buildLastError());
+    return this.#applyNodeChoice(super.route(nowMs));
   }
 
-  protected override second(
+  protected override chooseHedgeNode(
     node: NodeState,
     sentAtMs: number,
     nowMs: number,
   ): NodeState | undefined {
-    const other = this.#chosen(super.second(node, sentAtMs, nowMs));
+    const other = this.#applyNodeChoice(super.chooseHedgeNode(node, sentAtMs, nowMs));
     return other === node ? undefined : other;
   }
 
-  #chosen(best: NodeState | undefined): NodeState | undefined {
+  #applyNodeChoice(best: NodeState | undefined): NodeState | undefined {
     const { choose } = this.retries;
     return best && choose ? choose(best) : best;
   }
@@ -204,22 +204,22 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
     timeoutMs: number,
   ): Promise<void> {
     const { connection } = this;
-    const ask = (unwanted: CallSignal) => this.ask(node, timeoutMs, unwanted);
-    const mayLeave = () => connection.map.hasOther(node, connection.nowMs());
+    const fetchPage = (signal: CallSignal) => this.fetchPage(node, timeoutMs, signal);
+    const hasOtherNode = () => connection.map.hasOtherHealthyNode(node, connection.nowMs());
     const page = await (this.isHeld
-      ? connection.lagging.hold(node, this.key, call, mayLeave, ask)
-      : ask(call));
+      ? connection.lagging.runLongPoll(node, this.key, call, hasOtherNode, fetchPage)
+      : fetchPage(call));
     if (this.hasEnded) return;
     if ('code' in page) {
       const { code, message } = page;
-      return this.refused(call, { code, message, outcome: 'none', receipt: undefined });
+      return this.onAttemptFailed(call, { code, message, outcome: 'none', receipt: undefined });
     }
     // The duration of a long poll says nothing about the node's speed, so it is not recorded.
-    if (!this.isHeld) this.accept(call);
+    if (!this.isHeld) this.onAttemptSucceeded(call);
     this.done(page);
   }
 }
 
-function cancelled(cause: unknown): KvError {
+function cancelledError(cause: unknown): KvError {
   return new KvError('CANCELLED', 'The caller cancelled the scan.', { cause });
 }

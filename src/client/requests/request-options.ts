@@ -18,7 +18,7 @@ import {
   encodeVersion,
   type Version,
 } from '../../core/records/version.js';
-import { PLAIN, type CallOptions } from '../../io/messages/link.js';
+import { DEFAULT_CALL_OPTIONS, type CallOptions } from '../../io/messages/link.js';
 import { encodeText, typeOf } from '../codec.js';
 import type { BatchOptions, KvDefaults, PutOptions, ReadOptions } from '../options.js';
 import type { LockAgeOption } from '../locks/lease-record.js';
@@ -27,10 +27,10 @@ import type { LockAgeOption } from '../locks/lease-record.js';
  * The validated options of one request, with all defaults filled in. No field is optional, because
  * V8 takes microseconds for a copy such as `{ ...plan, onStuck }` if the original lacks the field.
  */
-export interface Plan extends CallOptions {
+export interface RequestPlan extends CallOptions {
   readonly timeoutMs: number;
   /** The timeout of the application's whole call, if this request is only a part of it. */
-  readonly wholeTimeoutMs: number | undefined;
+  readonly callTimeoutMs: number | undefined;
   readonly signal: AbortSignal | undefined;
   /**
    * Called when the request seems unable to reach its replicas, and releases its window slot.
@@ -47,23 +47,23 @@ export interface Plan extends CallOptions {
    * Whether the request belongs to a lock or election. It then goes to its key's first replica, so
    * that waiters join the same queue whichever SDK release they use.
    */
-  readonly isOfLock: boolean;
+  readonly isLockRequest: boolean;
   /**
    * Whether this is a read of a session, whose `minVersion` some replica is known to have stored.
    */
-  readonly isOfSession: boolean;
+  readonly isSessionRead: boolean;
   /** The request is a step of a call that `close` waits for, so it may be sent during the close. */
   readonly isStep: boolean;
   /** Whether the request is part of a call that has already waited for its key's earlier writes. */
-  readonly hasHadItsTurn: boolean;
+  readonly skipsKeyOrder: boolean;
 }
 
 /**
  * Whether a request takes part in per-key call ordering. Lock requests do not, because the waiters
  * of a lock are independent callers.
  */
-export function isOrdered({ isOfLock, hasHadItsTurn }: Plan): boolean {
-  return !isOfLock && !hasHadItsTurn;
+export function isOrdered({ isLockRequest, skipsKeyOrder }: RequestPlan): boolean {
+  return !isLockRequest && !skipsKeyOrder;
 }
 
 /**
@@ -71,23 +71,23 @@ export function isOrdered({ isOfLock, hasHadItsTurn }: Plan): boolean {
  * without allocating.
  */
 export interface Profile {
-  readonly read: Plan;
-  readonly write: Plan;
+  readonly read: RequestPlan;
+  readonly write: RequestPlan;
 }
 
-const BASE_PLAN: Plan = {
-  ...PLAIN,
+const BASE_PLAN: RequestPlan = {
+  ...DEFAULT_CALL_OPTIONS,
   level: DEFAULT_CONSISTENCY,
   timeoutMs: DEFAULT_TIMEOUT_MS,
   signal: undefined,
   version: undefined,
   ttlMs: undefined,
   expiresAtMs: undefined,
-  isOfLock: false,
-  isOfSession: false,
+  isLockRequest: false,
+  isSessionRead: false,
   isStep: false,
-  hasHadItsTurn: false,
-  wholeTimeoutMs: undefined,
+  skipsKeyOrder: false,
+  callTimeoutMs: undefined,
   onStuck: undefined,
 };
 
@@ -97,22 +97,22 @@ export const BASE_PROFILE: Profile = { read: BASE_PLAN, write: BASE_PLAN };
  * Returns `profile` with `defaults` applied. A LOCAL level without a zone is rejected only when a
  * request uses it.
  */
-export function profileWith(profile: Profile, defaults: KvDefaults): Profile {
+export function applyDefaults(profile: Profile, defaults: KvDefaults): Profile {
   checkObject('options', defaults);
   const { consistency, profile: levels, zone, timeoutMs } = defaults;
   if (levels !== undefined) checkObject('profile', levels);
   const shared = {
-    ...levelIn('consistency', consistency),
+    ...parseLevelOption('consistency', consistency),
     ...(zone === undefined ? {} : { zone: checkZone(zone) }),
     ...(timeoutMs === undefined ? {} : { timeoutMs: checkTimeout('timeoutMs', timeoutMs) }),
   };
   return {
-    read: { ...profile.read, ...shared, ...levelIn('profile.read', levels?.read) },
-    write: { ...profile.write, ...shared, ...levelIn('profile.write', levels?.write) },
+    read: { ...profile.read, ...shared, ...parseLevelOption('profile.read', levels?.read) },
+    write: { ...profile.write, ...shared, ...parseLevelOption('profile.write', levels?.write) },
   };
 }
 
-function levelIn(field: string, level: Consistency | undefined): { level?: Consistency } {
+function parseLevelOption(field: string, level: Consistency | undefined): { level?: Consistency } {
   return level === undefined ? {} : { level: checkLevel(field, level) };
 }
 
@@ -121,25 +121,25 @@ function levelIn(field: string, level: Consistency | undefined): { level?: Consi
  * Throws INVALID_ARGUMENT if an option is invalid.
  */
 export function planRequest(
-  base: Plan,
+  base: RequestPlan,
   options: (ReadOptions & PutOptions) | BatchOptions | undefined,
   expect: Uint8Array = NO_BYTES,
-): Plan {
+): RequestPlan {
   if (options === undefined) {
-    if (isLocal(base.level) && base.zone === '') throw zoneMissing(base.level);
+    if (isLocal(base.level) && base.zone === '') throw missingZoneError(base.level);
     return expect.length === 0 ? base : { ...base, expect };
   }
   checkObject('options', options);
-  const asked = options as ReadOptions & PutOptions & LockAgeOption;
-  const { consistency, zone, timeoutMs, signal, receipt, minVersion, version } = asked;
-  const { ttlMs, expiresAtMs } = lifetimeOf(asked);
-  const plan: Plan = {
+  const requested = options as ReadOptions & PutOptions & LockAgeOption;
+  const { consistency, zone, timeoutMs, signal, receipt, minVersion, version } = requested;
+  const { ttlMs, expiresAtMs } = parseLifetime(requested);
+  const plan: RequestPlan = {
     level: consistency === undefined ? base.level : checkLevel('consistency', consistency),
     zone: zone === undefined ? base.zone : checkZone(zone),
     timeoutMs: timeoutMs === undefined ? base.timeoutMs : checkTimeout('timeoutMs', timeoutMs),
     signal: signal === undefined ? undefined : checkSignal(signal),
     receipt: receipt === undefined ? base.receipt : checkFlag('receipt', receipt),
-    lockAge: asked.lockAge === true,
+    lockAge: requested.lockAge === true,
     requestId: NO_BYTES,
     inTurn: false,
     minVersion:
@@ -154,14 +154,14 @@ export function planRequest(
     version: version === undefined ? undefined : checkVersion('version', version),
     ttlMs,
     expiresAtMs,
-    isOfLock: base.isOfLock,
-    isOfSession: base.isOfSession,
+    isLockRequest: base.isLockRequest,
+    isSessionRead: base.isSessionRead,
     isStep: base.isStep,
-    hasHadItsTurn: false,
-    wholeTimeoutMs: undefined,
+    skipsKeyOrder: false,
+    callTimeoutMs: undefined,
     onStuck: undefined,
   };
-  if (isLocal(plan.level) && plan.zone === '') throw zoneMissing(plan.level);
+  if (isLocal(plan.level) && plan.zone === '') throw missingZoneError(plan.level);
   return plan;
 }
 
@@ -169,9 +169,9 @@ export function planRequest(
  * Validates and returns a put's expiry options. Whether the expiry has already passed is checked
  * later, once the write's version is known.
  */
-export function lifetimeOf(
+export function parseLifetime(
   options: Pick<PutOptions, 'ttlMs' | 'expiresAtMs'>,
-): Pick<Plan, 'ttlMs' | 'expiresAtMs'> {
+): Pick<RequestPlan, 'ttlMs' | 'expiresAtMs'> {
   const { ttlMs, expiresAtMs } = options;
   if (ttlMs !== undefined && expiresAtMs !== undefined) {
     throw invalidArgument('ttlMs', 'cannot be combined with expiresAtMs');
@@ -182,18 +182,18 @@ export function lifetimeOf(
 }
 
 /** Returns the plan of one write in a batch: the batch's plan plus the item's own options. */
-export function planOfItem(
-  plan: Plan,
+export function planBatchItem(
+  plan: RequestPlan,
   item: Pick<PutOptions, 'version' | 'ttlMs' | 'expiresAtMs'>,
-): Plan {
+): RequestPlan {
   const { version } = item;
-  const { ttlMs, expiresAtMs } = lifetimeOf(item);
+  const { ttlMs, expiresAtMs } = parseLifetime(item);
   if (version === undefined && ttlMs === undefined && expiresAtMs === undefined) return plan;
   const stamp = version === undefined ? undefined : checkVersion('version', version);
   return { ...plan, version: stamp, ttlMs, expiresAtMs };
 }
 
-export function checkNoLifetime({ ttlMs, expiresAtMs }: Plan): void {
+export function checkNoLifetime({ ttlMs, expiresAtMs }: RequestPlan): void {
   if (ttlMs === undefined && expiresAtMs === undefined) return;
   throw invalidArgument('ttlMs', 'is only for puts: a delete does not expire');
 }
@@ -226,19 +226,22 @@ export function checkObject(field: string, value: unknown): void {
 
 export function checkInteger(field: string, value: number, min: number, max: number): number {
   if (Number.isInteger(value) && value >= min && value <= max) return value;
-  throw invalidArgument(field, `must be a whole number from ${min} to ${max}, got ${show(value)}`);
+  throw invalidArgument(
+    field,
+    `must be a whole number from ${min} to ${max}, got ${formatValue(value)}`,
+  );
 }
 
 export function checkFlag(field: string, value: boolean): boolean {
   if (typeof value === 'boolean') return value;
-  throw invalidArgument(field, `must be true or false, got ${show(value)}`);
+  throw invalidArgument(field, `must be true or false, got ${formatValue(value)}`);
 }
 
 export function checkTimeout(field: string, value: number): number {
   if (typeof value === 'number' && value >= 1 && value <= MAX_TIMEOUT_MS) return value;
   throw invalidArgument(
     field,
-    `must be from 1 to ${MAX_TIMEOUT_MS} milliseconds, got ${show(value)}`,
+    `must be from 1 to ${MAX_TIMEOUT_MS} milliseconds, got ${formatValue(value)}`,
   );
 }
 
@@ -262,7 +265,7 @@ function checkLevel(field: string, level: Consistency): Consistency {
   if (isConsistency(level)) return level;
   throw invalidArgument(
     field,
-    `unknown level ${show(level)}; the levels are ${CONSISTENCY_LEVELS.join(', ')}`,
+    `unknown level ${formatValue(level)}; the levels are ${CONSISTENCY_LEVELS.join(', ')}`,
   );
 }
 
@@ -272,14 +275,14 @@ function checkZone(zone: string): string {
     encodeText('zone', zone);
     return zone;
   }
-  throw invalidArgument('zone', `must be a string of 1 to 64 characters, got ${show(zone)}`);
+  throw invalidArgument('zone', `must be a string of 1 to 64 characters, got ${formatValue(zone)}`);
 }
 
-function zoneMissing(level: Consistency): Error {
+function missingZoneError(level: Consistency): Error {
   return invalidArgument('zone', `${level} counts the replicas of one zone, so it needs its name`);
 }
 
-function show(value: unknown): string {
+function formatValue(value: unknown): string {
   if (typeof value === 'string') return JSON.stringify(value);
   return typeof value === 'number' || typeof value === 'boolean' ? String(value) : typeOf(value);
 }

@@ -1,6 +1,6 @@
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { Permit, Window, type Ticket } from '../../core/load/window.js';
+import { Permit, Window, type WindowTicket } from '../../core/load/window.js';
 import { REQUEST_WINDOW, SWEEP_MS } from '../tuning.js';
 import { OpenWrites, type KeyWrite } from '../ordering/open-writes.js';
 
@@ -8,7 +8,7 @@ import { OpenWrites, type KeyWrite } from '../ordering/open-writes.js';
  * A request that is in flight or waiting in a {@link RequestWindow}. `previous` and `next` make it
  * a node of the window's linked list, so it needs no extra object.
  */
-export interface Queued extends Ticket, KeyWrite {
+export interface WindowedRequest extends WindowTicket, KeyWrite {
   /** Whether this is a LINEARIZABLE write. */
   readonly isLinearWrite: boolean;
   /**
@@ -17,19 +17,19 @@ export interface Queued extends Ticket, KeyWrite {
   hasWaited: boolean;
   /** When {@link WindowedRequest.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
-  previous: Queued | undefined;
-  next: Queued | undefined;
+  previous: WindowedRequest | undefined;
+  next: WindowedRequest | undefined;
   /**
    * Registers the request in its key's call order. Returns false if it must wait for earlier calls,
    * in which case it calls `RequestWindow.admit` itself later.
    */
-  joinOrder(): boolean;
+  joinKeyOrder(): boolean;
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
   /** Called when the first node has completed the connection's handshake. */
-  greeted(nowMs: number): void;
+  onConnected(nowMs: number): void;
   /** Called when the endpoints turn out to belong to a different cluster. */
-  clusterReplaced(): void;
+  onClusterReplaced(): void;
 }
 
 /**
@@ -44,9 +44,9 @@ export class RequestWindow {
   /** An additional per-key limit, which LINEARIZABLE writes must pass first. */
   readonly openWrites = new OpenWrites();
   /** A linked list of all requests: those in flight, then the waiting ones, oldest first. */
-  #first: Queued | undefined;
-  #last: Queued | undefined;
-  #lastInFlight: Queued | undefined;
+  #first: WindowedRequest | undefined;
+  #last: WindowedRequest | undefined;
+  #lastInFlight: WindowedRequest | undefined;
   #count = 0;
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
@@ -65,18 +65,18 @@ export class RequestWindow {
     private readonly timers: Timers,
   ) {}
 
-  add(operation: Queued, nowMs: number): void {
+  add(operation: WindowedRequest, nowMs: number): void {
     this.#link(operation, this.#last);
     this.#count++;
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
     if (!this.#sweeping) this.#sweepLater();
-    if (operation.joinOrder()) this.admit(operation, nowMs);
+    if (operation.joinKeyOrder()) this.admit(operation, nowMs);
     operation.hasWaited = true;
   }
 
   /** Starts a request that was added earlier, as soon as a slot is free. */
-  admit(operation: Queued, nowMs: number): void {
+  admit(operation: WindowedRequest, nowMs: number): void {
     if (operation.isLinearWrite) {
       const start = () => this.#window.enter(operation, this.clock.monotonicMs());
       const permit = new Permit(nowMs, operation.deadlineMs);
@@ -85,7 +85,7 @@ export class RequestWindow {
   }
 
   /** Moves a request that has received a slot to the in-flight part of the list. */
-  started(operation: Queued): void {
+  markInFlight(operation: WindowedRequest): void {
     if (operation.previous !== this.#lastInFlight) {
       this.#unlink(operation);
       this.#link(operation, this.#lastInFlight);
@@ -96,48 +96,48 @@ export class RequestWindow {
   /**
    * Frees the slot of a request that is still running. Only the retry budget limits it afterwards.
    */
-  release(operation: Queued, nowMs: number): void {
+  release(operation: WindowedRequest, nowMs: number): void {
     this.#window.leave(operation, nowMs);
   }
 
   /** Called when a request has ended. */
-  remove(operation: Queued): void {
+  remove(operation: WindowedRequest): void {
     this.#unlink(operation);
     this.#count--;
     const nowMs = this.clock.monotonicMs();
     this.#window.leave(operation, nowMs);
     if (operation.isLinearWrite) this.openWrites.leave(operation, nowMs);
-    this.#tellIdle();
+    this.#notifyIfIdle();
   }
 
   /** Runs `task`, and counts the connection as busy until it ends, even between its requests. */
-  async during<T>(task: () => Promise<T>): Promise<T> {
+  async trackTask<T>(task: () => Promise<T>): Promise<T> {
     this.#tasks++;
     try {
       return await task();
     } finally {
       this.#tasks--;
-      this.#tellIdle();
+      this.#notifyIfIdle();
     }
   }
 
   /** Calls `operation.wake` at `atMs` or shortly after. */
-  wakeAt(operation: Queued, atMs: number): void {
+  wakeAt(operation: WindowedRequest, atMs: number): void {
     operation.wakeAtMs = atMs;
     if (atMs < this.#wakeAtMs) this.#wakeAtMs = atMs;
   }
 
   /** Resolves when nothing is in flight, or after `graceMs`. */
-  async idle(graceMs: number): Promise<void> {
+  async waitUntilIdle(graceMs: number): Promise<void> {
     if (this.#isIdle) return;
-    let isLate = false;
+    let hasTimedOut = false;
     const cancel = this.timers.after(graceMs, () => {
-      isLate = true;
+      hasTimedOut = true;
       this.#onIdle?.();
     });
     // A request that ends may start another, so check again after every notification.
-    const isOver = () => isLate || this.#isIdle;
-    while (!isOver()) await new Promise<void>((resolve) => (this.#onIdle = resolve));
+    const isDone = () => hasTimedOut || this.#isIdle;
+    while (!isDone()) await new Promise<void>((resolve) => (this.#onIdle = resolve));
     cancel();
   }
 
@@ -149,13 +149,14 @@ export class RequestWindow {
     while (this.#last !== undefined) this.#last.abort(undefined, message);
   }
 
-  all(): Queued[] {
-    const all: Queued[] = [];
-    for (let one = this.#first; one !== undefined; one = one.next) all.push(one);
+  all(): WindowedRequest[] {
+    const all: WindowedRequest[] = [];
+    for (let request = this.#first; request !== undefined; request = request.next)
+      all.push(request);
     return all;
   }
 
-  #link(operation: Queued, previous: Queued | undefined): void {
+  #link(operation: WindowedRequest, previous: WindowedRequest | undefined): void {
     const next = previous === undefined ? this.#first : previous.next;
     operation.previous = previous;
     operation.next = next;
@@ -165,7 +166,7 @@ export class RequestWindow {
     else next.previous = operation;
   }
 
-  #unlink(operation: Queued): void {
+  #unlink(operation: WindowedRequest): void {
     const { previous, next } = operation;
     if (previous === undefined) this.#first = next;
     else previous.next = next;
@@ -180,7 +181,7 @@ export class RequestWindow {
     return this.#count + this.#tasks === 0;
   }
 
-  #tellIdle(): void {
+  #notifyIfIdle(): void {
     if (this.#isIdle) this.#onIdle?.();
   }
 
@@ -198,15 +199,19 @@ export class RequestWindow {
 
   /** Waking a request changes the list, so first collect all that are due. */
   #wakeDue(nowMs: number): void {
-    const due: Queued[] = [];
+    const due: WindowedRequest[] = [];
     const end = nowMs < this.#waitingWakeAtMs ? this.#lastInFlight?.next : undefined;
     if (end === undefined) this.#waitingWakeAtMs = Infinity;
     let nextMs = this.#waitingWakeAtMs;
-    for (let one = this.#first; one !== undefined && one !== end; one = one.next) {
-      if (one.wakeAtMs <= nowMs) due.push(one);
-      else if (one.wakeAtMs < nextMs) nextMs = one.wakeAtMs;
-      if (one.state !== 'running')
-        this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, one.wakeAtMs);
+    for (
+      let request = this.#first;
+      request !== undefined && request !== end;
+      request = request.next
+    ) {
+      if (request.wakeAtMs <= nowMs) due.push(request);
+      else if (request.wakeAtMs < nextMs) nextMs = request.wakeAtMs;
+      if (request.state !== 'running')
+        this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, request.wakeAtMs);
     }
     this.#wakeAtMs = nextMs;
     for (const operation of due) if (!operation.hasEnded) operation.wake(nowMs);

@@ -3,11 +3,11 @@
 // class, `ClientOperation`, handles queuing, retries and errors.
 
 import { NO_BYTES } from '../../core/bytes.js';
-import { sumIn, withoutSum } from '../../core/paxos/addition.js';
+import { unpackSum, withoutSum } from '../../core/paxos/addition.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { checkExpiry, expiryAfter } from '../../core/records/expiry.js';
-import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import {
   decodeRecord,
   encodeRecord,
@@ -23,20 +23,20 @@ import {
   ZERO_VERSION,
   type Version,
 } from '../../core/records/version.js';
-import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
+import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
 import { withLagLimit } from '../clocks/stamp-lag.js';
 import type { Entry, Written } from '../options.js';
 import type { CasResult, RequestOutcome } from '../linearizable.js';
 import { rethrowWithCallerStack } from './caller-stack.js';
-import type { OrderedWrite, Place, WriteKind } from '../ordering/key-order.js';
-import { ClientOperation, type Outlet } from './operation.js';
-import { isOrdered, type Plan } from './request-options.js';
+import type { OrderedWrite, CallListEntry, WriteKind } from '../ordering/key-order.js';
+import { ClientOperation, type ResultSink } from './operation.js';
+import { isOrdered, type RequestPlan } from './request-options.js';
 import type { Connection } from '../connection.js';
 import { parseRequestId } from '../../core/paxos/request-id.js';
-import { storedKey } from '../keys.js';
+import { toStoredKey } from '../keys.js';
 
 /** Exposes the result of a single operation as a promise. */
-export class PromisedResult<R> implements Outlet<R> {
+export class PromisedResult<R> implements ResultSink<R> {
   readonly promise: Promise<R>;
   #resolve!: (result: R) => void;
   #reject!: (error: KvError) => void;
@@ -48,21 +48,21 @@ export class PromisedResult<R> implements Outlet<R> {
     });
   }
 
-  done(_index: number, result: R): void {
+  onSuccess(_index: number, result: R): void {
     this.#resolve(result);
   }
 
-  failed(_index: number, error: KvError, isLate = false): void {
+  onFailure(_index: number, error: KvError, isAsync = false): void {
     // Capture the stack again so that it shows the caller, except for OVERLOADED errors, which come
     // in large numbers and must stay cheap.
-    if (isLate && error.code !== 'OVERLOADED')
+    if (isAsync && error.code !== 'OVERLOADED')
       Promise.reject(error).catch(rethrowWithCallerStack).then(this.#resolve, this.#reject);
     else this.#reject(error);
   }
 }
 
 /** Turns a record into the result of a get, or throws KvError. All gets of a Kv share one. */
-export interface Reader<R> {
+export interface RecordReader<R> {
   read(
     key: Uint8Array,
     fields: RecordFields,
@@ -70,7 +70,7 @@ export interface Reader<R> {
     lockAgeMs: number | undefined,
   ): R;
   /** Called with the record that a get has found, even if it is a tombstone. */
-  saw?(fields: RecordFields): void;
+  onRecord?(fields: RecordFields): void;
 }
 
 /**
@@ -81,36 +81,41 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   abstract readonly writeKind: WriteKind;
   // These are set only by the constructor, because field initializers would cost each write an
   // extra function call.
-  declare place: Place | undefined;
+  declare orderEntry: CallListEntry | undefined;
   declare private readonly isOrdered: boolean;
 
   constructor(
     connection: Connection,
     key: Uint8Array,
     value: Uint8Array | undefined,
-    plan: Plan,
-    outlet: Outlet<R>,
+    plan: RequestPlan,
+    sink: ResultSink<R>,
     index: number,
   ) {
     // These steps may throw, so they come before `super` registers the operation with its signal.
     const version = plan.version ?? connection.stamp();
-    const expiresAtMs = expiryOfWrite(plan, version);
-    const stays = { version, tombstone: value === undefined, value: value ?? NO_BYTES };
-    const record = encodeRecord(key, expiresAtMs === undefined ? stays : { ...stays, expiresAtMs });
-    super(connection, 'put', key, plan, outlet, index);
+    const expiresAtMs = computeExpiry(plan, version);
+    const baseFields = { version, tombstone: value === undefined, value: value ?? NO_BYTES };
+    const record = encodeRecord(
+      key,
+      expiresAtMs === undefined ? baseFields : { ...baseFields, expiresAtMs },
+    );
+    super(connection, 'put', key, plan, sink, index);
     this.version = version;
     this.record = record;
     this.options = withLagLimit(plan, plan.ttlMs);
     this.isOrdered = isOrdered(plan);
-    this.place = undefined;
+    this.orderEntry = undefined;
   }
 
   get hasFinalStamp(): boolean {
     if (this.keepsStamp) return false;
-    return this.hasEnded ? this.place?.written !== undefined || !this.fresh : !this.awaitsNewStamp;
+    return this.hasEnded
+      ? this.orderEntry?.written !== undefined || !this.fresh
+      : !this.awaitsNewStamp;
   }
 
-  override joinOrder(): boolean {
+  override joinKeyOrder(): boolean {
     return !this.isOrdered || this.connection.order.addWrite(this);
   }
 
@@ -121,12 +126,13 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   override wake(nowMs: number): void {
-    if (this.place?.state === 'waiting') this.timeOutBehindWrite();
+    if (this.orderEntry?.state === 'waiting') this.timeOutBehindWrite();
     else super.wake(nowMs);
   }
 
   protected override restamp(): void {
-    const below = this.writeKind === 'stamped' ? this.place?.stampBeforeLaterWrites() : undefined;
+    const below =
+      this.writeKind === 'stamped' ? this.orderEntry?.stampBeforeLaterWrites() : undefined;
     // A later write overwrites this one, so the age limit that protects its time to live is moot.
     if (below !== undefined) this.options = { ...this.options, maxLagMs: 0 };
     super.restamp(below);
@@ -142,11 +148,11 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
 
   protected override fail(error: KvError): void {
     super.fail(error);
-    this.leaveOrder(error);
+    this.leaveKeyOrder(error);
   }
 
   /** Unblocks the later calls on the key after a failure. */
-  protected leaveOrder(_error?: KvError): void {
+  protected leaveKeyOrder(_error?: KvError): void {
     this.connection.order.endWrite(this, undefined, this.connection);
   }
 
@@ -154,15 +160,18 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
    * Interprets the response to a LINEARIZABLE write. Returns the version at which it took effect,
    * undefined if its condition did not match, or an error.
    */
-  protected tookEffectAt({ result, version }: NodeAnswer): Version | undefined | KvError {
-    if (result === ANSWERED.lost) return undefined;
-    if (result === ANSWERED.applied && version !== undefined) {
+  protected parseLinearizableResult({
+    result,
+    version,
+  }: NodeResponse): Version | undefined | KvError {
+    if (result === RESULT_CODES.lost) return undefined;
+    if (result === RESULT_CODES.applied && version !== undefined) {
       const changed = readVersion(version, 0);
       // Later writes of this caller must get a higher version, at any level.
       this.connection.observe(changed);
       return changed;
     }
-    return result === ANSWERED.never
+    return result === RESULT_CODES.never
       ? new KvError(
           'REFUSED',
           'The outcome of this write was asked for before it took effect, so it never will.',
@@ -175,7 +184,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   /** The optional fields that all write results share. */
-  protected details({ receipt }: NodeAnswer): Pick<Written, 'expiresAtMs' | 'receipt'> {
+  protected resultDetails({ receipt }: NodeResponse): Pick<Written, 'expiresAtMs' | 'receipt'> {
     const expiresAtMs = expiryOf(this.record);
     return {
       ...(expiresAtMs === undefined ? {} : { expiresAtMs }),
@@ -188,15 +197,19 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
  * A put, or a delete if `value` is undefined. The constructor throws INVALID_ARGUMENT if the expiry
  * has already passed.
  */
-export class Write extends StampedWrite<Written> {
+export class ClientWrite extends StampedWrite<Written> {
   get writeKind(): WriteKind {
     if (this.options.level !== 'LINEARIZABLE') return 'stamped';
     return this.keepsStamp ? 'conditional' : 'linear';
   }
 
-  overwritten(version: Version, { requestId }: Written): void {
-    this.conclude();
-    this.#stored({ version, requestId: requestId as string, ...this.details(SUCCEEDED) });
+  completeAsOverwritten(version: Version, { requestId }: Written): void {
+    this.cleanUp();
+    this.#complete({
+      version,
+      requestId: requestId as string,
+      ...this.resultDetails(SUCCESS_RESPONSE),
+    });
   }
 
   /**
@@ -205,32 +218,33 @@ export class Write extends StampedWrite<Written> {
    * because they could overwrite it. Instead it is resent on their behalf, with the same version,
    * for as long as any of their callers is waiting.
    */
-  protected override leaveOrder(error: KvError): void {
-    const { connection, place } = this;
-    const leftOut = () => (place?.line.leftOutFor(place) ?? []) as Write[];
-    if (error.outcome !== 'unknown' || leftOut().length === 0) return super.leaveOrder();
+  protected override leaveKeyOrder(error: KvError): void {
+    const { connection, orderEntry } = this;
+    const skippedWrites = () =>
+      (orderEntry?.list.findSkippedWrites(orderEntry) ?? []) as ClientWrite[];
+    if (error.outcome !== 'unknown' || skippedWrites().length === 0) return super.leaveKeyOrder();
     const giveUp = (last: KvError): void => {
-      if (last.outcome === 'unknown') for (const write of leftOut()) write.#failWith(last);
-      super.leaveOrder();
+      if (last.outcome === 'unknown') for (const write of skippedWrites()) write.#failWith(last);
+      super.leaveKeyOrder();
     };
-    const timeoutMs = leftOut().reduce((most, write) => Math.max(most, write.#leftMs), 0);
+    const timeoutMs = skippedWrites().reduce((max, write) => Math.max(max, write.#remainingMs), 0);
     if (timeoutMs === 0 || error.code === 'WRONG_CLUSTER') return giveUp(error);
-    const plan: Plan = {
-      ...(this.options as Plan),
+    const plan: RequestPlan = {
+      ...(this.options as RequestPlan),
       version: this.version,
       timeoutMs,
       signal: undefined,
-      hasHadItsTurn: true,
+      skipsKeyOrder: true,
       onStuck: () => void (this.isStuck = true),
     };
-    const outlet: Outlet<Written> = {
-      done: (_, written) => connection.order.endWrite(this, written, connection),
-      failed: (_, last) => giveUp(last),
+    const sink: ResultSink<Written> = {
+      onSuccess: (_, written) => connection.order.endWrite(this, written, connection),
+      onFailure: (_, last) => giveUp(last),
     };
     const { tombstone, value } = decodeRecord(this.record) as RecordFields;
     try {
       connection.start(
-        new Write(connection, this.key, tombstone ? undefined : value, plan, outlet, 0),
+        new ClientWrite(connection, this.key, tombstone ? undefined : value, plan, sink, 0),
       );
     } catch {
       // The `expiresAtMs` of the write has passed.
@@ -239,7 +253,7 @@ export class Write extends StampedWrite<Written> {
   }
 
   /** How much longer the caller of this write will wait. */
-  get #leftMs(): number {
+  get #remainingMs(): number {
     const isCancelled = this.plan.signal?.aborted === true;
     return isCancelled ? 0 : this.deadlineMs - this.connection.nowMs();
   }
@@ -248,42 +262,43 @@ export class Write extends StampedWrite<Written> {
   #failWith(error: KvError): void {
     const { signal } = this.plan;
     if (signal?.aborted === true) return this.abort(signal.reason);
-    const code = error.code === 'CANCELLED' && this.#leftMs <= 0 ? 'TIMED_OUT' : error.code;
+    const code = error.code === 'CANCELLED' && this.#remainingMs <= 0 ? 'TIMED_OUT' : error.code;
     const message = 'not sent: a later write of the key was to replace it, and has failed';
-    this.conclude(code);
+    this.cleanUp(code);
     this.fail(new KvError(code, message, { cause: error }));
   }
 
-  #stored(written: Written): void {
+  #complete(written: Written): void {
     this.end(written, written);
   }
 
-  protected override succeed(answer: NodeAnswer): void {
-    if (this.options.level === 'LINEARIZABLE') return this.#tookEffect(answer);
+  protected override succeed(response: NodeResponse): void {
+    if (this.options.level === 'LINEARIZABLE') return this.#completeLinearizable(response);
     // `shadow` is set if the key already has a newer version, which hides this write.
-    const { shadow, receipt } = answer;
-    const version = answer.version === undefined ? this.version : readVersion(answer.version, 0);
+    const { shadow, receipt } = response;
+    const version =
+      response.version === undefined ? this.version : readVersion(response.version, 0);
     this.connection.observe(version);
     if (shadow === undefined && receipt === undefined && !hasExpiry(this.record))
-      return this.#stored({ version });
+      return this.#complete({ version });
     const shadowedBy = shadow === undefined ? undefined : versionOf(shadow);
     // The caller's next write must be above the version that hid this one.
     if (shadowedBy !== undefined) this.connection.observe(shadowedBy);
-    this.#stored({
+    this.#complete({
       version,
       ...(shadowedBy === undefined ? {} : { shadowedBy }),
-      ...this.details(answer),
+      ...this.resultDetails(response),
     });
   }
 
-  #tookEffect(answer: NodeAnswer): void {
-    const version = this.tookEffectAt(answer);
+  #completeLinearizable(response: NodeResponse): void {
+    const version = this.parseLinearizableResult(response);
     if (version instanceof KvError) return this.fail(version);
     if (version === undefined) {
       const message = 'An unconditional write was answered as a lost compare-and-set.';
       return this.fail(new KvError('INTERNAL', message));
     }
-    this.#stored({ version, requestId: this.requestId, ...this.details(answer) });
+    this.#complete({ version, requestId: this.requestId, ...this.resultDetails(response) });
   }
 }
 
@@ -295,33 +310,41 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
     connection: Connection,
     key: Uint8Array,
     value: Uint8Array | undefined,
-    plan: Plan,
-    private readonly reader: Reader<Entry<V>>,
-    outlet: Outlet<CasResult<V>>,
+    plan: RequestPlan,
+    private readonly reader: RecordReader<Entry<V>>,
+    sink: ResultSink<CasResult<V>>,
   ) {
-    super(connection, key, value, plan, outlet, 0);
+    super(connection, key, value, plan, sink, 0);
   }
 
-  protected override succeed(answer: NodeAnswer, fields: RecordFields | undefined): void {
+  protected override succeed(response: NodeResponse, fields: RecordFields | undefined): void {
     const { requestId } = this;
-    const version = this.tookEffectAt(answer);
+    const version = this.parseLinearizableResult(response);
     if (version instanceof KvError) return this.fail(version);
     if (version !== undefined) {
-      const result = { swapped: true, version, requestId, ...this.details(answer) } as const;
+      const result = {
+        swapped: true,
+        version,
+        requestId,
+        ...this.resultDetails(response),
+      } as const;
       return this.end(result, result);
     }
-    const { receipt, lockAgeMs } = answer;
+    const { receipt, lockAgeMs } = response;
     let found: Entry<V> | undefined;
     try {
-      found = this.#found(fields, lockAgeMs);
+      found = this.#decodeCurrentEntry(fields, lockAgeMs);
     } catch (error) {
       return this.fail(error as KvError);
     }
-    const told = receipt === undefined ? {} : { receipt };
-    this.end({ swapped: false, found, requestId, ...told }, undefined);
+    const receiptField = receipt === undefined ? {} : { receipt };
+    this.end({ swapped: false, found, requestId, ...receiptField }, undefined);
   }
 
-  #found(fields: RecordFields | undefined, lockAgeMs: number | undefined): Entry<V> | undefined {
+  #decodeCurrentEntry(
+    fields: RecordFields | undefined,
+    lockAgeMs: number | undefined,
+  ): Entry<V> | undefined {
     if (fields === undefined) return undefined;
     this.connection.observe(fields.version);
     return fields.tombstone ? undefined : this.reader.read(this.key, fields, undefined, lockAgeMs);
@@ -332,78 +355,84 @@ export class CompareAndSet<V> extends StampedWrite<CasResult<V>> {
  * A condition that never matches, because no record has version 0. A node too old to support an
  * addition treats it as a compare-and-set with this condition, and changes nothing.
  */
-const NEVER = encodeExpectation({ kind: 'version', version: ZERO_VERSION });
+const NEVER_MATCHES = encodeExpectation({ kind: 'version', version: ZERO_VERSION });
 
 /**
  * Adds to a counter on the server, and applies the plan's `ttlMs` if the counter has no expiry.
  * `sum` is undefined if nothing was added, because the key holds no counter that can take the
  * delta, or because the node lacks the feature.
  */
-export class Add extends StampedWrite<{ readonly sum: number | undefined }> {
+export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | undefined }> {
   readonly writeKind = 'conditional';
 
   constructor(
     connection: Connection,
     key: Uint8Array,
     delta: number,
-    plan: Plan,
-    outlet: Outlet<{ readonly sum: number | undefined }>,
+    plan: RequestPlan,
+    sink: ResultSink<{ readonly sum: number | undefined }>,
   ) {
     const hasTtl = plan.ttlMs !== undefined;
     const add = hasTtl ? 0 : delta;
-    const own = { ...plan, add, addWithTtl: hasTtl ? delta : 0, inTurn: true, expect: NEVER };
+    const addPlan = {
+      ...plan,
+      add,
+      addWithTtl: hasTtl ? delta : 0,
+      inTurn: true,
+      expect: NEVER_MATCHES,
+    };
     // The record carries the time to live, which a tombstone cannot have.
-    super(connection, key, hasTtl ? NO_BYTES : undefined, own, outlet, 0);
+    super(connection, key, hasTtl ? NO_BYTES : undefined, addPlan, sink, 0);
     // Undo the base class's age limit on the version. It is unnecessary here, because the node
     // counts the time to live from its own clock.
-    this.options = own;
+    this.options = addPlan;
   }
 
-  protected override succeed(answer: NodeAnswer): void {
-    const { result, version } = answer;
+  protected override succeed(response: NodeResponse): void {
+    const { result, version } = response;
     // The node reports the counter's new value inside the version field.
-    if (result === ANSWERED.added && version !== undefined) {
-      const told = readVersion(version, 0);
-      this.connection.observe(told);
-      return this.end({ sum: sumIn(told) }, undefined);
+    if (result === RESULT_CODES.added && version !== undefined) {
+      const reportedVersion = readVersion(version, 0);
+      this.connection.observe(reportedVersion);
+      return this.end({ sum: unpackSum(reportedVersion) }, undefined);
     }
-    const error = this.tookEffectAt(answer);
+    const error = this.parseLinearizableResult(response);
     if (error instanceof KvError) this.fail(error);
     else this.end({ sum: undefined }, undefined);
   }
 }
 
 /** Queries the outcome of an earlier LINEARIZABLE request, for `kv.outcome`. */
-export class OutcomeQuestion extends ClientOperation<RequestOutcome> {
+export class OutcomeQuery extends ClientOperation<RequestOutcome> {
   /** Throws INVALID_ARGUMENT if `requestId` is malformed. */
   constructor(
     connection: Connection,
     requestId: string,
-    plan: Plan,
-    outlet: Outlet<RequestOutcome>,
+    plan: RequestPlan,
+    sink: ResultSink<RequestOutcome>,
   ) {
     const request = typeof requestId === 'string' ? parseRequestId(requestId) : undefined;
     if (request === undefined) {
       throw invalidArgument('requestId', 'must be the requestId of a LINEARIZABLE write');
     }
     const { version, isCommit = false } = request;
-    const key = storedKey(NO_BYTES, request.key, connection.limits);
-    const asked = { ...plan, requestId: encodeVersion(version) };
-    super(connection, isCommit ? 'commit-outcome' : 'outcome', key, asked, outlet);
+    const key = toStoredKey(NO_BYTES, request.key, connection.limits);
+    const queryPlan = { ...plan, requestId: encodeVersion(version) };
+    super(connection, isCommit ? 'commit-outcome' : 'outcome', key, queryPlan, sink);
     this.version = version;
   }
 
-  protected override succeed({ result, version }: NodeAnswer): void {
-    const told = version === undefined ? undefined : readVersion(version, 0);
-    if (result === ANSWERED.never) {
+  protected override succeed({ result, version }: NodeResponse): void {
+    const reportedVersion = version === undefined ? undefined : readVersion(version, 0);
+    if (result === RESULT_CODES.never) {
       this.done({ result: 'never' });
-    } else if (result === ANSWERED.lost) {
-      this.done({ result: 'lost', version: told });
-    } else if (result === ANSWERED.applied && told !== undefined) {
-      this.done({ result: 'applied', version: told });
-    } else if (result === ANSWERED.added && told !== undefined) {
+    } else if (result === RESULT_CODES.lost) {
+      this.done({ result: 'lost', version: reportedVersion });
+    } else if (result === RESULT_CODES.applied && reportedVersion !== undefined) {
+      this.done({ result: 'applied', version: reportedVersion });
+    } else if (result === RESULT_CODES.added && reportedVersion !== undefined) {
       // A node that predates additions reports the version as stored, with the sum still in it.
-      this.done({ result: 'applied', version: withoutSum(told) });
+      this.done({ result: 'applied', version: withoutSum(reportedVersion) });
     } else {
       this.fail(new KvError('INCOMPATIBLE', 'The node did not say what became of the request.'));
     }
@@ -420,8 +449,11 @@ export class OutcomeQuestion extends ClientOperation<RequestOutcome> {
  * Returns the expiry time of a write with this version. Throws INVALID_ARGUMENT if it is out of
  * range.
  */
-function expiryOfWrite({ ttlMs, expiresAtMs: given }: Plan, version: Version): number | undefined {
-  const expiresAtMs = ttlMs === undefined ? given : expiryAfter(version, ttlMs);
+function computeExpiry(
+  { ttlMs, expiresAtMs: absoluteExpiryMs }: RequestPlan,
+  version: Version,
+): number | undefined {
+  const expiresAtMs = ttlMs === undefined ? absoluteExpiryMs : expiryAfter(version, ttlMs);
   const problem = expiresAtMs === undefined ? undefined : checkExpiry(version, expiresAtMs);
   if (problem !== undefined) throw problem;
   return expiresAtMs;

@@ -8,7 +8,7 @@ export interface Abortable {
   abort(reason: unknown): void;
 }
 
-export function throwIfFired(signal: AbortSignal | undefined): void {
+export function throwIfCancelled(signal: AbortSignal | undefined): void {
   if (signal?.aborted !== true) return;
   throw new KvError('CANCELLED', 'The signal had fired before the call.', { cause: signal.reason });
 }
@@ -34,7 +34,7 @@ const groups = new WeakMap<AbortSignal, SignalGroup>();
  * Aborts `member` when the signal is aborted, until {@link unlinkFromSignal} is called. All members
  * share one listener, because Node.js warns of a leak when a signal has more than ten.
  */
-export function abortWith(signal: AbortSignal, member: Abortable): void {
+export function linkToSignal(signal: AbortSignal, member: Abortable): void {
   let group = groups.get(signal);
   if (group === undefined) {
     group = new SignalGroup(signal);
@@ -44,7 +44,7 @@ export function abortWith(signal: AbortSignal, member: Abortable): void {
   group.members.add(member);
 }
 
-export function releaseFrom(signal: AbortSignal, member: Abortable): void {
+export function unlinkFromSignal(signal: AbortSignal, member: Abortable): void {
   const group = groups.get(signal);
   if (group === undefined || !group.members.delete(member) || group.members.size > 0) return;
   groups.delete(signal);
@@ -56,23 +56,23 @@ export function releaseFrom(signal: AbortSignal, member: Abortable): void {
  * be released. That function leaves an entry on each signal for the signal's lifetime, which may be
  * that of the process.
  */
-export class FirstOf {
-  readonly #own = new AbortController();
+export class CombinedSignal {
+  readonly #controller = new AbortController();
   readonly #signals: readonly AbortSignal[];
 
   constructor(...signals: readonly (AbortSignal | undefined)[]) {
     this.#signals = signals.filter((signal) => signal !== undefined);
     for (const signal of this.#signals) {
-      if (signal.aborted) this.#own.abort(signal.reason);
-      else abortWith(signal, this.#own);
+      if (signal.aborted) this.#controller.abort(signal.reason);
+      else linkToSignal(signal, this.#controller);
     }
   }
 
   get signal(): AbortSignal {
-    return this.#own.signal;
+    return this.#controller.signal;
   }
 
   release(): void {
-    for (const signal of this.#signals) releaseFrom(signal, this.#own);
+    for (const signal of this.#signals) unlinkFromSignal(signal, this.#controller);
   }
 }

@@ -6,7 +6,7 @@ import { MAX_RETRY_AGE_MS } from '../../core/limits.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import { compareVersions, readVersion } from '../../core/records/version.js';
 import type { Connection } from '../connection.js';
-import type { Plan } from './request-options.js';
+import type { RequestPlan } from './request-options.js';
 
 const SESSION_REMEDY = 'start a new session: call kv.session() without the token';
 const READ_REMEDY = 'read without minVersion';
@@ -20,26 +20,26 @@ const READ_REMEDY = 'read without minVersion';
  */
 export function isWriteLost(
   connection: Connection,
-  plan: Plan,
+  plan: RequestPlan,
   receipt: Receipt | undefined,
 ): boolean {
   if (receipt === undefined || plan.minVersion.length === 0) return false;
-  if (possibleHolders(plan, receipt).length > 0) return false;
+  if (findPossibleHolders(plan, receipt).length > 0) return false;
   const ageMs = connection.wallMs() - readVersion(plan.minVersion, 0).wallMs;
-  return plan.isOfSession || ageMs > MAX_RETRY_AGE_MS + connection.view().maxDriftMs;
+  return plan.isSessionRead || ageMs > MAX_RETRY_AGE_MS + connection.view().maxDriftMs;
 }
 
 /** Builds the STALE error of a read, with advice that depends on the replicas' responses. */
-export function staleError(
+export function buildStaleError(
   connection: Connection,
-  plan: Plan,
+  plan: RequestPlan,
   message: string,
   details: KvErrorDetails,
 ): KvError {
   const { receipt } = details;
-  const remedy = plan.isOfSession ? SESSION_REMEDY : READ_REMEDY;
+  const remedy = plan.isSessionRead ? SESSION_REMEDY : READ_REMEDY;
   if (isWriteLost(connection, plan, receipt)) {
-    const lost = plan.isOfSession
+    const lost = plan.isSessionRead
       ? 'a write that this session has seen is lost, so start a new session'
       : 'no replica has that write';
     return new KvError('STALE', `${message}; ${lost}`, {
@@ -50,7 +50,7 @@ export function staleError(
   }
   if (receipt === undefined || plan.minVersion.length === 0)
     return new KvError('STALE', message, details);
-  const holders = possibleHolders(plan, receipt);
+  const holders = findPossibleHolders(plan, receipt);
   const retry =
     holders.length === 0
       ? 'No replica has the write, but it may still be in flight. Retry.'
@@ -60,7 +60,7 @@ export function staleError(
 }
 
 /** Returns the replicas that may have `minVersion`, including those that did not respond. */
-function possibleHolders({ minVersion }: Plan, { replicas }: Receipt): string[] {
+function findPossibleHolders({ minVersion }: RequestPlan, { replicas }: Receipt): string[] {
   const wanted = readVersion(minVersion, 0);
   return replicas
     .filter(

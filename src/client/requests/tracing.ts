@@ -2,7 +2,7 @@
 // gets a span, with a child span for each attempt.
 
 import { invalidArgument, messageOf } from '../../core/errors.js';
-import { encodeTraceParent, methodOf } from '../../core/traceparent.js';
+import { encodeTraceParent, formatMethodName } from '../../core/traceparent.js';
 import type { Link } from '../../io/messages/link.js';
 import type { TraceApi, TraceContext, TraceSpan } from '../options.js';
 
@@ -32,7 +32,7 @@ export class Tracing {
   }
 
   begin(operation: string, level: string): OperationTrace | undefined {
-    return this.guarded(() => {
+    return this.runSafely(() => {
       const parent = this.api.getActiveSpan();
       if (parent === undefined || !isSampled(parent)) return undefined;
       const count = this.#operations.get(parent) ?? 0;
@@ -43,7 +43,7 @@ export class Tracing {
   }
 
   /** Runs code that calls the application's tracer. If the tracer throws, only the span is lost. */
-  guarded<T>(action: () => T): T | undefined {
+  runSafely<T>(action: () => T): T | undefined {
     try {
       return action();
     } catch (error) {
@@ -79,18 +79,18 @@ export class OperationTrace {
    * request to send, with a W3C `traceparent` if the span is sampled.
    */
   attempt<Request>(link: Link, request: Request): Request {
-    return this.tracing.guarded(() => this.#beginAttempt(link, request)) ?? request;
+    return this.tracing.runSafely(() => this.#startAttemptSpan(link, request)) ?? request;
   }
 
-  #beginAttempt<Request>({ endpoint, welcome }: Link, request: Request): Request {
+  #startAttemptSpan<Request>({ endpoint, welcome }: Link, request: Request): Request {
     const { operation } = this;
     const { api } = this.tracing;
-    this.answered('TIMED_OUT');
+    this.endAttempt('TIMED_OUT');
     if (welcome !== undefined) {
       this.#span.updateName(`${operation} ${welcome.clusterName}`);
       this.#span.setAttribute('db.namespace', welcome.clusterName);
     }
-    const method = methodOf(operation);
+    const method = formatMethodName(operation);
     const colon = endpoint.lastIndexOf(':');
     const attributes = {
       'rpc.system.name': 'quorate',
@@ -100,7 +100,7 @@ export class OperationTrace {
     };
     // Set the parent explicitly: a retry starts in a timer, where the active span belongs to some
     // other request.
-    const parent = api.setSpan(contextOf(new Map()), this.#span);
+    const parent = api.setSpan(createContext(new Map()), this.#span);
     const span = api.getTracer('quorate').startSpan(method, { kind: CLIENT, attributes }, parent);
     this.#attempt = span;
     if (!isSampled(span)) return request;
@@ -108,19 +108,19 @@ export class OperationTrace {
   }
 
   /** Ends the span of the attempt in flight, if there is one. */
-  answered(error?: string): void {
+  endAttempt(error?: string): void {
     const attempt = this.#attempt;
     if (attempt === undefined) return;
     this.#attempt = undefined;
-    this.tracing.guarded(() => {
+    this.tracing.runSafely(() => {
       attempt.setAttribute('rpc.response.status_code', error ?? 'OK');
       end(attempt, error);
     });
   }
 
   end(error?: string): void {
-    this.answered(error);
-    this.tracing.guarded(() => {
+    this.endAttempt(error);
+    this.tracing.runSafely(() => {
       if (error !== undefined) this.#span.setAttribute('db.response.status_code', error);
       end(this.#span, error);
     });
@@ -140,10 +140,10 @@ function end(span: TraceSpan, error: string | undefined): void {
 }
 
 /** Creates a minimal OpenTelemetry context, so that the SDK need not import the library. */
-function contextOf(values: ReadonlyMap<symbol, unknown>): TraceContext {
+function createContext(values: ReadonlyMap<symbol, unknown>): TraceContext {
   return {
     getValue: (key) => values.get(key),
-    setValue: (key, value) => contextOf(new Map(values).set(key, value)),
-    deleteValue: (key) => contextOf(new Map(values).set(key, undefined)),
+    setValue: (key, value) => createContext(new Map(values).set(key, value)),
+    deleteValue: (key) => createContext(new Map(values).set(key, undefined)),
   };
 }

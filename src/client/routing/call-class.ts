@@ -14,7 +14,7 @@ import type { CallKind } from '../../io/messages/link.js';
  */
 export type CallClass = 'one' | 'plain' | 'page' | 'linear' | 'commit';
 
-export function classOf(kind: CallKind, level: Consistency): CallClass {
+export function callClassOf(kind: CallKind, level: Consistency): CallClass {
   if (kind === 'commit' || kind === 'commit-outcome') return 'commit';
   if (level === 'LINEARIZABLE') return 'linear';
   return level === 'ONE' || level === 'LOCAL_ONE' ? 'one' : 'plain';

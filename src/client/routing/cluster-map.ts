@@ -10,26 +10,26 @@ import type { Link, Linker, LinkState, NodePong, Welcome } from '../../io/messag
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import { WriteBatching } from './write-batching.js';
 import type { ClusterView, MemberView, RefusedEndpoint } from '../options.js';
-import { coordinatorsOf } from './coordinators.js';
+import { computeCoordinatorOrder } from './coordinator-order.js';
 import { NodeState } from './node-state.js';
-import { foreignness, replacementAt } from './foreign-nodes.js';
-import { costOf, NO_REPLICA, type RouteRequest } from './route-cost.js';
-import { FAR } from '../tuning.js';
+import { findClusterMismatch, findReplacementCluster } from './foreign-nodes.js';
+import { computeRouteCost, NON_REPLICA_COST, type RouteRequest } from './route-cost.js';
+import { FAR_NODE_THRESHOLD } from '../tuning.js';
 
 /** How long a node that left the cluster has to respond to the calls in flight. */
-const LEAVE_MS = 1_000;
+const REMOVED_NODE_GRACE_MS = 1_000;
 /**
  * The maximum number of links that connect to one endpoint at once. More than one is allowed
  * because a load balancer may pick a frozen node.
  */
 const MAX_PENDING_LINKS = 2;
 /** The backoff for rereading the member list, in case disconnected members have new addresses. */
-const READ_LIST_AGAIN = { baseMs: 2_000, maxMs: 30_000 };
+const MEMBER_REFRESH_BACKOFF = { baseMs: 2_000, maxMs: 30_000 };
 /**
  * The backoff for polling the identity (a random id) of a new cluster that has not yet agreed on
  * one.
  */
-const ASK_IDENTITY_AGAIN = { baseMs: 50, maxMs: 2_000 };
+const IDENTITY_POLL_BACKOFF = { baseMs: 50, maxMs: 2_000 };
 
 export interface ClusterEvents {
   /** Called when a node of this connection's cluster completes its handshake. */
@@ -56,10 +56,10 @@ export class ClusterMap {
   /** The endpoints that the user named. */
   #endpoints: readonly string[] = [];
   /** Endpoints that failed permanently and are not dialed again. */
-  #givenUp: RefusedEndpoint[] = [];
+  #abandoned: RefusedEndpoint[] = [];
   #nodes: NodeState[] = [];
   /** Links that were dropped, but are still waiting for responses. */
-  readonly #leaving = new Set<Link>();
+  readonly #drainingLinks = new Set<Link>();
   /** The `Welcome` with the newest member list. */
   #welcome: Welcome | undefined;
   /**
@@ -73,12 +73,12 @@ export class ClusterMap {
   #byMember: (NodeState | undefined)[] = [];
   #closed = false;
   /** The temporary link that is open only to read a `Welcome`. There is at most one. */
-  #greetingLink: Link | undefined;
-  #listReads = 0;
-  #readListAtMs = -Infinity;
-  #dialDirectAtMs = -Infinity;
-  #cancelIdentityAsk: CancelTimer | undefined;
-  #identityAsks = 0;
+  #refreshLink: Link | undefined;
+  #refreshCount = 0;
+  #nextRefreshMs = -Infinity;
+  #nextDirectDialMs = -Infinity;
+  #cancelIdentityPoll: CancelTimer | undefined;
+  #identityPollCount = 0;
 
   constructor(
     private readonly linker: Linker,
@@ -100,7 +100,7 @@ export class ClusterMap {
         ? [{ endpoint, code: failure.code, message: failure.message }]
         : [],
     );
-    return [...this.#givenUp, ...foreign];
+    return [...this.#abandoned, ...foreign];
   }
 
   get identity(): string {
@@ -121,17 +121,19 @@ export class ClusterMap {
    * The user's endpoints that may lead to a disconnected member, such as a load balancer. Empty
    * while no node is connected, because all endpoints are then dialed anyway.
    */
-  get waysIn(): readonly string[] {
+  get indirectEndpoints(): readonly string[] {
     if (this.#closed || this.#reachesAllMembers || !this.#nodes.some(({ open }) => open)) return [];
-    return this.#endpoints.filter((at) => !this.#isMemberAddress(at) && !this.#isGivenUp(at));
+    return this.#endpoints.filter(
+      (endpoint) => !this.#isMemberAddress(endpoint) && !this.#isAbandoned(endpoint),
+    );
   }
 
   /**
    * Opens one more link to each of the {@link indirectEndpoints}. Only links that reach a new node
    * are kept.
    */
-  dialAgain(): void {
-    for (const endpoint of this.waysIn) {
+  dialIndirectEndpoints(): void {
+    for (const endpoint of this.indirectEndpoints) {
       const pending = this.#nodes.filter((node) => node.endpoint === endpoint && !node.open);
       if (pending.length >= MAX_PENDING_LINKS) this.#drop(pending[0] as NodeState);
       this.#addLink(endpoint);
@@ -165,7 +167,7 @@ export class ClusterMap {
       for (const index of preference) {
         const node = this.#byMember[index];
         if (node?.open !== true || node === except) continue;
-        const cost = costOf(node, request, nowMs);
+        const cost = computeRouteCost(node, request, nowMs);
         if (cost === 0 && batchedBytes === 0) return node;
         const joinsBatch =
           batchedBytes > 0 &&
@@ -178,11 +180,13 @@ export class ClusterMap {
         }
       }
     }
-    if (bestCost < NO_REPLICA) {
-      const joined = this.batching.joinable(batchedBytes);
+    if (bestCost < NON_REPLICA_COST) {
+      const batchNode = this.batching.findJoinableNode(batchedBytes);
       const isAsGood =
-        joined?.open === true && joined !== except && costOf(joined, request, nowMs) <= bestCost;
-      return isAsGood ? joined : best;
+        batchNode?.open === true &&
+        batchNode !== except &&
+        computeRouteCost(batchNode, request, nowMs) <= bestCost;
+      return isAsGood ? batchNode : best;
     }
     // No healthy replica is available, so consider all nodes. The key selects the starting node, to
     // spread such requests.
@@ -190,7 +194,7 @@ export class ClusterMap {
     for (let i = 0; i < nodes.length; i++) {
       const node = nodes[(request.keyHash + i) % nodes.length] as NodeState;
       if (!node.open || node === except) continue;
-      const cost = NO_REPLICA + costOf(node, request, nowMs);
+      const cost = NON_REPLICA_COST + computeRouteCost(node, request, nowMs);
       if (cost < bestCost) {
         best = node;
         bestCost = cost;
@@ -200,25 +204,25 @@ export class ClusterMap {
   }
 
   /** Whether another healthy node is connected. */
-  hasOther(node: NodeState, nowMs: number): boolean {
+  hasOtherHealthyNode(node: NodeState, nowMs: number): boolean {
     return this.#nodes.some((other) => other !== node && other.open && !other.isAvoided(nowMs));
   }
 
   /** Whether all connected nodes support the feature `name`. */
-  knows(name: string): boolean {
+  allNodesSupport(name: string): boolean {
     return this.#nodes.every(({ open, link }) => !open || link.welcome?.knows?.includes(name));
   }
 
   onPong(node: NodeState, pong: NodePong, roundTripMs: number): void {
     node.quarantined = pong.quarantined;
     const known = this.#welcome?.placementVersion ?? Infinity;
-    if (pong.placementVersion > known) this.#readGreeting(node);
-    node.measured(roundTripMs);
+    if (pong.placementVersion > known) this.#fetchWelcome(node);
+    node.recordRoundTrip(roundTripMs);
     this.#markSlowNodes();
   }
 
   /** Builds the description of the cluster that the SDK shows to applications. */
-  view(clockOffsetMs: number, hedgedRequests: number): ClusterView {
+  buildView(clockOffsetMs: number, hedgedRequests: number): ClusterView {
     const welcome = this.#welcome;
     if (welcome === undefined || this.#placement === undefined) {
       throw new KvError('INTERNAL', 'The cluster is looked at before a node has greeted.');
@@ -253,36 +257,36 @@ export class ClusterMap {
    * Called periodically. Redials members, and rereads the member list with backoff while any member
    * is disconnected, because its address may have changed.
    */
-  lookForMoved(nowMs: number): void {
-    const isDue = nowMs >= this.#dialDirectAtMs;
-    if (isDue) this.#dialDirectAtMs = nowMs + READ_LIST_AGAIN.maxMs;
+  checkForMovedMembers(nowMs: number): void {
+    const isDue = nowMs >= this.#nextDirectDialMs;
+    if (isDue) this.#nextDirectDialMs = nowMs + MEMBER_REFRESH_BACKOFF.maxMs;
     this.#linkMembers(isDue);
-    if (nowMs < this.#readListAtMs || this.#greetingLink !== undefined) return;
-    if (this.#reachesAllMembers) this.#listReads = 0;
-    else this.greetAgain(nowMs);
+    if (nowMs < this.#nextRefreshMs || this.#refreshLink !== undefined) return;
+    if (this.#reachesAllMembers) this.#refreshCount = 0;
+    else this.refreshMembers(nowMs);
   }
 
   /** Fetches a new `Welcome` from a connected node, to refresh the member list and the identity. */
-  greetAgain(nowMs: number): void {
+  refreshMembers(nowMs: number): void {
     const open = this.#nodes.filter((node) => node.open);
-    const asked = open[this.#listReads % open.length];
-    if (asked === undefined) return;
-    this.#readListAtMs = nowMs + backoffMs(READ_LIST_AGAIN, this.#listReads++, 1);
-    this.#readGreeting(asked);
+    const target = open[this.#refreshCount % open.length];
+    if (target === undefined) return;
+    this.#nextRefreshMs = nowMs + backoffMs(MEMBER_REFRESH_BACKOFF, this.#refreshCount++, 1);
+    this.#fetchWelcome(target);
   }
 
-  #readGreeting(asked: NodeState): void {
-    if (this.#greetingLink !== undefined || this.#closed) return;
+  #fetchWelcome(target: NodeState): void {
+    if (this.#refreshLink !== undefined || this.#closed) return;
     const onState = (state: LinkState): void => {
-      if (this.#greetingLink !== link) return;
-      this.#greetingLink = undefined;
+      if (this.#refreshLink !== link) return;
+      this.#refreshLink = undefined;
       void link.close(0);
       if (this.#closed || state.kind === 'closed') return;
-      if (foreignness(state.welcome, this.#welcome, this.#identity) === undefined)
-        this.#learnFrom(state.welcome);
+      if (findClusterMismatch(state.welcome, this.#welcome, this.#identity) === undefined)
+        this.#applyWelcome(state.welcome);
     };
-    const link = this.linker.open(asked.endpoint, onState, () => this.#identity);
-    this.#greetingLink = link;
+    const link = this.linker.open(target.endpoint, onState, () => this.#identity);
+    this.#refreshLink = link;
   }
 
   /**
@@ -291,9 +295,9 @@ export class ClusterMap {
    */
   async close(): Promise<void> {
     this.#closed = true;
-    this.#cancelIdentityAsk?.();
-    void this.#greetingLink?.close(0);
-    const links = [...this.#leaving, ...this.#nodes.map(({ link }) => link)];
+    this.#cancelIdentityPoll?.();
+    void this.#refreshLink?.close(0);
+    const links = [...this.#drainingLinks, ...this.#nodes.map(({ link }) => link)];
     await Promise.all(links.map((link) => link.close(0)));
   }
 
@@ -305,14 +309,14 @@ export class ClusterMap {
     return this.#welcome?.members.some(({ address }) => address === endpoint) === true;
   }
 
-  #isGivenUp(endpoint: string): boolean {
-    return this.#givenUp.some((refused) => refused.endpoint === endpoint);
+  #isAbandoned(endpoint: string): boolean {
+    return this.#abandoned.some((refused) => refused.endpoint === endpoint);
   }
 
   /** Dials the endpoint unless it has a link. `memberId` is the member that is expected there. */
   #ensureLink(endpoint: string, memberId?: string): void {
     if (this.#nodes.some((node) => node.endpoint === endpoint)) return;
-    if (endpoint !== NO_ADDRESS && !this.#isGivenUp(endpoint)) this.#addLink(endpoint, memberId);
+    if (endpoint !== NO_ADDRESS && !this.#isAbandoned(endpoint)) this.#addLink(endpoint, memberId);
   }
 
   #addLink(endpoint: string, memberId?: string): void {
@@ -335,11 +339,11 @@ export class ClusterMap {
   #onState(node: NodeState, state: LinkState): void {
     if (this.#closed || !this.#nodes.includes(node)) return;
     if (state.kind === 'open') {
-      this.#onGreeting(node, state.welcome, state.roundTripMs);
+      this.#onWelcome(node, state.welcome, state.roundTripMs);
     } else {
-      node.closed(state);
+      node.onClosed(state);
       const { endpoint } = node;
-      if (state.fatal) this.#givenUp.push({ endpoint, code: state.code, message: state.message });
+      if (state.fatal) this.#abandoned.push({ endpoint, code: state.code, message: state.message });
       const hasOtherLink = this.#nodes.some(
         (other) =>
           other !== node &&
@@ -352,22 +356,22 @@ export class ClusterMap {
       // No node is connected, so redial the user's endpoints. One that was dropped as a duplicate
       // may lead to a different node by now.
       this.open(this.#endpoints);
-      const replacement = replacementAt(this.#endpoints, this.#nodes);
+      const replacement = findReplacementCluster(this.#endpoints, this.#nodes);
       if (replacement !== undefined) this.#changeCluster(replacement);
     }
-    this.#askForIdentity();
+    this.#pollIdentity();
     this.events.onChange();
   }
 
   /** Forgets the current cluster, and connects to the one that has replaced it. */
   #changeCluster(welcome: Welcome): void {
     for (const node of this.#nodes) this.#drop(node);
-    void this.#greetingLink?.close(0);
-    this.#greetingLink = undefined;
-    this.#givenUp = [];
+    void this.#refreshLink?.close(0);
+    this.#refreshLink = undefined;
+    this.#abandoned = [];
     this.#identity = welcome.clusterIdentity ?? '';
     this.open(this.#endpoints);
-    this.#adopt(welcome);
+    this.#adoptMemberList(welcome);
     this.events.onReplaced(welcome);
   }
 
@@ -375,70 +379,70 @@ export class ClusterMap {
    * Repeats handshakes while the identity of this connection's cluster, or of a rejected node, is
    * unknown. A new cluster accepts connections before it has chosen its identity.
    */
-  #askForIdentity(): void {
-    if (this.#cancelIdentityAsk !== undefined || this.#closed) return;
+  #pollIdentity(): void {
+    if (this.#cancelIdentityPoll !== undefined || this.#closed) return;
     const unidentified = () => this.#nodes.filter((node) => node.isUnidentified);
-    const ownToAsk = () =>
+    const findNodeToPoll = () =>
       this.#identity === '' ? this.#nodes.find(({ open }) => open) : undefined;
-    if (unidentified().length === 0 && ownToAsk() === undefined) return;
-    this.#cancelIdentityAsk = this.timers.after(
-      backoffMs(ASK_IDENTITY_AGAIN, this.#identityAsks++, 1),
+    if (unidentified().length === 0 && findNodeToPoll() === undefined) return;
+    this.#cancelIdentityPoll = this.timers.after(
+      backoffMs(IDENTITY_POLL_BACKOFF, this.#identityPollCount++, 1),
       () => {
-        this.#cancelIdentityAsk = undefined;
-        const own = ownToAsk();
-        if (own !== undefined) this.#readGreeting(own);
+        this.#cancelIdentityPoll = undefined;
+        const own = findNodeToPoll();
+        if (own !== undefined) this.#fetchWelcome(own);
         const others = unidentified();
         for (const node of others) {
           void node.link.close(0);
           this.#connect(node);
         }
         // If links were reopened, their `#onState` schedules the next poll.
-        if (others.length === 0) this.#askForIdentity();
+        if (others.length === 0) this.#pollIdentity();
       },
     );
   }
 
-  #onGreeting(node: NodeState, welcome: Welcome, roundTripMs: number): void {
-    const foreign = foreignness(welcome, this.#welcome, this.#identity);
+  #onWelcome(node: NodeState, welcome: Welcome, roundTripMs: number): void {
+    const foreign = findClusterMismatch(welcome, this.#welcome, this.#identity);
     if (foreign !== undefined) {
-      if (node.foreign === undefined) {
+      if (node.foreignWelcome === undefined) {
         // The cluster may have been replaced. Only connection failures from now on count as
         // evidence that its nodes are gone.
-        this.#identityAsks = 0;
+        this.#identityPollCount = 0;
         for (const other of this.#nodes) other.isUnreachable = false;
       }
-      node.refused(welcome, foreign.code, `${node.endpoint} ${foreign.why}`);
+      node.markForeign(welcome, foreign.code, `${node.endpoint} ${foreign.reason}`);
       return;
     }
     const others = this.#nodes.filter(
       (other) => other !== node && (other.nodeId ?? other.memberId) === welcome.nodeId,
     );
-    const rival = others.find(({ open }) => open);
+    const duplicate = others.find(({ open }) => open);
     // Keep one link per node: the direct one if there is one, and otherwise the older one.
-    if (rival !== undefined && (rival.isDirect || !node.isAddressOf(welcome)))
+    if (duplicate !== undefined && (duplicate.isDirect || !node.isAddressOf(welcome)))
       return this.#drop(node);
-    node.opened(welcome);
-    node.measured(roundTripMs);
+    node.onOpened(welcome);
+    node.recordRoundTrip(roundTripMs);
     for (const other of others)
-      if (other === rival || !this.#isMemberAddress(other.endpoint))
+      if (other === duplicate || !this.#isMemberAddress(other.endpoint))
         this.#drop(other, MAX_TIMEOUT_MS);
-    this.#learnFrom(welcome);
+    this.#applyWelcome(welcome);
     this.#markSlowNodes();
     this.events.onOpen(node, welcome, roundTripMs);
   }
 
-  #learnFrom(welcome: Welcome): void {
+  #applyWelcome(welcome: Welcome): void {
     if (this.#identity === '') this.#identity = welcome.clusterIdentity ?? '';
     const known = this.#welcome;
-    if (known === undefined || hasNewerList(welcome, known)) this.#adopt(welcome);
+    if (known === undefined || hasNewerList(welcome, known)) this.#adoptMemberList(welcome);
     else this.#dropStale();
   }
 
-  #adopt(welcome: Welcome): void {
+  #adoptMemberList(welcome: Welcome): void {
     this.#welcome = welcome;
     const { members, replicationFactor, placementVersion } = welcome;
     this.#placement = createPlacement(members, replicationFactor, placementVersion);
-    this.#coordinators = coordinatorsOf(this.#placement);
+    this.#coordinators = computeCoordinatorOrder(this.#placement);
     this.#dropStale();
     this.#linkMembers(true);
   }
@@ -447,10 +451,10 @@ export class ClusterMap {
    * Dials the address of each disconnected member. A member that is connected through an indirect
    * link may never be reachable at its own address, so it is dialed only with `includeIndirect`.
    */
-  #linkMembers(evenWithStandIn: boolean): void {
+  #linkMembers(includeIndirect: boolean): void {
     this.#placement?.members.forEach(({ address, id }, index) => {
       const node = this.#byMember[index];
-      if (node?.open !== true || (evenWithStandIn && !node.isDirect)) this.#ensureLink(address, id);
+      if (node?.open !== true || (includeIndirect && !node.isDirect)) this.#ensureLink(address, id);
     });
   }
 
@@ -465,7 +469,7 @@ export class ClusterMap {
       // connected.
       const hasLeft = id !== undefined && !ids.has(id) && (hasOpenMember || !node.open);
       const hasMoved = node.memberId !== undefined && !this.#isMemberAddress(node.endpoint);
-      if (hasLeft || (hasMoved && !node.open)) this.#drop(node, LEAVE_MS);
+      if (hasLeft || (hasMoved && !node.open)) this.#drop(node, REMOVED_NODE_GRACE_MS);
     }
     this.#matchMembers();
   }
@@ -481,10 +485,10 @@ export class ClusterMap {
 
   #drop(node: NodeState, graceMs = 0): void {
     node.open = false;
-    this.#nodes = this.#nodes.filter((kept) => kept !== node);
+    this.#nodes = this.#nodes.filter((other) => other !== node);
     this.#matchMembers();
-    this.#leaving.add(node.link);
-    void node.link.close(graceMs).then(() => this.#leaving.delete(node.link));
+    this.#drainingLinks.add(node.link);
+    void node.link.close(graceMs).then(() => this.#drainingLinks.delete(node.link));
   }
 
   /**
@@ -496,9 +500,9 @@ export class ClusterMap {
    */
   #markSlowNodes(): void {
     const connected = this.#nodes.filter(({ open }) => open);
-    const nearestMs = Math.min(...connected.map(({ distanceMs }) => distanceMs));
-    const farMs = FAR.factor * nearestMs + FAR.marginMs;
-    for (const node of this.#nodes) node.slow = node.distanceMs > farMs;
+    const nearestMs = Math.min(...connected.map(({ minRoundTripMs }) => minRoundTripMs));
+    const farMs = FAR_NODE_THRESHOLD.factor * nearestMs + FAR_NODE_THRESHOLD.marginMs;
+    for (const node of this.#nodes) node.slow = node.minRoundTripMs > farMs;
   }
 }
 

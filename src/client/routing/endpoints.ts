@@ -4,7 +4,7 @@ import { typeOf } from '../codec.js';
 
 const EXPECTED = 'must be host:port, or a list of them';
 
-const invalid = (problem: string): KvError => invalidArgument('endpoints', problem);
+const endpointsError = (problem: string): KvError => invalidArgument('endpoints', problem);
 
 /**
  * Parses the `endpoints` option of `connect` into a list of distinct `host:port` addresses. One
@@ -14,20 +14,22 @@ export function parseEndpoints(
   endpoints: string | readonly string[] | undefined,
 ): readonly string[] {
   if (endpoints === undefined)
-    throw invalid(`${EXPECTED}, unless an identity file names the members`);
-  const given: readonly unknown[] = typeof endpoints === 'string' ? [endpoints] : endpoints;
-  if (!Array.isArray(given)) throw invalid(`${EXPECTED}, got ${typeOf(given)}`);
+    throw endpointsError(`${EXPECTED}, unless an identity file names the members`);
+  const entries: readonly unknown[] = typeof endpoints === 'string' ? [endpoints] : endpoints;
+  if (!Array.isArray(entries)) throw endpointsError(`${EXPECTED}, got ${typeOf(entries)}`);
   const found = new Set<string>();
-  for (const text of given) {
-    if (typeof text !== 'string') throw invalid(`must be host:port, got ${typeOf(text)}`);
+  for (const text of entries) {
+    if (typeof text !== 'string') throw endpointsError(`must be host:port, got ${typeOf(text)}`);
     for (const part of text.split(',')) {
       const endpoint = part.trim();
       if (parseHostPort(endpoint) === undefined) {
-        throw invalid(`${JSON.stringify(endpoint)} is not host:port with a port from 1 to 65535`);
+        throw endpointsError(
+          `${JSON.stringify(endpoint)} is not host:port with a port from 1 to 65535`,
+        );
       }
       found.add(endpoint);
     }
   }
-  if (found.size === 0) throw invalid('must name at least one node');
+  if (found.size === 0) throw endpointsError('must name at least one node');
   return [...found];
 }

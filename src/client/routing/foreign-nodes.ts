@@ -12,29 +12,29 @@ import type { NodeState } from './node-state.js';
  * `known` and `identity` describe the connection's cluster. A node without an identity may be a
  * member that lost its disk, or part of a new cluster, so it is not used until it has one.
  */
-export function foreignness(
+export function findClusterMismatch(
   welcome: Welcome,
   known: Welcome | undefined,
   identity: string,
-): { readonly code: ErrorCode; readonly why: string } | undefined {
+): { readonly code: ErrorCode; readonly reason: string } | undefined {
   if (known === undefined) return undefined;
   const { clusterName, clusterId, clusterIdentity = '' } = welcome;
   if (clusterId !== known.clusterId) {
     const own = `${known.clusterName} (${known.clusterId})`;
     const why = `belongs to cluster ${clusterName} (${clusterId}), this connection to ${own}`;
-    return { code: 'WRONG_CLUSTER', why };
+    return { code: 'WRONG_CLUSTER', reason: why };
   }
   if (identity === '' || clusterIdentity === identity) return undefined;
   if (clusterIdentity === '') {
     return {
       code: 'UNAVAILABLE',
-      why: 'is new, and does not know the identity of its cluster yet',
+      reason: 'is new, and does not know the identity of its cluster yet',
     };
   }
-  const why =
+  const reason =
     `belongs to another cluster that is called ${clusterName} too ` +
     `(its identity is ${clusterIdentity}, that of this connection's is ${identity})`;
-  return { code: 'WRONG_CLUSTER', why };
+  return { code: 'WRONG_CLUSTER', reason };
 }
 
 /**
@@ -45,20 +45,23 @@ export function foreignness(
  * - A majority of the endpoints respond as the new cluster.
  * - The new cluster lists the remaining endpoints as its members.
  */
-export function replacementAt(
+export function findReplacementCluster(
   endpoints: readonly string[],
   nodes: readonly NodeState[],
 ): Welcome | undefined {
-  if (!nodes.every((node) => node.foreign !== undefined || node.isUnreachable)) return undefined;
-  const greetings = endpoints.map((at) => nodes.find(({ endpoint }) => endpoint === at)?.foreign);
-  return greetings.find((welcome) => {
+  if (!nodes.every((node) => node.foreignWelcome !== undefined || node.isUnreachable))
+    return undefined;
+  const welcomes = endpoints.map(
+    (candidate) => nodes.find(({ endpoint }) => endpoint === candidate)?.foreignWelcome,
+  );
+  return welcomes.find((welcome) => {
     if (!welcome?.clusterIdentity) return false;
     const others = endpoints.filter(
-      (_, i) => greetings[i]?.clusterIdentity !== welcome.clusterIdentity,
+      (_, i) => welcomes[i]?.clusterIdentity !== welcome.clusterIdentity,
     );
     return (
       others.length < endpoints.length / 2 &&
-      others.every((at) => welcome.members.some(({ address }) => address === at))
+      others.every((candidate) => welcome.members.some(({ address }) => address === candidate))
     );
   });
 }

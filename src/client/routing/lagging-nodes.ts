@@ -10,12 +10,16 @@ import { MIN_SILENCE_MS } from '../../core/load/tuning.js';
 import { isLocal } from '../../core/quorums/consistency.js';
 import { isReserved } from '../../core/reserved-keys.js';
 import { keyAfter } from '../../core/scans/key-range.js';
-import { PLAIN, type CallOptions, type NodeFailure } from '../../io/messages/link.js';
+import {
+  DEFAULT_CALL_OPTIONS,
+  type CallOptions,
+  type NodeFailure,
+} from '../../io/messages/link.js';
 import type { Timers } from '../../io/ports/timers.js';
 import {
   DIAL_BACKOFF,
   HEARTBEAT_MS,
-  OTHERS_PROBED,
+  OTHER_NODES_PROBED,
   PING_INTERVAL_MS,
   PROBE_BACKOFF,
   SILENCE_MS,
@@ -24,13 +28,16 @@ import type { ClusterMap } from './cluster-map.js';
 import type { NodeState } from './node-state.js';
 import type { RouteRequest } from './route-cost.js';
 
-const PROBE_OPTIONS: CallOptions = { ...PLAIN, level: 'QUORUM', probe: true };
+const PROBE_OPTIONS: CallOptions = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM', probe: true };
 
 /**
  * Returns the options for a probe read. The probe for a zone-local request stays in that zone, so
  * that it works while other zones are unreachable.
  */
-export function probeOptionsFor({ level = 'QUORUM', zone }: RouteRequest['options']): CallOptions {
+export function buildProbeOptions({
+  level = 'QUORUM',
+  zone,
+}: RouteRequest['options']): CallOptions {
   return isLocal(level) ? { ...PROBE_OPTIONS, level, zone } : PROBE_OPTIONS;
 }
 
@@ -38,7 +45,7 @@ export function probeOptionsFor({ level = 'QUORUM', zone }: RouteRequest['option
 type Probe = (node: NodeState) => Promise<boolean>;
 
 /** The result of a long poll that was abandoned because its node lags. */
-const LEFT: NodeFailure = {
+const ABANDONED: NodeFailure = {
   kind: 'failure',
   code: 'UNAVAILABLE',
   outcome: 'none',
@@ -46,11 +53,11 @@ const LEFT: NodeFailure = {
 };
 
 /** The parts of a `Connection` that are needed here. */
-interface Surroundings {
+interface LaggingNodesDeps {
   readonly map: ClusterMap;
   readonly limits: Limits;
   readonly deadlines: Timers;
-  readonly leaving: AbortSignal;
+  readonly closingSignal: AbortSignal;
   nowMs(): number;
   pause(delayMs: number, signal: AbortSignal): Promise<void>;
 }
@@ -63,11 +70,11 @@ interface Surroundings {
  */
 export class LaggingNodes {
   /** For each node with long polls in flight, the callbacks that abandon them if the node lags. */
-  readonly #held = new Map<NodeState, Set<() => void>>();
-  #isLookingForOther = false;
+  readonly #longPolls = new Map<NodeState, Set<() => void>>();
+  #isRedialing = false;
   #dials = 0;
 
-  constructor(private readonly connection: Surroundings) {}
+  constructor(private readonly connection: LaggingNodesDeps) {}
 
   /**
    * Probes `node`, and marks it as lagging for as long as it is slower than another node by
@@ -76,41 +83,41 @@ export class LaggingNodes {
   suspect(
     node: NodeState,
     key: Uint8Array,
-    leastMs = MIN_SILENCE_MS,
+    minLagMs = MIN_SILENCE_MS,
     options = PROBE_OPTIONS,
   ): void {
     const { connection } = this;
     const mayProbe = connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain;
-    const mayLook = this.#mayLook;
-    if (!mayProbe && !mayLook) return;
+    const mayRedial = this.#mayRedial;
+    if (!mayProbe && !mayRedial) return;
     // Probe the key's successor, which is probably absent and so cheap to read. Use the key itself
     // if it is reserved or at the size limit: a node would reject its successor without contacting
     // its peers, and would appear healthy.
     const mayReadNext = key.length < connection.limits.maxKeyBytes && !isReserved(key);
     const probed = mayReadNext ? keyAfter(key) : key;
-    const readKey: Probe = (one) => read(one, probed, options, connection.nowMs());
-    if (mayProbe) void this.#probeUntilWell(node, readKey, leastMs);
-    if (mayLook) void this.#lookUnless(this.#isServed(node, readKey));
+    const readKey: Probe = (one) => probeRead(one, probed, options, connection.nowMs());
+    if (mayProbe) void this.#probeUntilRecovered(node, readKey, minLagMs);
+    if (mayRedial) void this.#redialUnless(this.#isServed(node, readKey));
   }
 
   /**
    * Redials endpoints such as load balancers to reach another node. Called when no connected node
    * can serve a request.
    */
-  lookForOther(): void {
-    if (this.#mayLook) void this.#lookUnless(false);
+  dialOtherNode(): void {
+    if (this.#mayRedial) void this.#redialUnless(false);
   }
 
   /**
    * Returns whether `node` has responded to a ping sent after `sinceMs`. Sends one if none was sent
    * since then.
    */
-  answersPings(node: NodeState, sinceMs: number): boolean {
+  respondsToPings(node: NodeState, sinceMs: number): boolean {
     if (node.pingedAtMs <= sinceMs) {
       const nowMs = (node.pingedAtMs = this.connection.nowMs());
-      void ping(node).then((isAnswered) => isAnswered && (node.answeredPingAtMs = nowMs));
+      void ping(node).then((responded) => responded && (node.respondedPingSentAtMs = nowMs));
     }
-    return node.answeredPingAtMs > sinceMs;
+    return node.respondedPingSentAtMs > sinceMs;
   }
 
   /**
@@ -118,29 +125,29 @@ export class LaggingNodes {
    * sign of failure. The node is pinged instead. If it lags and `mayAbandon` returns true, the call
    * fails with UNAVAILABLE.
    */
-  async hold<T>(
+  async runLongPoll<T>(
     node: NodeState,
     key: Uint8Array,
     signal: CallSignal | undefined,
-    mayLeave: () => boolean,
+    mayAbandon: () => boolean,
     call: (signal: CallSignal) => Promise<T>,
   ): Promise<T | NodeFailure> {
-    const own = new Cancellation();
-    const abort = (): void => own.abort();
-    const leave = (): void => (mayLeave() ? own.abort() : undefined);
-    let held = this.#held.get(node);
-    if (held === undefined) {
-      this.#held.set(node, (held = new Set()));
-      void this.#pingWhileHeld(node, key, held);
+    const cancellation = new Cancellation();
+    const abort = (): void => cancellation.abort();
+    const abandon = (): void => (mayAbandon() ? cancellation.abort() : undefined);
+    let abandoners = this.#longPolls.get(node);
+    if (abandoners === undefined) {
+      this.#longPolls.set(node, (abandoners = new Set()));
+      void this.#pingDuringLongPolls(node, key, abandoners);
     }
-    held.add(leave);
+    abandoners.add(abandon);
     if (signal?.aborted === true) abort();
     signal?.addEventListener('abort', abort);
     try {
-      const answer = await call(own);
-      return own.aborted && signal?.aborted !== true ? LEFT : answer;
+      const response = await call(cancellation);
+      return cancellation.aborted && signal?.aborted !== true ? ABANDONED : response;
     } finally {
-      held.delete(leave);
+      abandoners.delete(abandon);
       signal?.removeEventListener('abort', abort);
     }
   }
@@ -148,42 +155,46 @@ export class LaggingNodes {
   /**
    * Resolves with the result of `promise`, or with undefined if it is still pending at `untilMs`.
    */
-  until<T>(untilMs: number, answer: Promise<T>): Promise<T | undefined> {
+  waitUntil<T>(untilMs: number, promise: Promise<T>): Promise<T | undefined> {
     const { connection } = this;
     return new Promise((resolve, reject) => {
       const waitMs = Math.max(Math.ceil(untilMs - connection.nowMs()), 1);
       const cancel = connection.deadlines.after(waitMs, () => resolve(undefined));
-      answer.then(resolve, reject).finally(cancel);
+      promise.then(resolve, reject).finally(cancel);
     });
   }
 
-  async #pingWhileHeld(node: NodeState, key: Uint8Array, held: Set<() => void>): Promise<void> {
+  async #pingDuringLongPolls(
+    node: NodeState,
+    key: Uint8Array,
+    abandoners: Set<() => void>,
+  ): Promise<void> {
     const { connection } = this;
     for (;;) {
-      await connection.pause(HEARTBEAT_MS, connection.leaving);
-      if (held.size === 0 || connection.leaving.aborted) break;
-      if (node.lagging) for (const leave of held) leave();
-      const untilMs = connection.nowMs() + SILENCE_MS.plain + node.distanceMs;
-      if (!(await this.until(untilMs, ping(node)))) this.suspect(node, key);
+      await connection.pause(HEARTBEAT_MS, connection.closingSignal);
+      if (abandoners.size === 0 || connection.closingSignal.aborted) break;
+      if (node.lagging) for (const abandon of abandoners) abandon();
+      const untilMs = connection.nowMs() + SILENCE_MS.plain + node.minRoundTripMs;
+      if (!(await this.waitUntil(untilMs, ping(node)))) this.suspect(node, key);
     }
-    this.#held.delete(node);
+    this.#longPolls.delete(node);
   }
 
-  get #mayLook(): boolean {
-    return !this.#isLookingForOther && this.connection.map.waysIn.length > 0;
+  get #mayRedial(): boolean {
+    return !this.#isRedialing && this.connection.map.indirectEndpoints.length > 0;
   }
 
   /**
    * Redials indirect endpoints unless `isServed`, and then backs off. Behind a load balancer, there
    * may be no other node to compare with or fail over to until one is dialed.
    */
-  async #lookUnless(isServed: boolean | Promise<boolean>): Promise<void> {
+  async #redialUnless(isServed: boolean | Promise<boolean>): Promise<void> {
     const { connection } = this;
-    this.#isLookingForOther = true;
+    this.#isRedialing = true;
     if (await isServed) this.#dials = 0;
-    else connection.map.dialAgain();
-    await connection.pause(backoffMs(DIAL_BACKOFF, this.#dials++, 1), connection.leaving);
-    this.#isLookingForOther = false;
+    else connection.map.dialIndirectEndpoints();
+    await connection.pause(backoffMs(DIAL_BACKOFF, this.#dials++, 1), connection.closingSignal);
+    this.#isRedialing = false;
   }
 
   /**
@@ -193,8 +204,10 @@ export class LaggingNodes {
   async #isServed(node: NodeState, readKey: Probe): Promise<boolean> {
     const { connection } = this;
     const reads = connection.map.nodes.filter(({ open }) => open).map(readKey);
-    const usualMs = node.times.plain.silenceMs(SILENCE_MS.linear + 2 * node.distanceMs);
-    const isServed = await this.until(connection.nowMs() + usualMs, anyOf(reads));
+    const usualMs = node.responseTimes.plain.silenceThresholdMs(
+      SILENCE_MS.linear + 2 * node.minRoundTripMs,
+    );
+    const isServed = await this.waitUntil(connection.nowMs() + usualMs, anyTrue(reads));
     return isServed ?? node.link.isTransferring === true;
   }
 
@@ -202,17 +215,17 @@ export class LaggingNodes {
    * Probes `node` until it no longer lags. A read also tests the node's connections to its peers,
    * and a ping still works when no node can reach a quorum for the key.
    */
-  async #probeUntilWell(node: NodeState, readKey: Probe, leastMs: number): Promise<void> {
+  async #probeUntilRecovered(node: NodeState, readKey: Probe, minLagMs: number): Promise<void> {
     const { connection } = this;
     node.probedAtMs = Infinity;
     for (let probes = 0; node.open; probes++) {
-      const verdicts = [readKey, ping].map((probe) => this.#lags(node, probe, leastMs));
-      if (!(await anyOf(verdicts))) break;
+      const verdicts = [readKey, ping].map((probe) => this.#lags(node, probe, minLagMs));
+      if (!(await anyTrue(verdicts))) break;
       node.lagging = true;
-      for (const leave of this.#held.get(node) ?? []) leave();
-      await connection.pause(backoffMs(PROBE_BACKOFF, probes, 1), connection.leaving);
+      for (const abandon of this.#longPolls.get(node) ?? []) abandon();
+      await connection.pause(backoffMs(PROBE_BACKOFF, probes, 1), connection.closingSignal);
       // Leave the node marked, so that the last requests of a closing connection still avoid it.
-      if (connection.leaving.aborted) return;
+      if (connection.closingSignal.aborted) return;
     }
     node.lagging = false;
     node.probedAtMs = connection.nowMs();
@@ -222,33 +235,33 @@ export class LaggingNodes {
    * Returns whether another node responds to the probe in less than half the time that `node`
    * takes, and at least `minLagMs` sooner.
    */
-  async #lags(node: NodeState, probe: Probe, leastMs: number): Promise<boolean> {
+  async #lags(node: NodeState, probe: Probe, minLagMs: number): Promise<boolean> {
     const { connection } = this;
     const sentAtMs = connection.nowMs();
-    const isMute = (one: NodeState) =>
-      Number(sentAtMs - one.answeredPingAtMs > 2 * PING_INTERVAL_MS);
+    const missesPings = (one: NodeState) =>
+      Number(sentAtMs - one.respondedPingSentAtMs > 2 * PING_INTERVAL_MS);
     const others = connection.map.nodes
       .filter((other) => other !== node && other.open && !other.lagging)
-      .sort((a, b) => isMute(a) - isMute(b) || a.distanceMs - b.distanceMs)
-      .slice(0, OTHERS_PROBED);
+      .sort((a, b) => missesPings(a) - missesPings(b) || a.minRoundTripMs - b.minRoundTripMs)
+      .slice(0, OTHER_NODES_PROBED);
     if (others.length === 0) return false;
-    const own = probe(node);
-    void own.then((isAnswered) => isAnswered && (node.answeredProbeAtMs = sentAtMs));
-    if (!(await anyOf([own, ...others.map(probe)]))) return false;
+    const nodeProbe = probe(node);
+    void nodeProbe.then((responded) => responded && (node.respondedProbeSentAtMs = sentAtMs));
+    if (!(await anyTrue([nodeProbe, ...others.map(probe)]))) return false;
     const nowMs = connection.nowMs();
-    if (await this.until(nowMs + Math.max(nowMs - sentAtMs, leastMs), own)) return false;
+    if (await this.waitUntil(nowMs + Math.max(nowMs - sentAtMs, minLagMs), nodeProbe)) return false;
     // The probe of a busy node queues behind other calls, so do not mark a node that is making
     // progress.
-    const { plain, page, linear, commit } = node.times;
-    const hasAnswered = [plain, page, linear, commit].some(
-      ({ answeredMs }) => answeredMs > sentAtMs,
+    const { plain, page, linear, commit } = node.responseTimes;
+    const hasResponded = [plain, page, linear, commit].some(
+      ({ lastResponseMs }) => lastResponseMs > sentAtMs,
     );
-    return node.lagging || !(hasAnswered || node.link.isTransferring === true);
+    return node.lagging || !(hasResponded || node.link.isTransferring === true);
   }
 }
 
 /** Resolves with true as soon as any of the promises does, and otherwise with false. */
-function anyOf(all: readonly Promise<boolean>[]): Promise<boolean> {
+function anyTrue(all: readonly Promise<boolean>[]): Promise<boolean> {
   return new Promise((resolve) => {
     for (const one of all) void one.then((isTrue) => isTrue && resolve(true));
     void Promise.all(all).finally(() => resolve(false));
@@ -263,7 +276,7 @@ async function ping({ link }: NodeState): Promise<boolean> {
  * Sends a probe read, and resolves with whether it succeeded. An error does not count, because a
  * node can reject a read without contacting its peers.
  */
-function read(
+function probeRead(
   node: NodeState,
   key: Uint8Array,
   options: CallOptions,
@@ -278,7 +291,7 @@ function read(
       options,
       fresh: false,
       timeoutMs: PROBE_BACKOFF.maxMs,
-      onAnswer({ code }) {
+      onResponse({ code }) {
         if (code === undefined) node.unservedSinceMs = Infinity;
         resolve(code === undefined);
       },

@@ -1,9 +1,9 @@
-import { AnswerTimes } from '../../core/load/answer-times.js';
+import { ResponseTimes } from '../../core/load/response-times.js';
 import type { ErrorCode } from '../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
 import type { Link, Welcome } from '../../io/messages/link.js';
 import { OffsetSamples } from '../clocks/server-clock.js';
-import { ROUND_TRIPS } from '../tuning.js';
+import { ROUND_TRIP_SAMPLES } from '../tuning.js';
 import type { CallClass } from './call-class.js';
 
 /** Why a link is not open. */
@@ -38,32 +38,32 @@ export class NodeState {
   /** When its last probe ended; Infinity while it is being probed. */
   probedAtMs = -Infinity;
   /** The send time of the last probe that the node responded to. */
-  answeredProbeAtMs = -Infinity;
+  respondedProbeSentAtMs = -Infinity;
   /**
    * The send time of the first probe read since the last successful one, or Infinity if there is
    * none.
    */
   unservedSinceMs = Infinity;
   /** The send time of the last ping that the node responded to. */
-  answeredPingAtMs = 0;
+  respondedPingSentAtMs = 0;
   /** When the node was last pinged because calls were waiting for it. */
   pingedAtMs = -Infinity;
   /** When its link was last seen transferring a large message. */
   transferredAtMs = -Infinity;
   /** Recent response times for each category of request. */
-  readonly times: Readonly<Record<CallClass, AnswerTimes>> = {
-    one: new AnswerTimes(),
-    plain: new AnswerTimes(),
-    page: new AnswerTimes(),
-    linear: new AnswerTimes(),
-    commit: new AnswerTimes(),
+  readonly responseTimes: Readonly<Record<CallClass, ResponseTimes>> = {
+    one: new ResponseTimes(),
+    plain: new ResponseTimes(),
+    page: new ResponseTimes(),
+    linear: new ResponseTimes(),
+    commit: new ResponseTimes(),
   };
   /** Whether its round trips are much longer than those of the nearest node. */
   slow = false;
   /** The last round trip; undefined until one was measured. */
   roundTripMs: number | undefined;
   /** The shortest of the last few round trips, or 0 until one was measured. */
-  distanceMs = 0;
+  minRoundTripMs = 0;
   /**
    * State for `WriteBatching`: the last event loop turn in which the node was sent writes, the
    * bytes of those writes, and the total bytes of all turns.
@@ -79,7 +79,7 @@ export class NodeState {
    * The node's handshake message, while the node is rejected for not belonging to this connection's
    * cluster.
    */
-  foreign: Welcome | undefined;
+  foreignWelcome: Welcome | undefined;
   /** Whether an attempt to connect has failed. A link that merely broke does not count. */
   isUnreachable = false;
   #roundTripsMs: readonly number[] = [];
@@ -93,11 +93,11 @@ export class NodeState {
     this.name = endpoint;
   }
 
-  opened(welcome: Welcome): void {
+  onOpened(welcome: Welcome): void {
     this.open = true;
     this.#roundTripsMs = [];
     this.failure = undefined;
-    this.foreign = undefined;
+    this.foreignWelcome = undefined;
     this.isUnreachable = false;
     this.nodeId = welcome.nodeId;
     this.name = welcome.nodeId;
@@ -112,37 +112,37 @@ export class NodeState {
     return this.memberId === nodeId || own?.address === this.endpoint;
   }
 
-  closed(failure: LinkFailure): void {
+  onClosed(failure: LinkFailure): void {
     this.isUnreachable = !this.open;
     this.open = false;
     this.failure = failure;
-    this.foreign = undefined;
+    this.foreignWelcome = undefined;
   }
 
   /**
    * Marks the node as not belonging to this cluster. Its link stays open but unused, to detect when
    * a different node takes over the address.
    */
-  refused(welcome: Welcome, code: ErrorCode, message: string): void {
-    this.closed({ code, message, fatal: false });
-    this.foreign = welcome;
+  markForeign(welcome: Welcome, code: ErrorCode, message: string): void {
+    this.onClosed({ code, message, fatal: false });
+    this.foreignWelcome = welcome;
   }
 
   /** Whether the node was rejected, and has not yet reported its cluster's identity. */
   get isUnidentified(): boolean {
-    return this.foreign !== undefined && !this.foreign.clusterIdentity;
+    return this.foreignWelcome !== undefined && !this.foreignWelcome.clusterIdentity;
   }
 
-  measured(roundTripMs: number): void {
+  recordRoundTrip(roundTripMs: number): void {
     this.roundTripMs = roundTripMs;
-    this.#roundTripsMs = [...this.#roundTripsMs, roundTripMs].slice(-ROUND_TRIPS);
-    this.distanceMs = Math.min(...this.#roundTripsMs);
+    this.#roundTripsMs = [...this.#roundTripsMs, roundTripMs].slice(-ROUND_TRIP_SAMPLES);
+    this.minRoundTripMs = Math.min(...this.#roundTripsMs);
   }
 
   /**
    * Records that the node could not serve a request. Other nodes are then preferred for a while.
    */
-  failed(nowMs: number): void {
+  recordFailure(nowMs: number): void {
     this.#avoidUntilMs = nowMs + LONG_SILENCE_MS;
   }
 

@@ -3,23 +3,23 @@
 
 import type { ErrorCode } from '../../core/errors.js';
 import type { CallKind, CallOptions } from '../../io/messages/link.js';
-import { isOpen, type PastAttempt } from '../requests/attempts.js';
+import { isInFlight, type PastAttempt } from '../requests/attempts.js';
 import type { NodeState } from './node-state.js';
 
 /** The cost of each reason to avoid a node. Each one outweighs all the previous ones combined. */
-const SLOW = 1;
-const OTHER_ZONE = 2;
+const SLOW_COST = 1;
+const OTHER_ZONE_COST = 2;
 /** Added by `ClusterMap.route` for a node that is not a replica of the key. */
-export const NO_REPLICA = 4;
-const WRONG_CLOCK = 8;
-const AVOIDED = 16;
-const TRIED = 32;
+export const NON_REPLICA_COST = 4;
+const WRONG_CLOCK_COST = 8;
+const AVOIDED_COST = 16;
+const TRIED_COST = 32;
 
 /**
  * Errors that indicate contention on the key. REFUSED means that newer requests evicted this one
  * from the key's deduplication table.
  */
-const KEY_IS_BUSY: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT', 'REFUSED']);
+const BUSY_KEY_CODES: ReadonlySet<ErrorCode> = new Set(['OVERLOADED', 'TIMED_OUT', 'REFUSED']);
 
 /** The properties of a request that routing uses. */
 export interface RouteRequest {
@@ -41,19 +41,19 @@ export interface RouteRequest {
  * Returns the cost of sending `request` to `node`. It is Infinity if an earlier attempt is still in
  * flight there.
  */
-export function costOf(node: NodeState, request: RouteRequest, nowMs: number): number {
+export function computeRouteCost(node: NodeState, request: RouteRequest, nowMs: number): number {
   let cost = 0;
-  if (node.slow) cost += SLOW;
+  if (node.slow) cost += SLOW_COST;
   const { zone } = request.options;
-  if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE;
-  if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK;
-  if (node.isAvoided(nowMs)) cost += AVOIDED;
+  if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE_COST;
+  if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK_COST;
+  if (node.isAvoided(nowMs)) cost += AVOIDED_COST;
   for (const attempt of request.tried) {
     // Keep the same coordinator for a contended key. The key is just as busy elsewhere, and two
     // coordinators would preempt each other's Paxos rounds.
-    const wasBusy = attempt.code !== undefined && KEY_IS_BUSY.has(attempt.code);
+    const wasBusy = attempt.code !== undefined && BUSY_KEY_CODES.has(attempt.code);
     if (request.sharesCoordinator && wasBusy) continue;
-    if (attempt.node === node) cost += isOpen(attempt) ? Infinity : TRIED;
+    if (attempt.node === node) cost += isInFlight(attempt) ? Infinity : TRIED_COST;
   }
   return cost;
 }

@@ -13,11 +13,11 @@ import type { NodeState } from './node-state.js';
  */
 export class WriteBatching {
   #turn = 1;
-  #ending = false;
+  #isTurnEndScheduled = false;
   /** The node that was sent the most recent write. */
   #latest: NodeState | undefined;
   /** The total bytes sent to the busiest node so far. */
-  #mostBytes = 0;
+  #maxNodeBytes = 0;
 
   constructor(private readonly timers: Timers) {}
 
@@ -31,7 +31,7 @@ export class WriteBatching {
    * replica of the key. A non-replica must send one extra copy, which is cheaper than an extra
    * message only for a small write.
    */
-  joinable(bytes: number): NodeState | undefined {
+  findJoinableNode(bytes: number): NodeState | undefined {
     const node = this.#latest;
     return bytes > 0 && bytes <= SMALL_BYTES && node && this.#rank(node) < 0 ? node : undefined;
   }
@@ -46,15 +46,15 @@ export class WriteBatching {
       node.turnBytes = 0;
       // Limit how far a node can be behind, or one that was down would get all writes until it
       // caught up.
-      node.batchedBytes = Math.max(node.batchedBytes, this.#mostBytes - FRAME_CUT_BYTES);
+      node.batchedBytes = Math.max(node.batchedBytes, this.#maxNodeBytes - FRAME_CUT_BYTES);
     }
     this.#latest = node;
     node.turnBytes += bytes;
     node.batchedBytes += bytes;
-    this.#mostBytes = Math.max(this.#mostBytes, node.batchedBytes);
-    if (this.#ending) return;
-    this.#ending = true;
-    this.timers.turn(this.#end);
+    this.#maxNodeBytes = Math.max(this.#maxNodeBytes, node.batchedBytes);
+    if (this.#isTurnEndScheduled) return;
+    this.#isTurnEndScheduled = true;
+    this.timers.turn(this.#endTurn);
   }
 
   /**
@@ -62,12 +62,12 @@ export class WriteBatching {
    * node's total bytes.
    */
   #rank(node: NodeState): number {
-    const hasRoom = node.batchedTurn === this.#turn && node.turnBytes < FRAME_CUT_BYTES;
-    return hasRoom ? -1 : node.batchedBytes;
+    const hasOpenBatch = node.batchedTurn === this.#turn && node.turnBytes < FRAME_CUT_BYTES;
+    return hasOpenBatch ? -1 : node.batchedBytes;
   }
 
-  readonly #end = (): void => {
-    this.#ending = false;
+  readonly #endTurn = (): void => {
+    this.#isTurnEndScheduled = false;
     this.#turn++;
   };
 }

@@ -2,10 +2,10 @@
 // process starts or resumes it.
 
 import { KvError } from '../../core/errors.js';
-import { overloaded } from '../../core/load/wait-queue.js';
+import { createOverloadedError } from '../../core/load/wait-queue.js';
 import { Permit, Window } from '../../core/load/window.js';
 import type { Connection } from '../connection.js';
-import { SAGA_HOLD_MS, SAGA_RUNS } from '../tuning.js';
+import { SAGA_HOLD_MS, DEFAULT_SAGA_CONCURRENCY } from '../tuning.js';
 
 export interface RunPermit {
   /**
@@ -22,7 +22,7 @@ export interface RunPermit {
  */
 export class RunLimiter {
   readonly #window: Window;
-  #releasedMs = -Infinity;
+  #lastReleaseAtMs = -Infinity;
 
   /**
    * If the application sets `concurrency`, a run keeps its permit until it ends, even during
@@ -32,28 +32,29 @@ export class RunLimiter {
     private readonly connection: Connection,
     private readonly concurrency: number | undefined,
   ) {
-    this.#window = new Window({ calls: concurrency ?? SAGA_RUNS, bytes: Infinity });
+    this.#window = new Window({ calls: concurrency ?? DEFAULT_SAGA_CONCURRENCY, bytes: Infinity });
   }
 
   /**
    * Waits for a permit. Rejects with OVERLOADED under overload or if no permit is released for
    * `timeoutMs`, and with CANCELLED if the signal fires first.
    */
-  async take(timeoutMs: number, signal: AbortSignal): Promise<RunPermit> {
+  async acquire(timeoutMs: number, signal: AbortSignal): Promise<RunPermit> {
     const { connection } = this;
     const arrivedMs = connection.nowMs();
     const permit = new Permit(arrivedMs, arrivedMs + timeoutMs);
     this.#window.enter(permit, arrivedMs);
-    const untilMs = () => Math.max(arrivedMs, this.#releasedMs) + timeoutMs;
+    const untilMs = () => Math.max(arrivedMs, this.#lastReleaseAtMs) + timeoutMs;
     while (permit.state === 'waiting' && !signal.aborted && connection.nowMs() < untilMs())
-      await connection.waitFor(permit, untilMs(), signal);
+      await connection.waitForPermit(permit, untilMs(), signal);
     if (permit.state !== 'running') {
       this.#window.leave(permit, connection.nowMs());
-      throw this.#refusal(signal);
+      throw this.#createRejection(signal);
     }
     // The timeout applies only to the wait, so a run that outlasts it still counts as served
     // (`true`).
-    const release = () => this.#window.leave(permit, (this.#releasedMs = connection.nowMs()), true);
+    const release = () =>
+      this.#window.leave(permit, (this.#lastReleaseAtMs = connection.nowMs()), true);
     const releaseWhile = async <T>(wait: () => T): Promise<Awaited<T>> => {
       if (this.concurrency !== undefined) return await wait();
       const cancel = connection.timers.after(SAGA_HOLD_MS, release);
@@ -68,10 +69,10 @@ export class RunLimiter {
     return { release, releaseWhile };
   }
 
-  #refusal({ aborted, reason }: AbortSignal): KvError {
+  #createRejection({ aborted, reason }: AbortSignal): KvError {
     if (aborted) return new KvError('CANCELLED', 'The run has not begun.', { cause: reason });
     const { running, waiting } = this.#window;
-    return overloaded(
+    return createOverloadedError(
       `${running} runs of this saga are in progress, and ${waiting} more wait; this call has begun none`,
       'Try again after a pause, or raise the option concurrency of the saga.',
     );

@@ -2,7 +2,7 @@
 // that records its progress, and, until it finishes, a lease that names the process working on it.
 
 import { KvError } from '../../core/errors.js';
-import { jsonCodec, objectIn } from '../codec.js';
+import { jsonCodec, parseJsonFields } from '../codec.js';
 import type { Entry } from '../options.js';
 import { encodeValue } from '../requests/entry.js';
 import type { SagaResult, SagaStatus } from './saga-types.js';
@@ -41,7 +41,7 @@ export interface RunLease {
   readonly cluster: string;
 }
 
-export function toBytes(record: RunLog | RunLease): Uint8Array {
+export function encodeRunRecord(record: RunLog | RunLease): Uint8Array {
   return encodeValue(jsonCodec, record);
 }
 
@@ -50,11 +50,11 @@ export function toBytes(record: RunLog | RunLease): Uint8Array {
  * belonging to another cluster and skips it, while `run` continues the run once the log is
  * repaired.
  */
-export const SET_ASIDE: RunLease = { holder: '', ttlMs: 0, cluster: 'set aside' };
+export const UNREADABLE_RUN_LEASE: RunLease = { holder: '', ttlMs: 0, cluster: 'set aside' };
 
 /** Parses the log of a run. Returns undefined if the bytes are missing or malformed. */
 export function parseRunLog(bytes: Uint8Array | undefined): RunLog | undefined {
-  const log = objectIn<RunLog>(bytes);
+  const log = parseJsonFields<RunLog>(bytes);
   const isLog =
     [log.startedAtMs, log.revision, log.failures].every(Number.isSafeInteger) &&
     typeof log.isOver === 'boolean' &&
@@ -65,13 +65,13 @@ export function parseRunLog(bytes: Uint8Array | undefined): RunLog | undefined {
 
 /** Parses the lease of a run. Returns undefined if the bytes are missing or malformed. */
 export function parseRunLease(bytes: Uint8Array | undefined): RunLease | undefined {
-  const { holder, ttlMs, cluster } = objectIn<RunLease>(bytes);
+  const { holder, ttlMs, cluster } = parseJsonFields<RunLease>(bytes);
   const isLease =
     typeof holder === 'string' && typeof ttlMs === 'number' && typeof cluster === 'string';
   return isLease ? { holder, ttlMs, cluster } : undefined;
 }
 
-export class UnreadableRun extends KvError {
+export class UnreadableRunError extends KvError {
   constructor(logKey: Uint8Array, leaseKey: Uint8Array) {
     const [log, lease] = [logKey, leaseKey].map((key) => Buffer.from(key).toString());
     super(
@@ -88,31 +88,31 @@ export class UnreadableRun extends KvError {
  * Builds the result of `saga.status`. A run is abandoned if its lease has not been renewed within
  * its TTL.
  */
-export function statusOf<I>(
+export function buildSagaStatus<I>(
   log: RunLog,
   lease: Entry<Uint8Array> | undefined,
   wallMs: number,
 ): SagaStatus<I> {
   const { input, startedAtMs, failed, failures, error } = log;
-  const silentMs = wallMs - (lease?.version.wallMs ?? wallMs);
+  const leaseAgeMs = wallMs - (lease?.version.wallMs ?? wallMs);
   let state: SagaStatus<I>['state'] = !failed ? 'running' : failures > 0 ? 'stuck' : 'undoing';
-  if (silentMs > (parseRunLease(lease?.value)?.ttlMs ?? 0)) state = 'abandoned';
+  if (leaseAgeMs > (parseRunLease(lease?.value)?.ttlMs ?? 0)) state = 'abandoned';
   if (log.isOver) state = failed ? 'undone' : 'done';
   const done = log.done.map(({ name }) => name).filter((name) => name !== failed?.step);
-  const results = resultsOf(log);
+  const results = collectStepResults(log);
   return { state, input: input as I, startedAtMs, done, results, failed, failures, error };
 }
 
 /** Returns the results of the completed steps, by step name. */
-export function resultsOf({ done, failed }: RunLog): Record<string, unknown> {
+export function collectStepResults({ done, failed }: RunLog): Record<string, unknown> {
   return Object.fromEntries(
     done.filter(({ name }) => name !== failed?.step).map(({ name, result }) => [name, result]),
   );
 }
 
 /** Builds the result of a finished run. */
-export function endOf(log: RunLog): SagaResult {
+export function toSagaResult(log: RunLog): SagaResult {
   return log.failed
     ? { state: 'undone', ...log.failed }
-    : { state: 'done', results: resultsOf(log) };
+    : { state: 'done', results: collectStepResults(log) };
 }

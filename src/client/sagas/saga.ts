@@ -6,41 +6,47 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
 import { bytesCodec, encodeText } from '../codec.js';
 import type { Kv } from '../kv.js';
-import { isTransient, partlyDone } from '../pattern-context.js';
-import { forSteps } from '../steps.js';
-import { Tasks } from '../tasks.js';
-import { callGuarded } from '../reason.js';
+import { isTransient, toPartialFailure } from '../pattern-context.js';
+import { allowWhileClosing } from '../allow-while-closing.js';
+import { TaskGroup } from '../task-group.js';
+import { callGuarded } from '../callback-errors.js';
 import { checkFlag, checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
-import { FirstOf } from '../requests/signals.js';
+import { CombinedSignal } from '../requests/signals.js';
 import type { Transactor } from '../transactions/transactor.js';
 import { RunLimiter, type RunPermit } from './run-limiter.js';
-import { endOf, parseRunLease, statusOf, UnreadableRun } from './run-log.js';
-import { Run, type Definition } from './run.js';
+import { toSagaResult, parseRunLease, buildSagaStatus, UnreadableRunError } from './run-log.js';
+import { SagaRun, type SagaDefinition } from './saga-run.js';
 import type { Saga, SagaOptions, SagaResult, SagaStep } from './saga-types.js';
-import { copyOfJson } from '../requests/entry.js';
-import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
+import { cloneJson } from '../requests/entry.js';
+import {
+  checkOptions,
+  KNOWN_OPTIONS,
+  reportExtra,
+  reportUnknown,
+} from '../requests/known-options.js';
 
 const DAY_MS = 86_400_000;
 /**
  * The maximum number of runs that one `resume` works on at once, including those that have released
  * their permits.
  */
-const MAX_RESUMED = 1_024;
+const MAX_RESUMED_RUNS = 1_024;
 const IDENTITY_PAUSES_MS = [20, 100, 500];
-const GOES_ON = 'The run may still be open. Call run again with its id, or leave it to resume().';
+const UNFINISHED_RUN_ADVICE =
+  'The run may still be open. Call run again with its id, or leave it to resume().';
 
 /**
  * Validates the definition and creates the saga. `kv` and `plain` cover the same keys: `kv` runs
  * transactions, and `plain` makes ordinary requests.
  */
-export function sagaOn<I, V>(
+export function createSaga<I, V>(
   kv: Transactor<V>,
   plain: Kv<V>,
   name: string,
   steps: readonly SagaStep<I, V>[],
   options: SagaOptions,
 ): Saga<I> {
-  checkOptions(kv.parts.connection, 'saga', KNOWN.saga, options);
+  checkOptions(kv.parts.connection, 'saga', KNOWN_OPTIONS.saga, options);
   const {
     retries = 5,
     concurrency,
@@ -48,8 +54,10 @@ export function sagaOn<I, V>(
     keepMs = 7 * DAY_MS,
     onError = warnIfUnreadable,
   } = options;
-  const own = plain.namespace(`saga/${checkName('name', name)}/`).with({ consistency: 'QUORUM' });
-  const saga: Definition<I, V> = {
+  const sagaKeys = plain
+    .namespace(`saga/${checkName('name', name)}/`)
+    .with({ consistency: 'QUORUM' });
+  const saga: SagaDefinition<I, V> = {
     name,
     steps: checkSteps(steps),
     retries: checkInteger('retries', retries, 0, 1_000_000),
@@ -57,26 +65,26 @@ export function sagaOn<I, V>(
     keepMs: checkInteger('keepMs', keepMs, 60_000, MAX_TTL_MS),
     report: (thrown) => callGuarded(() => onError?.(thrown), 'An onError'),
     kv,
-    logs: own.namespace('run/').withCodec(bytesCodec),
-    leases: own.namespace('open/').withCodec(bytesCodec),
+    logs: sagaKeys.namespace('run/').withCodec(bytesCodec),
+    leases: sagaKeys.namespace('open/').withCodec(bytesCodec),
     connection: kv.parts.connection,
   };
-  const { leaving } = saga.connection;
+  const { closingSignal } = saga.connection;
   if (concurrency !== undefined) checkInteger('concurrency', concurrency, 1, 1_000_000);
   const newLimiter = () => new RunLimiter(saga.connection, concurrency);
   const limiter = newLimiter();
   for (const step of steps)
-    reportUnknown(saga.connection, 'a step of a saga', KNOWN.sagaStep, step);
+    reportUnknown(saga.connection, 'a step of a saga', KNOWN_OPTIONS.sagaStep, step);
   return {
-    async run(id, input, given = {}) {
-      reportUnknown(saga.connection, 'saga.run', KNOWN.sagaRun, given);
-      const { signal } = given;
+    async run(id, input, runOptions = {}) {
+      reportUnknown(saga.connection, 'saga.run', KNOWN_OPTIONS.sagaRun, runOptions);
+      const { signal } = runOptions;
       checkId(id);
-      const signals = signal === undefined ? [leaving] : [leaving, checkSignal(signal)];
-      const copy = copyOfJson({ input }, saga.connection.strict);
-      return untilAny(signals, async (any) => {
-        const permit = await limiter.take(kv.parts.profile.write.timeoutMs, any);
-        return runToEnd(saga, id, copy.input, any, permit).finally(() => permit.release());
+      const signals = signal === undefined ? [closingSignal] : [closingSignal, checkSignal(signal)];
+      const copy = cloneJson({ input }, saga.connection.strict);
+      return withCombinedSignal(signals, async (anySignal) => {
+        const permit = await limiter.acquire(kv.parts.profile.write.timeoutMs, anySignal);
+        return runToEnd(saga, id, copy.input, anySignal, permit).finally(() => permit.release());
       });
     },
     async status(id, extra?: unknown) {
@@ -84,20 +92,25 @@ export function sagaOn<I, V>(
       checkId(id);
       return saga.connection.call(async () => {
         const lease = await saga.leases.getEntry(id);
-        const log = await new Run({ ...saga, logs: forSteps(saga.logs) }, id).readLog();
-        return log && statusOf<I>(log, lease, saga.connection.wallMs());
+        const log = await new SagaRun(
+          { ...saga, logs: allowWhileClosing(saga.logs) },
+          id,
+        ).readLog();
+        return log && buildSagaStatus<I>(log, lease, saga.connection.wallMs());
       });
     },
     resume(extra?: unknown) {
       reportExtra(saga.connection, 'saga.resume', extra);
       const stopping = new AbortController();
-      const tasks = new Tasks(saga.connection);
+      const tasks = new TaskGroup(saga.connection);
       tasks.start(() =>
-        untilAny([leaving, stopping.signal], (any) => resumeAll(saga, newLimiter(), tasks, any)),
+        withCombinedSignal([closingSignal, stopping.signal], (anySignal) =>
+          resumeAll(saga, newLimiter(), tasks, anySignal),
+        ),
       );
       const stop = (): Promise<void> => {
         stopping.abort();
-        return tasks.ended();
+        return tasks.waitForAll();
       };
       return { stop, [Symbol.asyncDispose]: stop };
     },
@@ -105,7 +118,7 @@ export function sagaOn<I, V>(
 }
 
 function warnIfUnreadable(error: unknown): void {
-  if (error instanceof UnreadableRun) process.emitWarning(`${error.message} ${error.advice}`);
+  if (error instanceof UnreadableRunError) process.emitWarning(`${error.message} ${error.advice}`);
 }
 
 /**
@@ -113,7 +126,7 @@ function warnIfUnreadable(error: unknown): void {
  * finishes.
  */
 async function runToEnd<I, V>(
-  saga: Definition<I, V>,
+  saga: SagaDefinition<I, V>,
   id: string,
   input: I,
   signal: AbortSignal,
@@ -121,44 +134,44 @@ async function runToEnd<I, V>(
 ): Promise<SagaResult> {
   const { connection } = saga;
   await learnIdentity(saga, signal);
-  const run = new Run(saga, id);
+  const run = new SagaRun(saga, id);
   await run.begin(input, signal).catch((error: unknown) => {
     throw error instanceof KvError && error.outcome === 'unknown'
-      ? partlyDone(error, GOES_ON)
+      ? toPartialFailure(error, UNFINISHED_RUN_ADVICE)
       : error;
   });
-  for (let looks = 0; !signal.aborted; looks++) {
-    const pause = () => connection.pause(connection.backoffMs(looks), signal);
+  for (let polls = 0; !signal.aborted; polls++) {
+    const pause = () => connection.pause(connection.backoffMs(polls), signal);
     try {
       const log = (await run.advance(signal, permit)) ?? (await run.readLog());
       if (log === undefined)
         throw invalidArgument('id', `the log of the run ${id} has been deleted`);
-      if (log.isOver) return endOf(log);
+      if (log.isOver) return toSagaResult(log);
       await permit.releaseWhile(pause);
     } catch (error) {
-      if (error instanceof UnreadableRun) throw partlyDone(error, error.advice);
-      if (!isTransient(error)) throw partlyDone(error, GOES_ON);
+      if (error instanceof UnreadableRunError) throw toPartialFailure(error, error.advice);
+      if (!isTransient(error)) throw toPartialFailure(error, UNFINISHED_RUN_ADVICE);
       saga.report(error);
       await pause();
     }
   }
-  throw partlyDone(
+  throw toPartialFailure(
     new KvError('CANCELLED', `This process has stopped working on the run ${id}.`),
-    GOES_ON,
+    UNFINISHED_RUN_ADVICE,
   );
 }
 
 /** Periodically scans the leases and takes over abandoned runs, until `signal` fires. */
 async function resumeAll<I, V>(
-  saga: Definition<I, V>,
+  saga: SagaDefinition<I, V>,
   limiter: RunLimiter,
-  tasks: Tasks,
+  tasks: TaskGroup,
   signal: AbortSignal,
 ): Promise<void> {
   const { connection, leases, leaseMs } = saga;
   const report = (error: unknown): void => (signal.aborted ? undefined : saga.report(error));
-  const working = new Set<string>();
-  const look = async (): Promise<void> => {
+  const activeRunIds = new Set<string>();
+  const resumeAbandonedRuns = async (): Promise<void> => {
     await learnIdentity(saga, signal);
     const { identity } = connection.view();
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
@@ -169,21 +182,21 @@ async function resumeAll<I, V>(
       const isRecent = Math.abs(connection.wallMs() - version.wallMs) < ttlMs / 2;
       // A lease from another cluster came from a backup, and its steps must not be repeated.
       const isRestored = cluster !== '' && cluster !== identity;
-      if (isRecent || isRestored || working.has(id)) continue;
-      if (working.size === MAX_RESUMED) return;
-      const permit = await limiter.take(leaseMs, signal).catch(() => undefined);
+      if (isRecent || isRestored || activeRunIds.has(id)) continue;
+      if (activeRunIds.size === MAX_RESUMED_RUNS) return;
+      const permit = await limiter.acquire(leaseMs, signal).catch(() => undefined);
       if (permit === undefined) return;
-      working.add(id);
+      activeRunIds.add(id);
       tasks.start(async () => {
-        await new Run(saga, id).advance(signal, permit).catch(report);
-        working.delete(id);
+        await new SagaRun(saga, id).advance(signal, permit).catch(report);
+        activeRunIds.delete(id);
         permit.release();
       });
     }
   };
   while (!signal.aborted) {
-    await look().catch(report);
-    await connection.pause(connection.spread(leaseMs / 2), signal);
+    await resumeAbandonedRuns().catch(report);
+    await connection.pause(connection.jitterMs(leaseMs / 2), signal);
   }
 }
 
@@ -191,23 +204,24 @@ async function resumeAll<I, V>(
  * Tries to learn the cluster's identity, which leases record. A connection that was opened before
  * the cluster agreed on its identity must repeat the handshake to get it.
  */
-async function learnIdentity<I, V>(saga: Definition<I, V>, signal: AbortSignal): Promise<void> {
+async function learnIdentity<I, V>(saga: SagaDefinition<I, V>, signal: AbortSignal): Promise<void> {
   const { connection, kv } = saga;
-  if (!connection.isGreeted) await connection.greeted(kv.parts.profile.write.timeoutMs, signal);
+  if (!connection.hasConnected)
+    await connection.waitUntilConnected(kv.parts.profile.write.timeoutMs, signal);
   for (const pauseMs of IDENTITY_PAUSES_MS) {
     if (connection.view().identity !== '' || signal.aborted) return;
-    connection.map.greetAgain(connection.nowMs());
+    connection.map.refreshMembers(connection.nowMs());
     await connection.pause(pauseMs, signal);
   }
 }
 
 /** Runs `work` with a signal that fires when any of `signals` does. */
-function untilAny<T>(
+function withCombinedSignal<T>(
   signals: readonly AbortSignal[],
   work: (any: AbortSignal) => Promise<T>,
 ): Promise<T> {
-  const any = new FirstOf(...signals);
-  return work(any.signal).finally(() => any.release());
+  const anySignal = new CombinedSignal(...signals);
+  return work(anySignal.signal).finally(() => anySignal.release());
 }
 
 function checkId(id: string): void {
@@ -222,11 +236,11 @@ function checkName(field: string, name: string): string {
 function checkSteps<I, V>(steps: readonly SagaStep<I, V>[]): SagaStep<I, V>[] {
   const all = Array.isArray(steps) ? [...(steps as SagaStep<I, V>[])] : [];
   if (all.length === 0) throw invalidArgument('steps', 'must be an array of at least one step');
-  for (const [at, step] of all.entries()) {
-    const field = `steps[${at}]`;
+  for (const [index, step] of all.entries()) {
+    const field = `steps[${index}]`;
     checkObject(field, step);
     checkName(`${field}.name`, step.name);
-    if (all.findIndex(({ name }) => name === step.name) < at)
+    if (all.findIndex(({ name }) => name === step.name) < index)
       throw invalidArgument(`${field}.name`, 'is the name of an earlier step');
     if (typeof step.run !== 'function' || !['function', 'undefined'].includes(typeof step.undo)) {
       throw invalidArgument(field, 'run and undo must be functions');

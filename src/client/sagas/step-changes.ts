@@ -4,31 +4,31 @@
 import { invalidArgument } from '../../core/errors.js';
 import {
   asPut,
-  type PartWrite,
+  type ItemWrite,
   type ValueWithExpiry,
 } from '../../core/transactions/transaction.js';
 import { checkSynchronous } from '../codec.js';
 import type { Key } from '../options.js';
 import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { Stream } from '../streams/stream-types.js';
-import type { Insert } from '../transactions/commit.js';
-import { insertInto } from '../transactions/inserts.js';
-import type { Held } from '../ordering/draft.js';
+import type { PatternInsert } from '../transactions/commit.js';
+import { createInsert } from '../transactions/inserts.js';
+import type { KeyValues } from '../ordering/draft.js';
 import type { KvOf, Lifetime } from '../transactions/transaction-types.js';
 import type { Transactor } from '../transactions/transactor.js';
 import { ValueEditor } from '../updates/value-editor.js';
-import { lifetimeOf } from '../requests/request-options.js';
+import { parseLifetime } from '../requests/request-options.js';
 import type { SagaChanges } from './saga-types.js';
-import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
-import { latin1Of } from '../../core/bytes.js';
+import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../requests/known-options.js';
+import { toLatin1 } from '../../core/bytes.js';
 
 /** Computes a key's write from its current value. Returns undefined to leave the key unchanged. */
-type Change = (held: ValueWithExpiry | undefined) => PartWrite | undefined;
+type KeyUpdate = (current: ValueWithExpiry | undefined) => ItemWrite | undefined;
 
 /** The buffer that all views created by `in` share. `inserts` are queue jobs and stream events. */
-interface Draft {
-  readonly changes: Map<string, { readonly key: Uint8Array; readonly change: Change }>;
-  readonly inserts: Insert[];
+interface PendingChanges {
+  readonly changes: Map<string, { readonly key: Uint8Array; readonly change: KeyUpdate }>;
+  readonly inserts: PatternInsert[];
   isClosed: boolean;
 }
 
@@ -38,56 +38,56 @@ interface Draft {
  */
 export class StepChanges<V> implements SagaChanges<V> {
   readonly #kv: Transactor<V>;
-  readonly #draft: Draft;
+  readonly #buffer: PendingChanges;
 
   constructor(
     kv: Transactor<V>,
-    draft: Draft = { changes: new Map(), inserts: [], isClosed: false },
+    buffer: PendingChanges = { changes: new Map(), inserts: [], isClosed: false },
   ) {
     this.#kv = kv;
-    this.#draft = draft;
+    this.#buffer = buffer;
   }
 
   in<T>(kv: KvOf<T>): SagaChanges<T> {
-    return new StepChanges(this.#kv.of(kv), this.#draft);
+    return new StepChanges(this.#kv.forKv(kv), this.#buffer);
   }
 
   put(key: Key, value: V, options?: Lifetime): void {
-    checkOptions(this.#kv.parts.connection, 'tx.put', KNOWN.lifetime, options);
+    checkOptions(this.#kv.parts.connection, 'tx.put', KNOWN_OPTIONS.lifetime, options);
     const write = this.#kv.encodePut(value, options);
-    this.#change(key, () => write);
+    this.#addChange(key, () => write);
   }
 
   delete(key: Key, extra?: unknown): void {
     reportExtra(this.#kv.parts.connection, 'tx.delete', extra);
-    this.#change(key, () => ({ kind: 'delete' }));
+    this.#addChange(key, () => ({ kind: 'delete' }));
   }
 
   update(key: Key, update: (current: V | undefined) => V | undefined, options?: Lifetime): void {
-    checkOptions(this.#kv.parts.connection, 'tx.update', KNOWN.lifetime, options);
+    checkOptions(this.#kv.parts.connection, 'tx.update', KNOWN_OPTIONS.lifetime, options);
     const { connection, codec } = this.#kv.parts;
     const stored = this.#kv.storedKey(key);
-    const lifetime = lifetimeOf(options ?? {});
-    this.#change(key, (held) => {
+    const lifetime = parseLifetime(options ?? {});
+    this.#addChange(key, (current) => {
       const editor = new ValueEditor(connection);
-      const original = editor.read(codec, stored, held);
+      const original = editor.read(codec, stored, current);
       return editor.write(original, checkSynchronous(update(original.value)), lifetime);
     });
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
-    this.#open().inserts.push(insertInto(this.#kv, 'queue', queue, data, options));
+    this.#requireOpenBuffer().inserts.push(createInsert(this.#kv, 'queue', queue, data, options));
   }
 
   append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
     if (options !== undefined) throw invalidArgument('options', 'an append of a saga takes none');
-    this.#open().inserts.push(insertInto(this.#kv, 'stream', stream, events, {}));
+    this.#requireOpenBuffer().inserts.push(createInsert(this.#kv, 'stream', stream, events, {}));
   }
 
   /** Rejects further changes, and returns the keys and inserts to commit. */
-  close(): { readonly keys: Uint8Array[]; readonly inserts: readonly Insert[] } {
-    const { changes, inserts } = this.#draft;
-    this.#draft.isClosed = true;
+  close(): { readonly keys: Uint8Array[]; readonly inserts: readonly PatternInsert[] } {
+    const { changes, inserts } = this.#buffer;
+    this.#buffer.isClosed = true;
     return { keys: Array.from(changes.values(), ({ key }) => key), inserts };
   }
 
@@ -95,24 +95,24 @@ export class StepChanges<V> implements SagaChanges<V> {
    * Computes the writes from the keys' current values, which are in the order that `close`
    * returned.
    */
-  writesOn(held: Held): (PartWrite | undefined)[] {
-    return Array.from(this.#draft.changes.values(), ({ change }, at) => change(held[at]));
+  computeWrites(current: KeyValues): (ItemWrite | undefined)[] {
+    return Array.from(this.#buffer.changes.values(), ({ change }, index) => change(current[index]));
   }
 
   /** Adds a change, which applies on top of the step's earlier changes to the same key. */
-  #change(own: Key, change: Change): void {
-    const { changes } = this.#open();
-    const key = this.#kv.storedKey(own);
-    const before = changes.get(latin1Of(key))?.change;
-    const both: Change = (held) => {
-      const earlier = before?.(held);
-      return change(earlier ? asPut(earlier) : held) ?? earlier;
+  #addChange(userKey: Key, change: KeyUpdate): void {
+    const { changes } = this.#requireOpenBuffer();
+    const key = this.#kv.storedKey(userKey);
+    const before = changes.get(toLatin1(key))?.change;
+    const combined: KeyUpdate = (current) => {
+      const earlier = before?.(current);
+      return change(earlier ? asPut(earlier) : current) ?? earlier;
     };
-    changes.set(latin1Of(key), { key, change: both });
+    changes.set(toLatin1(key), { key, change: combined });
   }
 
-  #open(): Draft {
-    if (this.#draft.isClosed) throw invalidArgument('tx', 'was used after its step had returned');
-    return this.#draft;
+  #requireOpenBuffer(): PendingChanges {
+    if (this.#buffer.isClosed) throw invalidArgument('tx', 'was used after its step had returned');
+    return this.#buffer;
   }
 }

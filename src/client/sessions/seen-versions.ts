@@ -2,7 +2,7 @@
 // that it never reads an older one. The state can be exported as a token, to continue the session
 // elsewhere.
 
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
@@ -15,7 +15,7 @@ import {
 } from '../../core/records/version.js';
 
 /** What a session knows of one key. */
-export interface Seen {
+export interface SeenKey {
   readonly key: Uint8Array;
   /** The highest version that was read or written. It may be that of a tombstone. */
   version: Version;
@@ -23,16 +23,16 @@ export interface Seen {
    * The highest version that a QUORUM read has returned, which a majority of replicas therefore
    * has.
    */
-  onMajority: Version;
+  majorityVersion: Version;
   /** When the last QUORUM read started, on the monotonic clock. */
-  freshAtMs: number;
+  lastQuorumReadMs: number;
   /**
    * Whether the next read must use QUORUM, because the session may have seen a higher version and
    * evicted it.
    */
   needsQuorum: boolean;
   /** The number of requests in flight for the key. It is not evicted while there are any. */
-  users: number;
+  inFlight: number;
 }
 
 /**
@@ -42,8 +42,8 @@ export interface Seen {
  */
 const MAX_TOKEN_BYTES = 768;
 const CHECKSUM_BYTES = 4;
-const HEAD_BYTES = CHECKSUM_BYTES + 1 + VERSION_BYTES;
-const ENTRY_BYTES = VERSION_BYTES + 2;
+const HEADER_BYTES = CHECKSUM_BYTES + 1 + VERSION_BYTES;
+const ENTRY_HEADER_BYTES = VERSION_BYTES + 2;
 
 const FOREIGN_TOKEN_ADVICE =
   'Pass the token unchanged, in the namespace that made it. If it is from before a restore into another cluster, start a new session: call kv.session() without the token.';
@@ -59,8 +59,8 @@ export class SeenVersions {
   /** The highest version of all keys. Later writes must be above it. */
   highest = ZERO_VERSION;
   /** The most recently used key is last. */
-  readonly #byKey = new Map<string, Seen>();
-  #hasForgotten = false;
+  readonly #byKey = new Map<string, SeenKey>();
+  #hasEvicted = false;
 
   /**
    * Restores the state from `token`, if given. `scope` identifies the cluster and namespace, and a
@@ -81,79 +81,82 @@ export class SeenVersions {
   }
 
   /** Returns the key's entry, creating it if needed, and marks it as the most recently used. */
-  of(key: Uint8Array): Seen {
-    const name = latin1Of(key);
+  getOrCreate(key: Uint8Array): SeenKey {
+    const name = toLatin1(key);
     const seen = this.#byKey.get(name) ?? {
       key: new Uint8Array(key),
       version: ZERO_VERSION,
-      onMajority: ZERO_VERSION,
-      freshAtMs: -Infinity,
-      needsQuorum: this.#hasForgotten,
-      users: 0,
+      majorityVersion: ZERO_VERSION,
+      lastQuorumReadMs: -Infinity,
+      needsQuorum: this.#hasEvicted,
+      inFlight: 0,
     };
     this.#byKey.delete(name);
     this.#byKey.set(name, seen);
     return seen;
   }
 
-  note(seen: Seen, version: Version): void {
+  recordVersion(seen: SeenKey, version: Version): void {
     if (compareVersions(version, seen.version) > 0) seen.version = version;
     if (compareVersions(version, this.highest) > 0) this.highest = version;
   }
 
   /** Returns the entries of all keys except the `count` most recently used. */
-  allBut(count: number): Seen[] {
+  listAllExceptRecent(count: number): SeenKey[] {
     return [...this.#byKey.values()].slice(0, -count);
   }
 
   /** Evicts the key, unless it is in use or its version may not be on a majority yet. */
-  forget(seen: Seen): void {
-    if (seen.users > 0 || !isOnMajority(seen)) return;
-    this.#byKey.delete(latin1Of(seen.key));
-    this.#hasForgotten = true;
+  evict(seen: SeenKey): void {
+    if (seen.inFlight > 0 || !isOnMajority(seen)) return;
+    this.#byKey.delete(toLatin1(seen.key));
+    this.#hasEvicted = true;
   }
 
   /**
    * Encodes as many of the most recently used keys as fit. The token may be handed out only once
    * the versions of the `omitted` keys are on a majority.
    */
-  toToken(): { token: string; leftOut: Seen[] } {
+  toToken(): { token: string; omitted: SeenKey[] } {
     const bytes = Buffer.alloc(MAX_TOKEN_BYTES);
-    const leftOut: Seen[] = [];
-    let at = HEAD_BYTES;
+    const omitted: SeenKey[] = [];
+    let offset = HEADER_BYTES;
     for (const seen of [...this.#byKey.values()].reverse()) {
       const { key, version, needsQuorum } = seen;
-      if (needsQuorum || at + ENTRY_BYTES + key.length > bytes.length) {
-        leftOut.push(seen);
+      if (needsQuorum || offset + ENTRY_HEADER_BYTES + key.length > bytes.length) {
+        omitted.push(seen);
         continue;
       }
-      bytes.set(encodeVersion(version), at);
-      bytes.writeUInt16BE(key.length, at + VERSION_BYTES);
-      bytes.set(key, at + ENTRY_BYTES);
-      at += ENTRY_BYTES + key.length;
+      bytes.set(encodeVersion(version), offset);
+      bytes.writeUInt16BE(key.length, offset + VERSION_BYTES);
+      bytes.set(key, offset + ENTRY_HEADER_BYTES);
+      offset += ENTRY_HEADER_BYTES + key.length;
     }
-    bytes[CHECKSUM_BYTES] = Number(this.#hasForgotten || leftOut.length > 0);
+    bytes[CHECKSUM_BYTES] = Number(this.#hasEvicted || omitted.length > 0);
     bytes.set(encodeVersion(this.highest), CHECKSUM_BYTES + 1);
-    bytes.writeUInt32BE(this.#checksum(bytes.subarray(0, at)));
-    return { token: bytes.toString('base64url', 0, at), leftOut };
+    bytes.writeUInt32BE(this.#checksum(bytes.subarray(0, offset)));
+    return { token: bytes.toString('base64url', 0, offset), omitted };
   }
 
   /** Restores the state from a token, and returns false if the token is invalid. */
   #load(token: string): boolean {
     if (typeof token !== 'string' || token.length > (MAX_TOKEN_BYTES * 4) / 3) return false;
     const bytes = Buffer.from(token, 'base64url');
-    if (bytes.length < HEAD_BYTES || bytes.readUInt32BE() !== this.#checksum(bytes)) return false;
+    if (bytes.length < HEADER_BYTES || bytes.readUInt32BE() !== this.#checksum(bytes)) return false;
     const entries: [Uint8Array, Version][] = [];
-    let at = HEAD_BYTES;
-    while (at + ENTRY_BYTES < bytes.length) {
-      const end = at + ENTRY_BYTES + bytes.readUInt16BE(at + VERSION_BYTES);
-      entries.unshift([bytes.subarray(at + ENTRY_BYTES, end), readVersion(bytes, at)]);
-      at = end;
+    let offset = HEADER_BYTES;
+    while (offset + ENTRY_HEADER_BYTES < bytes.length) {
+      const end = offset + ENTRY_HEADER_BYTES + bytes.readUInt16BE(offset + VERSION_BYTES);
+      entries.unshift([
+        bytes.subarray(offset + ENTRY_HEADER_BYTES, end),
+        readVersion(bytes, offset),
+      ]);
+      offset = end;
     }
-    for (const [key, version] of entries) this.of(key).version = version;
-    this.#hasForgotten = bytes[CHECKSUM_BYTES] !== 0;
+    for (const [key, version] of entries) this.getOrCreate(key).version = version;
+    this.#hasEvicted = bytes[CHECKSUM_BYTES] !== 0;
     this.highest = readVersion(bytes, CHECKSUM_BYTES + 1);
-    return at === bytes.length;
+    return offset === bytes.length;
   }
 
   #checksum(token: Uint8Array): number {
@@ -161,6 +164,6 @@ export class SeenVersions {
   }
 }
 
-export function isOnMajority({ version, onMajority }: Seen): boolean {
-  return compareVersions(onMajority, version) >= 0;
+export function isOnMajority({ version, majorityVersion }: SeenKey): boolean {
+  return compareVersions(majorityVersion, version) >= 0;
 }

@@ -5,22 +5,22 @@ import type { KvError } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
 import type { RecordFields } from '../../core/records/record.js';
 import type { Codec } from '../codec.js';
-import { storedKey, ownKey } from '../keys.js';
+import { toStoredKey, stripPrefix } from '../keys.js';
 import type { Kv } from '../kv.js';
 import type { Entry, Key, PutOptions, ReadOptions, WriteOptions, Written } from '../options.js';
-import { notSent } from '../requests/attempts.js';
-import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
+import { toUnsentError } from '../requests/attempts.js';
+import { decodeValue, encodeValue, buildEntry } from '../requests/entry.js';
 import { checkInteger, planRequest, type Profile } from '../requests/request-options.js';
-import { Get } from '../requests/get.js';
-import { PromisedResult, type Reader } from '../requests/requests.js';
-import { throwIfFired } from '../requests/signals.js';
+import { ClientGet } from '../requests/get.js';
+import { PromisedResult, type RecordReader } from '../requests/requests.js';
+import { throwIfCancelled } from '../requests/signals.js';
 import type { Connection } from '../connection.js';
 import type { KvSession, SessionOptions, SessionReadOptions } from '../patterns.js';
-import { isOnMajority, SeenVersions, type Seen } from './seen-versions.js';
-import { checkOptions, KNOWN } from '../requests/known-options.js';
+import { isOnMajority, SeenVersions, type SeenKey } from './seen-versions.js';
+import { checkOptions, KNOWN_OPTIONS } from '../requests/known-options.js';
 
 /** The connection, namespace prefix, codec and default options behind a Kv. */
-export interface KeyspaceParts<V> {
+export interface KeyspaceDeps<V> {
   readonly connection: Connection;
   readonly prefix: Uint8Array;
   readonly codec: Codec<V>;
@@ -32,7 +32,7 @@ export interface KeyspaceParts<V> {
  * `KEYS_AFTER_EVICTION`.
  */
 const MAX_KEYS = 1_024;
-const KEPT_KEYS = 896;
+const KEYS_AFTER_EVICTION = 896;
 
 /**
  * Provides read-your-writes and monotonic reads (Terry et al. 1994). Each read passes the highest
@@ -40,20 +40,20 @@ const KEPT_KEYS = 896;
  */
 export class SessionKv<V> implements KvSession<V> {
   readonly #kv: Kv<Uint8Array>;
-  readonly #parts: KeyspaceParts<V>;
+  readonly #deps: KeyspaceDeps<V>;
   readonly #token: string | undefined;
   #loaded: SeenVersions | undefined;
   readonly #maxStaleMs: number | undefined;
-  #makingRoom: Promise<void> | undefined;
+  #eviction: Promise<void> | undefined;
   /** Whether the last eviction failed. */
-  #lacksRoom = false;
+  #didEvictionFail = false;
 
-  constructor(kv: Kv<Uint8Array>, parts: KeyspaceParts<V>, options: SessionOptions) {
+  constructor(kv: Kv<Uint8Array>, deps: KeyspaceDeps<V>, options: SessionOptions) {
     this.#kv = kv;
-    this.#parts = parts;
-    this.#maxStaleMs = maxStaleOf(options);
+    this.#deps = deps;
+    this.#maxStaleMs = parseMaxStaleMs(options);
     this.#token = options.token;
-    if (parts.connection.isGreeted) this.#load();
+    if (deps.connection.hasConnected) this.#load();
   }
 
   /**
@@ -65,7 +65,7 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   #load(): SeenVersions {
-    const { connection, prefix } = this.#parts;
+    const { connection, prefix } = this.#deps;
     const scope = () => Buffer.concat([Buffer.from(connection.view().id), prefix]);
     this.#loaded = new SeenVersions(scope, this.#token);
     connection.observe(this.#loaded.highest);
@@ -77,13 +77,19 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   async getEntry(key: Key, options: SessionReadOptions = {}): Promise<Entry<V> | undefined> {
-    const { connection, codec, prefix } = this.#parts;
-    checkOptions(connection, 'session.get', KNOWN.sessionGet, options);
-    const maxStaleMs = maxStaleOf(options) ?? this.#maxStaleMs;
-    const entry: Reader<Entry<V>>['read'] = (stored, fields, receipt) =>
-      entryOf(ownKey(prefix, stored), decodeValue(codec, fields.value, stored), fields, receipt);
-    return this.#using(key, options, (seen) => {
-      const isStale = maxStaleMs !== undefined && connection.nowMs() - seen.freshAtMs >= maxStaleMs;
+    const { connection, codec, prefix } = this.#deps;
+    checkOptions(connection, 'session.get', KNOWN_OPTIONS.sessionGet, options);
+    const maxStaleMs = parseMaxStaleMs(options) ?? this.#maxStaleMs;
+    const entry: RecordReader<Entry<V>>['read'] = (stored, fields, receipt) =>
+      buildEntry(
+        stripPrefix(prefix, stored),
+        decodeValue(codec, fields.value, stored),
+        fields,
+        receipt,
+      );
+    return this.#withKey(key, options, (seen) => {
+      const isStale =
+        maxStaleMs !== undefined && connection.nowMs() - seen.lastQuorumReadMs >= maxStaleMs;
       const consistency = seen.needsQuorum || isStale ? 'QUORUM' : 'ONE';
       return this.#read(seen, { ...options, signal: options.signal, consistency }, entry);
     });
@@ -91,21 +97,23 @@ export class SessionKv<V> implements KvSession<V> {
 
   async put(key: Key, value: V, options?: PutOptions): Promise<Written> {
     // Copy the value now, because the caller may modify it while the write waits for an eviction.
-    const bytes = new Uint8Array(encodeValue(this.#parts.codec, value));
-    return this.#write(key, options, (own) => this.#kv.put(own, bytes, options));
+    const bytes = new Uint8Array(encodeValue(this.#deps.codec, value));
+    return this.#write(key, options, (unprefixedKey) =>
+      this.#kv.put(unprefixedKey, bytes, options),
+    );
   }
 
   delete(key: Key, options?: WriteOptions): Promise<Written> {
-    return this.#write(key, options, (own) => this.#kv.delete(own, options));
+    return this.#write(key, options, (unprefixedKey) => this.#kv.delete(unprefixedKey, options));
   }
 
   async token(): Promise<string> {
-    const { connection, profile } = this.#parts;
+    const { connection, profile } = this.#deps;
     // A token that needs no request is available after `close` too.
-    return connection.window.during(async () => {
-      if (!connection.isGreeted) await connection.greeted(profile.read.timeoutMs);
-      const { token, leftOut } = this.#seen.toToken();
-      await this.#bringToMajority(leftOut);
+    return connection.window.trackTask(async () => {
+      if (!connection.hasConnected) await connection.waitUntilConnected(profile.read.timeoutMs);
+      const { token, omitted } = this.#seen.toToken();
+      await this.#ensureOnMajority(omitted);
       return token;
     });
   }
@@ -114,43 +122,43 @@ export class SessionKv<V> implements KvSession<V> {
    * Runs `request` with the key's entry, as one call that `close` waits for. It first loads the
    * token, and starts an eviction if the session is full.
    */
-  async #using<R>(
+  async #withKey<R>(
     key: Key,
     options: Pick<WriteOptions, 'version' | 'timeoutMs' | 'signal'> | undefined,
-    request: (seen: Seen) => Promise<R>,
+    request: (seen: SeenKey) => Promise<R>,
   ): Promise<R> {
-    const { connection, prefix, profile } = this.#parts;
-    const own = storedKey(prefix, key, connection.limits).subarray(prefix.length);
-    const refuse = (reason: unknown) =>
-      Promise.reject(notSent(reason as KvError, options?.version));
-    if (connection.leaving.aborted) return refuse(connection.leaving.reason);
+    const { connection, prefix, profile } = this.#deps;
+    const unprefixedKey = toStoredKey(prefix, key, connection.limits).subarray(prefix.length);
+    const rejectUnsent = (reason: unknown) =>
+      Promise.reject(toUnsentError(reason as KvError, options?.version));
+    if (connection.closingSignal.aborted) return rejectUnsent(connection.closingSignal.reason);
     return connection.call(async () => {
-      if (this.#token !== undefined && !connection.isGreeted) {
-        const given = { timeoutMs: options?.timeoutMs, signal: options?.signal };
-        const { timeoutMs, signal } = planRequest(profile.read, given);
-        await connection.greeted(timeoutMs, signal).catch(refuse);
+      if (this.#token !== undefined && !connection.hasConnected) {
+        const waitOptions = { timeoutMs: options?.timeoutMs, signal: options?.signal };
+        const { timeoutMs, signal } = planRequest(profile.read, waitOptions);
+        await connection.waitUntilConnected(timeoutMs, signal).catch(rejectUnsent);
       }
       if (this.#seen.size >= MAX_KEYS) {
-        const making = (this.#makingRoom ??= this.#makeRoom());
+        const eviction = (this.#eviction ??= this.#evictOldest());
         // A call that waits could be overtaken by later calls on its key. The eviction therefore
         // runs in the background, unless the previous one failed.
-        if (!this.#lacksRoom) making.catch(() => undefined);
-        else await making.catch(refuse);
+        if (!this.#didEvictionFail) eviction.catch(() => undefined);
+        else await eviction.catch(rejectUnsent);
       }
-      const seen = this.#seen.of(own);
-      seen.users += 1;
+      const seen = this.#seen.getOrCreate(unprefixedKey);
+      seen.inFlight += 1;
       try {
         return await request(seen);
       } finally {
-        seen.users -= 1;
+        seen.inFlight -= 1;
       }
     });
   }
 
   #write(key: Key, options: WriteOptions | undefined, send: (key: Key) => Promise<Written>) {
-    return this.#using(key, options, async (seen) => {
+    return this.#withKey(key, options, async (seen) => {
       const written = await send(seen.key);
-      this.#seen.note(seen, written.version);
+      this.#seen.recordVersion(seen, written.version);
       return written;
     });
   }
@@ -160,45 +168,45 @@ export class SessionKv<V> implements KvSession<V> {
    * tombstone, so that a later read cannot return the deleted value.
    */
   async #read<R>(
-    seen: Seen,
+    seen: SeenKey,
     options: ReadOptions,
-    read: Reader<R>['read'],
+    read: RecordReader<R>['read'],
   ): Promise<R | undefined> {
-    const { connection, prefix, profile } = this.#parts;
+    const { connection, prefix, profile } = this.#deps;
     let { version } = seen;
     const plan = planRequest(
-      { ...profile.read, isOfSession: true },
+      { ...profile.read, isSessionRead: true },
       { ...options, minVersion: version },
     );
     connection.checkOpen(true);
-    throwIfFired(plan.signal);
-    const beganMs = connection.nowMs();
-    const reader = { read, saw: (fields: RecordFields) => void (version = fields.version) };
+    throwIfCancelled(plan.signal);
+    const startedAtMs = connection.nowMs();
+    const reader = { read, onRecord: (fields: RecordFields) => void (version = fields.version) };
     const result = new PromisedResult<R | undefined>();
     const key = Buffer.concat([prefix, seen.key]);
     connection.backlog.startBefore(key);
-    connection.start(new Get(connection, key, plan, reader, result, 0));
+    connection.start(new ClientGet(connection, key, plan, reader, result, 0));
     const found = await result.promise;
-    this.#seen.note(seen, version);
+    this.#seen.recordVersion(seen, version);
     if (plan.level === 'QUORUM') {
-      seen.onMajority = version;
-      seen.freshAtMs = beganMs;
+      seen.majorityVersion = version;
+      seen.lastQuorumReadMs = startedAtMs;
       seen.needsQuorum = false;
     }
     return found;
   }
 
-  async #makeRoom(): Promise<void> {
+  async #evictOldest(): Promise<void> {
     try {
-      const oldest = this.#seen.allBut(KEPT_KEYS);
-      await this.#bringToMajority(oldest);
-      for (const seen of oldest) this.#seen.forget(seen);
-      this.#lacksRoom = false;
+      const oldest = this.#seen.listAllExceptRecent(KEYS_AFTER_EVICTION);
+      await this.#ensureOnMajority(oldest);
+      for (const seen of oldest) this.#seen.evict(seen);
+      this.#didEvictionFail = false;
     } catch (error) {
-      this.#lacksRoom = true;
+      this.#didEvictionFail = true;
       throw error;
     } finally {
-      this.#makingRoom = undefined;
+      this.#eviction = undefined;
     }
   }
 
@@ -206,13 +214,13 @@ export class SessionKv<V> implements KvSession<V> {
    * Ensures that a majority has the seen version of each key. A QUORUM read does this, because it
    * responds only once a majority has the version that it returns.
    */
-  async #bringToMajority(keys: readonly Seen[]): Promise<void> {
+  async #ensureOnMajority(keys: readonly SeenKey[]): Promise<void> {
     const behind = keys.filter((seen) => !isOnMajority(seen));
     await Promise.all(behind.map((seen) => this.#read(seen, { consistency: 'QUORUM' }, () => {})));
   }
 }
 
-function maxStaleOf({ maxStaleMs }: SessionReadOptions): number | undefined {
+function parseMaxStaleMs({ maxStaleMs }: SessionReadOptions): number | undefined {
   if (maxStaleMs !== undefined) checkInteger('maxStaleMs', maxStaleMs, 0, MAX_TTL_MS);
   return maxStaleMs;
 }

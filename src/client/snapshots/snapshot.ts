@@ -7,12 +7,16 @@ import { KvError } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { hash32 } from '../../core/records/hash.js';
 import { decodeRecord, isIntact } from '../../core/records/record.js';
-import { isAfter, momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
+import {
+  isChangedAfter,
+  momentMarginMs,
+  SNAPSHOT_IDLE_MS,
+} from '../../core/scans/snapshot-moment.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import { nextTurn, type CancelTimer } from '../../io/ports/timers.js';
-import { pageSizeFor } from '../bulk/scan.js';
+import { computePageSize } from '../bulk/scan.js';
 import type { Entry } from '../options.js';
-import { entryOf, keyEntryOf } from '../requests/entry.js';
+import { buildEntry, buildKeyOnlyEntry } from '../requests/entry.js';
 import { retryPage } from '../requests/page-attempts.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
@@ -21,14 +25,14 @@ export interface SnapshotOptions {
   /** The timeout of one attempt on one node. */
   readonly timeoutMs: number;
   /** How long a call is retried before it fails. */
-  readonly giveUpMs: number;
+  readonly retryForMs: number;
   /** Default: as for a scan. */
   readonly pageSize?: number;
   readonly signal?: AbortSignal | undefined;
   /** Whether the next page is fetched while the caller works on this one. Default: always. */
   readonly mayReadAhead?: () => boolean;
   /** Called when a call fails for the first time and is about to be retried. */
-  readonly onTrouble?: (error: KvError) => void;
+  readonly onFirstRetry?: (error: KvError) => void;
 }
 
 type SnapshotEntry = Entry<Uint8Array | undefined>;
@@ -53,13 +57,13 @@ export interface Snapshot {
    * backup, and whether that backup `lacksRoles`. Never rejects, because replicas that are not
    * reached release the snapshot on their own.
    */
-  letGo(result?: BackupResult): Promise<void>;
+  release(result?: BackupResult): Promise<void>;
 }
 
 type BackupResult = Pick<NodeSnapshot, 'isBackedUp' | 'lacksRoles'>;
 
 const ALL_KEYS = { gte: NO_BYTES, lt: NO_BYTES, token: NO_BYTES };
-const PLAIN = {
+const BASE_REQUEST = {
   kind: 'snapshot',
   level: 'QUORUM',
   zone: '',
@@ -71,7 +75,7 @@ const PLAIN = {
  * The options for calls whose failure does little harm. They allow just enough time to fail over
  * from an unresponsive node.
  */
-const BRIEFLY: SnapshotOptions = { timeoutMs: 2_000, giveUpMs: 500, pageSize: 1 };
+const BEST_EFFORT_OPTIONS: SnapshotOptions = { timeoutMs: 2_000, retryForMs: 500, pageSize: 1 };
 
 /**
  * Creates a snapshot at a moment slightly in the future, and resolves shortly after that moment.
@@ -80,30 +84,32 @@ export async function holdSnapshot(
   connection: Connection,
   options: SnapshotOptions,
 ): Promise<Snapshot> {
-  const send = senderOn(connection);
-  const waitsMs = 3 * momentMarginMs(connection.view().maxDriftMs);
-  if (waitsMs > MAX_TIMEOUT_MS) {
+  const send = createSender(connection);
+  const holdDelayMs = 3 * momentMarginMs(connection.view().maxDriftMs);
+  if (holdDelayMs > MAX_TIMEOUT_MS) {
     throw new KvError('NOT_SUPPORTED', 'a snapshot would take longer than a request may', {
       advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',
     });
   }
   const { momentMs = 0, holders = [] } = await send(
     { step: 'hold', momentMs: 0, valuesAfterMs: 0 },
-    { ...options, timeoutMs: Math.min(options.timeoutMs + waitsMs, MAX_TIMEOUT_MS) },
+    { ...options, timeoutMs: Math.min(options.timeoutMs + holdDelayMs, MAX_TIMEOUT_MS) },
   );
-  const tell = (step: 'hold' | 'let-go', result?: BackupResult) =>
-    send({ step, momentMs, valuesAfterMs: 0, ...result }, BRIEFLY).catch(() => undefined);
+  const sendBestEffort = (step: 'hold' | 'let-go', result?: BackupResult) =>
+    send({ step, momentMs, valuesAfterMs: 0, ...result }, BEST_EFFORT_OPTIONS).catch(
+      () => undefined,
+    );
   // Send keepalives, so that replicas that serve no pages also retain the snapshot and can replace
   // one that fails.
-  let stopKeeping: CancelTimer;
-  const keep = (): void => {
-    stopKeeping = connection.timers.after(SNAPSHOT_IDLE_MS / 4, () => {
-      if (connection.leaving.aborted) return;
-      void tell('hold');
-      keep();
+  let cancelKeepalive: CancelTimer;
+  const scheduleKeepalive = (): void => {
+    cancelKeepalive = connection.timers.after(SNAPSHOT_IDLE_MS / 4, () => {
+      if (connection.closingSignal.aborted) return;
+      void sendBestEffort('hold');
+      scheduleKeepalive();
     });
   };
-  keep();
+  scheduleKeepalive();
   return {
     momentMs,
     holders,
@@ -129,26 +135,28 @@ export async function holdSnapshot(
           await nextTurn(connection.timers);
         }
         yield entries.map(({ key, record }) =>
-          isAfter(record, valuesAfterMs) ? checkedEntry(key, record) : keyEntryOf(key, record),
+          isChangedAfter(record, valuesAfterMs)
+            ? decodeVerifiedEntry(key, record)
+            : buildKeyOnlyEntry(key, record),
         );
         if (token.length === 0) return;
         if (!readsAhead) next = read(token);
       }
     },
-    async letGo(result) {
-      stopKeeping();
-      await tell('let-go', result);
+    async release(result) {
+      cancelKeepalive();
+      await sendBestEffort('let-go', result);
     },
   };
 }
 
-function checkedEntry(key: Uint8Array, record: Uint8Array): SnapshotEntry {
+function decodeVerifiedEntry(key: Uint8Array, record: Uint8Array): SnapshotEntry {
   const fields = isIntact(hash32(key), record) ? decodeRecord(record) : undefined;
-  if (fields !== undefined) return entryOf(key, fields.value, fields);
+  if (fields !== undefined) return buildEntry(key, fields.value, fields);
   throw new KvError('RECORD_CORRUPT', 'a record of the snapshot fails its checksum');
 }
 
-function hasSnapshots({ open, link }: NodeState): boolean {
+function supportsSnapshots({ open, link }: NodeState): boolean {
   return open && link.welcome?.knows?.includes('backup') === true;
 }
 
@@ -156,14 +164,14 @@ function hasSnapshots({ open, link }: NodeState): boolean {
  * Returns a function that sends snapshot calls with retries. All calls go to one node that supports
  * snapshots, for as long as it is healthy.
  */
-function senderOn(connection: Connection) {
-  const keyHash = connection.anyHash();
+function createSender(connection: Connection) {
+  const keyHash = connection.randomHash();
   const choose = (best: NodeState): NodeState | undefined => {
-    if (hasSnapshots(best)) return best;
+    if (supportsSnapshots(best)) return best;
     const { nodes } = connection.map;
-    const able = nodes.filter(hasSnapshots);
-    if (able.length > 0 || nodes.some(({ open }) => !open))
-      return able[connection.anyHash() % able.length];
+    const capable = nodes.filter(supportsSnapshots);
+    if (capable.length > 0 || nodes.some(({ open }) => !open))
+      return capable[connection.randomHash() % capable.length];
     throw new KvError('NOT_SUPPORTED', 'the nodes run a release without backups', {
       advice: 'Upgrade them. Until then, kvctl export saves the keys.',
     });
@@ -172,14 +180,14 @@ function senderOn(connection: Connection) {
     call: Pick<NodeSnapshot, 'step' | 'momentMs' | 'valuesAfterMs'> & BackupResult,
     {
       timeoutMs,
-      giveUpMs,
-      pageSize: limit = pageSizeFor(connection),
+      retryForMs,
+      pageSize: limit = computePageSize(connection),
       signal,
-      onTrouble,
+      onFirstRetry,
     }: SnapshotOptions,
     range: Record<keyof typeof ALL_KEYS, Uint8Array> = ALL_KEYS,
   ): Promise<NodePage> => {
-    const plan = { zone: '', timeoutMs: giveUpMs };
+    const plan = { zone: '', timeoutMs: retryForMs };
     // Only page requests are expected to return promptly. The other steps are treated as long
     // polls.
     const isHeld = call.step !== 'page';
@@ -190,12 +198,15 @@ function senderOn(connection: Connection) {
       keyHash,
       signal,
       choose,
-      onFirstRetry: onTrouble,
+      onFirstRetry,
     };
-    return retryPage<NodePage>(connection, retries, async ({ link, name }, _, unwanted) => {
-      const answer = await link.page({ ...PLAIN, ...range, ...call, timeoutMs, limit }, unwanted);
-      if (answer.kind === 'page' || answer.code !== 'STALE') return answer;
-      throw new KvError(answer.code, answer.message, { node: name });
+    return retryPage<NodePage>(connection, retries, async ({ link, name }, _, attemptSignal) => {
+      const response = await link.fetchPage(
+        { ...BASE_REQUEST, ...range, ...call, timeoutMs, limit },
+        attemptSignal,
+      );
+      if (response.kind === 'page' || response.code !== 'STALE') return response;
+      throw new KvError(response.code, response.message, { node: name });
     }).finally(() => signal?.throwIfAborted());
   };
 }

@@ -5,19 +5,19 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
 import { encodeExpectation } from '../../core/paxos/expectation.js';
 import { compareVersions } from '../../core/records/version.js';
-import { swap } from '../atomic/swap.js';
+import { groupCompareAndSet } from '../atomic/group-compare-and-set.js';
 import { encodeText, jsonCodec } from '../codec.js';
 import type { Kv } from '../kv.js';
 import type { Entry } from '../options.js';
-import { copyOfJson, decodeValue, encodeJson, encodeValue } from '../requests/entry.js';
+import { cloneJson, decodeValue, encodeJson, encodeValue } from '../requests/entry.js';
 import { checkInteger, checkObject, checkSignal } from '../requests/request-options.js';
-import { forSteps } from '../steps.js';
-import type { Insert } from '../transactions/commit.js';
-import { INSERT, storedKeyIn, partFor, transactorOf } from '../transactions/inserts.js';
-import type { BatchStrategy } from '../ordering/group.js';
+import { allowWhileClosing } from '../allow-while-closing.js';
+import type { PatternInsert } from '../transactions/commit.js';
+import { INSERT, resolveStoredKey, findItem, transactorOf } from '../transactions/inserts.js';
+import type { BatchStrategy } from '../ordering/call-group.js';
 import { enqueue } from '../ordering/key-queues.js';
 import type { Change } from '../watch/change.js';
-import { partOf, sortable, type PatternContext } from '../pattern-context.js';
+import { createJsonNamespace, formatSortable, type PatternContext } from '../pattern-context.js';
 import type {
   Appended,
   AppendOptions,
@@ -26,7 +26,12 @@ import type {
   StreamReadOptions,
   StreamSnapshot,
 } from './stream-types.js';
-import { checkOptions, KNOWN, reportExtra, reportUnknown } from '../requests/known-options.js';
+import {
+  checkOptions,
+  KNOWN_OPTIONS,
+  reportExtra,
+  reportUnknown,
+} from '../requests/known-options.js';
 import { ABSENT } from '../requests/expect.js';
 import { asPut, type PutWrite } from '../../core/transactions/transaction.js';
 
@@ -49,12 +54,12 @@ interface Append {
  * The size limit for coalescing appends. Each append reads the last commit, so commits should stay
  * small.
  */
-const SHARED_COMMIT_BYTES = 262_144;
+const MAX_SHARED_COMMIT_BYTES = 262_144;
 const RETRY_MS = 500;
 /** How often `watch` checks, during a long scan, that the stream has not been rolled back. */
-const CHECK_MS = 250;
+const ROLLBACK_CHECK_MS = 250;
 /** An expectation that always fails, because no key of a stream holds this value. */
-const NO_COMMIT = encodeExpectation({ kind: 'value', value: Uint8Array.of(0) });
+const ALWAYS_FAILS = encodeExpectation({ kind: 'value', value: Uint8Array.of(0) });
 
 /**
  * An append uses compare-and-set to create the key at which the last commit ends. It is therefore
@@ -71,16 +76,16 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   constructor(context: PatternContext) {
     this.#context = context;
-    this.#commitsForReaders = partOf(context, 'at/');
-    this.#commits = forSteps(this.#commitsForReaders);
-    this.#snapshots = forSteps(partOf(context, 'snapshot/'));
+    this.#commitsForReaders = createJsonNamespace(context, 'at/');
+    this.#commits = allowWhileClosing(this.#commitsForReaders);
+    this.#snapshots = allowWhileClosing(createJsonNamespace(context, 'snapshot/'));
   }
 
   async append(events: readonly E[], options: AppendOptions = {}): Promise<Appended> {
-    checkOptions(this.#context.connection, 'stream.append', KNOWN.append, options);
+    checkOptions(this.#context.connection, 'stream.append', KNOWN_OPTIONS.append, options);
     checkAppend(events, options);
     const { expected, id, signal } = options;
-    const commit = { events: copyOfJson(events, this.#context.connection.strict), id };
+    const commit = { events: cloneJson(events, this.#context.connection.strict), id };
     return this.#context.connection.call(() =>
       expected === undefined
         ? this.#appendAtEnd(commit.events, signal)
@@ -92,40 +97,48 @@ export class EventStream<E, S> implements Stream<E, S> {
     const { id } = commit;
     // A commit may start only where another ends. Expecting an absent key is not enough, because
     // positions inside a commit and past the end have no key either.
-    if ((await this.#lastBefore(expected, signal)).end === expected) {
+    if ((await this.#findLastCommit(expected, signal)).end === expected) {
       const result = await this.#commits.cas(
-        sortable(expected),
+        formatSortable(expected),
         { expect: 'absent', signal },
         commit,
       );
-      const held = result.swapped ? commit : result.found?.value;
-      if (held === commit || (id !== undefined && held?.id === id)) {
-        return { appended: true, length: expected + held.events.length };
+      const stored = result.swapped ? commit : result.found?.value;
+      if (stored === commit || (id !== undefined && stored?.id === id)) {
+        return { appended: true, length: expected + stored.events.length };
       }
     }
-    return { appended: false, length: (await this.#lastBefore(undefined, signal)).end };
+    return { appended: false, length: (await this.#findLastCommit(undefined, signal)).end };
   }
 
   /** The internal method that lets transactions and sagas append as part of their commit. */
-  [INSERT](events: readonly E[], options: Pick<AppendOptions, 'expected'>): Insert {
-    checkOptions(this.#context.connection, 'transaction.append', KNOWN.transactionAppend, options);
+  [INSERT](events: readonly E[], options: Pick<AppendOptions, 'expected'>): PatternInsert {
+    checkOptions(
+      this.#context.connection,
+      'transaction.append',
+      KNOWN_OPTIONS.transactionAppend,
+      options,
+    );
     checkAppend(events, options);
     const { expected } = options;
     const write: PutWrite = {
       kind: 'put',
       value: encodeJson({ events }, this.#context.connection.strict),
     };
-    const keyAt = (position: number) => storedKeyIn(this.#commits, sortable(position));
+    const keyAt = (position: number) => resolveStoredKey(this.#commits, formatSortable(position));
     return {
       connection: this.#context.connection,
       conflictsOn: this.#context.id,
       isConditional: expected !== undefined,
-      parts: async (earlier, { signal, timeoutMs }) => {
-        let { end } = await this.#lastBefore(undefined, signal, timeoutMs);
+      items: async (earlier, { signal, timeoutMs }) => {
+        let { end } = await this.#findLastCommit(undefined, signal, timeoutMs);
         // Skip the events that earlier items of the same transaction append to this stream.
-        for (let own; (own = asPut(partFor(keyAt(end), earlier)?.write)?.value);)
-          end += (jsonCodec.decode(own) as Commit<E>).events.length;
-        const expect = (expected ?? end) === end ? ABSENT : NO_COMMIT;
+        for (
+          let earlierCommit;
+          (earlierCommit = asPut(findItem(keyAt(end), earlier)?.write)?.value);
+        )
+          end += (jsonCodec.decode(earlierCommit) as Commit<E>).events.length;
+        const expect = (expected ?? end) === end ? ABSENT : ALWAYS_FAILS;
         return [{ key: keyAt(end), expect, write }];
       },
     };
@@ -133,15 +146,15 @@ export class EventStream<E, S> implements Stream<E, S> {
 
   async length(extra?: unknown): Promise<number> {
     reportExtra(this.#context.connection, 'stream.length', extra);
-    return (await this.#context.connection.call(() => this.#lastBefore())).end;
+    return (await this.#context.connection.call(() => this.#findLastCommit())).end;
   }
 
   async *read(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
-    checkOptions(this.#context.connection, 'stream.read', KNOWN.streamRead, options);
-    const from = fromOf(options);
+    checkOptions(this.#context.connection, 'stream.read', KNOWN_OPTIONS.streamRead, options);
+    const from = checkFromOption(options);
     const { signal } = options;
-    const start = from === 0 ? 0 : (await this.#lastBefore(from + 1, signal)).start;
-    for await (const commit of this.#commitsFrom(start, signal)) yield* eventsOf(commit, from);
+    const start = from === 0 ? 0 : (await this.#findLastCommit(from + 1, signal)).start;
+    for await (const commit of this.#scanCommits(start, signal)) yield* extractEvents(commit, from);
   }
 
   /**
@@ -150,45 +163,50 @@ export class EventStream<E, S> implements Stream<E, S> {
    */
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     const { connection } = this.#context;
-    checkOptions(connection, 'stream.watch', KNOWN.streamRead, options);
-    let from = fromOf(options);
+    checkOptions(connection, 'stream.watch', KNOWN_OPTIONS.streamRead, options);
+    let from = checkFromOption(options);
     const { signal } = options;
     /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
     let last: Entry<Commit<E>> | undefined;
     for (;;) {
       try {
-        last ??= (await this.#lastBefore(from + 1, signal)).entry;
-        const range = { gte: last?.key ?? sortable(from), keysOnly: true, signal };
+        last ??= (await this.#findLastCommit(from + 1, signal)).entry;
+        const range = { gte: last?.key ?? formatSortable(from), keysOnly: true, signal };
         for await (const change of this.#commits.watch(range)) {
-          if (!isNews(change, last)) continue;
-          let checkedMs = await this.#checkNotSetBack(last, from, signal);
+          if (!requiresRescan(change, last)) continue;
+          let checkedMs = await this.#checkNotRolledBack(last, from, signal);
           const start = last && from < endOf(last) ? startOf(last) : from;
-          for await (const commit of this.#commitsFrom(start, signal)) {
+          for await (const commit of this.#scanCommits(start, signal)) {
             // The stream may also be rolled back while the caller is consuming a long scan.
-            if (connection.nowMs() - checkedMs > CHECK_MS)
-              checkedMs = await this.#checkNotSetBack(last, from, signal);
+            if (connection.nowMs() - checkedMs > ROLLBACK_CHECK_MS)
+              checkedMs = await this.#checkNotRolledBack(last, from, signal);
             last = commit;
-            yield* eventsOf(commit, from);
+            yield* extractEvents(commit, from);
             from = endOf(commit);
           }
         }
       } catch (error) {
-        if (!(error instanceof KvError && error.retryable) || connection.leaving.aborted)
+        if (!(error instanceof KvError && error.retryable) || connection.closingSignal.aborted)
           throw error;
-        await connection.pause(RETRY_MS, signal, connection.leaving);
+        await connection.pause(RETRY_MS, signal, connection.closingSignal);
       }
     }
   }
 
   async saveSnapshot(snapshot: StreamSnapshot<S>): Promise<void> {
     checkObject('snapshot', snapshot);
-    reportUnknown(this.#context.connection, 'stream.saveSnapshot', KNOWN.streamSnapshot, snapshot);
+    reportUnknown(
+      this.#context.connection,
+      'stream.saveSnapshot',
+      KNOWN_OPTIONS.streamSnapshot,
+      snapshot,
+    );
     const { length } = snapshot;
-    const { state } = copyOfJson({ state: snapshot.state }, this.#context.connection.strict);
+    const { state } = cloneJson({ state: snapshot.state }, this.#context.connection.strict);
     await this.#context.connection.call(async () => {
-      checkInteger('length', length, 0, (await this.#lastBefore()).end);
-      await this.#snapshots.atomic('last', (held) =>
-        held !== undefined && held.length > length ? held : { state, length },
+      checkInteger('length', length, 0, (await this.#findLastCommit()).end);
+      await this.#snapshots.atomic('last', (stored) =>
+        stored !== undefined && stored.length > length ? stored : { state, length },
       );
     });
   }
@@ -205,7 +223,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     if (problem !== undefined) throw problem;
     const task = { stream: this as EventStream<unknown, unknown>, events, bytes };
     return transactorOf(this.#commits).call({ signal }, (retry) =>
-      enqueue(retry, [id], EventStream.#appends, task),
+      enqueue(retry, [id], EventStream.#appendStrategy, task),
     );
   }
 
@@ -213,20 +231,26 @@ export class EventStream<E, S> implements Stream<E, S> {
    * Combines a connection's queued appends into one commit, because they would otherwise conflict
    * with each other.
    */
-  static readonly #appends: BatchStrategy<Append, Appended> = {
+  static readonly #appendStrategy: BatchStrategy<Append, Appended> = {
     startBatch({ stream, bytes }) {
-      const most = Math.min(SHARED_COMMIT_BYTES, stream.#context.connection.limits.maxValueBytes);
-      return (next) => (bytes += next.bytes) <= most;
+      const maxBytes = Math.min(
+        MAX_SHARED_COMMIT_BYTES,
+        stream.#context.connection.limits.maxValueBytes,
+      );
+      return (next) => (bytes += next.bytes) <= maxBytes;
     },
     async run(group) {
       const { stream } = group.first.task;
-      const { signal, timeoutMs } = group.retry.next();
-      let { end } = await stream.#lastBefore(undefined, signal, timeoutMs);
-      while (group.open > 0) {
+      const { signal, timeoutMs } = group.retry.nextPlan();
+      let { end } = await stream.#findLastCommit(undefined, signal, timeoutMs);
+      while (group.pendingCount > 0) {
         const { calls } = group;
         const value = encodeValue(jsonCodec, { events: calls.flatMap(({ task }) => task.events) });
-        const key = storedKeyIn(stream.#commits, sortable(end));
-        const result = await swap(group, calls, key, undefined, { kind: 'put', value });
+        const key = resolveStoredKey(stream.#commits, formatSortable(end));
+        const result = await groupCompareAndSet(group, calls, key, undefined, {
+          kind: 'put',
+          value,
+        });
         if (result?.swapped) {
           for (const call of calls)
             call.done({ appended: true, length: (end += call.task.events.length) });
@@ -241,8 +265,8 @@ export class EventStream<E, S> implements Stream<E, S> {
    * Finds the last commit that starts before `position`, or the last of all. Returns it with its
    * start and end positions, which are 0 if there is none.
    */
-  async #lastBefore(position?: number, signal?: AbortSignal, timeoutMs?: number) {
-    const lt = position === undefined ? undefined : sortable(position);
+  async #findLastCommit(position?: number, signal?: AbortSignal, timeoutMs?: number) {
+    const lt = position === undefined ? undefined : formatSortable(position);
     const last = { lt, reverse: true, limit: 1, signal, timeoutMs };
     for await (const entry of this.#commits.scan(last)) {
       return { entry, start: startOf(entry), end: endOf(entry) };
@@ -251,15 +275,18 @@ export class EventStream<E, S> implements Stream<E, S> {
   }
 
   /** Yields the commits from position `start` on, in order and without gaps. */
-  async *#commitsFrom(start: number, signal: AbortSignal | undefined) {
+  async *#scanCommits(start: number, signal: AbortSignal | undefined) {
     let position = start;
-    for await (const found of this.#commitsForReaders.scan({ gte: sortable(position), signal })) {
+    for await (const found of this.#commitsForReaders.scan({
+      gte: formatSortable(position),
+      signal,
+    })) {
       while (position <= startOf(found)) {
         // A scan is not a snapshot: it may find a new commit but miss the previous one.
         const commit =
           position === startOf(found)
             ? found
-            : await this.#commits.getEntry(sortable(position), { signal });
+            : await this.#commits.getEntry(formatSortable(position), { signal });
         if (commit === undefined) {
           throw invalidArgument(
             'from',
@@ -277,16 +304,16 @@ export class EventStream<E, S> implements Stream<E, S> {
    * positions, and a watcher would skip them. The length cannot reveal this, because the stream may
    * have grown again. Resolves with the time of the check.
    */
-  async #checkNotSetBack(
+  async #checkNotRolledBack(
     last: Entry<Commit<E>> | undefined,
     from: number,
     signal: AbortSignal | undefined,
   ): Promise<number> {
     const { connection } = this.#context;
     if (from === 0) return connection.nowMs();
-    const now = last && (await this.#commits.getEntry(last.key, { signal }));
-    if (last && now) {
-      if (compareVersions(now.version, last.version) === 0 && endOf(now) >= from)
+    const reread = last && (await this.#commits.getEntry(last.key, { signal }));
+    if (last && reread) {
+      if (compareVersions(reread.version, last.version) === 0 && endOf(reread) >= from)
         return connection.nowMs();
     } else {
       // If only old events were deleted, the stream was not rolled back.
@@ -294,7 +321,7 @@ export class EventStream<E, S> implements Stream<E, S> {
         if (startOf(first) >= from) return connection.nowMs();
       }
     }
-    const { end } = await this.#lastBefore(undefined, signal);
+    const { end } = await this.#findLastCommit(undefined, signal);
     throw new KvError(
       'INVALID_ARGUMENT',
       `from: the stream was set back, as by a restore. Its first ${from} events are gone in part or were replaced; it now has ${end}.`,
@@ -314,10 +341,10 @@ function endOf(commit: Entry<Commit<unknown>>): number {
   return startOf(commit) + commit.value.events.length;
 }
 
-function eventsOf<E>(commit: Entry<Commit<E>>, from: number): StreamEvent<E>[] {
+function extractEvents<E>(commit: Entry<Commit<E>>, from: number): StreamEvent<E>[] {
   const start = startOf(commit);
   return commit.value.events
-    .map((event, at) => ({ position: start + at, event }))
+    .map((event, index) => ({ position: start + index, event }))
     .filter(({ position }) => position >= from);
 }
 
@@ -325,14 +352,14 @@ function eventsOf<E>(commit: Entry<Commit<E>>, from: number): StreamEvent<E>[] {
  * Returns whether a watch event calls for a scan: a reset, a change after `last`, or a deletion or
  * replacement of `last`.
  */
-function isNews(change: Change<unknown>, last: Entry<unknown> | undefined): boolean {
+function requiresRescan(change: Change<unknown>, last: Entry<unknown> | undefined): boolean {
   if (change.type === 'reset' || change.type === 'resolved') return change.type === 'reset';
   if (last === undefined || startOf(change) > startOf(last)) return true;
   if (startOf(change) < startOf(last)) return false;
   return change.type === 'delete' || compareVersions(change.version, last.version) !== 0;
 }
 
-function fromOf(options: StreamReadOptions): number {
+function checkFromOption(options: StreamReadOptions): number {
   return checkInteger('from', options.from ?? 0, 0, Number.MAX_SAFE_INTEGER);
 }
 

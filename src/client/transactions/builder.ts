@@ -1,21 +1,21 @@
 // Implements the conditional form of a transaction, `kv.transaction().check(…).put(…).commit()`.
 // The methods are documented on the public `Transaction` interface.
 
-import { latin1Of, NO_BYTES } from '../../core/bytes.js';
+import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument } from '../../core/errors.js';
 import type { Version } from '../../core/records/version.js';
-import type { Part } from '../../core/transactions/transaction.js';
-import { keyBytes, namespaceOf, ownKey } from '../keys.js';
+import type { TransactionItem } from '../../core/transactions/transaction.js';
+import { prefixKey, namespaceOf, stripPrefix } from '../keys.js';
 import type { Expect } from '../linearizable.js';
 import type { Entry, Key } from '../options.js';
 import type { AddOptions, Queue } from '../queues/queue-types.js';
 import type { AppendOptions, Stream } from '../streams/stream-types.js';
-import { expectationBytes } from '../requests/expect.js';
+import { encodeExpectOption } from '../requests/expect.js';
 import { isObject } from '../requests/request-options.js';
 import { queueCommit } from './queued-commit.js';
-import type { Insert } from './commit.js';
-import { insertInto } from './inserts.js';
-import { presentIn } from './multi-key.js';
+import type { PatternInsert } from './commit.js';
+import { createInsert } from './inserts.js';
+import { unlessTombstone } from './multi-key.js';
 import type {
   CommitResult,
   KvOf,
@@ -24,19 +24,19 @@ import type {
   TransactionOptions,
 } from './transaction-types.js';
 import type { Transactor } from './transactor.js';
-import { checkOptions, KNOWN, reportExtra } from '../requests/known-options.js';
+import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../requests/known-options.js';
 
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
 
 /** The contents of one transaction, shared by all the builders that `in()` creates for it. */
-interface Draft<Found> {
+interface TransactionContents<Found> {
   /**
    * The check and write of each key. `kv` is the view whose namespace and codec decode the key's
    * entry if its check fails.
    */
-  readonly parts: Map<string, Part & { readonly kv: Transactor<Found> }>;
+  readonly items: Map<string, TransactionItem & { readonly kv: Transactor<Found> }>;
   /** The queue jobs and stream appends. */
-  readonly inserts: Insert[];
+  readonly inserts: PatternInsert[];
 }
 
 /**
@@ -45,27 +45,30 @@ interface Draft<Found> {
  */
 export class TransactionBuilder<V extends Found, Found = V> implements Transaction<V, Found> {
   readonly #kv: Transactor<V>;
-  readonly #draft: Draft<Found>;
+  readonly #contents: TransactionContents<Found>;
 
-  constructor(kv: Transactor<V>, draft: Draft<Found> = { parts: new Map(), inserts: [] }) {
+  constructor(
+    kv: Transactor<V>,
+    contents: TransactionContents<Found> = { items: new Map(), inserts: [] },
+  ) {
     this.#kv = kv;
-    this.#draft = draft;
+    this.#contents = contents;
   }
 
   in<T>(kv: KvOf<T>): Transaction<T, Found | T> {
-    return new TransactionBuilder<T, Found | T>(this.#kv.of(kv), this.#draft);
+    return new TransactionBuilder<T, Found | T>(this.#kv.forKv(kv), this.#contents);
   }
 
-  check(...given: [Entry<unknown>] | [Key, Expected<V>]): this {
-    if (given.length === 2) {
-      checkSameKey(this.#kv.storedKey(given[0]), given[1]);
-      const expect = expectationBytes(
-        toExpectation(given[1]),
+  check(...args: [Entry<unknown>] | [Key, Expected<V>]): this {
+    if (args.length === 2) {
+      checkSameKey(this.#kv.storedKey(args[0]), args[1]);
+      const expect = encodeExpectOption(
+        toExpectation(args[1]),
         (value) => this.#kv.encodePut(value).value,
       );
-      return this.#mergePart(given[0], { expect });
+      return this.#mergeItem(args[0], { expect });
     }
-    const [entry] = given;
+    const [entry] = args;
     if (isObject(entry) && 'key' in entry) return this.check(entry.key, entry);
     throw invalidArgument(
       'check',
@@ -74,18 +77,18 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   put(key: Key, value: V, options?: Lifetime): this {
-    checkOptions(this.#kv.parts.connection, 'transaction.put', KNOWN.lifetime, options);
+    checkOptions(this.#kv.parts.connection, 'transaction.put', KNOWN_OPTIONS.lifetime, options);
     const write = this.#kv.encodePut(value, this.#kv.checkLifetime(options ?? {}));
-    return this.#mergePart(key, { write });
+    return this.#mergeItem(key, { write });
   }
 
   delete(key: Key, extra?: unknown): this {
     reportExtra(this.#kv.parts.connection, 'transaction.delete', extra);
-    return this.#mergePart(key, { write: { kind: 'delete' } });
+    return this.#mergeItem(key, { write: { kind: 'delete' } });
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): this {
-    this.#draft.inserts.push(insertInto(this.#kv, 'queue', queue, data, options));
+    this.#contents.inserts.push(createInsert(this.#kv, 'queue', queue, data, options));
     return this;
   }
 
@@ -94,35 +97,35 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     events: readonly E[],
     options: Pick<AppendOptions, 'expected'> = {},
   ): this {
-    this.#draft.inserts.push(insertInto(this.#kv, 'stream', stream, events, options));
+    this.#contents.inserts.push(createInsert(this.#kv, 'stream', stream, events, options));
     return this;
   }
 
   async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {
-    checkOptions(this.#kv.parts.connection, 'transaction.commit', KNOWN.deadline, options);
-    const parts = [...this.#draft.parts.values()];
-    const inserts = [...this.#draft.inserts];
-    const result = await this.#kv.call(options, (retry) => queueCommit(retry, parts, inserts));
+    checkOptions(this.#kv.parts.connection, 'transaction.commit', KNOWN_OPTIONS.deadline, options);
+    const items = [...this.#contents.items.values()];
+    const inserts = [...this.#contents.inserts];
+    const result = await this.#kv.call(options, (retry) => queueCommit(retry, items, inserts));
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
-    const stored = result.part.key;
-    const kv = parts.find((part) => part === result.part)?.kv;
-    const key = ownKey(kv?.parts.prefix ?? NO_BYTES, stored);
+    const stored = result.item.key;
+    const kv = items.find((item) => item === result.item)?.kv;
+    const key = stripPrefix(kv?.parts.prefix ?? NO_BYTES, stored);
     const keyText = Buffer.from(key).toString();
-    const found = kv?.entryOf(stored, presentIn(result.found));
+    const found = kv?.decodeEntry(stored, unlessTombstone(result.found));
     return { committed: false, key, keyText, found, requestId };
   }
 
   /** Adds a check or a write to a key. A later write replaces an earlier one; checks must agree. */
-  #mergePart(own: Key, more: Partial<Part>): this {
-    const key = this.#kv.storedKey(own);
-    const name = latin1Of(key);
-    const earlier = this.#draft.parts.get(name);
-    const { expect = earlier?.expect ?? NO_BYTES, write = earlier?.write } = more;
+  #mergeItem(unprefixedKey: Key, addition: Partial<TransactionItem>): this {
+    const key = this.#kv.storedKey(unprefixedKey);
+    const name = toLatin1(key);
+    const earlier = this.#contents.items.get(name);
+    const { expect = earlier?.expect ?? NO_BYTES, write = earlier?.write } = addition;
     if (earlier?.expect.length && Buffer.compare(earlier.expect, expect) !== 0) {
       throw invalidArgument('check', 'the transaction has another check of this key already');
     }
-    this.#draft.parts.set(name, { key, expect, write, kv: this.#kv });
+    this.#contents.items.set(name, { key, expect, write, kv: this.#kv });
     return this;
   }
 }
@@ -132,9 +135,9 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
  * so comparing versions would not always catch the mistake.
  */
 function checkSameKey(stored: Uint8Array, expected: unknown): void {
-  const own = (expected as Partial<Entry<unknown>> | undefined)?.key;
-  const prefix = namespaceOf(own);
-  const read = prefix && own && Buffer.from(keyBytes(prefix, own));
+  const unprefixedKey = (expected as Partial<Entry<unknown>> | undefined)?.key;
+  const prefix = namespaceOf(unprefixedKey);
+  const read = prefix && unprefixedKey && Buffer.from(prefixKey(prefix, unprefixedKey));
   if (read === undefined || read.equals(stored)) return;
   throw invalidArgument(
     'check',

@@ -3,20 +3,20 @@
 // with neither, it reads its key.
 
 import { KvError } from '../../core/errors.js';
-import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import { decodeRecord, type RecordFields } from '../../core/records/record.js';
 import { readVersion, type Version } from '../../core/records/version.js';
 import {
   asPut,
-  checkParts,
+  checkItems,
   decodeFound,
   encodeTransaction,
-  type Part,
+  type TransactionItem,
 } from '../../core/transactions/transaction.js';
-import type { NodeAnswer } from '../../io/messages/link.js';
+import type { NodeResponse } from '../../io/messages/link.js';
 import { withLagLimit } from '../clocks/stamp-lag.js';
-import { ClientOperation, type Outlet } from '../requests/operation.js';
-import type { Plan } from '../requests/request-options.js';
+import { ClientOperation, type ResultSink } from '../requests/operation.js';
+import type { RequestPlan } from '../requests/request-options.js';
 import { PromisedResult } from '../requests/requests.js';
 import type { Connection } from '../connection.js';
 import type { RetryContext } from '../ordering/retry-context.js';
@@ -26,7 +26,7 @@ import type { TransactionOptions } from './transaction-types.js';
  * A queue job or a stream append inside a transaction. Its keys depend on stored data, such as the
  * length of the stream, so its items are computed again for each attempt.
  */
-export interface Insert {
+export interface PatternInsert {
   readonly connection: Connection;
   /**
    * Inserts with the same value here run one at a time, because they would fail each other's
@@ -40,7 +40,10 @@ export interface Insert {
   /**
    * Computes its items. `earlier` are the items before it, which may use the same queue or stream.
    */
-  parts(earlier: readonly Part[], options: TransactionOptions): Promise<Part[]>;
+  items(
+    earlier: readonly TransactionItem[],
+    options: TransactionOptions,
+  ): Promise<TransactionItem[]>;
 }
 
 interface Committed {
@@ -57,7 +60,7 @@ interface CheckFailed {
   readonly kind: 'check-failed';
   readonly requestId: string;
   /** The item whose check failed. */
-  readonly part: Part;
+  readonly item: TransactionItem;
   /** The record that the item's key actually held. */
   readonly found: RecordFields | undefined;
 }
@@ -75,13 +78,13 @@ export type CommitOutcome = FinalOutcome | { readonly kind: 'aborted' };
  * Commits the items, and starts over whenever the transaction is aborted. Each new id keeps the
  * original start time, so the transaction eventually becomes the oldest and wins its conflicts.
  */
-export async function commitParts(
+export async function commitItems(
   retry: RetryContext,
-  parts: readonly Part[],
+  items: readonly TransactionItem[],
 ): Promise<FinalOutcome> {
   for (;;) {
     const result = new PromisedResult<CommitOutcome>();
-    retry.connection.start(new Commit(retry, parts, retry.next(), result));
+    retry.connection.start(new ClientCommit(retry, items, retry.nextPlan(), result));
     const outcome = await result.promise;
     if (outcome.kind !== 'aborted') return outcome;
     await retry.backOff();
@@ -89,56 +92,61 @@ export async function commitParts(
 }
 
 /** Sends a transaction under one id. As with any write, retries send the same bytes again. */
-export class Commit extends ClientOperation<CommitOutcome> {
+export class ClientCommit extends ClientOperation<CommitOutcome> {
   /** The items in the order of the request, which is also the order of the response. */
-  readonly #sent: readonly Part[];
+  readonly #sentItems: readonly TransactionItem[];
 
   /** Throws INVALID_ARGUMENT if the items exceed the limits. */
   constructor(
     { connection, startedWallMs }: RetryContext,
-    private readonly parts: readonly Part[],
-    plan: Plan,
-    outlet: Outlet<CommitOutcome>,
+    private readonly items: readonly TransactionItem[],
+    plan: RequestPlan,
+    sink: ResultSink<CommitOutcome>,
   ) {
-    const bad = checkParts(parts, startedWallMs, connection.limits);
-    if (bad !== undefined) throw bad;
+    const problem = checkItems(items, startedWallMs, connection.limits);
+    if (problem !== undefined) throw problem;
     // Send written keys first, because `kv.outcome` requires write permission on the first key.
-    const sent = parts.toSorted((a, b) => Number(!a.write) - Number(!b.write));
-    const { key } = sent[0] as Part;
+    const sentItems = items.toSorted((a, b) => Number(!a.write) - Number(!b.write));
+    const { key } = sentItems[0] as TransactionItem;
     const id = connection.stamp();
-    super(connection, 'commit', key, plan, outlet);
-    this.#sent = sent;
+    super(connection, 'commit', key, plan, sink);
+    this.#sentItems = sentItems;
     this.version = id;
-    const ttlMs = Math.min(...parts.map(({ write }) => asPut(write)?.ttlMs ?? Infinity));
+    const ttlMs = Math.min(...items.map(({ write }) => asPut(write)?.ttlMs ?? Infinity));
     this.options = withLagLimit(plan, ttlMs);
-    this.record = encodeTransaction(id, { startedWallMs, parts: sent });
+    this.record = encodeTransaction(id, { startedWallMs, items: sentItems });
   }
 
-  protected override succeed(answer: NodeAnswer): void {
-    this.done(this.#decodeOutcome(answer));
+  protected override succeed(response: NodeResponse): void {
+    this.done(this.#decodeOutcome(response));
   }
 
   protected override fail(error: KvError): void {
     const needsUpgrade =
       error.outcome === 'none' && (error.code === 'NOT_SUPPORTED' || isUnknownCallKind(error));
-    this.outlet.failed(0, needsUpgrade ? adviseUpgrade(error) : error);
+    this.sink.onFailure(0, needsUpgrade ? adviseUpgrade(error) : error);
   }
 
   /** Decodes the response, and advances the connection's clock past every version in it. */
-  #decodeOutcome(answer: NodeAnswer): CommitOutcome {
+  #decodeOutcome(response: NodeResponse): CommitOutcome {
     // The result `never` means that this id has not taken effect and never will.
-    if (answer.result === ANSWERED.never) return { kind: 'aborted' };
-    const { parts, requestId } = this;
-    const version = answer.version && readVersion(answer.version, 0);
-    const records = decodeFound(answer.record).map((record) => record && decodeRecord(record));
+    if (response.result === RESULT_CODES.never) return { kind: 'aborted' };
+    const { items, requestId } = this;
+    const version = response.version && readVersion(response.version, 0);
+    const records = decodeFound(response.record).map((record) => record && decodeRecord(record));
     if (version) this.connection.observe(version);
     for (const record of records) if (record) this.connection.observe(record.version);
 
-    const byPart = parts.map((part) => records[this.#sent.indexOf(part)]);
-    if (version) return { kind: 'committed', requestId, version, reads: byPart };
+    const recordsByItem = items.map((item) => records[this.#sentItems.indexOf(item)]);
+    if (version) return { kind: 'committed', requestId, version, reads: recordsByItem };
     // After a failed check, the node returns the record of that key only.
-    const at = byPart.findIndex((record) => record !== undefined);
-    return { kind: 'check-failed', requestId, part: parts[at] as Part, found: byPart[at] };
+    const failedIndex = recordsByItem.findIndex((record) => record !== undefined);
+    return {
+      kind: 'check-failed',
+      requestId,
+      item: items[failedIndex] as TransactionItem,
+      found: recordsByItem[failedIndex],
+    };
   }
 }
 

@@ -3,30 +3,30 @@
 // time. The helpers at the end give such code access to the internals of a Kv.
 
 import { invalidArgument } from '../../core/errors.js';
-import type { Part } from '../../core/transactions/transaction.js';
+import type { TransactionItem } from '../../core/transactions/transaction.js';
 import { typeOf } from '../codec.js';
 import type { Kv } from '../kv.js';
-import type { Insert } from './commit.js';
+import type { PatternInsert } from './commit.js';
 import { TRANSACTOR, type Transactor } from './transactor.js';
 
 /** The key of the method with which a queue or a stream creates a {@link PatternInsert}. */
 export const INSERT = Symbol.for('quorate.insert');
 
 interface Insertable {
-  [INSERT](content: never, options: never): Insert;
+  [INSERT](content: never, options: never): PatternInsert;
 }
 
 /**
  * Creates an insert of `content` (job data or events) into `target`. Throws unless `target` is a
  * queue or stream, as `kind` says, on the same connection as `kv`.
  */
-export function insertInto<V>(
+export function createInsert<V>(
   kv: Transactor<V>,
   kind: 'queue' | 'stream',
   target: object,
   content: unknown,
   options: object,
-): Insert {
+): PatternInsert {
   if (!(INSERT in Object(target) && (kind === 'queue' ? 'add' : 'append') in target))
     throw invalidArgument(kind, `must be what kv.${kind}(name) returns, got ${typeOf(target)}`);
   const insert = (target as Insertable)[INSERT](content as never, options as never);
@@ -40,10 +40,13 @@ export function transactorOf<V>(kv: Kv<V>): Transactor<V> {
 }
 
 /** Returns `key` with the namespace prefix of `kv`. */
-export function storedKeyIn<V>(kv: Kv<V>, key: string): Uint8Array {
+export function resolveStoredKey<V>(kv: Kv<V>, key: string): Uint8Array {
   return transactorOf(kv).storedKey(key);
 }
 
-export function partFor(key: Uint8Array, parts: readonly Part[]): Part | undefined {
-  return parts.find((part) => Buffer.compare(part.key, key) === 0);
+export function findItem(
+  key: Uint8Array,
+  items: readonly TransactionItem[],
+): TransactionItem | undefined {
+  return items.find((item) => Buffer.compare(item.key, key) === 0);
 }

@@ -2,40 +2,45 @@
 // in the connection's per-key queues, so that it does not conflict with the connection's own calls.
 
 import { decodeExpectation } from '../../core/paxos/expectation.js';
-import { meets } from '../../core/paxos/linear-decision.js';
+import { meetsExpectation } from '../../core/paxos/linear-decision.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import type { RecordFields } from '../../core/records/record.js';
-import { checkParts, type Part } from '../../core/transactions/transaction.js';
-import type { Group, BatchStrategy } from '../ordering/group.js';
+import { checkItems, type TransactionItem } from '../../core/transactions/transaction.js';
+import type { CallGroup, BatchStrategy } from '../ordering/call-group.js';
 import type { RetryContext } from '../ordering/retry-context.js';
 import { enqueue } from '../ordering/key-queues.js';
-import { Commit, type CommitOutcome, type FinalOutcome, type Insert } from './commit.js';
-import { partFor } from './inserts.js';
-import { presentIn } from './multi-key.js';
-import { latin1Of } from '../../core/bytes.js';
+import {
+  ClientCommit,
+  type CommitOutcome,
+  type FinalOutcome,
+  type PatternInsert,
+} from './commit.js';
+import { findItem } from './inserts.js';
+import { unlessTombstone } from './multi-key.js';
+import { toLatin1 } from '../../core/bytes.js';
 
-interface Built {
+interface BuiltTransaction {
   /** The check and write of each key. */
-  readonly parts: readonly Part[];
+  readonly items: readonly TransactionItem[];
   /** The queue jobs and stream appends, which are expanded into more items for each attempt. */
-  readonly inserts: readonly Insert[];
+  readonly inserts: readonly PatternInsert[];
 }
 
 /** Commits the transaction once no other call of the connection is using its keys. */
 export function queueCommit(
   retry: RetryContext,
-  parts: readonly Part[],
-  inserts: readonly Insert[],
+  items: readonly TransactionItem[],
+  inserts: readonly PatternInsert[],
 ): Promise<FinalOutcome> {
   const { connection, startedWallMs } = retry;
-  const hasParts = parts.length > 0 || inserts.length === 0;
-  const bad = hasParts ? checkParts(parts, startedWallMs, connection.limits) : undefined;
-  if (bad !== undefined) throw bad;
-  const names = parts.map(({ key }) => latin1Of(key));
+  const mustCheckItems = items.length > 0 || inserts.length === 0;
+  const problem = mustCheckItems ? checkItems(items, startedWallMs, connection.limits) : undefined;
+  if (problem !== undefined) throw problem;
+  const names = items.map(({ key }) => toLatin1(key));
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
   // Every call needs a queue, so one without keys gets a private one.
   if (names.length === 0) names.push(connection.randomId());
-  return enqueue(retry, names, BUILT, { parts, inserts });
+  return enqueue(retry, names, CONDITIONAL_STRATEGY, { items, inserts });
 }
 
 /**
@@ -46,35 +51,35 @@ export function queueCommit(
  * Checks go stale while they wait, and failing them with one commit each would use up the key's
  * throughput. So if the first one's check fails, the record that it found is used to fail them too.
  */
-const BUILT: BatchStrategy<Built, FinalOutcome> = {
+const CONDITIONAL_STRATEGY: BatchStrategy<BuiltTransaction, FinalOutcome> = {
   isCommit: true,
   startBatch: (first) => (next) =>
-    next.parts.some((part) => {
-      const own = part.expect.length > 0 ? partFor(part.key, first.parts) : undefined;
-      return own?.write !== undefined && own.expect.length > 0;
+    next.items.some((item) => {
+      const firstItem = item.expect.length > 0 ? findItem(item.key, first.items) : undefined;
+      return firstItem?.write !== undefined && firstItem.expect.length > 0;
     }),
   async run(group) {
     const { first, retry } = group;
-    const all = [...first.task.parts];
+    const allItems = [...first.task.items];
     /**
      * The items of unconditional inserts. If one fails, another client got there first, so retry.
      */
-    const retried: Part[] = [];
+    const retryableItems: TransactionItem[] = [];
     for (const insert of first.task.inserts) {
-      const { timeoutMs, signal } = retry.next();
-      const more = await insert.parts(all, { timeoutMs, signal });
-      all.push(...more);
-      if (!insert.isConditional) retried.push(...more);
+      const { timeoutMs, signal } = retry.nextPlan();
+      const insertItems = await insert.items(allItems, { timeoutMs, signal });
+      allItems.push(...insertItems);
+      if (!insert.isConditional) retryableItems.push(...insertItems);
     }
     const outcome = await group.write<CommitOutcome>(
       [first],
-      (plan, outlet) => new Commit(retry, all, plan, outlet),
+      (plan, sink) => new ClientCommit(retry, allItems, plan, sink),
     );
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
     if (outcome.kind === 'committed') return first.done(outcome);
-    if (retried.includes(outcome.part)) return group.backOff();
+    if (retryableItems.includes(outcome.item)) return group.backOff();
     first.done(outcome);
-    if (outcome.found !== undefined) failStale(group, outcome.part.key, outcome.found);
+    if (outcome.found !== undefined) failStaleChecks(group, outcome.item.key, outcome.found);
   },
 };
 
@@ -82,13 +87,18 @@ const BUILT: BatchStrategy<Built, FinalOutcome> = {
  * Fails the following calls whose check of `key` does not match `found`, without sending them.
  * Stops at the first call that might commit, because its write could satisfy the checks behind it.
  */
-function failStale(group: Group<Built, FinalOutcome>, key: Uint8Array, found: RecordFields): void {
+function failStaleChecks(
+  group: CallGroup<BuiltTransaction, FinalOutcome>,
+  key: Uint8Array,
+  found: RecordFields,
+): void {
   for (const call of group.calls) {
-    const part = partFor(key, call.task.parts);
-    const expect = part && decodeExpectation(part.expect);
-    if (!expect || meets(presentIn(found), found.changed ?? found.version, expect)) return;
+    const item = findItem(key, call.task.items);
+    const expect = item && decodeExpectation(item.expect);
+    if (!expect || meetsExpectation(unlessTombstone(found), found.changed ?? found.version, expect))
+      return;
     const version = group.retry.connection.stamp();
     const requestId = formatRequestId({ key, version, isCommit: true });
-    call.done({ kind: 'check-failed', requestId, part, found });
+    call.done({ kind: 'check-failed', requestId, item, found });
   }
 }

@@ -2,20 +2,25 @@ import { invalidArgument } from '../../core/errors.js';
 import type { RecordFields } from '../../core/records/record.js';
 import {
   checkKeyCount,
-  type PartWrite,
+  type ItemWrite,
   type PutWrite,
 } from '../../core/transactions/transaction.js';
 import { checkSynchronous, typeOf } from '../codec.js';
-import { ownKey, storedKey } from '../keys.js';
+import { stripPrefix, toStoredKey } from '../keys.js';
 import type { Entry, Key } from '../options.js';
-import type { KeyspaceParts } from '../sessions/session-kv.js';
-import { decodeValue, encodeValue, entryOf } from '../requests/entry.js';
-import { named } from '../requests/items.js';
-import { checkFlag, checkFunction, lifetimeOf, planRequest } from '../requests/request-options.js';
-import type { Held } from '../ordering/draft.js';
+import type { KeyspaceDeps } from '../sessions/session-kv.js';
+import { decodeValue, encodeValue, buildEntry } from '../requests/entry.js';
+import { withErrorPath } from '../requests/items.js';
+import {
+  checkFlag,
+  checkFunction,
+  parseLifetime,
+  planRequest,
+} from '../requests/request-options.js';
+import type { KeyValues } from '../ordering/draft.js';
 import { RetryContext } from '../ordering/retry-context.js';
 import { ValueEditor } from '../updates/value-editor.js';
-import { presentIn, readSnapshot, updateKeys } from './multi-key.js';
+import { unlessTombstone, readSnapshot, updateKeys } from './multi-key.js';
 import type {
   AtomicTogetherOptions,
   KeyIn,
@@ -24,8 +29,8 @@ import type {
   TransactionOptions,
   UpdatedTogether,
 } from './transaction-types.js';
-import { checkOptions, KNOWN } from '../requests/known-options.js';
-import { latin1Of } from '../../core/bytes.js';
+import { checkOptions, KNOWN_OPTIONS } from '../requests/known-options.js';
+import { toLatin1 } from '../../core/bytes.js';
 
 /** The key of the hidden property in which a Kv exposes its {@link Transactor}. */
 export const TRANSACTOR = Symbol.for('quorate.transactor');
@@ -36,7 +41,7 @@ export const TRANSACTOR = Symbol.for('quorate.transactor');
  * *stored key* is a key with that prefix.
  */
 export class Transactor<V> {
-  constructor(readonly parts: KeyspaceParts<V>) {}
+  constructor(readonly parts: KeyspaceDeps<V>) {}
 
   /**
    * Runs `work` as one LINEARIZABLE call with a single deadline. `close` waits for it to finish.
@@ -49,17 +54,17 @@ export class Transactor<V> {
     const { timeoutMs, signal } = options;
     const plan = planRequest(profile.write, { consistency: 'LINEARIZABLE', timeoutMs, signal });
     connection.checkOpen(plan.isStep);
-    return connection.window.during(() => work(new RetryContext(connection, plan)));
+    return connection.window.trackTask(() => work(new RetryContext(connection, plan)));
   }
 
   async snapshot(
     keys: readonly Key[],
     options: TransactionOptions,
   ): Promise<(Entry<V> | undefined)[]> {
-    const stored = storedKeys(keys, (key) => this.storedKey(key));
-    checkOptions(this.parts.connection, 'snapshot', KNOWN.deadline, options);
-    const held = await this.call(options, (retry) => readSnapshot(retry, stored));
-    return stored.map((key, at) => this.entryOf(key, presentIn(held[at])));
+    const stored = toStoredKeys(keys, (key) => this.storedKey(key));
+    checkOptions(this.parts.connection, 'snapshot', KNOWN_OPTIONS.deadline, options);
+    const records = await this.call(options, (retry) => readSnapshot(retry, stored));
+    return stored.map((key, index) => this.decodeEntry(key, unlessTombstone(records[index])));
   }
 
   async atomic(
@@ -68,27 +73,27 @@ export class Transactor<V> {
     options: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<unknown>> {
     const owners: Transactor<unknown>[] = [];
-    const stored = storedKeys(keys, (given) => {
-      const [owner, key] = this.#ownerOf(given);
+    const stored = toStoredKeys(keys, (keyOrPair) => {
+      const [owner, key] = this.#resolveKey(keyOrPair);
       owners.push(owner);
       return owner.storedKey(key);
     });
-    const ownerAt = (at: number) => owners[at] as Transactor<unknown>;
+    const ownerAt = (index: number) => owners[index] as Transactor<unknown>;
     checkFunction('update', update);
-    checkOptions(this.parts.connection, 'atomic', KNOWN.atomicTogether, options);
+    checkOptions(this.parts.connection, 'atomic', KNOWN_OPTIONS.atomicTogether, options);
     const { ttlMs, keepTtl = false, shareCommit = false } = options;
     checkFlag('shareCommit', shareCommit);
     checkFlag('keepTtl', keepTtl);
-    const editOptions = { ...lifetimeOf({ ttlMs }), keepTtl };
+    const editOptions = { ...parseLifetime({ ttlMs }), keepTtl };
     let values: unknown[] = [];
     // This may run several times. `values` ends up holding the result of the last run.
-    const change = (held: Held): (PartWrite | undefined)[] => {
+    const change = (current: KeyValues): (ItemWrite | undefined)[] => {
       const editor = new ValueEditor(this.parts.connection);
-      const originals = stored.map((key, at) =>
-        editor.read(ownerAt(at).parts.codec, key, held[at]),
+      const originals = stored.map((key, index) =>
+        editor.read(ownerAt(index).parts.codec, key, current[index]),
       );
-      values = checkedValues(update(originals.map(({ value }) => value)), stored.length);
-      return originals.map((original, at) => editor.write(original, values[at], editOptions));
+      values = checkUpdateResult(update(originals.map(({ value }) => value)), stored.length);
+      return originals.map((original, index) => editor.write(original, values[index], editOptions));
     };
     const { version, versions } = await this.call(options, (retry) =>
       updateKeys(retry, stored, change, { needsOneVersion: !shareCommit }),
@@ -97,7 +102,7 @@ export class Transactor<V> {
   }
 
   /** Returns the Transactor of another Kv. Throws unless it belongs to the same connection. */
-  of<T>(kv: KvOf<T>): Transactor<T> {
+  forKv<T>(kv: KvOf<T>): Transactor<T> {
     const other = (kv as { [TRANSACTOR]?: Transactor<T> } | undefined)?.[TRANSACTOR];
     if (other?.parts.connection === this.parts.connection) return other;
     throw invalidArgument(
@@ -107,12 +112,12 @@ export class Transactor<V> {
   }
 
   storedKey(key: Key): Uint8Array {
-    return storedKey(this.parts.prefix, key, this.parts.connection.limits);
+    return toStoredKey(this.parts.prefix, key, this.parts.connection.limits);
   }
 
   /** Validates the expiry options of a put that will be sent later. */
   checkLifetime(options: Lifetime): Lifetime {
-    const lifetime = lifetimeOf(options);
+    const lifetime = parseLifetime(options);
     const agoMs = Math.floor(this.parts.connection.wallMs()) - (lifetime.expiresAtMs ?? Infinity);
     if (agoMs >= 0) throw invalidArgument('expiresAtMs', `has passed, ${agoMs} ms ago`);
     return lifetime;
@@ -123,7 +128,7 @@ export class Transactor<V> {
    * sent.
    */
   encodePut(value: V, lifetime: Lifetime = {}): PutWrite {
-    const { ttlMs, expiresAtMs } = lifetimeOf(lifetime);
+    const { ttlMs, expiresAtMs } = parseLifetime(lifetime);
     return {
       kind: 'put',
       value: Buffer.from(encodeValue(this.parts.codec, value)),
@@ -132,40 +137,45 @@ export class Transactor<V> {
     };
   }
 
-  entryOf(key: Uint8Array, fields: RecordFields | undefined): Entry<V> | undefined {
+  decodeEntry(key: Uint8Array, fields: RecordFields | undefined): Entry<V> | undefined {
     if (fields === undefined) return undefined;
     // Decode a copy, because a codec may return the bytes themselves and the caller may change
     // them.
     const value = decodeValue(this.parts.codec, Buffer.from(fields.value), key);
-    return entryOf(ownKey(this.parts.prefix, key), value, fields);
+    return buildEntry(stripPrefix(this.parts.prefix, key), value, fields);
   }
 
   /** Resolves a bare key or a `[kv, key]` pair to the key and the Transactor that it belongs to. */
-  #ownerOf(given: Key | KeyIn<unknown>): readonly [Transactor<unknown>, Key] {
-    if (!Array.isArray(given)) return [this, given as Key];
-    if (given.length !== 2)
+  #resolveKey(keyOrPair: Key | KeyIn<unknown>): readonly [Transactor<unknown>, Key] {
+    if (!Array.isArray(keyOrPair)) return [this, keyOrPair as Key];
+    if (keyOrPair.length !== 2)
       throw invalidArgument('key', 'must be a key, or a pair of a Kv and a key');
-    const [kv, key] = given as unknown as KeyIn<unknown>;
-    return [this.of(kv), key];
+    const [kv, key] = keyOrPair as unknown as KeyIn<unknown>;
+    return [this.forKv(kv), key];
   }
 }
 
 /** Converts `keys` to stored keys. Throws if their number is invalid or there are duplicates. */
-function storedKeys<K>(keys: readonly K[], storedKeyOf: (key: K) => Uint8Array): Uint8Array[] {
+function toStoredKeys<K>(keys: readonly K[], resolveKey: (key: K) => Uint8Array): Uint8Array[] {
   if (!Array.isArray(keys)) throw invalidArgument('keys', `must be an array, got ${typeOf(keys)}`);
-  const bad = checkKeyCount(keys.length);
-  if (bad !== undefined) throw bad;
-  const stored = Array.from(keys, (key: K, at) => named(`keys[${at}]`, () => storedKeyOf(key)));
-  const names = stored.map((key) => latin1Of(key));
-  const twice = names.findIndex((name, at) => names.indexOf(name) < at);
-  if (twice < 0) return stored;
-  throw invalidArgument('keys', `must all be different, but keys[${twice}] repeats an earlier one`);
+  const problem = checkKeyCount(keys.length);
+  if (problem !== undefined) throw problem;
+  const stored = Array.from(keys, (key: K, index) =>
+    withErrorPath(`keys[${index}]`, () => resolveKey(key)),
+  );
+  const names = stored.map((key) => toLatin1(key));
+  const duplicateIndex = names.findIndex((name, index) => names.indexOf(name) < index);
+  if (duplicateIndex < 0) return stored;
+  throw invalidArgument(
+    'keys',
+    `must all be different, but keys[${duplicateIndex}] repeats an earlier one`,
+  );
 }
 
 /**
  * Checks that `update` returned one value per key. A value omitted by mistake would delete its key.
  */
-function checkedValues<V>(values: readonly V[], count: number): V[] {
+function checkUpdateResult<V>(values: readonly V[], count: number): V[] {
   checkSynchronous(values);
   if (Array.isArray(values) && values.length === count) return [...(values as V[])];
   throw invalidArgument('update', `must return an array of ${count} values, one for each key`);

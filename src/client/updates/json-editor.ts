@@ -7,9 +7,9 @@ import { decodeText, isThenable, type Codec, type JsonFormat } from '../codec.js
 import { findLoss, reportDroppedField, reportLoss } from '../lossy-json.js';
 import { decodeValue } from '../requests/entry.js';
 import { JsonMerge } from './json-merge.js';
-import { collectDigits, OriginIndex, type Digits, type JsonOrigin } from './json-origins.js';
+import { collectDigits, OriginIndex, type ExactDigits, type JsonOrigin } from './json-origins.js';
 import { describeValue, isSameJson, parseJsonTree, type JsonNode } from './json-tree.js';
-import { attempt, mergeForSchema, type MergeContext } from './schema-merge.js';
+import { tryOrUndefined, mergeForSchema, type MergeContext } from './schema-merge.js';
 
 /**
  * A value's stored text, and a copy of the decoded value from before the callback could modify it.
@@ -26,10 +26,10 @@ export class JsonSnapshot implements JsonOrigin {
     readonly storedText: string,
     readonly format: JsonFormat,
   ) {
-    const isSameText = attempt(() => JSON.stringify(value)) === storedText;
+    const isSameText = tryOrUndefined(() => JSON.stringify(value)) === storedText;
     // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
     const isLossless = isSameText && (format === true || findLoss(value) === undefined);
-    this.#read = isLossless ? undefined : attempt(() => describeValue(value));
+    this.#read = isLossless ? undefined : tryOrUndefined(() => describeValue(value));
   }
 
   get isLossless(): boolean {
@@ -51,7 +51,7 @@ export class JsonSnapshot implements JsonOrigin {
  */
 export class JsonEditor {
   readonly #snapshots: JsonSnapshot[] = [];
-  readonly #indexes = new Map<JsonFormat, Omit<MergeContext, 'decode'>>();
+  readonly #contexts = new Map<JsonFormat, Omit<MergeContext, 'decode'>>();
 
   constructor(private readonly strict: boolean) {}
 
@@ -59,7 +59,7 @@ export class JsonEditor {
   add(value: unknown, storedText: string, format: JsonFormat): JsonSnapshot {
     const snapshot = new JsonSnapshot(value, storedText, format);
     this.#snapshots.push(snapshot);
-    this.#indexes.clear();
+    this.#contexts.clear();
     return snapshot;
   }
 
@@ -76,15 +76,15 @@ export class JsonEditor {
   ): string | undefined {
     if (this.#snapshots.every(({ isLossless }) => isLossless) || isThenable(value))
       return undefined;
-    const next = attempt(() => describeValue(value));
+    const next = tryOrUndefined(() => describeValue(value));
     if (next === undefined) return undefined;
     const isEqual = replaced?.read.text === next.text;
     if (isEqual && replaced.read.value === value) return replaced.storedText;
-    const known = this.#indexFor(format);
+    const context = this.#buildContext(format);
     // An equal object that was read from another key may differ in fields that the schema hides.
-    if (isEqual && !known.index.findSame(next)) return replaced.storedText;
+    if (isEqual && !context.index.findSame(next)) return replaced.storedText;
     const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
-    const { text, dropped, specialLeaves } = mergeForSchema(next, replaced, { ...known, decode });
+    const { text, dropped, specialLeaves } = mergeForSchema(next, replaced, { ...context, decode });
     if (dropped) reportDroppedField(dropped, this.strict);
     for (const { path, node } of specialLeaves) reportLoss(node?.value, path, this.strict);
     return text;
@@ -94,15 +94,15 @@ export class JsonEditor {
    * Indexes the values that were read with `format`. Those of other schemas are omitted, so that
    * their hidden fields cannot leak into other records.
    */
-  #indexFor(format: JsonFormat): Omit<MergeContext, 'decode'> {
-    let known = this.#indexes.get(format);
-    if (known !== undefined) return known;
+  #buildContext(format: JsonFormat): Omit<MergeContext, 'decode'> {
+    let context = this.#contexts.get(format);
+    if (context !== undefined) return context;
     const origins = this.#snapshots.filter((snapshot) => snapshot.format === format);
-    known = { origins, index: new OriginIndex(), digits: new Map() };
-    for (const origin of origins) known.index.add(origin);
-    for (const { stored } of this.#snapshots) collectDigits(stored, known.digits);
-    this.#indexes.set(format, known);
-    return known;
+    context = { origins, index: new OriginIndex(), digits: new Map() };
+    for (const origin of origins) context.index.add(origin);
+    for (const { stored } of this.#snapshots) collectDigits(stored, context.digits);
+    this.#contexts.set(format, context);
+    return context;
   }
 }
 
@@ -119,11 +119,11 @@ export function mergeEncoded(
 ): Uint8Array | undefined {
   const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
   if (!stored || !read || !next) return undefined;
-  const digits: Digits = new Map();
+  const digits: ExactDigits = new Map();
   collectDigits(stored, digits);
   const merge = new JsonMerge(next, { read, stored }, digits);
   const bytes = Buffer.from(merge.text);
-  const result = attempt(() => parseIfJson(reencode(bytes)));
+  const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));
   if (!isSameJson(result, next)) return undefined;
   if (merge.dropped) reportDroppedField(merge.dropped, strict);
   return bytes;
@@ -131,5 +131,7 @@ export function mergeEncoded(
 
 function parseIfJson(bytes: Uint8Array): JsonNode | undefined {
   const text = decodeText(bytes) ?? '';
-  return attempt((): unknown => JSON.parse(text)) === undefined ? undefined : parseJsonTree(text);
+  return tryOrUndefined((): unknown => JSON.parse(text)) === undefined
+    ? undefined
+    : parseJsonTree(text);
 }

@@ -12,22 +12,22 @@ import { KvError } from '../../core/errors.js';
 import { jsonCodec } from '../codec.js';
 import { formatPath, type JsonPath } from '../lossy-json.js';
 import {
-  fieldTextsIn,
+  collectFieldTexts,
   findConverted,
   findHidden,
-  type Digits,
+  type ExactDigits,
   type JsonOrigin,
   type OriginIndex,
 } from './json-origins.js';
-import { isSameJson, objectText, type JsonNode } from './json-tree.js';
+import { isSameJson, formatObject, type JsonNode } from './json-tree.js';
 import { compareItems, matchItems } from './match-items.js';
 
-const WITHOUT_SCHEMA = 'Make this update without the schema, through kv.withCodec(json()).';
-const AS_TEXT =
+const NO_SCHEMA_ADVICE = 'Make this update without the schema, through kv.withCodec(json()).';
+const EDIT_AS_TEXT_ADVICE =
   'Edit this value as text, through kv.withCodec(textCodec). Store large integers as strings.';
 
 /** A part of a value, with its path. `node` is undefined if the part is absent. */
-export interface Located {
+export interface LocatedNode {
   readonly path: JsonPath;
   readonly node: JsonNode | undefined;
 }
@@ -44,29 +44,29 @@ export class JsonMerge {
    */
   dropped: JsonPath | undefined;
   /** The leaves that were encoded from objects or special values, which JSON may not represent. */
-  readonly specialLeaves: Located[] = [];
+  readonly specialLeaves: LocatedNode[] = [];
   /**
    * Unchanged parts whose stored form is uncertain. `text` is correct only if they decode as
    * before.
    */
-  readonly uncertainParts: Located[] = [];
+  readonly uncertainParts: LocatedNode[] = [];
   /**
    * Changes to fields that have no stored counterpart, with their old values. The codec may compute
    * such fields, and then ignores the change.
    */
-  readonly unstoredChanges: Located[] = [];
+  readonly unstoredChanges: LocatedNode[] = [];
 
   constructor(
     next: JsonNode,
     origin: JsonOrigin | undefined,
-    private readonly digits: Digits,
+    private readonly digits: ExactDigits,
     private readonly index?: OriginIndex,
   ) {
     this.text = this.#merge(next, origin, []);
   }
 
-  #merge(next: JsonNode, given: JsonOrigin | undefined, path: JsonPath): string {
-    const origin = this.#findOrigin(next, given);
+  #merge(next: JsonNode, positional: JsonOrigin | undefined, path: JsonPath): string {
+    const origin = this.#findOrigin(next, positional);
     if (next.text === origin?.read.text) {
       // Array items are paired with stored ones by position, which is wrong if the schema sorts them.
       if (!origin.stored || path.some((step) => typeof step === 'number'))
@@ -79,9 +79,9 @@ export class JsonMerge {
   }
 
   /** Finds the origin of `next`. `positional` is the origin of what used to be at the same path. */
-  #findOrigin(next: JsonNode, given: JsonOrigin | undefined): JsonOrigin | undefined {
-    if (given !== undefined && given.read.value === next.value) return given;
-    return this.index?.findSame(next) ?? given ?? this.index?.findById(next);
+  #findOrigin(next: JsonNode, positional: JsonOrigin | undefined): JsonOrigin | undefined {
+    if (positional !== undefined && positional.read.value === next.value) return positional;
+    return this.index?.findSame(next) ?? positional ?? this.index?.findById(next);
   }
 
   #mergeObject(next: JsonNode, origin: JsonOrigin | undefined, path: JsonPath): string {
@@ -103,19 +103,21 @@ export class JsonMerge {
         read && (read.value === field.value || compareItems(read, field) !== 'different');
       texts.set(name, this.#merge(field, isEdit ? { read, stored } : undefined, fieldPath));
     }
-    if (storedFields === undefined) return objectText(texts);
+    if (storedFields === undefined) return formatObject(texts);
     for (const [name, node] of readFields ?? [])
       if (!fields.has(name) && !storedFields.has(name))
         this.unstoredChanges.push({ path: [...path, name], node });
     // Keep the stored fields that the callback never saw.
     for (const [name, { text }] of storedFields)
       if (!readFields?.has(name) && !fields.has(name)) texts.set(name, text);
-    return objectText(texts);
+    return formatObject(texts);
   }
 
   #mergeArray(next: JsonNode, origin: JsonOrigin | undefined, path: JsonPath): string {
     const origins = origin?.read.items ? this.#traceItems(next, origin, path) : [];
-    const items = next.items?.map((item, at) => this.#merge(item, origins[at], [...path, at]));
+    const items = next.items?.map((item, itemIndex) =>
+      this.#merge(item, origins[itemIndex], [...path, itemIndex]),
+    );
     return `[${items?.join()}]`;
   }
 
@@ -130,21 +132,24 @@ export class JsonMerge {
       this.uncertainParts.push({ path, node: next });
       return [];
     }
-    const originAt = (at: number) => ({ read: read[at] as JsonNode, stored: stored?.[at] });
+    const originAt = (itemIndex: number) => ({
+      read: read[itemIndex] as JsonNode,
+      stored: stored?.[itemIndex],
+    });
     const { origins, uncertain } = matchItems(read, stored ?? read, next.items ?? []);
     const untraced = next.items?.filter(
-      (_, at) => uncertain.length > 0 && origins[at] === undefined,
+      (_, itemIndex) => uncertain.length > 0 && origins[itemIndex] === undefined,
     );
-    const untracedFields = new Set(untraced?.flatMap((item) => fieldTextsIn(item)));
-    for (const at of uncertain) {
-      const converted = findConverted(originAt(at), untracedFields, [...path, at]);
+    const untracedFields = new Set(untraced?.flatMap((item) => collectFieldTexts(item)));
+    for (const itemIndex of uncertain) {
+      const converted = findConverted(originAt(itemIndex), untracedFields, [...path, itemIndex]);
       if (converted) {
         const advice = 'Modify the item in place instead of copying it, or give it an id.';
-        throw cannotPreserve(converted, 'its array item cannot be identified', advice);
+        throw cannotPreserveError(converted, 'its array item cannot be identified', advice);
       }
-      this.dropped ??= findHidden(originAt(at), [...path, at]);
+      this.dropped ??= findHidden(originAt(itemIndex), [...path, itemIndex]);
     }
-    return origins.map((at) => (at === undefined ? undefined : originAt(at)));
+    return origins.map((itemIndex) => (itemIndex === undefined ? undefined : originAt(itemIndex)));
   }
 
   /** Encodes a value that is not an object or array, restoring the digits of a rounded integer. */
@@ -153,22 +158,30 @@ export class JsonMerge {
     if (this.digits.has(text)) {
       const digits = this.digits.get(text);
       if (digits !== undefined) return digits;
-      throw cannotPreserve(path, `several integers round to ${text}`, AS_TEXT);
+      throw cannotPreserveError(path, `several integers round to ${text}`, EDIT_AS_TEXT_ADVICE);
     }
     if (!('value' in node) || typeof value === 'string' || Number.isFinite(value)) return text;
     if (typeof value === 'bigint')
-      throw invalidValue(path, 'is a BigInt, which JSON cannot hold', 'Store it as a string.');
+      throw invalidValueError(path, 'is a BigInt, which JSON cannot hold', 'Store it as a string.');
     this.specialLeaves.push({ path, node });
     if (JSON.stringify(value) === undefined) return 'null';
     return Buffer.from(jsonCodec.encode(value)).toString();
   }
 }
 
-export function cannotPreserve(path: JsonPath, reason: string, advice = WITHOUT_SCHEMA): KvError {
-  return invalidValue(path, `cannot keep its stored value, because ${reason}`, advice);
+export function cannotPreserveError(
+  path: JsonPath,
+  reason: string,
+  advice = NO_SCHEMA_ADVICE,
+): KvError {
+  return invalidValueError(path, `cannot keep its stored value, because ${reason}`, advice);
 }
 
-export function invalidValue(path: JsonPath, problem: string, advice = WITHOUT_SCHEMA): KvError {
+export function invalidValueError(
+  path: JsonPath,
+  problem: string,
+  advice = NO_SCHEMA_ADVICE,
+): KvError {
   const message = `value: ${formatPath(path)} ${problem}; nothing was written`;
   return new KvError('INVALID_ARGUMENT', message, { advice });
 }

@@ -5,7 +5,7 @@
 // index.
 
 import type { JsonPath } from '../lossy-json.js';
-import { childAt, childrenOf, normalizedText, type JsonNode } from './json-tree.js';
+import { childAt, childrenOf, normalizeText, type JsonNode } from './json-tree.js';
 
 /** A value or a part of one, both as the callback received it and as it is stored. */
 export interface JsonOrigin {
@@ -18,10 +18,10 @@ export interface JsonOrigin {
  * Maps the text of a rounded large integer to its exact stored digits, or to undefined if several
  * stored integers round to it.
  */
-export type Digits = Map<string, string | undefined>;
+export type ExactDigits = Map<string, string | undefined>;
 
 /** Adds the integers in `stored` that `JSON.parse` rounds. They all have at least 16 digits. */
-export function collectDigits(stored: JsonNode, digits: Digits): void {
+export function collectDigits(stored: JsonNode, digits: ExactDigits): void {
   if (!/\d{16}/.test(stored.text)) return;
   for (const [, child] of childrenOf(stored)) collectDigits(child, digits);
   if (!/^-?\d+$/.test(stored.text) || Number.isSafeInteger(Number(stored.text))) return;
@@ -93,8 +93,8 @@ function fieldText(step: string | number | undefined, { text }: JsonNode): strin
 }
 
 /** Returns the {@link fieldText} of `node` and all its descendants, for {@link findConverted}. */
-export function fieldTextsIn(node: JsonNode, step?: string | number): string[] {
-  const inner = Array.from(childrenOf(node), ([name, child]) => fieldTextsIn(child, name));
+export function collectFieldTexts(node: JsonNode, step?: string | number): string[] {
+  const inner = Array.from(childrenOf(node), ([name, child]) => collectFieldTexts(child, name));
   return [fieldText(step, node), ...inner.flat()];
 }
 
@@ -102,7 +102,7 @@ export function fieldTextsIn(node: JsonNode, step?: string | number): string[] {
  * Returns the path of a stored field or array item that the codec hides from the callback, if any.
  */
 export function findHidden(origin: JsonOrigin, path: JsonPath): JsonPath | undefined {
-  for (const [step, read, stored] of differingChildren(origin)) {
+  for (const [step, read, stored] of pairChildren(origin)) {
     const found = read ? findHidden({ read, stored }, [...path, step]) : [...path, step];
     if (found) return found;
   }
@@ -122,10 +122,10 @@ export function findConverted(
   if (stored === undefined || stored.text === read.text) return undefined;
   if (!haveSameShape(origin)) {
     // A decimal with 15 or more fractional digits may have been rounded by parsing.
-    const isConverted = normalizedText(stored) !== read.text || /^-?\d+\.\d{15}/.test(stored.text);
+    const isConverted = normalizeText(stored) !== read.text || /^-?\d+\.\d{15}/.test(stored.text);
     return isConverted && fieldTexts.has(fieldText(path.at(-1), read)) ? path : undefined;
   }
-  for (const [step, child, storedChild] of differingChildren(origin)) {
+  for (const [step, child, storedChild] of pairChildren(origin)) {
     const childOrigin = child && { read: child, stored: storedChild };
     const found = childOrigin && findConverted(childOrigin, fieldTexts, [...path, step]);
     if (found) return found;
@@ -141,7 +141,7 @@ function haveSameShape({ read, stored }: JsonOrigin): boolean {
  * Yields each stored child with its decoded counterpart, if any. Skips array items that the schema
  * has only reordered.
  */
-function* differingChildren(
+function* pairChildren(
   origin: JsonOrigin,
 ): Iterable<[step: string | number, read: JsonNode | undefined, stored: JsonNode]> {
   const { read, stored } = origin;
@@ -150,7 +150,7 @@ function* differingChildren(
   const isAligned = read.items?.length === stored.items?.length;
   for (const [step, child] of childrenOf(stored)) {
     const readChild = isAligned ? childAt(read, step) : undefined;
-    const text = stored.items && normalizedText(child);
+    const text = stored.items && normalizeText(child);
     if (text === undefined || text === readChild?.text || !readItems.has(text))
       yield [step, readChild, child];
   }

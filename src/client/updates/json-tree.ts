@@ -96,11 +96,11 @@ export function isSameJson(a: JsonNode | undefined, b: JsonNode | undefined): bo
 }
 
 /** Returns the text of an object, given the texts of its fields. */
-export function objectText(fields: ReadonlyMap<string, string>): string {
+export function formatObject(fields: ReadonlyMap<string, string>): string {
   return `{${Array.from(fields, ([name, text]) => `${JSON.stringify(name)}:${text}`).join()}}`;
 }
 
 /** Returns the text that `JSON.stringify` would write after parsing this node. */
-export function normalizedText(node: JsonNode): string {
+export function normalizeText(node: JsonNode): string {
   return JSON.stringify(JSON.parse(node.text));
 }

@@ -37,7 +37,7 @@ export function matchItems(
   // Copies that were all changed in place can look like a shift, as when 1, 2 becomes 2, 3.
   if (!hasSameObjects && matcher.mayBeChangedInPlace())
     return { origins: [], uncertain: [...read.keys()] };
-  matcher.matchPlaces();
+  matcher.matchPositions();
   return { origins: matcher.origins, uncertain: matcher.uncertain };
 }
 
@@ -72,29 +72,29 @@ class ItemMatcher {
   }
 
   get uncertain(): number[] {
-    if (this.#unmatched().length === 0) return [];
+    if (this.#listUnmatched().length === 0) return [];
     return [...this.#unused].filter((origin) => this.#candidates.has(origin));
   }
 
   matchSameObjects(): void {
-    const indexes = new Map(this.read.map(({ value }, at) => [value, at]));
-    for (const [at, item] of this.#unmatched())
-      if (isContainer(item) && item.value) this.#match(at, indexes.get(item.value));
+    const indexes = new Map(this.read.map(({ value }, index) => [value, index]));
+    for (const [index, item] of this.#listUnmatched())
+      if (isContainer(item) && item.value) this.#match(index, indexes.get(item.value));
   }
 
   matchEqualItems(stored: readonly JsonNode[]): void {
     const { read, next } = this;
     if (read.length === next.length)
-      for (const [at, { text }] of this.#unmatched())
-        if (text === read[at]?.text) this.#match(at, at);
-    const kept = groupBy(this.#unmatched(), ([, { text }]) => text);
-    for (const [text, old] of groupBy(this.#unused, (at) => (read[at] as JsonNode).text)) {
-      const equal = kept.get(text) ?? [];
+      for (const [index, { text }] of this.#listUnmatched())
+        if (text === read[index]?.text) this.#match(index, index);
+    const newItemsByText = groupBy(this.#listUnmatched(), ([, { text }]) => text);
+    for (const [text, old] of groupBy(this.#unused, (index) => (read[index] as JsonNode).text)) {
+      const equal = newItemsByText.get(text) ?? [];
       // Items that decode as equal may be stored differently. If some of them were removed, it is
       // then unclear which ones remain.
-      const isClear =
-        equal.length >= old.length || new Set(old.map((at) => stored[at]?.text)).size === 1;
-      if (isClear) equal.forEach(([at], n) => this.#match(at, old[n]));
+      const isUnambiguous =
+        equal.length >= old.length || new Set(old.map((index) => stored[index]?.text)).size === 1;
+      if (isUnambiguous) equal.forEach(([index], n) => this.#match(index, old[n]));
       else if (equal.length > 0) for (const origin of old) this.#candidates.add(origin);
     }
   }
@@ -104,18 +104,19 @@ class ItemMatcher {
    * first, and then those that are closer in position.
    */
   matchUniqueFields(): void {
-    const unmatched = this.#unmatched().filter(([, item]) => isContainer(item));
+    const unmatched = this.#listUnmatched().filter(([, item]) => isContainer(item));
     if (unmatched.length === 0 || this.#unused.size === 0) return;
     const owners = new Map<string, number | undefined>();
-    for (const [at, item] of this.read.entries())
-      for (const field of fieldTexts(item)) owners.set(field, owners.has(field) ? undefined : at);
-    const pairs = unmatched.flatMap(([at, item]) => {
+    for (const [index, item] of this.read.entries())
+      for (const field of fieldTexts(item))
+        owners.set(field, owners.has(field) ? undefined : index);
+    const pairs = unmatched.flatMap(([index, item]) => {
       const shared = groupBy(fieldTexts(item), (field) => owners.get(field));
-      return Array.from(shared, ([origin, { length }]) => ({ at, origin, count: length }));
+      return Array.from(shared, ([origin, { length }]) => ({ index, origin, count: length }));
     });
-    const distance = ({ at, origin = 0 }: (typeof pairs)[number]) => Math.abs(at - origin);
+    const distance = ({ index, origin = 0 }: (typeof pairs)[number]) => Math.abs(index - origin);
     pairs.sort((a, b) => b.count - a.count || distance(a) - distance(b));
-    for (const { at, origin } of pairs) this.#matchIfSimilar(at, origin);
+    for (const { index, origin } of pairs) this.#matchIfSimilar(index, origin);
   }
 
   /**
@@ -124,8 +125,8 @@ class ItemMatcher {
   mayBeChangedInPlace(): boolean {
     return (
       this.read.length === this.next.length &&
-      this.#unmatched().some(([, item]) => isContainer(item) && !hasId(item)) &&
-      this.origins.some((origin, at) => origin !== undefined && origin !== at)
+      this.#listUnmatched().some(([, item]) => isContainer(item) && !hasId(item)) &&
+      this.origins.some((origin, index) => origin !== undefined && origin !== index)
     );
   }
 
@@ -133,45 +134,47 @@ class ItemMatcher {
    * Pairs the unmatched old and new items that follow the same matched item, if there are equally
    * many.
    */
-  matchPlaces(): void {
+  matchPositions(): void {
     const { read, next } = this;
-    const oldGaps = findGaps(read, (at) => (this.#unused.has(at) ? undefined : at));
-    for (const [previous, gap] of findGaps(next, (at) => this.origins[at])) {
+    const oldGaps = findGaps(read, (index) => (this.#unused.has(index) ? undefined : index));
+    for (const [previous, gap] of findGaps(next, (index) => this.origins[index])) {
       const old = oldGaps.get(previous) ?? [];
-      if (old.length === gap.length) gap.forEach((at, n) => this.#matchIfSimilar(at, old[n]));
-      else if (![...old.map((at) => read[at]), ...gap.map((at) => next[at])].every(hasId))
+      if (old.length === gap.length) gap.forEach((index, n) => this.#matchIfSimilar(index, old[n]));
+      else if (
+        ![...old.map((index) => read[index]), ...gap.map((index) => next[index])].every(hasId)
+      )
         for (const origin of old) this.#candidates.add(origin);
     }
   }
 
-  #unmatched(): [number, JsonNode][] {
-    return [...this.next.entries()].filter(([at]) => this.origins[at] === undefined);
+  #listUnmatched(): [number, JsonNode][] {
+    return [...this.next.entries()].filter(([index]) => this.origins[index] === undefined);
   }
 
-  #matchIfSimilar(at: number, origin: number | undefined): void {
-    if (origin === undefined || this.origins[at] !== undefined) return;
-    const relation = compareItems(this.read[origin] as JsonNode, this.next[at] as JsonNode);
-    if (relation === 'same') this.#match(at, origin);
+  #matchIfSimilar(index: number, origin: number | undefined): void {
+    if (origin === undefined || this.origins[index] !== undefined) return;
+    const relation = compareItems(this.read[origin] as JsonNode, this.next[index] as JsonNode);
+    if (relation === 'same') this.#match(index, origin);
     else if (relation === 'uncertain') this.#candidates.add(origin);
   }
 
-  #match(at: number, origin: number | undefined): void {
-    if (origin !== undefined && this.#unused.delete(origin)) this.origins[at] = origin;
+  #match(index: number, origin: number | undefined): void {
+    if (origin !== undefined && this.#unused.delete(origin)) this.origins[index] = origin;
   }
 }
 
 /** Groups the unmatched objects and arrays by the origin of the last matched item before them. */
 function findGaps(
   items: readonly JsonNode[],
-  originOf: (at: number) => number | undefined,
+  originOf: (index: number) => number | undefined,
 ): Map<number, number[]> {
   let previous = -1;
-  const unmatched = items.flatMap((item, at) => {
-    previous = originOf(at) ?? previous;
-    return originOf(at) === undefined && isContainer(item) ? [{ at, previous }] : [];
+  const unmatched = items.flatMap((item, index) => {
+    previous = originOf(index) ?? previous;
+    return originOf(index) === undefined && isContainer(item) ? [{ at: index, previous }] : [];
   });
   const gaps = groupBy(unmatched, (item) => item.previous);
-  return new Map(Array.from(gaps, ([origin, gap]) => [origin, gap.map(({ at }) => at)]));
+  return new Map(Array.from(gaps, ([origin, gap]) => [origin, gap.map(({ at: index }) => index)]));
 }
 
 function isContainer({ fields, items }: JsonNode): boolean {

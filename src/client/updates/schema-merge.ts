@@ -7,12 +7,17 @@
 // encodes `next`, and so loses whatever the schema hides.
 
 import type { JsonPath } from '../lossy-json.js';
-import { cannotPreserve, invalidValue, JsonMerge, type Located } from './json-merge.js';
 import {
-  fieldTextsIn,
+  cannotPreserveError,
+  invalidValueError,
+  JsonMerge,
+  type LocatedNode,
+} from './json-merge.js';
+import {
+  collectFieldTexts,
   findConverted,
   findHidden,
-  type Digits,
+  type ExactDigits,
   type JsonOrigin,
   type OriginIndex,
 } from './json-origins.js';
@@ -20,7 +25,7 @@ import {
   childAt,
   childrenOf,
   isSameJson,
-  objectText,
+  formatObject,
   parseJsonTree,
   type JsonNode,
 } from './json-tree.js';
@@ -28,7 +33,7 @@ import {
 /** What a merge needs to know about the codec and the values that a callback has read with it. */
 export interface MergeContext {
   readonly index: OriginIndex;
-  readonly digits: Digits;
+  readonly digits: ExactDigits;
   readonly origins: readonly JsonOrigin[];
   /** Throws if the schema rejects the text. */
   readonly decode: (text: string) => JsonNode;
@@ -48,13 +53,13 @@ export function mergeForSchema(
 ): MergeResult {
   const { index, digits, origins, decode } = context;
   const merge = new JsonMerge(next, origin, digits, index);
-  const result = attempt(() => decode(merge.text));
+  const result = tryOrUndefined(() => decode(merge.text));
   if (isSameJson(result, next)) return merge;
 
   // If decoding the schema's own output changes nothing, a plain write shows what readers must get.
   const isIdempotent = origins.every(({ read }) =>
     isSameJson(
-      attempt(() => decode(read.text)),
+      tryOrUndefined(() => decode(read.text)),
       read,
     ),
   );
@@ -70,19 +75,19 @@ export function mergeForSchema(
   // check the merge part by part instead.
   const decoded = result ?? decode(merge.text);
   const altered = merge.uncertainParts.find((part) => !contains(decoded, part));
-  if (altered) throw cannotPreserve(altered.path, 'the schema converts it');
+  if (altered) throw cannotPreserveError(altered.path, 'the schema converts it');
   const ignored = merge.unstoredChanges.filter((part) => contains(decoded, part));
   if (ignored[0] === undefined) return merge;
 
   // The schema has ignored these changes. That is correct only if it would in a plain write too.
-  const expected = attempt(() => decode(encodePlain().text));
+  const expected = tryOrUndefined(() => decode(encodePlain().text));
   const lost = ignored.filter((part) => !expected || !contains(expected, part));
   if (lost[0] === undefined) return merge;
   if (
     !expected ||
     !lost.every(({ path }) => contains(expected, { path, node: nodeAt(next, path) }))
   )
-    throw invalidValue(
+    throw invalidValueError(
       lost[0].path,
       'cannot be changed, because the schema reads it from other stored fields',
     );
@@ -92,7 +97,7 @@ export function mergeForSchema(
   );
 }
 
-interface Rewrite {
+interface RewriteInput {
   readonly next: JsonNode;
   readonly origin: JsonOrigin | undefined;
   readonly merge: JsonMerge;
@@ -108,16 +113,18 @@ interface Rewrite {
  * change the decoded result. This upgrades a record from an older layout while keeping its other
  * fields.
  */
-function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
-  const { next, origin, merge, plain, expected, mayUpgrade } = given;
+function rewrite(input: RewriteInput, decode: MergeContext['decode']): MergeResult {
+  const { next, origin, merge, plain, expected, mayUpgrade } = input;
   let dropped = merge.dropped;
   // Called for a part whose stored form is given up. Throws if that would alter a converted value,
   // and records any hidden field that is dropped.
   const checkReplaced = (path: JsonPath, old: JsonOrigin, replacement: JsonNode | undefined) => {
     const isUpgrade = mayUpgrade && old.read.text === replacement?.text;
-    const fieldTexts = new Set(replacement && !isUpgrade ? fieldTextsIn(replacement, path[0]) : []);
+    const fieldTexts = new Set(
+      replacement && !isUpgrade ? collectFieldTexts(replacement, path[0]) : [],
+    );
     const converted = findConverted(old, fieldTexts, path);
-    if (converted) throw cannotPreserve(converted, 'the schema converts or reorders it');
+    if (converted) throw cannotPreserveError(converted, 'the schema converts or reorders it');
     dropped ??= findHidden(old, path);
   };
   const merged = parseJsonTree(merge.text).fields;
@@ -132,7 +139,7 @@ function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
   // Bisect, because most fields can be copied and each attempt decodes the whole value.
   const copyFields = (fields: readonly [string, string][]): void => {
     const candidate = new Map([...texts, ...fields]);
-    const result = attempt(() => decode(objectText(candidate)));
+    const result = tryOrUndefined(() => decode(formatObject(candidate)));
     if (isSameJson(result, expected)) return void (texts = candidate);
     if (fields.length > 1) {
       copyFields(fields.slice(0, fields.length >> 1));
@@ -147,11 +154,11 @@ function rewrite(given: Rewrite, decode: MergeContext['decode']): MergeResult {
     else if (result === undefined) dropped ??= [name];
   };
   copyFields(Array.from(merged, ([name, { text }]) => [name, text]));
-  return { text: objectText(texts), specialLeaves: plain.specialLeaves, dropped };
+  return { text: formatObject(texts), specialLeaves: plain.specialLeaves, dropped };
 }
 
 /** Whether `value` has a part equal to `node` at `path`. */
-function contains(value: JsonNode, { path, node }: Located): boolean {
+function contains(value: JsonNode, { path, node }: LocatedNode): boolean {
   return isSameJson(nodeAt(value, path), node);
 }
 
@@ -187,7 +194,7 @@ function matchesExceptDefaults(
 }
 
 /** Returns undefined if `work` throws. */
-export function attempt<T>(work: () => T): T | undefined {
+export function tryOrUndefined<T>(work: () => T): T | undefined {
   try {
     return work();
   } catch {

@@ -6,7 +6,7 @@
 import { isDeepStrictEqual } from 'node:util';
 import { invalidArgument } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
-import type { PartWrite, ValueWithExpiry } from '../../core/transactions/transaction.js';
+import type { ItemWrite, ValueWithExpiry } from '../../core/transactions/transaction.js';
 import { decodeText, isThenable, type Codec } from '../codec.js';
 import type { Connection } from '../connection.js';
 import { jsonFormatOf } from '../lossy-json.js';
@@ -16,7 +16,7 @@ import type { Lifetime } from '../transactions/transaction-types.js';
 import { JsonEditor, mergeEncoded, type JsonSnapshot } from './json-editor.js';
 
 /** A value that a callback has received, and the stored value that it was decoded from. */
-export interface Original<V = unknown> {
+export interface OriginalValue<V = unknown> {
   readonly codec: Codec<V>;
   readonly key: Uint8Array;
   readonly stored: ValueWithExpiry | undefined;
@@ -38,7 +38,7 @@ export class ValueEditor {
 
   constructor(private readonly connection: Connection) {}
 
-  read<V>(codec: Codec<V>, key: Uint8Array, stored: ValueWithExpiry | undefined): Original<V> {
+  read<V>(codec: Codec<V>, key: Uint8Array, stored: ValueWithExpiry | undefined): OriginalValue<V> {
     if (stored === undefined) return { codec, key, stored, value: undefined };
     const value = decodeCopy(codec, stored.value, key);
     if (isThenable(value))
@@ -52,19 +52,19 @@ export class ValueEditor {
 
   /** Returns the write that replaces `original` with `next`, or undefined if none is needed. */
   write<V>(
-    original: Original<V>,
+    original: OriginalValue<V>,
     next: V | undefined,
     options: EditOptions,
-  ): PartWrite | undefined {
+  ): ItemWrite | undefined {
     const { stored } = original;
     if (next === undefined) return stored && { kind: 'delete' };
     const value = this.#encode(original, next);
-    const keepsExpiry = options.keepTtl === true && expires(stored);
+    const keepsExpiry = options.keepTtl === true && isExpiring(stored);
     const { ttlMs, expiresAtMs } = keepsExpiry ? (stored as Lifetime) : options;
     // If the bytes are unchanged, a write is needed only to set or remove an expiry.
     if (stored !== undefined && Buffer.compare(value, stored.value) === 0) {
       const isCopy = options.copyRemovesExpiry === true && !Object.is(next, original.value);
-      if (keepsExpiry || !(expires(options) || (isCopy && expires(stored)))) return undefined;
+      if (keepsExpiry || !(isExpiring(options) || (isCopy && isExpiring(stored)))) return undefined;
     }
     const problem = checkValue(value.length, this.connection.limits);
     if (problem !== undefined) throw problem;
@@ -72,7 +72,7 @@ export class ValueEditor {
   }
 
   /** Encodes `next`. The result shares no memory with it. */
-  #encode<V>(original: Original<V>, next: V): Uint8Array {
+  #encode<V>(original: OriginalValue<V>, next: V): Uint8Array {
     const { codec, stored, snapshot } = original;
     if (stored && !isObject(next) && Object.is(next, original.value)) return stored.value;
     const format = jsonFormatOf(codec);
@@ -84,7 +84,7 @@ export class ValueEditor {
 }
 
 /** Whether `lifetime` has an expiry, in either form. */
-export function expires(lifetime: Lifetime | undefined): boolean {
+export function isExpiring(lifetime: Lifetime | undefined): boolean {
   return (lifetime?.expiresAtMs ?? lifetime?.ttlMs) !== undefined;
 }
 
@@ -101,12 +101,12 @@ function decodeCopy<V>(codec: Codec<V>, bytes: Uint8Array, key: Uint8Array): V {
  * the callback's changes are the difference from that. If the bytes are JSON, they are merged.
  */
 function encodeWithCustomCodec<V>(
-  { codec, key, value }: Original<V>,
+  { codec, key, value }: OriginalValue<V>,
   stored: Uint8Array,
   next: V,
   strict: boolean,
 ): Uint8Array {
-  const encode = (given: V): Buffer => Buffer.from(encodeValue(codec, given));
+  const encode = (input: V): Buffer => Buffer.from(encodeValue(codec, input));
   const mayBeJson = /^\s*[[{]/.test(Buffer.from(stored.subarray(0, 16)).toString('latin1'));
   if (next !== value && !mayBeJson) return encode(next);
   const before = decodeCopy(codec, stored, key);

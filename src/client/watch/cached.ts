@@ -2,12 +2,12 @@
 
 import { KvError, messageOf } from '../../core/errors.js';
 import { decodeText } from '../codec.js';
-import { keyBytes } from '../keys.js';
+import { prefixKey } from '../keys.js';
 import type { Kv } from '../kv.js';
-import type { KeyspaceParts } from '../sessions/session-kv.js';
-import { callGuarded, guardedController } from '../reason.js';
+import type { KeyspaceDeps } from '../sessions/session-kv.js';
+import { callGuarded, createGuardedController } from '../callback-errors.js';
 import { decodeValue } from '../requests/entry.js';
-import { checkOptions, KNOWN } from '../requests/known-options.js';
+import { checkOptions, KNOWN_OPTIONS } from '../requests/known-options.js';
 import { checkFlag, checkFunction, checkInteger, isObject } from '../requests/request-options.js';
 import type { Cached, CachedOptions, PutChange, WatchChange } from './change.js';
 
@@ -17,9 +17,9 @@ import type { Cached, CachedOptions, PutChange, WatchChange } from './change.js'
  * miss a clock jump.
  */
 const SWEEP_MS = 100;
-const MAX_START_MS = 86_400_000;
+const MAX_LOAD_TIMEOUT_MS = 86_400_000;
 
-interface Held<V> {
+interface CacheEntry<V> {
   /**
    * The encoded value to serve. Undefined if the stored value is undecodable and no valid one
    * preceded it.
@@ -39,7 +39,7 @@ interface Held<V> {
    * Whether the key has a value as far as `onChange` knows. After an expiry, it stays true until
    * the next sweep.
    */
-  isKnown: boolean;
+  isReportedPresent: boolean;
   /**
    * The decoded value, if it is a primitive. Objects are not cached, because a caller could modify
    * them.
@@ -48,30 +48,38 @@ interface Held<V> {
 }
 
 type Settings<V> = Pick<CachedOptions<V>, 'serveStale' | 'onChange' | 'onError'>;
-type Changes = AsyncIterableIterator<WatchChange<Uint8Array>>;
+type ChangeIterator = AsyncIterableIterator<WatchChange<Uint8Array>>;
 
 /**
  * Starts a cached copy, and resolves once its initial load is complete. `kv` is a raw-bytes view of
  * the keyspace that `deps` describes.
  */
-export async function cachedOf<V>(
+export async function openCache<V>(
   kv: Kv<Uint8Array>,
-  parts: KeyspaceParts<V>,
+  deps: KeyspaceDeps<V>,
   options: CachedOptions<V>,
 ): Promise<Cached<V>> {
-  const { connection } = parts;
-  checkOptions(connection, 'cached', KNOWN.cached, options);
+  const { connection } = deps;
+  checkOptions(connection, 'cached', KNOWN_OPTIONS.cached, options);
   const { prefix, gte, lt, key, consistency, signal, timeoutMs } = options;
   const { serveStale = false, onChange, onError } = options;
-  if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, MAX_START_MS);
+  if (timeoutMs !== undefined) checkInteger('timeoutMs', timeoutMs, 1, MAX_LOAD_TIMEOUT_MS);
   if (onChange !== undefined) checkFunction('onChange', onChange);
   if (onError !== undefined) checkFunction('onError', onError);
   checkFlag('serveStale', serveStale);
-  const changes = kv.watch({ prefix, gte, lt, key, consistency, signal, expiry: true }) as Changes;
-  const cache = new Cache(changes, parts, { serveStale, onChange, onError });
+  const changes = kv.watch({
+    prefix,
+    gte,
+    lt,
+    key,
+    consistency,
+    signal,
+    expiry: true,
+  }) as ChangeIterator;
+  const cache = new Cache(changes, deps, { serveStale, onChange, onError });
   let cancelTimer: (() => void) | undefined;
   await new Promise<void>((resolve, reject) => {
-    cache.follow(resolve).catch(reject);
+    cache.runWatch(resolve).catch(reject);
     if (timeoutMs === undefined) return;
     cancelTimer = connection.deadlines.after(timeoutMs, () => {
       reject(new KvError('TIMED_OUT', `The cached copy was not complete within ${timeoutMs} ms.`));
@@ -87,7 +95,7 @@ class Cache<V> implements Cached<V> {
    * The local clock may be temporarily ahead, so an expired value is only hidden. It is removed
    * when the watch reports its expiry.
    */
-  #entries = new Map<string, Held<V>>();
+  #entries = new Map<string, CacheEntry<V>>();
   /** A sweep before this time would find nothing to do. */
   #sweepAtMs = Infinity;
   /**
@@ -95,14 +103,14 @@ class Cache<V> implements Cached<V> {
    * stopped by `close`.
    */
   #failure: KvError | undefined;
-  readonly #ended = guardedController();
-  readonly #changes: Changes;
-  readonly #parts: KeyspaceParts<V>;
+  readonly #ended = createGuardedController();
+  readonly #changes: ChangeIterator;
+  readonly #deps: KeyspaceDeps<V>;
   readonly #settings: Settings<V>;
 
-  constructor(changes: Changes, parts: KeyspaceParts<V>, settings: Settings<V>) {
+  constructor(changes: ChangeIterator, deps: KeyspaceDeps<V>, settings: Settings<V>) {
     this.#changes = changes;
-    this.#parts = parts;
+    this.#deps = deps;
     this.#settings = settings;
   }
 
@@ -110,35 +118,35 @@ class Cache<V> implements Cached<V> {
    * Applies the watch's events until it ends. Calls `onResolved` at each `resolved` event, the
    * first of which completes the initial load.
    */
-  async follow(onResolved: () => void): Promise<void> {
+  async runWatch(onResolved: () => void): Promise<void> {
     // After a reset, readers keep the old map until the new one is complete.
-    let entries = new Map<string, Held<V>>();
+    let entries = new Map<string, CacheEntry<V>>();
     const { serveStale, onChange } = this.#settings;
     const stopSweeps =
       onChange && !serveStale
-        ? this.#parts.connection.timers.every(SWEEP_MS, () => this.#sweep())
+        ? this.#deps.connection.timers.every(SWEEP_MS, () => this.#sweep())
         : undefined;
     try {
       for await (const change of this.#changes) {
         if (change.type === 'reset') {
           entries = new Map();
         } else if (change.type === 'resolved') {
-          const isStart = this.resolved === 0;
+          const isInitialLoad = this.resolved === 0;
           this.resolved = change.atMs;
-          if (entries !== this.#entries) this.#replaceAll(entries, isStart);
+          if (entries !== this.#entries) this.#replaceAll(entries, isInitialLoad);
           onResolved();
         } else {
           const key = decodeText(change.key);
           if (key === undefined) continue;
-          const held = change.type === 'put' ? this.#accept(key, change, entries) : undefined;
+          const entry = change.type === 'put' ? this.#buildEntry(key, change, entries) : undefined;
           // Drop an expired entry first, so that `onChange` learns of the expiry before the new
           // value.
-          if (!this.#alive(entries.get(key))) this.#set(entries, key, undefined);
-          this.#set(entries, key, held);
+          if (!this.#ifVisible(entries.get(key))) this.#set(entries, key, undefined);
+          this.#set(entries, key, entry);
         }
       }
     } catch (error) {
-      if (!this.signal.aborted) this.#failure = endedBy(error);
+      if (!this.signal.aborted) this.#failure = createStoppedError(error);
       this.#ended.abort(error);
       throw error;
     } finally {
@@ -151,30 +159,30 @@ class Cache<V> implements Cached<V> {
   }
 
   get size(): number {
-    this.#checkFollows();
-    const nowMs = this.#parts.connection.wallMs();
+    this.#throwIfFailed();
+    const nowMs = this.#deps.connection.wallMs();
     let size = 0;
-    for (const held of this.#entries.values()) if (isVisible(held, nowMs)) size++;
+    for (const entry of this.#entries.values()) if (isVisible(entry, nowMs)) size++;
     return size;
   }
 
   get(key: string): V | undefined {
-    this.#checkFollows();
-    const held = this.#alive(this.#entries.get(key));
-    if (held?.bytes === undefined) return undefined;
-    if (held.decoded !== undefined) return held.decoded;
-    const value = this.#decode(key, held.bytes);
-    if (!isObject(value)) held.decoded = value;
+    this.#throwIfFailed();
+    const entry = this.#ifVisible(this.#entries.get(key));
+    if (entry?.bytes === undefined) return undefined;
+    if (entry.decoded !== undefined) return entry.decoded;
+    const value = this.#decode(key, entry.bytes);
+    if (!isObject(value)) entry.decoded = value;
     return value;
   }
 
   has(key: string): boolean {
-    this.#checkFollows();
-    return this.#alive(this.#entries.get(key)) !== undefined;
+    this.#throwIfFailed();
+    return this.#ifVisible(this.#entries.get(key)) !== undefined;
   }
 
   *[Symbol.iterator](): Iterator<[string, V]> {
-    this.#checkFollows();
+    this.#throwIfFailed();
     for (const key of this.#entries.keys()) {
       const value = this.get(key);
       if (value !== undefined || this.has(key)) yield [key, value as V];
@@ -190,17 +198,21 @@ class Cache<V> implements Cached<V> {
     return this.close();
   }
 
-  #checkFollows(): void {
+  #throwIfFailed(): void {
     if (this.#failure !== undefined) throw this.#failure;
   }
 
   #decode(key: string, bytes: Uint8Array): V {
-    const { codec, prefix } = this.#parts;
-    return decodeValue(codec, Buffer.from(bytes), keyBytes(prefix, key));
+    const { codec, prefix } = this.#deps;
+    return decodeValue(codec, Buffer.from(bytes), prefixKey(prefix, key));
   }
 
   /** Builds the entry for a put, and reports an undecodable value to `onError`. */
-  #accept(key: string, put: PutChange<Uint8Array>, entries: Map<string, Held<V>>): Held<V> {
+  #buildEntry(
+    key: string,
+    put: PutChange<Uint8Array>,
+    entries: Map<string, CacheEntry<V>>,
+  ): CacheEntry<V> {
     const { serveStale, onError } = this.#settings;
     // With `serveStale`, only the watch's `expire` event removes a value. It follows `resolved`.
     const expiresAtMs = serveStale ? undefined : put.expiresAtMs;
@@ -212,66 +224,67 @@ class Cache<V> implements Cached<V> {
         const before = entries.get(key) ?? this.#entries.get(key);
         if (!isSame(before?.undecodable, put.value))
           callGuarded(() => onError(error as KvError, key), 'An onError');
-        const bytes = this.#alive(before)?.bytes;
-        return { bytes, expiresAtMs, undecodable: put.value, isKnown: false };
+        const bytes = this.#ifVisible(before)?.bytes;
+        return { bytes, expiresAtMs, undecodable: put.value, isReportedPresent: false };
       }
     }
-    return { bytes: put.value, expiresAtMs, isKnown: false };
+    return { bytes: put.value, expiresAtMs, isReportedPresent: false };
   }
 
   /**
    * Switches readers to a fully loaded map. Except after the initial load, reports the differences
    * to `onChange`.
    */
-  #replaceAll(entries: Map<string, Held<V>>, isStart: boolean): void {
+  #replaceAll(entries: Map<string, CacheEntry<V>>, isInitialLoad: boolean): void {
     const before = this.#entries;
     this.#entries = entries;
     this.#sweepAtMs = 0;
-    if (isStart) {
-      for (const held of entries.values()) held.isKnown = this.#alive(held) !== undefined;
+    if (isInitialLoad) {
+      for (const entry of entries.values())
+        entry.isReportedPresent = this.#ifVisible(entry) !== undefined;
       return;
     }
     for (const key of new Set([...before.keys(), ...entries.keys()]))
-      this.#tell(key, before.get(key));
+      this.#notifyIfChanged(key, before.get(key));
   }
 
-  #set(entries: Map<string, Held<V>>, key: string, held: Held<V> | undefined): void {
+  #set(entries: Map<string, CacheEntry<V>>, key: string, entry: CacheEntry<V> | undefined): void {
     const before = entries.get(key);
-    if (held === undefined) entries.delete(key);
-    else entries.set(key, held);
-    if (held !== undefined) this.#sweepInTimeFor(held, this.#parts.connection.wallMs());
-    if (entries === this.#entries) this.#tell(key, before);
+    if (entry === undefined) entries.delete(key);
+    else entries.set(key, entry);
+    if (entry !== undefined) this.#scheduleSweep(entry, this.#deps.connection.wallMs());
+    if (entries === this.#entries) this.#notifyIfChanged(key, before);
   }
 
   /**
    * Calls `onChange` if the key's visible value differs from `before`. Does not wait for the
    * callback.
    */
-  #tell(key: string, before: Held<V> | undefined): void {
+  #notifyIfChanged(key: string, before: CacheEntry<V> | undefined): void {
     const { onChange } = this.#settings;
     if (onChange === undefined || this.signal.aborted) return;
-    const old = before?.isKnown === true ? before.bytes : undefined;
-    const held = this.#entries.get(key);
-    const now = this.#alive(held)?.bytes;
-    if (held !== undefined) held.isKnown = now !== undefined;
+    const old = before?.isReportedPresent === true ? before.bytes : undefined;
+    const entry = this.#entries.get(key);
+    const now = this.#ifVisible(entry)?.bytes;
+    if (entry !== undefined) entry.isReportedPresent = now !== undefined;
     if (isSame(old, now)) return;
     callGuarded(() => onChange(key, this.get(key)), 'An onChange');
   }
 
-  #alive(held: Held<V> | undefined): Held<V> | undefined {
-    if (held?.bytes === undefined) return undefined;
-    if (held.expiresAtMs === undefined) return held;
-    return held.expiresAtMs > this.#parts.connection.wallMs() ? held : undefined;
+  #ifVisible(entry: CacheEntry<V> | undefined): CacheEntry<V> | undefined {
+    if (entry?.bytes === undefined) return undefined;
+    if (entry.expiresAtMs === undefined) return entry;
+    return entry.expiresAtMs > this.#deps.connection.wallMs() ? entry : undefined;
   }
 
   /** Calls `onChange` for values that the local clock has hidden or made visible again. */
   #sweep(): void {
-    const nowMs = this.#parts.connection.wallMs();
+    const nowMs = this.#deps.connection.wallMs();
     if (nowMs < this.#sweepAtMs) return;
     this.#sweepAtMs = Infinity;
-    this.#entries.forEach((held, key) => {
-      this.#sweepInTimeFor(held, nowMs);
-      if (held.isKnown !== isVisible(held, nowMs)) this.#tell(key, held);
+    this.#entries.forEach((entry, key) => {
+      this.#scheduleSweep(entry, nowMs);
+      if (entry.isReportedPresent !== isVisible(entry, nowMs)) this.#notifyIfChanged(key, entry);
     });
   }
 
@@ -279,12 +292,12 @@ class Cache<V> implements Cached<V> {
    * Ensures that a sweep runs when this entry expires. A hidden value is checked by every sweep,
    * because a clock correction would bring it back.
    */
-  #sweepInTimeFor({ expiresAtMs = Infinity }: Held<V>, nowMs: number): void {
+  #scheduleSweep({ expiresAtMs = Infinity }: CacheEntry<V>, nowMs: number): void {
     this.#sweepAtMs = Math.min(this.#sweepAtMs, expiresAtMs > nowMs ? expiresAtMs : 0);
   }
 }
 
-function isVisible({ bytes, expiresAtMs = Infinity }: Held<unknown>, nowMs: number): boolean {
+function isVisible({ bytes, expiresAtMs = Infinity }: CacheEntry<unknown>, nowMs: number): boolean {
   return bytes !== undefined && expiresAtMs > nowMs;
 }
 
@@ -292,7 +305,7 @@ function isSame(a: Uint8Array | undefined, b: Uint8Array | undefined): boolean {
   return a === undefined || b === undefined ? a === b : Buffer.compare(a, b) === 0;
 }
 
-function endedBy(cause: unknown): KvError {
+function createStoppedError(cause: unknown): KvError {
   const code = cause instanceof KvError ? cause.code : 'INTERNAL';
   const message = `This cached copy has ended, and would answer with old values: ${messageOf(cause)}`;
   const advice =

@@ -1,6 +1,6 @@
 // Decides when a connection's watches fail over from their feeder, the replica that serves them.
 
-import { nodeHashOf, type Cursor } from '../../core/watch/resume-token.js';
+import { hashNodeId, type WatchCursor } from '../../core/watch/resume-token.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
 
@@ -8,7 +8,7 @@ import type { NodeState } from '../routing/node-state.js';
  * How long a feeder may lag without sending a page. Including the time to detect the lag, watches
  * leave an unresponsive node within a second.
  */
-const PATIENCE_MS = 500;
+const MAX_LAG_MS = 500;
 
 /**
  * Tracks the health of one feeder. Lag alone does not justify a failover: a node that serves
@@ -21,40 +21,40 @@ export class FeederHealth {
    * since.
    */
   #laggingSinceMs = Infinity;
-  #notedLagAtMs = -Infinity;
+  #lastLagAtMs = -Infinity;
 
   constructor(
     private readonly connection: Connection,
     private readonly feeder: NodeState,
   ) {}
 
-  notePage(): void {
+  recordPage(): void {
     this.#laggingSinceMs = Infinity;
   }
 
   /** Records that the node is lagging. Returns whether it has also sent no page for too long. */
-  noteLag(): boolean {
+  recordLag(): boolean {
     const nowMs = this.connection.nowMs();
     // Continuous lag is recorded at every heartbeat. A gap means that this is a new episode, or
     // that this process was blocked.
-    const isContinued = nowMs - this.#notedLagAtMs < PATIENCE_MS;
+    const isContinued = nowMs - this.#lastLagAtMs < MAX_LAG_MS;
     this.#laggingSinceMs = isContinued ? Math.min(this.#laggingSinceMs, nowMs) : nowMs;
-    this.#notedLagAtMs = nowMs;
-    return nowMs - this.#laggingSinceMs >= PATIENCE_MS;
+    this.#lastLagAtMs = nowMs;
+    return nowMs - this.#laggingSinceMs >= MAX_LAG_MS;
   }
 
   /**
    * Returns whether another healthy node could resume from this cursor. If none can, a failover
    * would reset the watch.
    */
-  hasSuccessor({ positions }: Cursor): boolean {
+  hasSuccessor({ positions }: WatchCursor): boolean {
     const nowMs = this.connection.nowMs();
     return this.connection.map.nodes.some(
       (node) =>
         node !== this.feeder &&
         node.open &&
         !node.isAvoided(nowMs) &&
-        (positions.size === 0 || positions.has(nodeHashOf(node.name))),
+        (positions.size === 0 || positions.has(hashNodeId(node.name))),
     );
   }
 }

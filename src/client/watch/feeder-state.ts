@@ -4,16 +4,16 @@
 // that one feeder serves.
 
 import type { CallSignal } from '../../core/cancellation.js';
-import { Window, type Ticket } from '../../core/load/window.js';
-import { nameOfKey } from '../../core/watch/range-table.js';
-import { nodeHashOf, type Cursor } from '../../core/watch/resume-token.js';
-import type { NodeFailure, NodeWatch, PageAnswer } from '../../io/messages/link.js';
+import { Window, type WindowTicket } from '../../core/load/window.js';
+import { toKeyString } from '../../core/watch/range-table.js';
+import { hashNodeId, type WatchCursor } from '../../core/watch/resume-token.js';
+import type { NodeFailure, NodeWatch, PageResponse } from '../../io/messages/link.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
 import { FeederHealth } from './feeder-health.js';
 import { SharedPoll } from './shared-poll.js';
 import type { NotifyWatch, Subscription } from './subscription.js';
-import { WAIT_MS, type WatchPart, type WatchPlan } from './watch-part.js';
+import { POLL_WAIT_MS, type WatchPart, type WatchPlan } from './watch-part.js';
 
 /**
  * Limits the calls that starting watches have in flight to one node. Here `bytes` counts the keys
@@ -41,14 +41,14 @@ export class FeederState {
    * Caches recent STALE responses by position. After the node restarts, all watches of a group
    * request the same lost position.
    */
-  readonly #stale = new Map<string, NodeFailure>();
+  readonly #staleResponses = new Map<string, NodeFailure>();
   #staleUntilMs = 0;
 
   constructor(
     private readonly connection: Connection,
     private readonly node: NodeState,
   ) {
-    this.rank = connection.anyHash();
+    this.rank = connection.randomHash();
     this.health = new FeederHealth(connection, node);
   }
 
@@ -57,9 +57,9 @@ export class FeederState {
    * which happens if another node has taken over the address.
    */
   subscribe(plan: WatchPlan, part: WatchPart, notify: NotifyWatch): Subscription | undefined {
-    const start = part.cursor.positions.get(nodeHashOf(this.node.name));
+    const start = part.cursor.positions.get(hashNodeId(this.node.name));
     if (start === undefined) return undefined;
-    const name = groupNameOf(plan);
+    const name = buildGroupName(plan);
     let poll = this.#polls.get(name);
     if (poll === undefined || poll.hasEnded) {
       poll = new SharedPoll(this.connection, this.node, this.health, plan);
@@ -73,21 +73,21 @@ export class FeederState {
    * can join a watch group by then, returns 'join' without a call, because the group finds what all
    * its new parts have missed in one pass.
    */
-  async askInTurn(
+  async fetchOrJoin(
     plan: WatchPlan,
     part: WatchPart,
     request: NodeWatch,
     signal: CallSignal,
-  ): Promise<PageAnswer | 'join'> {
+  ): Promise<PageResponse | 'join'> {
     if (this.#canJoin(plan, part)) return 'join';
     const { connection } = this;
     const { cursor } = part;
-    const scans = cursor.scan !== undefined || (cursor.positions.size === 0 && !request.fromNow);
+    const willScan = cursor.scan !== undefined || (cursor.positions.size === 0 && !request.fromNow);
     let start!: () => void;
     const started = new Promise<void>((resolve) => void (start = resolve));
     const arrivedMs = connection.nowMs();
-    const bytes = scans ? request.limit : 0;
-    const ticket: Ticket = {
+    const bytes = willScan ? request.limit : 0;
+    const ticket: WindowTicket = {
       state: 'outside',
       bytes,
       arrivedMs,
@@ -100,7 +100,7 @@ export class FeederState {
     try {
       await started;
       if (signal.aborted) return CANCELLED;
-      return this.#canJoin(plan, part) ? 'join' : await this.#ask(request, cursor, signal);
+      return this.#canJoin(plan, part) ? 'join' : await this.#fetchPage(request, cursor, signal);
     } finally {
       signal.removeEventListener('abort', start);
       this.#window.leave(ticket, connection.nowMs());
@@ -109,26 +109,31 @@ export class FeederState {
 
   #canJoin(plan: WatchPlan, { mode, cursor }: WatchPart): boolean {
     if (mode !== 'starting' || cursor.scan !== undefined) return false;
-    return this.#polls.get(groupNameOf(plan))?.canContinue(cursor) === true;
+    return this.#polls.get(buildGroupName(plan))?.canContinue(cursor) === true;
   }
 
-  async #ask(request: NodeWatch, cursor: Cursor, signal: CallSignal): Promise<PageAnswer> {
+  async #fetchPage(
+    request: NodeWatch,
+    cursor: WatchCursor,
+    signal: CallSignal,
+  ): Promise<PageResponse> {
     const { connection, node } = this;
-    const link = connection.watchLinks.to(node);
-    if (cursor.positions.size === 0) return link.page(request, signal);
+    const link = connection.watchLinks.getLink(node);
+    if (cursor.positions.size === 0) return link.fetchPage(request, signal);
     if (connection.nowMs() >= this.#staleUntilMs) {
-      this.#stale.clear();
-      this.#staleUntilMs = connection.nowMs() + WAIT_MS;
+      this.#staleResponses.clear();
+      this.#staleUntilMs = connection.nowMs() + POLL_WAIT_MS;
     }
-    const own = cursor.positions.get(nodeHashOf(node.name));
-    const name = `${own?.epoch} ${own?.position} ${nameOfKey(cursor.partitions)}`;
-    const answer = this.#stale.get(name) ?? (await link.page(request, signal));
-    if (answer.kind === 'failure' && answer.code === 'STALE') this.#stale.set(name, answer);
-    return answer;
+    const nodePosition = cursor.positions.get(hashNodeId(node.name));
+    const name = `${nodePosition?.epoch} ${nodePosition?.position} ${toKeyString(cursor.partitions)}`;
+    const response = this.#staleResponses.get(name) ?? (await link.fetchPage(request, signal));
+    if (response.kind === 'failure' && response.code === 'STALE')
+      this.#staleResponses.set(name, response);
+    return response;
   }
 }
 
 /** Returns the name of a watch's group. Watches with the same name can share a poll. */
-function groupNameOf({ clusterId, level, keysOnly }: WatchPlan): string {
+function buildGroupName({ clusterId, level, keysOnly }: WatchPlan): string {
   return `${clusterId} ${level} ${keysOnly}`;
 }

@@ -9,31 +9,31 @@ import {
   countPartitions,
   intersection,
   isSubset,
-  overlap,
+  intersects,
 } from '../../core/cluster/partition-set.js';
 import { KvError } from '../../core/errors.js';
 import {
   decodeResumeToken,
   encodeResumeToken,
-  type Cursor,
+  type WatchCursor,
 } from '../../core/watch/resume-token.js';
 import type { NodeWatch, Welcome } from '../../io/messages/link.js';
-import { verifiedPage } from '../bulk/scan.js';
+import { verifyPage } from '../bulk/scan.js';
 import { PageAttempts } from '../requests/page-attempts.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { Connection } from '../connection.js';
 import {
   hasWatchGroups,
-  HUNG_MS,
-  PAGE_SIZE,
-  replicasOf,
-  WAIT_MS,
-  type Replica,
+  POLL_TIMEOUT_MS,
+  WATCH_PAGE_SIZE,
+  listWatchReplicas,
+  POLL_WAIT_MS,
+  type WatchReplica,
   type WatchPart,
   type WatchPlan,
   type WatchStep,
 } from './watch-part.js';
-import { watchesOf } from './watches.js';
+import { getWatchRegistry } from './watch-registry.js';
 
 /**
  * How long the nodes that could resume a watch have to become reachable before the watch resets.
@@ -45,13 +45,13 @@ const RESET_DELAY_MS = 5_000;
  */
 const FIRST_PAGE_SIZE = 64;
 /** Errors that neither another node nor a later attempt can fix. */
-const FINAL = new Set<string>(['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENTICATED']);
+const FATAL_CODES = new Set<string>(['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENTICATED']);
 
 /**
  * Tries one node after another until it gets the part's next page, or finds that the part must be
  * split or the watch reset. Rejects when `signal` fires.
  */
-export function nextPage(
+export function fetchWatchPage(
   connection: Connection,
   plan: WatchPlan,
   part: WatchPart,
@@ -59,12 +59,12 @@ export function nextPage(
   signal: Cancellation,
 ): Promise<WatchStep> {
   const page = new WatchPage(connection, plan, part, fromNow);
-  const leave = (): void => page.fail(signal.reason);
-  signal.addEventListener('abort', leave);
-  return page.run().finally(() => signal.removeEventListener('abort', leave));
+  const onAbort = (): void => page.fail(signal.reason);
+  signal.addEventListener('abort', onAbort);
+  return page.run().finally(() => signal.removeEventListener('abort', onAbort));
 }
 
-const ENDLESS = { zone: '', timeoutMs: Infinity };
+const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
 
 /**
  * The retry loop for one page. Only some nodes can resume a watch, so a {@link FeederSearch}
@@ -72,7 +72,7 @@ const ENDLESS = { zone: '', timeoutMs: Infinity };
  */
 class WatchPage extends PageAttempts<WatchStep> {
   /** Undefined as long as the current feeder responds. */
-  #search: Search | undefined;
+  #search: FeederSearch | undefined;
   #hasFailed = false;
 
   constructor(
@@ -81,7 +81,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     private readonly part: WatchPart,
     private readonly fromNow: boolean,
   ) {
-    super(connection, { plan: ENDLESS, key: plan.gte, keyHash: 0, isHeld: true });
+    super(connection, { plan: NO_DEADLINE, key: plan.gte, keyHash: 0, isHeld: true });
   }
 
   get #isFirstTry(): boolean {
@@ -101,86 +101,93 @@ class WatchPage extends PageAttempts<WatchStep> {
    * watches share.
    */
   override wake(): void {
-    watchesOf(this.connection).retries.add(this.#retry);
+    getWatchRegistry(this.connection).retries.add(this.#retry);
   }
 
   override fail(error: unknown): void {
-    watchesOf(this.connection).retries.delete(this.#retry);
+    getWatchRegistry(this.connection).retries.delete(this.#retry);
     super.fail(error);
   }
 
   protected override route(): NodeState | undefined {
     const { connection, part } = this;
     if (this.#isFirstTry && part.feeder?.open === true) return part.feeder;
-    if (this.pauses > 0) connection.lagging.lookForOther();
+    if (this.pauses > 0) connection.lagging.dialOtherNode();
     if (this.#search === undefined || this.#search.welcome !== connection.map.welcome)
-      this.#search = new Search(connection, part);
+      this.#search = new FeederSearch(connection, part);
     this.#search.checkIdentity(this.plan.timeoutMs);
-    return this.#search.best();
+    return this.#search.chooseFeeder();
   }
 
   protected override async attempt(feeder: NodeState, call: Cancellation): Promise<void> {
     const { connection, plan, part } = this;
-    const split = this.#search?.splitFor(feeder);
+    const split = this.#search?.findSplit(feeder);
     if (split !== undefined) return this.done(split);
-    const shared = watchesOf(connection).on(feeder);
-    const mayLeave = () => shared.health.noteLag() && shared.health.hasSuccessor(part.cursor);
-    const request = this.#request();
-    const answer = await connection.lagging.hold(feeder, plan.gte, call, mayLeave, (unwanted) =>
-      request.waitMs > 0
-        ? connection.watchLinks.to(feeder).page(request, unwanted)
-        : shared.askInTurn(plan, part, request, unwanted),
+    const feederState = getWatchRegistry(connection).getFeederState(feeder);
+    const mayLeave = () =>
+      feederState.health.recordLag() && feederState.health.hasSuccessor(part.cursor);
+    const request = this.#buildRequest();
+    const response = await connection.lagging.runLongPoll(
+      feeder,
+      plan.gte,
+      call,
+      mayLeave,
+      (callSignal) =>
+        request.waitMs > 0
+          ? connection.watchLinks.getLink(feeder).fetchPage(request, callSignal)
+          : feederState.fetchOrJoin(plan, part, request, callSignal),
     );
     if (this.hasEnded) return;
-    if (answer === 'join') {
+    if (response === 'join') {
       const { cursor, resolvedMs } = part;
       this.done({
         kind: 'page',
         records: [],
         next: { mode: 'grouped', cursor, resolvedMs, feeder },
       });
-      return watchesOf(connection).retries.noteSuccess();
+      return getWatchRegistry(connection).retries.recordSuccess();
     }
-    if (answer.kind !== 'page') {
-      if (FINAL.has(answer.code))
-        throw new KvError(answer.code, answer.message, { node: feeder.name });
-      return this.#failed(feeder, answer.code);
+    if (response.kind !== 'page') {
+      if (FATAL_CODES.has(response.code))
+        throw new KvError(response.code, response.message, { node: feeder.name });
+      return this.#onNodeFailed(feeder, response.code);
     }
-    shared.health.notePage();
-    const page = verifiedPage(answer, plan.keysOnly);
-    const cursor = decodeResumeToken(plan, answer.token);
-    if (!('records' in page) || cursor === undefined) return this.#failed(feeder, 'RECORD_CORRUPT');
-    const resolvedMs = answer.resolvedMs || part.resolvedMs;
-    const mode = this.#modeAfter(feeder, cursor, page.records.length);
+    feederState.health.recordPage();
+    const page = verifyPage(response, plan.keysOnly);
+    const cursor = decodeResumeToken(plan, response.token);
+    if (!('records' in page) || cursor === undefined)
+      return this.#onNodeFailed(feeder, 'RECORD_CORRUPT');
+    const resolvedMs = response.resolvedMs || part.resolvedMs;
+    const mode = this.#chooseNextMode(feeder, cursor, page.records.length);
     this.done({ kind: 'page', records: page.records, next: { mode, cursor, resolvedMs, feeder } });
-    if (request.waitMs === 0) watchesOf(connection).retries.noteSuccess();
+    if (request.waitMs === 0) getWatchRegistry(connection).retries.recordSuccess();
   }
 
   /**
    * Chooses how the part fetches its next page. A part that has left its watch group keeps polling
    * alone until a poll finds no changes.
    */
-  #modeAfter(feeder: NodeState, cursor: Cursor, records: number): WatchPart['mode'] {
+  #chooseNextMode(feeder: NodeState, cursor: WatchCursor, records: number): WatchPart['mode'] {
     if (cursor.scan !== undefined) return 'starting';
-    const isBusy = records >= (this.part.mode === 'alone' ? 1 : PAGE_SIZE);
+    const isBusy = records >= (this.part.mode === 'alone' ? 1 : WATCH_PAGE_SIZE);
     return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
   }
 
-  #failed(node: NodeState, code: string): void {
+  #onNodeFailed(node: NodeState, code: string): void {
     const { connection } = this;
-    this.#search ??= new Search(connection, this.part);
+    this.#search ??= new FeederSearch(connection, this.part);
     // A node's first STALE counts as progress: the node is healthy, and the search has one
     // candidate fewer.
     const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
-    if (isProgress) watchesOf(connection).retries.noteSuccess();
-    if (this.#search.failed(node, code)) return this.done({ kind: 'forgotten' });
+    if (isProgress) getWatchRegistry(connection).retries.recordSuccess();
+    if (this.#search.recordFailure(node, code)) return this.done({ kind: 'forgotten' });
     const wasFirstTry = this.#isFirstTry;
     this.#hasFailed = true;
     if (wasFirstTry || isProgress) this.retry(connection.nowMs());
     else this.pause(connection.nowMs());
   }
 
-  #request(): NodeWatch {
+  #buildRequest(): NodeWatch {
     const { gte, lt, level, keysOnly, timeoutMs } = this.plan;
     const { cursor, mode } = this.part;
     return {
@@ -191,11 +198,13 @@ class WatchPage extends PageAttempts<WatchStep> {
       keysOnly,
       token: encodeResumeToken(this.plan, cursor),
       timeoutMs:
-        this.#isFirstTry && cursor.scan === undefined ? HUNG_MS : Math.max(timeoutMs, HUNG_MS),
+        this.#isFirstTry && cursor.scan === undefined
+          ? POLL_TIMEOUT_MS
+          : Math.max(timeoutMs, POLL_TIMEOUT_MS),
       fromNow: this.fromNow,
-      waitMs: mode === 'alone' && this.#search === undefined ? WAIT_MS : 0,
+      waitMs: mode === 'alone' && this.#search === undefined ? POLL_WAIT_MS : 0,
       partitions: cursor.partitions,
-      limit: cursor.positions.size === 0 ? FIRST_PAGE_SIZE : PAGE_SIZE,
+      limit: cursor.positions.size === 0 ? FIRST_PAGE_SIZE : WATCH_PAGE_SIZE,
       reverse: false,
       zone: '',
       traceparent: NO_BYTES,
@@ -204,13 +213,13 @@ class WatchPage extends PageAttempts<WatchStep> {
 }
 
 /** Chooses a feeder for a part, and decides when no node can resume it. */
-class Search {
+class FeederSearch {
   /** Ranks the nodes that have failed. The most recent failure has the highest number. */
   readonly #failures: Map<string, number>;
   /** The handshake message whose member list is used to choose nodes. */
   readonly welcome: Welcome;
   /** The replicas by node id, each with the part's partitions that it stores. */
-  readonly #replicas = new Map<string, Replica>();
+  readonly #replicas = new Map<string, WatchReplica>();
   /** The nodes whose last response was STALE or NOT_SUPPORTED, with that code. */
   readonly #refusals = new Map<string, string>();
   #resetAtMs = Infinity;
@@ -223,8 +232,8 @@ class Search {
     this.#failures = new Map(part.failures);
     this.welcome = connection.map.welcome as Welcome;
     const { partitions } = part.cursor;
-    for (const { id, hash, partitions: held } of replicasOf(this.welcome)) {
-      if (overlap(held, partitions))
+    for (const { id, hash, partitions: held } of listWatchReplicas(this.welcome)) {
+      if (intersects(held, partitions))
         this.#replicas.set(id, { id, hash, partitions: intersection(held, partitions) });
     }
   }
@@ -233,14 +242,14 @@ class Search {
    * Returns the split that `feeder` requires, or undefined if it stores all of the part's
    * partitions.
    */
-  splitFor(feeder: NodeState): WatchStep | undefined {
-    const partitions = this.#heldBy(feeder);
+  findSplit(feeder: NodeState): WatchStep | undefined {
+    const partitions = this.#partitionsOf(feeder);
     if (isSubset(this.part.cursor.partitions, partitions)) return undefined;
     return { kind: 'split', partitions, feeder, failures: this.#failures };
   }
 
-  #heldBy(node: NodeState): Replica['partitions'] {
-    return (this.#replicas.get(node.name) as Replica).partitions;
+  #partitionsOf(node: NodeState): WatchReplica['partitions'] {
+    return (this.#replicas.get(node.name) as WatchReplica).partitions;
   }
 
   wasRefusedBy({ name }: NodeState): boolean {
@@ -260,34 +269,34 @@ class Search {
     }
     this.#refusedSinceMs ??= connection.nowMs();
     if (connection.nowMs() - this.#refusedSinceMs < timeoutMs) return;
-    throw new KvError(code, `no node is connected: ${connection.unreachable()}`);
+    throw new KvError(code, `no node is connected: ${connection.describeUnreachable()}`);
   }
 
   /**
    * Returns the best connected replica. Ties are broken at random: per connection if the node
    * supports shared polls, and otherwise per watch.
    */
-  best(): NodeState | undefined {
+  chooseFeeder(): NodeState | undefined {
     const nowMs = this.connection.nowMs();
     const ranked = this.connection.map.nodes
       .filter((node) => node.open && this.#replicas.has(node.name))
       .map((node) => ({
         node,
         failures: this.#failures.get(node.name) ?? 0,
-        doubts:
-          Number(node.isAvoided(nowMs) || node.quarantined) + Number(!this.#isNamed(node.name)),
-        held: countPartitions(this.#heldBy(node)),
-        chance: hasWatchGroups(node)
-          ? watchesOf(this.connection).on(node).rank
-          : this.connection.anyHash(),
+        penalty:
+          Number(node.isAvoided(nowMs) || node.quarantined) + Number(!this.#hasPosition(node.name)),
+        held: countPartitions(this.#partitionsOf(node)),
+        tieBreaker: hasWatchGroups(node)
+          ? getWatchRegistry(this.connection).getFeederState(node).rank
+          : this.connection.randomHash(),
       }))
       .sort(
         (a, b) =>
           a.failures - b.failures ||
-          a.doubts - b.doubts ||
+          a.penalty - b.penalty ||
           b.held - a.held ||
           Number(a.node.slow) - Number(b.node.slow) ||
-          a.chance - b.chance,
+          a.tieBreaker - b.tieBreaker,
       );
     return ranked[0]?.node;
   }
@@ -296,33 +305,35 @@ class Search {
    * Records a node's failure, and returns whether the watch must reset. Throws if no node supports
    * watches.
    */
-  failed({ name }: NodeState, code: string): boolean {
+  recordFailure({ name }: NodeState, code: string): boolean {
     this.#failures.set(name, Math.max(0, ...this.#failures.values()) + 1);
     this.#refusals.delete(name);
     if (code !== 'STALE' && code !== 'NOT_SUPPORTED') return false;
     this.#refusals.set(name, code);
     const nowMs = this.connection.nowMs();
     this.#resetAtMs = Math.min(this.#resetAtMs, nowMs + RESET_DELAY_MS);
-    const isOver = nowMs >= this.#resetAtMs;
+    const hasDelayElapsed = nowMs >= this.#resetAtMs;
     const replicas = [...this.#replicas.keys()];
     const hasBegun = this.part.cursor.positions.size > 0;
     if (code === 'STALE') {
       // Reset once every node with a position has refused, or the time to wait for them has
       // elapsed.
       return (
-        hasBegun && (isOver || replicas.every((id) => this.#refusals.has(id) || !this.#isNamed(id)))
+        hasBegun &&
+        (hasDelayElapsed ||
+          replicas.every((id) => this.#refusals.has(id) || !this.#hasPosition(id)))
       );
     }
     // NOT_SUPPORTED is final if all replicas report it. After the delay, a watch that has not
     // started counts only the nodes that it has tried.
-    const counted = isOver && !hasBegun ? [...this.#failures.keys()] : replicas;
+    const counted = hasDelayElapsed && !hasBegun ? [...this.#failures.keys()] : replicas;
     if (counted.some((id) => this.#refusals.get(id) !== code)) return false;
     throw new KvError(code, `The release on ${counted.join(', ')} has no watches.`, {
       advice: 'Upgrade the nodes.',
     });
   }
 
-  #isNamed(nodeId: string): boolean {
-    return this.part.cursor.positions.has((this.#replicas.get(nodeId) as Replica).hash);
+  #hasPosition(nodeId: string): boolean {
+    return this.part.cursor.positions.has((this.#replicas.get(nodeId) as WatchReplica).hash);
   }
 }

@@ -23,15 +23,15 @@ export class RetryQueue {
   /** Calls `retry` when the budget allows, which may be at once. */
   add(retry: () => void): void {
     this.#waiting.add(retry);
-    this.#release(0);
+    this.#addCreditAndRetry(0);
   }
 
   delete(retry: () => void): void {
     this.#waiting.delete(retry);
   }
 
-  noteSuccess(): void {
-    this.#release(RETRIES_PER_SUCCESS);
+  recordSuccess(): void {
+    this.#addCreditAndRetry(RETRIES_PER_SUCCESS);
   }
 
   #scheduleRefill(): void {
@@ -39,11 +39,11 @@ export class RetryQueue {
     this.#isRefillDue = true;
     this.timers.after(INTERVAL_MS, () => {
       this.#isRefillDue = false;
-      this.#release(RETRIES_PER_INTERVAL);
+      this.#addCreditAndRetry(RETRIES_PER_INTERVAL);
     });
   }
 
-  #release(earned: number): void {
+  #addCreditAndRetry(earned: number): void {
     this.#credit = Math.min(this.#credit + earned, RETRIES_PER_INTERVAL);
     for (const retry of this.#waiting) {
       this.#scheduleRefill();

@@ -8,32 +8,37 @@ import { Cancellation } from '../../core/cancellation.js';
 import { allPartitions, hasPartition, isSubset } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
-import { nameOfKey, RangeTable } from '../../core/watch/range-table.js';
+import { toKeyString, RangeTable } from '../../core/watch/range-table.js';
 import {
   decodeResumeToken,
-  nodeHashOf,
+  hashNodeId,
   type BufferPosition,
-  type Cursor,
+  type WatchCursor,
 } from '../../core/watch/resume-token.js';
 import type {
   GroupPage,
   GroupUpdate,
   NodeGroupPoll,
   NodePage,
-  PageAnswer,
+  PageResponse,
   Welcome,
 } from '../../io/messages/link.js';
 import { nextTurn } from '../../io/ports/timers.js';
-import { verifiedPage, type ScannedRecord } from '../bulk/scan.js';
+import { verifyPage, type ScannedRecord } from '../bulk/scan.js';
 import type { Connection } from '../connection.js';
 import type { NodeState } from '../routing/node-state.js';
 import type { FeederHealth } from './feeder-health.js';
-import { Subscription, type Exit, type GroupProgress, type NotifyWatch } from './subscription.js';
 import {
-  HUNG_MS,
-  PAGE_SIZE,
-  replicasOf,
-  WAIT_MS,
+  Subscription,
+  type GroupExit,
+  type GroupProgress,
+  type NotifyWatch,
+} from './subscription.js';
+import {
+  POLL_TIMEOUT_MS,
+  WATCH_PAGE_SIZE,
+  listWatchReplicas,
+  POLL_WAIT_MS,
   type WatchPart,
   type WatchPlan,
 } from './watch-part.js';
@@ -42,14 +47,14 @@ import {
  * Limits the ranges that one poll adds. This keeps it well below the message size limit, even with
  * the longest keys.
  */
-const ADDED_PER_POLL = 256;
+const MAX_ADDED_PER_POLL = 256;
 /**
  * Idle watches are notified of progress in batches of this size per event loop turn, so that
  * changes need not wait for all of them.
  */
 const NOTIFIED_PER_TURN = 32;
-const ALONE: Exit = { mode: 'alone' };
-const START_AGAIN: Exit = { mode: 'starting' };
+const POLL_ALONE: GroupExit = { mode: 'alone' };
+const START_AGAIN: GroupExit = { mode: 'starting' };
 
 /**
  * Sends one poll after another, and distributes the returned records to the subscriptions. It
@@ -77,14 +82,14 @@ export class SharedPoll {
   /** The position that the group has reached. */
   #position = 0;
   /** The cursor of the last page. It covers the partitions of all subscriptions. */
-  #served: Cursor | undefined;
+  #lastCursor: WatchCursor | undefined;
   /**
    * Whether the last page ended before `#position`, because new subscriptions had more than a page
    * to catch up on.
    */
-  #hasFallenShort = false;
+  #isCatchingUp = false;
   /** The poll in flight, if it may wait on the feeder and has not been interrupted. */
-  #waiting: GroupUpdate | undefined;
+  #interruptiblePoll: GroupUpdate | undefined;
   /** When idle watches are next notified of progress. */
   #notifyAtMs: number;
 
@@ -96,8 +101,8 @@ export class SharedPoll {
     private readonly plan: WatchPlan,
   ) {
     this.#id = connection.randomId();
-    this.#feederHash = nodeHashOf(feeder.name);
-    this.#notifyAtMs = connection.nowMs() + WAIT_MS;
+    this.#feederHash = hashNodeId(feeder.name);
+    this.#notifyAtMs = connection.nowMs() + POLL_WAIT_MS;
     void this.#run();
   }
 
@@ -107,13 +112,13 @@ export class SharedPoll {
   }
 
   /** Whether the last poll has shown that the feeder serves the partitions and the epoch of `cursor`. */
-  canContinue({ partitions, positions }: Cursor): boolean {
-    const served = this.#served;
+  canContinue({ partitions, positions }: WatchCursor): boolean {
+    const lastCursor = this.#lastCursor;
     return (
-      served !== undefined &&
+      lastCursor !== undefined &&
       !this.hasEnded &&
-      isSubset(partitions, served.partitions) &&
-      positions.get(this.#feederHash)?.epoch === served.positions.get(this.#feederHash)?.epoch
+      isSubset(partitions, lastCursor.partitions) &&
+      positions.get(this.#feederHash)?.epoch === lastCursor.positions.get(this.#feederHash)?.epoch
     );
   }
 
@@ -141,31 +146,31 @@ export class SharedPoll {
    * simply waits until its time is up.
    */
   #interrupt(): void {
-    if (this.#waiting === undefined) return;
-    const request = this.#requestOf(
-      { ...this.#waiting, added: [], removed: [], interrupt: true },
+    if (this.#interruptiblePoll === undefined) return;
+    const request = this.#buildRequest(
+      { ...this.#interruptiblePoll, added: [], removed: [], interrupt: true },
       0,
     );
-    this.#waiting = undefined;
-    void this.connection.watchLinks.to(this.feeder).page(request);
+    this.#interruptiblePoll = undefined;
+    void this.connection.watchLinks.getLink(this.feeder).fetchPage(request);
   }
 
   async #run(): Promise<void> {
     await nextTurn(this.connection.timers);
     for (let sequence = 1; !this.hasEnded; sequence++) {
       // Watches with a backlog get at most every other poll, so that they cannot starve the rest.
-      const added = this.#hasFallenShort ? [] : [...this.#toAdd].slice(0, ADDED_PER_POLL);
-      const answer = await this.#poll(this.#prepareUpdate(sequence, added));
-      if (answer.kind === 'failure') return this.#dissolve(answer.code);
-      this.health.notePage();
-      this.#accept(answer, sequence, added);
+      const added = this.#isCatchingUp ? [] : [...this.#toAdd].slice(0, MAX_ADDED_PER_POLL);
+      const response = await this.#poll(this.#prepareUpdate(sequence, added));
+      if (response.kind === 'failure') return this.#dissolve(response.code);
+      this.health.recordPage();
+      this.#handlePage(response, sequence, added);
       if (this.connection.nowMs() >= this.#notifyAtMs) void this.#notifyAll();
     }
   }
 
   #prepareUpdate(sequence: number, added: readonly Subscription[]): GroupUpdate {
     for (const subscription of added) {
-      subscription.addedIn = sequence;
+      subscription.addedInPoll = sequence;
       this.#toAdd.delete(subscription);
       this.#table.add(subscription);
     }
@@ -189,41 +194,44 @@ export class SharedPoll {
    * Sends a poll. After OVERLOADED it retries for a while, because a separate call for each watch
    * would cause even more load.
    */
-  async #poll(update: GroupUpdate): Promise<PageAnswer> {
+  async #poll(update: GroupUpdate): Promise<PageResponse> {
     const { connection, feeder, health } = this;
-    const giveUpAtMs = connection.nowMs() + HUNG_MS;
+    const giveUpAtMs = connection.nowMs() + POLL_TIMEOUT_MS;
     const mayLeave = (): boolean =>
-      health.noteLag() &&
+      health.recordLag() &&
       [...this.#subscriptions].some(({ part }) => health.hasSuccessor(part.cursor));
     for (let retries = 0; ; retries++) {
       // The first poll creates the group. Until then an interrupt would be lost.
       const isFirst = update.sequence === 1;
       const mayWait = !isFirst && this.#toAdd.size === 0;
       const waitMs = mayWait ? Math.max(Math.ceil(this.#notifyAtMs - connection.nowMs()), 0) : 0;
-      this.#waiting = mayWait ? update : undefined;
-      const answer = await connection.lagging.hold(
+      this.#interruptiblePoll = mayWait ? update : undefined;
+      const response = await connection.lagging.runLongPoll(
         feeder,
         this.plan.gte,
         this.#ended,
         mayLeave,
-        (signal) => connection.watchLinks.to(feeder).page(this.#requestOf(update, waitMs), signal),
+        (signal) =>
+          connection.watchLinks
+            .getLink(feeder)
+            .fetchPage(this.#buildRequest(update, waitMs), signal),
       );
-      this.#waiting = undefined;
-      const isOverloaded = answer.kind === 'failure' && answer.code === 'OVERLOADED';
-      if (!isOverloaded || isFirst || connection.nowMs() >= giveUpAtMs) return answer;
-      await connection.pause(connection.backoffMs(retries), connection.leaving);
+      this.#interruptiblePoll = undefined;
+      const isOverloaded = response.kind === 'failure' && response.code === 'OVERLOADED';
+      if (!isOverloaded || isFirst || connection.nowMs() >= giveUpAtMs) return response;
+      await connection.pause(connection.backoffMs(retries), connection.closingSignal);
     }
   }
 
-  #requestOf(group: GroupUpdate, waitMs: number): NodeGroupPoll {
+  #buildRequest(group: GroupUpdate, waitMs: number): NodeGroupPoll {
     return {
       kind: 'group-poll',
       group,
       waitMs,
       level: this.plan.level,
       keysOnly: this.plan.keysOnly,
-      timeoutMs: HUNG_MS,
-      limit: PAGE_SIZE,
+      timeoutMs: POLL_TIMEOUT_MS,
+      limit: WATCH_PAGE_SIZE,
       gte: NO_BYTES,
       lt: NO_BYTES,
       token: NO_BYTES,
@@ -234,9 +242,9 @@ export class SharedPoll {
   }
 
   /** Verifies a page, distributes its records, and advances the group's progress. */
-  #accept(answer: NodePage, sequence: number, added: readonly Subscription[]): void {
-    const { group, token, resolvedMs = 0 } = answer;
-    const page = verifiedPage(answer, this.plan.keysOnly);
+  #handlePage(response: NodePage, sequence: number, added: readonly Subscription[]): void {
+    const { group, token, resolvedMs = 0 } = response;
+    const page = verifyPage(response, this.plan.keysOnly);
     const cursor = decodeResumeToken(
       { clusterId: this.plan.clusterId, gte: NO_BYTES, lt: NO_BYTES },
       token,
@@ -251,7 +259,7 @@ export class SharedPoll {
       return this.#dissolve('RECORD_CORRUPT');
 
     // Subscriptions that do not receive this page must leave before the progress moves past it.
-    for (const one of added) if (group.refused.includes(one.id)) one.leave(ALONE);
+    for (const member of added) if (group.refused.includes(member.id)) member.leave(POLL_ALONE);
     this.#distribute(page.records, group, sequence);
     this.progress = {
       sequence,
@@ -259,21 +267,22 @@ export class SharedPoll {
       // Cap the timestamp, because one from a clock that is ahead would cover writes that have not
       // happened yet.
       resolvedMs: Math.min(resolvedMs, Math.floor(this.connection.wallMs())),
-      replicas: this.#replicas(),
+      replicas: this.#listReplicas(),
       parts: new Map(),
     };
 
-    this.#served = cursor;
-    this.#hasFallenShort = reached < this.#position;
+    this.#lastCursor = cursor;
+    this.#isCatchingUp = reached < this.#position;
     this.#position = Math.max(this.#position, reached);
 
     // The page stopped at a key whose range is busy or unreadable. The watches of that key must not
     // hold up the others.
-    if (group.stoppedAt.length > 0) this.#forEachWith(group.stoppedAt, (one) => one.leave(ALONE));
-    for (const one of added) {
+    if (group.stoppedAt.length > 0)
+      this.#forEachCovering(group.stoppedAt, (member) => member.leave(POLL_ALONE));
+    for (const member of added) {
       // Only a newly added range may be behind its group, so one that is still behind must rejoin.
-      if (this.#hasFallenShort && one.start.position < this.#position) one.leave(START_AGAIN);
-      else if (!one.hasResolved) one.notify('changed');
+      if (this.#isCatchingUp && member.start.position < this.#position) member.leave(START_AGAIN);
+      else if (!member.hasResolved) member.notify('changed');
     }
   }
 
@@ -281,10 +290,10 @@ export class SharedPoll {
    * Lists the replicas whose positions are kept. The feeder is always included, even if this
    * connection's member list is out of date.
    */
-  #replicas(): GroupProgress['replicas'] {
+  #listReplicas(): GroupProgress['replicas'] {
     const hash = this.#feederHash;
-    const others = replicasOf(this.connection.map.welcome as Welcome).filter(
-      (one) => one.hash !== hash,
+    const others = listWatchReplicas(this.connection.map.welcome as Welcome).filter(
+      (member) => member.hash !== hash,
     );
     return [...others, { id: this.feeder.name, hash, partitions: allPartitions() }];
   }
@@ -293,29 +302,29 @@ export class SharedPoll {
     const receivers = new Set<Subscription>();
     for (const [i, record] of records.entries()) {
       const position = positions[i] as number;
-      this.#forEachWith(record.key, (one) => {
+      this.#forEachCovering(record.key, (member) => {
         // Records before the group's position are only for the subscriptions that this poll added.
-        const isBehindGroup = position < this.#position && one.addedIn < sequence;
-        if (isBehindGroup || position < one.start.position) return;
+        const isBehindGroup = position < this.#position && member.addedInPoll < sequence;
+        if (isBehindGroup || position < member.start.position) return;
         // A consumer that has not taken its last page leaves and continues at its own pace, so that
         // records do not pile up.
-        if (one.records.length > 0 && !receivers.has(one)) return one.leave(ALONE);
-        one.records.push(record);
-        receivers.add(one);
+        if (member.records.length > 0 && !receivers.has(member)) return member.leave(POLL_ALONE);
+        member.records.push(record);
+        receivers.add(member);
       });
     }
-    for (const one of receivers) one.notify('changed');
+    for (const member of receivers) member.notify('changed');
   }
 
-  #forEachWith(key: Uint8Array, visit: (subscription: Subscription) => void): void {
+  #forEachCovering(key: Uint8Array, visit: (subscription: Subscription) => void): void {
     const partition = partitionOf(hash32(key));
-    this.#table.forEachWith(nameOfKey(key), (one) => {
-      if (hasPartition(one.partitions, partition)) visit(one);
+    this.#table.forEachContaining(toKeyString(key), (member) => {
+      if (hasPartition(member.partitions, partition)) visit(member);
     });
   }
 
   async #notifyAll(): Promise<void> {
-    this.#notifyAtMs = this.connection.nowMs() + WAIT_MS;
+    this.#notifyAtMs = this.connection.nowMs() + POLL_WAIT_MS;
     let count = 0;
     for (const subscription of this.#subscriptions) {
       subscription.notify('progressed');
@@ -326,12 +335,13 @@ export class SharedPoll {
   /** Makes all subscriptions leave after a failed poll. */
   #dissolve(code: string): void {
     // STALE means that the feeder is healthy and has only lost the group.
-    const exit: Exit =
+    const exit: GroupExit =
       code === 'STALE'
         ? START_AGAIN
         : { mode: 'starting', feeder: undefined, failures: new Map([[this.feeder.name, 1]]) };
     // The ranges that this poll added may have made it fail, and would do so again in the next group.
-    const failed = this.progress.sequence + 1;
-    for (const one of this.#subscriptions) one.leave(one.addedIn === failed ? ALONE : exit);
+    const failedSequence = this.progress.sequence + 1;
+    for (const member of this.#subscriptions)
+      member.leave(member.addedInPoll === failedSequence ? POLL_ALONE : exit);
   }
 }

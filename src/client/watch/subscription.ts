@@ -2,19 +2,23 @@
 // on the same replica, their feeder. A watch subscribes once for each part, the subset of its
 // partitions that one feeder serves.
 
-import { overlap } from '../../core/cluster/partition-set.js';
-import { nameOfKey, type NamedRange } from '../../core/watch/range-table.js';
-import { laterPosition, type BufferPosition, type Cursor } from '../../core/watch/resume-token.js';
+import { intersects } from '../../core/cluster/partition-set.js';
+import { toKeyString, type KeyStringRange } from '../../core/watch/range-table.js';
+import {
+  laterPosition,
+  type BufferPosition,
+  type WatchCursor,
+} from '../../core/watch/resume-token.js';
 import type { ScannedRecord } from '../bulk/scan.js';
 import { decodeRecord } from '../../core/records/record.js';
-import type { Replica, WatchPart, WatchPlan, WatchStep } from './watch-part.js';
+import type { WatchReplica, WatchPart, WatchPlan, WatchStep } from './watch-part.js';
 
 /** The progress that a group has made as of one poll. */
-export interface GroupProgress extends Pick<Cursor, 'positions'> {
+export interface GroupProgress extends Pick<WatchCursor, 'positions'> {
   /** The sequence number of that poll. */
   readonly sequence: number;
   readonly resolvedMs: number;
-  readonly replicas: readonly Replica[];
+  readonly replicas: readonly WatchReplica[];
   /**
    * Caches this progress as a part's state, keyed by the part's partitions. Thousands of watches
    * share a few entries.
@@ -29,7 +33,7 @@ export interface GroupProgress extends Pick<Cursor, 'positions'> {
 export type NotifyWatch = (reason: 'changed' | 'progressed') => void;
 
 /** How a part continues after it has left its group. */
-export type Exit = Pick<WatchPart, 'mode' | 'feeder' | 'failures'>;
+export type GroupExit = Pick<WatchPart, 'mode' | 'feeder' | 'failures'>;
 
 interface Group {
   readonly progress: GroupProgress;
@@ -40,14 +44,14 @@ interface Group {
  * Buffers a part's records until its consumer takes them. It reads the group's progress only at
  * that point, so a poll costs nothing for watches that it has no changes for.
  */
-export class Subscription implements NamedRange {
+export class Subscription implements KeyStringRange {
   readonly gte: string;
   readonly lt: string;
   /**
    * The sequence number of the poll that added this subscription on the feeder, or Infinity until
    * that poll is sent.
    */
-  addedIn = Infinity;
+  addedInPoll = Infinity;
   /** The records that the consumer has not taken yet. They all come from one poll. */
   records: ScannedRecord[] = [];
   readonly #partitionsName: string;
@@ -63,13 +67,13 @@ export class Subscription implements NamedRange {
     readonly start: BufferPosition,
     readonly notify: NotifyWatch,
   ) {
-    this.gte = nameOfKey(plan.gte);
-    this.lt = nameOfKey(plan.lt);
-    this.#partitionsName = nameOfKey(part.cursor.partitions);
+    this.gte = toKeyString(plan.gte);
+    this.lt = toKeyString(plan.lt);
+    this.#partitionsName = toKeyString(part.cursor.partitions);
     this.#part = part;
   }
 
-  get partitions(): Cursor['partitions'] {
+  get partitions(): WatchCursor['partitions'] {
     return this.#part.cursor.partitions;
   }
 
@@ -81,15 +85,15 @@ export class Subscription implements NamedRange {
   /** The state of the part once `records` are delivered. */
   get part(): WatchPart {
     const { progress } = this.group;
-    if (this.#hasLeft || progress.sequence < this.addedIn) return this.#part;
+    if (this.#hasLeft || progress.sequence < this.addedInPoll) return this.#part;
     let shared = progress.parts.get(this.#partitionsName);
     if (shared === undefined) {
-      shared = this.#advance(progress, new Map(), 0);
+      shared = this.#mergeProgress(progress, new Map(), 0);
       progress.parts.set(this.#partitionsName, shared);
     }
     const { cursor, resolvedMs } = this.#part;
     const isSuperseded = shared.resolvedMs > 0 && supersedes(shared.cursor, cursor);
-    return isSuperseded ? shared : this.#advance(progress, cursor.positions, resolvedMs);
+    return isSuperseded ? shared : this.#mergeProgress(progress, cursor.positions, resolvedMs);
   }
 
   /** The state of the part, if it has nothing to deliver but progress. */
@@ -98,12 +102,16 @@ export class Subscription implements NamedRange {
   }
 
   /** Combines the progress of the group with what the part already knows. */
-  #advance(progress: GroupProgress, known: Cursor['positions'], resolvedMs: number): WatchPart {
+  #mergeProgress(
+    progress: GroupProgress,
+    known: WatchCursor['positions'],
+    resolvedMs: number,
+  ): WatchPart {
     const { partitions } = this;
     const positions = new Map<number, BufferPosition>();
     for (const { hash, partitions: held } of progress.replicas) {
       const position = laterPosition(known.get(hash), progress.positions.get(hash));
-      if (position !== undefined && overlap(held, partitions)) positions.set(hash, position);
+      if (position !== undefined && intersects(held, partitions)) positions.set(hash, position);
     }
     return {
       mode: 'grouped',
@@ -124,7 +132,7 @@ export class Subscription implements NamedRange {
    * Leaves the group, keeping its current progress, and wakes the watch so that it continues as
    * `exit` says.
    */
-  leave(exit: Exit): void {
+  leave(exit: GroupExit): void {
     if (this.#hasLeft) return;
     this.#part = { ...this.part, ...exit };
     this.abort();
@@ -140,10 +148,10 @@ export class Subscription implements NamedRange {
 /**
  * Returns whether `next` is at least as far as `last` on every node that `last` has a position for.
  */
-function supersedes(next: Cursor, last: Cursor): boolean {
+function supersedes(next: WatchCursor, last: WatchCursor): boolean {
   for (const [node, known] of last.positions) {
-    const proven = next.positions.get(node);
-    if (laterPosition(known, proven) !== proven) return false;
+    const nextPosition = next.positions.get(node);
+    if (laterPosition(known, nextPosition) !== nextPosition) return false;
   }
   return true;
 }

@@ -18,7 +18,7 @@ export class WatchLinks {
    * Returns the node's watch link, opening it if necessary. Until it is connected, returns the
    * node's main link.
    */
-  to(node: NodeState): Link {
+  getLink(node: NodeState): Link {
     let link = this.#links.get(node);
     if (link === undefined) {
       link = this.linker.open(node.endpoint, () => {}, this.identity);

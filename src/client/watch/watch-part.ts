@@ -4,7 +4,7 @@
 
 import { sharedPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { createPlacement } from '../../core/cluster/placement.js';
-import { nodeHashOf, type Cursor, type WatchScope } from '../../core/watch/resume-token.js';
+import { hashNodeId, type WatchCursor, type WatchScope } from '../../core/watch/resume-token.js';
 import type { NodeScan, Welcome } from '../../io/messages/link.js';
 import type { ScannedRecord } from '../bulk/scan.js';
 import type { NodeState } from '../routing/node-state.js';
@@ -13,10 +13,10 @@ import type { NodeState } from '../routing/node-state.js';
  * A node responds to a poll after this time even if nothing has changed, so that a lost call is
  * noticed.
  */
-export const WAIT_MS = 1_000;
+export const POLL_WAIT_MS = 1_000;
 /** A poll that has had no response for this long is considered hung. */
-export const HUNG_MS = 2_250;
-export const PAGE_SIZE = 1_000;
+export const POLL_TIMEOUT_MS = 2_250;
+export const WATCH_PAGE_SIZE = 1_000;
 
 /** The validated options of a watch: its cluster, key range, partitions and read settings. */
 export interface WatchPlan extends WatchScope, Pick<NodeScan, 'level' | 'keysOnly' | 'timeoutMs'> {
@@ -35,7 +35,7 @@ export interface WatchPart {
    *   groups.
    */
   readonly mode: 'starting' | 'grouped' | 'alone';
-  readonly cursor: Cursor;
+  readonly cursor: WatchCursor;
   /**
    * The time before which all acknowledged writes have been delivered, or 0 until a node has
    * reported one.
@@ -61,29 +61,29 @@ export function hasWatchGroups({ link }: NodeState): boolean {
   return link.welcome?.knows?.includes('watch-groups') === true;
 }
 
-export interface Replica {
+export interface WatchReplica {
   readonly id: string;
   /** The hash that identifies the node in resume tokens. */
   readonly hash: number;
   readonly partitions: PartitionSet;
 }
 
-const placed = new WeakMap<Welcome, readonly Replica[]>();
+const replicasByWelcome = new WeakMap<Welcome, readonly WatchReplica[]>();
 
 /**
  * Returns the members in a node's handshake message, each with the partitions that it stores. The
  * result is cached.
  */
-export function replicasOf(welcome: Welcome): readonly Replica[] {
-  let replicas = placed.get(welcome);
+export function listWatchReplicas(welcome: Welcome): readonly WatchReplica[] {
+  let replicas = replicasByWelcome.get(welcome);
   if (replicas === undefined) {
     const placement = createPlacement(welcome.members, welcome.replicationFactor);
     replicas = welcome.members.map(({ id }) => ({
       id,
-      hash: nodeHashOf(id),
+      hash: hashNodeId(id),
       partitions: sharedPartitions(placement, id),
     }));
-    placed.set(welcome, replicas);
+    replicasByWelcome.set(welcome, replicas);
   }
   return replicas;
 }

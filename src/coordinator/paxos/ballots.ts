@@ -2,7 +2,7 @@
 // version: a hybrid logical clock timestamp plus a writer id. A round is preempted when a replica
 // has promised a higher ballot.
 
-import { nextVersion, reachMs } from '../../core/clocks/hlc.js';
+import { nextVersion, maxAcceptedWallMs } from '../../core/clocks/hlc.js';
 import { compareHorizons, horizonVersion } from '../../core/records/horizon.js';
 import {
   compareVersions,
@@ -11,7 +11,7 @@ import {
   readU32,
   type Version,
 } from '../../core/records/version.js';
-import type { Context } from '../context.js';
+import type { CoordinatorContext } from '../context.js';
 import type { Backoff } from '../../core/load/backoff.js';
 import { ROUND_BACKOFF, SILENCE_FACTOR } from '../../core/load/tuning.js';
 
@@ -49,12 +49,12 @@ export class BallotBound {
 export function chooseBallot(
   stamp: Version,
   above: Version,
-  { clock, maxDriftMs, random }: Context,
+  { clock, maxDriftMs, random }: CoordinatorContext,
 ): Version {
   const nowMs = clock.wallMs();
-  const isNear = stamp.wallMs <= reachMs(nowMs, maxDriftMs);
-  if (isNear && compareVersions(stamp, above) > 0) return stamp;
-  return versionAbove(above, nowMs, random.bytes(8));
+  const isWithinDrift = stamp.wallMs <= maxAcceptedWallMs(nowMs, maxDriftMs);
+  if (isWithinDrift && compareVersions(stamp, above) > 0) return stamp;
+  return createVersionAbove(above, nowMs, random.bytes(8));
 }
 
 /**
@@ -62,16 +62,16 @@ export function chooseBallot(
  * grows. If the request competes with transactions, it is capped at a few round trips, because new
  * transactions keep arriving from all nodes and would starve a request whose pauses keep growing.
  */
-export function chooseBackoff(isAmongTransactions: boolean, roundTripMs: number): Backoff {
+export function chooseBackoff(competesWithTransactions: boolean, roundTripMs: number): Backoff {
   const baseMs = Math.max(ROUND_BACKOFF.baseMs, 2 * roundTripMs);
   const maxMs = Math.min(
-    isAmongTransactions ? SILENCE_FACTOR * baseMs : Infinity,
+    competesWithTransactions ? SILENCE_FACTOR * baseMs : Infinity,
     ROUND_BACKOFF.maxMs,
   );
   return { baseMs, maxMs: Math.max(maxMs, 2 * baseMs) };
 }
 
 /** Returns a version higher than `above`, with the given 8-byte writer id. */
-export function versionAbove(above: Version, nowMs: number, writer: Uint8Array): Version {
+export function createVersionAbove(above: Version, nowMs: number, writer: Uint8Array): Version {
   return nextVersion(above, nowMs, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
 }

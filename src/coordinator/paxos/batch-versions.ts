@@ -46,7 +46,7 @@ export class BatchVersions {
    * Returns the next unused stamp if it exceeds `above`. Otherwise returns undefined, and the write
    * uses the ballot.
    */
-  next(above: Version): Version | undefined {
+  peekNext(above: Version): Version | undefined {
     const version = this.#versions[0];
     return version !== undefined && compareVersions(version, above) > 0 ? version : undefined;
   }
@@ -55,14 +55,14 @@ export class BatchVersions {
    * Records that a change used `version`, or the ballot if it is undefined. Later changes must not
    * get lower versions.
    */
-  use(version: Version | undefined): void {
+  markUsed(version: Version | undefined): void {
     invariant(this.mayChange, 'two values would have the same version');
     this.#isAtBallot = version === undefined;
     this.#versions.splice(0, this.#isAtBallot ? Infinity : 1);
   }
 
   /** Records that a response will expose the current value and its version to a client. */
-  reveal(): void {
+  markExposed(): void {
     if (this.#isAtBallot) this.mayChange = false;
   }
 }

@@ -7,7 +7,7 @@ const MAX_RECORDS = 16_384;
 const MAX_BYTES = 16 * 1024 * 1024;
 
 /** A record that this coordinator proposed and a majority accepted ("chosen", in Paxos terms). */
-export interface Chosen {
+export interface ChosenRecord {
   readonly record: Uint8Array;
   /**
    * The count of known replica data losses (`IncarnationChanges.version`) when the record was
@@ -33,15 +33,15 @@ export interface Chosen {
  * entries would keep garbage in a Map from being collected (core/hash-chains.ts).
  */
 export class ChosenRecords {
-  readonly #records = new Map<string, Chosen | undefined>();
+  readonly #records = new Map<string, ChosenRecord | undefined>();
   /**
    * A single iterator is reused for all evictions, because a new one would first have to skip
    * thousands of deleted entries.
    */
-  readonly #oldest = this.#records.keys();
+  readonly #evictionOrder = this.#records.keys();
   #bytes = 0;
 
-  keep(
+  put(
     keyName: string,
     record: Uint8Array,
     incarnationsVersion: number,
@@ -49,11 +49,11 @@ export class ChosenRecords {
   ): void {
     this.take(keyName);
     // Copied, because a view would keep a larger buffer in memory.
-    const own = new Uint8Array(record);
-    this.#records.set(keyName, { record: own, incarnationsVersion, placementVersion });
-    this.#bytes += keyName.length + own.length;
+    const copy = new Uint8Array(record);
+    this.#records.set(keyName, { record: copy, incarnationsVersion, placementVersion });
+    this.#bytes += keyName.length + copy.length;
     while (this.#records.size > MAX_RECORDS || this.#bytes > MAX_BYTES) {
-      const oldest = this.#oldest.next().value as string;
+      const oldest = this.#evictionOrder.next().value as string;
       this.take(oldest);
       this.#records.delete(oldest);
     }
@@ -67,7 +67,7 @@ export class ChosenRecords {
    * Removes and returns the record of a key. The key has no cached record until another round
    * succeeds.
    */
-  take(keyName: string): Chosen | undefined {
+  take(keyName: string): ChosenRecord | undefined {
     const chosen = this.#records.get(keyName);
     if (chosen === undefined) return undefined;
     this.#records.set(keyName, undefined);
@@ -82,19 +82,19 @@ export class ChosenRecords {
  * data, and the ballot must be a later one of the same writer, before the lease ends.
  */
 export function canSkipPrepare(
-  { record, incarnationsVersion, placementVersion }: Chosen,
+  { record, incarnationsVersion, placementVersion }: ChosenRecord,
   ballot: Version,
-  knownIncarnations: number,
+  currentIncarnationsVersion: number,
   route: { readonly placementVersion: number },
 ): boolean {
-  const held = versionOf(record);
+  const cachedVersion = versionOf(record);
   return (
     isLeased(record) &&
     placementVersion === route.placementVersion &&
-    incarnationsVersion === knownIncarnations &&
-    ballot.writerHi === held.writerHi &&
-    ballot.writerLo === held.writerLo &&
-    compareVersions(ballot, held) > 0 &&
+    incarnationsVersion === currentIncarnationsVersion &&
+    ballot.writerHi === cachedVersion.writerHi &&
+    ballot.writerLo === cachedVersion.writerLo &&
+    compareVersions(ballot, cachedVersion) > 0 &&
     ballot.wallMs < leasedUntilMs(record)
   );
 }

@@ -1,4 +1,4 @@
-// The coordinator's side of guarded accepts, which save a Paxos round trip (core/paxos/guard.ts).
+// The coordinator's side of guarded accepts, which save a Paxos round trip (core/paxos/accept-guard.ts).
 //
 // The coordinator first collects one vote less than a majority from its "near" replicas: its own,
 // and others in its zone. It then sends the accept to the remaining replicas with a "guard", a
@@ -6,12 +6,12 @@
 // receiver does so and stores the record. A "slot" is an index into the key's replica list, and
 // `Slots` is a bit set of them.
 
-import { GUARDED_ACCEPTS, type AcceptGuard } from '../../core/paxos/guard.js';
+import { GUARDED_ACCEPTS, type AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
-import type { ApplyAnswer, ApplyCall } from '../../io/messages/peer.js';
-import { isStored, type SlotAnswer } from '../answers.js';
-import type { Context } from '../context.js';
+import type { ApplyResponse, ApplyCall } from '../../io/messages/peer.js';
+import { isStored, type SlotResponse } from '../responses.js';
+import type { CoordinatorContext } from '../context.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
 import type { TrailingAccept } from '../trailing-accepts.js';
@@ -24,25 +24,29 @@ import type { TrailingAccept } from '../trailing-accepts.js';
  * the other replicas form a majority by themselves, so that the request does not wait for that
  * sync.
  */
-export function chooseNearReplicas(context: Context, route: Route, nowMs: number): Slots {
+export function chooseNearReplicas(
+  context: CoordinatorContext,
+  route: Route,
+  nowMs: number,
+): Slots {
   const { peers, quorum } = route;
   const order = route.readOrder(nowMs);
-  const own = peers[order[0] as number] as PeerState;
-  if (!own.local || quorum < 2) return NO_SLOTS;
+  const localPeer = peers[order[0] as number] as PeerState;
+  if (!localPeer.local || quorum < 2) return NO_SLOTS;
   let near = NO_SLOTS;
   let healthyInZone = 0;
-  for (let at = 0; at < order.length; at++) {
-    const slot = order[at] as number;
+  for (let rank = 0; rank < order.length; rank++) {
+    const slot = order[rank] as number;
     const peer = peers[slot] as PeerState;
-    const isReachable = peer.obstacle(nowMs) === undefined;
+    const isReachable = peer.unavailableReason(nowMs) === undefined;
     const isHealthy = isReachable && !peer.isAvoided(nowMs);
     // If a majority may be unreachable, use a prepare, which fails before anything is stored.
-    if (at < quorum && !isHealthy) return NO_SLOTS;
-    if (isHealthy && peer.zone === own.zone) healthyInZone++;
-    if (at < quorum - 1) {
-      if (peer.zone !== own.zone) return NO_SLOTS;
+    if (rank < quorum && !isHealthy) return NO_SLOTS;
+    if (isHealthy && peer.zone === localPeer.zone) healthyInZone++;
+    if (rank < quorum - 1) {
+      if (peer.zone !== localPeer.zone) return NO_SLOTS;
       near |= slotBit(slot);
-    } else if (isReachable && !checksGuards(context, peer)) {
+    } else if (isReachable && !supportsGuards(context, peer)) {
       // The round must not depend on fewer replicas than an ordinary one.
       return NO_SLOTS;
     }
@@ -52,16 +56,16 @@ export function chooseNearReplicas(context: Context, route: Route, nowMs: number
 }
 
 /** Whether a replica can be sent a guarded accept. Earlier releases cannot. */
-function checksGuards({ knownBy }: Context, { nodeId, peer }: PeerState): boolean {
+function supportsGuards({ knownBy }: CoordinatorContext, { nodeId, peer }: PeerState): boolean {
   return peer.seenCommit !== undefined && knownBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true;
 }
 
 /** The part of a Paxos round that {@link GuardedAccepts} uses. */
 export interface GuardedRound extends ApplyCall {
   readonly ballot: Uint8Array;
-  readonly answers: readonly SlotAnswer[];
+  readonly responses: readonly SlotResponse[];
   /** Counts the response of a replica toward the round's quorum. */
-  count(slot: number, answer: ApplyAnswer): void;
+  count(slot: number, response: ApplyResponse): void;
   /** Records that these replicas will not be sent the record. */
   skip(slots: Slots): void;
 }
@@ -81,7 +85,7 @@ export class GuardedAccepts {
   #hasGuardHeld = false;
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     private readonly peers: readonly PeerState[],
     private readonly round: GuardedRound,
   ) {}
@@ -89,10 +93,10 @@ export class GuardedAccepts {
   start(near: Slots, { decisionKey, base, horizon }: Omit<AcceptGuard, 'seenCommit'>): void {
     const { context, peers, round } = this;
     for (let slot = 0; slot < peers.length; slot++) {
-      if (round.answers[slot] !== 'pending') continue;
+      if (round.responses[slot] !== 'pending') continue;
       const peer = peers[slot] as PeerState;
       // A replica may have reconnected with another release since the near ones were chosen.
-      if (hasSlot(near, slot) || !checksGuards(context, peer)) {
+      if (hasSlot(near, slot) || !supportsGuards(context, peer)) {
         this.withheld |= slotBit(slot);
         continue;
       }
@@ -102,32 +106,32 @@ export class GuardedAccepts {
     this.#proceed();
   }
 
-  onApplied(call: Accept, slot: number, answer: ApplyAnswer): void {
+  onApplied(call: AcceptCall, slot: number, response: ApplyResponse): void {
     const { round } = this;
     const peer = this.peers[slot] as PeerState;
-    peer.answered(peer.writes, answer, call.key.length + call.record.length, call.sentMs);
+    peer.recordResponse(peer.writes, response, call.key.length + call.record.length, call.sentMs);
     if (call.trailing !== undefined) peer.trailingAccepts.remove(call.trailing);
     if (call.guard !== undefined) {
       this.#guarded &= ~slotBit(slot);
-      this.#hasGuardHeld ||= isStored(answer);
+      this.#hasGuardHeld ||= isStored(response);
       // A failed guard reports the round's own ballot as promised, unless there is a competing
       // round.
-      const promised = answer.kind === 'refused' ? answer.promised : undefined;
+      const promised = response.kind === 'refused' ? response.promised : undefined;
       if (promised && Buffer.compare(promised, round.ballot) === 0) this.#failed |= slotBit(slot);
       this.#proceed();
     }
-    if (round.answers[slot] === 'pending') round.count(slot, answer);
+    if (round.responses[slot] === 'pending') round.count(slot, response);
   }
 
   /** Sends the ordinary accepts if a guard has held, or skips them if all guards have failed. */
   #proceed(): void {
     if (!this.#hasGuardHeld && this.#guarded !== NO_SLOTS) return;
     const { withheld } = this;
-    const due = withheld | this.#failed;
+    const slotsToSend = withheld | this.#failed;
     this.withheld = this.#failed = NO_SLOTS;
     if (!this.#hasGuardHeld) return this.round.skip(withheld);
     for (let slot = 0; slot < this.peers.length; slot++)
-      if (hasSlot(due, slot)) this.#send(slot, undefined);
+      if (hasSlot(slotsToSend, slot)) this.#send(slot, undefined);
   }
 
   #send(slot: number, guard: AcceptGuard | undefined): void {
@@ -135,8 +139,8 @@ export class GuardedAccepts {
     const peer = this.peers[slot] as PeerState;
     const nowMs = this.context.clock.monotonicMs();
     const trailing = guard === undefined ? peer.trailingAccepts.add(round.keyHash) : undefined;
-    peer.sent(peer.writes, nowMs, round.key.length + round.record.length);
-    peer.peer.apply(new Accept(this, round, guard, trailing, nowMs), slot);
+    peer.recordCallSent(peer.writes, nowMs, round.key.length + round.record.length);
+    peer.peer.apply(new AcceptCall(this, round, guard, trailing, nowMs), slot);
   }
 }
 
@@ -144,7 +148,7 @@ export class GuardedAccepts {
  * The accept call to one replica. It has either a guard, or a `trailing` entry, which makes reads
  * of the key on that replica wait for it.
  */
-class Accept implements ApplyCall {
+class AcceptCall implements ApplyCall {
   readonly source = 'accept';
   readonly horizon = NO_HORIZON;
   readonly key: Uint8Array;
@@ -169,7 +173,7 @@ class Accept implements ApplyCall {
     this.traceparent = round.traceparent;
   }
 
-  onApplied(slot: number, answer: ApplyAnswer): void {
-    this.sender.onApplied(this, slot, answer);
+  onApplied(slot: number, response: ApplyResponse): void {
+    this.sender.onApplied(this, slot, response);
   }
 }

@@ -31,7 +31,7 @@ export class IntentConflicts {
   /**
    * Whether the request is a transaction step with known outcomes, or has waited for a transaction.
    */
-  get isAmongTransactions(): boolean {
+  get competesWithTransactions(): boolean {
     return this.resolved !== undefined;
   }
 
@@ -66,7 +66,7 @@ export class IntentConflicts {
   }
 
   /** Records an outcome. It copies the map, which the rounds of other keys may share. */
-  learn({ attempt }: Intent, outcome: AttemptOutcome): void {
+  recordOutcome({ attempt }: Intent, outcome: AttemptOutcome): void {
     this.resolved = new Map(this.resolved).set(attempt, outcome);
   }
 }

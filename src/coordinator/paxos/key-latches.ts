@@ -21,37 +21,37 @@ export interface LatchWaiter extends Waiter {
  * overlap.
  */
 export class KeyLatches<T extends LatchWaiter> {
-  readonly #queues = new HashChains<Queue<T>>();
+  readonly #queues = new HashChains<LatchQueue<T>>();
 
   constructor(private readonly clock: Clock) {}
 
   /** Gives the latch to `request` at once if it is free, and otherwise queues the request. */
-  acquire(one: T): void {
-    const queue = this.#queueOf(one);
+  acquire(request: T): void {
+    const queue = this.#findQueue(request);
     if (queue === undefined) {
-      const { keyHash, keyName } = one;
-      this.#queues.add({ keyHash, keyName, holder: one, waiting: undefined, next: undefined });
-      one.onAcquired();
+      const { keyHash, keyName } = request;
+      this.#queues.add({ keyHash, keyName, holder: request, waiting: undefined, next: undefined });
+      request.onAcquired();
       return;
     }
-    (queue.waiting ??= new WaitQueue(this.clock.monotonicMs())).add(one);
+    (queue.waiting ??= new WaitQueue(this.clock.monotonicMs())).add(request);
   }
 
   /**
    * Releases the latch that `request` holds, or removes it from the queue. Does nothing if it
    * neither holds nor awaits the latch.
    */
-  release(one: T): void {
-    const queue = this.#queueOf(one);
+  release(request: T): void {
+    const queue = this.#findQueue(request);
     if (queue === undefined) return;
     const { holder, waiting } = queue;
-    if (waiting !== undefined && (one === holder || waiting.delete(one))) {
+    if (waiting !== undefined && (request === holder || waiting.delete(request))) {
       // Report the end of the request to the queue, which sheds waiting requests under overload.
       const nowMs = this.clock.monotonicMs();
-      waiting.countEnd(nowMs < one.deadlineMs, nowMs);
-      if (one === holder) waiting.refuseLate(nowMs);
+      waiting.countEnd(nowMs < request.deadlineMs, nowMs);
+      if (request === holder) waiting.shedOverdue(nowMs);
     }
-    if (one !== holder) return;
+    if (request !== holder) return;
     const next = queue.waiting?.first;
     if (next === undefined) return this.#queues.delete(queue);
     queue.waiting?.delete(next);
@@ -59,19 +59,19 @@ export class KeyLatches<T extends LatchWaiter> {
     next.onAcquired();
   }
 
-  isHeldBy(one: T): boolean {
-    return this.#queueOf(one)?.holder === one;
+  isHeldBy(request: T): boolean {
+    return this.#findQueue(request)?.holder === request;
   }
 
   /** Returns up to `maxCount` requests that are queued behind `request`, which holds the latch. */
-  behind(one: T, most: number): readonly T[] {
-    const behind: T[] = [];
-    for (const other of this.#queueOf(one)?.waiting?.values() ?? [])
-      if (behind.push(other) === most) break;
-    return behind;
+  listWaiters(request: T, maxCount: number): readonly T[] {
+    const listWaiters: T[] = [];
+    for (const other of this.#findQueue(request)?.waiting?.values() ?? [])
+      if (listWaiters.push(other) === maxCount) break;
+    return listWaiters;
   }
 
-  #queueOf({ keyHash, keyName }: T): Queue<T> | undefined {
+  #findQueue({ keyHash, keyName }: T): LatchQueue<T> | undefined {
     let queue = this.#queues.chain(keyHash);
     while (queue !== undefined && queue.keyName !== keyName) queue = queue.next;
     return queue;
@@ -79,7 +79,7 @@ export class KeyLatches<T extends LatchWaiter> {
 }
 
 /** The latch of one key. It exists only while a request holds it. */
-interface Queue<T extends Waiter> extends Chained<Queue<T>> {
+interface LatchQueue<T extends Waiter> extends Chained<LatchQueue<T>> {
   readonly keyName: string;
   holder: T;
   /** Allocated on first use, because most keys never have a second request. */

@@ -1,15 +1,15 @@
 import type { Outcome } from '../../core/errors.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import type { LinearChange, NextValue } from '../../core/paxos/linear-decision.js';
-import { AnswerTimes } from '../../core/load/answer-times.js';
+import { ResponseTimes } from '../../core/load/response-times.js';
 import { ttlOf } from '../../core/records/expiry.js';
 import { decodeRecord, versionOf, type RecordFields } from '../../core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../core/records/version.js';
-import type { Target } from '../validation.js';
+import type { RequestTarget } from '../validation.js';
 import { ChosenRecords } from './chosen-records.js';
-import type { Context, Rounds, Scope } from '../context.js';
+import type { CoordinatorContext, PaxosFallback, RequestScope } from '../context.js';
 import { KeyLatches } from './key-latches.js';
-import { LinearOperation, type RoundState } from './linear-operation.js';
+import { LinearOperation, type SharedRoundState } from './linear-operation.js';
 import type { LinearTask, StepOptions } from './linear-task.js';
 import type { Operation } from '../request.js';
 
@@ -17,40 +17,40 @@ import type { Operation } from '../request.js';
  * The coordinator's entry point for requests that need CASPaxos rounds. Each method describes its
  * request as a task, and starts a {@link LinearOperation}, which responds to the caller.
  */
-export class LinearRounds implements Rounds {
-  readonly #shared: RoundState;
+export class LinearRounds implements PaxosFallback {
+  readonly #shared: SharedRoundState;
 
-  constructor(context: Context) {
+  constructor(context: CoordinatorContext) {
     this.#shared = {
       context,
       latches: new KeyLatches(context.clock),
       chosen: new ChosenRecords(),
-      prepares: new AnswerTimes(),
-      stamps: new AnswerTimes(),
+      prepareTimes: new ResponseTimes(),
+      stampTimes: new ResponseTimes(),
     };
   }
 
   /** Starts a read. With `step`, the round performs that step of a transaction on the key. */
-  read(target: Target, step?: StepOptions, scope?: Scope): void {
+  read(target: RequestTarget, step?: StepOptions, scope?: RequestScope): void {
     const above = step && encodeVersion(step.above);
     const change = { kind: 'read' } as const;
     this.#start({ target, id: ZERO_VERSION, change, above, transaction: step, scope });
   }
 
   /** Continues a write below LINEARIZABLE that could not complete without Paxos. */
-  write(target: Target, outcome: Outcome, above?: Uint8Array): void {
+  write(target: RequestTarget, outcome: Outcome, above?: Uint8Array): void {
     const { record } = target.operation;
-    const change = { kind: 'plain', next: nextOf(record) } as const;
+    const change = { kind: 'plain', next: decodeNextValue(record) } as const;
     this.#start({ target, id: versionOf(record), change, outcome, above });
   }
 
   /** Starts a LINEARIZABLE put, delete, compare-and-set or counter increment. */
-  put(target: Target, id: Version): void {
-    this.#start({ target, id, change: changeOf(target.operation) });
+  put(target: RequestTarget, id: Version): void {
+    this.#start({ target, id, change: decodeChange(target.operation) });
   }
 
   /** Starts a query for whether request `id` took effect. */
-  outcome(target: Target, id: Version): void {
+  outcome(target: RequestTarget, id: Version): void {
     this.#start({ target, id, change: { kind: 'outcome' } });
   }
 
@@ -59,16 +59,16 @@ export class LinearRounds implements Rounds {
   }
 }
 
-function changeOf({ record, options }: Operation): LinearChange {
+function decodeChange({ record, options }: Operation): LinearChange {
   const { add, addWithTtl, expect: expected } = options;
   if (add !== 0) return { kind: 'add', delta: add };
   if (addWithTtl !== 0) return { kind: 'add', delta: addWithTtl, ttlMs: ttlOf(record) };
-  const next = nextOf(record);
+  const next = decodeNextValue(record);
   const expect = decodeExpectation(expected);
   return { kind: 'write', next, ...(expect === undefined ? {} : { expect }) };
 }
 
-function nextOf(record: Uint8Array): NextValue {
+function decodeNextValue(record: Uint8Array): NextValue {
   const { tombstone, value, expiresAtMs } = decodeRecord(record) as RecordFields;
   return { value: tombstone ? undefined : value, expiresAtMs };
 }

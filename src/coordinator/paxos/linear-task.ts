@@ -2,11 +2,11 @@ import type { Outcome } from '../../core/errors.js';
 import type { LinearChange } from '../../core/paxos/linear-decision.js';
 import type { Version } from '../../core/records/version.js';
 import type { ResolvedAttempts } from '../../core/transactions/intent.js';
-import type { Step } from '../../core/transactions/proposals.js';
-import type { Scope } from '../context.js';
+import type { TransactionStep } from '../../core/transactions/proposals.js';
+import type { RequestScope } from '../context.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
-import type { Target } from '../validation.js';
+import type { RequestTarget } from '../validation.js';
 
 /**
  * The description of a request that needs CASPaxos rounds on one key. `LinearRounds` builds it, and
@@ -17,7 +17,7 @@ export interface LinearTask {
    * The operation and its replicas. A request below LINEARIZABLE must meet its own consistency
    * level as well as reach a majority.
    */
-  readonly target: Target;
+  readonly target: RequestTarget;
   /** The request id, by which retries are deduplicated. Reads use the zero version. */
   readonly id: Version;
   readonly change: LinearChange;
@@ -30,7 +30,7 @@ export interface LinearTask {
   /** Set if the task is a step of a transaction. */
   readonly transaction?: StepOptions | undefined;
   /** The enclosing request, if the task is one of its steps. */
-  readonly scope?: Scope | undefined;
+  readonly scope?: RequestScope | undefined;
 }
 
 /**
@@ -38,7 +38,7 @@ export interface LinearTask {
  * provisional write), writing the commit decision, or resolving an intent into its final value.
  */
 export interface StepOptions {
-  readonly step: Step;
+  readonly step: TransactionStep;
   /** The version that all ballots must exceed. */
   readonly above: Version;
   /** The known outcomes of transaction attempts, with which the round may resolve their intents. */
@@ -65,7 +65,7 @@ export interface StepOptions {
 
 /**
  * A transaction's decision that lacks one accept of a majority, so that any further replica makes
- * it final by accepting it (core/paxos/guard.ts).
+ * it final by accepting it (core/paxos/accept-guard.ts).
  */
 export interface AlmostChosen {
   readonly key: Uint8Array;

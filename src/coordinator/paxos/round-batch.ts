@@ -1,7 +1,7 @@
-import { MAX_REMEMBERED } from '../../core/paxos/dedup-table.js';
-import type { Prepared, Proposal } from '../../core/paxos/linear-decision.js';
+import { MAX_DEDUP_ENTRIES } from '../../core/paxos/dedup-table.js';
+import type { PreparedState, Proposal } from '../../core/paxos/linear-decision.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
-import type { Context } from '../context.js';
+import type { CoordinatorContext } from '../context.js';
 import type { BallotBound } from './ballots.js';
 import { BatchVersions } from './batch-versions.js';
 import type { KeyLatches, LatchWaiter } from './key-latches.js';
@@ -11,14 +11,14 @@ import type { Round } from './round.js';
 /**
  * The maximum number of queued requests in one round: half the size of a key's deduplication table.
  */
-const MAX_BATCH = Math.ceil(MAX_REMEMBERED / 2);
+const MAX_BATCH_REQUESTS = Math.ceil(MAX_DEDUP_ENTRIES / 2);
 
 /** A request that can be part of a batch. */
 export interface BatchMember extends LatchWaiter {
   readonly task: LinearTask;
   readonly ballotBound: BallotBound;
   /** Joins the round and returns the request's proposal, or undefined if it cannot join. */
-  tryJoin(round: Round, prepared: Prepared, mayChange: boolean): Proposal | undefined;
+  tryJoin(round: Round, prepared: PreparedState, mayChange: boolean): Proposal | undefined;
 }
 
 /**
@@ -43,7 +43,7 @@ export class RoundBatch<Member extends BatchMember> {
    * Takes a stamp (a new version from the node's clock) for each queued write, and returns one more
    * for the ballot.
    */
-  takeStamps(context: Context): Promise<Version> {
+  takeStamps(context: CoordinatorContext): Promise<Version> {
     const writes = this.#listQueued().filter(({ task }) => task.change.kind === 'write');
     if (writes.length === 0) return context.stamp();
     return Promise.all([this.leader, ...writes].map(() => context.stamp())).then((stamps) => {
@@ -56,7 +56,7 @@ export class RoundBatch<Member extends BatchMember> {
    * Applies the requests in order, up to the first that cannot join the round. Returns the record to
    * propose, or undefined if not even the leader could join.
    */
-  combine(round: Round, prepared: Prepared): Uint8Array | undefined {
+  combine(round: Round, prepared: PreparedState): Uint8Array | undefined {
     const { leader } = this;
     const { ballot } = prepared;
     // A request that cannot share its round needs no separate version: it writes at the ballot.
@@ -71,22 +71,24 @@ export class RoundBatch<Member extends BatchMember> {
     for (const member of [leader, ...this.#listQueued()]) {
       if (member !== leader && !canFollow(member.task, leader.task, ballot)) break;
       const isWrite = member.task.change.kind === 'write';
-      const writeAt = isWrite ? versions.next(member.ballotBound.version) : undefined;
+      const writeAt = isWrite ? versions.peekNext(member.ballotBound.version) : undefined;
       const current = { ...prepared, record: record ?? prepared.record, writeAt };
       const proposal = member.tryJoin(round, current, versions.mayChange);
       if (proposal === undefined) break;
       if (member !== leader) followers.push(member);
       record = proposal.record;
-      if (proposal.isChange) versions.use(writeAt);
+      if (proposal.isChange) versions.markUsed(writeAt);
       // The response to a counter increment carries no version. All other responses do.
-      if (isWrite || !proposal.isChange) versions.reveal();
+      if (isWrite || !proposal.isChange) versions.markExposed();
     }
     this.followers = followers;
     return record;
   }
 
   #listQueued(): readonly Member[] {
-    return canBatch(this.leader.task) ? this.latches.behind(this.leader, MAX_BATCH) : [];
+    return canBatch(this.leader.task)
+      ? this.latches.listWaiters(this.leader, MAX_BATCH_REQUESTS)
+      : [];
   }
 }
 

@@ -11,7 +11,7 @@ import {
   haveSameHeader,
   headerOf,
   isIntact,
-  VERSION_AT,
+  VERSION_OFFSET,
 } from '../../core/records/record.js';
 import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
 import {
@@ -20,14 +20,14 @@ import {
   VERSION_BYTES,
   type Version,
 } from '../../core/records/version.js';
-import type { ApplyAnswer, PrepareAnswer, PrepareCall } from '../../io/messages/peer.js';
-import { CORRUPT, isStored, mayHaveStored, type SlotAnswer } from '../answers.js';
-import type { Context } from '../context.js';
+import type { ApplyResponse, PrepareResponse, PrepareCall } from '../../io/messages/peer.js';
+import { CORRUPT_RESPONSE, isStored, mayHaveStored, type SlotResponse } from '../responses.js';
+import type { CoordinatorContext } from '../context.js';
 import { discardEarlierIncarnations } from '../incarnations.js';
 import { keepHints } from '../keep-hints.js';
 import type { PeerState } from '../peer-state.js';
 import type { Route } from '../routes.js';
-import type { Target } from '../validation.js';
+import type { RequestTarget } from '../validation.js';
 import { chooseNearReplicas, GuardedAccepts, type GuardedRound } from './guarded-accepts.js';
 import type { AlmostChosen } from './linear-task.js';
 
@@ -50,7 +50,7 @@ export interface RoundEvents {
    * No majority can be reached. `preemptedBy` is the highest version that preempted the round, if
    * any.
    */
-  onQuorumMissed(by: Uint8Array | undefined): void;
+  onQuorumMissed(preemptedBy: Uint8Array | undefined): void;
 }
 
 /**
@@ -60,7 +60,7 @@ export interface RoundEvents {
  *
  * A *guarded* round saves a round trip. It collects one vote less than a majority, from the *near*
  * replicas (this node and others in its zone). Its accepts then carry a *guard*, a condition under
- * which the receiver casts the missing vote (core/paxos/guard.ts). {@link GuardedAccepts} sends
+ * which the receiver casts the missing vote (core/paxos/accept-guard.ts). {@link GuardedAccepts} sends
  * them.
  */
 export class Round implements PrepareCall, GuardedRound {
@@ -84,20 +84,20 @@ export class Round implements PrepareCall, GuardedRound {
   /** For a lock's key: the longest time since its last change that a replica has reported, or 0. */
   lockAgeMs = 0;
   /** The responses in the current phase, by slot. */
-  readonly answers: SlotAnswer[];
+  readonly responses: SlotResponse[];
   /**
    * In 'left', no events are reported: the round is between its phases, or the request has left it.
    */
   #phase: 'prepare' | 'accept' | 'left' = 'prepare';
   /** The slots that the prepare phase has tried. */
-  #asked: Slots = NO_SLOTS;
+  #prepareSlots: Slots = NO_SLOTS;
   /**
    * The slots that the current phase no longer waits for. Their responses still count if they
    * arrive.
    */
   #overdue: Slots = NO_SLOTS;
-  /** When the last call was sent, by the clock of {@link Context.hedging}. */
-  #waitsSinceMs = 0;
+  /** When the last call was sent, by the clock of {@link CoordinatorContext.hedging}. */
+  #lastCallMs = 0;
   /** The near replicas. There are none unless the round is guarded. */
   #near: Slots = NO_SLOTS;
   #guarded: GuardedAccepts | undefined;
@@ -108,14 +108,14 @@ export class Round implements PrepareCall, GuardedRound {
   readonly #incarnationsVersion: number;
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     private readonly events: RoundEvents,
-    { operation, keyHash, route }: Target,
+    { operation, keyHash, route }: RequestTarget,
     ballot: Version,
     /** The highest version for which a replica refused an earlier ballot; empty if none has. */
     readonly above: Uint8Array,
     /** The record that this coordinator chose last for the key, if it is cached. */
-    private readonly last: Uint8Array | undefined,
+    private readonly lastChosen: Uint8Array | undefined,
   ) {
     const needed = route.quorum;
     this.#route = route;
@@ -125,10 +125,10 @@ export class Round implements PrepareCall, GuardedRound {
     this.traceparent = operation.options.traceparent;
     this.placementVersion = route.placementVersion;
     this.ballot = encodeVersion(ballot);
-    this.known = last === undefined ? NO_BYTES : headerOf(last);
+    this.known = lastChosen === undefined ? NO_BYTES : headerOf(lastChosen);
     this.prepared = new PrepareTally(needed);
     this.accepted = new AcceptTally(needed, route.all);
-    this.answers = route.peers.map(() => 'not-asked');
+    this.responses = route.peers.map(() => 'not-asked');
     this.#incarnationsVersion = context.incarnations.version;
   }
 
@@ -149,13 +149,15 @@ export class Round implements PrepareCall, GuardedRound {
    * replicas show their promise, because they would otherwise look unresponsive while their accept
    * is withheld.
    */
-  get reportedAnswers(): readonly SlotAnswer[] {
-    const { answers, prepared, accepted } = this;
+  get reportedResponses(): readonly SlotResponse[] {
+    const { responses, prepared, accepted } = this;
     const awaitsGuard =
-      this.#guarded !== undefined && prepared.answered > 0 && accepted.answered === 0;
-    if (!awaitsGuard) return answers;
-    return answers.map((answer, slot) =>
-      hasSlot(this.#near, slot) && typeof answer === 'string' ? promiseOf(prepared.record) : answer,
+      this.#guarded !== undefined && prepared.responseCount > 0 && accepted.responseCount === 0;
+    if (!awaitsGuard) return responses;
+    return responses.map((response, slot) =>
+      hasSlot(this.#near, slot) && typeof response === 'string'
+        ? toPromiseResponse(prepared.record)
+        : response,
     );
   }
 
@@ -169,7 +171,7 @@ export class Round implements PrepareCall, GuardedRound {
     context.hedging.budget.deposit();
     if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#preparedMs);
     const count = this.prepared.needed - Number(this.isGuarded);
-    for (let i = 0; i < count; i++) this.#askAnother();
+    for (let i = 0; i < count; i++) this.#prepareNextReplica();
     // If too few replicas can be called, no response will arrive to trigger this check.
     this.#checkPrepared();
   }
@@ -183,15 +185,15 @@ export class Round implements PrepareCall, GuardedRound {
     // round was preempted, because it can then be retried.
     if (!isPreparing && (this.#phase === 'left' || this.accepted.preemptedBy === undefined)) return;
     const { hedging, counters } = this.context;
-    const sinceMs = this.#waitsSinceMs;
+    const sinceMs = this.#lastCallMs;
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
-      if (this.answers[slot] !== 'pending' || hasSlot(this.#unexpected, slot)) continue;
+      if (this.responses[slot] !== 'pending' || hasSlot(this.#notAwaited, slot)) continue;
       const peer = peers[slot] as PeerState;
       if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
       if (isPreparing && this.isGuarded) this.#prepareMajority();
-      if (!isPreparing || !this.#askAnother()) continue;
+      if (!isPreparing || !this.#prepareNextReplica()) continue;
       counters.hedges++;
       break;
     }
@@ -206,7 +208,7 @@ export class Round implements PrepareCall, GuardedRound {
     // Replicas have promised exactly this ballot. A record with another version could hide what a
     // later round has chosen.
     invariant(
-      compareBytesAt(record, VERSION_AT, this.ballot, 0, VERSION_BYTES) === 0,
+      compareBytesAt(record, VERSION_OFFSET, this.ballot, 0, VERSION_BYTES) === 0,
       'a round was to propose a record that does not have its ballot',
     );
     invariant(this.record === NO_BYTES, 'one ballot would be used for two records');
@@ -214,13 +216,13 @@ export class Round implements PrepareCall, GuardedRound {
     this.record = record;
     const nowMs = this.context.clock.monotonicMs();
     this.#proposedMs = nowMs;
-    this.#waitsSinceMs = this.context.hedging.runningMs(nowMs);
+    this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
     this.#overdue = NO_SLOTS;
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
-      const obstacle = peers[slot]?.obstacle(nowMs);
-      this.answers[slot] = obstacle ?? 'pending';
-      if (obstacle === undefined) this.accepted.sent(slot);
+      const unavailable = peers[slot]?.unavailableReason(nowMs);
+      this.responses[slot] = unavailable ?? 'pending';
+      if (unavailable === undefined) this.accepted.recordSent(slot);
     }
     if (this.accepted.verdict === 'missed') this.skip(this.#route.all);
     else if (decision !== undefined) this.#guardByDecision(decision);
@@ -234,10 +236,12 @@ export class Round implements PrepareCall, GuardedRound {
    * have accepted it.
    */
   describeAlmostChosen(): AlmostChosen | undefined {
-    const { context, key, answers } = this;
+    const { context, key, responses } = this;
     const route = this.#route;
     const slots = chooseNearReplicas(context, route, context.clock.monotonicMs());
-    const matches = answers.every((answer, slot) => isStored(answer) === hasSlot(slots, slot));
+    const matches = responses.every(
+      (response, slot) => isStored(response) === hasSlot(slots, slot),
+    );
     if (slots === NO_SLOTS || !matches) return undefined;
     const near = route.peers.filter((_, slot) => hasSlot(slots, slot));
     const incarnationsVersion = this.#incarnationsVersion;
@@ -249,71 +253,75 @@ export class Round implements PrepareCall, GuardedRound {
     this.#phase = 'left';
   }
 
-  onPrepared(slot: number, received: PrepareAnswer): void {
+  onPrepared(slot: number, received: PrepareResponse): void {
     const peer = this.#route.peers[slot] as PeerState;
-    peer.answered(peer.writes, received, this.key.length, this.#preparedMs);
+    peer.recordResponse(peer.writes, received, this.key.length, this.#preparedMs);
     if (this.#phase === 'prepare' && received.kind === 'promised')
       this.events.onRecord(received.record?.length ?? 0);
     if (this.#phase !== 'prepare') return;
-    const answer = peer.local || this.#isUndamaged(received) ? received : CORRUPT;
-    if (answer.kind === 'promised') {
+    const response = peer.local || this.#isIntact(received) ? received : CORRUPT_RESPONSE;
+    if (response.kind === 'promised') {
       // A header in place of a record means that the replica still holds `lastChosen`.
-      const record = answer.header === undefined ? answer.record : this.last;
-      this.prepared.promised(slot, record, answer.horizon);
-      this.answers[slot] = promiseOf(record);
+      const record = response.header === undefined ? response.record : this.lastChosen;
+      this.prepared.recordPromise(slot, record, response.horizon);
+      this.responses[slot] = toPromiseResponse(record);
     } else {
-      this.answers[slot] = answer;
-      const { promised } = answer;
-      if (isVersion(promised)) this.prepared.preempted(slot, promised);
-      else this.prepared.lost(slot);
+      this.responses[slot] = response;
+      const { promised } = response;
+      if (isVersion(promised)) this.prepared.recordPreempted(slot, promised);
+      else this.prepared.recordFailed(slot);
     }
     this.#discardEarlierIncarnations();
     this.#checkPrepared();
   }
 
-  onApplied(slot: number, answer: ApplyAnswer): void {
+  onApplied(slot: number, response: ApplyResponse): void {
     const peer = this.#route.peers[slot] as PeerState;
-    peer.answered(peer.writes, answer, this.#recordBytes, this.#proposedMs);
-    this.count(slot, answer);
+    peer.recordResponse(peer.writes, response, this.#recordBytes, this.#proposedMs);
+    this.count(slot, response);
   }
 
-  count(slot: number, answer: ApplyAnswer): void {
-    invariant(this.answers[slot] === 'pending', 'a replica answered an accept twice, or unasked');
-    this.answers[slot] = answer;
+  count(slot: number, response: ApplyResponse): void {
+    invariant(this.responses[slot] === 'pending', 'a replica answered an accept twice, or unasked');
+    this.responses[slot] = response;
     const tally = this.accepted;
-    switch (answer.kind) {
+    switch (response.kind) {
       case 'applied':
-        tally.stored(slot);
-        this.lockAgeMs = Math.max(this.lockAgeMs, answer.lockAgeMs ?? 0);
+        tally.recordStored(slot);
+        this.lockAgeMs = Math.max(this.lockAgeMs, response.lockAgeMs ?? 0);
         break;
       // The replica kept its own record, which is either the proposed one or a newer one.
       case 'kept':
-        if (compareRecords(answer.header, this.record) === 0) tally.stored(slot);
-        else tally.preempted(slot, answer.header.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
+        if (compareRecords(response.header, this.record) === 0) tally.recordStored(slot);
+        else
+          tally.recordPreempted(
+            slot,
+            response.header.subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES),
+          );
         break;
       case 'failed':
-        tally.failed(slot);
+        tally.recordFailed(slot);
         break;
       case 'refused':
-        if (isVersion(answer.promised)) tally.preempted(slot, answer.promised);
-        else tally.refused(slot);
+        if (isVersion(response.promised)) tally.recordPreempted(slot, response.promised);
+        else tally.recordRefused(slot);
         break;
       case 'unreachable':
-        tally.refused(slot);
+        tally.recordRefused(slot);
         break;
     }
     this.#discardEarlierIncarnations();
     this.#checkAccepted();
-    if (tally.complete && this.#wasChosen) {
-      keepHints(this.context, this.key, this.#route.peers, this.answers);
+    if (tally.isComplete && this.#wasChosen) {
+      keepHints(this.context, this.key, this.#route.peers, this.responses);
     }
   }
 
   skip(slots: Slots): void {
-    for (let slot = 0; slot < this.answers.length; slot++) {
-      if (!hasSlot(slots, slot) || this.answers[slot] !== 'pending') continue;
-      this.answers[slot] = 'not-asked';
-      this.accepted.refused(slot);
+    for (let slot = 0; slot < this.responses.length; slot++) {
+      if (!hasSlot(slots, slot) || this.responses[slot] !== 'pending') continue;
+      this.responses[slot] = 'not-asked';
+      this.accepted.recordRefused(slot);
     }
   }
 
@@ -325,16 +333,16 @@ export class Round implements PrepareCall, GuardedRound {
    * The pending slots that the round does not wait for: they are overdue, or their accept is
    * withheld until a guard holds.
    */
-  get #unexpected(): Slots {
+  get #notAwaited(): Slots {
     return this.#overdue | (this.#guarded?.withheld ?? NO_SLOTS);
   }
 
   #sendToAll(): void {
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
-      if (this.answers[slot] !== 'pending') continue;
+      if (this.responses[slot] !== 'pending') continue;
       const peer = peers[slot] as PeerState;
-      peer.sent(peer.writes, this.#proposedMs, this.#recordBytes);
+      peer.recordCallSent(peer.writes, this.#proposedMs, this.#recordBytes);
       peer.peer.apply(this, slot);
     }
   }
@@ -372,21 +380,21 @@ export class Round implements PrepareCall, GuardedRound {
    */
   #prepareMajority(): void {
     this.#near = NO_SLOTS;
-    this.#askAnother();
+    this.#prepareNextReplica();
   }
 
   #checkPrepared(): void {
     if (this.#phase !== 'prepare') return;
     if (this.isGuarded) {
-      const { needed, answered, pending } = this.prepared;
-      if (answered + pending < needed - 1) this.#prepareMajority();
+      const { needed, responseCount, pending } = this.prepared;
+      if (responseCount + pending < needed - 1) this.#prepareMajority();
       else {
         if (pending > 0) return;
         this.#phase = 'left';
         return this.events.onPromised();
       }
     }
-    while (this.prepared.verdict === 'missed' && this.#askAnother());
+    while (this.prepared.verdict === 'missed' && this.#prepareNextReplica());
     if (this.prepared.verdict === 'pending') return this.#giveUpIfStalled();
     const isPromised = this.prepared.verdict === 'promised';
     this.#phase = 'left';
@@ -399,13 +407,13 @@ export class Round implements PrepareCall, GuardedRound {
     if (verdict === 'met') this.#wasChosen = true;
     if (this.#phase !== 'accept') return;
     if (verdict === 'pending') {
-      if (this.accepted.answered === this.accepted.needed - 1) this.events.onAlmostChosen();
+      if (this.accepted.responseCount === this.accepted.needed - 1) this.events.onAlmostChosen();
       this.#giveUpIfStalled();
     } else if (verdict === 'met') this.events.onChosen();
     else {
       this.#phase = 'left';
       invariant(
-        this.accepted.outcome !== 'none' || !this.answers.some(mayHaveStored),
+        this.accepted.outcome !== 'none' || !this.responses.some(mayHaveStored),
         'a proposal that may be on disk would count as having no effect',
       );
       this.events.onQuorumMissed(preemptedBy);
@@ -421,28 +429,28 @@ export class Round implements PrepareCall, GuardedRound {
     const { preemptedBy } = this.#phase === 'prepare' ? this.prepared : this.accepted;
     if (preemptedBy === undefined) return;
     const nowMs = this.context.clock.monotonicMs();
-    const isExpected = (peer: PeerState, slot: number): boolean =>
-      this.answers[slot] === 'pending' &&
-      !hasSlot(this.#unexpected, slot) &&
+    const isAwaited = (peer: PeerState, slot: number): boolean =>
+      this.responses[slot] === 'pending' &&
+      !hasSlot(this.#notAwaited, slot) &&
       !peer.isAvoided(nowMs);
-    if (this.#route.peers.some(isExpected)) return;
+    if (this.#route.peers.some(isAwaited)) return;
     this.#phase = 'left';
     this.events.onQuorumMissed(preemptedBy);
   }
 
   /** Sends the prepare to the next available replica. Returns false if none is left. */
-  #askAnother(): boolean {
+  #prepareNextReplica(): boolean {
     const nowMs = this.context.clock.monotonicMs();
     for (const slot of this.#route.readOrder(nowMs)) {
-      if (hasSlot(this.#asked, slot)) continue;
-      this.#asked |= slotBit(slot);
+      if (hasSlot(this.#prepareSlots, slot)) continue;
+      this.#prepareSlots |= slotBit(slot);
       const peer = this.#route.peers[slot] as PeerState;
-      const obstacle = peer.obstacle(nowMs);
-      this.answers[slot] = obstacle ?? 'pending';
-      if (obstacle !== undefined) continue;
-      this.prepared.asked(slot);
-      this.#waitsSinceMs = this.context.hedging.runningMs(nowMs);
-      peer.sent(peer.writes, nowMs, this.key.length);
+      const unavailable = peer.unavailableReason(nowMs);
+      this.responses[slot] = unavailable ?? 'pending';
+      if (unavailable !== undefined) continue;
+      this.prepared.recordSent(slot);
+      this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
+      peer.recordCallSent(peer.writes, nowMs, this.key.length);
       peer.peer.prepare(this, slot);
       return true;
     }
@@ -450,28 +458,28 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   #discardEarlierIncarnations(): void {
-    const { context, answers } = this;
+    const { context, responses } = this;
     discardEarlierIncarnations(
       context.incarnations,
       this.#incarnationsVersion,
       this.#route.peers,
-      answers,
+      responses,
       this,
     );
   }
 
   /** Removes the vote of a replica that has lost data since the round began. */
   discard(slot: number): void {
-    if (this.#phase === 'prepare') this.prepared.lost(slot);
+    if (this.#phase === 'prepare') this.prepared.recordFailed(slot);
     this.accepted.discard(slot);
   }
 
   /**
    * Verifies a record that arrived over the network. Replicas only verify what they read from disk.
    */
-  #isUndamaged(answer: PrepareAnswer): boolean {
-    if (answer.kind !== 'promised') return true;
-    const { record, header } = answer;
+  #isIntact(response: PrepareResponse): boolean {
+    if (response.kind !== 'promised') return true;
+    const { record, header } = response;
     if (header !== undefined) return haveSameHeader(header, this.known);
     return record === undefined || isIntact(this.keyHash, record);
   }
@@ -481,7 +489,7 @@ export class Round implements PrepareCall, GuardedRound {
  * Represents a promise as a read response, so that receipts can show which record the replica
  * holds.
  */
-function promiseOf(record: Uint8Array | undefined): SlotAnswer {
+function toPromiseResponse(record: Uint8Array | undefined): SlotResponse {
   return record === undefined ? { kind: 'absent' } : { kind: 'found', header: record };
 }
 

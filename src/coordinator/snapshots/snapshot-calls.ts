@@ -6,21 +6,21 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
-import { momentMarginMs } from '../../core/scans/moment.js';
+import { momentMarginMs } from '../../core/scans/snapshot-moment.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import type { Context } from '../context.js';
+import type { CoordinatorContext } from '../context.js';
 import type { RouteTable } from '../routes.js';
 import { readSnapshotPage } from './snapshot-page.js';
 
 /** How long to wait for the remaining replicas once enough of them hold the snapshot. */
-const STRAGGLERS_MS = 250;
-const RELEASE_MS = 1_000;
-const NO_KEYS: NodePage = { kind: 'page', entries: [], token: NO_BYTES };
+const STRAGGLER_WAIT_MS = 250;
+const RELEASE_TIMEOUT_MS = 1_000;
+const EMPTY_PAGE: NodePage = { kind: 'page', entries: [], token: NO_BYTES };
 
 /** Holds, reads or releases a snapshot. Rejects with a KvError. */
-export async function answerSnapshotCall(
-  context: Context,
+export async function handleSnapshotCall(
+  context: CoordinatorContext,
   request: NodeSnapshot,
   deadlineMs: number,
 ): Promise<NodePage> {
@@ -34,9 +34,9 @@ export async function answerSnapshotCall(
   if (request.gte.length + request.lt.length > 0) {
     throw invalidArgument('gte, lt', 'must be empty, because a snapshot has all keys');
   }
-  if (step === 'hold') return hold(context, table, momentMs, deadlineMs);
-  release(context, table, { momentMs, isBackedUp, lacksRoles });
-  return { ...NO_KEYS, momentMs };
+  if (step === 'hold') return holdSnapshot(context, table, momentMs, deadlineMs);
+  releaseSnapshot(context, table, { momentMs, isBackedUp, lacksRoles });
+  return { ...EMPTY_PAGE, momentMs };
 }
 
 /**
@@ -44,41 +44,47 @@ export async function answerSnapshotCall(
  * do. If `requestedMomentMs` is 0, it starts a new snapshot, whose moment is slightly in the future
  * to allow for clock skew.
  */
-async function hold(
-  context: Context,
+async function holdSnapshot(
+  context: CoordinatorContext,
   table: RouteTable,
-  askedMs: number,
+  requestedMomentMs: number,
   deadlineMs: number,
 ): Promise<NodePage> {
   const { clock, timers, maxDriftMs } = context;
-  const isNew = askedMs === 0;
-  const momentMs = isNew ? Math.floor(clock.wallMs() + momentMarginMs(maxDriftMs)) : askedMs;
+  const isNew = requestedMomentMs === 0;
+  const momentMs = isNew
+    ? Math.floor(clock.wallMs() + momentMarginMs(maxDriftMs))
+    : requestedMomentMs;
   const holding = new Set<number>();
   const problems: string[] = [];
   const isHeld = (): boolean =>
     table.placement.preference.every(
-      (replicas) => replicas.filter((at) => holding.has(at)).length >= majority(replicas.length),
+      (replicas) =>
+        replicas.filter((memberIndex) => holding.has(memberIndex)).length >=
+        majority(replicas.length),
     );
   let cancel: CancelTimer | undefined;
   await new Promise<unknown>((resolve, reject) => {
-    const asks = table.members.map(async ({ nodeId, peer }, at) => {
-      const answer = await peer.ask('hold-snapshot', { momentMs, isNew }, deadlineMs);
-      if (answer.kind === 'reply') holding.add(at);
+    const calls = table.members.map(async ({ nodeId, peer }, memberIndex) => {
+      const response = await peer.callRpc('hold-snapshot', { momentMs, isNew }, deadlineMs);
+      if (response.kind === 'reply') holding.add(memberIndex);
       // Release 0.1.0 returns this code for an RPC that it does not know. Later releases never
       // return it here.
-      else if (answer.code === 'INVALID_ARGUMENT') {
+      else if (response.code === 'INVALID_ARGUMENT') {
         problems.push(`${nodeId}: release 0.1.0 makes no backups; upgrade it`);
-      } else problems.push(`${nodeId}: ${answer.message}`);
-      if (isHeld()) cancel ??= timers.after(STRAGGLERS_MS, () => resolve(undefined));
+      } else problems.push(`${nodeId}: ${response.message}`);
+      if (isHeld()) cancel ??= timers.after(STRAGGLER_WAIT_MS, () => resolve(undefined));
     });
-    Promise.all(asks).then(resolve, reject);
+    Promise.all(calls).then(resolve, reject);
   });
   cancel?.();
   if (isHeld()) {
-    const holders = table.members.filter((_, at) => holding.has(at)).map(({ nodeId }) => nodeId);
-    return { ...NO_KEYS, momentMs, holders };
+    const holders = table.members
+      .filter((_, memberIndex) => holding.has(memberIndex))
+      .map(({ nodeId }) => nodeId);
+    return { ...EMPTY_PAGE, momentMs, holders };
   }
-  if (isNew) release(context, table, { momentMs, isBackedUp: false, lacksRoles: false });
+  if (isNew) releaseSnapshot(context, table, { momentMs, isBackedUp: false, lacksRoles: false });
   throw new KvError(
     'NO_QUORUM',
     `a majority of the replicas of each key must hold the snapshot (${problems.join('; ')})`,
@@ -89,11 +95,11 @@ async function hold(
  * Tells all members to release the snapshot. It does not wait, because a replica that misses the
  * call eventually releases the snapshot by itself.
  */
-function release(
-  context: Context,
+function releaseSnapshot(
+  context: CoordinatorContext,
   { members }: RouteTable,
   request: { momentMs: number; isBackedUp: boolean; lacksRoles: boolean },
 ): void {
-  const deadlineMs = context.clock.monotonicMs() + RELEASE_MS;
-  for (const { peer } of members) void peer.ask('release-snapshot', request, deadlineMs);
+  const deadlineMs = context.clock.monotonicMs() + RELEASE_TIMEOUT_MS;
+  for (const { peer } of members) void peer.callRpc('release-snapshot', request, deadlineMs);
 }

@@ -12,28 +12,28 @@ import { KeyRecord } from '../../core/records/key-record.js';
 import { headOf, isIntact, isTombstone } from '../../core/records/record.js';
 import { isReserved } from '../../core/reserved-keys.js';
 import { keyAfter } from '../../core/scans/key-range.js';
-import { isAfter } from '../../core/scans/moment.js';
+import { isChangedAfter } from '../../core/scans/snapshot-moment.js';
 import type { CoverPart, ScanCover } from '../../core/scans/scan-cover.js';
 import { mergePages, type MergedRange, type MergePage } from '../../core/scans/scan-merge.js';
 import { encodeScanToken } from '../../core/scans/scan-token.js';
 import type { NodePage, NodeSnapshot } from '../../io/messages/link.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import { refused } from '../../replica/failure.js';
-import type { Context } from '../context.js';
+import type { CoordinatorContext } from '../context.js';
 import { PageRace } from '../page-race.js';
 import type { PeerState } from '../peer-state.js';
 import type { RouteTable } from '../routes.js';
-import { lastKeyOf } from '../scan-operation.js';
-import { plansOf } from '../scan-plan.js';
-import { PAGE_BYTES } from '../../core/scans/page-bytes.js';
+import { decodeResumeKey } from '../scan-operation.js';
+import { getScanPlans } from '../scan-plan.js';
+import { MAX_PAGE_BYTES } from '../../core/scans/page-bytes.js';
 import { TICK_MS } from '../../core/load/tuning.js';
 
-const TOO_OLD = refused('STALE', 'runs a release without snapshots');
+const SNAPSHOTS_UNSUPPORTED = refused('STALE', 'runs a release without snapshots');
 /** A snapshot is never repaired, so only a later snapshot has the repaired record. */
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
 
-export interface PageCall {
-  readonly context: Context;
+export interface SnapshotPageCall {
+  readonly context: CoordinatorContext;
   readonly table: RouteTable;
   readonly request: NodeSnapshot;
   readonly deadlineMs: number;
@@ -49,16 +49,16 @@ type Failures = Map<PeerState, ReplicaFailure>;
  * without the value). If only the head of a newest record arrived, all replicas are queried again
  * for full records.
  */
-export async function readSnapshotPage(call: PageCall): Promise<NodePage> {
+export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage> {
   const { gte, lt, reverse, token, level } = call.request;
   if (reverse) throw invalidArgument('reverse', 'a snapshot is read in ascending order');
   if (level !== 'QUORUM') throw invalidArgument('consistency', 'a snapshot is read at QUORUM');
   const scope = { clusterId: call.context.clusterId, gte, lt, reverse };
-  const from = token.length === 0 ? gte : keyAfter(lastKeyOf(scope, token));
+  const from = token.length === 0 ? gte : keyAfter(decodeResumeKey(scope, token));
   const failures: Failures = new Map();
   const found =
-    select(call, await gather(call, from, 'whole', failures)) ??
-    select(call, await gather(call, from, 'partitions', failures));
+    selectLiveEntries(call, await gather(call, from, 'fullRecordPartitions', failures)) ??
+    selectLiveEntries(call, await gather(call, from, 'partitions', failures));
   if (found === undefined) throw new KvError('RECORD_CORRUPT', 'a replica sent a damaged record');
   const { entries, scannedTo } = found;
   const next = scannedTo === undefined ? NO_BYTES : encodeScanToken(scope, scannedTo);
@@ -68,20 +68,28 @@ export async function readSnapshotPage(call: PageCall): Promise<NodePage> {
 /**
  * Reads and merges the pages of a cover, retrying without failed nodes until one cover succeeds or
  * none is left. `fullRecordsField` selects which partitions each node sends in full: those that the
- * plan assigns to it for that ('whole'), or all that it serves ('partitions').
+ * plan assigns to it for that ('fullRecordPartitions'), or all that it serves ('partitions').
  */
 function gather(
-  call: PageCall,
+  call: SnapshotPageCall,
   gte: Uint8Array,
-  wholeOf: 'whole' | 'partitions',
+  fullRecordsField: 'fullRecordPartitions' | 'partitions',
   failures: Failures,
 ): Promise<MergedRange> {
   const { clock, timers } = call.context;
   const pageRace = new PageRace<MergedRange>(call.context, async (race, overdue) => {
     for (;;) {
-      const { parts, assigned } = coverOf(call, failures, overdue);
+      const { parts, assigned } = planCover(call, failures, overdue);
       const pages = await Promise.all(
-        parts.map((part) => ask(race, call, gte, { ...part, whole: part[wholeOf] }, failures)),
+        parts.map((part) =>
+          requestPage(
+            race,
+            call,
+            gte,
+            { ...part, fullRecordPartitions: part[fullRecordsField] },
+            failures,
+          ),
+        ),
       );
       if (pages.every((page) => page !== undefined))
         return mergePages(pages, assigned, false, true);
@@ -91,23 +99,23 @@ function gather(
 }
 
 /** Plans a cover without the failed and overdue nodes. Throws if too few replicas remain. */
-function coverOf(
-  { table, context }: PageCall,
+function planCover(
+  { table, context }: SnapshotPageCall,
   failures: Failures,
   overdue: readonly PeerState[],
 ): ScanCover {
   try {
-    const without = new Map(
+    const excluded = new Map(
       [...failures.keys(), ...overdue].map((peer) => [peer, 'UNAVAILABLE'] as const),
     );
-    return plansOf(table).planFor('QUORUM', '', without, context.clock.monotonicMs());
+    return getScanPlans(table).getCover('QUORUM', '', excluded, context.clock.monotonicMs());
   } catch (error) {
     if (failures.size === 0) throw error;
-    const each = [...failures].map(([{ nodeId }, { message }]) => `${nodeId}: ${message}`);
+    const descriptions = [...failures].map(([{ nodeId }, { message }]) => `${nodeId}: ${message}`);
     const isLost = [...failures.values()].some(({ code }) => code === 'STALE');
     throw new KvError(
       isLost ? 'STALE' : 'NO_QUORUM',
-      `too few replicas can read the snapshot (${each.join('; ')})`,
+      `too few replicas can read the snapshot (${descriptions.join('; ')})`,
     );
   }
 }
@@ -115,26 +123,26 @@ function coverOf(
 /**
  * Requests the page of one node. If that fails, adds the node to `failures` and returns undefined.
  */
-async function ask(
+async function requestPage(
   race: PageRace<MergedRange>,
-  { table, request, deadlineMs }: PageCall,
+  { table, request, deadlineMs }: SnapshotPageCall,
   gte: Uint8Array,
-  { member, partitions, whole }: CoverPart,
+  { member, partitions, fullRecordPartitions }: CoverPart,
   failures: Failures,
 ): Promise<MergePage | undefined> {
   const { momentMs } = request;
   const node = table.members[member] as PeerState;
   const share = countPartitions(partitions) / PARTITIONS;
-  const page = await race.ask(
+  const page = await race.scanReplica(
     node,
     {
       gte,
       lt: request.lt,
       reverse: false,
       limit: Math.ceil(request.limit * share),
-      maxBytes: Math.ceil(PAGE_BYTES * share),
+      maxBytes: Math.ceil(MAX_PAGE_BYTES * share),
       partitions,
-      whole,
+      whole: fullRecordPartitions,
       asDigest: false,
       placementVersion: table.placement.version,
       momentMs,
@@ -143,7 +151,7 @@ async function ask(
   );
   if (page.kind !== 'page') failures.set(node, page);
   // An earlier release ignores the moment, and sends its current data.
-  else if (page.momentMs !== momentMs) failures.set(node, TOO_OLD);
+  else if (page.momentMs !== momentMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
   else return { ...page, checked: node.local };
   return undefined;
@@ -153,20 +161,20 @@ async function ask(
  * Selects the keys that had a value at the snapshot's moment. Returns undefined if a record is
  * damaged or incomplete.
  */
-function select({ request }: PageCall, { keys, scannedTo }: MergedRange) {
+function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: MergedRange) {
   const entries: KeyRecord[] = [];
   let bytes = 0;
-  for (const { key, newest, whole, corrupt } of keys) {
+  for (const { key, newest, isFullRecord, corrupt } of keys) {
     if (isReserved(key)) continue;
     if (corrupt || newest === undefined) return undefined;
-    if (!whole && !isIntact(hash32(key), newest)) return undefined;
+    if (!isFullRecord && !isIntact(hash32(key), newest)) return undefined;
     if (isTombstone(newest) || isExpired(newest, request.momentMs)) continue;
     bytes += key.length + newest.length;
-    if (entries.length === request.limit || (bytes > PAGE_BYTES && entries.length > 0)) {
+    if (entries.length === request.limit || (bytes > MAX_PAGE_BYTES && entries.length > 0)) {
       return { entries, scannedTo: entries.at(-1)?.key };
     }
     // An incremental backup needs the value only if it changed after `valuesAfterMs`.
-    const hasValue = !request.keysOnly && isAfter(newest, request.valuesAfterMs);
+    const hasValue = !request.keysOnly && isChangedAfter(newest, request.valuesAfterMs);
     entries.push(new KeyRecord(key, hasValue ? newest : headOf(newest)));
   }
   return { entries, scannedTo };

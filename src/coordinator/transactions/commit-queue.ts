@@ -1,19 +1,19 @@
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { AimdWindow } from '../../core/load/aimd-window.js';
 import { OldestFirstQueue } from '../../core/load/oldest-first-queue.js';
 import {
   LONG_SILENCE_MS,
   COMMIT_WINDOW,
-  FIRST_COMMITS,
+  INITIAL_COMMIT_WINDOW,
   STUCK_CALL_MS,
 } from '../../core/load/tuning.js';
 import { KeyWindows, Permit, Window } from '../../core/load/window.js';
 import { hash32 } from '../../core/records/hash.js';
-import type { Part } from '../../core/transactions/transaction.js';
-import type { Context } from '../context.js';
+import type { TransactionItem } from '../../core/transactions/transaction.js';
+import type { CoordinatorContext } from '../context.js';
 import { routeOf } from '../routes.js';
-import type { StepwiseRequest } from './stepwise-request.js';
+import type { MultiStepRequest } from './multi-step-request.js';
 
 /**
  * Limits which transaction commits of one coordinator run concurrently. Safety does not depend on
@@ -32,63 +32,68 @@ import type { StepwiseRequest } from './stepwise-request.js';
 export class CommitQueue {
   /** One semaphore (window) per key, each with a single permit. */
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
-  readonly #limit = new AimdWindow(FIRST_COMMITS, COMMIT_WINDOW.calls);
+  readonly #limit = new AimdWindow(INITIAL_COMMIT_WINDOW, COMMIT_WINDOW.calls);
   /** The size of `#running`. It is updated from `#limit` whenever a run permit is released. */
-  readonly #size = { ...COMMIT_WINDOW, calls: FIRST_COMMITS };
+  readonly #size = { ...COMMIT_WINDOW, calls: INITIAL_COMMIT_WINDOW };
   readonly #running = new Window(this.#size, OldestFirstQueue);
 
-  constructor(private readonly context: Context) {}
+  constructor(private readonly context: CoordinatorContext) {}
 
   /**
    * Runs `commit` once it has its keys and a run permit. Rejects with OVERLOADED if a queue sheds
    * it.
    */
   async run<T>(
-    request: StepwiseRequest,
-    parts: readonly Part[],
+    request: MultiStepRequest,
+    items: readonly TransactionItem[],
     commit: () => Promise<T>,
   ): Promise<T> {
     const { clock, timers } = this.context;
-    const names = parts.map(({ key }) => latin1Of(key));
+    const keyNames = items.map(({ key }) => toLatin1(key));
     const arrivedMs = clock.monotonicMs();
-    const permits = names.map(() => new Permit(arrivedMs, request.deadlineMs));
-    const place = new Permit(arrivedMs, request.deadlineMs);
-    const leave = (): void => {
+    const keyPermits = keyNames.map(() => new Permit(arrivedMs, request.deadlineMs));
+    const runPermit = new Permit(arrivedMs, request.deadlineMs);
+    const releaseRunPermit = (): void => {
       this.#size.calls = this.#limit.size;
-      this.#running.leave(place, clock.monotonicMs());
+      this.#running.leave(runPermit, clock.monotonicMs());
     };
-    const release = (): void => {
-      leave();
+    const releaseAll = (): void => {
+      releaseRunPermit();
       const nowMs = clock.monotonicMs();
-      permits.forEach((permit, at) => this.#keys.leave(names[at] as string, permit, nowMs));
+      keyPermits.forEach((permit, index) =>
+        this.#keys.leave(keyNames[index] as string, permit, nowMs),
+      );
     };
-    let cancelHold;
+    let cancelTimer;
     try {
-      permits.forEach((permit, at) => this.#keys.enter(names[at] as string, permit, arrivedMs));
-      while (this.#mustWait(request, permits)) await nextChange(request, permits);
-      this.#running.enter(place, clock.monotonicMs());
-      while (this.#mustWait(request, [place])) await nextChange(request, [place]);
-      const beganMs = clock.monotonicMs();
-      const giveUp = (): void => {
-        if (place.state === 'running') this.#limit.cut(beganMs, clock.monotonicMs());
-        leave();
+      keyPermits.forEach((permit, index) =>
+        this.#keys.enter(keyNames[index] as string, permit, arrivedMs),
+      );
+      while (this.#mustWait(request, keyPermits)) await waitForPermitChange(request, keyPermits);
+      this.#running.enter(runPermit, clock.monotonicMs());
+      while (this.#mustWait(request, [runPermit])) await waitForPermitChange(request, [runPermit]);
+      const startedAtMs = clock.monotonicMs();
+      const reduceLimitAndRelease = (): void => {
+        if (runPermit.state === 'running') this.#limit.shrink(startedAtMs, clock.monotonicMs());
+        releaseRunPermit();
       };
-      request.onEnd = () => (clock.monotonicMs() < request.deadlineMs ? leave() : giveUp());
-      cancelHold = timers.after(STUCK_CALL_MS, () => {
+      request.onEnd = () =>
+        clock.monotonicMs() < request.deadlineMs ? releaseRunPermit() : reduceLimitAndRelease();
+      cancelTimer = timers.after(STUCK_CALL_MS, () => {
         // The commit is slow. If it is waiting for unresponsive replicas, let another one run.
-        if (this.#lacksMajority(parts)) leave();
+        if (this.#lacksMajority(items)) releaseRunPermit();
         // The commit may be stuck. Release its keys, so that the next commit on them can abort it.
-        cancelHold = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, () => {
-          giveUp();
-          release();
+        cancelTimer = timers.after(LONG_SILENCE_MS - STUCK_CALL_MS, () => {
+          reduceLimitAndRelease();
+          releaseAll();
         });
       });
-      const answer = await commit();
-      if (place.state === 'running') this.#limit.grow();
-      return answer;
+      const response = await commit();
+      if (runPermit.state === 'running') this.#limit.grow();
+      return response;
     } finally {
-      cancelHold?.();
-      release();
+      cancelTimer?.();
+      releaseAll();
     }
   }
 
@@ -96,7 +101,7 @@ export class CommitQueue {
    * Whether any of the permits is still waiting. Throws if one was refused (its state is
    * 'outside'), or if the request has ended.
    */
-  #mustWait(request: StepwiseRequest, permits: readonly Permit[]): boolean {
+  #mustWait(request: MultiStepRequest, permits: readonly Permit[]): boolean {
     if (!request.isInFlight || permits.some(({ state }) => state === 'outside'))
       throw this.#reportOverload(request);
     return permits.some(({ state }) => state === 'waiting');
@@ -106,17 +111,19 @@ export class CommitQueue {
    * Whether some key has no responsive majority. Returns false if all peers are unresponsive,
    * because the cause may then be this node, and no other commit would do better.
    */
-  #lacksMajority(parts: readonly Part[]): boolean {
+  #lacksMajority(items: readonly TransactionItem[]): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const table = this.context.routes();
-    if (table.members.every((one) => one.local || one.isAvoided(nowMs))) return false;
-    return parts.some(({ key }) => {
+    if (table.members.every((peer) => peer.local || peer.isAvoided(nowMs))) return false;
+    return items.some(({ key }) => {
       const { peers } = routeOf(table, hash32(key));
-      return 2 * peers.filter((one) => !one.local && one.isAvoided(nowMs)).length >= peers.length;
+      return (
+        2 * peers.filter((peer) => !peer.local && peer.isAvoided(nowMs)).length >= peers.length
+      );
     });
   }
 
-  #reportOverload(request: StepwiseRequest): KvError {
+  #reportOverload(request: MultiStepRequest): KvError {
     if (request.isInFlight) this.context.counters.shed++;
     return new KvError(
       'OVERLOADED',
@@ -126,7 +133,7 @@ export class CommitQueue {
 }
 
 /** Resolves when one of the permits is granted or refused, or the request ends. */
-function nextChange(request: StepwiseRequest, permits: readonly Permit[]): Promise<void> {
+function waitForPermitChange(request: MultiStepRequest, permits: readonly Permit[]): Promise<void> {
   return new Promise((resolve) => {
     request.onEnd = resolve;
     for (const permit of permits) permit.onDecided = resolve;

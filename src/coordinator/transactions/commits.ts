@@ -2,11 +2,11 @@
 // except that the commit decision is a replicated record. The {@link Commits} class lists the
 // steps.
 
-import { hexOf, NO_BYTES } from '../../core/bytes.js';
-import { reachMs } from '../../core/clocks/hlc.js';
+import { toHex, NO_BYTES } from '../../core/bytes.js';
+import { maxAcceptedWallMs } from '../../core/clocks/hlc.js';
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
-import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -36,24 +36,24 @@ import {
 import {
   encodeFound,
   MAX_TRANSACTION_BYTES,
-  type Found,
-  type Part,
+  type FoundRecords,
+  type TransactionItem,
   type TransactionBody,
 } from '../../core/transactions/transaction.js';
 import { DELETE_DECISIONS_MS, LONG_SILENCE_MS } from '../../core/load/tuning.js';
-import { SUCCEEDED, type NodeAnswer } from '../../io/messages/link.js';
-import type { Context, Scope } from '../context.js';
-import { FORGOTTEN } from '../paxos/linear-answers.js';
-import { versionAbove } from '../paxos/ballots.js';
+import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
+import type { CoordinatorContext, RequestScope } from '../context.js';
+import { FORGOTTEN_MESSAGE } from '../paxos/linear-responses.js';
+import { createVersionAbove } from '../paxos/ballots.js';
 import type { AlmostChosen } from '../paxos/linear-task.js';
 import { routeOf } from '../routes.js';
 import type { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
-import { SharedDelay } from './shared-delay.js';
-import { asKvError, type StepwiseRequest } from './stepwise-request.js';
+import { DelayedBatch } from './delayed-batch.js';
+import { asKvError, type MultiStepRequest } from './multi-step-request.js';
 
 /** The maximum total size of the records in a response, so that it fits in one network message. */
-const MAX_READ_BYTES = 3 * MAX_TRANSACTION_BYTES;
+const MAX_RESPONSE_RECORD_BYTES = 3 * MAX_TRANSACTION_BYTES;
 
 type Applied = Extract<Decision, { kind: 'applied' }>;
 
@@ -61,8 +61,8 @@ type Applied = Extract<Decision, { kind: 'applied' }>;
 interface Attempt extends Pick<Intent, 'decisionKey' | 'startedWallMs'> {
   /** The random writer id that marks this attempt's intents and commit version, in hexadecimal. */
   readonly id: string;
-  readonly parts: readonly Part[];
-  readonly request: StepwiseRequest;
+  readonly items: readonly TransactionItem[];
+  readonly request: MultiStepRequest;
   /**
    * A tombstone GC horizon from a faulty clock that predates the transaction. See
    * `#findEarlierHorizon`.
@@ -92,36 +92,36 @@ export class Commits {
   /** The attempts that this node has coordinated, by result. `lost` means that a check failed. */
   readonly counts = { committed: 0, lost: 0, aborted: 0 };
   /** Batches the deletions of step 4. */
-  readonly #deletes: SharedDelay;
+  readonly #deletes: DelayedBatch;
   #unusedRandom: Uint8Array = NO_BYTES;
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     private readonly calls: KeyCalls,
     private readonly decisions: Decisions,
   ) {
-    this.#deletes = new SharedDelay(context, DELETE_DECISIONS_MS);
+    this.#deletes = new DelayedBatch(context, DELETE_DECISIONS_MS);
   }
 
   /** Runs one attempt at a transaction, and returns the response for the client. */
   async commit(
-    request: StepwiseRequest,
-    { parts, startedWallMs }: TransactionBody,
-  ): Promise<NodeAnswer> {
+    request: MultiStepRequest,
+    { items, startedWallMs }: TransactionBody,
+  ): Promise<NodeResponse> {
     const { clock, maxDriftMs } = this.context;
     const { key, record } = request.operation;
-    const writerId = this.#drawWriterId();
+    const writerId = this.#generateWriterId();
     const attempt: Attempt = {
-      id: hexOf(writerId),
+      id: toHex(writerId),
       decisionKey: decisionKey(key, versionOf(record)),
       startedWallMs,
-      parts,
+      items,
       request,
       earlierHorizon: this.#findEarlierHorizon(request),
     };
     const clockOffsetMs = clock.wallMs() - clock.monotonicMs();
     const results = await Promise.all(
-      parts.map((part) => this.placeIntent(attempt, part).catch(toErrorResult)),
+      items.map((item) => this.placeIntent(attempt, item).catch(toErrorResult)),
     );
 
     // Replicas do not check the commit version for drift, so abort if this node's clock has jumped.
@@ -137,19 +137,19 @@ export class Commits {
     // The commit version becomes a ballot on every key, so it must exceed the ballots of all intents.
     const placed = results.map((result) => result.record);
     const highest = placed.map(versionOf).reduce(higherVersion);
-    return this.#commitAt(versionAbove(highest, wallMs, writerId), attempt, placed);
+    return this.#commitAt(createVersionAbove(highest, wallMs, writerId), attempt, placed);
   }
 
   /** Step 1: evaluates the check of one key and, if it passes, adds the intent to the key's record. */
-  async placeIntent(attempt: Attempt, part: Part): Promise<IntentResult> {
+  async placeIntent(attempt: Attempt, item: TransactionItem): Promise<IntentResult> {
     const { id, decisionKey: key, startedWallMs, request } = attempt;
-    const intent = { decisionKey: key, attempt: id, startedWallMs, write: part.write };
-    const step = { kind: 'place', intent, expect: decodeExpectation(part.expect) } as const;
+    const intent = { decisionKey: key, attempt: id, startedWallMs, write: item.write };
+    const step = { kind: 'place', intent, expect: decodeExpectation(item.expect) } as const;
     // A preempted ballot may have left this same intent on some replicas. Treating that copy as
     // aborted lets the next ballot replace it instead of waiting for it.
     const resolved = new Map<string, AttemptOutcome>([[id, { kind: 'aborted' }]]);
     const options = { step, resolved, above: readTransactionId(key) };
-    const record = (await this.calls.round(part.key, options, request)) as Uint8Array;
+    const record = (await this.calls.round(item.key, options, request)) as Uint8Array;
     return { kind: hasIntent(record) ? 'placed' : 'check-failed', record };
   }
 
@@ -158,23 +158,23 @@ export class Commits {
     version: Version,
     attempt: Attempt,
     placed: readonly Uint8Array[],
-  ): Promise<NodeAnswer> {
-    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
+  ): Promise<NodeResponse> {
+    const { request, items, decisionKey: key, earlierHorizon } = attempt;
     invariant(request.isInFlight, 'a transaction would commit after its failure was reported');
     invariant(placed.every(hasIntent), 'a transaction would commit without locking all its keys');
     invariant(
       placed.every((record) => compareVersions(version, versionOf(record)) > 0),
       'a transaction would commit below the ballot of one of its intents',
     );
-    const proposed = { kind: 'applied', version, keys: parts.map((part) => part.key) } as const;
+    const proposed = { kind: 'applied', version, keys: items.map((item) => item.key) } as const;
     // The transaction id is the lowest ballot that may decide, so it needs no prepare. It may be
     // used only once, so only by a fresh request (one with no earlier attempt that can take
     // effect). From here on the outcome is unknown, so the client marks no retry as fresh.
     const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
     request.outcome = 'unknown';
-    let early: Promise<boolean> | undefined;
+    let earlyResolution: Promise<boolean> | undefined;
     const resolveEarly = (decision: AlmostChosen): void => {
-      early ??= this.#resolveEarly(decision, proposed, placed, request);
+      earlyResolution ??= this.#resolveEarly(decision, proposed, placed, request);
     };
     const onAlmostChosen = firstBallot && resolveEarly;
     const options = { proposed, firstBallot, earlierHorizon, onAlmostChosen };
@@ -182,32 +182,32 @@ export class Commits {
 
     if (deriveOutcome(attempt.id, decision).kind === 'aborted') {
       this.counts.aborted++;
-      this.#removeIntents(attempt, parts);
+      this.#removeIntents(attempt, items);
       // If a check failed in another attempt, this one has no record to return, so report a plain
       // abort.
       return this.finish(key, decision.kind === 'aborted' ? ABORTED : decision, request);
     }
     this.counts.committed++;
-    const reads = parts.map((part, at) =>
-      isRead(part) ? withoutIntent(part.key, placed[at] as Uint8Array) : undefined,
+    const reads = items.map((item, index) =>
+      isRead(item) ? withoutIntent(item.key, placed[index] as Uint8Array) : undefined,
     );
     // If the early resolution has failed, it has used up the ballot that needs no prepare.
-    const answer = (await early)
+    const response = (await earlyResolution)
       ? this.#complete(key, decision as Applied)
-      : await this.finish(key, decision, request, early ? undefined : placed);
-    return attachRecords(answer, attempt, reads);
+      : await this.finish(key, decision, request, earlyResolution ? undefined : placed);
+    return attachRecords(response, attempt, reads);
   }
 
   /**
    * Starts step 3 while step 2 is in flight, if all keys have the same replicas as the decision.
-   * Each replica then stores the values only if it has accepted the decision (core/paxos/guard.ts).
+   * Each replica then stores the values only if it has accepted the decision (core/paxos/accept-guard.ts).
    * Resolves to whether all keys have their values. Returns undefined if the replicas differ.
    */
   #resolveEarly(
     decision: AlmostChosen,
     { keys, version }: Applied,
     placed: readonly Uint8Array[],
-    scope: Scope,
+    scope: RequestScope,
   ): Promise<boolean> | undefined {
     const table = this.context.routes();
     if (!keys.every((key) => routeOf(table, hash32(key)).isEquivalentTo(decision.route)))
@@ -227,12 +227,12 @@ export class Commits {
    * Step 2, if the attempt cannot commit: removes its intents and proposes to abort. The response
    * follows the chosen decision, because another attempt may have committed the transaction.
    */
-  async #abort(attempt: Attempt, results: readonly IntentResult[]): Promise<NodeAnswer> {
-    const { request, parts, decisionKey: key, earlierHorizon } = attempt;
+  async #abort(attempt: Attempt, results: readonly IntentResult[]): Promise<NodeResponse> {
+    const { request, items, decisionKey: key, earlierHorizon } = attempt;
     invariant(request.outcome === 'none', 'the intents of a proposed commit would be removed');
     const failedCheck = results.find((result) => result.kind === 'check-failed');
     this.counts[failedCheck ? 'lost' : 'aborted']++;
-    const mayHaveIntent = parts.filter((_, at) => results[at]?.kind !== 'check-failed');
+    const mayHaveIntent = items.filter((_, index) => results[index]?.kind !== 'check-failed');
     this.#removeIntents(attempt, mayHaveIntent);
 
     const proposed = { kind: 'aborted', isLost: failedCheck !== undefined } as const;
@@ -247,7 +247,11 @@ export class Commits {
   }
 
   /** Finishes the transaction with this decision key, aborting it if it is still undecided. */
-  async finishOrAbort(key: Uint8Array, scope: Scope, above?: Version): Promise<NodeAnswer> {
+  async finishOrAbort(
+    key: Uint8Array,
+    scope: RequestScope,
+    above?: Version,
+  ): Promise<NodeResponse> {
     const decision = await this.decisions.decide(key, { proposed: ABORTED, above }, scope);
     return this.finish(key, decision, scope);
   }
@@ -259,12 +263,15 @@ export class Commits {
   async finish(
     key: Uint8Array,
     decision: Decision,
-    scope: Scope,
+    scope: RequestScope,
     placed?: readonly Uint8Array[],
-  ): Promise<NodeAnswer> {
-    if (decision.kind === 'forgotten') throw new KvError('REFUSED', FORGOTTEN);
+  ): Promise<NodeResponse> {
+    if (decision.kind === 'forgotten') throw new KvError('REFUSED', FORGOTTEN_MESSAGE);
     if (decision.kind === 'aborted')
-      return { ...SUCCEEDED, result: decision.isLost ? ANSWERED.lost : ANSWERED.never };
+      return {
+        ...SUCCESS_RESPONSE,
+        result: decision.isLost ? RESULT_CODES.lost : RESULT_CODES.never,
+      };
     const { keys, version } = decision;
     const outcome = { kind: 'committed', version } as const;
     await this.resolveIntents(keys, attemptOf(version), outcome, scope, placed);
@@ -272,11 +279,11 @@ export class Commits {
   }
 
   /** Schedules step 4 once all keys have their values, and returns the response for the client. */
-  #complete(key: Uint8Array, decision: Applied): NodeAnswer {
+  #complete(key: Uint8Array, decision: Applied): NodeResponse {
     const { version } = decision;
     if (!isDeleted(decision))
       this.#deletes.add(() => void this.deleteDecision(key, version).catch(asKvError));
-    return { ...SUCCEEDED, result: ANSWERED.applied, version: encodeVersion(version) };
+    return { ...SUCCESS_RESPONSE, result: RESULT_CODES.applied, version: encodeVersion(version) };
   }
 
   /**
@@ -289,7 +296,7 @@ export class Commits {
     keys: readonly Uint8Array[],
     attemptId: string,
     outcome: AttemptOutcome,
-    scope: Scope,
+    scope: RequestScope,
     placed?: readonly Uint8Array[],
     almostChosen?: AlmostChosen,
   ): Promise<void> {
@@ -299,8 +306,8 @@ export class Commits {
     const above = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
     const firstBallot = placed && above;
     await Promise.all(
-      keys.map((key, at) => {
-        const options = { step, resolved, above, firstBallot, base: placed?.[at], almostChosen };
+      keys.map((key, index) => {
+        const options = { step, resolved, above, firstBallot, base: placed?.[index], almostChosen };
         return this.calls.round(key, options, scope);
       }),
     );
@@ -312,14 +319,18 @@ export class Commits {
    * would.
    */
   async deleteDecision(key: Uint8Array, version: Version): Promise<void> {
-    const firstBallot = versionAbove(version, this.context.clock.wallMs(), this.#drawWriterId());
+    const firstBallot = createVersionAbove(
+      version,
+      this.context.clock.wallMs(),
+      this.#generateWriterId(),
+    );
     const proposed = { kind: 'applied', version, keys: [] } as const;
     await this.decisions.decide(key, { proposed, firstBallot }, this.#createCleanupScope());
   }
 
   /** Removes, in the background, the intents of an attempt that will never commit. */
-  #removeIntents({ id }: Attempt, parts: readonly Part[]): void {
-    const keys = parts.map(({ key }) => key);
+  #removeIntents({ id }: Attempt, items: readonly TransactionItem[]): void {
+    const keys = items.map(({ key }) => key);
     const scope = this.#createCleanupScope();
     void this.resolveIntents(keys, id, { kind: 'aborted' }, scope).catch(asKvError);
   }
@@ -330,16 +341,19 @@ export class Commits {
    * id normally means that the decision may have been dropped. This one cannot have dropped it: the
    * request is fresh, so no earlier attempt has committed.
    */
-  #findEarlierHorizon({ operation }: StepwiseRequest): Version | undefined {
+  #findEarlierHorizon({ operation }: MultiStepRequest): Version | undefined {
     const { clock, maxDriftMs, horizonOf } = this.context;
     const { key, record, fresh } = operation;
     const horizon = horizonVersion(horizonOf?.(partitionOf(hash32(key))) ?? NO_HORIZON);
-    const plausibleMs = Math.max(reachMs(clock.wallMs(), maxDriftMs), versionOf(record).wallMs);
+    const plausibleMs = Math.max(
+      maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
+      versionOf(record).wallMs,
+    );
     return fresh && horizon.wallMs > plausibleMs ? horizon : undefined;
   }
 
   /** Returns 8 random bytes. They are drawn in bulk, because each draw costs about 10 µs. */
-  #drawWriterId(): Uint8Array {
+  #generateWriterId(): Uint8Array {
     const bytes =
       this.#unusedRandom.length > 0 ? this.#unusedRandom : this.context.random.bytes(512);
     this.#unusedRandom = bytes.subarray(8);
@@ -347,7 +361,7 @@ export class Commits {
   }
 
   /** Creates a deadline for work that may outlast the request. If it fails, the replicas clean up. */
-  #createCleanupScope(): Scope {
+  #createCleanupScope(): RequestScope {
     return {
       deadlineMs: this.context.clock.monotonicMs() + 2 * LONG_SILENCE_MS,
       traceparent: NO_BYTES,
@@ -360,17 +374,17 @@ function toErrorResult(error: unknown): IntentResult {
 }
 
 /** Whether the transaction only reads the key, without checking or writing it. */
-function isRead({ expect, write }: Part): boolean {
+function isRead({ expect, write }: TransactionItem): boolean {
   return write === undefined && expect.length === 0;
 }
 
 /** Adds the records that were read, or the one that failed its check, unless they are too large. */
 function attachRecords(
-  answer: NodeAnswer,
+  response: NodeResponse,
   { request, decisionKey: key }: Attempt,
-  found: Found,
-): NodeAnswer {
+  found: FoundRecords,
+): NodeResponse {
   const bytes = found.reduce((sum, record) => sum + (record?.length ?? 0), 0);
-  if (bytes === 0 || bytes > MAX_READ_BYTES) return answer;
-  return { ...answer, record: encodeFound(request.operation.key, readTransactionId(key), found) };
+  if (bytes === 0 || bytes > MAX_RESPONSE_RECORD_BYTES) return response;
+  return { ...response, record: encodeFound(request.operation.key, readTransactionId(key), found) };
 }

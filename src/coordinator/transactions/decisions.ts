@@ -4,17 +4,17 @@ import {
   ABORTED,
   decodeDecision,
   readTransactionId,
-  type Decide,
+  type DecideStep,
   type Decision,
 } from '../../core/transactions/decision.js';
 import { MAX_REREADS, POLL_BACKOFF } from '../../core/load/tuning.js';
 import { sleep } from '../../io/ports/timers.js';
-import type { Context, Scope } from '../context.js';
+import type { CoordinatorContext, RequestScope } from '../context.js';
 import type { StepOptions } from '../paxos/linear-task.js';
 import type { KeyCalls } from './key-calls.js';
 
 interface DecideOptions
-  extends Omit<Decide, 'kind'>, Pick<StepOptions, 'firstBallot' | 'onAlmostChosen'> {
+  extends Omit<DecideStep, 'kind'>, Pick<StepOptions, 'firstBallot' | 'onAlmostChosen'> {
   readonly above?: Version | undefined;
 }
 
@@ -25,7 +25,7 @@ interface DecideOptions
  */
 export class Decisions {
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     private readonly calls: KeyCalls,
   ) {}
 
@@ -33,7 +33,7 @@ export class Decisions {
    * Reads the chosen decision, if one exists and has not been dropped. It sends no prepare,
    * which would preempt the transaction's first ballot.
    */
-  async read(key: Uint8Array, scope: Scope): Promise<Decision | undefined> {
+  async read(key: Uint8Array, scope: RequestScope): Promise<Decision | undefined> {
     return decodeDecision(key, (await this.calls.read(key, scope)).record);
   }
 
@@ -41,7 +41,7 @@ export class Decisions {
   async decide(
     key: Uint8Array,
     { above, firstBallot, onAlmostChosen, ...decide }: DecideOptions,
-    scope: Scope,
+    scope: RequestScope,
   ): Promise<Decision> {
     const id = readTransactionId(key);
     const step = { kind: 'decide', ...decide } as const;
@@ -57,17 +57,22 @@ export class Decisions {
    */
   async waitFor(
     key: Uint8Array,
-    untilMs: number,
-    earliestMs: number,
-    scope: Scope,
+    abortAtMs: number,
+    earliestAbortMs: number,
+    scope: RequestScope,
   ): Promise<Decision> {
     const { clock, timers } = this.context;
-    for (let polls = 0; clock.monotonicMs() < untilMs; polls++) {
+    for (let polls = 0; clock.monotonicMs() < abortAtMs; polls++) {
       const decision = await this.read(key, scope);
       if (decision !== undefined) return decision;
-      if (polls >= MAX_REREADS && this.#isMemberAway() && clock.monotonicMs() >= earliestMs) break;
-      const leftMs = Math.max(untilMs - clock.monotonicMs(), 1);
-      await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, 1), leftMs));
+      if (
+        polls >= MAX_REREADS &&
+        this.#isAnyMemberUnresponsive() &&
+        clock.monotonicMs() >= earliestAbortMs
+      )
+        break;
+      const remainingMs = Math.max(abortAtMs - clock.monotonicMs(), 1);
+      await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, 1), remainingMs));
     }
     return this.decide(key, { proposed: ABORTED }, scope);
   }
@@ -76,12 +81,13 @@ export class Decisions {
    * Whether any member is unresponsive. It also probes the members, so that the next call has
    * current information.
    */
-  #isMemberAway(): boolean {
+  #isAnyMemberUnresponsive(): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const { members, placement } = this.context.routes();
     for (const peer of members) peer.probe(placement.version);
     return members.some(
-      (peer) => !peer.local && (peer.isAvoided(nowMs) || peer.obstacle(nowMs) !== undefined),
+      (peer) =>
+        !peer.local && (peer.isAvoided(nowMs) || peer.unavailableReason(nowMs) !== undefined),
     );
   }
 }

@@ -1,9 +1,9 @@
 import { hash32 } from '../../core/records/hash.js';
 import { versionOf } from '../../core/records/record.js';
 import { decisionKey } from '../../core/transactions/decision.js';
-import type { Part } from '../../core/transactions/transaction.js';
-import type { Context } from '../context.js';
-import type { StepwiseRequest } from './stepwise-request.js';
+import type { TransactionItem } from '../../core/transactions/transaction.js';
+import type { CoordinatorContext } from '../context.js';
+import type { MultiStepRequest } from './multi-step-request.js';
 
 /**
  * Tracks which keys the transactions that this node is committing use. Before a replica cleans up
@@ -11,12 +11,16 @@ import type { StepwiseRequest } from './stepwise-request.js';
  * one. Keys are reported as hashes, because a collision only delays a cleanup.
  */
 export class RunningCommits {
-  readonly #running = new Map<StepwiseRequest, readonly Part[]>();
+  readonly #running = new Map<MultiStepRequest, readonly TransactionItem[]>();
 
-  constructor(private readonly context: Pick<Context, 'clock' | 'routes'>) {}
+  constructor(private readonly context: Pick<CoordinatorContext, 'clock' | 'routes'>) {}
 
-  async track<T>(request: StepwiseRequest, parts: readonly Part[], commit: Promise<T>): Promise<T> {
-    this.#running.set(request, parts);
+  async track<T>(
+    request: MultiStepRequest,
+    items: readonly TransactionItem[],
+    commit: Promise<T>,
+  ): Promise<T> {
+    this.#running.set(request, items);
     try {
       return await commit;
     } finally {
@@ -26,10 +30,10 @@ export class RunningCommits {
 
   /** Lists the keys and decision keys of this node's commits, unless they timed out or were cancelled. */
   listKeyHashes(): number[] {
-    return [...this.#running].flatMap(([{ isInFlight, operation }, parts]) => {
+    return [...this.#running].flatMap(([{ isInFlight, operation }, items]) => {
       if (!isInFlight) return [];
       const decision = decisionKey(operation.key, versionOf(operation.record));
-      return [hash32(decision), ...parts.map(({ key }) => hash32(key))];
+      return [hash32(decision), ...items.map(({ key }) => hash32(key))];
     });
   }
 
@@ -40,13 +44,15 @@ export class RunningCommits {
    */
   async collectKeyHashes(deadlineMs: number): Promise<ReadonlySet<number>> {
     const nowMs = this.context.clock.monotonicMs();
-    const replies = await Promise.all(
+    const responses = await Promise.all(
       this.context
         .routes()
-        .members.filter((member) => !member.local && member.obstacle(nowMs) === undefined)
-        .map(({ peer }) => peer.ask('running-commits', {}, deadlineMs)),
+        .members.filter((member) => !member.local && member.unavailableReason(nowMs) === undefined)
+        .map(({ peer }) => peer.callRpc('running-commits', {}, deadlineMs)),
     );
-    const remote = replies.flatMap((reply) => (reply.kind === 'reply' ? reply.keyHashes : []));
+    const remote = responses.flatMap((response) =>
+      response.kind === 'reply' ? response.keyHashes : [],
+    );
     return new Set([...this.listKeyHashes(), ...remote]);
   }
 }

@@ -3,7 +3,7 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS } from '../../core/limits.js';
 import { hash32 } from '../../core/records/hash.js';
 import { horizonVersion } from '../../core/records/horizon.js';
-import { changedOf, hasIntent, versionOf } from '../../core/records/record.js';
+import { changedVersionOf, hasIntent, versionOf } from '../../core/records/record.js';
 import { compareVersions, readVersion, type Version } from '../../core/records/version.js';
 import { decisionKey, isDecisionKey, type Decision } from '../../core/transactions/decision.js';
 import {
@@ -12,20 +12,29 @@ import {
   withoutIntent,
   type Intent,
 } from '../../core/transactions/intent.js';
-import { checkParts, decodeTransaction, type Part } from '../../core/transactions/transaction.js';
+import {
+  checkItems,
+  decodeTransaction,
+  type TransactionItem,
+} from '../../core/transactions/transaction.js';
 import { INTENT_WAIT_MS } from '../../core/load/tuning.js';
-import { SUCCEEDED, type NodeAnswer, type PageAnswer } from '../../io/messages/link.js';
-import { refusal } from '../answers.js';
-import { type Context, type Intents, type Scope, type IntentWaiter } from '../context.js';
-import { checkRoom } from '../full-disks.js';
+import { SUCCESS_RESPONSE, type NodeResponse, type PageResponse } from '../../io/messages/link.js';
+import { buildRefusalResponse } from '../responses.js';
+import {
+  type CoordinatorContext,
+  type IntentHandler,
+  type RequestScope,
+  type IntentWaiter,
+} from '../context.js';
+import { checkDiskSpace } from '../full-disks.js';
 import type { Operation } from '../request.js';
-import { checkLag, checkOutcome, checkStamp, targetOf } from '../validation.js';
+import { checkLag, checkOutcome, checkStamp, resolveTarget } from '../validation.js';
 import { CommitQueue } from './commit-queue.js';
 import { Commits } from './commits.js';
 import { Decisions } from './decisions.js';
 import type { KeyCalls } from './key-calls.js';
 import { RunningCommits } from './running-commits.js';
-import { asKvError, StepwiseRequest } from './stepwise-request.js';
+import { asKvError, MultiStepRequest } from './multi-step-request.js';
 
 /**
  * The coordinator's entry point for transactions. It validates and starts commits, which
@@ -34,7 +43,7 @@ import { asKvError, StepwiseRequest } from './stepwise-request.js';
  * An *intent* is a transaction's provisional write, which locks a key. The *decision* is a separate
  * record that states whether the transaction committed or aborted.
  */
-export class Transactions implements Intents {
+export class Transactions implements IntentHandler {
   readonly decisions: Decisions;
   readonly commits: Commits;
   readonly running: RunningCommits;
@@ -43,7 +52,7 @@ export class Transactions implements Intents {
   #lastDecisionError: string | undefined;
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     readonly calls: KeyCalls,
   ) {
     this.decisions = new Decisions(context, calls);
@@ -74,8 +83,8 @@ export class Transactions implements Intents {
     if (invalid !== undefined) return invalid;
     const id = readVersion(operation.options.requestId, 0);
     // An id may be of any age, but one from the future would leave a ballot ahead of all clocks.
-    const drift = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
-    if (drift !== undefined) return drift;
+    const driftError = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
+    if (driftError !== undefined) return driftError;
     const key = decisionKey(operation.key, id);
     return this.#run(operation, (request) => this.commits.finishOrAbort(key, request));
   }
@@ -86,27 +95,28 @@ export class Transactions implements Intents {
     const transaction = decodeTransaction(key, record);
     if (transaction === undefined) return invalidArgument('record', 'is not a transaction');
     const id = versionOf(record);
-    const bad =
-      checkParts(transaction.parts, id.wallMs, limits) ??
+    const error =
+      checkItems(transaction.items, id.wallMs, limits) ??
       checkStamp(id, clock.wallMs(), maxDriftMs) ??
       checkLag(operation, clock.wallMs() - id.wallMs, maxDriftMs) ??
-      this.#checkRoom(operation, transaction.parts);
-    if (bad !== undefined) return bad;
+      this.#checkDiskSpace(operation, transaction.items);
+    if (error !== undefined) return error;
     counters.writes++;
     return this.#run(operation, (request) =>
-      this.#queue.run(request, transaction.parts, () =>
-        this.running.track(request, transaction.parts, this.commits.commit(request, transaction)),
+      this.#queue.run(request, transaction.items, () =>
+        this.running.track(request, transaction.items, this.commits.commit(request, transaction)),
       ),
     );
   }
 
   /** Rejects puts whose replicas are out of disk space. Deletes and checks are still allowed. */
-  #checkRoom(operation: Operation, parts: readonly Part[]): KvError | undefined {
-    for (const { key, write } of parts) {
+  #checkDiskSpace(operation: Operation, items: readonly TransactionItem[]): KvError | undefined {
+    for (const { key, write } of items) {
       if (write?.kind !== 'put') continue;
-      const target = targetOf(operation, hash32(key), this.context.routes());
-      const full = target instanceof KvError ? undefined : checkRoom(this.context, target);
-      if (full !== undefined) return full;
+      const target = resolveTarget(operation, hash32(key), this.context.routes());
+      const diskFullError =
+        target instanceof KvError ? undefined : checkDiskSpace(this.context, target);
+      if (diskFullError !== undefined) return diskFullError;
     }
     return undefined;
   }
@@ -115,16 +125,16 @@ export class Transactions implements Intents {
    * Responds to a read that found a record with an intent. Most reads return the value from before
    * the transaction. Only a read that must see the latest value looks up the decision.
    */
-  answerRead(operation: Operation, answer: NodeAnswer): void {
+  completeRead(operation: Operation, response: NodeResponse): void {
     const { key, options, keepsIntent = false } = operation;
-    const record = answer.record as Uint8Array;
+    const record = response.record as Uint8Array;
     const intent = decodeIntent(record) as Intent;
     const mustBeNewest =
       options.level === 'LINEARIZABLE' ||
-      compareVersions(changedOf(record), horizonVersion(options.minVersion)) < 0;
-    if (keepsIntent) operation.onAnswer(answer);
+      compareVersions(changedVersionOf(record), horizonVersion(options.minVersion)) < 0;
+    if (keepsIntent) operation.onResponse(response);
     else if (!mustBeNewest || intent.write === undefined)
-      operation.onAnswer(stripIntent(key, answer));
+      operation.onResponse(stripIntent(key, response));
     else
       this.#run(operation, async (request) =>
         stripIntent(key, await this.readPastIntent(intent, request)),
@@ -140,12 +150,12 @@ export class Transactions implements Intents {
    */
   async readPastIntent(
     { decisionKey: keyOfDecision, attempt }: Intent,
-    request: StepwiseRequest,
-  ): Promise<NodeAnswer> {
+    request: MultiStepRequest,
+  ): Promise<NodeResponse> {
     const { key, options } = request.operation;
     const decision = await this.decisions
       .read(keyOfDecision, request)
-      .catch(this.#rethrowUnreachable);
+      .catch(this.#rethrowDecisionError);
     const outcome = decision && deriveOutcome(attempt, decision);
     if (outcome?.kind === 'committed')
       await this.commits.resolveIntents([key], attempt, outcome, request);
@@ -159,7 +169,7 @@ export class Transactions implements Intents {
    * aborts the younger one at once (wound-wait, Rosenkrantz et al. 1978). Attempts of the same
    * transaction are equally old, so a hedged attempt waits for the first one.
    */
-  waitFor(intent: Intent, waiter: IntentWaiter, scope: Scope): Promise<Decision> {
+  waitFor(intent: Intent, waiter: IntentWaiter, scope: RequestScope): Promise<Decision> {
     const { ownIntent, blockedAtMs, commitMs = INTENT_WAIT_MS } = waiter;
     const nowMs = this.context.clock.monotonicMs();
     const waitMs = Math.max(INTENT_WAIT_MS, commitMs);
@@ -167,14 +177,14 @@ export class Transactions implements Intents {
     if (ownIntent !== undefined) abortAtMs = isOlder(ownIntent, intent) ? nowMs : nowMs + waitMs;
     return this.decisions
       .waitFor(intent.decisionKey, abortAtMs, nowMs + commitMs, scope)
-      .catch(this.#rethrowUnreachable);
+      .catch(this.#rethrowDecisionError);
   }
 
   /** Summarizes transactions for the node's status. `intents` are those on this node's disk. */
   status(intents: readonly { readonly sinceMs: number }[]) {
     const nowMs = this.context.clock.monotonicMs();
     const oldestIntentMs = intents.reduce(
-      (most, { sinceMs }) => Math.max(most, Math.round(nowMs - sinceMs)),
+      (maxMs, { sinceMs }) => Math.max(maxMs, Math.round(nowMs - sinceMs)),
       0,
     );
     return {
@@ -194,13 +204,13 @@ export class Transactions implements Intents {
   }
 
   /** Finishes an abandoned round, intent or decision on a key, using a ballot above `above`. */
-  async settle(key: Uint8Array, above: Version, scope: Scope): Promise<NodeAnswer> {
+  async settle(key: Uint8Array, above: Version, scope: RequestScope): Promise<NodeResponse> {
     try {
       if (isDecisionKey(key)) await this.commits.finishOrAbort(key, scope, above);
       else await this.calls.round(key, { step: { kind: 'settle' }, above }, scope);
-      return SUCCEEDED;
+      return SUCCESS_RESPONSE;
     } catch (error) {
-      return refusal(asKvError(error));
+      return buildRefusalResponse(asKvError(error));
     }
   }
 
@@ -208,14 +218,17 @@ export class Transactions implements Intents {
    * Rethrows an error with a message that attributes it to the decision, whose replicas may differ
    * from those of the key.
    */
-  readonly #rethrowUnreachable = (error: unknown): never => {
+  readonly #rethrowDecisionError = (error: unknown): never => {
     const { code, message } = asKvError(error);
     this.#lastDecisionError = message;
     throw new KvError(code, `the key waits for the decision of a transaction: ${message}`);
   };
 
-  #run(operation: Operation, work: (request: StepwiseRequest) => Promise<NodeAnswer>): undefined {
-    void new StepwiseRequest(this.context, operation).run(work);
+  #run(
+    operation: Operation,
+    work: (request: MultiStepRequest) => Promise<NodeResponse>,
+  ): undefined {
+    void new MultiStepRequest(this.context, operation).run(work);
   }
 }
 
@@ -226,15 +239,15 @@ function isOlder(a: TransactionAge, b: TransactionAge): boolean {
   return (a.startedWallMs - b.startedWallMs || Buffer.compare(a.decisionKey, b.decisionKey)) < 0;
 }
 
-function stripIntent(key: Uint8Array, answer: NodeAnswer): NodeAnswer {
-  return { ...answer, record: answer.record && withoutIntent(key, answer.record) };
+function stripIntent(key: Uint8Array, response: NodeResponse): NodeResponse {
+  return { ...response, record: response.record && withoutIntent(key, response.record) };
 }
 
 /**
  * Removes the intents from a page of records. Clients must not see them: their values may never take
  * effect, and earlier SDKs cannot decode them.
  */
-export function stripIntentsFromPage(page: PageAnswer): PageAnswer {
+export function stripIntentsFromPage(page: PageResponse): PageResponse {
   if (page.kind !== 'page' || !page.entries.some(({ record }) => hasIntent(record))) return page;
   return {
     ...page,

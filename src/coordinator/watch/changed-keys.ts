@@ -6,17 +6,17 @@
 import { hasPartition, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { isReserved } from '../../core/reserved-keys.js';
 import type { Epoch } from '../../core/watch/epoch.js';
-import { isInRange, type NamedRange } from '../../core/watch/range-table.js';
+import { isInRange, type KeyStringRange } from '../../core/watch/range-table.js';
 import type { WatchGroup } from './watch-groups.js';
 
 /**
  * The maximum number of entries that one call examines, so that it blocks the node for only
  * milliseconds.
  */
-const MAX_ENTRIES = 32_768;
+const MAX_EXAMINED_ENTRIES = 32_768;
 
 /** The keys that a watch covers: a range, restricted to some partitions. */
-export interface Watched extends NamedRange {
+export interface WatchedRange extends KeyStringRange {
   readonly partitions: PartitionSet;
   /** Set for a poll that several watches share. It narrows the range to the keys that they need. */
   readonly group?: WatchGroup | undefined;
@@ -42,35 +42,40 @@ export interface ChangedKeys {
  * Returns up to `limit` watched keys that have changed since position `from`, which the epoch must
  * still retain. With a limit of 0, it only skips the entries of other keys.
  */
-export function changedKeys(
+export function findChangedKeys(
   epoch: Epoch,
   from: number,
-  watched: Watched,
+  watched: WatchedRange,
   limit: number,
 ): ChangedKeys {
   const keys = new Map<string, ChangedKey>();
-  const until = Math.min(epoch.position, from + MAX_ENTRIES);
-  let at = from;
-  for (; at < until; at++) {
-    const name = epoch.nameAt(at);
-    if (!isInRange(name, watched) || !isFor(watched, name, epoch.partitionAt(at))) continue;
-    if (watched.group?.needs(name, epoch.partitionAt(at), at) === false) continue;
-    const known = keys.get(name);
-    if (known !== undefined) {
-      known.last = at;
-      known.version = epoch.versionAt(at);
+  const until = Math.min(epoch.position, from + MAX_EXAMINED_ENTRIES);
+  let position = from;
+  for (; position < until; position++) {
+    const name = epoch.keyStringAt(position);
+    if (!isInRange(name, watched) || !isDeliverable(watched, name, epoch.partitionAt(position)))
+      continue;
+    if (watched.group?.needs(name, epoch.partitionAt(position), position) === false) continue;
+    const existing = keys.get(name);
+    if (existing !== undefined) {
+      existing.last = position;
+      existing.version = epoch.versionAt(position);
     } else if (keys.size < limit) {
-      keys.set(name, { name, first: at, last: at, version: epoch.versionAt(at) });
+      keys.set(name, { name, first: position, last: position, version: epoch.versionAt(position) });
     } else break;
   }
-  return { keys: [...keys.values()], end: at };
+  return { keys: [...keys.values()], end: position };
 }
 
 /**
  * Whether a key in the range of a watch is delivered to it: it must be in a watched partition, and
  * not be reserved for internal use.
  */
-export function isFor({ partitions }: Watched, name: string, partition: number): boolean {
+export function isDeliverable(
+  { partitions }: WatchedRange,
+  name: string,
+  partition: number,
+): boolean {
   if (!hasPartition(partitions, partition)) return false;
   // Reserved keys start with 0xff, so other keys need no conversion to bytes.
   return !name.startsWith('\xff') || !isReserved(Buffer.from(name, 'latin1'));

@@ -4,33 +4,41 @@
 import {
   allPartitions,
   isSubset,
-  overlap,
+  intersects,
   PARTITION_SET_BYTES,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
-import { decodeResumeToken, type Cursor, type WatchScope } from '../../core/watch/resume-token.js';
+import {
+  decodeResumeToken,
+  type WatchCursor,
+  type WatchScope,
+} from '../../core/watch/resume-token.js';
 import type { NodeGroupPoll, NodeWatch } from '../../io/messages/link.js';
 
 const MAX_WAIT_MS = 30_000;
 const MAX_GROUP_ID_LENGTH = 64;
-const ALL = allPartitions();
+const ALL_PARTITIONS = allPartitions();
 
 /**
  * Validates a watch request, and decodes its resume token into a cursor, which says how far the
  * watch has progressed. `localPartitions` are the partitions that this node stores. Throws a
  * KvError.
  */
-export function cursorOf(scope: WatchScope, watch: NodeWatch, own: PartitionSet): Cursor {
+export function parseWatchCursor(
+  scope: WatchScope,
+  watch: NodeWatch,
+  localPartitions: PartitionSet,
+): WatchCursor {
   const { token } = watch;
   checkOptions(watch);
-  const partitions = watch.partitions.length === 0 ? ALL : watch.partitions;
+  const partitions = watch.partitions.length === 0 ? ALL_PARTITIONS : watch.partitions;
   checkPartitions(partitions);
-  if (!isSubset(partitions, own)) {
-    const bitmap = Buffer.from(own).toString('base64');
+  if (!isSubset(partitions, localPartitions)) {
+    const bitmap = Buffer.from(localPartitions).toString('base64');
     // A client that names partitions derives them from a member list. Either its list or this
     // node's may be outdated, so the error is temporary.
-    const isTransient = watch.partitions.length > 0 || !overlap(own, ALL);
+    const isTransient = watch.partitions.length > 0 || !intersects(localPartitions, ALL_PARTITIONS);
     throw new KvError(
       isTransient ? 'UNAVAILABLE' : 'INVALID_ARGUMENT',
       `partitions: this node has only ${bitmap}; ask others for the rest`,
@@ -70,6 +78,6 @@ function checkOptions({ level, reverse, waitMs }: NodeWatch | NodeGroupPoll): vo
 }
 
 function checkPartitions(partitions: PartitionSet): void {
-  if (partitions.length !== PARTITION_SET_BYTES || !overlap(partitions, ALL))
+  if (partitions.length !== PARTITION_SET_BYTES || !intersects(partitions, ALL_PARTITIONS))
     throw invalidArgument('partitions', `must be ${PARTITION_SET_BYTES} bytes, not all zero`);
 }

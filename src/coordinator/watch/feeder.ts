@@ -14,24 +14,24 @@ import type { CallSignal } from '../../core/cancellation.js';
 import {
   hasPartition,
   isSubset,
-  overlap,
+  intersects,
   sharedPartitions,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
-import { replicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
+import { buildReplicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import { KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import { encodeTurn } from '../../core/watch/lock-ticket.js';
-import { nameOfKey } from '../../core/watch/range-table.js';
+import { toKeyString } from '../../core/watch/range-table.js';
 import {
   encodeResumeToken,
   laterPosition,
-  nodeHashOf,
+  hashNodeId,
   type BufferPosition,
-  type Cursor,
+  type WatchCursor,
 } from '../../core/watch/resume-token.js';
 import type {
   GroupRange,
@@ -39,19 +39,19 @@ import type {
   NodeLockWait,
   NodePage,
   NodeWatch,
-  PageAnswer,
+  PageResponse,
 } from '../../io/messages/link.js';
-import type { Context } from '../context.js';
+import type { CoordinatorContext } from '../context.js';
 import type { RouteTable } from '../routes.js';
-import { failureOf } from '../scan-operation.js';
-import { changedKeys } from './changed-keys.js';
-import { checkPoll, cursorOf } from './changes-request.js';
+import { toPageFailure } from '../scan-operation.js';
+import { findChangedKeys } from './changed-keys.js';
+import { checkPoll, parseWatchCursor } from './changes-request.js';
 import { InitialScans } from './initial-scans.js';
 import { KeyReads, type FilledPage } from './key-reads.js';
 import { LockQueues } from './lock-queues.js';
-import { PAGE_MS, PageReads, type WatchCall } from './page-reads.js';
+import { PAGE_RESERVE_MS, PageReads, type WatchCall } from './page-reads.js';
 import { StallCheck } from './stall-check.js';
-import { WaitingCalls, type Woken } from './waiting-calls.js';
+import { WaitingCalls, type WatchWakeup } from './waiting-calls.js';
 import { WatchGroups, type WatchGroup } from './watch-groups.js';
 import { NO_SIZES } from '../../core/record-sizes.js';
 
@@ -60,17 +60,17 @@ const MAX_CALLS = 10_000;
  * How often a waiting call checks that a majority is reachable, because a feeder that is cut off
  * sees no changes.
  */
-const CHECK_MS = 1_000;
+const HEALTH_CHECK_INTERVAL_MS = 1_000;
 
 /** Data that is derived from one replica placement, and cached until the placement changes. */
-interface Layout {
+interface FeederTopology {
   readonly table: RouteTable;
   /** The partitions that this node stores. */
-  readonly own: PartitionSet;
+  readonly localPartitions: PartitionSet;
   /** Those partitions, grouped by the other replicas that store them. */
   readonly groups: readonly ReplicaGroup[];
   /** The hash of each node id, by which resume tokens identify nodes. */
-  readonly hashes: ReadonlyMap<string, number>;
+  readonly nodeHashes: ReadonlyMap<string, number>;
 }
 
 /**
@@ -84,12 +84,12 @@ export class Feeder {
   readonly #scans: InitialScans;
   readonly #stalls: StallCheck;
   readonly #watchGroups: WatchGroups;
-  #known: Layout | undefined;
+  #cachedTopology: FeederTopology | undefined;
   #waiting: WaitingCalls | undefined;
-  #calls = 0;
-  #stopped: KvError | undefined;
+  #callsInFlight = 0;
+  #stopError: KvError | undefined;
 
-  constructor(private readonly context: Context) {
+  constructor(private readonly context: CoordinatorContext) {
     this.reads = new KeyReads(context);
     this.#pages = new PageReads(this.reads, context.clock, context.sizes ?? NO_SIZES);
     this.#scans = new InitialScans(context, this.reads);
@@ -99,9 +99,9 @@ export class Feeder {
     if (changes === undefined) return;
     this.#locks = new LockQueues(context, changes);
     changes.onChange = () => {
-      if (this.#waiting?.epoch === changes.epoch) return this.#waiting?.changed();
+      if (this.#waiting?.epoch === changes.epoch) return this.#waiting?.onNewEntries();
       // The epoch has ended, so the positions of all waiting calls are invalid.
-      this.#waiting?.failAll(this.#forgotten());
+      this.#waiting?.failAll(this.#createStaleTokenError());
       this.#waiting = undefined;
     };
   }
@@ -111,24 +111,24 @@ export class Feeder {
     request: NodeWatch | NodeGroupPoll | NodeLockWait,
     deadlineMs: number,
     signal?: CallSignal,
-  ): Promise<PageAnswer> {
+  ): Promise<PageResponse> {
     try {
-      if (++this.#calls > MAX_CALLS) {
+      if (++this.#callsInFlight > MAX_CALLS) {
         throw new KvError(
           'OVERLOADED',
           `${this.context.nodeId} has ${MAX_CALLS} watches, the limit`,
         );
       }
-      if (request.kind === 'lock-wait') return await this.#turn(request, signal);
-      return await this.#stalls.during(
+      if (request.kind === 'lock-wait') return await this.#waitForLockTurn(request, signal);
+      return await this.#stalls.monitor(
         request.kind === 'watch'
-          ? this.#page(request, deadlineMs, signal)
-          : this.#poll(request, deadlineMs, signal),
+          ? this.#handleWatchPoll(request, deadlineMs, signal)
+          : this.#handleGroupPoll(request, deadlineMs, signal),
       );
     } catch (error) {
-      return failureOf(error);
+      return toPageFailure(error);
     } finally {
-      this.#calls--;
+      this.#callsInFlight--;
     }
   }
 
@@ -137,34 +137,45 @@ export class Feeder {
    * The poll of a watch group counts once for each of its ranges.
    */
   status(): { calls: number; resolvedAgeMs?: number } {
-    const calls = this.#watchGroups.polled.reduce(
+    const calls = this.#watchGroups.pollingGroups.reduce(
       (sum, { byId }) => sum + Math.max(byId.size - 1, 0),
-      this.#calls,
+      this.#callsInFlight,
     );
-    const epoch = this.context.changes?.watched;
+    const epoch = this.context.changes?.watchedEpoch;
     if (epoch === undefined) return { calls };
     const nowMs = this.context.clock.monotonicMs();
-    const ageMs = nowMs - epoch.comparisons.resolvedMs(this.#layout.groups, epoch.position, nowMs);
+    const ageMs =
+      nowMs - epoch.comparisons.resolvedMs(this.#topology.groups, epoch.position, nowMs);
     return Number.isFinite(ageMs) ? { calls, resolvedAgeMs: Math.round(ageMs) } : { calls };
   }
 
   /** Fails all waiting calls immediately, so that their clients move to other nodes. */
   stop(reason: KvError): void {
-    this.#stopped = reason;
-    this.#waiting?.failAll(this.#stopped);
-    this.#locks?.failAll(this.#stopped);
+    this.#stopError = reason;
+    this.#waiting?.failAll(this.#stopError);
+    this.#locks?.failAll(this.#stopError);
   }
 
   /**
    * Waits until it is the client's turn to try the lock whose key is `gte`. `token` is the client's
    * ticket in the lock's queue. This does not read the change buffer.
    */
-  async #turn({ gte, token, waitMs }: NodeLockWait, signal?: CallSignal): Promise<NodePage> {
+  async #waitForLockTurn(
+    { gte, token, waitMs }: NodeLockWait,
+    signal?: CallSignal,
+  ): Promise<NodePage> {
     const partition = partitionOf(hash32(gte));
     if (this.#locks === undefined || this.context.changes?.serves(partition) !== true)
       throw new KvError('UNAVAILABLE', `${this.context.nodeId} does not serve this lock`);
-    this.#checkHealth(this.#layout.groups.filter((one) => hasPartition(one.partitions, partition)));
-    const turn = await this.#locks.wait(gte, token, Math.min(waitMs, CHECK_MS), signal);
+    this.#checkHealth(
+      this.#topology.groups.filter((group) => hasPartition(group.partitions, partition)),
+    );
+    const turn = await this.#locks.wait(
+      gte,
+      token,
+      Math.min(waitMs, HEALTH_CHECK_INTERVAL_MS),
+      signal,
+    );
     return { kind: 'page', entries: [], token: encodeTurn(turn) };
   }
 
@@ -172,55 +183,60 @@ export class Feeder {
    * Builds the next page of a single watch. A new watch first scans the existing keys, unless it
    * sets `fromNow`.
    */
-  async #page(
+  async #handleWatchPoll(
     request: NodeWatch,
     deadlineMs: number,
     signal: CallSignal | undefined,
   ): Promise<NodePage> {
     const { clock, nodeId } = this.context;
     const scope = { clusterId: this.context.clusterId, gte: request.gte, lt: request.lt };
-    const { table, own: listed } = this.#layout;
-    const cursor = cursorOf(scope, request, listed);
+    const { table, localPartitions: storedPartitions } = this.#topology;
+    const cursor = parseWatchCursor(scope, request, storedPartitions);
     const call = this.#admit(request, cursor.partitions, deadlineMs, signal);
     const { epoch, partitions } = call;
 
     const isFirst = cursor.positions.size === 0;
-    const own = isFirst
+    const localPosition = isFirst
       ? { epoch: epoch.id, position: epoch.position }
       : cursor.positions.get(this.#hashOf(nodeId));
-    if (own?.epoch !== epoch.id || !epoch.covers(partitions, own.position)) throw this.#forgotten();
-    this.#checkPosition(epoch, own.position);
+    if (localPosition?.epoch !== epoch.id || !epoch.covers(partitions, localPosition.position))
+      throw this.#createStaleTokenError();
+    this.#checkPosition(epoch, localPosition.position);
 
     const reset = isFirst && !request.fromNow;
-    let scan = reset ? { provesMs: clock.wallMs(), token: NO_BYTES } : cursor.scan;
+    let scan = reset ? { resolvedMs: clock.wallMs(), token: NO_BYTES } : cursor.scan;
     let provenMs = isFirst ? clock.wallMs() : 0;
-    let woken: Woken | undefined;
+    let wakeup: WatchWakeup | undefined;
     if (scan !== undefined) {
       // Only a scan at QUORUM finds every write that was acknowledged before it began, so only such
       // a scan proves a resolved timestamp.
-      provenMs = request.level === 'QUORUM' ? scan.provesMs : 0;
+      provenMs = request.level === 'QUORUM' ? scan.resolvedMs : 0;
       const token = await this.#scans.addPage(call, scan.token);
-      scan = token.length === 0 ? undefined : { provesMs: provenMs, token };
-    } else if (!isFirst) woken = await this.#wait(call, own.position, request.waitMs);
+      scan = token.length === 0 ? undefined : { resolvedMs: provenMs, token };
+    } else if (!isFirst) wakeup = await this.#wait(call, localPosition.position, request.waitMs);
 
     // Changed keys are read after the scan. Otherwise an older version could follow a newer one.
-    const from = woken?.from ?? own.position;
+    const from = wakeup?.from ?? localPosition.position;
     this.#checkPosition(epoch, from);
-    const { entries, reached, comparedMs } = await this.#read(call, table, () =>
-      this.#pages.fill(call, from, woken?.shared),
+    const { entries, reached, comparedMs } = await this.#fillPage(call, table, () =>
+      this.#pages.fill(call, from, wakeup?.shared),
     );
     const resolvedMs = scan === undefined ? Math.max(provenMs, comparedMs) : 0;
-    const positions = this.#positionsAt(call, reached, cursor);
+    const positions = this.#computeResumePositions(call, reached, cursor);
     const token = encodeResumeToken(scope, { partitions, positions, scan });
     return { kind: 'page', entries, token, reset, resolvedMs };
   }
 
-  async #poll(request: NodeGroupPoll, deadlineMs: number, signal?: CallSignal): Promise<NodePage> {
+  async #handleGroupPoll(
+    request: NodeGroupPoll,
+    deadlineMs: number,
+    signal?: CallSignal,
+  ): Promise<NodePage> {
     checkPoll(request);
     if (request.group.interrupt) return this.#interrupt(request);
-    const group = this.#watchGroups.beginPoll(request, this.#watchedEpoch());
+    const group = this.#watchGroups.beginPoll(request, this.#requireEpoch());
     try {
-      const page = await this.#pageOfGroup(group, request, deadlineMs, signal);
+      const page = await this.#buildGroupPage(group, request, deadlineMs, signal);
       this.#watchGroups.endPoll(group);
       return page;
     } catch (error) {
@@ -243,15 +259,15 @@ export class Feeder {
   }
 
   /** Adds the poll's new ranges to the group, waits for a change, and builds the group's page. */
-  async #pageOfGroup(
+  async #buildGroupPage(
     group: WatchGroup,
     request: NodeGroupPoll,
     deadlineMs: number,
     signal: CallSignal | undefined,
   ): Promise<NodePage> {
-    const { table } = this.#layout;
+    const { table } = this.#topology;
     const { epoch } = group;
-    if (!this.#canContinue(epoch, group)) throw this.#forgotten();
+    if (!this.#canContinue(epoch, group)) throw this.#createStaleTokenError();
     const refused = [...(request.forbidden ?? [])];
     let from = group.position;
     for (const range of request.group.added) {
@@ -265,16 +281,20 @@ export class Feeder {
     }
     const call = { ...this.#admit(request, group.partitions, deadlineMs, signal), group };
     const mayWait = refused.length === 0 && group.sequence > group.interruptedUpTo;
-    const woken = await this.#wait(call, from, mayWait ? Math.min(request.waitMs, CHECK_MS) : 0);
-    this.#checkPosition(epoch, woken.from);
-    const { entries, reached, comparedMs, positions, stoppedAt } = await this.#read(
+    const wakeup = await this.#wait(
+      call,
+      from,
+      mayWait ? Math.min(request.waitMs, HEALTH_CHECK_INTERVAL_MS) : 0,
+    );
+    this.#checkPosition(epoch, wakeup.from);
+    const { entries, reached, comparedMs, positions, stoppedAt } = await this.#fillPage(
       call,
       table,
-      () => this.#pages.fillForGroup(call, woken.from, woken.shared),
+      () => this.#pages.fillForGroup(call, wakeup.from, wakeup.shared),
     );
     const token = encodeResumeToken(
       { clusterId: this.context.clusterId, gte: NO_BYTES, lt: NO_BYTES },
-      { partitions: call.partitions, positions: this.#positionsAt(call, reached) },
+      { partitions: call.partitions, positions: this.#computeResumePositions(call, reached) },
     );
     const resolvedMs = Number.isFinite(comparedMs) ? comparedMs : 0;
     return { kind: 'page', entries, token, resolvedMs, group: { positions, refused, stoppedAt } };
@@ -286,8 +306,8 @@ export class Feeder {
     { partitions, position }: Pick<GroupRange, 'partitions' | 'position'>,
   ): boolean {
     return (
-      isSubset(partitions, this.#layout.own) &&
-      epoch.remembers(position) &&
+      isSubset(partitions, this.#topology.localPartitions) &&
+      epoch.hasEntriesFrom(position) &&
       epoch.covers(partitions, position)
     );
   }
@@ -297,7 +317,7 @@ export class Feeder {
    * for it (-Infinity if there is none). `table` is the route table under which the call was
    * admitted.
    */
-  async #read<Page extends FilledPage>(
+  async #fillPage<Page extends FilledPage>(
     call: WatchCall,
     table: RouteTable,
     fill: () => Promise<Page>,
@@ -308,9 +328,9 @@ export class Feeder {
     const headAtMs = clock.monotonicMs();
     const page = await fill();
     const { reached } = page;
-    if (epoch !== this.context.changes?.epoch) throw this.#forgotten();
+    if (epoch !== this.context.changes?.epoch) throw this.#createStaleTokenError();
 
-    if (table !== this.#layout.table)
+    if (table !== this.#topology.table)
       throw new KvError('UNAVAILABLE', 'the member list has changed');
     // While a membership change copies data, an acknowledged write may be on a minority of the new
     // replicas.
@@ -325,7 +345,7 @@ export class Feeder {
     return { ...page, comparedMs: Math.floor(clock.wallMs() - (clock.monotonicMs() - sinceMs)) };
   }
 
-  #watchedEpoch(): Epoch {
+  #requireEpoch(): Epoch {
     const epoch = this.context.changes?.watch();
     if (epoch !== undefined) return epoch;
     throw new KvError(
@@ -344,9 +364,11 @@ export class Feeder {
     deadlineMs: number,
     signal: CallSignal | undefined,
   ): WatchCall {
-    const groups = this.#layout.groups.filter((group) => overlap(group.partitions, partitions));
+    const groups = this.#topology.groups.filter((group) =>
+      intersects(group.partitions, partitions),
+    );
     const { changes } = this.context;
-    const epoch = this.#watchedEpoch();
+    const epoch = this.#requireEpoch();
     for (let partition = 0; partition < PARTITIONS; partition++) {
       if (!hasPartition(partitions, partition) || changes?.serves(partition) === true) continue;
       throw new KvError(
@@ -355,8 +377,8 @@ export class Feeder {
       );
     }
     this.#checkHealth(groups);
-    const gte = nameOfKey(request.gte);
-    const lt = nameOfKey(request.lt);
+    const gte = toKeyString(request.gte);
+    const lt = toKeyString(request.lt);
     return { gte, lt, partitions, request, deadlineMs, signal, groups, epoch, entries: [] };
   }
 
@@ -366,14 +388,16 @@ export class Feeder {
    */
   #checkHealth(groups: readonly ReplicaGroup[]): void {
     const { clock, nodeId } = this.context;
-    if (this.#stopped !== undefined) throw this.#stopped;
+    if (this.#stopError !== undefined) throw this.#stopError;
     // The feeder's clock gives the resolved timestamp, and decides which values have expired.
-    if (this.context.quarantined())
+    if (this.context.isQuarantined())
       throw new KvError('QUARANTINED', `the clock of ${nodeId} is too far from its peers`);
     const nowMs = clock.monotonicMs();
-    const away = this.#layout.table.members.filter((peer) => peer.obstacle(nowMs) !== undefined);
+    const unreachable = this.#topology.table.members.filter(
+      (peer) => peer.unavailableReason(nowMs) !== undefined,
+    );
     for (const { others } of groups) {
-      const missing = away.map((peer) => peer.nodeId).filter((id) => others.includes(id));
+      const missing = unreachable.map((peer) => peer.nodeId).filter((id) => others.includes(id));
       if (others.length + 1 - missing.length >= majority(others.length + 1)) continue;
       throw new KvError(
         'NO_QUORUM',
@@ -383,11 +407,11 @@ export class Feeder {
   }
 
   #checkPosition(epoch: Epoch, position: number): void {
-    if (epoch !== this.context.changes?.epoch || !epoch.remembers(position))
-      throw this.#forgotten();
+    if (epoch !== this.context.changes?.epoch || !epoch.hasEntriesFrom(position))
+      throw this.#createStaleTokenError();
   }
 
-  #forgotten(): KvError {
+  #createStaleTokenError(): KvError {
     return new KvError(
       'STALE',
       `${this.context.nodeId} cannot continue from this token; ask another node, or begin without it`,
@@ -398,20 +422,25 @@ export class Feeder {
    * Waits until a watched key changes or `waitMs` has passed, checking the node's health
    * periodically.
    */
-  async #wait(call: WatchCall, position: number, waitMs: number): Promise<Woken> {
+  async #wait(call: WatchCall, position: number, waitMs: number): Promise<WatchWakeup> {
     const { clock, timers } = this.context;
     const { epoch } = call;
-    const untilMs = Math.min(clock.monotonicMs() + waitMs, call.deadlineMs - PAGE_MS);
+    const untilMs = Math.min(clock.monotonicMs() + waitMs, call.deadlineMs - PAGE_RESERVE_MS);
     for (let from = position; ;) {
       this.#waiting ??= new WaitingCalls(epoch, clock, timers, this.#watchGroups.ranges);
-      const leftMs = Math.floor(untilMs - clock.monotonicMs());
-      const woken = await this.#waiting.wait(call, from, Math.min(leftMs, CHECK_MS), call.signal);
+      const remainingMs = Math.floor(untilMs - clock.monotonicMs());
+      const wakeup = await this.#waiting.wait(
+        call,
+        from,
+        Math.min(remainingMs, HEALTH_CHECK_INTERVAL_MS),
+        call.signal,
+      );
       this.#checkHealth(call.groups);
-      this.#checkPosition(epoch, woken.from);
-      if (leftMs <= CHECK_MS) return woken;
+      this.#checkPosition(epoch, wakeup.from);
+      if (remainingMs <= HEALTH_CHECK_INTERVAL_MS) return wakeup;
       // Skip the entries of other keys, and stop waiting if any entry remains.
-      from = changedKeys(epoch, woken.from, call, 0).end;
-      if (from < epoch.position) return woken;
+      from = findChangedKeys(epoch, wakeup.from, call, 0).end;
+      if (from < epoch.position) return wakeup;
     }
   }
 
@@ -419,14 +448,18 @@ export class Feeder {
    * Returns, for each replica, the position from which it can continue the watch. A position in the
    * previous token stays valid.
    */
-  #positionsAt({ epoch, groups }: WatchCall, reached: number, last?: Cursor): Cursor['positions'] {
+  #computeResumePositions(
+    { epoch, groups }: WatchCall,
+    reached: number,
+    last?: WatchCursor,
+  ): WatchCursor['positions'] {
     const positions = new Map<number, BufferPosition>();
     for (const { others } of groups) {
       for (const nodeId of others) {
         const node = this.#hashOf(nodeId);
         const position = laterPosition(
           last?.positions.get(node),
-          epoch.comparisons.positionOf(nodeId, reached),
+          epoch.comparisons.findResumePosition(nodeId, reached),
         );
         if (position !== undefined) positions.set(node, position);
       }
@@ -435,20 +468,20 @@ export class Feeder {
   }
 
   #hashOf(nodeId: string): number {
-    return this.#layout.hashes.get(nodeId) as number;
+    return this.#topology.nodeHashes.get(nodeId) as number;
   }
 
-  get #layout(): Layout {
+  get #topology(): FeederTopology {
     const table = this.context.routes();
-    if (this.#known?.table !== table) {
+    if (this.#cachedTopology?.table !== table) {
       const { placement } = table;
-      this.#known = {
+      this.#cachedTopology = {
         table,
-        own: sharedPartitions(placement, this.context.nodeId),
-        groups: replicaGroups(placement, this.context.nodeId),
-        hashes: new Map(placement.members.map(({ id }) => [id, nodeHashOf(id)])),
+        localPartitions: sharedPartitions(placement, this.context.nodeId),
+        groups: buildReplicaGroups(placement, this.context.nodeId),
+        nodeHashes: new Map(placement.members.map(({ id }) => [id, hashNodeId(id)])),
       };
     }
-    return this.#known;
+    return this.#cachedTopology;
   }
 }

@@ -1,8 +1,8 @@
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import { KvError } from '../../core/errors.js';
-import { Window, type Ticket } from '../../core/load/window.js';
-import { nameOfKey } from '../../core/watch/range-table.js';
-import type { Context } from '../context.js';
+import { Window, type WindowTicket } from '../../core/load/window.js';
+import { toKeyString } from '../../core/watch/range-table.js';
+import type { CoordinatorContext } from '../context.js';
 import { ScanOperation } from '../scan-operation.js';
 import { ScanPlans } from '../scan-plan.js';
 import type { KeyReads } from './key-reads.js';
@@ -18,7 +18,7 @@ const SCAN_WINDOW = { calls: 96, bytes: 10_000 };
  * The size of the plan cache: enough for each single partition, and for the partition sets into
  * which clients split a range.
  */
-const MAX_PLANNED_SETS = 1_024;
+const MAX_CACHED_PLANS = 1_024;
 
 /**
  * Runs the scans that deliver the existing keys when a watch begins, with a limit on their
@@ -33,7 +33,7 @@ export class InitialScans {
   readonly #plans = new Map<string, ScanPlans>();
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     private readonly reads: KeyReads,
   ) {}
 
@@ -48,7 +48,7 @@ export class InitialScans {
     // Wait until the concurrency limiter (`#window`) either admits or rejects this scan.
     let decide!: () => void;
     const decided = new Promise<void>((resolve) => void (decide = resolve));
-    const ticket: Ticket = {
+    const ticket: WindowTicket = {
       state: 'outside',
       bytes: request.limit,
       arrivedMs,
@@ -61,16 +61,16 @@ export class InitialScans {
       await decided;
       if (ticket.state !== 'running' || clock.monotonicMs() >= deadlineMs)
         throw new KvError('OVERLOADED', `too many watches are starting on ${nodeId}`);
-      const plans = this.#plansFor(call.partitions);
+      const plans = this.#getPlans(call.partitions);
       const scan = new ScanOperation(
         this.context,
         plans,
         { ...request, token },
         deadlineMs,
-        (answer) => this.reads.checked(answer),
+        (response) => this.reads.rejectUnsafeStale(response),
       );
       scan.start();
-      const page = await scan.answer;
+      const page = await scan.response;
       if (page.kind === 'failure') throw new KvError(page.code, page.message);
       for (const entry of page.entries) call.entries.push(entry);
       return page.token;
@@ -79,14 +79,14 @@ export class InitialScans {
     }
   }
 
-  #plansFor(partitions: PartitionSet): ScanPlans {
+  #getPlans(partitions: PartitionSet): ScanPlans {
     const table = this.context.routes();
-    const name = nameOfKey(partitions);
-    let plans = this.#plans.get(name);
+    const cacheKey = toKeyString(partitions);
+    let plans = this.#plans.get(cacheKey);
     if (plans?.table !== table) {
-      if (this.#plans.size >= MAX_PLANNED_SETS) this.#plans.clear();
+      if (this.#plans.size >= MAX_CACHED_PLANS) this.#plans.clear();
       plans = new ScanPlans(table, new Uint8Array(partitions));
-      this.#plans.set(name, plans);
+      this.#plans.set(cacheKey, plans);
     }
     return plans;
   }

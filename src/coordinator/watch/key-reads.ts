@@ -7,16 +7,16 @@ import { KvError } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { encodeRecord } from '../../core/records/record.js';
 import { ZERO_VERSION } from '../../core/records/version.js';
-import type { NodeAnswer, RangeCall } from '../../io/messages/link.js';
-import type { Context } from '../context.js';
+import type { NodeResponse, RangeCall } from '../../io/messages/link.js';
+import type { CoordinatorContext } from '../context.js';
 import { readKey } from '../read-operation.js';
 import type { ChangedKey } from './changed-keys.js';
 
 /** The limit applies to all watches together, so that they leave capacity for other requests. */
-const READS_AT_ONCE = 512;
+const MAX_CONCURRENT_READS = 512;
 const READ_TIMEOUT_MS = 2_000;
 /** Once the shared results reach this size, further reads are not shared. */
-const SHARED_BYTES = 8 * 1024 * 1024;
+const MAX_SHARED_BYTES = 8 * 1024 * 1024;
 
 /**
  * A cache for pages that start at the same time, so that each key is read once for all of them. A
@@ -24,9 +24,9 @@ const SHARED_BYTES = 8 * 1024 * 1024;
  */
 export class SharedReads {
   /** Reads at level ONE, by the position of the key's entry in the change buffer. */
-  readonly answersAtOne = new Map<number, Promise<KeyRecord | KvError>>();
+  readonly responsesAtOne = new Map<number, Promise<KeyRecord | KvError>>();
   /** Reads at higher levels. They are cached separately, because a response at ONE may be stale. */
-  readonly answersAboveOne = new Map<number, Promise<KeyRecord | KvError>>();
+  readonly responsesAboveOne = new Map<number, Promise<KeyRecord | KvError>>();
   /** Whole pages, keyed by a string that contains every parameter of their request. */
   readonly pages = new Map<string, Promise<FilledPage>>();
   bytes = 0;
@@ -43,24 +43,24 @@ export class KeyReads {
   #inFlight = 0;
   readonly #waiting = new Set<() => void>();
 
-  constructor(private readonly context: Context) {}
+  constructor(private readonly context: CoordinatorContext) {}
 
   /**
    * Resolves to the newest record of the key (a tombstone if it has none), or to the error that
    * prevented the read.
    */
-  newest(
+  readNewest(
     request: RangeCall,
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
-    const answers = request.level === 'ONE' ? shared.answersAtOne : shared.answersAboveOne;
-    let answer = answers.get(changed.last);
-    if (answer === undefined) {
-      answer = this.#read(request, changed, shared);
-      if (shared.bytes < SHARED_BYTES) answers.set(changed.last, answer);
+    const responses = request.level === 'ONE' ? shared.responsesAtOne : shared.responsesAboveOne;
+    let response = responses.get(changed.last);
+    if (response === undefined) {
+      response = this.#read(request, changed, shared);
+      if (shared.bytes < MAX_SHARED_BYTES) responses.set(changed.last, response);
     }
-    return answer;
+    return response;
   }
 
   /**
@@ -70,12 +70,14 @@ export class KeyReads {
    * replica did not respond. It may hold the missing version, which gets no second change buffer
    * entry when it reaches the other replicas, so the watch would never deliver it.
    */
-  checked(answer: NodeAnswer): NodeAnswer {
-    if (answer.code !== 'STALE') return answer;
-    const own = answer.receipt?.replicas.find(({ node }) => node === this.context.nodeId);
-    if (own?.result === 'ok') return answer;
+  rejectUnsafeStale(response: NodeResponse): NodeResponse {
+    if (response.code !== 'STALE') return response;
+    const localOutcome = response.receipt?.replicas.find(
+      ({ node }) => node === this.context.nodeId,
+    );
+    if (localOutcome?.result === 'ok') return response;
     return {
-      ...answer,
+      ...response,
       code: 'UNAVAILABLE',
       message: `${this.context.nodeId} cannot read its own copy`,
     };
@@ -86,31 +88,36 @@ export class KeyReads {
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
-    if (this.#inFlight < READS_AT_ONCE) this.#inFlight++;
+    if (this.#inFlight < MAX_CONCURRENT_READS) this.#inFlight++;
     else await new Promise<void>((resolve) => void this.#waiting.add(resolve));
     const key = Buffer.from(changed.name, 'latin1');
 
     const deadlineMs = this.context.clock.monotonicMs() + READ_TIMEOUT_MS;
-    let answer: NodeAnswer;
+    let response: NodeResponse;
     try {
-      answer = this.checked(await readKey(this.context, request, deadlineMs, key, changed.version));
-      if (answer.code === 'STALE')
-        answer = await readKey(this.context, request, deadlineMs, key, NO_BYTES);
+      response = this.rejectUnsafeStale(
+        await readKey(this.context, request, deadlineMs, key, changed.version),
+      );
+      if (response.code === 'STALE')
+        response = await readKey(this.context, request, deadlineMs, key, NO_BYTES);
     } finally {
-      this.#releaseSlot();
+      this.#releasePermit();
     }
-    if (answer.code !== undefined) {
-      return new KvError(answer.code, `key ${JSON.stringify(key.toString())}: ${answer.message}`);
+    if (response.code !== undefined) {
+      return new KvError(
+        response.code,
+        `key ${JSON.stringify(key.toString())}: ${response.message}`,
+      );
     }
     const record =
-      answer.record ??
+      response.record ??
       encodeRecord(key, { version: ZERO_VERSION, tombstone: true, value: NO_BYTES });
     shared.bytes += key.length + record.length;
     return new KeyRecord(key, record);
   }
 
   /** Passes the concurrency permit of a finished read to the read that has waited longest. */
-  #releaseSlot(): void {
+  #releasePermit(): void {
     for (const next of this.#waiting) {
       this.#waiting.delete(next);
       next();

@@ -4,15 +4,15 @@
 
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
-import { ttlOfLock } from '../../core/paxos/lock-value.js';
+import { parseLockTtl } from '../../core/paxos/lock-value.js';
 import { hash32 } from '../../core/records/hash.js';
-import { changedOf, decodeRecord, isTombstone } from '../../core/records/record.js';
+import { changedVersionOf, decodeRecord, isTombstone } from '../../core/records/record.js';
 import { compareVersions, ZERO_VERSION } from '../../core/records/version.js';
-import type { Turn } from '../../core/watch/lock-ticket.js';
+import type { LockTurn } from '../../core/watch/lock-ticket.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
-import type { HeldKey } from '../../replica/commit/held-key.js';
-import type { Context } from '../context.js';
+import type { GroupKeyState } from '../../replica/commit/group-key-state.js';
+import type { CoordinatorContext } from '../context.js';
 
 /**
  * How long a waiter has to acquire the lock. After that the next one gets a turn, because the
@@ -25,16 +25,16 @@ const TURN_MS = 100;
  */
 const MAX_TURN_MS = 1_600;
 /** An empty queue is kept for this long, because it knows the state of the lock. */
-const KEEP_MS = 1_000;
+const EMPTY_QUEUE_TTL_MS = 1_000;
 const MAX_QUEUES = 20_000;
 
-type Time = Pick<Context, 'clock' | 'timers'>;
+type TimePorts = Pick<CoordinatorContext, 'clock' | 'timers'>;
 
 interface Waiter {
   readonly ticket: Uint8Array;
   /** False if the waiter gets its turn immediately on arrival. */
   hasWaited: boolean;
-  readonly end: (result: Turn | KvError | undefined) => void;
+  readonly end: (result: LockTurn | KvError | undefined) => void;
 }
 
 /**
@@ -51,7 +51,7 @@ export class LockQueues {
   readonly #queues = new Map<number, LockQueue>();
 
   constructor(
-    private readonly time: Time,
+    private readonly time: TimePorts,
     private readonly changes: Pick<ChangeBuffer, 'listeners'>,
   ) {}
 
@@ -61,13 +61,13 @@ export class LockQueues {
     ticket: Uint8Array,
     waitMs: number,
     signal?: CallSignal,
-  ): Promise<Turn | undefined> {
+  ): Promise<LockTurn | undefined> {
     const keyHash = hash32(key);
     let queue = this.#queues.get(keyHash);
     if (queue === undefined && this.#queues.size < MAX_QUEUES) {
       queue = new LockQueue(Buffer.from(key), this.time, () => this.#drop(keyHash));
       this.#queues.set(keyHash, queue);
-      this.changes.listeners.add(this.#stored);
+      this.changes.listeners.add(this.#onRecordsStored);
     }
     if (queue?.key.equals(key) === true) return queue.wait(ticket, waitMs, signal);
     // Either there are too many queues, or another lock's key has the same hash.
@@ -79,16 +79,16 @@ export class LockQueues {
   }
 
   /** Passes the records that the local replica has just stored to the queues of their keys. */
-  readonly #stored = (winners: readonly HeldKey[]): void => {
+  readonly #onRecordsStored = (winners: readonly GroupKeyState[]): void => {
     for (const { key, keyHash, winner } of winners) {
       const queue = this.#queues.get(keyHash);
-      if (queue?.key.equals(key) === true) queue.stored(winner as Uint8Array);
+      if (queue?.key.equals(key) === true) queue.onRecordStored(winner as Uint8Array);
     }
   };
 
   #drop(keyHash: number): void {
     this.#queues.delete(keyHash);
-    if (this.#queues.size === 0) this.changes.listeners.delete(this.#stored);
+    if (this.#queues.size === 0) this.changes.listeners.delete(this.#onRecordsStored);
   }
 }
 
@@ -101,24 +101,24 @@ class LockQueue {
   /** Sorted by ticket, oldest first. */
   readonly #waiters: Waiter[] = [];
   /** The version of the lock's last known change. */
-  #changed = ZERO_VERSION;
+  #lastChangeVersion = ZERO_VERSION;
   #hasRecord = false;
   #nextTurnAtMs = -Infinity;
   #turnMs = TURN_MS;
   /** The ticket that was last granted a turn, until the lock changes. */
-  #inTurn: Uint8Array | undefined;
+  #currentTicket: Uint8Array | undefined;
   /** The ticket of the previous turn, if that turn ended without a change to the lock. */
-  #passed: Uint8Array | undefined;
+  #missedTicket: Uint8Array | undefined;
   #cancelTimer: CancelTimer | undefined;
 
   constructor(
     readonly key: Buffer,
-    private readonly time: Time,
+    private readonly time: TimePorts,
     private readonly drop: () => void,
   ) {}
 
-  wait(ticket: Uint8Array, waitMs: number, signal?: CallSignal): Promise<Turn | undefined> {
-    if (this.#passed !== undefined && Buffer.compare(ticket, this.#passed) === 0)
+  wait(ticket: Uint8Array, waitMs: number, signal?: CallSignal): Promise<LockTurn | undefined> {
+    if (this.#missedTicket !== undefined && Buffer.compare(ticket, this.#missedTicket) === 0)
       this.#turnMs = Math.min(2 * this.#turnMs, MAX_TURN_MS);
     return new Promise((resolve, reject) => {
       const waiters = this.#waiters;
@@ -134,8 +134,10 @@ class LockQueue {
         this.#advance();
       };
       const waiter = { ticket, hasWaited: false, end };
-      const before = waiters.findLastIndex((other) => Buffer.compare(other.ticket, ticket) <= 0);
-      waiters.splice(before + 1, 0, waiter);
+      const predecessorIndex = waiters.findLastIndex(
+        (other) => Buffer.compare(other.ticket, ticket) <= 0,
+      );
+      waiters.splice(predecessorIndex + 1, 0, waiter);
       const cancelTimer = this.time.timers.after(waitMs, leave);
       signal?.addEventListener('abort', leave);
       if (signal?.aborted === true) leave();
@@ -148,14 +150,15 @@ class LockQueue {
    * Updates the queue from the lock's stored record. If the lock has changed, the next turn is due
    * when its lease ends, or immediately if it was released.
    */
-  stored(record: Uint8Array): void {
-    const changed = changedOf(record);
+  onRecordStored(record: Uint8Array): void {
+    const changed = changedVersionOf(record);
     const hasRecord = !isTombstone(record);
-    if (compareVersions(changed, this.#changed) === 0 && hasRecord === this.#hasRecord) return;
-    this.#changed = changed;
+    if (compareVersions(changed, this.#lastChangeVersion) === 0 && hasRecord === this.#hasRecord)
+      return;
+    this.#lastChangeVersion = changed;
     this.#hasRecord = hasRecord;
-    this.#inTurn = undefined;
-    this.#nextTurnAtMs = this.time.clock.monotonicMs() + ttlOfLock(decodeRecord(record)?.value);
+    this.#currentTicket = undefined;
+    this.#nextTurnAtMs = this.time.clock.monotonicMs() + parseLockTtl(decodeRecord(record)?.value);
     if (this.#waiters.length > 0) this.#advance();
   }
 
@@ -175,15 +178,15 @@ class LockQueue {
     const first = this.#waiters[0];
     if (first !== undefined && nowMs >= this.#nextTurnAtMs) {
       this.#nextTurnAtMs = nowMs + this.#turnMs;
-      this.#passed = this.#inTurn;
-      this.#inTurn = first.ticket;
-      const othersWait = this.#waiters.length > 1;
-      first.end({ isPassed: this.#hasRecord, hasWaited: first.hasWaited, othersWait });
+      this.#missedTicket = this.#currentTicket;
+      this.#currentTicket = first.ticket;
+      const hasOtherWaiters = this.#waiters.length > 1;
+      first.end({ isHandedOver: this.#hasRecord, hasWaited: first.hasWaited, hasOtherWaiters });
     }
     this.#cancelTimer?.();
     this.#cancelTimer =
       this.#waiters.length === 0
-        ? timers.after(KEEP_MS, this.drop)
+        ? timers.after(EMPTY_QUEUE_TTL_MS, this.drop)
         : timers.after(Math.ceil(this.#nextTurnAtMs - nowMs), () => this.#advance());
   }
 }

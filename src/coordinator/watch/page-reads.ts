@@ -12,23 +12,28 @@ import { headOf } from '../../core/records/record.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { GroupPage, RangeCall } from '../../io/messages/link.js';
-import { changedKeys, type ChangedKey, type ChangedKeys, type Watched } from './changed-keys.js';
+import {
+  findChangedKeys,
+  type ChangedKey,
+  type ChangedKeys,
+  type WatchedRange,
+} from './changed-keys.js';
 import { SharedReads, type FilledPage, type KeyReads } from './key-reads.js';
 
 /**
  * Twice the size of a scan page, so that changes still fit after a page of the initial scan. A
  * larger record is sent alone.
  */
-const PAGE_BYTES = 2 * 1024 * 1024;
+const MAX_WATCH_PAGE_BYTES = 2 * 1024 * 1024;
 /** How many keys the first batch of a page reads concurrently, before record sizes are known. */
-const FIRST_READS = 32;
+const FIRST_BATCH_KEYS = 32;
 /** The maximum size of the later batches. */
-const MOST_READS = 512;
+const MAX_BATCH_KEYS = 512;
 /** A call stops waiting this long before its deadline, to leave time for building its page. */
-export const PAGE_MS = 1_000;
+export const PAGE_RESERVE_MS = 1_000;
 
 /** One watch poll, and the page that is being built for it in `entries`. */
-export interface WatchCall extends Watched {
+export interface WatchCall extends WatchedRange {
   readonly request: RangeCall;
   readonly deadlineMs: number;
   readonly signal: CallSignal | undefined;
@@ -53,12 +58,12 @@ export class PageReads {
     const { epoch, entries, gte, lt } = call;
     const { level, keysOnly, limit } = call.request;
     const partitions = Buffer.from(call.partitions).toString('latin1');
-    const name = `${from} ${level} ${keysOnly} ${limit} ${gte.length} ${partitions}${gte}${lt}`;
-    let page = shared.pages.get(name);
+    const cacheKey = `${from} ${level} ${keysOnly} ${limit} ${gte.length} ${partitions}${gte}${lt}`;
+    let page = shared.pages.get(cacheKey);
     if (page === undefined) {
-      const reading = this.#read(call, changedKeys(epoch, from, call, limit), shared);
+      const reading = this.#read(call, findChangedKeys(epoch, from, call, limit), shared);
       page = reading.then((reached) => ({ entries, reached }));
-      shared.pages.set(name, page);
+      shared.pages.set(cacheKey, page);
     }
     return page;
   }
@@ -77,7 +82,7 @@ export class PageReads {
       entries,
       request: { limit },
     } = call;
-    const { keys, end } = changedKeys(epoch, from, call, limit + 1);
+    const { keys, end } = findChangedKeys(epoch, from, call, limit + 1);
     const fitting = { keys: keys.slice(0, limit), end: keys[limit]?.first ?? end };
     const reached = await this.#read(call, fitting, shared);
     const next = keys[entries.length];
@@ -98,39 +103,47 @@ export class PageReads {
     const { request, entries } = call;
     let bytes = entries.reduce((sum, { key, record }) => sum + key.length + record.length, 0);
     let largest = 0;
-    let answers: (KeyRecord | KvError)[] = [];
-    let start = 0;
+    let responses: (KeyRecord | KvError)[] = [];
+    let batchStart = 0;
     for (const [i, { first }] of keys.entries()) {
       // The current batch is used up, so read the next one, sized by the largest record so far.
-      if (i === start + answers.length) {
-        const isLate = this.clock.monotonicMs() > call.deadlineMs - PAGE_MS;
+      if (i === batchStart + responses.length) {
+        const isLate = this.clock.monotonicMs() > call.deadlineMs - PAGE_RESERVE_MS;
         if (i > 0 && (isLate || call.signal?.aborted === true)) return first;
-        const count = i === 0 ? FIRST_READS : Math.min(Math.ceil(PAGE_BYTES / largest), MOST_READS);
-        start = i;
-        const next = this.#fitting(keys.slice(i, i + count));
-        answers = await Promise.all(next.map((key) => this.reads.newest(request, key, shared)));
+        const count =
+          i === 0
+            ? FIRST_BATCH_KEYS
+            : Math.min(Math.ceil(MAX_WATCH_PAGE_BYTES / largest), MAX_BATCH_KEYS);
+        batchStart = i;
+        const next = this.#takeFittingKeys(keys.slice(i, i + count));
+        responses = await Promise.all(
+          next.map((key) => this.reads.readNewest(request, key, shared)),
+        );
       }
-      const answer = answers[i - start] as KeyRecord | KvError;
-      if (answer instanceof KvError) {
-        if (entries.length === 0 && call.group === undefined) throw answer;
+      const response = responses[i - batchStart] as KeyRecord | KvError;
+      if (response instanceof KvError) {
+        if (entries.length === 0 && call.group === undefined) throw response;
         return first;
       }
-      const entry = request.keysOnly ? new KeyRecord(answer.key, headOf(answer.record)) : answer;
-      largest = Math.max(largest, answer.record.length);
+      const entry = request.keysOnly
+        ? new KeyRecord(response.key, headOf(response.record))
+        : response;
+      largest = Math.max(largest, response.record.length);
       // With `keysOnly`, the entry is a view that keeps the full record in memory, so count the
       // full size.
-      bytes += answer.key.length + answer.record.length;
-      if (bytes > PAGE_BYTES && entries.length > 0) return first;
+      bytes += response.key.length + response.record.length;
+      if (bytes > MAX_WATCH_PAGE_BYTES && entries.length > 0) return first;
       entries.push(entry);
     }
     return end;
   }
 
   /** Returns the leading keys that fill one page, judging by the record sizes that are known. */
-  #fitting(keys: readonly ChangedKey[]): readonly ChangedKey[] {
+  #takeFittingKeys(keys: readonly ChangedKey[]): readonly ChangedKey[] {
     let bytes = 0;
     const last = keys.findIndex(
-      ({ name }) => (bytes += this.sizes.sizeOf(Buffer.from(name, 'latin1'))) >= PAGE_BYTES,
+      ({ name }) =>
+        (bytes += this.sizes.sizeOf(Buffer.from(name, 'latin1'))) >= MAX_WATCH_PAGE_BYTES,
     );
     return last < 0 ? keys : keys.slice(0, last + 1);
   }

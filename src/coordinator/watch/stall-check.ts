@@ -1,10 +1,10 @@
 import { KvError } from '../../core/errors.js';
 import { majority } from '../../core/quorums/consistency.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import type { Context } from '../context.js';
+import type { CoordinatorContext } from '../context.js';
 
 /** Each check probes the peers, which accounts for most of the cost of idle watches. */
-const CHECK_MS = 200;
+const CHECK_INTERVAL_MS = 200;
 /**
  * How long the disk or a peer must be unresponsive. Moving thousands of watches is expensive, so a
  * node that is merely busy must not count as stalled.
@@ -27,13 +27,13 @@ export class StallCheck {
   #wasStalled = false;
 
   constructor(
-    private readonly context: Context,
+    private readonly context: CoordinatorContext,
     private readonly onStalled: (error: KvError) => void,
   ) {}
 
   /** Settles as `page` does, but rejects if this node stalls first. */
-  during<T>(page: Promise<T>): Promise<T> {
-    this.#cancel ??= this.context.timers.every(CHECK_MS, this.#check);
+  monitor<T>(page: Promise<T>): Promise<T> {
+    this.#cancel ??= this.context.timers.every(CHECK_INTERVAL_MS, this.#check);
     return new Promise((resolve, reject) => {
       this.#calls.add(reject);
       page.finally(() => this.#calls.delete(reject)).then(resolve, reject);
@@ -45,7 +45,7 @@ export class StallCheck {
    * check runs before pending responses are read.
    */
   readonly #check = (): void => {
-    const problem = this.#problem();
+    const problem = this.#findProblem();
     if (problem !== undefined && this.#wasStalled) {
       const error = new KvError('UNAVAILABLE', `${this.context.nodeId} ${problem}`);
       for (const reject of this.#calls) reject(error);
@@ -61,7 +61,7 @@ export class StallCheck {
    * Returns the reason why this node seems stalled, or undefined. It probes the replicas of one
    * partition only, so that the cost does not grow with the cluster.
    */
-  #problem(): string | undefined {
+  #findProblem(): string | undefined {
     const { clock, isDiskStalled } = this.context;
     if (isDiskStalled?.(STALL_MS) === true) return 'waits for its disk';
     const { routes, placement } = this.context.routes();

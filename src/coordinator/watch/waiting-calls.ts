@@ -8,49 +8,49 @@ import type { Epoch } from '../../core/watch/epoch.js';
 import { RangeTable } from '../../core/watch/range-table.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { changedKeys, isFor, type Watched } from './changed-keys.js';
+import { findChangedKeys, isDeliverable, type WatchedRange } from './changed-keys.js';
 import { SharedReads } from './key-reads.js';
 import type { RegisteredRange, WatchGroup } from './watch-groups.js';
 
 /**
  * The maximum rate at which a node starts pages. With more watchers, each gets fewer, larger pages.
  */
-const PAGES_PER_MS = 10;
+const MAX_PAGES_PER_MS = 10;
 /** A lower rate saves CPU. It is used as long as the pause stays below `MAX_SLOW_PAUSE_MS`. */
 const SLOW_PAGES_PER_MS = 2;
 const MAX_SLOW_PAUSE_MS = 100;
 
 /** Tells a call that it may build its page now. */
-export interface Woken {
+export interface WatchWakeup {
   /** No entry before this position has a key that the call watches. */
   readonly from: number;
   /** The read cache of all calls that were woken together. */
   readonly shared: SharedReads;
 }
 
-interface Call extends Watched {
+interface WaitingCall extends WatchedRange {
   from: number;
-  readonly end: (result: Woken | KvError) => void;
+  readonly end: (result: WatchWakeup | KvError) => void;
 }
 
 /**
  * The calls that wait for a change in one epoch. Each new entry is examined once for all of them.
  */
 export class WaitingCalls {
-  readonly #calls = new Set<Call>();
+  readonly #calls = new Set<WaitingCall>();
   /** The calls for which no entry before `#scannedTo` has a watched key, indexed by range. */
-  readonly #idle = new RangeTable<Call>();
+  readonly #idle = new RangeTable<WaitingCall>();
   /**
    * The idle polls of watch groups. Their ranges stay in `groupRanges` from one poll to the next.
    */
-  readonly #idlePolls = new Map<WatchGroup, Call>();
+  readonly #idlePolls = new Map<WatchGroup, WaitingCall>();
   /**
    * The calls that are ready to build their page. They are woken together, so that they can share
    * reads.
    */
-  readonly #due = new Set<Call>();
+  readonly #due = new Set<WaitingCall>();
   /** The position up to which entries have been matched against the idle calls. */
-  #seen = 0;
+  #scannedTo = 0;
   #isScheduled = false;
   /** The earliest time of the next wakeup, which enforces the rate limit. */
   #notBeforeMs = 0;
@@ -63,11 +63,16 @@ export class WaitingCalls {
   ) {}
 
   /** Resolves when a watched key has changed since `from`, or after `waitMs`. */
-  wait(watched: Watched, from: number, waitMs: number, signal?: CallSignal): Promise<Woken> {
+  wait(
+    watched: WatchedRange,
+    from: number,
+    waitMs: number,
+    signal?: CallSignal,
+  ): Promise<WatchWakeup> {
     return new Promise((resolve, reject) => {
       this.#scanNewEntries();
       const { gte, lt, partitions, group } = watched;
-      const end = (result: Woken | KvError): void => {
+      const end = (result: WatchWakeup | KvError): void => {
         cancelTimer?.();
         signal?.removeEventListener('abort', onAbort);
         this.#calls.delete(call);
@@ -76,11 +81,11 @@ export class WaitingCalls {
         else resolve(result);
       };
       const onAbort = (): void => end(new KvError('CANCELLED', 'the caller ended the watch'));
-      const call: Call = { gte, lt, partitions, group, from, end };
-      const next = changedKeys(this.epoch, from, watched, 0).end;
+      const call: WaitingCall = { gte, lt, partitions, group, from, end };
+      const next = findChangedKeys(this.epoch, from, watched, 0).end;
       const isIdle = next === this.epoch.position && waitMs > 0;
       const cancelTimer = isIdle
-        ? this.timers.after(waitMs, () => this.#makeDue(call, this.#seen))
+        ? this.timers.after(waitMs, () => this.#makeDue(call, this.#scannedTo))
         : undefined;
       this.#calls.add(call);
       if (!isIdle) this.#makeDue(call, next);
@@ -92,14 +97,14 @@ export class WaitingCalls {
   }
 
   /** Called when the epoch has new entries. */
-  changed(): void {
+  onNewEntries(): void {
     if (this.#calls.size > 0) this.#schedule();
   }
 
   /** Ends the wait of the group's poll, if it has one. */
   interrupt(group: WatchGroup): void {
     const call = this.#idlePolls.get(group);
-    if (call !== undefined) this.#makeDue(call, this.#seen);
+    if (call !== undefined) this.#makeDue(call, this.#scannedTo);
   }
 
   failAll(error: KvError): void {
@@ -110,22 +115,27 @@ export class WaitingCalls {
     const { epoch } = this;
     // If unexamined entries were evicted from the buffer, wake all calls, since any may have missed
     // one.
-    if (!epoch.remembers(this.#seen))
-      for (const call of this.#calls) this.#makeDue(call, this.#seen);
-    for (let at = this.#seen; at < epoch.position && this.#calls.size > this.#due.size; at++) {
-      const name = epoch.nameAt(at);
-      this.#idle.forEachWith(name, (call) => {
-        if (isFor(call, name, epoch.partitionAt(at))) this.#makeDue(call, at);
+    if (!epoch.hasEntriesFrom(this.#scannedTo))
+      for (const call of this.#calls) this.#makeDue(call, this.#scannedTo);
+    for (
+      let position = this.#scannedTo;
+      position < epoch.position && this.#calls.size > this.#due.size;
+      position++
+    ) {
+      const name = epoch.keyStringAt(position);
+      this.#idle.forEachContaining(name, (call) => {
+        if (isDeliverable(call, name, epoch.partitionAt(position))) this.#makeDue(call, position);
       });
-      this.groupRanges.forEachWith(name, (range) => {
+      this.groupRanges.forEachContaining(name, (range) => {
         const call = this.#idlePolls.get(range.group);
-        if (call && isFor(range, name, epoch.partitionAt(at))) this.#makeDue(call, at);
+        if (call && isDeliverable(range, name, epoch.partitionAt(position)))
+          this.#makeDue(call, position);
       });
     }
-    this.#seen = epoch.position;
+    this.#scannedTo = epoch.position;
   }
 
-  #makeDue(call: Call, from: number): void {
+  #makeDue(call: WaitingCall, from: number): void {
     if (this.#due.has(call)) return;
     call.from = from;
     this.#removeIdle(call);
@@ -133,7 +143,7 @@ export class WaitingCalls {
     this.#schedule();
   }
 
-  #removeIdle(call: Call): void {
+  #removeIdle(call: WaitingCall): void {
     if (call.group === undefined) this.#idle.delete(call);
     else this.#idlePolls.delete(call.group);
   }
@@ -152,7 +162,7 @@ export class WaitingCalls {
     if (this.#due.size === 0) return;
     const { size } = this.#due;
     const pauseMs = Math.max(
-      size / PAGES_PER_MS,
+      size / MAX_PAGES_PER_MS,
       Math.min(size / SLOW_PAGES_PER_MS, MAX_SLOW_PAUSE_MS),
     );
     this.#notBeforeMs = Math.max(this.#notBeforeMs, this.clock.monotonicMs()) + pauseMs;

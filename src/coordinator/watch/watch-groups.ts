@@ -7,7 +7,7 @@ import { emptyPartitionSet, hasPartition, union } from '../../core/cluster/parti
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import { KvError } from '../../core/errors.js';
 import type { Epoch } from '../../core/watch/epoch.js';
-import { nameOfKey, RangeTable, type NamedRange } from '../../core/watch/range-table.js';
+import { toKeyString, RangeTable, type KeyStringRange } from '../../core/watch/range-table.js';
 import type { GroupRange, NodeGroupPoll } from '../../io/messages/link.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 
@@ -16,13 +16,14 @@ const MAX_BYTES = 64 * 1024 * 1024;
 /** The approximate memory of a group, and of a range without its bounds. */
 const ENTRY_BYTES = 640;
 /** A group that is not polled for this long is dropped, because its client may be gone. */
-const KEEP_MS = 10_000;
+const IDLE_GROUP_TTL_MS = 10_000;
 
 /** One watch in a group. `position` is where the watch was when it joined. */
-export interface RegisteredRange extends NamedRange, Pick<GroupRange, 'partitions' | 'position'> {
+export interface RegisteredRange
+  extends KeyStringRange, Pick<GroupRange, 'partitions' | 'position'> {
   readonly group: WatchGroup;
   /** The sequence number of the poll that added the range. */
-  readonly addedIn: number;
+  readonly addedAtSequence: number;
 }
 
 /** The ranges that one connection watches through a single poll. */
@@ -59,7 +60,7 @@ export class WatchGroup {
       name,
       (range) =>
         position >= range.position &&
-        (position >= this.position || range.addedIn === this.sequence) &&
+        (position >= this.position || range.addedAtSequence === this.sequence) &&
         hasPartition(range.partitions, partition),
     );
   }
@@ -74,7 +75,7 @@ export class WatchGroups {
 
   constructor(private readonly timers: Timers) {}
 
-  get polled(): WatchGroup[] {
+  get pollingGroups(): WatchGroup[] {
     return [...this.#groups.values()].filter(({ isPolled }) => isPolled);
   }
 
@@ -115,13 +116,13 @@ export class WatchGroups {
     this.#remove(group, id);
     if (!this.#reserve(ENTRY_BYTES + gte.length + lt.length)) return false;
     const range = {
-      gte: nameOfKey(gte),
-      lt: nameOfKey(lt),
+      gte: toKeyString(gte),
+      lt: toKeyString(lt),
       // Copied, because a view would keep the whole network message in memory.
       partitions: new Uint8Array(partitions),
       position,
       group,
-      addedIn: group.sequence,
+      addedAtSequence: group.sequence,
     };
     group.partitions = union(group.partitions, partitions);
     group.byId.set(id, range);
@@ -133,7 +134,7 @@ export class WatchGroups {
   endPoll(group: WatchGroup): void {
     group.isPolled = false;
     // Unlike `after`, `every` does not keep the process of a stopped node alive.
-    group.cancelExpiry = this.timers.every(KEEP_MS, () => this.drop(group));
+    group.cancelExpiry = this.timers.every(IDLE_GROUP_TTL_MS, () => this.drop(group));
   }
 
   drop(group: WatchGroup): void {

@@ -8,13 +8,13 @@ import { BUILT_IN_ROLES, type RoleRules } from './grant.js';
 export const ACCESS_KEY = reservedKey('access');
 
 /** The highest rate limit that a role may have, in calls per second. */
-export const MAX_PER_SECOND = 10_000_000;
+export const MAX_CALLS_PER_SECOND = 10_000_000;
 const MAX_ROLES = 256;
 const MAX_PREFIXES = 16;
 const MAX_PREFIX_BYTES = 256;
 const MAX_REVOKED = 4_096;
 const FORMAT = 1;
-const NAME = /^[\w.-]{1,64}$/;
+const NAME_PATTERN = /^[\w.-]{1,64}$/;
 
 /**
  * The custom roles and the revocations of a cluster. It is stored as JSON under {@link ACCESS_KEY}.
@@ -35,7 +35,7 @@ export function accessToJson({ roles, revoked }: AccessRecord): object {
   return {
     format: FORMAT,
     roles: Object.fromEntries(roles),
-    revoked: Object.fromEntries([...revoked].map(([name, atMs]) => [name, timeText(atMs)])),
+    revoked: Object.fromEntries([...revoked].map(([name, atMs]) => [name, formatTime(atMs)])),
   };
 }
 
@@ -54,12 +54,12 @@ export function decodeAccess(bytes: Uint8Array): AccessRecord {
   } catch {
     throw invalidArgument('access record', 'is not JSON in UTF-8');
   }
-  const fields = fieldsOf('access record', json, ['format', 'roles', 'revoked']);
+  const fields = parseFields('access record', json, ['format', 'roles', 'revoked']);
   const { format, roles = {}, revoked = {} } = fields;
   if (format !== FORMAT) throw invalidArgument('format', `must be ${FORMAT}`);
   const record = {
-    roles: byName('roles', roles, MAX_ROLES, rulesOf),
-    revoked: byName('revoked', revoked, MAX_REVOKED, timeOf),
+    roles: parseNamedEntries('roles', roles, MAX_ROLES, parseRules),
+    revoked: parseNamedEntries('revoked', revoked, MAX_REVOKED, parseTime),
   };
   for (const name of BUILT_IN_ROLES.keys()) {
     if (record.roles.has(name)) {
@@ -89,8 +89,8 @@ export interface RemovedRules extends RoleRules {
 export function listRemovedRules(before: AccessRecord, after: AccessRecord): RemovedRules[] {
   return [...before.roles].flatMap(([role, old]) => {
     const rules: RoleRules = after.roles.get(role) ?? { read: [], write: [] };
-    const read = notCovered(old.read, [...rules.read, ...rules.write]);
-    const write = notCovered(old.write, rules.write);
+    const read = findUncovered(old.read, [...rules.read, ...rules.write]);
+    const write = findUncovered(old.write, rules.write);
     const perSecond = rules.perSecond === undefined ? old.perSecond : undefined;
     if (perSecond !== undefined) return { role, read, write, perSecond };
     return read.length + write.length > 0 ? { role, read, write } : [];
@@ -98,8 +98,8 @@ export function listRemovedRules(before: AccessRecord, after: AccessRecord): Rem
 }
 
 /** Returns the prefixes that do not fall under any of the `covering` prefixes. */
-function notCovered(prefixes: readonly string[], by: readonly string[]): string[] {
-  return prefixes.filter((prefix) => !by.some((other) => prefix.startsWith(other)));
+function findUncovered(prefixes: readonly string[], covering: readonly string[]): string[] {
+  return prefixes.filter((prefix) => !covering.some((other) => prefix.startsWith(other)));
 }
 
 /** Returns a human-readable description of each difference between two access records. */
@@ -119,10 +119,10 @@ export function describeChanges(before: AccessRecord, after: AccessRecord): stri
   changes.push(...listRemovedRules(before, after).map(describeRemoval));
   for (const [name, atMs] of after.revoked) {
     const oldMs = before.revoked.get(name) ?? -Infinity;
-    if (atMs > oldMs) changes.push(`revoked ${name} at ${timeText(atMs)}`);
+    if (atMs > oldMs) changes.push(`revoked ${name} at ${formatTime(atMs)}`);
     else if (atMs < oldMs)
       changes.push(
-        `moved the revocation of ${name} back from ${timeText(oldMs)} to ${timeText(atMs)}`,
+        `moved the revocation of ${name} back from ${formatTime(oldMs)} to ${formatTime(atMs)}`,
       );
   }
   for (const name of before.revoked.keys()) {
@@ -140,29 +140,32 @@ function describeRemoval({ role, read, write, perSecond }: RemovedRules): string
   return `removed from role ${role}: ${rules.join(', ')}`;
 }
 
-function rulesOf(field: string, json: unknown): RoleRules {
+function parseRules(field: string, json: unknown): RoleRules {
   const {
     read = [],
     write = [],
     perSecond,
-  } = fieldsOf(field, json, ['read', 'write', 'perSecond']);
+  } = parseFields(field, json, ['read', 'write', 'perSecond']);
   const rules = {
-    read: prefixesOf(`${field}.read`, read),
-    write: prefixesOf(`${field}.write`, write),
+    read: parsePrefixes(`${field}.read`, read),
+    write: parsePrefixes(`${field}.write`, write),
   };
   const count = rules.read.length + rules.write.length;
   if (count > MAX_PREFIXES) {
     throw invalidArgument(field, `${count} prefixes, the limit is ${MAX_PREFIXES}`);
   }
   if (perSecond === undefined) return rules;
-  const isWhole = typeof perSecond === 'number' && Number.isInteger(perSecond);
-  if (!isWhole || perSecond < 1 || perSecond > MAX_PER_SECOND) {
-    throw invalidArgument(`${field}.perSecond`, `must be a whole number, 1 to ${MAX_PER_SECOND}`);
+  const isInteger = typeof perSecond === 'number' && Number.isInteger(perSecond);
+  if (!isInteger || perSecond < 1 || perSecond > MAX_CALLS_PER_SECOND) {
+    throw invalidArgument(
+      `${field}.perSecond`,
+      `must be a whole number, 1 to ${MAX_CALLS_PER_SECOND}`,
+    );
   }
   return { ...rules, perSecond };
 }
 
-function prefixesOf(field: string, json: unknown): string[] {
+function parsePrefixes(field: string, json: unknown): string[] {
   if (!Array.isArray(json)) throw invalidArgument(field, 'must be a list of prefixes');
   return json.map((prefix: unknown) => {
     // A lone surrogate has no UTF-8 encoding, so the prefix would match different bytes than it
@@ -178,48 +181,52 @@ function prefixesOf(field: string, json: unknown): string[] {
   });
 }
 
-function timeOf(field: string, json: unknown): number {
+function parseTime(field: string, json: unknown): number {
   const atMs = typeof json === 'string' ? Date.parse(json) : Number.NaN;
   // Date.parse also accepts local times, on which nodes would disagree, and dates like February 30.
   // Requiring the text to round-trip rules out both.
   if (
     Number.isNaN(atMs) ||
-    ![timeText(atMs), timeText(atMs).replace('.000', '')].includes(String(json))
+    ![formatTime(atMs), formatTime(atMs).replace('.000', '')].includes(String(json))
   ) {
     throw invalidArgument(field, 'must be a time in UTC, such as 2026-12-18T15:00:00Z');
   }
   return atMs;
 }
 
-function timeText(atMs: number): string {
+function formatTime(atMs: number): string {
   return new Date(atMs).toISOString();
 }
 
 /** Parses a JSON object whose keys are role or identity names into a map. */
-function byName<T>(
+function parseNamedEntries<T>(
   field: string,
   json: unknown,
-  most: number,
-  valueOf: (field: string, json: unknown) => T,
+  maxEntries: number,
+  parseValue: (field: string, json: unknown) => T,
 ): Map<string, T> {
-  const entries = Object.entries(objectOf(field, json));
-  if (entries.length > most) {
-    throw invalidArgument(field, `${entries.length} names, the limit is ${most}`);
+  const entries = Object.entries(requireObject(field, json));
+  if (entries.length > maxEntries) {
+    throw invalidArgument(field, `${entries.length} names, the limit is ${maxEntries}`);
   }
-  if (!entries.every(([name]) => NAME.test(name))) {
+  if (!entries.every(([name]) => NAME_PATTERN.test(name))) {
     throw invalidArgument(field, 'a name must be 1 to 64 characters of a-z A-Z 0-9 . _ -');
   }
-  return new Map(entries.map(([name, value]) => [name, valueOf(`${field}.${name}`, value)]));
+  return new Map(entries.map(([name, value]) => [name, parseValue(`${field}.${name}`, value)]));
 }
 
 /** Rejects unknown fields, because a misspelled `revoked` or `perSecond` would allow too much. */
-function fieldsOf(field: string, json: unknown, known: readonly string[]): Record<string, unknown> {
-  const fields = objectOf(field, json);
+function parseFields(
+  field: string,
+  json: unknown,
+  known: readonly string[],
+): Record<string, unknown> {
+  const fields = requireObject(field, json);
   if (Object.keys(fields).every((name) => known.includes(name))) return fields;
   throw invalidArgument(field, `may have only the fields ${known.join(', ')}`);
 }
 
-function objectOf(field: string, json: unknown): Record<string, unknown> {
+function requireObject(field: string, json: unknown): Record<string, unknown> {
   if (typeof json !== 'object' || json === null || Array.isArray(json)) {
     throw invalidArgument(field, 'must be a JSON object');
   }

@@ -22,4 +22,4 @@ export interface Caller {
  * Looks up the caller by a call's remote address. Returns undefined if no such connection was
  * accepted or it has been closed, in which case the call is rejected.
  */
-export type CallerOf = (from: string) => Caller | undefined;
+export type CallerLookup = (from: string) => Caller | undefined;

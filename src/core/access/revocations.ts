@@ -15,7 +15,10 @@ export class Revocations {
    * Returns the reason for rejecting a certificate, or undefined if it is not revoked. The message
    * includes both times, because they come from the clocks of different machines.
    */
-  refusalOf({ name, notBeforeMs }: Pick<Principal, 'name' | 'notBeforeMs'>): string | undefined {
+  findRejectionReason({
+    name,
+    notBeforeMs,
+  }: Pick<Principal, 'name' | 'notBeforeMs'>): string | undefined {
     const atMs = this.#revokedAtMs.get(name);
     if (atMs === undefined || notBeforeMs >= atMs) return undefined;
     const [revoked, issued] = [atMs, notBeforeMs].map((ms) => new Date(ms).toISOString());

@@ -15,11 +15,11 @@ export type Roles = ReadonlyMap<string, Role>;
  * Builds the table of built-in and custom roles. A role whose rate limit is unchanged keeps its
  * token bucket from the `previous` table.
  */
-export function rolesOf(custom: ReadonlyMap<string, RoleRules>, before?: Roles): Roles {
+export function buildRoles(custom: ReadonlyMap<string, RoleRules>, previous?: Roles): Roles {
   const roles = new Map<string, Role>();
   for (const [name, rules] of custom) {
     const { perSecond } = rules;
-    let rate = before?.get(name)?.rate;
+    let rate = previous?.get(name)?.rate;
     if (perSecond === undefined) rate = undefined;
     else if (rate?.perSecond !== perSecond) rate = new RateLimit(perSecond);
     roles.set(name, { grant: new Grant(rules), rate });
@@ -31,15 +31,15 @@ export function rolesOf(custom: ReadonlyMap<string, RoleRules>, before?: Roles):
 /** A token bucket that holds one second's worth of calls, and starts full. */
 class RateLimit {
   #tokens = 0;
-  #filledAtMs = Number.NEGATIVE_INFINITY;
+  #refilledAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(readonly perSecond: number) {}
 
   /** Takes a token for one call, or returns false if there is none. `nowMs` is monotonic time. */
-  take(nowMs: number): boolean {
-    const earned = ((nowMs - this.#filledAtMs) * this.perSecond) / 1_000;
+  tryAcquire(nowMs: number): boolean {
+    const earned = ((nowMs - this.#refilledAtMs) * this.perSecond) / 1_000;
     this.#tokens = Math.min(this.#tokens + earned, this.perSecond);
-    this.#filledAtMs = nowMs;
+    this.#refilledAtMs = nowMs;
     if (this.#tokens < 1) return false;
     this.#tokens -= 1;
     return true;

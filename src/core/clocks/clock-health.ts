@@ -23,7 +23,7 @@ export interface ClockHealth {
  * The resulting `offsetMs` is the distance from the node's own clock to that interval.
  */
 export function checkClockHealth(offsetsMs: readonly number[], maxDriftMs: number): ClockHealth {
-  const [low, high] = middle([0, ...offsetsMs]);
+  const [low, high] = findMedianInterval([0, ...offsetsMs]);
   const offsetMs = Math.max(low, 0) + Math.min(high, 0);
   return { offsetMs, quarantined: Math.abs(offsetMs) > maxDriftMs };
 }
@@ -34,7 +34,7 @@ export function checkClockHealth(offsetsMs: readonly number[], maxDriftMs: numbe
  */
 export function medianOffset(healthyOffsetsMs: readonly number[]): number {
   if (healthyOffsetsMs.length === 0) return 0;
-  const [low, high] = middle(healthyOffsetsMs);
+  const [low, high] = findMedianInterval(healthyOffsetsMs);
   return low + (high - low) / 2;
 }
 
@@ -43,13 +43,13 @@ export function medianOffset(healthyOffsetsMs: readonly number[]): number {
  * reached. Neither one wrong clock nor a minority can move it ahead. Half is enough, because one of
  * two regions must be able to continue alone. Returns -Infinity if too few clocks are known.
  */
-export function findConfirmedTime(knownClocksMs: readonly number[], members: number): number {
-  const needed = Math.max(Math.ceil(members / 2), 2);
+export function findConfirmedTime(knownClocksMs: readonly number[], memberCount: number): number {
+  const needed = Math.max(Math.ceil(memberCount / 2), 2);
   return knownClocksMs.toSorted((a, b) => b - a)[needed - 1] ?? -Infinity;
 }
 
 /** Returns the two middle values, which are the same if the count is odd. */
-function middle(values: readonly number[]): readonly [low: number, high: number] {
+function findMedianInterval(values: readonly number[]): readonly [low: number, high: number] {
   const sorted = values.toSorted((a, b) => a - b);
   const half = sorted.length >> 1;
   const high = sorted[half] as number;

@@ -16,7 +16,7 @@ import {
  * A writer id, which makes a clock's versions unique: eight random bytes, as two unsigned 32-bit
  * numbers. It is generated at every start and never stored, so no two clocks share it.
  */
-export interface Writer {
+export interface WriterId {
   readonly hi: number;
   readonly lo: number;
 }
@@ -31,7 +31,7 @@ export interface Writer {
  * receive rule first takes the greater of the last issued and the received version, and then does
  * the same.
  */
-export function nextVersion(last: Version, wallMs: number, writer: Writer): Version {
+export function nextVersion(last: Version, wallMs: number, writer: WriterId): Version {
   const { hi: writerHi, lo: writerLo } = writer;
   const nowMs = Math.floor(wallMs);
   if (nowMs > last.wallMs) return { wallMs: nowMs, logical: 0, writerHi, writerLo };
@@ -53,7 +53,7 @@ export function driftMs(version: Version, nowMs: number): number {
  * write can be retried, because a retry keeps the stamp of the first attempt. An older stamp comes
  * from a wrong clock, and the write would silently lose to almost any record.
  */
-export function admitsClientStamp(version: Version, nowMs: number, maxDriftMs: number): boolean {
+export function acceptsClientStamp(version: Version, nowMs: number, maxDriftMs: number): boolean {
   const drift = driftMs(version, nowMs);
   return drift <= maxDriftMs && drift >= -(maxDriftMs + MAX_RETRY_AGE_MS);
 }
@@ -62,7 +62,7 @@ export function admitsClientStamp(version: Version, nowMs: number, maxDriftMs: n
  * Returns the highest wall time that a coordinator accepts when its clock shows `nowMs`. A version
  * above it was stamped by a wrong clock, so its write may be older than one that is stamped now.
  */
-export function reachMs(nowMs: number, maxDriftMs: number): number {
+export function maxAcceptedWallMs(nowMs: number, maxDriftMs: number): number {
   return nowMs + maxDriftMs;
 }
 
@@ -75,7 +75,7 @@ export function reachMs(nowMs: number, maxDriftMs: number): number {
  * coordinator does. There is no lower bound, because the coordinator has already checked it, and a
  * stamp only gets older in transit.
  */
-export function admitsCoordinatorStamp(
+export function acceptsCoordinatorStamp(
   version: Version,
   nowMs: number,
   maxDriftMs: number,
@@ -88,7 +88,7 @@ export interface HybridClockOptions {
    * The wall clock. An SDK adds the offset that it has measured. It may jump in either direction.
    */
   readonly wallMs: () => number;
-  readonly writer: Writer;
+  readonly writer: WriterId;
   /** How far beyond the wall clock an observed version may move this clock. */
   readonly maxDriftMs: number;
   /**
@@ -114,7 +114,7 @@ export interface HybridClockOptions {
 export class HybridClock {
   readonly #wallMs: () => number;
   readonly #maxDriftMs: number;
-  #writer: Writer;
+  #writer: WriterId;
   #latest: Version;
   #limitMs: number;
 
@@ -131,7 +131,7 @@ export class HybridClock {
     return this.#latest;
   }
 
-  get writer(): Writer {
+  get writer(): WriterId {
     return this.#writer;
   }
 
@@ -168,7 +168,7 @@ export class HybridClock {
    * this when its wall clock was ahead and has been set back. The new `writer` ensures that no
    * version is issued twice. The clock issues no stamp until its limit is raised again.
    */
-  startOver(after: Version, writer: Writer): void {
+  restartAt(after: Version, writer: WriterId): void {
     this.#latest = after;
     this.#writer = writer;
     this.#limitMs = 0;
@@ -209,6 +209,6 @@ export class HybridClock {
  * The highest version with this wall time. It is above all that a clock with the limit `wallMs`
  * can have issued.
  */
-export function lastVersionOf(wallMs: number): Version {
+export function maxVersionAt(wallMs: number): Version {
   return { wallMs, logical: MAX_LOGICAL, writerHi: 0xffffffff, writerLo: 0xffffffff };
 }

@@ -9,7 +9,7 @@ import type { Member } from './placement.js';
  * Two nodes that started with different member lists would place the same key on different
  * replicas. Their cluster ids differ, so they reject each other.
  */
-export function clusterIdOf(
+export function computeClusterId(
   name: string,
   members: readonly Member[],
   replicationFactor: number,

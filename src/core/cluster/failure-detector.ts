@@ -2,23 +2,23 @@
 // probes.
 
 /** The number of recent round trips that are kept. */
-const WINDOW = 32;
+const MAX_SAMPLES = 32;
 /**
  * At this many standard deviations above the mean, phi is 8: only one response in a hundred million
  * would take longer.
  */
-const LOST_DEVIATIONS = 5.225;
+const TIMEOUT_DEVIATIONS = 5.225;
 
 export interface DetectorBounds {
   /** The timeout of a probe before any round trip was measured. */
-  readonly untriedMs: number;
+  readonly initialTimeoutMs: number;
   /**
    * The minimum standard deviation to assume, because processes and disks stall even on a steady
    * link.
    */
-  readonly leastDeviationMs: number;
+  readonly minDeviationMs: number;
   /** The maximum timeout of a probe, however slow the link has been. */
-  readonly mostMs: number;
+  readonly maxTimeoutMs: number;
 }
 
 /**
@@ -31,16 +31,16 @@ export interface DetectorBounds {
  */
 export class FailureDetector {
   readonly #roundTripsMs: number[] = [];
-  #observed = 0;
+  #sampleCount = 0;
   #meanMs = 0;
   #deviationMs: number;
 
   constructor(private readonly bounds: DetectorBounds) {
-    this.#deviationMs = bounds.untriedMs / LOST_DEVIATIONS;
+    this.#deviationMs = bounds.initialTimeoutMs / TIMEOUT_DEVIATIONS;
   }
 
   observe(roundTripMs: number): void {
-    this.#roundTripsMs[this.#observed++ % WINDOW] = roundTripMs;
+    this.#roundTripsMs[this.#sampleCount++ % MAX_SAMPLES] = roundTripMs;
     const count = this.#roundTripsMs.length;
     let sum = 0;
     for (const ms of this.#roundTripsMs) sum += ms;
@@ -48,11 +48,14 @@ export class FailureDetector {
     let squares = 0;
     for (const ms of this.#roundTripsMs) squares += (ms - meanMs) ** 2;
     this.#meanMs = meanMs;
-    this.#deviationMs = Math.max(Math.sqrt(squares / count), this.bounds.leastDeviationMs);
+    this.#deviationMs = Math.max(Math.sqrt(squares / count), this.bounds.minDeviationMs);
   }
 
   /** How long to wait for a response before asking other nodes whether they can reach the peer. */
   get timeoutMs(): number {
-    return Math.min(this.#meanMs + LOST_DEVIATIONS * this.#deviationMs, this.bounds.mostMs);
+    return Math.min(
+      this.#meanMs + TIMEOUT_DEVIATIONS * this.#deviationMs,
+      this.bounds.maxTimeoutMs,
+    );
   }
 }

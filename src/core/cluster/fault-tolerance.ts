@@ -28,16 +28,16 @@ export interface Tolerance extends LevelInZone {
  * Returns the fraction of all keys, from 0 to 1, that a level can serve while the given nodes are
  * unavailable. Keys are spread by hash, so all partitions have the same weight.
  */
-export function servedShare(
+export function computeAvailableFraction(
   { members, preference }: Placement,
   unavailable: readonly string[],
   request: LevelInZone,
 ): number {
-  const counts = members.map((member) => countsFor(request, member));
-  const serves = members.map(({ id }, at) => counts[at] && !unavailable.includes(id));
+  const counts = members.map((member) => countsTowardLevel(request, member));
+  const serves = members.map(({ id }, index) => counts[index] && !unavailable.includes(id));
   const served = preference.filter((replicas) => {
-    const needed = neededReplicas(request.level, replicas.filter((at) => counts[at]).length);
-    return replicas.filter((at) => serves[at]).length >= needed;
+    const needed = neededReplicas(request.level, replicas.filter((index) => counts[index]).length);
+    return replicas.filter((index) => serves[index]).length >= needed;
   });
   return served.length / PARTITIONS;
 }
@@ -54,7 +54,7 @@ export function hasRegionalQuorum(
   const zone = placement.members.find(({ id }) => id === nodeId)?.zone;
   if (zone === undefined) return false;
   const servesWithout = (ids: readonly string[]): boolean =>
-    servedShare(placement, ids, { level: 'LOCAL_QUORUM', zone }) === 1;
+    computeAvailableFraction(placement, ids, { level: 'LOCAL_QUORUM', zone }) === 1;
   return servesWithout([nodeId]) && servesWithout(unavailable);
 }
 
@@ -70,18 +70,18 @@ export function hasRegionalQuorum(
 export function isCutOff(
   placement: Placement,
   nodeId: string,
-  unreached: readonly string[],
+  unreachable: readonly string[],
 ): boolean {
-  const reached = placement.members.map(({ id }) => id).filter((id) => !unreached.includes(id));
-  const ownShare = servedShare(placement, unreached, QUORUM);
+  const reached = placement.members.map(({ id }) => id).filter((id) => !unreachable.includes(id));
+  const ownFraction = computeAvailableFraction(placement, unreachable, QUORUM);
   const isOnWorseSide =
     reached.length < majority(placement.members.length) &&
-    ownShare < servedShare(placement, reached, QUORUM);
-  return (ownShare === 0 || isOnWorseSide) && !hasRegionalQuorum(placement, nodeId, unreached);
+    ownFraction < computeAvailableFraction(placement, reached, QUORUM);
+  return (ownFraction === 0 || isOnWorseSide) && !hasRegionalQuorum(placement, nodeId, unreachable);
 }
 
 /** Whether this member's response counts toward the consistency level. */
-export function countsFor({ level, zone }: LevelInZone, member: Member): boolean {
+export function countsTowardLevel({ level, zone }: LevelInZone, member: Member): boolean {
   return !isLocal(level) || member.zone === zone;
 }
 
@@ -94,7 +94,7 @@ export function reportTolerance(
   placement: Placement,
   findUnavailable: (request: LevelInZone) => readonly string[] = () => [],
 ): Tolerance[] {
-  const zones = zonesOf(placement.members);
+  const zones = listZones(placement.members);
   const requests = [
     ...(['ONE', 'QUORUM', 'ALL'] as const).map((level) => ({ level, zone: '' })),
     ...(['LOCAL_ONE', 'LOCAL_QUORUM'] as const).flatMap((level) =>
@@ -103,24 +103,24 @@ export function reportTolerance(
   ];
   return requests.map((request) => {
     const unavailable = findUnavailable(request);
-    const shareWithout = (lost: readonly Member[]): number =>
-      servedShare(placement, [...unavailable, ...lost.map(({ id }) => id)], request);
-    const counted = placement.members.filter((member) => countsFor(request, member));
-    const now = shareWithout([]);
-    const afterNodeLoss = Math.min(...counted.map((member) => shareWithout([member])));
+    const fractionWithout = (lost: readonly Member[]): number =>
+      computeAvailableFraction(placement, [...unavailable, ...lost.map(({ id }) => id)], request);
+    const counted = placement.members.filter((member) => countsTowardLevel(request, member));
+    const now = fractionWithout([]);
+    const afterNodeLoss = Math.min(...counted.map((member) => fractionWithout([member])));
     const afterZoneLoss =
       isLocal(request.level) && zones.length > 1
         ? now
-        : Math.min(...zones.map((zone) => shareWithout(membersIn(zone, counted))));
+        : Math.min(...zones.map((zone) => fractionWithout(filterByZone(zone, counted))));
     return { ...request, now, afterNodeLoss, afterZoneLoss };
   });
 }
 
 /** Returns the names of all zones, sorted. */
-export function zonesOf(members: readonly Member[]): string[] {
+export function listZones(members: readonly Member[]): string[] {
   return [...new Set(members.map(({ zone }) => zone))].sort();
 }
 
-export function membersIn(zone: string, members: readonly Member[]): Member[] {
+export function filterByZone(zone: string, members: readonly Member[]): Member[] {
   return members.filter((member) => member.zone === zone);
 }

@@ -22,7 +22,7 @@ export function featuresForReplication(replication: number): string[] {
 }
 
 /** The progress of finalization on one node. Both lists only grow. */
-export interface Finalized {
+export interface FinalizedFeatures {
   /**
    * The features that a release must support to open this node's folder, or to work with this node.
    */
@@ -31,7 +31,7 @@ export interface Finalized {
   readonly final: readonly string[];
 }
 
-export interface Features extends Finalized {
+export interface Features extends FinalizedFeatures {
   /** The features that the node's release supports. */
   readonly knows: readonly string[];
 }
@@ -40,21 +40,24 @@ export interface Features extends Finalized {
 export const NO_FEATURES: Features = { knows: [], needs: [], final: [] };
 
 /** Returns the names in `wanted` that are not in `present`. */
-export function missingFrom(present: readonly string[], wanted: readonly string[]): string[] {
+export function listMissing(present: readonly string[], wanted: readonly string[]): string[] {
   return wanted.filter((name) => !present.includes(name));
 }
 
 /** Lists the features that are waiting for `kvctl cluster finalize` on this node. */
-export function pendingOf({ knows, final }: Features): string[] {
-  return missingFrom(final, formatFeaturesOf(knows));
+export function listPendingFeatures({ knows, final }: Features): string[] {
+  return listMissing(final, filterFormatFeatures(knows));
 }
 
-export function formatFeaturesOf(knows: readonly string[]): string[] {
+export function filterFormatFeatures(knows: readonly string[]): string[] {
   return knows.filter((name) => FORMAT_FEATURES.has(name));
 }
 
 /** Returns the union of two states, or `own` itself if `other` adds nothing. */
-export function joinFinalized(own: Finalized, other: Finalized): Finalized {
+export function mergeFinalized(
+  own: FinalizedFeatures,
+  other: FinalizedFeatures,
+): FinalizedFeatures {
   const final = [...new Set([...own.final, ...other.final])].sort();
   const needs = [...new Set([...own.needs, ...other.needs, ...final])].sort();
   const isSame = needs.length === own.needs.length && final.length === own.final.length;
@@ -65,12 +68,12 @@ export function joinFinalized(own: Finalized, other: Finalized): Finalized {
  * Explains why the node's release is too old for a cluster that needs these features. Returns
  * undefined if it is not.
  */
-export function whyTooOld(
+export function explainTooOld(
   nodeId: string,
   knows: readonly string[],
   needs: readonly string[],
 ): string | undefined {
-  const unknown = missingFrom(knows, needs);
+  const unknown = listMissing(knows, needs);
   if (unknown.length === 0) return undefined;
   return `the cluster has been finalized with features that the release of ${nodeId} does not know (${unknown.join(', ')}); upgrade ${nodeId}`;
 }
@@ -87,7 +90,7 @@ export function mayFinalizeWithout(placement: Placement, dead: readonly string[]
   return (
     isDead.filter((is) => !is).length >= majority(isDead.length) &&
     placement.preference.every(
-      (replicas) => replicas.filter((at) => isDead[at]).length < majority(replicas.length),
+      (replicas) => replicas.filter((index) => isDead[index]).length < majority(replicas.length),
     )
   );
 }

@@ -12,7 +12,7 @@ export const INCARNATION_BYTES = 8;
 const WALL_BYTES = 6;
 
 /** The number of random bytes that {@link nextIncarnation} needs. */
-export const INCARNATION_CHANCE_BYTES = INCARNATION_BYTES - WALL_BYTES;
+export const INCARNATION_NONCE_BYTES = INCARNATION_BYTES - WALL_BYTES;
 
 /** Negative if `a` is the earlier incarnation, positive if it is the later one. */
 export function compareIncarnations(a: Uint8Array, b: Uint8Array): number {
@@ -23,14 +23,14 @@ export function compareIncarnations(a: Uint8Array, b: Uint8Array): number {
  * Creates an incarnation that starts at `wallMs`, or just after `earlier` if the clock has gone
  * backwards.
  */
-export function incarnationAfter(
+export function nextIncarnation(
   earlier: Uint8Array | undefined,
   wallMs: number,
   nonce: Uint8Array,
 ): Uint8Array {
-  const beganMs = earlier === undefined ? 0 : Buffer.from(earlier).readUIntBE(0, WALL_BYTES);
+  const earlierMs = earlier === undefined ? 0 : Buffer.from(earlier).readUIntBE(0, WALL_BYTES);
   const incarnation = Buffer.alloc(INCARNATION_BYTES);
-  incarnation.writeUIntBE(Math.max(wallMs, beganMs + 1), 0, WALL_BYTES);
+  incarnation.writeUIntBE(Math.max(wallMs, earlierMs + 1), 0, WALL_BYTES);
   incarnation.set(nonce, WALL_BYTES);
   return incarnation;
 }

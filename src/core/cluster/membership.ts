@@ -2,10 +2,10 @@
 // dead, and which updates it still has to spread. maintenance/gossip sends the messages.
 
 /**
- * What gossip says about one member (`Rumour` in the proto file). The update with the higher
+ * What gossip says about one member (`GossipUpdate` in the proto file). The update with the higher
  * generation is newer. If the generations are equal, the worse status wins.
  */
-export interface Rumour {
+export interface GossipUpdate {
   readonly nodeId: string;
   /** `host:port`. A member may return with another address. */
   readonly address: string;
@@ -24,7 +24,7 @@ export interface Rumour {
 export type MemberStatus = 'alive' | 'suspect' | 'dead';
 
 /** A node's current view of one member, as shown in its status report. */
-export interface MemberBelief extends Rumour {
+export interface MemberBelief extends GossipUpdate {
   /** How long the node has held this view, by its monotonic clock. */
   readonly forMs: number;
 }
@@ -37,13 +37,13 @@ export interface MemberBelief extends Rumour {
  * - `refuted`: it was about the node itself, and false.
  * - `stranger`: it was ignored, because it was about a non-member or had an invalid generation.
  */
-export type RumourOutcome = 'old' | 'news' | 'refuted' | 'stranger';
+export type GossipUpdateOutcome = 'old' | 'news' | 'refuted' | 'stranger';
 
 /**
  * The maximum number of updates in one message. They cover the sender, the receiver, recent
  * changes, and one member in round-robin order.
  */
-export const MAX_RUMOURS = 8;
+export const MAX_GOSSIP_UPDATES = 8;
 
 /**
  * Generations are wall times. A value above this bound cannot be a wall time, and if it were
@@ -54,29 +54,29 @@ const MAX_GENERATION = 2 ** 52;
 const RANK: Readonly<Record<MemberStatus, number>> = { alive: 0, suspect: 1, dead: 2 };
 
 /** Orders updates totally, so that the order in which they arrive does not affect the result. */
-function isNewer(rumour: Rumour, than: Rumour): boolean {
-  return rumour.generation === than.generation
-    ? RANK[rumour.status] > RANK[than.status]
-    : rumour.generation > than.generation;
+function isNewer(update: GossipUpdate, other: GossipUpdate): boolean {
+  return update.generation === other.generation
+    ? RANK[update.status] > RANK[other.status]
+    : update.generation > other.generation;
 }
 
 /**
  * Returns how often a node retransmits a new update, so that every member almost surely gets it.
  */
-function sendsOf(members: number): number {
-  return 3 * Math.ceil(Math.log2(members + 1));
+function computeMaxSends(memberCount: number): number {
+  return 3 * Math.ceil(Math.log2(memberCount + 1));
 }
 
 /**
  * Returns how many gossip rounds a suspect has to refute the suspicion. This is several times what
  * the suspicion and its refutation need to spread.
  */
-export function suspicionRoundsOf(members: number): number {
-  return 2 * Math.ceil(Math.log2(members + 1));
+export function computeSuspicionRounds(memberCount: number): number {
+  return 2 * Math.ceil(Math.log2(memberCount + 1));
 }
 
 interface Entry {
-  rumour: Rumour;
+  update: GossipUpdate;
   /**
    * Since when the member has had this status. A new generation of a member that stays alive does
    * not change it.
@@ -102,7 +102,7 @@ export class Membership {
   /**
    * The members with updates to spread, and how often each was sent. The first entry is sent next.
    */
-  readonly #fresh = new Map<string, number>();
+  readonly #sendCounts = new Map<string, number>();
   readonly #order: readonly string[];
   #next = 0;
 
@@ -117,31 +117,31 @@ export class Membership {
     nowMs: number,
   ) {
     for (const { id, address } of members) {
-      const rumour: Rumour = {
+      const update: GossipUpdate = {
         nodeId: id,
         address,
         generation: id === selfId ? generation : 0,
         status: 'alive',
       };
-      this.#entries.set(id, { rumour, sinceMs: nowMs });
+      this.#entries.set(id, { update, sinceMs: nowMs });
     }
     this.#order = [...this.#entries.keys()].sort();
-    this.#maxSends = sendsOf(members.length);
-    this.#suspicionRounds = suspicionRoundsOf(members.length);
+    this.#maxSends = computeMaxSends(members.length);
+    this.#suspicionRounds = computeSuspicionRounds(members.length);
   }
 
-  get self(): Rumour {
-    return this.of(this.selfId) as Rumour;
+  get self(): GossipUpdate {
+    return this.get(this.selfId) as GossipUpdate;
   }
 
   /** The current state of all members, ordered by id. */
-  get all(): readonly Rumour[] {
-    return this.#order.map((id) => this.of(id) as Rumour);
+  get all(): readonly GossipUpdate[] {
+    return this.#order.map((id) => this.get(id) as GossipUpdate);
   }
 
   /** Returns the current state of a member, or undefined if the node is not a member. */
-  of(nodeId: string): Rumour | undefined {
-    return this.#entries.get(nodeId)?.rumour;
+  get(nodeId: string): GossipUpdate | undefined {
+    return this.#entries.get(nodeId)?.update;
   }
 
   /** Returns the time since which the member has had its current status. */
@@ -155,15 +155,15 @@ export class Membership {
   }
 
   /** Applies an update that was received from another node. */
-  take(rumour: Rumour, nowMs: number): RumourOutcome {
-    const { nodeId, generation } = rumour;
+  apply(update: GossipUpdate, nowMs: number): GossipUpdateOutcome {
+    const { nodeId, generation } = update;
     const entry = this.#entries.get(nodeId);
     if (entry === undefined || !(generation <= MAX_GENERATION)) return 'stranger';
-    if (nodeId === this.selfId) return this.#takeAboutSelf(rumour, entry.rumour, nowMs);
-    if (!isNewer(rumour, entry.rumour)) return 'old';
+    if (nodeId === this.selfId) return this.#applyToSelf(update, entry.update, nowMs);
+    if (!isNewer(update, entry.update)) return 'old';
     // Only the node itself announces its address, always with a new generation.
-    const { address } = generation > entry.rumour.generation ? rumour : entry.rumour;
-    this.#believe({ nodeId, address, generation, status: rumour.status }, nowMs);
+    const { address } = generation > entry.update.generation ? update : entry.update;
+    this.#setState({ nodeId, address, generation, status: update.status }, nowMs);
     return 'news';
   }
 
@@ -172,9 +172,9 @@ export class Membership {
    * was already suspected or dead.
    */
   suspect(nodeId: string, nowMs: number): boolean {
-    const rumour = this.of(nodeId);
-    if (rumour === undefined || rumour.status !== 'alive' || nodeId === this.selfId) return false;
-    this.#believe({ ...rumour, status: 'suspect' }, nowMs);
+    const update = this.get(nodeId);
+    if (update === undefined || update.status !== 'alive' || nodeId === this.selfId) return false;
+    this.#setState({ ...update, status: 'suspect' }, nowMs);
     return true;
   }
 
@@ -182,15 +182,15 @@ export class Membership {
    * Ends a gossip round during which this node was running. Every suspect uses up one round, unless
    * `isResponding` is true for it. Returns the members that are now declared dead.
    */
-  passRound(answers: (nodeId: string) => boolean, nowMs: number): readonly string[] {
+  endRound(isResponding: (nodeId: string) => boolean, nowMs: number): readonly string[] {
     const dead: string[] = [];
     for (const [nodeId, rounds] of this.#suspects) {
-      if (answers(nodeId)) continue;
+      if (isResponding(nodeId)) continue;
       if (rounds < this.#suspicionRounds) this.#suspects.set(nodeId, rounds + 1);
       else dead.push(nodeId);
     }
     for (const nodeId of dead) {
-      this.#believe({ ...(this.of(nodeId) as Rumour), status: 'dead' }, nowMs);
+      this.#setState({ ...(this.get(nodeId) as GossipUpdate), status: 'dead' }, nowMs);
     }
     return dead;
   }
@@ -208,51 +208,54 @@ export class Membership {
    * receiver if it has something to refute, some recent changes, and one member in round-robin
    * order. `selfReport` is what the receiver has just said about itself.
    */
-  news(to: string, itself?: Rumour): Rumour[] {
-    const news = [this.self];
-    const ofReceiver = this.of(to);
+  selectUpdates(to: string, selfReport?: GossipUpdate): GossipUpdate[] {
+    const updates = [this.self];
+    const receiverState = this.get(to);
     if (
-      ofReceiver !== undefined &&
-      (ofReceiver.status !== 'alive' || (itself !== undefined && isNewer(ofReceiver, itself)))
+      receiverState !== undefined &&
+      (receiverState.status !== 'alive' ||
+        (selfReport !== undefined && isNewer(receiverState, selfReport)))
     ) {
-      news.push(ofReceiver);
+      updates.push(receiverState);
     }
-    const passedOn: string[] = [];
-    for (const id of this.#fresh.keys()) {
-      if (news.length === MAX_RUMOURS - 1) break;
+    const sentIds: string[] = [];
+    for (const id of this.#sendCounts.keys()) {
+      if (updates.length === MAX_GOSSIP_UPDATES - 1) break;
       if (id === to) continue;
-      news.push(this.of(id) as Rumour);
-      passedOn.push(id);
+      updates.push(this.get(id) as GossipUpdate);
+      sentIds.push(id);
     }
-    for (const id of passedOn) this.#countSend(id);
-    const inTurn = this.of(this.#order[this.#next++ % this.#order.length] as string) as Rumour;
-    if (!news.includes(inTurn)) news.push(inTurn);
-    return news;
+    for (const id of sentIds) this.#countSend(id);
+    const roundRobinUpdate = this.get(
+      this.#order[this.#next++ % this.#order.length] as string,
+    ) as GossipUpdate;
+    if (!updates.includes(roundRobinUpdate)) updates.push(roundRobinUpdate);
+    return updates;
   }
 
   /** Moves an update to the back of the queue, or drops it once it has been sent often enough. */
   #countSend(nodeId: string): void {
-    const sends = (this.#fresh.get(nodeId) ?? 0) + 1;
-    this.#fresh.delete(nodeId);
-    if (sends < this.#maxSends) this.#fresh.set(nodeId, sends);
+    const sends = (this.#sendCounts.get(nodeId) ?? 0) + 1;
+    this.#sendCounts.delete(nodeId);
+    if (sends < this.#maxSends) this.#sendCounts.set(nodeId, sends);
   }
 
-  #takeAboutSelf(rumour: Rumour, self: Rumour, nowMs: number): RumourOutcome {
-    const isTrue = rumour.status === 'alive' && rumour.address === self.address;
-    if (rumour.generation < self.generation) return 'old';
-    if (rumour.generation === self.generation && isTrue) return 'old';
+  #applyToSelf(update: GossipUpdate, self: GossipUpdate, nowMs: number): GossipUpdateOutcome {
+    const isTrue = update.status === 'alive' && update.address === self.address;
+    if (update.generation < self.generation) return 'old';
+    if (update.generation === self.generation && isTrue) return 'old';
     // A generation higher than our own can only come from an earlier start of this node, when its
     // clock was ahead.
-    this.#believe({ ...self, generation: rumour.generation + 1 }, nowMs);
+    this.#setState({ ...self, generation: update.generation + 1 }, nowMs);
     return 'refuted';
   }
 
-  #believe(rumour: Rumour, nowMs: number): void {
-    const { nodeId, status } = rumour;
+  #setState(update: GossipUpdate, nowMs: number): void {
+    const { nodeId, status } = update;
     const before = this.#entries.get(nodeId);
-    const stays = status === 'alive' && before?.rumour.status === 'alive';
-    this.#entries.set(nodeId, { rumour, sinceMs: stays ? before.sinceMs : nowMs });
-    if (nodeId !== this.selfId) this.#fresh.set(nodeId, 0);
+    const staysAlive = status === 'alive' && before?.update.status === 'alive';
+    this.#entries.set(nodeId, { update, sinceMs: staysAlive ? before.sinceMs : nowMs });
+    if (nodeId !== this.selfId) this.#sendCounts.set(nodeId, 0);
     this.#suspects.delete(nodeId);
     if (status === 'suspect') this.#suspects.set(nodeId, 0);
   }

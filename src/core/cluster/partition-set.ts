@@ -37,29 +37,31 @@ export function union(a: PartitionSet, b: PartitionSet): PartitionSet {
   return a.map((bits, i) => bits | (b[i] as number));
 }
 
-export function without(set: PartitionSet, others: PartitionSet): PartitionSet {
+export function difference(set: PartitionSet, others: PartitionSet): PartitionSet {
   return set.map((bits, i) => bits & ~(others[i] as number));
 }
 
-export function overlap(a: PartitionSet, b: PartitionSet): boolean {
+export function intersects(a: PartitionSet, b: PartitionSet): boolean {
   for (let i = 0; i < a.length; i++) if ((a[i] as number) & (b[i] as number)) return true;
   return false;
 }
 
-export function isSubset(part: PartitionSet, whole: PartitionSet): boolean {
-  for (let i = 0; i < part.length; i++)
-    if ((part[i] as number) & ~(whole[i] as number)) return false;
+export function isSubset(subset: PartitionSet, superset: PartitionSet): boolean {
+  for (let i = 0; i < subset.length; i++)
+    if ((subset[i] as number) & ~(superset[i] as number)) return false;
   return true;
 }
 
-export function partitionSetOf(partitions: readonly number[]): PartitionSet {
+export function toPartitionSet(partitions: readonly number[]): PartitionSet {
   const set = emptyPartitionSet();
   for (const partition of partitions) addPartition(set, partition);
   return set;
 }
 
-export function partitionsIn(set: PartitionSet): number[] {
-  return Array.from({ length: PARTITIONS }, (_, at) => at).filter((at) => hasPartition(set, at));
+export function listPartitions(set: PartitionSet): number[] {
+  return Array.from({ length: PARTITIONS }, (_, partition) => partition).filter((partition) =>
+    hasPartition(set, partition),
+  );
 }
 
 /** Returns the partitions that all of the given members replicate. */

@@ -47,8 +47,8 @@ export interface Placement {
  * Caches preference lists. A membership change needs the same two many times, and each takes
  * milliseconds to compute.
  */
-const recent = new Map<string, Placement['preference']>();
-const MAX_RECENT = 16;
+const preferenceCache = new Map<string, Placement['preference']>();
+const MAX_CACHED_PLACEMENTS = 16;
 
 /** The partition of a key, given `hash32(key)`: its top eight bits. */
 export function partitionOf(keyHash: number): number {
@@ -70,10 +70,14 @@ export function createPlacement(
 ): Placement {
   const ordered = [...members].sort((a, b) => (a.id < b.id ? -1 : a.id > b.id ? 1 : 0));
   const replicas = Math.min(replicationFactor, ordered.length);
-  const name = JSON.stringify([replicas, ordered.map(({ id, seat = id, zone }) => [seat, zone])]);
-  const preference = recent.get(name) ?? preferenceLists(ordered, replicas);
-  if (recent.size >= MAX_RECENT && !recent.has(name)) recent.clear();
-  recent.set(name, preference);
+  const cacheKey = JSON.stringify([
+    replicas,
+    ordered.map(({ id, seat = id, zone }) => [seat, zone]),
+  ]);
+  const preference = preferenceCache.get(cacheKey) ?? buildPreferenceLists(ordered, replicas);
+  if (preferenceCache.size >= MAX_CACHED_PLACEMENTS && !preferenceCache.has(cacheKey))
+    preferenceCache.clear();
+  preferenceCache.set(cacheKey, preference);
   return { version, members: ordered, replicas, preference };
 }
 
@@ -95,17 +99,21 @@ export function mapShared<From extends object, To>(
  * Builds each partition's preference list. A small cluster has few distinct lists, so equal ones
  * share an array.
  */
-function preferenceLists(members: readonly Member[], replicas: number): number[][] {
+function buildPreferenceLists(members: readonly Member[], replicas: number): number[][] {
   const shared = new Map<string, number[]>();
   return Array.from({ length: PARTITIONS }, (_, partition) => {
-    const list = preferenceList(members, replicas, partition);
-    const name = list.join();
-    if (!shared.has(name)) shared.set(name, list);
-    return shared.get(name) as number[];
+    const list = buildPreferenceList(members, replicas, partition);
+    const listKey = list.join();
+    if (!shared.has(listKey)) shared.set(listKey, list);
+    return shared.get(listKey) as number[];
   });
 }
 
-function preferenceList(members: readonly Member[], replicas: number, partition: number): number[] {
+function buildPreferenceList(
+  members: readonly Member[],
+  replicas: number,
+  partition: number,
+): number[] {
   const ranked = members
     .map((member, index) => ({
       index,

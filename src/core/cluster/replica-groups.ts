@@ -15,25 +15,25 @@ export interface ReplicaGroup {
 }
 
 /** Groups the partitions of a node by the replicas with which it shares them. */
-export function replicaGroups(placement: Placement, nodeId: string): readonly ReplicaGroup[] {
+export function buildReplicaGroups(placement: Placement, nodeId: string): readonly ReplicaGroup[] {
   const { members, preference } = placement;
   const zone = members.find(({ id }) => id === nodeId)?.zone;
   const groups = new Map<string, ReplicaGroup>();
-  const groupOf = mapShared(preference, (list) => {
+  const groupByPartition = mapShared(preference, (list) => {
     const replicas = list.map((index) => members[index] as (typeof members)[number]);
     if (!replicas.some(({ id }) => id === nodeId)) return undefined;
     const others = replicas.filter(({ id }) => id !== nodeId);
     const ids = others.map(({ id }) => id).sort();
-    const name = ids.join(' ');
-    let group = groups.get(name);
+    const groupKey = ids.join(' ');
+    let group = groups.get(groupKey);
     if (group === undefined) {
       const zoneOthers = others.filter((other) => other.zone === zone).map(({ id }) => id);
       group = { partitions: emptyPartitionSet(), others: ids, zoneOthers };
-      groups.set(name, group);
+      groups.set(groupKey, group);
     }
     return group;
   });
-  for (const [partition, group] of groupOf.entries()) {
+  for (const [partition, group] of groupByPartition.entries()) {
     if (group !== undefined) addPartition(group.partitions, partition);
   }
   return [...groups.values()];
@@ -63,7 +63,7 @@ export function replicaGroups(placement: Placement, nodeId: string): readonly Re
  * before the node knows whether it has lost data.
  */
 export function witnessesNeeded({ others }: Pick<ReplicaGroup, 'others'>): number {
-  return restOf(others.length);
+  return overlapCount(others.length);
 }
 
 /** Returns how many other replicas must record the node's incarnation before it serves anything. */
@@ -74,16 +74,19 @@ export function recordersNeeded({ others }: ReplicaGroup): number {
 /**
  * Whether copying from `sources` restores everything that the node has acknowledged, at any level.
  */
-export function rebuilds(
+export function canRebuildFrom(
   { others, zoneOthers }: ReplicaGroup,
   sources: ReadonlySet<string>,
 ): boolean {
   const count = (ids: readonly string[]): number => ids.filter((id) => sources.has(id)).length;
-  return count(others) >= restOf(others.length) && count(zoneOthers) >= restOf(zoneOthers.length);
+  return (
+    count(others) >= overlapCount(others.length) &&
+    count(zoneOthers) >= overlapCount(zoneOthers.length)
+  );
 }
 
 /** Returns N - M + 1, or all N - 1 other replicas if that is fewer, as it is with two replicas. */
-function restOf(others: number): number {
-  const replicas = others + 1;
-  return Math.min(replicas - majority(replicas) + 1, others);
+function overlapCount(otherCount: number): number {
+  const replicas = otherCount + 1;
+  return Math.min(replicas - majority(replicas) + 1, otherCount);
 }

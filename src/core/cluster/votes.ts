@@ -2,7 +2,7 @@
 // cluster identity, a random id that is chosen when the cluster first starts, and on each new
 // member list.
 
-import { hexOf } from '../bytes.js';
+import { toHex } from '../bytes.js';
 
 /**
  * One member's acceptor state. Subtypes add the accepted value. Ballots are hexadecimal strings, so
@@ -49,7 +49,7 @@ export function voteOn<V extends Votes>(votes: V, ballot: string, value?: Omit<V
 /**
  * Whether the member granted the prepare or accept. Votes copied from other members do not count.
  */
-export function isGiven(votes: IdentityVotes, { ballot, identity }: IdentityBallot): boolean {
+export function isGranted(votes: IdentityVotes, { ballot, identity }: IdentityBallot): boolean {
   return votes.promised === ballot && (identity === '' || votes.accepted === ballot);
 }
 
@@ -57,7 +57,7 @@ export function isGiven(votes: IdentityVotes, { ballot, identity }: IdentityBall
  * Returns the highest promise, with the value that was accepted in the highest ballot. A proposer
  * must propose that value. A member that has lost its votes may resume voting from this state.
  */
-export function joinVotes<V extends Votes>(own: V, others: readonly V[]): V {
+export function mergeVotes<V extends Votes>(own: V, others: readonly V[]): V {
   return others.reduce(
     (a, b) => ({
       ...(a.accepted >= b.accepted ? a : b),
@@ -70,5 +70,5 @@ export function joinVotes<V extends Votes>(own: V, others: readonly V[]): V {
 /** Returns a ballot in the round after that of `promised`. */
 export function ballotAbove(promised: string, nonce: Uint8Array): string {
   const round = Number.parseInt(promised.slice(0, ROUND_CHARACTERS) || '0', 16) + 1;
-  return round.toString(16).padStart(ROUND_CHARACTERS, '0') + hexOf(nonce);
+  return round.toString(16).padStart(ROUND_CHARACTERS, '0') + toHex(nonce);
 }

@@ -8,12 +8,12 @@
  */
 export class AimdWindow {
   #size: number;
-  #isNew = true;
+  #isSlowStart = true;
   /**
    * When the window was last halved. Calls that were sent earlier say nothing about its current
    * size.
    */
-  #cutAtMs = Number.NEGATIVE_INFINITY;
+  #shrunkAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(
     private readonly min: number,
@@ -30,7 +30,7 @@ export class AimdWindow {
    * Records a timely response. `share` is the fraction of one window slot that its call occupied.
    */
   grow(share = 1): void {
-    const step = this.#isNew ? 1 : this.min / this.#size;
+    const step = this.#isSlowStart ? 1 : this.min / this.#size;
     this.#size = Math.min(this.max, this.#size + share * step);
   }
 
@@ -38,17 +38,17 @@ export class AimdWindow {
    * Records that a call sent at `sentAtMs` was rejected for overload, was late or was lost. The
    * window is halved only once for all calls that were in flight together.
    */
-  cut(sentAtMs: number, nowMs: number): void {
-    if (sentAtMs < this.#cutAtMs) return;
-    this.#cutAtMs = nowMs;
-    this.#isNew = false;
+  shrink(sentAtMs: number, nowMs: number): void {
+    if (sentAtMs < this.#shrunkAtMs) return;
+    this.#shrunkAtMs = nowMs;
+    this.#isSlowStart = false;
     this.#size = Math.max(this.min, this.#size / 2);
   }
 
   /** Starts again for a new connection. */
   reset(): void {
     this.#size = this.min;
-    this.#isNew = true;
-    this.#cutAtMs = Number.NEGATIVE_INFINITY;
+    this.#isSlowStart = true;
+    this.#shrunkAtMs = Number.NEGATIVE_INFINITY;
   }
 }

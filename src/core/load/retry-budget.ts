@@ -1,4 +1,4 @@
-import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_SHARE } from './tuning.js';
+import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_RATIO } from './tuning.js';
 
 /**
  * A token bucket that limits retries and hedged requests to a fraction of all requests. If every
@@ -7,18 +7,18 @@ import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_SHARE } from './tuning.js';
  */
 export class RetryBudget {
   #tokens = RETRY_BURST;
-  #filledMs = -Infinity;
+  #refilledAtMs = -Infinity;
 
   /** Call this for each first attempt. */
   deposit(): void {
-    this.#tokens += RETRY_SHARE;
+    this.#tokens += RETRY_RATIO;
   }
 
   /** Takes a token for one retry, or returns false if the budget is exhausted. */
   withdraw(nowMs: number): boolean {
-    const earned = ((nowMs - this.#filledMs) * RETRIES_PER_SECOND) / 1_000;
+    const earned = ((nowMs - this.#refilledAtMs) * RETRIES_PER_SECOND) / 1_000;
     this.#tokens = Math.min(this.#tokens + earned, RETRY_BURST);
-    this.#filledMs = nowMs;
+    this.#refilledAtMs = nowMs;
     if (this.#tokens < 1) return false;
     this.#tokens--;
     return true;

@@ -6,21 +6,21 @@
  * A queue compares arrivals with completions over this interval. Shorter ones would show only
  * jitter.
  */
-export const SLICE_MS = 250;
+export const QUEUE_INTERVAL_MS = 250;
 /**
  * A queue that grows in this many consecutive intervals is overloaded. A burst grows it in only
  * one.
  */
-export const OVERLOAD_SLICES = 4;
+export const OVERLOAD_INTERVALS = 4;
 /**
  * A queue is growing if arrivals exceed completions by this factor. Callers that await their calls
  * stay below it.
  */
-export const GROWTH = 1.1;
+export const QUEUE_GROWTH_FACTOR = 1.1;
 /**
  * Under overload, a call may wait for this fraction of its timeout. The rest is left for its work.
  */
-export const WAITING_SHARE = 0.25;
+export const MAX_WAIT_FRACTION = 0.25;
 /**
  * The limit on concurrent commits, per connection and per node. A warmed-up core completes this
  * many within a second.
@@ -30,13 +30,13 @@ export const COMMIT_WINDOW = { calls: 256, bytes: Infinity };
  * A node's initial limit on concurrent commits. Each takes ten times as long until the code is
  * JIT-compiled.
  */
-export const FIRST_COMMITS = 16;
+export const INITIAL_COMMIT_WINDOW = 16;
 
 /**
  * The weight of one response in a node's mean response time. One slow response must not double the
  * mean.
  */
-export const USUAL_WEIGHT = 0.1;
+export const RESPONSE_TIME_WEIGHT = 0.1;
 /** A node is silent after this multiple of its mean response time. Few responses take that long. */
 export const SILENCE_FACTOR = 4;
 /**
@@ -71,7 +71,7 @@ export const SLOW_FRAME_MS = MIN_SILENCE_MS / 2;
 export const TRANSFER_GAP_MS = 250;
 
 /** Retries and hedged requests add at most this fraction to the number of requests. */
-export const RETRY_SHARE = 0.2;
+export const RETRY_RATIO = 0.2;
 /** Retries that are always allowed, for callers that make few requests. */
 export const RETRIES_PER_SECOND = 250;
 /**

@@ -2,7 +2,12 @@
 // waiting for a concurrency limit or for a key.
 
 import { KvError } from '../errors.js';
-import { GROWTH, OVERLOAD_SLICES, SLICE_MS, WAITING_SHARE } from './tuning.js';
+import {
+  QUEUE_GROWTH_FACTOR,
+  OVERLOAD_INTERVALS,
+  QUEUE_INTERVAL_MS,
+  MAX_WAIT_FRACTION,
+} from './tuning.js';
 
 /** A queued call. All times are from a monotonic clock. */
 export interface Waiter {
@@ -24,14 +29,14 @@ export interface Waiter {
  * interval passes with no growth and no rejections.
  */
 export abstract class SheddingQueue<T extends Waiter> {
-  #sliceStartMs: number;
+  #intervalStartMs: number;
   #arrived = 0;
   #served = 0;
   #hasRefused = false;
-  #growingSlices = 0;
+  #growingIntervals = 0;
 
   constructor(nowMs: number) {
-    this.#sliceStartMs = nowMs;
+    this.#intervalStartMs = nowMs;
   }
 
   abstract get size(): number;
@@ -49,10 +54,10 @@ export abstract class SheddingQueue<T extends Waiter> {
    * here, so a stall of any length counts as one interval, and does not look like overload.
    */
   countEnd(wasServed: boolean, nowMs: number): void {
-    if (nowMs - this.#sliceStartMs >= SLICE_MS) {
-      const hasGrown = this.#arrived > GROWTH * this.#served;
-      this.#growingSlices = hasGrown || this.#hasRefused ? this.#growingSlices + 1 : 0;
-      this.#sliceStartMs = nowMs;
+    if (nowMs - this.#intervalStartMs >= QUEUE_INTERVAL_MS) {
+      const hasGrown = this.#arrived > QUEUE_GROWTH_FACTOR * this.#served;
+      this.#growingIntervals = hasGrown || this.#hasRefused ? this.#growingIntervals + 1 : 0;
+      this.#intervalStartMs = nowMs;
       this.#arrived = this.#served = 0;
       this.#hasRefused = false;
     }
@@ -63,9 +68,9 @@ export abstract class SheddingQueue<T extends Waiter> {
    * If the queue is overloaded, rejects calls at its head that have waited too long. Call this
    * before serving `first`.
    */
-  refuseLate(nowMs: number): void {
-    for (let call; (call = this.first) && this.#growingSlices >= OVERLOAD_SLICES;) {
-      if (nowMs - call.arrivedMs <= WAITING_SHARE * (call.deadlineMs - call.arrivedMs)) return;
+  shedOverdue(nowMs: number): void {
+    for (let call; (call = this.first) && this.#growingIntervals >= OVERLOAD_INTERVALS;) {
+      if (nowMs - call.arrivedMs <= MAX_WAIT_FRACTION * (call.deadlineMs - call.arrivedMs)) return;
       this.delete(call);
       this.#hasRefused = true;
       call.refuse();
@@ -77,15 +82,15 @@ export abstract class SheddingQueue<T extends Waiter> {
 export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
   #first: T | undefined;
   /** The calls after the first. Most per-key queues never have any, and so need no Set. */
-  #behind: Set<T> | undefined;
+  #rest: Set<T> | undefined;
   /**
    * A persistent iterator over `#rest`. A new one would skip all deleted entries again, for each
    * call in a long queue.
    */
-  #next: Iterator<T, undefined> | undefined;
+  #restIterator: Iterator<T, undefined> | undefined;
 
   get size(): number {
-    return this.#first === undefined ? 0 : 1 + (this.#behind?.size ?? 0);
+    return this.#first === undefined ? 0 : 1 + (this.#rest?.size ?? 0);
   }
 
   get first(): T | undefined {
@@ -94,20 +99,20 @@ export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
 
   *values(): IterableIterator<T, undefined> {
     if (this.#first !== undefined) yield this.#first;
-    if (this.#behind !== undefined) yield* this.#behind;
+    if (this.#rest !== undefined) yield* this.#rest;
   }
 
   add(call: T): void {
     if (this.#first === undefined) this.#first = call;
-    else (this.#behind ??= new Set()).add(call);
+    else (this.#rest ??= new Set()).add(call);
     this.countArrival();
   }
 
   delete(call: T): boolean {
-    const behind = this.#behind;
-    if (call !== this.#first) return behind?.delete(call) ?? false;
-    this.#first = behind?.size ? (this.#next ??= behind.values()).next().value : undefined;
-    if (this.#first !== undefined) behind?.delete(this.#first);
+    const rest = this.#rest;
+    if (call !== this.#first) return rest?.delete(call) ?? false;
+    this.#first = rest?.size ? (this.#restIterator ??= rest.values()).next().value : undefined;
+    if (this.#first !== undefined) rest?.delete(this.#first);
     return true;
   }
 }
@@ -116,7 +121,7 @@ export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
  * Creates the error for a shed call. It has no stack trace, which would cost as much as serving the
  * call.
  */
-export function overloaded(message: string, advice: string): KvError {
+export function createOverloadedError(message: string, advice: string): KvError {
   const limit = Error.stackTraceLimit;
   // Unlike an assignment, this does not throw under --frozen-intrinsics.
   Reflect.set(Error, 'stackTraceLimit', 0);

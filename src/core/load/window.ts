@@ -7,7 +7,7 @@ import { WaitQueue, type SheddingQueue, type Waiter } from './wait-queue.js';
  * A call that is managed by a {@link Window}. It holds its own state, to avoid allocating a second
  * object.
  */
-export interface Ticket extends Waiter {
+export interface WindowTicket extends Waiter {
   state: 'outside' | 'waiting' | 'running';
   readonly bytes: number;
   start(nowMs: number): void;
@@ -25,12 +25,12 @@ export class Window {
   /**
    * Exists only while calls are waiting, so that overload detection starts afresh for each backlog.
    */
-  #queue: SheddingQueue<Ticket> | undefined;
+  #queue: SheddingQueue<WindowTicket> | undefined;
   #isStarting = false;
 
   constructor(
     private readonly size: WindowSize,
-    private readonly Queue: new (nowMs: number) => SheddingQueue<Ticket> = WaitQueue,
+    private readonly Queue: new (nowMs: number) => SheddingQueue<WindowTicket> = WaitQueue,
   ) {}
 
   get waiting(): number {
@@ -40,14 +40,14 @@ export class Window {
   /**
    * Starts the call if the window has capacity and no other call is waiting. Otherwise queues it.
    */
-  enter(ticket: Ticket, nowMs: number): void {
-    if (this.#queue === undefined && this.#hasRoom) return this.admit(ticket, nowMs);
+  enter(ticket: WindowTicket, nowMs: number): void {
+    if (this.#queue === undefined && this.#hasCapacity) return this.admit(ticket, nowMs);
     ticket.state = 'waiting';
     (this.#queue ??= new this.Queue(nowMs)).add(ticket);
   }
 
   /** Starts a call at once, even if the window is full. */
-  admit(ticket: Ticket, nowMs: number): void {
+  admit(ticket: WindowTicket, nowMs: number): void {
     ticket.state = 'running';
     this.running++;
     this.#bytes += ticket.bytes;
@@ -57,7 +57,7 @@ export class Window {
   /**
    * Removes a running or waiting call, and starts any waiting calls that now fit. It is idempotent.
    */
-  leave(ticket: Ticket, nowMs: number, wasServed = nowMs < ticket.deadlineMs): void {
+  leave(ticket: WindowTicket, nowMs: number, wasServed = nowMs < ticket.deadlineMs): void {
     const { state } = ticket;
     ticket.state = 'outside';
     if (state === 'waiting') this.#queue?.delete(ticket);
@@ -70,16 +70,16 @@ export class Window {
     if (this.#queue !== undefined && !this.#isStarting) this.#startWaiting(this.#queue, nowMs);
   }
 
-  get #hasRoom(): boolean {
+  get #hasCapacity(): boolean {
     return this.running < this.size.calls && this.#bytes < this.size.bytes;
   }
 
-  #startWaiting(queue: SheddingQueue<Ticket>, nowMs: number): void {
+  #startWaiting(queue: SheddingQueue<WindowTicket>, nowMs: number): void {
     this.#isStarting = true;
     for (;;) {
-      queue.refuseLate(nowMs);
+      queue.shedOverdue(nowMs);
       const ticket = queue.first;
-      if (ticket === undefined || !this.#hasRoom) break;
+      if (ticket === undefined || !this.#hasCapacity) break;
       queue.delete(ticket);
       this.admit(ticket, nowMs);
     }
@@ -90,28 +90,28 @@ export class Window {
 
 /** A separate window for each key. A key's window exists only while it has calls. */
 export class KeyWindows<K> {
-  readonly #ofKey = new Map<K, Window>();
+  readonly #windows = new Map<K, Window>();
 
   constructor(private readonly size: WindowSize) {}
 
-  enter(key: K, ticket: Ticket, nowMs: number): void {
-    let window = this.#ofKey.get(key);
-    if (window === undefined) this.#ofKey.set(key, (window = new Window(this.size)));
+  enter(key: K, ticket: WindowTicket, nowMs: number): void {
+    let window = this.#windows.get(key);
+    if (window === undefined) this.#windows.set(key, (window = new Window(this.size)));
     window.enter(ticket, nowMs);
   }
 
-  leave(key: K, ticket: Ticket, nowMs: number): void {
-    this.#ofKey.get(key)?.leave(ticket, nowMs);
+  leave(key: K, ticket: WindowTicket, nowMs: number): void {
+    this.#windows.get(key)?.leave(ticket, nowMs);
     // Look the window up again: the calls that `leave` started may have ended, and others may have
     // arrived.
-    const window = this.#ofKey.get(key);
-    if (window?.running === 0 && window.waiting === 0) this.#ofKey.delete(key);
+    const window = this.#windows.get(key);
+    if (window?.running === 0 && window.waiting === 0) this.#windows.delete(key);
   }
 }
 
 /** A ready-made ticket, for a call that does not implement {@link WindowTicket} itself. */
-export class Permit implements Ticket {
-  state: Ticket['state'] = 'outside';
+export class Permit implements WindowTicket {
+  state: WindowTicket['state'] = 'outside';
   readonly bytes = 0;
   /** Called when the call starts or is refused. */
   onDecided: (() => void) | undefined;

@@ -2,7 +2,7 @@
 
 import type { Member } from '../cluster/placement.js';
 
-type Placed = Pick<Member, 'id' | 'address'>;
+type MemberAddress = Pick<Member, 'id' | 'address'>;
 
 /**
  * A placeholder for an address that a node does not know, or must not reveal. Nothing can listen
@@ -11,7 +11,7 @@ type Placed = Pick<Member, 'id' | 'address'>;
 export const NO_ADDRESS = '0.0.0.0:0';
 
 /** Returns the address of a member, or undefined if it is not listed or has the placeholder. */
-export function addressAmong(members: readonly Placed[], id: string): string | undefined {
+export function findAddress(members: readonly MemberAddress[], id: string): string | undefined {
   const address = members.find((member) => member.id === id)?.address;
   return address === NO_ADDRESS ? undefined : address;
 }
@@ -21,10 +21,14 @@ export function addressAmong(members: readonly Placed[], id: string): string | u
  * some member other than `selfId`. A cluster that was started from a copy of another's data has the
  * same identity as the original, so only the addresses tell them apart.
  */
-export function areApart(own: readonly Placed[], told: readonly Placed[], selfId: string): boolean {
-  const shared = own.filter(({ id }) => addressAmong(own, id) && addressAmong(told, id));
+export function haveDisjointAddresses(
+  own: readonly MemberAddress[],
+  reported: readonly MemberAddress[],
+  selfId: string,
+): boolean {
+  const shared = own.filter(({ id }) => findAddress(own, id) && findAddress(reported, id));
   return (
     shared.some(({ id }) => id !== selfId) &&
-    shared.every(({ id, address }) => addressAmong(told, id) !== address)
+    shared.every(({ id, address }) => findAddress(reported, id) !== address)
   );
 }

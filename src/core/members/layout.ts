@@ -1,6 +1,12 @@
 import { createPlacement, type Member, type Placement } from '../cluster/placement.js';
 import { isLocal, majority, type Consistency } from '../quorums/consistency.js';
-import { blockingCount, formerBy, idsOf, replicasBy, type MemberList } from './member-list.js';
+import {
+  blockingCount,
+  computeFormerReplicas,
+  idsOf,
+  computeReplicas,
+  type MemberList,
+} from './member-list.js';
 
 /**
  * The data placement and node roles that are derived from one member list, including during a
@@ -21,24 +27,24 @@ export class Layout {
   /** The ids of the members that vote on the next list. A majority of them chooses it. */
   readonly voters: readonly string[];
   readonly isChanging: boolean;
-  readonly #working: ReadonlySet<string>;
-  readonly #present: (readonly Member[])[];
-  readonly #before: (readonly Member[])[];
-  readonly #next: (readonly Member[])[];
+  readonly #activeIds: ReadonlySet<string>;
+  readonly #currentReplicas: (readonly Member[])[];
+  readonly #formerReplicas: (readonly Member[])[];
+  readonly #plannedReplicas: (readonly Member[])[];
 
   /** `excludedId` is a node that must not take part under this list, even if the list names it. */
   constructor(
     readonly list: MemberList,
-    barred?: string,
+    excludedId?: string,
   ) {
     const { members, replication, moved, next, before, lost } = list;
     this.placement = {
       ...createPlacement(members, replication, Math.max(...moved)),
       moved,
       isSwitching: before !== undefined,
-      quorumOf: (partition) => this.#quorumOf(partition),
+      quorumOf: (partition) => this.#computeQuorum(partition),
       isJoining: (partition, nodeId) =>
-        this.isMoving(partition) && !idsOf(this.formerOf(partition)).includes(nodeId),
+        this.isMoving(partition) && !idsOf(this.formerReplicasOf(partition)).includes(nodeId),
     };
     const ids = idsOf(members);
     const nodes = [...members];
@@ -51,43 +57,45 @@ export class Layout {
     this.nodes = nodes;
     this.voters = ids.filter((id) => !lost.includes(id)).sort();
     this.isChanging = (next ?? before) !== undefined;
-    this.#working = new Set(idsOf(this.nodes).filter((id) => !lost.includes(id) && id !== barred));
-    this.#present = replicasBy(list);
-    this.#before = formerBy(list);
-    this.#next = next === undefined ? [] : replicasBy(next);
+    this.#activeIds = new Set(
+      idsOf(this.nodes).filter((id) => !lost.includes(id) && id !== excludedId),
+    );
+    this.#currentReplicas = computeReplicas(list);
+    this.#formerReplicas = computeFormerReplicas(list);
+    this.#plannedReplicas = next === undefined ? [] : computeReplicas(next);
   }
 
   /** Whether the node takes part in the cluster. If not, it may only request the member list. */
   has(nodeId: string): boolean {
-    return this.#working.has(nodeId);
+    return this.#activeIds.has(nodeId);
   }
 
   /**
    * Whether a membership change must wait for this node, which it does unless the node was declared
    * dead.
    */
-  awaits(nodeId: string): boolean {
+  mustWaitFor(nodeId: string): boolean {
     return this.has(nodeId) && !this.list.absent.includes(nodeId);
   }
 
   replicasOf(partition: number): readonly Member[] {
-    return this.#present[partition] ?? [];
+    return this.#currentReplicas[partition] ?? [];
   }
 
   /**
    * Returns the replicas before the switch. The result is empty unless the partition
    * {@link isMoving}.
    */
-  formerOf(partition: number): readonly Member[] {
-    return this.isMoving(partition) ? (this.#before[partition] ?? []) : [];
+  formerReplicasOf(partition: number): readonly Member[] {
+    return this.isMoving(partition) ? (this.#formerReplicas[partition] ?? []) : [];
   }
 
   /**
    * Returns the replicas after the coming switch. The result is empty unless a change is in the
    * planned stage.
    */
-  plannedOf(partition: number): readonly Member[] {
-    return this.#next[partition] ?? [];
+  plannedReplicasOf(partition: number): readonly Member[] {
+    return this.#plannedReplicas[partition] ?? [];
   }
 
   /** Whether the partition has been switched to other replicas, and that change is not over. */
@@ -101,12 +109,15 @@ export class Layout {
    * six are left, an acknowledged write may be on only one of them. So until they have compared
    * their records, a quorum must be large enough to overlap every former majority.
    */
-  #quorumOf(partition: number): number {
+  #computeQuorum(partition: number): number {
     const replicas = this.replicasOf(partition);
     const usual = majority(replicas.length);
     if (!this.isMoving(partition)) return usual;
     const surviving = replicas.filter(({ id }) => !this.list.lost.includes(id)).length;
-    return Math.max(usual, Math.min(blockingCount(this.formerOf(partition).length), surviving));
+    return Math.max(
+      usual,
+      Math.min(blockingCount(this.formerReplicasOf(partition).length), surviving),
+    );
   }
 
   /**
@@ -115,12 +126,12 @@ export class Layout {
    * A joining replica copies the writes that only a leaving one holds. If no replica joins, ALL
    * must wait. So must the LOCAL levels if a remaining replica has moved into their zone.
    */
-  holdsBack(partition: number, level: Consistency): boolean {
+  mustWaitForChange(partition: number, level: Consistency): boolean {
     if ((level !== 'ALL' && !isLocal(level)) || !this.isMoving(partition)) return false;
-    const former = this.formerOf(partition);
+    const former = this.formerReplicasOf(partition);
     const replicas = this.replicasOf(partition);
     return level === 'ALL'
       ? replicas.length < former.length && replicas.every(({ id }) => idsOf(former).includes(id))
-      : replicas.some(({ id, zone }) => former.some((was) => was.id === id && was.zone !== zone));
+      : replicas.some(({ id, zone }) => former.some((old) => old.id === id && old.zone !== zone));
   }
 }

@@ -14,9 +14,9 @@ import {
   EVERY_PARTITION,
   idsOf,
   MAX_MEMBERS,
-  nameOfSet,
-  replicasBy,
-  withoutLost,
+  toMemberSetKey,
+  computeReplicas,
+  planLostRemoval,
   type MemberList,
   type Roster,
 } from './member-list.js';
@@ -39,19 +39,20 @@ export type MemberChange = { readonly absent: readonly string[] } & (
  * A rescue raises the list's version by this much, to exceed any versions that the lost members may
  * have chosen unnoticed.
  */
-const RESCUE_STEP = 1_000;
+const RESCUE_VERSION_STEP = 1_000;
 
 /** Whether the change is already reflected in the list, or in the change that is in progress. */
-export function leadsTo(list: MemberList, change: MemberChange): boolean {
+export function includesChange(list: MemberList, change: MemberChange): boolean {
   if (change.kind === 'abort') return (list.next ?? list.before) === undefined;
   const goal = list.next ?? list;
   if (change.kind === 'replace' || change.kind === 'zone') {
     const { id } = change.kind === 'replace' ? change.by : change;
     if (!idsOf(goal.members).includes(id)) return false;
   }
-  const wanted = rosterAfter(goal, change, list.version);
+  const wanted = applyChange(goal, change, list.version);
   return (
-    nameOfSet(wanted.members) === nameOfSet(goal.members) && wanted.replication === goal.replication
+    toMemberSetKey(wanted.members) === toMemberSetKey(goal.members) &&
+    wanted.replication === goal.replication
   );
 }
 
@@ -66,49 +67,49 @@ export function planMemberChange(
 ): MemberList | undefined {
   const { list } = layout;
   const version = list.version + 1;
-  if (change.kind === 'rescue') return rescued(layout, change.lost, nonce);
+  if (change.kind === 'rescue') return planRescue(layout, change.lost, nonce);
   if (change.kind === 'abort') {
     if (!layout.isChanging) return undefined;
     if (list.before === undefined && list.lost.length === 0)
       return { ...list, version, next: undefined, absent: [] };
-    throw refusedChange(
+    throw createRefusedChangeError(
       'it is too late to abort',
       'Let the change end, and undo it by another one.',
     );
   }
   const absent = [...new Set([...list.absent, ...change.absent])];
   if (!layout.isChanging) {
-    if (leadsTo(list, change)) return undefined;
-    const next = rosterAfter(list, change, version);
+    if (includesChange(list, change)) return undefined;
+    const next = applyChange(list, change, version);
     checkRoster(next);
-    checkSteps(list, next);
+    checkReplicaShrinkage(list, next);
     invariant(
       new Set(idsOf(next.members)).size === next.members.length,
       'a member would be listed twice, and so vote twice',
     );
-    return checkedAbsence({ ...list, version, next, absent });
+    return checkCanComplete({ ...list, version, next, absent });
   }
   // A dead node cannot be removed until the change in progress ends, and that change is waiting for
   // it. So a request that declares it dead is allowed, and only adds it to `absent`.
   const isDead = 'id' in change && change.absent.includes(change.id);
-  if (!isDead && !leadsTo(list, change)) {
-    throw refusedChange(
+  if (!isDead && !includesChange(list, change)) {
+    throw createRefusedChangeError(
       `another change is in progress: ${describeChange(list)}`,
       'See `kvctl cluster changes`.',
     );
   }
   return absent.length === list.absent.length
     ? undefined
-    : checkedAbsence({ ...list, version, absent });
+    : checkCanComplete({ ...list, version, absent });
 }
 
 /**
  * Returns the partitions that had a majority of their replicas among the `lost` nodes. Their
  * acknowledged writes may be gone.
  */
-export function endangeredBy(layout: Layout, lost: readonly string[]): number[] {
+export function findEndangeredPartitions(layout: Layout, lost: readonly string[]): number[] {
   return EVERY_PARTITION.filter((partition) =>
-    [layout.replicasOf(partition), layout.formerOf(partition)].some(
+    [layout.replicasOf(partition), layout.formerReplicasOf(partition)].some(
       (replicas) =>
         replicas.length > 0 && countWithout(replicas, lost) < blockingCount(replicas.length),
     ),
@@ -118,9 +119,13 @@ export function endangeredBy(layout: Layout, lost: readonly string[]): number[] 
 /**
  * Returns the partitions whose replicas are all among the `lost` nodes. All their keys are gone.
  */
-export function withoutCopyAfter(layout: Layout, lost: readonly string[]): number[] {
+export function findLostPartitions(layout: Layout, lost: readonly string[]): number[] {
   return EVERY_PARTITION.filter(
-    (at) => countWithout([...layout.replicasOf(at), ...layout.formerOf(at)], lost) === 0,
+    (partition) =>
+      countWithout(
+        [...layout.replicasOf(partition), ...layout.formerReplicasOf(partition)],
+        lost,
+      ) === 0,
   );
 }
 
@@ -131,20 +136,20 @@ export function withoutCopyAfter(layout: Layout, lost: readonly string[]): numbe
 export function describeChange(list: MemberList): string {
   const [from, to] = [list.before ?? list, list.next ?? list];
   if (from === to) return '';
-  const parts = to.members.flatMap(({ id, zone }) => {
-    const was = from.members.find((member) => member.id === id);
-    if (was !== undefined) return was.zone === zone ? [] : `${id} moves to zone ${zone}`;
-    const held = replicasBy(to).filter((set) => set.some((member) => member.id === id));
-    return `${id} joins with ${held.length} of ${PARTITIONS} partitions`;
+  const phrases = to.members.flatMap(({ id, zone }) => {
+    const old = from.members.find((member) => member.id === id);
+    if (old !== undefined) return old.zone === zone ? [] : `${id} moves to zone ${zone}`;
+    const replicaSets = computeReplicas(to).filter((set) => set.some((member) => member.id === id));
+    return `${id} joins with ${replicaSets.length} of ${PARTITIONS} partitions`;
   });
   for (const { id } of from.members)
-    if (!idsOf(to.members).includes(id)) parts.push(`${id} leaves`);
+    if (!idsOf(to.members).includes(id)) phrases.push(`${id} leaves`);
   if (from.replication !== to.replication)
-    parts.push(`the replication factor becomes ${to.replication}`);
-  return parts.join(', ');
+    phrases.push(`the replication factor becomes ${to.replication}`);
+  return phrases.join(', ');
 }
 
-export function refusedChange(message: string, advice: string): KvError {
+export function createRefusedChangeError(message: string, advice: string): KvError {
   return new KvError('REFUSED', message, { advice: `Nothing was changed. ${advice}` });
 }
 
@@ -152,7 +157,7 @@ export function refusedChange(message: string, advice: string): KvError {
  * Returns the members and replication factor after a change. Applying a change twice has the same
  * result as applying it once.
  */
-export function rosterAfter(
+export function applyChange(
   { members, replication }: Roster,
   change: MemberChange,
   version: number,
@@ -186,7 +191,7 @@ export function rosterAfter(
 
 function checkRoster({ members }: Roster): void {
   if (members.length === 0)
-    throw refusedChange(
+    throw createRefusedChangeError(
       'the last member cannot be removed',
       'Replace it, or add another node first.',
     );
@@ -198,15 +203,15 @@ function checkRoster({ members }: Roster): void {
  * Rejects a change that shrinks a partition's replica set by two or more, overall or in one zone. A
  * majority of the remaining replicas could then lack an acknowledged write.
  */
-function checkSteps(from: Roster, to: Roster): void {
-  const after = replicasBy(to);
-  for (const [partition, former] of replicasBy(from).entries()) {
+function checkReplicaShrinkage(from: Roster, to: Roster): void {
+  const after = computeReplicas(to);
+  for (const [partition, former] of computeReplicas(from).entries()) {
     // The empty zone stands for all zones together.
     for (const zone of ['', ...former.map((member) => member.zone)]) {
       const count = (replicas: readonly Member[] = []): number =>
         replicas.filter((member) => zone === '' || member.zone === zone).length;
       if (count(former) - count(after[partition]) < 2) continue;
-      throw refusedChange(
+      throw createRefusedChangeError(
         `partition ${partition} would lose two replicas at once${zone && ` in zone ${zone}`}`,
         'Make the change in smaller steps: one node, or one replica, at a time.',
       );
@@ -218,14 +223,14 @@ function checkSteps(from: Roster, to: Roster): void {
  * Returns the list, or throws if its planned change could never complete without the nodes that
  * were declared dead.
  */
-function checkedAbsence(list: MemberList): MemberList {
+function checkCanComplete(list: MemberList): MemberList {
   const { next, absent } = list;
   if (next === undefined || list.lost.length > 0) return list;
   const isPossible =
-    replicasBy(list).every((set) => countWithout(set, absent) >= blockingCount(set.length)) &&
+    computeReplicas(list).every((set) => countWithout(set, absent) >= blockingCount(set.length)) &&
     hasMajorities(next, absent);
   if (isPossible) return list;
-  throw refusedChange(
+  throw createRefusedChangeError(
     `too few replicas are left without ${absent.join(', ')}`,
     'Start them, or abort the change if one is in progress. If they are permanently lost, see `kvctl cluster rescue --help`.',
   );
@@ -235,31 +240,33 @@ function checkedAbsence(list: MemberList): MemberList {
  * Returns the list that gives up on the `named` nodes, or undefined if none of them is still
  * active.
  */
-function rescued(layout: Layout, named: readonly string[], id: string): MemberList | undefined {
+function planRescue(layout: Layout, named: readonly string[], id: string): MemberList | undefined {
   const { list } = layout;
-  if (!named.some((one) => layout.has(one))) return undefined;
+  if (!named.some((nodeId) => layout.has(nodeId))) return undefined;
   const lost = [...new Set([...list.lost, ...named])];
   if (countWithout(list.members, lost) === 0) {
-    throw refusedChange(
+    throw createRefusedChangeError(
       'no member would be left',
       'Start one under its old name, with an empty folder and --seeds.',
     );
   }
   // A rescue is needed whenever `remove --dead` would be refused, now or for the change in progress.
-  const removals = lost.map((one) => rosterAfter(list, { kind: 'remove', id: one, absent: [] }, 0));
+  const removals = lost.map((nodeId) =>
+    applyChange(list, { kind: 'remove', id: nodeId, absent: [] }, 0),
+  );
   const isNeeded = [list, list.next ?? list, ...removals].some(
     (roster) => !hasMajorities(roster, lost),
   );
-  if (!isNeeded && endangeredBy(layout, lost).length === 0) {
-    throw refusedChange(
+  if (!isNeeded && findEndangeredPartitions(layout, lost).length === 0) {
+    throw createRefusedChangeError(
       'no rescue is needed: enough members are left',
       `Use \`kvctl cluster remove ${named[0]} --dead${named.length > 1 ? ` --absent ${named.slice(1).join()}` : ''}\`.`,
     );
   }
   const rescues = [...list.rescues, { id, lost }];
-  const marked = { ...list, version: list.version + RESCUE_STEP, lost, rescues };
+  const marked = { ...list, version: list.version + RESCUE_VERSION_STEP, lost, rescues };
   // A change that has been switched must complete first. Its final list then plans the removal.
-  return list.before === undefined ? withoutLost(marked) : marked;
+  return list.before === undefined ? planLostRemoval(marked) : marked;
 }
 
 /**
@@ -267,7 +274,7 @@ function rescued(layout: Layout, named: readonly string[], id: string): MemberLi
  * nodes.
  */
 function hasMajorities(roster: Roster, without: readonly string[]): boolean {
-  return [roster.members, ...replicasBy(roster)].every(
+  return [roster.members, ...computeReplicas(roster)].every(
     (set) => countWithout(set, without) >= majority(set.length),
   );
 }

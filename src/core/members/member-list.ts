@@ -47,10 +47,10 @@ export interface MemberList extends Roster {
   /** The roster that a planned change leads to. */
   readonly next?: Roster | undefined;
   /** The roster before the switch, while the new replicas are copying data. */
-  readonly before?: Before | undefined;
+  readonly before?: PreviousRoster | undefined;
 }
 
-interface Before extends Roster {
+interface PreviousRoster extends Roster {
   readonly moved: readonly number[];
   /**
    * For each partition whose former replicas are all lost, the earlier replicas to copy from
@@ -76,12 +76,15 @@ export interface ListBallot {
 export const NO_LIST_VOTES: ListVotes = { promised: '', accepted: '' };
 
 /** The feature that must be finalized before the first membership change. */
-export const MEMBER_LIST = 'member-list';
+export const MEMBER_LIST_FEATURE = 'member-list';
 export const MAX_MEMBERS = 100;
 export const MAX_REPLICATION = 9;
-export const EVERY_PARTITION: readonly number[] = Array.from({ length: PARTITIONS }, (_, at) => at);
+export const EVERY_PARTITION: readonly number[] = Array.from(
+  { length: PARTITIONS },
+  (_, index) => index,
+);
 
-export function firstList({ members, replication }: Roster, version = 1): MemberList {
+export function createInitialList({ members, replication }: Roster, version = 1): MemberList {
   const moved = EVERY_PARTITION.map(() => version);
   return { version, members, replication, moved, absent: [], lost: [], rescues: [] };
 }
@@ -91,10 +94,10 @@ export function idsOf(members: readonly { readonly id: string }[]): string[] {
 }
 
 /** Computes the replicas of each partition. */
-export function replicasBy({ members, replication }: Roster): (readonly Member[])[] {
+export function computeReplicas({ members, replication }: Roster): (readonly Member[])[] {
   const placement = createPlacement(members, replication);
   return mapShared(placement.preference, (list) =>
-    list.map((at) => placement.members[at] as Member),
+    list.map((index) => placement.members[index] as Member),
   );
 }
 
@@ -102,8 +105,10 @@ export function replicasBy({ members, replication }: Roster): (readonly Member[]
  * Computes the replicas of each partition before the switch. The result is empty unless the list is
  * a switched one.
  */
-export function formerBy({ before }: MemberList): (readonly Member[])[] {
-  return before ? replicasBy(before).map((replicas, at) => before.standIns?.[at] ?? replicas) : [];
+export function computeFormerReplicas({ before }: MemberList): (readonly Member[])[] {
+  return before
+    ? computeReplicas(before).map((replicas, index) => before.standIns?.[index] ?? replicas)
+    : [];
 }
 
 /**
@@ -117,7 +122,7 @@ export function blockingCount(count: number): number {
  * Returns the switched list that follows a planned one, or the final list that follows a switched
  * one.
  */
-export function stepAfter(list: MemberList): MemberList {
+export function advanceChange(list: MemberList): MemberList {
   const { members, replication, moved, next, before, lost } = list;
   invariant((next ?? before) !== undefined, 'a member change would advance that has not begun');
   const version = list.version + 1;
@@ -125,39 +130,43 @@ export function stepAfter(list: MemberList): MemberList {
     const final = { ...list, version, before: undefined };
     const hasLost = members.some(({ id }) => lost.includes(id));
     if (!hasLost) return { ...final, absent: [], lost: [] };
-    const standIns = standInsAfter(list);
-    if (Object.keys(standIns).length === 0) return withoutLost(final);
+    const standIns = findStandIns(list);
+    if (Object.keys(standIns).length === 0) return planLostRemoval(final);
     // Under a list without `before`, the stand-ins would delete the last copies. So the next switch
     // follows immediately.
-    const switched = stepAfter(withoutLost(list));
+    const switched = advanceChange(planLostRemoval(list));
     return { ...switched, before: { members, replication, moved, standIns } };
   }
-  const [from, to] = [list, next].map((roster) => mapShared(replicasBy(roster), nameOfSet));
+  const [from, to] = [list, next].map((roster) =>
+    mapShared(computeReplicas(roster), toMemberSetKey),
+  );
   return {
     ...list,
     ...next,
     version,
-    moved: moved.map((since, at) => (from?.[at] === to?.[at] ? since : version)),
+    moved: moved.map((since, index) => (from?.[index] === to?.[index] ? since : version)),
     next: undefined,
     before: { members, replication, moved },
   };
 }
 
 /** Finds the surviving former replicas of each partition whose new replicas are all lost. */
-function standInsAfter(list: MemberList): Record<number, Member[]> {
+function findStandIns(list: MemberList): Record<number, Member[]> {
   const { lost, absent } = list;
-  const former = formerBy(list);
+  const former = computeFormerReplicas(list);
   const standIns: Record<number, Member[]> = {};
-  for (const [partition, replicas] of replicasBy(list).entries()) {
+  for (const [partition, replicas] of computeReplicas(list).entries()) {
     if (replicas.some(({ id }) => !lost.includes(id))) continue;
-    const left = former[partition]?.filter(({ id }) => !lost.includes(id) && !absent.includes(id));
-    if (left?.length) standIns[partition] = left;
+    const survivors = former[partition]?.filter(
+      ({ id }) => !lost.includes(id) && !absent.includes(id),
+    );
+    if (survivors?.length) standIns[partition] = survivors;
   }
   return standIns;
 }
 
 /** Plans to remove the members that a rescue has given up. */
-export function withoutLost(list: MemberList): MemberList {
+export function planLostRemoval(list: MemberList): MemberList {
   const members = list.members.filter(({ id }) => !list.lost.includes(id));
   return { ...list, next: { members, replication: list.replication } };
 }
@@ -166,7 +175,7 @@ export function withoutLost(list: MemberList): MemberList {
  * Whether `later` includes all rescues of `own`. If not, the two lists have diverged permanently.
  */
 export function descendsFrom(later: MemberList, own: MemberList): boolean {
-  return own.rescues.every(({ id }, at) => later.rescues[at]?.id === id);
+  return own.rescues.every(({ id }, index) => later.rescues[index]?.id === id);
 }
 
 /** Whether a rescue after the list `own` has given up the node. */
@@ -175,7 +184,7 @@ export function isLostSince(own: MemberList, later: MemberList, nodeId: string):
 }
 
 /** Returns a string that is equal for two sets if they have the same nodes in the same zones. */
-export function nameOfSet(members: readonly Member[]): string {
+export function toMemberSetKey(members: readonly Member[]): string {
   return members
     .map(({ id, zone }) => `${id}/${zone}`)
     .sort()

@@ -21,7 +21,11 @@ export type PartitionState = (typeof PARTITION_STATES)[number];
 export const PARTITION_STATES = ['none', 'ahead', 'arriving', 'lacking', 'held', 'left'] as const;
 
 /** Returns `state` for each partition that the node replicates, and `none` for the others. */
-export function statesOf(layout: Layout, nodeId: string, state: PartitionState): PartitionState[] {
+export function buildPartitionStates(
+  layout: Layout,
+  nodeId: string,
+  state: PartitionState,
+): PartitionState[] {
   return EVERY_PARTITION.map((partition) =>
     idsOf(layout.replicasOf(partition)).includes(nodeId) ? state : 'none',
   );
@@ -31,30 +35,31 @@ export function statesOf(layout: Layout, nodeId: string, state: PartitionState):
  * Computes a node's partition states when it moves from one member list to a later one, however
  * many lists it has missed.
  */
-export function statesAfter(
+export function advancePartitionStates(
   states: readonly PartitionState[],
   from: MemberList,
   to: Layout,
   nodeId: string,
 ): PartitionState[] {
-  const isAmong = (members: readonly Member[]): boolean => idsOf(members).includes(nodeId);
+  const includesNode = (members: readonly Member[]): boolean => idsOf(members).includes(nodeId);
   return states.map((state, partition) => {
-    const since = from.moved[partition];
+    const fromVersion = from.moved[partition];
     const isMoving = to.isMoving(partition);
     // The partition has not been switched between the two lists.
-    if (since === to.list.moved[partition]) {
-      if (state === 'ahead') return isAmong(to.plannedOf(partition)) ? state : 'none';
+    if (fromVersion === to.list.moved[partition]) {
+      if (state === 'ahead') return includesNode(to.plannedReplicasOf(partition)) ? state : 'none';
       if (state === 'left' && !isMoving) return 'none';
       return state === 'arriving' && !isMoving ? 'lacking' : state;
     }
     // The partition has been switched. The node's data is still complete only if it had the data
     // under the placement immediately before the latest switch, as a replica or in place of lost
     // replicas.
-    const standsIn = state === 'left' && isAmong(to.formerOf(partition));
-    const hasHeld = (state === 'held' || standsIn) && since === to.list.before?.moved[partition];
-    if (!isAmong(to.replicasOf(partition))) return hasHeld ? 'left' : 'none';
-    if (hasHeld) return 'held';
-    return isMoving && !isAmong(to.formerOf(partition)) ? 'arriving' : 'lacking';
+    const isStandIn = state === 'left' && includesNode(to.formerReplicasOf(partition));
+    const hasData =
+      (state === 'held' || isStandIn) && fromVersion === to.list.before?.moved[partition];
+    if (!includesNode(to.replicasOf(partition))) return hasData ? 'left' : 'none';
+    if (hasData) return 'held';
+    return isMoving && !includesNode(to.formerReplicasOf(partition)) ? 'arriving' : 'lacking';
   });
 }
 

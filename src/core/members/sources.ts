@@ -25,8 +25,8 @@ export interface SourceProgress {
 }
 
 /** Lists the other nodes that may have records of the partition. */
-export function sourcesOf(layout: Layout, partition: number, nodeId: string): string[] {
-  const ids = idsOf([...layout.formerOf(partition), ...layout.replicasOf(partition)]);
+export function listSources(layout: Layout, partition: number, nodeId: string): string[] {
+  const ids = idsOf([...layout.formerReplicasOf(partition), ...layout.replicasOf(partition)]);
   return [...new Set(ids)].filter((id) => id !== nodeId && layout.has(id));
 }
 
@@ -35,7 +35,7 @@ export function isFilled(progress: SourceProgress): boolean {
   const state = progress.stateOf(progress.nodeId);
   // In these two states, the replica has never served the partition under the current list.
   return (
-    coversFormer(progress) && (state === 'arriving' || state === 'left' || coversPresent(progress))
+    coversFormer(progress) && (state === 'arriving' || state === 'left' || coversCurrent(progress))
   );
 }
 
@@ -43,10 +43,10 @@ export function isFilled(progress: SourceProgress): boolean {
 export function isSynced(progress: SourceProgress): boolean {
   const { layout, partition, nodeId, hasRead } = progress;
   invariant(layout.isMoving(partition), 'a partition would count as synced with no former replica');
-  const former = idsOf(layout.formerOf(partition));
+  const former = idsOf(layout.formerReplicasOf(partition));
   const has = (id: string): boolean => id === nodeId || hasRead(id);
   return (
-    meetsMajorities(former, (id) => layout.has(id), has) &&
+    overlapsMajorities(former, (id) => layout.has(id), has) &&
     former.every((id) => has(id) || !mustBeRead(progress, id))
   );
 }
@@ -58,9 +58,9 @@ export function isSynced(progress: SourceProgress): boolean {
  */
 function coversFormer(progress: SourceProgress): boolean {
   const { layout, partition, nodeId, hasRead } = progress;
-  const former = layout.formerOf(partition);
-  const present = idsOf(layout.replicasOf(partition));
-  const leaving = idsOf(former).filter((id) => id !== nodeId && !present.includes(id));
+  const former = layout.formerReplicasOf(partition);
+  const current = idsOf(layout.replicasOf(partition));
+  const leaving = idsOf(former).filter((id) => id !== nodeId && !current.includes(id));
   return (
     covers(progress, former, hasRead) &&
     leaving.every((id) => hasRead(id) || !mustBeRead(progress, id))
@@ -72,7 +72,7 @@ function coversFormer(progress: SourceProgress): boolean {
  * ../cluster/replica-groups.ts). An `arriving` replica has never served the partition, so it has
  * none of them and counts as copied. Otherwise, two replicas could wait for each other.
  */
-function coversPresent(progress: SourceProgress): boolean {
+function coversCurrent(progress: SourceProgress): boolean {
   const { layout, partition, hasRead, stateOf } = progress;
   return covers(
     progress,
@@ -88,27 +88,28 @@ function coversPresent(progress: SourceProgress): boolean {
 function covers(
   progress: SourceProgress,
   replicas: readonly Member[],
-  counts: (id: string) => boolean,
+  isCopied: (id: string) => boolean,
 ): boolean {
   const { layout, nodeId } = progress;
-  const own = layout.nodes.find(({ id }) => id === nodeId)?.zone;
-  const near = idsOf(replicas.filter(({ zone }) => zone === own));
+  const ownZone = layout.nodes.find(({ id }) => id === nodeId)?.zone;
+  const sameZoneIds = idsOf(replicas.filter(({ zone }) => zone === ownZone));
   return (
-    meetsMajorities(idsOf(replicas), (id) => id !== nodeId && layout.has(id), counts) &&
-    meetsMajorities(near, (id) => id !== nodeId && mustBeRead(progress, id), counts)
+    overlapsMajorities(idsOf(replicas), (id) => id !== nodeId && layout.has(id), isCopied) &&
+    overlapsMajorities(sameZoneIds, (id) => id !== nodeId && mustBeRead(progress, id), isCopied)
   );
 }
 
 /**
  * Whether the copied nodes overlap every majority of `ids`, or else include all that are available.
  */
-function meetsMajorities(
+function overlapsMajorities(
   ids: readonly string[],
-  canBeAsked: (id: string) => boolean,
-  counts: (id: string) => boolean,
+  isAvailable: (id: string) => boolean,
+  isCopied: (id: string) => boolean,
 ): boolean {
   return (
-    ids.filter(counts).length >= blockingCount(ids.length) || ids.filter(canBeAsked).every(counts)
+    ids.filter(isCopied).length >= blockingCount(ids.length) ||
+    ids.filter(isAvailable).every(isCopied)
   );
 }
 
@@ -117,5 +118,5 @@ function meetsMajorities(
  * waiting for it would gain nothing.
  */
 function mustBeRead({ layout, stateOf }: SourceProgress, id: string): boolean {
-  return layout.awaits(id) && stateOf(id) !== 'none';
+  return layout.mustWaitFor(id) && stateOf(id) !== 'none';
 }

@@ -1,10 +1,10 @@
 // Encodings for atomic counter additions: the counter's stored value, and the resulting sum as it
 // is kept in the key's deduplication table, which gives a retried request its original result.
 
-import { latin1Of } from '../bytes.js';
+import { toLatin1 } from '../bytes.js';
 import type { Version } from '../records/version.js';
 
-const WORD = 0x1_0000_0000;
+const UINT32_RANGE = 0x1_0000_0000;
 
 /** Encodes a counter's value as decimal digits. */
 export function encodeCount(count: number): Uint8Array {
@@ -15,7 +15,7 @@ export function encodeCount(count: number): Uint8Array {
  * Returns undefined if the value is not a counter, or is too large for an exact JavaScript number.
  */
 export function decodeCount(value: Uint8Array): number | undefined {
-  const text = latin1Of(value);
+  const text = toLatin1(value);
   const count = /^-?\d{1,16}$/.test(text) ? Number(text) : Number.NaN;
   return Number.isSafeInteger(count) ? count : undefined;
 }
@@ -26,12 +26,12 @@ export function decodeCount(value: Uint8Array): number | undefined {
  * id, so the sum replaces it, as a signed 64-bit integer.
  */
 export function withSum({ wallMs, logical }: Version, sum: number): Version {
-  return { wallMs, logical, writerHi: Math.floor(sum / WORD) >>> 0, writerLo: sum >>> 0 };
+  return { wallMs, logical, writerHi: Math.floor(sum / UINT32_RANGE) >>> 0, writerLo: sum >>> 0 };
 }
 
 /** Extracts the sum that {@link withSum} packed into a version. */
-export function sumIn({ writerHi, writerLo }: Version): number {
-  return (writerHi | 0) * WORD + writerLo;
+export function unpackSum({ writerHi, writerLo }: Version): number {
+  return (writerHi | 0) * UINT32_RANGE + writerLo;
 }
 
 /**

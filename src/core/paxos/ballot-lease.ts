@@ -2,16 +2,16 @@
 // Multi-Paxos leader. Replicas use these functions to reject other writers' ballots during a lease.
 // A ballot is a version: a timestamp plus the id of its *writer*, the process that issued it.
 
-import { lastVersionOf } from '../clocks/hlc.js';
-import { isLeased, isPlainRecord, VERSION_AT } from '../records/record.js';
+import { maxVersionAt } from '../clocks/hlc.js';
+import { isLeased, isPlainRecord, VERSION_OFFSET } from '../records/record.js';
 import { compareBytesAt, encodeVersion, readWallMs, VERSION_BYTES } from '../records/version.js';
 
 /** Each lease ends at the next multiple of this many milliseconds. */
 export const LEASE_MS = 128;
 
 /** The offset of the writer id in a version. */
-const WRITER_AT = 8;
-const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
+const WRITER_OFFSET = 8;
+const WRITER_BYTES = VERSION_BYTES - WRITER_OFFSET;
 
 // A CASPaxos round needs two round trips to a majority: prepare, then accept.
 //
@@ -55,29 +55,34 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_AT;
  * Whether a replica must reject `record`, because the lease on its `stored` record promises that
  * version to another writer. Takes records or headers.
  */
-export function leaseRefuses(held: Uint8Array, record: Uint8Array): boolean {
-  if (!isLeased(held) || readWallMs(record, VERSION_AT) >= leasedUntilMs(held)) return false;
-  return isPlainRecord(record) || !isSameWriter(held, record, VERSION_AT);
+export function leaseRefuses(stored: Uint8Array, record: Uint8Array): boolean {
+  if (!isLeased(stored) || readWallMs(record, VERSION_OFFSET) >= leasedUntilMs(stored))
+    return false;
+  return isPlainRecord(record) || !isSameWriter(stored, record, VERSION_OFFSET);
 }
 
 /** Like {@link leaseRefuses}, but for an encoded ballot of 16 bytes. */
-export function leaseRefusesBallot(held: Uint8Array, ballot: Uint8Array): boolean {
+export function leaseRefusesBallot(stored: Uint8Array, ballot: Uint8Array): boolean {
   return (
-    isLeased(held) && readWallMs(ballot, 0) < leasedUntilMs(held) && !isSameWriter(held, ballot, 0)
+    isLeased(stored) &&
+    readWallMs(ballot, 0) < leasedUntilMs(stored) &&
+    !isSameWriter(stored, ballot, 0)
   );
 }
 
 /** Returns the wall time of the first version that the lease does not cover. */
-export function leasedUntilMs(held: Uint8Array): number {
-  return (Math.floor(readWallMs(held, VERSION_AT) / LEASE_MS) + 1) * LEASE_MS;
+export function leasedUntilMs(stored: Uint8Array): number {
+  return (Math.floor(readWallMs(stored, VERSION_OFFSET) / LEASE_MS) + 1) * LEASE_MS;
 }
 
 /** Returns the last version that the lease covers, encoded as 16 bytes. */
-export function lastOfLease(held: Uint8Array): Uint8Array {
-  return encodeVersion(lastVersionOf(leasedUntilMs(held) - 1));
+export function encodeLastLeasedBallot(stored: Uint8Array): Uint8Array {
+  return encodeVersion(maxVersionAt(leasedUntilMs(stored) - 1));
 }
 
-function isSameWriter(held: Uint8Array, other: Uint8Array, versionAt: number): boolean {
-  const at = VERSION_AT + WRITER_AT;
-  return compareBytesAt(held, at, other, versionAt + WRITER_AT, WRITER_BYTES) === 0;
+function isSameWriter(stored: Uint8Array, other: Uint8Array, versionOffset: number): boolean {
+  const writerOffset = VERSION_OFFSET + WRITER_OFFSET;
+  return (
+    compareBytesAt(stored, writerOffset, other, versionOffset + WRITER_OFFSET, WRITER_BYTES) === 0
+  );
 }

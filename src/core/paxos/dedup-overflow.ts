@@ -18,10 +18,10 @@ import {
 import {
   encodeDedupTable,
   floorOf,
-  MAX_REMEMBERED,
-  TableBuilder,
-  TableReader,
-  type AnsweredRequest,
+  MAX_DEDUP_ENTRIES,
+  DedupTableBuilder,
+  DedupTableReader,
+  type DedupEntry,
 } from './dedup-table.js';
 
 /**
@@ -47,7 +47,7 @@ const MAX_OVERFLOW_BYTES = 16 * 1024;
  * The floor of the main table is above all of these requests. So it is always safe to ignore or
  * drop the overflow, which is what earlier releases do.
  */
-export class Overflow {
+export class DedupOverflow {
   floor: Version;
   /** One table per writer. The writer id in a table's floor identifies its writer. */
   readonly tables: Uint8Array[] = [];
@@ -55,14 +55,14 @@ export class Overflow {
   /** Decodes an overflow. If `bytes` is empty, only `mainFloor` bounds what was evicted. */
   constructor(bytes: Uint8Array, mainFloor: Version) {
     this.floor = bytes.length === 0 ? mainFloor : readVersion(bytes, 0);
-    for (let at = VERSION_BYTES; at < bytes.length; at += 2 + readU16(bytes, at))
-      this.tables.push(bytes.subarray(at + 2, at + 2 + readU16(bytes, at)));
+    for (let offset = VERSION_BYTES; offset < bytes.length; offset += 2 + readU16(bytes, offset))
+      this.tables.push(bytes.subarray(offset + 2, offset + 2 + readU16(bytes, offset)));
   }
 
   /**
    * Finds a writer's table. A table starts with its floor, whose writer id is at offsets 8 and 12.
    */
-  tableOf({ writerHi, writerLo }: Version): Uint8Array | undefined {
+  findTable({ writerHi, writerLo }: Version): Uint8Array | undefined {
     return this.tables.findLast(
       (table) => readU32(table, 12) === writerLo && readU32(table, 8) === writerHi,
     );
@@ -72,18 +72,18 @@ export class Overflow {
    * Adds `added`, if given, to the table of `writer`, and evicts that table's requests from before
    * `fromMs`.
    */
-  update(writer: Version, fromMs: number, added?: AnsweredRequest): void {
-    const found = this.tableOf(writer);
+  update(writer: Version, fromMs: number, added?: DedupEntry): void {
+    const found = this.findTable(writer);
     if (found !== undefined) this.tables.splice(this.tables.indexOf(found), 1);
     else if (added === undefined) return;
     const table = found ?? encodeDedupTable({ ...writer, wallMs: 0, logical: 0 });
-    const reader = new TableReader(table);
+    const reader = new DedupTableReader(table);
     let floor = floorOf(table);
     let hasRequest = reader.next();
-    const isFull = (): boolean => added !== undefined && reader.left + 1 === MAX_REMEMBERED;
+    const isFull = (): boolean => added !== undefined && reader.remaining + 1 === MAX_DEDUP_ENTRIES;
     for (; hasRequest && (reader.id.wallMs < fromMs || isFull()); hasRequest = reader.next())
       floor = higherVersion(floor, { ...reader.id });
-    const builder = new TableBuilder(floor);
+    const builder = new DedupTableBuilder(floor);
     if (added !== undefined) {
       for (; hasRequest && compareVersions(reader.id, added.id) < 0; hasRequest = reader.next())
         builder.add(reader);
@@ -101,7 +101,7 @@ export class Overflow {
     const { tables } = this;
     let length = tables.reduce((sum, table) => sum + 2 + table.length, VERSION_BYTES);
     for (let table; (table = tables[0]); tables.shift()) {
-      const reader = new TableReader(table);
+      const reader = new DedupTableReader(table);
       while (reader.next());
       const highest = higherVersion(floorOf(table), reader.id);
       if (length <= MAX_OVERFLOW_BYTES && highest.wallMs >= oldestMs) break;
@@ -111,18 +111,18 @@ export class Overflow {
     if (tables.length === 0) return NO_BYTES;
     const bytes = Buffer.allocUnsafe(length);
     writeVersion(this.floor, bytes, 0);
-    let at = VERSION_BYTES;
+    let offset = VERSION_BYTES;
     for (const table of tables) {
-      writeU16(bytes, at, table.length);
-      bytes.set(table, at + 2);
-      at += 2 + table.length;
+      writeU16(bytes, offset, table.length);
+      bytes.set(table, offset + 2);
+      offset += 2 + table.length;
     }
     return bytes;
   }
 }
 
 /** Returns the main table, followed by the tables in its overflow. */
-export function allTablesOf(dedupTable: Uint8Array): Uint8Array[] {
-  const { overflow } = new TableReader(dedupTable);
-  return [dedupTable, ...new Overflow(overflow, floorOf(dedupTable)).tables];
+export function listAllTables(dedupTable: Uint8Array): Uint8Array[] {
+  const { overflow } = new DedupTableReader(dedupTable);
+  return [dedupTable, ...new DedupOverflow(overflow, floorOf(dedupTable)).tables];
 }

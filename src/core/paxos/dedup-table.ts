@@ -38,9 +38,9 @@ import {
 // Varints are those of protobuf: seven bits per byte, lowest first. A signed one has its sign in
 // the lowest bit. Few clients and coordinators write the same key, so a request usually takes eight
 // or nine bytes. One unpacked version alone would take sixteen.
-const ANSWERED_AT = VERSION_BYTES;
-const WRITERS_AT = ANSWERED_AT + 1;
-const REQUESTS_AT = WRITERS_AT + 1;
+const REQUEST_COUNT_OFFSET = VERSION_BYTES;
+const WRITER_COUNT_OFFSET = REQUEST_COUNT_OFFSET + 1;
+const REQUESTS_OFFSET = WRITER_COUNT_OFFSET + 1;
 const WRITER_BYTES = 8;
 /** Two signed wall times, two logical counters, and three single bytes. */
 const MAX_REQUEST_BYTES = 2 * 7 + 2 * 3 + 3;
@@ -51,10 +51,10 @@ const MAX_VARINT = 2 ** 49;
  * The capacity of a table. Each request names up to two writers, and one byte can index the writers
  * of 127 requests. Failed compare-and-sets count too.
  */
-export const MAX_REMEMBERED = 127;
+export const MAX_DEDUP_ENTRIES = 127;
 
 /** The possible results of a LINEARIZABLE request. These numbers are stored on disk. */
-export const ANSWERED = {
+export const RESULT_CODES = {
   /** The request took effect. The version is that of the change. */
   applied: 1,
   /** A compare-and-set did not match. The version is that of the value that it found. */
@@ -69,11 +69,11 @@ export const ANSWERED = {
  * Replaces a {@link DedupResultCode} when the result is no longer known. The request can no longer
  * take effect.
  */
-export const NOT_KNOWN = 0;
+export const UNKNOWN_RESULT = 0;
 
-export type AnsweredCode = (typeof ANSWERED)[keyof typeof ANSWERED];
+export type DedupResultCode = (typeof RESULT_CODES)[keyof typeof RESULT_CODES];
 
-const CODES: ReadonlySet<number> = new Set(Object.values(ANSWERED));
+const CODES: ReadonlySet<number> = new Set(Object.values(RESULT_CODES));
 
 /**
  * A flag in the result of a *serial* request: one whose client has no other serial request in
@@ -84,14 +84,14 @@ const CODES: ReadonlySet<number> = new Set(Object.values(ANSWERED));
  * that it has received the response to the previous one. So it replaces that entry, and each client
  * occupies only one.
  */
-export const SERIAL = 0x80;
+export const SERIAL_FLAG = 0x80;
 
-export function isAnsweredCode(code: number): code is AnsweredCode {
+export function isResultCode(code: number): code is DedupResultCode {
   return CODES.has(code);
 }
 
 /** A completed request and its result. */
-export interface AnsweredRequest {
+export interface DedupEntry {
   readonly id: Version;
   /**
    * A {@link DedupResultCode}, possibly combined with {@link SERIAL_FLAG}. Later releases may use
@@ -102,21 +102,18 @@ export interface AnsweredRequest {
 }
 
 /** Encodes a deduplication table. The requests must be in the order of their ids. */
-export function encodeDedupTable(
-  floor: Version,
-  answered: readonly AnsweredRequest[] = [],
-): Uint8Array {
-  const builder = new TableBuilder(floor);
-  for (const request of answered) builder.add(request);
+export function encodeDedupTable(floor: Version, entries: readonly DedupEntry[] = []): Uint8Array {
+  const builder = new DedupTableBuilder(floor);
+  for (const request of entries) builder.add(request);
   return builder.finish();
 }
 
 /** Whether the size of these bytes fits a deduplication table. Their content is not checked. */
 export function mayBeDedupTable(bytes: Uint8Array): boolean {
   return (
-    bytes.length >= REQUESTS_AT &&
-    (bytes[ANSWERED_AT] as number) <= MAX_REMEMBERED &&
-    bytes.length >= REQUESTS_AT + (bytes[WRITERS_AT] as number) * WRITER_BYTES
+    bytes.length >= REQUESTS_OFFSET &&
+    (bytes[REQUEST_COUNT_OFFSET] as number) <= MAX_DEDUP_ENTRIES &&
+    bytes.length >= REQUESTS_OFFSET + (bytes[WRITER_COUNT_OFFSET] as number) * WRITER_BYTES
   );
 }
 
@@ -128,8 +125,8 @@ export function floorOf(dedupTable: Uint8Array): Version {
 /** Returns `dedupTable` with `overflow` inserted. The table must not have an overflow yet. */
 export function withOverflow(dedupTable: Uint8Array, overflow: Uint8Array): Uint8Array {
   if (overflow.length === 0) return dedupTable;
-  const at = dedupTable.length - (dedupTable[WRITERS_AT] as number) * WRITER_BYTES;
-  return Buffer.concat([dedupTable.subarray(0, at), overflow, dedupTable.subarray(at)]);
+  const offset = dedupTable.length - (dedupTable[WRITER_COUNT_OFFSET] as number) * WRITER_BYTES;
+  return Buffer.concat([dedupTable.subarray(0, offset), overflow, dedupTable.subarray(offset)]);
 }
 
 type MutableVersion = Record<keyof Version, number>;
@@ -138,15 +135,15 @@ type MutableVersion = Record<keyof Version, number>;
  * Iterates over the requests of a table. On bytes that are not a table it yields meaningless
  * requests, but it always ends.
  */
-export class TableReader implements AnsweredRequest {
+export class DedupTableReader implements DedupEntry {
   /** The current request. The next call of {@link next} overwrites it. */
   readonly id: MutableVersion = { ...ZERO_VERSION };
   readonly version: MutableVersion = { ...ZERO_VERSION };
   result = 0;
   /** How many requests follow the current one. */
-  left: number;
-  #at = REQUESTS_AT;
-  readonly #writersAt: number;
+  remaining: number;
+  #offset = REQUESTS_OFFSET;
+  readonly #writersOffset: number;
   /**
    * The current writer indexes of `id` and `version`, cached because they seldom change between
    * requests.
@@ -155,23 +152,24 @@ export class TableReader implements AnsweredRequest {
   #versionWriter = -1;
 
   constructor(private readonly dedupTable: Uint8Array) {
-    this.left = dedupTable[ANSWERED_AT] as number;
-    this.#writersAt = dedupTable.length - (dedupTable[WRITERS_AT] as number) * WRITER_BYTES;
+    this.remaining = dedupTable[REQUEST_COUNT_OFFSET] as number;
+    this.#writersOffset =
+      dedupTable.length - (dedupTable[WRITER_COUNT_OFFSET] as number) * WRITER_BYTES;
     this.id.wallMs = readWallMs(dedupTable, 0);
   }
 
   next(): boolean {
-    if (this.left === 0) return false;
-    this.left -= 1;
+    if (this.remaining === 0) return false;
+    this.remaining -= 1;
     const { id, version } = this;
-    id.wallMs += this.#signed();
-    id.logical = this.#varint();
+    id.wallMs += this.#readSigned();
+    id.logical = this.#readVarint();
     this.#idWriter = this.#readWriter(id, this.#idWriter);
-    this.result = this.dedupTable[this.#at++] as number;
-    version.wallMs = id.wallMs + this.#signed();
-    version.logical = this.#varint();
+    this.result = this.dedupTable[this.#offset++] as number;
+    version.wallMs = id.wallMs + this.#readSigned();
+    version.logical = this.#readVarint();
     this.#versionWriter = this.#readWriter(version, this.#versionWriter);
-    return this.#at <= this.#writersAt;
+    return this.#offset <= this.#writersOffset;
   }
 
   /**
@@ -180,30 +178,30 @@ export class TableReader implements AnsweredRequest {
    */
   get overflow(): Uint8Array {
     while (this.next());
-    return this.dedupTable.subarray(this.#at, this.#writersAt);
+    return this.dedupTable.subarray(this.#offset, this.#writersOffset);
   }
 
-  #readWriter(version: MutableVersion, before: number): number {
-    const place = this.dedupTable[this.#at++] as number;
-    if (place === before) return place;
-    const at = this.#writersAt + place * WRITER_BYTES;
-    version.writerHi = readU32(this.dedupTable, at);
-    version.writerLo = readU32(this.dedupTable, at + 4);
-    return place;
+  #readWriter(version: MutableVersion, previousIndex: number): number {
+    const index = this.dedupTable[this.#offset++] as number;
+    if (index === previousIndex) return index;
+    const offset = this.#writersOffset + index * WRITER_BYTES;
+    version.writerHi = readU32(this.dedupTable, offset);
+    version.writerLo = readU32(this.dedupTable, offset + 4);
+    return index;
   }
 
-  #signed(): number {
-    const number = this.#varint();
+  #readSigned(): number {
+    const number = this.#readVarint();
     // `&` keeps the lowest bit of any integer, and is much faster than `%` on a double.
     return (number & 1) === 0 ? number / 2 : -(number + 1) / 2;
   }
 
-  #varint(): number {
+  #readVarint(): number {
     const { dedupTable } = this;
-    let byte = dedupTable[this.#at++] ?? 0;
+    let byte = dedupTable[this.#offset++] ?? 0;
     let number = byte & 0x7f;
     for (let unit = 0x80; byte >= 0x80 && unit < MAX_VARINT; unit *= 0x80) {
-      byte = dedupTable[this.#at++] ?? 0;
+      byte = dedupTable[this.#offset++] ?? 0;
       number += (byte & 0x7f) * unit;
     }
     return number;
@@ -214,14 +212,14 @@ export class TableReader implements AnsweredRequest {
  * Scratch buffers for the requests and the writers, shared by all {@link DedupTableBuilder}
  * instances.
  */
-const REQUESTS = new Uint8Array(MAX_REMEMBERED * MAX_REQUEST_BYTES);
-const WRITER_WORDS = new Uint32Array(4 * MAX_REMEMBERED);
+const REQUEST_BUFFER = new Uint8Array(MAX_DEDUP_ENTRIES * MAX_REQUEST_BYTES);
+const WRITER_WORDS = new Uint32Array(4 * MAX_DEDUP_ENTRIES);
 
 /** Builds a table. Only one builder may be in use at a time, because they share buffers. */
-export class TableBuilder {
-  #at = 0;
-  #answered = 0;
-  #writers = 0;
+export class DedupTableBuilder {
+  #offset = 0;
+  #requestCount = 0;
+  #writerCount = 0;
   #wallMs: number;
 
   constructor(private readonly floor: Version) {
@@ -229,13 +227,13 @@ export class TableBuilder {
   }
 
   /** Requests must be added in the order of their ids. */
-  add({ id, result, version }: AnsweredRequest): void {
-    this.#answered += 1;
+  add({ id, result, version }: DedupEntry): void {
+    this.#requestCount += 1;
     this.#addSigned(id.wallMs - this.#wallMs);
     this.#wallMs = id.wallMs;
     this.#addVarint(id.logical);
     this.#addWriter(id);
-    REQUESTS[this.#at++] = result;
+    REQUEST_BUFFER[this.#offset++] = result;
     this.#addSigned(version.wallMs - id.wallMs);
     this.#addVarint(version.logical);
     this.#addWriter(version);
@@ -245,31 +243,31 @@ export class TableBuilder {
     // Writes beyond the end of the buffers are ignored without an error. A request would be
     // missing from the table, and its retry could take effect twice.
     invariant(
-      this.#answered <= MAX_REMEMBERED && this.#at <= REQUESTS.length,
-      `a deduplication table has room for ${MAX_REMEMBERED} requests, and got more`,
+      this.#requestCount <= MAX_DEDUP_ENTRIES && this.#offset <= REQUEST_BUFFER.length,
+      `a deduplication table has room for ${MAX_DEDUP_ENTRIES} requests, and got more`,
     );
-    const writersAt = REQUESTS_AT + this.#at;
-    const dedupTable = Buffer.allocUnsafe(writersAt + this.#writers * WRITER_BYTES);
+    const writersOffset = REQUESTS_OFFSET + this.#offset;
+    const dedupTable = Buffer.allocUnsafe(writersOffset + this.#writerCount * WRITER_BYTES);
     writeVersion(this.floor, dedupTable, 0);
-    dedupTable[ANSWERED_AT] = this.#answered;
-    dedupTable[WRITERS_AT] = this.#writers;
-    dedupTable.set(REQUESTS.subarray(0, this.#at), REQUESTS_AT);
-    for (let word = 0; word < 2 * this.#writers; word++)
-      writeU32(dedupTable, writersAt + 4 * word, WRITER_WORDS[word] as number);
+    dedupTable[REQUEST_COUNT_OFFSET] = this.#requestCount;
+    dedupTable[WRITER_COUNT_OFFSET] = this.#writerCount;
+    dedupTable.set(REQUEST_BUFFER.subarray(0, this.#offset), REQUESTS_OFFSET);
+    for (let word = 0; word < 2 * this.#writerCount; word++)
+      writeU32(dedupTable, writersOffset + 4 * word, WRITER_WORDS[word] as number);
     return dedupTable;
   }
 
   #addWriter({ writerHi, writerLo }: Version): void {
-    let place = 0;
-    for (; place < this.#writers; place++) {
-      if (WRITER_WORDS[2 * place] === writerHi && WRITER_WORDS[2 * place + 1] === writerLo) break;
+    let index = 0;
+    for (; index < this.#writerCount; index++) {
+      if (WRITER_WORDS[2 * index] === writerHi && WRITER_WORDS[2 * index + 1] === writerLo) break;
     }
-    if (place === this.#writers) {
-      this.#writers += 1;
-      WRITER_WORDS[2 * place] = writerHi;
-      WRITER_WORDS[2 * place + 1] = writerLo;
+    if (index === this.#writerCount) {
+      this.#writerCount += 1;
+      WRITER_WORDS[2 * index] = writerHi;
+      WRITER_WORDS[2 * index + 1] = writerLo;
     }
-    REQUESTS[this.#at++] = place;
+    REQUEST_BUFFER[this.#offset++] = index;
   }
 
   #addSigned(number: number): void {
@@ -279,8 +277,8 @@ export class TableBuilder {
   #addVarint(number: number): void {
     let rest = number;
     for (; rest >= 0x80; rest = Math.floor(rest / 0x80)) {
-      REQUESTS[this.#at++] = (rest & 0x7f) | 0x80;
+      REQUEST_BUFFER[this.#offset++] = (rest & 0x7f) | 0x80;
     }
-    REQUESTS[this.#at++] = rest;
+    REQUEST_BUFFER[this.#offset++] = rest;
   }
 }

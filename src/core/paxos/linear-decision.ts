@@ -8,21 +8,21 @@
 import { NO_BYTES } from '../bytes.js';
 import { decodeCount, encodeCount, withoutSum, withSum } from './addition.js';
 import {
-  floorAheadOf,
+  findFutureFloor,
   hasChangedAfter,
-  recall,
-  remember,
-  type FloorAhead,
-  type Remembered,
-} from './answered-requests.js';
+  lookUpRequest,
+  recordRequest,
+  type FutureFloor,
+  type DedupLookup,
+} from './deduplication.js';
 import { LEASE_MS } from './ballot-lease.js';
 import {
-  ANSWERED,
+  RESULT_CODES,
   encodeDedupTable,
   floorOf,
-  SERIAL,
-  NOT_KNOWN,
-  type AnsweredCode,
+  SERIAL_FLAG,
+  UNKNOWN_RESULT,
+  type DedupResultCode,
 } from './dedup-table.js';
 import { invariant } from '../invariant.js';
 import { MAX_RETRY_AGE_MS } from '../limits.js';
@@ -81,7 +81,7 @@ export interface LinearRequest {
 }
 
 /** What a round knows about the key once a majority has promised its ballot. */
-export interface Prepared {
+export interface PreparedState {
   /** The newest record that any replica of the majority holds; undefined when none holds any. */
   readonly record: Uint8Array | undefined;
   /**
@@ -95,14 +95,14 @@ export interface Prepared {
   /** The wall clock of the coordinator. It decides what has expired. */
   readonly nowMs: number;
   /** Versions with a higher wall time were stamped by a wrong clock (core/clocks/hlc.ts). */
-  readonly reachMs: number;
+  readonly maxAcceptedWallMs: number;
 }
 
 /**
  * The request may have completed and been evicted from the deduplication table, so it is never
  * applied. Only a request with an id above `floor` is known to be new.
  */
-export interface Forgotten {
+export interface ForgottenRequest {
   readonly kind: 'forgotten';
   readonly floor: Version;
 }
@@ -118,12 +118,12 @@ export interface Proposal {
    * Set if the request was admitted although it is below the floor, because a wrong clock had
    * pushed that floor into the future. This is {@link FutureFloor.highest}.
    */
-  readonly floorAhead: Version | undefined;
+  readonly futureFloor: Version | undefined;
 }
 
 export interface LinearResult {
   /** 0 for a read, and for an outcome that is no longer known. */
-  readonly code: AnsweredCode | 0;
+  readonly code: DedupResultCode | 0;
   /**
    * The version of the change that took effect, or of the last change that was found. Absent when
    * the key was never written.
@@ -143,9 +143,9 @@ export interface LinearResult {
  */
 export function decide(
   request: LinearRequest,
-  prepared: Prepared,
-  held = prepared.record && decodeRecord(prepared.record),
-): Proposal | Forgotten {
+  prepared: PreparedState,
+  stored = prepared.record && decodeRecord(prepared.record),
+): Proposal | ForgottenRequest {
   const { id, change } = request;
   // If the ballot were below the id, the record with the result could look older than a retry of
   // the request. The retry would then take effect again.
@@ -153,28 +153,31 @@ export function decide(
     compareVersions(prepared.ballot, id) > 0,
     'the ballot of a round must be above the id of its request',
   );
-  const register = new Register(request, prepared, held);
-  if (change.kind === 'read') return register.keep(0, changedOf(held));
-  const known = register.recall();
-  if (change.kind === 'outcome') return decideOutcome(register, known);
-  if (change.kind === 'plain') return decidePlainWrite(register, known, change.next);
-  if (known.kind !== 'new') return decideRetry(register, known);
+  const register = new Register(request, prepared, stored);
+  if (change.kind === 'read') return register.proposeUnchanged(0, lastChangeOf(stored));
+  const lookup = register.lookUpRequest();
+  if (change.kind === 'outcome') return decideOutcome(register, lookup);
+  if (change.kind === 'plain') return decidePlainWrite(register, lookup, change.next);
+  if (lookup.kind !== 'new') return decideRetry(register, lookup);
   if (change.kind === 'add') return decideAddition(register, change.delta, change.ttlMs);
-  const isMet = !change.expect || meets(register.present, changedOf(held), change.expect);
+  const isMet =
+    !change.expect || meetsExpectation(register.current, lastChangeOf(stored), change.expect);
   const { writeAt } = prepared;
   invariant(
     writeAt === undefined || compareVersions(writeAt, prepared.ballot) < 0,
     'a write would get a version above that of its record',
   );
-  return isMet ? register.write(change.next, ANSWERED.applied, writeAt, writeAt) : register.lose();
+  return isMet
+    ? register.proposeWrite(change.next, RESULT_CODES.applied, writeAt, writeAt)
+    : register.proposeLost();
 }
 
 /**
  * Gives a retried write or addition its original result, if the deduplication table still has it.
  */
-function decideRetry(register: Register, known: Remembered): Proposal | Forgotten {
-  return known.kind === 'answered' && known.result !== NOT_KNOWN
-    ? register.keep(known.result as AnsweredCode, known.version)
+function decideRetry(register: Register, lookup: DedupLookup): Proposal | ForgottenRequest {
+  return lookup.kind === 'answered' && lookup.result !== UNKNOWN_RESULT
+    ? register.proposeUnchanged(lookup.result as DedupResultCode, lookup.version)
     : { kind: 'forgotten', floor: floorOf(register.table) };
 }
 
@@ -183,63 +186,75 @@ function decideRetry(register: Register, known: Remembered): Proposal | Forgotte
  * could start a window that has already ended, and a rate limiter would stop counting under load.
  */
 function decideAddition(register: Register, delta: number, ttlMs: number | undefined): Proposal {
-  const { present, prepared } = register;
-  const count = present === undefined ? 0 : decodeCount(present.value);
+  const { current, prepared } = register;
+  const count = current === undefined ? 0 : decodeCount(current.value);
   const sum = count === undefined ? Number.NaN : count + delta;
-  if (!Number.isSafeInteger(sum)) return register.lose();
+  if (!Number.isSafeInteger(sum)) return register.proposeLost();
   const expiresAtMs =
-    present?.expiresAtMs ?? (ttlMs === undefined ? undefined : prepared.nowMs + ttlMs);
+    current?.expiresAtMs ?? (ttlMs === undefined ? undefined : prepared.nowMs + ttlMs);
   const next = { value: encodeCount(sum), expiresAtMs };
-  return register.write(next, ANSWERED.added, withSum(prepared.ballot, sum));
+  return register.proposeWrite(next, RESULT_CODES.added, withSum(prepared.ballot, sum));
 }
 
 /**
  * Reports a request's outcome. If the request has no result yet, records one so that it cannot take
  * effect later.
  */
-function decideOutcome(register: Register, known: Remembered): Proposal {
+function decideOutcome(register: Register, lookup: DedupLookup): Proposal {
   const { changed, prepared } = register;
-  switch (known.kind) {
+  switch (lookup.kind) {
     case 'answered':
-      return known.result === ANSWERED.added
-        ? register.keep(ANSWERED.applied, withoutSum(known.version))
-        : register.keep(known.result as AnsweredCode, known.version);
+      return lookup.result === RESULT_CODES.added
+        ? register.proposeUnchanged(RESULT_CODES.applied, withoutSum(lookup.version))
+        : register.proposeUnchanged(lookup.result as DedupResultCode, lookup.version);
     case 'forgotten':
-      return register.keep(NOT_KNOWN, undefined, register.tableWith(NOT_KNOWN, changed));
-    case 'new':
-      return register.keep(
-        ANSWERED.never,
+      return register.proposeUnchanged(
+        UNKNOWN_RESULT,
         undefined,
-        register.tableWith(ANSWERED.never, prepared.ballot),
+        register.recordResult(UNKNOWN_RESULT, changed),
+      );
+    case 'new':
+      return register.proposeUnchanged(
+        RESULT_CODES.never,
+        undefined,
+        register.recordResult(RESULT_CODES.never, prepared.ballot),
       );
   }
 }
 
 function decidePlainWrite(
   register: Register,
-  known: Remembered,
+  lookup: DedupLookup,
   next: NextValue,
-): Proposal | Forgotten {
-  const { request, prepared, held, changed } = register;
-  if (known.kind === 'answered') {
+): Proposal | ForgottenRequest {
+  const { request, prepared, stored, changed } = register;
+  if (lookup.kind === 'answered') {
     // If a newer change has replaced the write, it is reported as lost, even if it took effect.
-    const { result, version } = known;
-    return result === NOT_KNOWN || (result === ANSWERED.applied && !isAt(version, changed))
-      ? register.keep(ANSWERED.lost, changed)
-      : register.keep(result as AnsweredCode, version);
+    const { result, version } = lookup;
+    return result === UNKNOWN_RESULT ||
+      (result === RESULT_CODES.applied && !isSameVersion(version, changed))
+      ? register.proposeUnchanged(RESULT_CODES.lost, changed)
+      : register.proposeUnchanged(result as DedupResultCode, version);
   }
   // Compare with the last change, not with the record: a round gives an old value a new version.
   const { id } = request;
-  if (compareVersions(id, changed) > 0) return register.write(next, ANSWERED.applied, id, id);
+  if (compareVersions(id, changed) > 0)
+    return register.proposeWrite(next, RESULT_CODES.applied, id, id);
   // A wrong clock may have stamped the last change ahead of this write, although it is older. A
   // write that has not taken effect yet is then placed above it.
-  const isAhead = changed.wallMs > prepared.reachMs;
-  if (isAhead && known.kind === 'new') return register.write(next);
+  const isAhead = changed.wallMs > prepared.maxAcceptedWallMs;
+  if (isAhead && lookup.kind === 'new') return register.proposeWrite(next);
   // A second attempt cannot tell whether the write has taken effect. If it recorded a loss, the
   // first attempt would find that, and the older value would hide an acknowledged write.
-  if (isAhead && request.isFresh !== true && !hasChangedAfter(register.table, id, prepared.reachMs))
+  if (
+    isAhead &&
+    request.isFresh !== true &&
+    !hasChangedAfter(register.table, id, prepared.maxAcceptedWallMs)
+  )
     return { kind: 'forgotten', floor: floorOf(register.table) };
-  return held === undefined ? { kind: 'forgotten', floor: prepared.horizon } : register.lose();
+  return stored === undefined
+    ? { kind: 'forgotten', floor: prepared.horizon }
+    : register.proposeLost();
 }
 
 /**
@@ -248,61 +263,65 @@ function decidePlainWrite(
  */
 class Register {
   /** The current value, or undefined if the key is absent, deleted or expired. */
-  readonly present: RecordFields | undefined;
+  readonly current: RecordFields | undefined;
   /** The version of the last change, or the tombstone GC horizon if the key has no record. */
   readonly changed: Version;
   readonly table: Uint8Array;
-  readonly #ahead: FloorAhead | undefined;
+  readonly #futureFloor: FutureFloor | undefined;
 
   constructor(
     readonly request: LinearRequest,
-    readonly prepared: Prepared,
-    readonly held: RecordFields | undefined,
+    readonly prepared: PreparedState,
+    readonly stored: RecordFields | undefined,
   ) {
-    this.present = presentOf(held, prepared.nowMs);
-    this.changed = changedOf(held) ?? prepared.horizon;
-    this.table = dedupTableOf(held, prepared.horizon);
-    this.#ahead = admitBelowFloor(request, prepared, this.table);
+    this.current = liveRecordOf(stored, prepared.nowMs);
+    this.changed = lastChangeOf(stored) ?? prepared.horizon;
+    this.table = buildInitialDedupTable(stored, prepared.horizon);
+    this.#futureFloor = admitBelowFloor(request, prepared, this.table);
   }
 
-  recall(): Remembered {
+  lookUpRequest(): DedupLookup {
     const { id, isSerial } = this.request;
     // Rounds change a key at their ballot, which is above the id. So a change at the id itself is
     // this request, applied as a plain write.
-    return this.held !== undefined && isAt(id, this.changed)
-      ? { kind: 'answered', result: ANSWERED.applied, version: id }
-      : recall(this.table, id, isSerial, this.#ahead);
+    return this.stored !== undefined && isSameVersion(id, this.changed)
+      ? { kind: 'answered', result: RESULT_CODES.applied, version: id }
+      : lookUpRequest(this.table, id, isSerial, this.#futureFloor);
   }
 
   /** Returns the deduplication table with this result recorded for the request. */
-  tableWith(code: AnsweredCode | 0, version: Version): Uint8Array {
+  recordResult(code: DedupResultCode | 0, version: Version): Uint8Array {
     const { id, isSerial, openMs } = this.request;
-    const { nowMs, reachMs } = this.prepared;
-    const answered = { id, result: isSerial === true ? code | SERIAL : code, version };
-    return remember(this.table, answered, nowMs, reachMs - nowMs, openMs);
+    const { nowMs, maxAcceptedWallMs } = this.prepared;
+    const entry = { id, result: isSerial === true ? code | SERIAL_FLAG : code, version };
+    return recordRequest(this.table, entry, nowMs, maxAcceptedWallMs - nowMs, openMs);
   }
 
   /** Proposes the current value again. */
-  keep(code: AnsweredCode | 0, version: Version | undefined, table = this.table): Proposal {
-    return this.#propose(this.present ?? {}, this.changed, table, { code, version });
+  proposeUnchanged(
+    code: DedupResultCode | 0,
+    version: Version | undefined,
+    table = this.table,
+  ): Proposal {
+    return this.#propose(this.current ?? {}, this.changed, table, { code, version });
   }
 
   /**
    * Keeps the value, and records that the request lost: its condition failed or it was superseded.
    */
-  lose(): Proposal {
-    const table = this.tableWith(ANSWERED.lost, this.changed);
-    return this.keep(ANSWERED.lost, changedOf(this.held), table);
+  proposeLost(): Proposal {
+    const table = this.recordResult(RESULT_CODES.lost, this.changed);
+    return this.proposeUnchanged(RESULT_CODES.lost, lastChangeOf(this.stored), table);
   }
 
   /** Proposes a new value. The version of the change is the ballot, unless `changedAt` is given. */
-  write(
+  proposeWrite(
     next: NextValue,
-    code: AnsweredCode = ANSWERED.applied,
+    code: DedupResultCode = RESULT_CODES.applied,
     version = this.prepared.ballot,
     changedAt?: Version,
   ): Proposal {
-    return this.#propose(next, changedAt, this.tableWith(code, version), { code, version });
+    return this.#propose(next, changedAt, this.recordResult(code, version), { code, version });
   }
 
   #propose(
@@ -311,13 +330,13 @@ class Register {
     dedupTable: Uint8Array,
     result: LinearResult,
   ): Proposal {
-    const { held } = this;
+    const { stored } = this;
     const { ballot, nowMs } = this.prepared;
     const record = encodeRecord(this.request.key, {
       version: ballot,
       tombstone: value === undefined,
       expiresAtMs,
-      changed: changedAt === undefined || isAt(ballot, changedAt) ? undefined : changedAt,
+      changed: changedAt === undefined || isSameVersion(ballot, changedAt) ? undefined : changedAt,
       dedupTable,
       // A lease lets this coordinator skip its next prepare (ballot-lease.ts). It is taken only if
       // the same coordinator proposed the previous record, and the ballot is not ahead of the
@@ -326,12 +345,14 @@ class Register {
       leased:
         value !== undefined &&
         (expiresAtMs === undefined || expiresAtMs >= ballot.wallMs + LEASE_MS) &&
-        (isAt(ballot, held?.version) ? held?.leased === true : isSameCoordinator(held, ballot)) &&
+        (isSameVersion(ballot, stored?.version)
+          ? stored?.leased === true
+          : isSameCoordinator(stored, ballot)) &&
         ballot.wallMs <= nowMs,
       value: value ?? NO_BYTES,
     });
     const isChange = changedAt === undefined || changedAt === this.prepared.writeAt;
-    return { kind: 'propose', record, result, isChange, floorAhead: this.#ahead?.highest };
+    return { kind: 'propose', record, result, isChange, futureFloor: this.#futureFloor?.highest };
   }
 }
 
@@ -346,21 +367,23 @@ class Register {
  */
 function admitBelowFloor(
   { id, isFresh = false, mayBeStored = false, previousFloor }: LinearRequest,
-  { nowMs, reachMs }: Prepared,
+  { nowMs, maxAcceptedWallMs }: PreparedState,
   table: Uint8Array,
-): FloorAhead | undefined {
-  const maxDriftMs = reachMs - nowMs;
-  const ahead = floorAheadOf(table, nowMs, maxDriftMs);
-  if (ahead === undefined || !isFresh) return undefined;
+): FutureFloor | undefined {
+  const maxDriftMs = maxAcceptedWallMs - nowMs;
+  const futureFloor = findFutureFloor(table, nowMs, maxDriftMs);
+  if (futureFloor === undefined || !isFresh) return undefined;
   // A node whose clock is ahead may have evicted a request this old because of its age.
   if (id.wallMs < nowMs + 2 * maxDriftMs - MAX_RETRY_AGE_MS) return undefined;
   // Clients may have read this plain write, and then the value that replaced it. If it were
   // applied now, they would see the old value return.
-  if (mayBeStored && hasChangedAfter(table, id, reachMs)) return undefined;
-  return previousFloor === undefined || isAt(ahead.highest, previousFloor) ? ahead : undefined;
+  if (mayBeStored && hasChangedAfter(table, id, maxAcceptedWallMs)) return undefined;
+  return previousFloor === undefined || isSameVersion(futureFloor.highest, previousFloor)
+    ? futureFloor
+    : undefined;
 }
 
-function isAt(version: Version, other: Version | undefined): boolean {
+function isSameVersion(version: Version, other: Version | undefined): boolean {
   return other !== undefined && compareVersions(version, other) === 0;
 }
 
@@ -369,46 +392,52 @@ function isAt(version: Version, other: Version | undefined): boolean {
  * nothing, the floor is the version of that write, or the horizon. The plain write is listed too:
  * it may have a round of its own in flight, which must not apply it again after later changes.
  */
-export function dedupTableOf(held: RecordFields | undefined, horizon: Version): Uint8Array {
-  if (held?.dedupTable !== undefined) return held.dedupTable;
-  const id = held?.version;
+export function buildInitialDedupTable(
+  stored: RecordFields | undefined,
+  horizon: Version,
+): Uint8Array {
+  if (stored?.dedupTable !== undefined) return stored.dedupTable;
+  const id = stored?.version;
   return encodeDedupTable(
     id ?? horizon,
-    id === undefined ? [] : [{ id, result: ANSWERED.applied, version: id }],
+    id === undefined ? [] : [{ id, result: RESULT_CODES.applied, version: id }],
   );
 }
 
 /** Whether the coordinator of this ballot also proposed the stored record. */
-function isSameCoordinator(held: RecordFields | undefined, ballot: Version): boolean {
+function isSameCoordinator(stored: RecordFields | undefined, ballot: Version): boolean {
   return (
-    held?.dedupTable !== undefined &&
-    held.version.writerHi === ballot.writerHi &&
-    held.version.writerLo === ballot.writerLo
+    stored?.dedupTable !== undefined &&
+    stored.version.writerHi === ballot.writerHi &&
+    stored.version.writerLo === ballot.writerLo
   );
 }
 
 /** Returns the record if it holds a value, or undefined if it is a tombstone or has expired. */
-export function presentOf(held: RecordFields | undefined, nowMs: number): RecordFields | undefined {
-  if (held === undefined || held.tombstone) return undefined;
-  return held.expiresAtMs !== undefined && held.expiresAtMs <= nowMs ? undefined : held;
+export function liveRecordOf(
+  stored: RecordFields | undefined,
+  nowMs: number,
+): RecordFields | undefined {
+  if (stored === undefined || stored.tombstone) return undefined;
+  return stored.expiresAtMs !== undefined && stored.expiresAtMs <= nowMs ? undefined : stored;
 }
 
-function changedOf(held: RecordFields | undefined): Version | undefined {
-  return held?.changed ?? held?.version;
+function lastChangeOf(stored: RecordFields | undefined): Version | undefined {
+  return stored?.changed ?? stored?.version;
 }
 
 /** Whether the key's current value and the version of its last change satisfy a compare-and-set. */
-export function meets(
-  present: RecordFields | undefined,
+export function meetsExpectation(
+  current: RecordFields | undefined,
   changed: Version | undefined,
   expect: Expectation,
 ): boolean {
   switch (expect.kind) {
     case 'absent':
-      return present === undefined;
+      return current === undefined;
     case 'version':
-      return present !== undefined && isAt(expect.version, changed);
+      return current !== undefined && isSameVersion(expect.version, changed);
     case 'value':
-      return present !== undefined && Buffer.compare(present.value, expect.value) === 0;
+      return current !== undefined && Buffer.compare(current.value, expect.value) === 0;
   }
 }

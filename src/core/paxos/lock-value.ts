@@ -4,19 +4,21 @@
 import { hasPrefix } from '../scans/key-range.js';
 
 /** The SDK writes locks and elections as JSON with this prefix (client/locks/lease.ts). */
-const BEGINNING = Buffer.from('{"holder":"');
+const LOCK_PREFIX = Buffer.from('{"holder":"');
 
 /** Whether a value looks like that of a lock or an election. Only its first bytes are checked. */
 export function isLockValue(value: Uint8Array): boolean {
-  return value.length > BEGINNING.length && hasPrefix(value, BEGINNING);
+  return value.length > LOCK_PREFIX.length && hasPrefix(value, LOCK_PREFIX);
 }
 
-const TTL = /^\{"holder":"\w*","ttlMs":(\d{1,9})/;
+const TTL_PATTERN = /^\{"holder":"\w*","ttlMs":(\d{1,9})/;
 /** The TTL always lies within this many bytes of the start of the value. */
-const TTL_WITHIN_BYTES = 64;
+const TTL_SEARCH_BYTES = 64;
 
 /** Returns a lock's time to live in milliseconds, or 0 if the value is not a lock. */
-export function ttlOfLock(value: Uint8Array | undefined): number {
+export function parseLockTtl(value: Uint8Array | undefined): number {
   if (value === undefined) return 0;
-  return Number(TTL.exec(Buffer.from(value.subarray(0, TTL_WITHIN_BYTES)).toString())?.[1] ?? 0);
+  return Number(
+    TTL_PATTERN.exec(Buffer.from(value.subarray(0, TTL_SEARCH_BYTES)).toString())?.[1] ?? 0,
+  );
 }

@@ -2,7 +2,7 @@
 // transaction whose outcome is unknown, and passes it to `kv.outcome` to find out whether it took
 // effect.
 
-import { latin1Of } from '../bytes.js';
+import { toLatin1 } from '../bytes.js';
 import { formatVersion, parseVersion, type Version } from '../records/version.js';
 
 /** The id of a LINEARIZABLE request. The version is unique among the requests on its key. */
@@ -14,20 +14,20 @@ export interface RequestId {
 }
 
 /** Characters that need no escape: the unreserved ones of RFC 3986, and two common in keys. */
-const PLAIN = /^[A-Za-z0-9._~:/-]*$/;
+const ALL_SAFE_CHARACTERS = /^[A-Za-z0-9._~:/-]*$/;
 
-const OTHER = /[^A-Za-z0-9._~:/-]/gs;
+const UNSAFE_CHARACTER = /[^A-Za-z0-9._~:/-]/gs;
 
 /**
  * Formats an id for people to copy and type, such as `01a204b392e8-0000-0424f10091728777@user/42`.
  * It consists of the version and the percent-encoded key, so a shell treats it as one word.
  */
 export function formatRequestId({ key, version, isCommit = false }: RequestId): string {
-  const text = latin1Of(key);
-  return `${formatVersion(version)}${isCommit ? '-tx' : ''}@${PLAIN.test(text) ? text : text.replaceAll(OTHER, escaped)}`;
+  const text = toLatin1(key);
+  return `${formatVersion(version)}${isCommit ? '-tx' : ''}@${ALL_SAFE_CHARACTERS.test(text) ? text : text.replaceAll(UNSAFE_CHARACTER, percentEncode)}`;
 }
 
-function escaped(character: string): string {
+function percentEncode(character: string): string {
   return `%${character.charCodeAt(0).toString(16).toUpperCase().padStart(2, '0')}`;
 }
 

@@ -36,7 +36,7 @@ import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
 
 /** Counts the responses to a prepare. It does no I/O. Each slot responds at most once. */
 export class PrepareTally {
-  #awaited: Slots = 0;
+  #inFlight: Slots = 0;
   #promised: Slots = 0;
   /** The records of the slots that have promised. */
   readonly #records: (Uint8Array | undefined)[] = [];
@@ -46,13 +46,17 @@ export class PrepareTally {
 
   constructor(readonly needed: number) {}
 
-  asked(slot: number): void {
-    this.#awaited |= slotBit(slot);
+  recordSent(slot: number): void {
+    this.#inFlight |= slotBit(slot);
   }
 
-  promised(slot: number, record: Uint8Array | undefined, horizon: Uint8Array = NO_HORIZON): void {
-    invariant(hasSlot(this.#awaited, slot), 'a replica promised twice, or without being asked');
-    this.#awaited &= ~slotBit(slot);
+  recordPromise(
+    slot: number,
+    record: Uint8Array | undefined,
+    horizon: Uint8Array = NO_HORIZON,
+  ): void {
+    invariant(hasSlot(this.#inFlight, slot), 'a replica promised twice, or without being asked');
+    this.#inFlight &= ~slotBit(slot);
     this.#promised |= slotBit(slot);
     this.#records[slot] = record;
     this.#horizons[slot] = horizon;
@@ -62,33 +66,33 @@ export class PrepareTally {
    * Records that the replica has promised or stored the higher version `by`. The next ballot must
    * be above it.
    */
-  preempted(slot: number, by: Uint8Array): void {
-    this.lost(slot);
-    this.preemptedBy = higher(this.preemptedBy, by);
+  recordPreempted(slot: number, by: Uint8Array): void {
+    this.recordFailed(slot);
+    this.preemptedBy = maxBallot(this.preemptedBy, by);
   }
 
   /**
    * Records that the replica failed to promise for another reason, or that its promise no longer
    * counts.
    */
-  lost(slot: number): void {
-    this.#awaited &= ~slotBit(slot);
+  recordFailed(slot: number): void {
+    this.#inFlight &= ~slotBit(slot);
     this.#promised &= ~slotBit(slot);
   }
 
   /** `missed`: even if all pending replicas promise, there is no majority. */
   get verdict(): 'pending' | 'promised' | 'missed' {
-    if (this.answered >= this.needed) return 'promised';
-    return countSlots(this.#promised | this.#awaited) < this.needed ? 'missed' : 'pending';
+    if (this.responseCount >= this.needed) return 'promised';
+    return countSlots(this.#promised | this.#inFlight) < this.needed ? 'missed' : 'pending';
   }
 
-  get answered(): number {
+  get responseCount(): number {
     return countSlots(this.#promised);
   }
 
   /** The number of replicas that were sent the prepare and have not responded. */
   get pending(): number {
-    return countSlots(this.#awaited);
+    return countSlots(this.#inFlight);
   }
 
   /**
@@ -97,7 +101,7 @@ export class PrepareTally {
    */
   get horizon(): Uint8Array {
     let highest: Uint8Array = NO_HORIZON;
-    this.#eachPromised((slot) => {
+    this.#forEachPromised((slot) => {
       const horizon = this.#horizons[slot] as Uint8Array;
       if (compareHorizons(horizon, highest) > 0) highest = horizon;
     });
@@ -112,11 +116,11 @@ export class PrepareTally {
   get record(): Uint8Array | undefined {
     const { horizon } = this;
     let newest: Uint8Array | undefined;
-    this.#eachPromised((slot) => {
+    this.#forEachPromised((slot) => {
       const record = this.#records[slot];
       if (record === undefined) return;
-      const held = this.#horizons[slot] as Uint8Array;
-      if (isAtOrBelow(record, horizon) && compareHorizons(held, horizon) < 0) return;
+      const slotHorizon = this.#horizons[slot] as Uint8Array;
+      if (isAtOrBelow(record, horizon) && compareHorizons(slotHorizon, horizon) < 0) return;
       if (newest === undefined || compareRecords(record, newest) > 0) newest = record;
     });
     return newest;
@@ -127,7 +131,7 @@ export class PrepareTally {
     return this.#records;
   }
 
-  #eachPromised(visit: (slot: number) => void): void {
+  #forEachPromised(visit: (slot: number) => void): void {
     for (let slot = 0; slot < this.#records.length; slot++) {
       if (hasSlot(this.#promised, slot)) visit(slot);
     }
@@ -145,12 +149,12 @@ export class AcceptTally extends WriteTally {
    * Records that the replica has promised or stored the higher version `by`, so it will never store
    * the record.
    */
-  preempted(slot: number, by: Uint8Array): void {
-    this.refused(slot);
-    this.preemptedBy = higher(this.preemptedBy, by);
+  recordPreempted(slot: number, by: Uint8Array): void {
+    this.recordRefused(slot);
+    this.preemptedBy = maxBallot(this.preemptedBy, by);
   }
 }
 
-function higher(a: Uint8Array | undefined, b: Uint8Array): Uint8Array {
+function maxBallot(a: Uint8Array | undefined, b: Uint8Array): Uint8Array {
   return a === undefined || compareBytesAt(b, 0, a, 0, VERSION_BYTES) > 0 ? b : a;
 }

@@ -5,7 +5,7 @@
 
 import { invariant } from '../invariant.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
-import { compareRecords, isTombstone, VERSION_AT } from '../records/record.js';
+import { compareRecords, isTombstone, VERSION_OFFSET } from '../records/record.js';
 import { countSlots, hasSlot, slotBit, type Slots } from './slots.js';
 import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
 
@@ -27,7 +27,7 @@ export type ReadStep =
   | { readonly kind: 'differ' };
 
 const WAIT: ReadStep = { kind: 'wait' };
-const ANSWER: ReadStep = { kind: 'answer' };
+const RESPOND: ReadStep = { kind: 'answer' };
 const MISSED: ReadStep = { kind: 'missed' };
 const STALE: ReadStep = { kind: 'stale' };
 const DIFFER: ReadStep = { kind: 'differ' };
@@ -61,18 +61,18 @@ export class ReadTally {
   #horizons: (Uint8Array | undefined)[] | undefined;
   /** The highest horizon among the slots that responded. */
   #horizon: Uint8Array = NO_HORIZON;
-  #asked: Slots = 0;
-  #askedWhole: Slots = 0;
-  #answered: Slots = 0;
-  #lost: Slots = 0;
+  #queried: Slots = 0;
+  #queriedForRecord: Slots = 0;
+  #responded: Slots = 0;
+  #failed: Slots = 0;
   /** The slots whose responses are overdue. They still count if they arrive. */
   #overdue: Slots = 0;
   /** The slot that was queried again for the full newest record, or -1 if there is none. */
   #fetching = -1;
   /** True once the result is chosen. After that, the read only stores it on enough replicas. */
-  #chosen = false;
+  #isChosen = false;
   /** The slots that have the chosen result, or something newer, on disk. */
-  #held: Slots = 0;
+  #upToDate: Slots = 0;
   #repairing: Slots = 0;
   #repaired: Slots = 0;
   #record: Uint8Array | undefined;
@@ -116,29 +116,29 @@ export class ReadTally {
   /**
    * The number of replicas that have responded or, once the result is chosen, that have it on disk.
    */
-  get answered(): number {
-    return countSlots(this.#chosen ? this.#held : this.#answered);
+  get responseCount(): number {
+    return countSlots(this.#isChosen ? this.#upToDate : this.#responded);
   }
 
   /** The slots that have a read or repair in flight that is not overdue. */
   get expected(): Slots {
-    if (this.#chosen) return this.#repairing & ~this.#overdue;
+    if (this.#isChosen) return this.#repairing & ~this.#overdue;
     const fetching = this.#fetching === -1 ? 0 : slotBit(this.#fetching);
-    return (this.#awaited | fetching) & ~this.#overdue;
+    return (this.#inFlight | fetching) & ~this.#overdue;
   }
 
   /** Whether the result is chosen, so that the read is waiting only for repairs. */
   get isRepairing(): boolean {
-    return this.#chosen;
+    return this.#isChosen;
   }
 
   /** Whether enough replicas have responded, but none has reached `minVersion`. */
   get lacksMinVersion(): boolean {
-    return !this.#chosen && this.answered >= this.needed && this.#isStale(this.newest);
+    return !this.#isChosen && this.responseCount >= this.needed && this.#isStale(this.newest);
   }
 
-  get #awaited(): Slots {
-    return this.#asked & ~this.#answered & ~this.#lost;
+  get #inFlight(): Slots {
+    return this.#queried & ~this.#responded & ~this.#failed;
   }
 
   /**
@@ -147,27 +147,28 @@ export class ReadTally {
    */
   start(): void {
     invariant(this.order.length >= this.needed, 'a read began with too few replicas');
-    for (let i = 0; i < this.needed; i++) this.#asked |= slotBit(this.order[i] as number);
-    this.#askedWhole = slotBit(this.order[0] as number);
+    for (let i = 0; i < this.needed; i++) this.#queried |= slotBit(this.order[i] as number);
+    this.#queriedForRecord = slotBit(this.order[0] as number);
   }
 
   /**
    * Notes that the replica holds a record. `record` is undefined if only the header was requested.
    */
-  found(
+  onFound(
     slot: number,
     header: Uint8Array,
     record: Uint8Array | undefined,
     horizon: Uint8Array | undefined,
   ): void {
-    if (this.#chosen) return;
-    this.#note(slot, record ?? header, horizon);
+    if (this.#isChosen) return;
+    this.#saveResponse(slot, record ?? header, horizon);
     if (record === undefined) return;
     const order = this.#record === undefined ? 1 : compareRecords(record, this.#record);
     // A horizon may since have ruled out the record kept so far. Then any record that counts
     // replaces it, even an older one.
-    const isOvertaken = order < 0 && !this.#counts(this.#record as Uint8Array, this.#recordHorizon);
-    if (order > 0 || isOvertaken) {
+    const isRuledOut =
+      order < 0 && !this.#isEligible(this.#record as Uint8Array, this.#recordHorizon);
+    if (order > 0 || isRuledOut) {
       this.#record = record;
       this.#recordHorizon = horizon ?? NO_HORIZON;
     } else if (
@@ -180,34 +181,34 @@ export class ReadTally {
   }
 
   /** Notes that the replica holds nothing for the key, and has committed this horizon. */
-  absent(slot: number, horizon: Uint8Array | undefined): void {
-    if (this.#chosen) return;
-    this.#note(slot, undefined, horizon);
+  onAbsent(slot: number, horizon: Uint8Array | undefined): void {
+    if (this.#isChosen) return;
+    this.#saveResponse(slot, undefined, horizon);
   }
 
   /**
    * Notes that the replica has failed. Its earlier response no longer counts, because its record
    * cannot be fetched.
    */
-  lost(slot: number): void {
-    this.#lost |= slotBit(slot);
-    if (this.#chosen) return;
+  onFailed(slot: number): void {
+    this.#failed |= slotBit(slot);
+    if (this.#isChosen) return;
     if (slot === this.#fetching) this.#fetching = -1;
-    this.#answered &= ~slotBit(slot);
-    this.#findHorizon();
+    this.#responded &= ~slotBit(slot);
+    this.#updateHorizon();
   }
 
   /** Notes that the replica has stored a repair, or holds something newer. */
-  stored(slot: number): void {
+  onRepairStored(slot: number): void {
     this.#repairing &= ~slotBit(slot);
     this.#repaired |= slotBit(slot);
-    this.#held |= slotBit(slot);
+    this.#upToDate |= slotBit(slot);
   }
 
   /** Notes that the replica could not store a repair. */
-  refused(slot: number): void {
+  onRepairRefused(slot: number): void {
     this.#repairing &= ~slotBit(slot);
-    this.#lost |= slotBit(slot);
+    this.#failed |= slotBit(slot);
   }
 
   /**
@@ -215,8 +216,8 @@ export class ReadTally {
    * again.
    */
   discard(slot: number): void {
-    this.lost(slot);
-    this.#held &= ~slotBit(slot);
+    this.onFailed(slot);
+    this.#upToDate &= ~slotBit(slot);
     this.#repairing &= ~slotBit(slot);
     this.#repaired &= ~slotBit(slot);
   }
@@ -224,13 +225,13 @@ export class ReadTally {
   /**
    * Notes that the replica may never respond. The next steps avoid depending on it where possible.
    */
-  overdue(slot: number): void {
+  onOverdue(slot: number): void {
     this.#overdue |= slotBit(slot);
-    if (this.#chosen || slot !== this.#fetching) return;
+    if (this.#isChosen || slot !== this.#fetching) return;
     // The replica counts again when its record comes. Until then, enough others may decide the read.
     this.#fetching = -1;
-    this.#answered &= ~slotBit(slot);
-    this.#findHorizon();
+    this.#responded &= ~slotBit(slot);
+    this.#updateHorizon();
   }
 
   /**
@@ -238,66 +239,71 @@ export class ReadTally {
    * step.
    */
   next(): ReadStep {
-    if (this.#chosen) return this.#nextRepair();
-    const answered = countSlots(this.#answered);
-    const awaited = this.#awaited;
-    const expected = awaited & ~this.#overdue;
-    const lacksWhole = this.#record === undefined && (expected & this.#askedWhole) === 0;
+    if (this.#isChosen) return this.#nextRepair();
+    const responseCount = countSlots(this.#responded);
+    const inFlight = this.#inFlight;
+    const expected = inFlight & ~this.#overdue;
+    const needsRecord = this.#record === undefined && (expected & this.#queriedForRecord) === 0;
     // Too few responses so far: wait, or replace a replica that has failed or is overdue.
-    if (answered < this.needed) {
-      if (answered + countSlots(expected) >= this.needed) return WAIT;
-      const isInReach = answered + countSlots(awaited) >= this.needed;
-      return this.#askAnother(lacksWhole) ?? (isInReach ? WAIT : MISSED);
+    if (responseCount < this.needed) {
+      if (responseCount + countSlots(expected) >= this.needed) return WAIT;
+      const canReachQuorum = responseCount + countSlots(inFlight) >= this.needed;
+      return this.#queryAnother(needsRecord) ?? (canReachQuorum ? WAIT : MISSED);
     }
     // Enough replicas have responded. Check the newest version, and fetch its record if necessary.
     const holder = this.#newestSlot();
     const newest = holder === -1 ? undefined : this.#headers[holder];
     if (this.#isStale(newest)) {
-      return this.#askAnother(lacksWhole) ?? (awaited === 0 ? STALE : WAIT);
+      return this.#queryAnother(needsRecord) ?? (inFlight === 0 ? STALE : WAIT);
     }
     if (newest === undefined) {
       this.#record = undefined;
-    } else if (!this.#hasWhole(newest)) {
+    } else if (!this.#hasFullRecord(newest)) {
       if (this.#fetching !== -1) return WAIT;
       this.#fetching = holder;
       return { kind: 'ask', slot: holder, part: 'record' };
     }
     if (this.needsAgreement && !this.#isAgreed()) {
-      return this.#askAnother(lacksWhole) ?? (expected === 0 ? DIFFER : WAIT);
+      return this.#queryAnother(needsRecord) ?? (expected === 0 ? DIFFER : WAIT);
     }
-    if (this.#record === undefined) return ANSWER;
+    if (this.#record === undefined) return RESPOND;
     this.#choose(this.#record);
-    return this.needsAgreement ? ANSWER : this.#nextRepair();
+    return this.needsAgreement ? RESPOND : this.#nextRepair();
   }
 
   /** Whether enough replicas hold exactly the record that would be returned. */
   #isAgreed(): boolean {
     let holders = 0;
     for (const slot of this.order) {
-      if (hasSlot(this.#answered, slot) && isSame(this.#headers[slot], this.#record)) holders++;
+      if (hasSlot(this.#responded, slot) && matchesResult(this.#headers[slot], this.#record))
+        holders++;
     }
     return holders >= this.needed;
   }
 
-  #note(slot: number, header: Uint8Array | undefined, horizon: Uint8Array | undefined): void {
+  #saveResponse(
+    slot: number,
+    header: Uint8Array | undefined,
+    horizon: Uint8Array | undefined,
+  ): void {
     if (slot === this.#fetching) this.#fetching = -1;
-    this.#answered |= slotBit(slot);
+    this.#responded |= slotBit(slot);
     this.#overdue &= ~slotBit(slot);
     this.#headers[slot] = header;
     if (horizon !== undefined) this.#horizons ??= [];
     if (this.#horizons !== undefined) this.#horizons[slot] = horizon;
-    this.#findHorizon();
+    this.#updateHorizon();
   }
 
   /**
    * Recomputes the highest horizon from the responses that still count. A horizon means nothing
    * without the record that its replica holds.
    */
-  #findHorizon(): void {
+  #updateHorizon(): void {
     if (this.#horizons === undefined) return;
     this.#horizon = NO_HORIZON;
     for (const slot of this.order) {
-      if (!hasSlot(this.#answered, slot)) continue;
+      if (!hasSlot(this.#responded, slot)) continue;
       const horizon = this.#horizons[slot];
       if (horizon !== undefined && compareHorizons(horizon, this.#horizon) > 0)
         this.#horizon = horizon;
@@ -305,7 +311,7 @@ export class ReadTally {
   }
 
   /** Whether a record held under this horizon may be the newest: see the third rule above. */
-  #counts(header: Uint8Array, horizon: Uint8Array): boolean {
+  #isEligible(header: Uint8Array, horizon: Uint8Array): boolean {
     return !isAtOrBelow(header, this.#horizon) || compareHorizons(horizon, this.#horizon) >= 0;
   }
 
@@ -313,8 +319,8 @@ export class ReadTally {
    * Whether the full newest record has arrived. The replica may have sent a newer record than its
    * header announced.
    */
-  #hasWhole(newest: Uint8Array): boolean {
-    if (this.#record === undefined || !this.#counts(this.#record, this.#recordHorizon))
+  #hasFullRecord(newest: Uint8Array): boolean {
+    if (this.#record === undefined || !this.#isEligible(this.#record, this.#recordHorizon))
       return false;
     return compareRecords(this.#record, newest) >= 0;
   }
@@ -327,19 +333,19 @@ export class ReadTally {
     const { minVersion } = this;
     if (minVersion.length === 0) return false;
     if (newest !== undefined) {
-      return compareBytesAt(newest, VERSION_AT, minVersion, 0, VERSION_BYTES) < 0;
+      return compareBytesAt(newest, VERSION_OFFSET, minVersion, 0, VERSION_BYTES) < 0;
     }
     return minVersion.some((byte) => byte !== 0) && compareHorizons(this.#horizon, minVersion) < 0;
   }
 
   #choose(record: Uint8Array): void {
     invariant(!this.#isStale(record), 'a read would return a record below its minVersion');
-    this.#chosen = true;
+    this.#isChosen = true;
     for (const slot of this.order) {
-      if (!hasSlot(this.#answered, slot)) continue;
+      if (!hasSlot(this.#responded, slot)) continue;
       const header = this.#headers[slot];
       if (header !== undefined && compareRecords(header, record) === 0) {
-        this.#held |= slotBit(slot);
+        this.#upToDate |= slotBit(slot);
       }
     }
   }
@@ -348,15 +354,15 @@ export class ReadTally {
    * Repairs each replica that responded without the chosen record, and one more for each failure.
    */
   #nextRepair(): ReadStep {
-    const handled = this.#held | this.#repairing | this.#lost;
-    const behind = this.#firstOf(this.#answered & ~handled);
-    if (behind !== -1) return this.#repair(behind);
-    const held = countSlots(this.#held);
-    if (held >= this.needed) return ANSWER;
-    if (held + countSlots(this.expected) >= this.needed) return WAIT;
-    const another = this.#firstOf(~handled);
+    const handled = this.#upToDate | this.#repairing | this.#failed;
+    const staleSlot = this.#findPreferred(this.#responded & ~handled);
+    if (staleSlot !== -1) return this.#repair(staleSlot);
+    const upToDateCount = countSlots(this.#upToDate);
+    if (upToDateCount >= this.needed) return RESPOND;
+    if (upToDateCount + countSlots(this.expected) >= this.needed) return WAIT;
+    const another = this.#findPreferred(~handled);
     if (another !== -1) return this.#repair(another);
-    return held + countSlots(this.#repairing) >= this.needed ? WAIT : MISSED;
+    return upToDateCount + countSlots(this.#repairing) >= this.needed ? WAIT : MISSED;
   }
 
   #repair(slot: number): ReadStep {
@@ -364,16 +370,16 @@ export class ReadTally {
     return { kind: 'repair', slot };
   }
 
-  #askAnother(whole: boolean): ReadStep | undefined {
-    const slot = this.#firstOf(~this.#asked);
+  #queryAnother(needsRecord: boolean): ReadStep | undefined {
+    const slot = this.#findPreferred(~this.#queried);
     if (slot === -1) return undefined;
-    this.#asked |= slotBit(slot);
-    if (whole) this.#askedWhole |= slotBit(slot);
-    return { kind: 'ask', slot, part: whole ? 'record' : 'header' };
+    this.#queried |= slotBit(slot);
+    if (needsRecord) this.#queriedForRecord |= slotBit(slot);
+    return { kind: 'ask', slot, part: needsRecord ? 'record' : 'header' };
   }
 
   /** Returns the most preferred of the given slots, or -1 if there is none. */
-  #firstOf(slots: Slots): number {
+  #findPreferred(slots: Slots): number {
     for (const slot of this.order) {
       if (hasSlot(slots, slot)) return slot;
     }
@@ -383,9 +389,9 @@ export class ReadTally {
   #newestSlot(): number {
     let newest = -1;
     for (const slot of this.order) {
-      if (!hasSlot(this.#answered, slot)) continue;
+      if (!hasSlot(this.#responded, slot)) continue;
       const header = this.#headers[slot];
-      if (header === undefined || !this.#counts(header, this.#horizons?.[slot] ?? NO_HORIZON))
+      if (header === undefined || !this.#isEligible(header, this.#horizons?.[slot] ?? NO_HORIZON))
         continue;
       const best = newest === -1 ? undefined : this.#headers[newest];
       if (best === undefined || compareRecords(header, best) > 0) newest = slot;
@@ -399,7 +405,7 @@ export class ReadTally {
  * horizon equals absence. An expired record there does not: a coordinator with a slow clock may
  * still see it as live on replicas that have not committed the horizon.
  */
-function isSame(header: Uint8Array | undefined, record: Uint8Array | undefined): boolean {
+function matchesResult(header: Uint8Array | undefined, record: Uint8Array | undefined): boolean {
   if (record === undefined) return header === undefined || isTombstone(header);
   return header !== undefined && compareRecords(header, record) === 0;
 }

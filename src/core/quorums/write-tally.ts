@@ -28,12 +28,12 @@ export class WriteTally {
   ) {}
 
   /** Notes that the record was sent to the replica. */
-  sent(slot: number): void {
+  recordSent(slot: number): void {
     this.#pending |= slotBit(slot);
   }
 
   /** Notes that the replica has the record, or a newer one, on disk. */
-  stored(slot: number): void {
+  recordStored(slot: number): void {
     this.#pending &= ~slotBit(slot);
     this.#stored |= slotBit(slot);
   }
@@ -42,24 +42,24 @@ export class WriteTally {
    * Notes that the replica has not stored the record and never will: it refused, or was not sent
    * it.
    */
-  refused(slot: number): void {
+  recordRefused(slot: number): void {
     this.#pending &= ~slotBit(slot);
   }
 
   /** Notes that the call failed. The replica may have stored the record, or may still store it. */
-  failed(slot: number): void {
+  recordFailed(slot: number): void {
     this.#pending &= ~slotBit(slot);
     this.#failed |= slotBit(slot);
   }
 
   /** Discards the acknowledgement of a replica that has since lost writes. */
   discard(slot: number): void {
-    if ((this.#stored & slotBit(slot)) !== 0) this.failed(slot);
+    if ((this.#stored & slotBit(slot)) !== 0) this.recordFailed(slot);
     this.#stored &= ~slotBit(slot);
   }
 
   /** How many replicas that count for the level have the record on disk. */
-  get answered(): number {
+  get responseCount(): number {
     return countSlots(this.#stored & this.counted);
   }
 
@@ -68,7 +68,7 @@ export class WriteTally {
    * can no longer make up the difference.
    */
   get verdict(): Verdict {
-    if (this.answered >= this.needed) return 'met';
+    if (this.responseCount >= this.needed) return 'met';
     return countSlots((this.#stored | this.#pending) & this.counted) < this.needed
       ? 'missed'
       : 'pending';
@@ -84,7 +84,7 @@ export class WriteTally {
   }
 
   /** Whether no response is pending. */
-  get complete(): boolean {
+  get isComplete(): boolean {
     return this.#pending === 0;
   }
 }

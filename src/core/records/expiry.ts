@@ -32,7 +32,7 @@ export function isExpired(record: Uint8Array, nowMs: number): boolean {
  * wins over that record and all older ones, and loses to all newer ones. Every replica computes the
  * same bytes. replica/tombstones/README.md says when it is stored.
  */
-export function expiryTombstoneOf(key: Uint8Array, record: Uint8Array): Uint8Array {
+export function buildExpiryTombstone(key: Uint8Array, record: Uint8Array): Uint8Array {
   return encodeRecord(key, { ...(decodeRecord(record) as RecordFields), tombstone: true });
 }
 
@@ -41,7 +41,7 @@ export function expiryTombstoneOf(key: Uint8Array, record: Uint8Array): Uint8Arr
  * had been deleted at that version. Only clients get this. Replicas store and repair the original
  * record.
  */
-export function expiredAnswer(key: Uint8Array, record: Uint8Array): Uint8Array {
+export function buildExpiredResponse(key: Uint8Array, record: Uint8Array): Uint8Array {
   return encodeRecord(key, {
     version: versionOf(record),
     tombstone: true,

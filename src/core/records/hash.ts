@@ -19,13 +19,19 @@ const PRIME_5 = 0x165667b1;
  */
 export function hash32(bytes: Uint8Array, seed = 0, stripes = hashStripes(bytes, seed)): number {
   const { length } = bytes;
-  let at = length - (length % 16);
+  let offset = length - (length % 16);
   let hash = (stripes + length) | 0;
-  for (; at <= length - 4; at += 4) {
-    hash = Math.imul(rotateLeft((hash + Math.imul(readWord(bytes, at), PRIME_3)) | 0, 17), PRIME_4);
+  for (; offset <= length - 4; offset += 4) {
+    hash = Math.imul(
+      rotateLeft((hash + Math.imul(readWord(bytes, offset), PRIME_3)) | 0, 17),
+      PRIME_4,
+    );
   }
-  for (; at < length; at++) {
-    hash = Math.imul(rotateLeft((hash + Math.imul(bytes[at] as number, PRIME_5)) | 0, 11), PRIME_1);
+  for (; offset < length; offset++) {
+    hash = Math.imul(
+      rotateLeft((hash + Math.imul(bytes[offset] as number, PRIME_5)) | 0, 11),
+      PRIME_1,
+    );
   }
   hash = Math.imul(hash ^ (hash >>> 15), PRIME_2);
   hash = Math.imul(hash ^ (hash >>> 13), PRIME_3);
@@ -42,17 +48,20 @@ export function hashStripes(bytes: Uint8Array, seed = 0): number {
   let b = (seed + PRIME_2) | 0;
   let c = seed | 0;
   let d = (seed - PRIME_1) | 0;
-  for (let at = 0; at <= bytes.length - 16; at += 16) {
-    a = mixLane(a, bytes, at);
-    b = mixLane(b, bytes, at + 4);
-    c = mixLane(c, bytes, at + 8);
-    d = mixLane(d, bytes, at + 12);
+  for (let offset = 0; offset <= bytes.length - 16; offset += 16) {
+    a = mixLane(a, bytes, offset);
+    b = mixLane(b, bytes, offset + 4);
+    c = mixLane(c, bytes, offset + 8);
+    d = mixLane(d, bytes, offset + 12);
   }
   return (rotateLeft(a, 1) + rotateLeft(b, 7) + rotateLeft(c, 12) + rotateLeft(d, 18)) | 0;
 }
 
-function mixLane(lane: number, bytes: Uint8Array, at: number): number {
-  return Math.imul(rotateLeft((lane + Math.imul(readWord(bytes, at), PRIME_2)) | 0, 13), PRIME_1);
+function mixLane(lane: number, bytes: Uint8Array, offset: number): number {
+  return Math.imul(
+    rotateLeft((lane + Math.imul(readWord(bytes, offset), PRIME_2)) | 0, 13),
+    PRIME_1,
+  );
 }
 
 function rotateLeft(value: number, bits: number): number {
@@ -60,12 +69,12 @@ function rotateLeft(value: number, bits: number): number {
 }
 
 /** Reads a little-endian 32-bit word. */
-function readWord(bytes: Uint8Array, at: number): number {
+function readWord(bytes: Uint8Array, offset: number): number {
   return (
-    (bytes[at] as number) |
-    ((bytes[at + 1] as number) << 8) |
-    ((bytes[at + 2] as number) << 16) |
-    ((bytes[at + 3] as number) << 24)
+    (bytes[offset] as number) |
+    ((bytes[offset + 1] as number) << 8) |
+    ((bytes[offset + 2] as number) << 16) |
+    ((bytes[offset + 3] as number) << 24)
   );
 }
 
@@ -80,8 +89,8 @@ const memory = new Uint8Array(mem.buffer);
  * Inputs that do not fit in memory are hashed in chunks of this size. The hash state is stored
  * after the chunk.
  */
-const PIECE_BYTES = 32 * 1024;
-const STATE_AT = PIECE_BYTES;
+const CHUNK_BYTES = 32 * 1024;
+const STATE_OFFSET = CHUNK_BYTES;
 const STATE_BYTES = 88;
 
 /** Holds the latest 64-bit hash. `halves` views it as two 32-bit integers. */
@@ -96,20 +105,20 @@ const UPPER = new Uint8Array(new Uint16Array([1]).buffer)[0] === 1 ? 1 : 0;
  */
 function hash64(bytes: Uint8Array, from: number, seed: number): void {
   const { length } = bytes;
-  if (length > memory.length) return hash64InPieces(bytes, from, seed);
+  if (length > memory.length) return hash64InChunks(bytes, from, seed);
   memory.set(bytes);
   word[0] = xxh64(from, length - from, BigInt(seed));
 }
 
-function hash64InPieces(bytes: Uint8Array, from: number, seed: number): void {
-  memory.fill(0, STATE_AT, STATE_AT + STATE_BYTES);
-  init64(STATE_AT, BigInt(seed));
-  for (let at = from; at < bytes.length; at += PIECE_BYTES) {
-    const piece = bytes.subarray(at, at + PIECE_BYTES);
-    memory.set(piece);
-    update64(STATE_AT, 0, piece.length);
+function hash64InChunks(bytes: Uint8Array, from: number, seed: number): void {
+  memory.fill(0, STATE_OFFSET, STATE_OFFSET + STATE_BYTES);
+  init64(STATE_OFFSET, BigInt(seed));
+  for (let offset = from; offset < bytes.length; offset += CHUNK_BYTES) {
+    const chunk = bytes.subarray(offset, offset + CHUNK_BYTES);
+    memory.set(chunk);
+    update64(STATE_OFFSET, 0, chunk.length);
   }
-  word[0] = digest64(STATE_AT);
+  word[0] = digest64(STATE_OFFSET);
 }
 
 /**
@@ -121,11 +130,11 @@ export function writeHash64(
   from: number,
   seed: number,
   out: Uint8Array,
-  at: number,
+  offset: number,
 ): void {
   hash64(bytes, from, seed);
-  writeU32(out, at, halves[UPPER] as number);
-  writeU32(out, at + 4, halves[1 - UPPER] as number);
+  writeU32(out, offset, halves[UPPER] as number);
+  writeU32(out, offset + 4, halves[1 - UPPER] as number);
 }
 
 /** Whether the 8 bytes at `offset` in `expected` are what {@link writeHash64} would write. */
@@ -134,8 +143,11 @@ export function matchesHash64(
   from: number,
   seed: number,
   expected: Uint8Array,
-  at: number,
+  offset: number,
 ): boolean {
   hash64(bytes, from, seed);
-  return halves[UPPER] === readI32(expected, at) && halves[1 - UPPER] === readI32(expected, at + 4);
+  return (
+    halves[UPPER] === readI32(expected, offset) &&
+    halves[1 - UPPER] === readI32(expected, offset + 4)
+  );
 }

@@ -3,7 +3,7 @@
 // and its *head* also includes its expiry time.
 
 import { NO_BYTES } from '../bytes.js';
-import { expiryOf, hasExpiry, hasIntent, isHead, isTombstone, VERSION_AT } from './record.js';
+import { expiryOf, hasExpiry, hasIntent, isHead, isTombstone, VERSION_OFFSET } from './record.js';
 import {
   compareBytesAt,
   readVersion,
@@ -76,7 +76,9 @@ export function compareHorizons(a: Uint8Array, b: Uint8Array): number {
  * horizon.
  */
 export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
-  return horizon.length !== 0 && compareBytesAt(header, VERSION_AT, horizon, 0, HORIZON_BYTES) <= 0;
+  return (
+    horizon.length !== 0 && compareBytesAt(header, VERSION_OFFSET, horizon, 0, HORIZON_BYTES) <= 0
+  );
 }
 
 /**
@@ -101,9 +103,9 @@ export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
 export function refusesCopy(
   state: HorizonState,
   head: Uint8Array,
-  holdersHorizon: Uint8Array,
+  sourceHorizon: Uint8Array,
 ): boolean {
-  return isAtOrBelow(head, state.sealed) && compareHorizons(holdersHorizon, state.sealed) < 0;
+  return isAtOrBelow(head, state.sealed) && compareHorizons(sourceHorizon, state.sealed) < 0;
 }
 
 /**
@@ -153,8 +155,8 @@ export function releaseHorizon(
   promised: Uint8Array,
 ): HorizonState | undefined {
   if (compareHorizons(promised, state.promised) !== 0) return undefined;
-  const isOn = isUndecided(state) && compareHorizons(horizon, state.sealed) === 0;
-  return isOn ? { ...state, sealed: state.committed } : state;
+  const isPending = isUndecided(state) && compareHorizons(horizon, state.sealed) === 0;
+  return isPending ? { ...state, sealed: state.committed } : state;
 }
 
 /** Whether no step is ahead of the one before it. This holds in every valid state. */
@@ -172,7 +174,7 @@ export function isUndecided({ sealed, committed }: Omit<HorizonState, 'promised'
  * partition had committed when it promised a higher horizon. After that promise no replica commits
  * the old one, so the result is final.
  */
-export function outcomeOfSealed(
+export function decideSealedHorizon(
   sealed: Uint8Array,
   committed: readonly Uint8Array[],
 ): 'commit' | 'release' {
@@ -183,38 +185,38 @@ export function outcomeOfSealed(
  * Returns the higher horizon of each step. A replica that is rebuilt from replicas in these two
  * states must adopt the result.
  */
-export function joinHorizons(a: HorizonState, b: HorizonState): HorizonState {
+export function mergeHorizons(a: HorizonState, b: HorizonState): HorizonState {
   return {
-    promised: greater(a.promised, b.promised),
-    sealed: greater(a.sealed, b.sealed),
-    committed: greater(a.committed, b.committed),
+    promised: maxHorizon(a.promised, b.promised),
+    sealed: maxHorizon(a.sealed, b.sealed),
+    committed: maxHorizon(a.committed, b.committed),
   };
 }
 
-function greater(a: Uint8Array, b: Uint8Array): Uint8Array {
+function maxHorizon(a: Uint8Array, b: Uint8Array): Uint8Array {
   return compareHorizons(a, b) >= 0 ? a : b;
 }
 
 export const HORIZON_STATE_BYTES = 3 * HORIZON_BYTES;
 
 /** Writes 48 bytes: promised, sealed, committed. Zeros stand for no horizon. */
-export function writeHorizons(state: HorizonState, out: Uint8Array, at: number): void {
-  out.fill(0, at, at + HORIZON_STATE_BYTES);
-  out.set(state.promised, at);
-  out.set(state.sealed, at + HORIZON_BYTES);
-  out.set(state.committed, at + 2 * HORIZON_BYTES);
+export function writeHorizons(state: HorizonState, out: Uint8Array, offset: number): void {
+  out.fill(0, offset, offset + HORIZON_STATE_BYTES);
+  out.set(state.promised, offset);
+  out.set(state.sealed, offset + HORIZON_BYTES);
+  out.set(state.committed, offset + 2 * HORIZON_BYTES);
 }
 
 /** Reads what {@link writeHorizons} wrote. Copies the bytes. */
-export function readHorizons(bytes: Uint8Array, at: number): HorizonState {
+export function readHorizons(bytes: Uint8Array, offset: number): HorizonState {
   return {
-    promised: readHorizon(bytes, at),
-    sealed: readHorizon(bytes, at + HORIZON_BYTES),
-    committed: readHorizon(bytes, at + 2 * HORIZON_BYTES),
+    promised: readHorizon(bytes, offset),
+    sealed: readHorizon(bytes, offset + HORIZON_BYTES),
+    committed: readHorizon(bytes, offset + 2 * HORIZON_BYTES),
   };
 }
 
-function readHorizon(bytes: Uint8Array, at: number): Uint8Array {
-  const horizon = new Uint8Array(bytes.subarray(at, at + HORIZON_BYTES));
+function readHorizon(bytes: Uint8Array, offset: number): Uint8Array {
+  const horizon = new Uint8Array(bytes.subarray(offset, offset + HORIZON_BYTES));
   return horizon.every((byte) => byte === 0) ? NO_HORIZON : horizon;
 }

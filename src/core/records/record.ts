@@ -81,9 +81,9 @@ export interface RecordFields {
 export const DIGEST_BYTES = 8;
 export const HEADER_BYTES = DIGEST_BYTES + 1 + VERSION_BYTES;
 /** Offset of the version in a record and in a header. */
-export const VERSION_AT = DIGEST_BYTES + 1;
+export const VERSION_OFFSET = DIGEST_BYTES + 1;
 
-const FLAGS_AT = DIGEST_BYTES;
+const FLAGS_OFFSET = DIGEST_BYTES;
 const TOMBSTONE = 1;
 const EXPIRY = 2;
 const CHANGED = 4;
@@ -109,35 +109,35 @@ export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array 
     value.length;
   const bytes = Buffer.allocUnsafe(size);
   let flags = (fields.tombstone ? TOMBSTONE : 0) | (fields.leased === true ? LEASED : 0);
-  let at = HEADER_BYTES;
-  writeVersion(fields.version, bytes, VERSION_AT);
+  let offset = HEADER_BYTES;
+  writeVersion(fields.version, bytes, VERSION_OFFSET);
   if (fields.expiresAtMs !== undefined) {
     flags |= EXPIRY;
-    writeU16(bytes, at, Math.floor(fields.expiresAtMs / 0x1_0000_0000));
-    writeU32(bytes, at + 2, fields.expiresAtMs >>> 0);
-    at += EXPIRY_BYTES;
+    writeU16(bytes, offset, Math.floor(fields.expiresAtMs / 0x1_0000_0000));
+    writeU32(bytes, offset + 2, fields.expiresAtMs >>> 0);
+    offset += EXPIRY_BYTES;
   }
   if (fields.changed !== undefined) {
     flags |= CHANGED;
-    writeVersion(fields.changed, bytes, at);
-    at += VERSION_BYTES;
+    writeVersion(fields.changed, bytes, offset);
+    offset += VERSION_BYTES;
   }
   if (dedupTable !== undefined) {
     invariant(dedupTable.length <= 0xffff, 'a deduplication table is too long for its record');
     flags |= DEDUP_TABLE;
-    writeU16(bytes, at, dedupTable.length);
-    bytes.set(dedupTable, at + 2);
-    at += 2 + dedupTable.length;
+    writeU16(bytes, offset, dedupTable.length);
+    bytes.set(dedupTable, offset + 2);
+    offset += 2 + dedupTable.length;
   }
   if (intent !== undefined) {
     flags |= INTENT;
-    writeU32(bytes, at, intent.length);
-    bytes.set(intent, at + 4);
-    at += 4 + intent.length;
+    writeU32(bytes, offset, intent.length);
+    bytes.set(intent, offset + 4);
+    offset += 4 + intent.length;
   }
-  bytes.set(value, at);
-  bytes[FLAGS_AT] = flags;
-  writeHash64(bytes, FLAGS_AT, hash32(key), bytes, 0);
+  bytes.set(value, offset);
+  bytes[FLAGS_OFFSET] = flags;
+  writeHash64(bytes, FLAGS_OFFSET, hash32(key), bytes, 0);
   return bytes;
 }
 
@@ -148,54 +148,54 @@ export function encodeRecord(key: Uint8Array, fields: RecordFields): Uint8Array 
  */
 export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
   if (bytes.length < HEADER_BYTES) return undefined;
-  const flags = bytes[FLAGS_AT] as number;
+  const flags = bytes[FLAGS_OFFSET] as number;
   if ((flags & ~KNOWN_FLAGS) !== 0) return undefined;
   // Nearly all records have no flags. This shortcut more than halves the time to decode one.
   if (flags === 0) {
     const value = bytes.length === HEADER_BYTES ? NO_BYTES : bytes.subarray(HEADER_BYTES);
-    return { version: readVersion(bytes, VERSION_AT), tombstone: false, value };
+    return { version: readVersion(bytes, VERSION_OFFSET), tombstone: false, value };
   }
-  let at = HEADER_BYTES;
+  let offset = HEADER_BYTES;
   let expiresAtMs: number | undefined;
   let changed: Version | undefined;
   let dedupTable: Uint8Array | undefined;
   if ((flags & EXPIRY) !== 0) {
-    if (bytes.length < at + EXPIRY_BYTES) return undefined;
-    expiresAtMs = readWallMs(bytes, at);
-    at += EXPIRY_BYTES;
+    if (bytes.length < offset + EXPIRY_BYTES) return undefined;
+    expiresAtMs = readWallMs(bytes, offset);
+    offset += EXPIRY_BYTES;
   }
   if ((flags & CHANGED) !== 0) {
-    if (bytes.length < at + VERSION_BYTES) return undefined;
-    changed = readVersion(bytes, at);
-    at += VERSION_BYTES;
+    if (bytes.length < offset + VERSION_BYTES) return undefined;
+    changed = readVersion(bytes, offset);
+    offset += VERSION_BYTES;
   }
   if ((flags & DEDUP_TABLE) !== 0) {
-    if (bytes.length < at + 2) return undefined;
-    const dedupTableBytes = readU16(bytes, at);
-    at += 2;
-    if (bytes.length < at + dedupTableBytes) return undefined;
-    dedupTable = bytes.subarray(at, at + dedupTableBytes);
+    if (bytes.length < offset + 2) return undefined;
+    const dedupTableBytes = readU16(bytes, offset);
+    offset += 2;
+    if (bytes.length < offset + dedupTableBytes) return undefined;
+    dedupTable = bytes.subarray(offset, offset + dedupTableBytes);
     if (!mayBeDedupTable(dedupTable)) return undefined;
-    at += dedupTableBytes;
+    offset += dedupTableBytes;
   }
   let intent: Uint8Array | undefined;
   if ((flags & INTENT) !== 0) {
-    const end = at + 4 + readU32(bytes, at);
+    const end = offset + 4 + readU32(bytes, offset);
     if (bytes.length < end) return undefined;
-    intent = bytes.subarray(at + 4, end);
-    at = end;
+    intent = bytes.subarray(offset + 4, end);
+    offset = end;
   }
   const tombstone = (flags & TOMBSTONE) !== 0;
-  if (tombstone && at !== bytes.length) return undefined;
+  if (tombstone && offset !== bytes.length) return undefined;
   return {
-    version: readVersion(bytes, VERSION_AT),
+    version: readVersion(bytes, VERSION_OFFSET),
     tombstone,
     expiresAtMs,
     changed,
     dedupTable,
     leased: (flags & LEASED) !== 0,
     intent,
-    value: at === bytes.length ? NO_BYTES : bytes.subarray(at),
+    value: offset === bytes.length ? NO_BYTES : bytes.subarray(offset),
   };
 }
 
@@ -209,13 +209,13 @@ export function decodeRecord(bytes: Uint8Array): RecordFields | undefined {
 export function isIntact(keyHash: number, record: Uint8Array): boolean {
   return (
     record.length >= HEADER_BYTES &&
-    ((record[FLAGS_AT] as number) & ~KNOWN_FLAGS) === 0 &&
-    matchesHash64(record, FLAGS_AT, keyHash, record, 0)
+    ((record[FLAGS_OFFSET] as number) & ~KNOWN_FLAGS) === 0 &&
+    matchesHash64(record, FLAGS_OFFSET, keyHash, record, 0)
   );
 }
 
 export function isTombstone(header: Uint8Array): boolean {
-  return ((header[FLAGS_AT] as number) & TOMBSTONE) !== 0;
+  return ((header[FLAGS_OFFSET] as number) & TOMBSTONE) !== 0;
 }
 
 /** Whether this tombstone has replaced an expired value: see core/records/expiry.ts. */
@@ -225,7 +225,7 @@ export function isExpiryTombstone(header: Uint8Array): boolean {
 
 /** Whether the record has an expiry. The header tells only that, not the time. */
 export function hasExpiry(header: Uint8Array): boolean {
-  return ((header[FLAGS_AT] as number) & EXPIRY) !== 0;
+  return ((header[FLAGS_OFFSET] as number) & EXPIRY) !== 0;
 }
 
 /**
@@ -240,8 +240,8 @@ export function expiryOf(head: Uint8Array): number | undefined {
  * The version at which the value last changed, which is the one that users see. Takes a record or
  * a head.
  */
-export function changedOf(head: Uint8Array): Version {
-  return readVersion(head, hasChanged(head) ? changedAt(head) : VERSION_AT);
+export function changedVersionOf(head: Uint8Array): Version {
+  return readVersion(head, hasChanged(head) ? changedOffset(head) : VERSION_OFFSET);
 }
 
 /**
@@ -249,24 +249,24 @@ export function changedOf(head: Uint8Array): Version {
  * rounds add. It may still have an intent attached (core/transactions/intent.ts).
  */
 export function isPlainRecord(header: Uint8Array): boolean {
-  return ((header[FLAGS_AT] as number) & (CHANGED | DEDUP_TABLE | LEASED)) === 0;
+  return ((header[FLAGS_OFFSET] as number) & (CHANGED | DEDUP_TABLE | LEASED)) === 0;
 }
 
 export function hasIntent(header: Uint8Array): boolean {
-  return ((header[FLAGS_AT] as number) & INTENT) !== 0;
+  return ((header[FLAGS_OFFSET] as number) & INTENT) !== 0;
 }
 
 /** Whether this is a tombstone that garbage collection may drop. One with an intent must stay. */
-export function isBareTombstone(header: Uint8Array): boolean {
-  return ((header[FLAGS_AT] as number) & (TOMBSTONE | INTENT)) === TOMBSTONE;
+export function isDroppableTombstone(header: Uint8Array): boolean {
+  return ((header[FLAGS_OFFSET] as number) & (TOMBSTONE | INTENT)) === TOMBSTONE;
 }
 
 export function isLeased(header: Uint8Array): boolean {
-  return ((header[FLAGS_AT] as number) & LEASED) !== 0;
+  return ((header[FLAGS_OFFSET] as number) & LEASED) !== 0;
 }
 
 export function versionOf(header: Uint8Array): Version {
-  return readVersion(header, VERSION_AT);
+  return readVersion(header, VERSION_OFFSET);
 }
 
 /** The digest as 16 hexadecimal characters, for people to read. */
@@ -304,15 +304,15 @@ export function isHead(bytes: Uint8Array): boolean {
 
 /** Returns the length of the head of the record with this header. */
 export function headBytes(header: Uint8Array): number {
-  return changedAt(header) + (hasChanged(header) ? VERSION_BYTES : 0);
+  return changedOffset(header) + (hasChanged(header) ? VERSION_BYTES : 0);
 }
 
 function hasChanged(header: Uint8Array): boolean {
-  return ((header[FLAGS_AT] as number) & CHANGED) !== 0;
+  return ((header[FLAGS_OFFSET] as number) & CHANGED) !== 0;
 }
 
 /** Offset of the version of the last change, if the record has one. */
-function changedAt(header: Uint8Array): number {
+function changedOffset(header: Uint8Array): number {
   return hasExpiry(header) ? HEADER_BYTES + EXPIRY_BYTES : HEADER_BYTES;
 }
 
@@ -329,9 +329,9 @@ function changedAt(header: Uint8Array): number {
  */
 export function compareRecords(a: Uint8Array, b: Uint8Array): number {
   return (
-    compareBytesAt(a, VERSION_AT, b, VERSION_AT, VERSION_BYTES) ||
-    ((a[FLAGS_AT] as number) & TOMBSTONE) - ((b[FLAGS_AT] as number) & TOMBSTONE) ||
-    ((a[FLAGS_AT] as number) & INTENT) - ((b[FLAGS_AT] as number) & INTENT) ||
+    compareBytesAt(a, VERSION_OFFSET, b, VERSION_OFFSET, VERSION_BYTES) ||
+    ((a[FLAGS_OFFSET] as number) & TOMBSTONE) - ((b[FLAGS_OFFSET] as number) & TOMBSTONE) ||
+    ((a[FLAGS_OFFSET] as number) & INTENT) - ((b[FLAGS_OFFSET] as number) & INTENT) ||
     compareBytesAt(a, 0, b, 0, DIGEST_BYTES)
   );
 }
@@ -344,9 +344,9 @@ export function compareRecords(a: Uint8Array, b: Uint8Array): number {
  * a Paxos round does not count, because the round may have repeated an older value that it found on
  * another replica.
  */
-export function countsAs(held: Uint8Array, record: Uint8Array): boolean {
+export function countsAsStored(stored: Uint8Array, record: Uint8Array): boolean {
   return (
-    compareRecords(held, record) === 0 ||
-    (isPlainRecord(held) && !hasIntent(held) && isPlainRecord(record))
+    compareRecords(stored, record) === 0 ||
+    (isPlainRecord(stored) && !hasIntent(stored) && isPlainRecord(record))
   );
 }

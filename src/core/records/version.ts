@@ -44,39 +44,39 @@ export function higherVersion(a: Version, b: Version): Version {
  */
 export function successorOf(version: Version): Version {
   const bytes = encodeVersion(version);
-  const at = bytes.findLastIndex((byte) => byte < 0xff);
-  bytes[at] = (bytes[at] as number) + 1;
-  return readVersion(bytes.fill(0, at + 1), 0);
+  const offset = bytes.findLastIndex((byte) => byte < 0xff);
+  bytes[offset] = (bytes[offset] as number) + 1;
+  return readVersion(bytes.fill(0, offset + 1), 0);
 }
 
 /** Subtracts `steps` from a version, treating its 16 bytes as one big-endian integer. */
 export function versionBelow(version: Version, steps: number): Version {
   const bytes = encodeVersion(version);
-  for (let at = VERSION_BYTES - 1, owed = steps; owed > 0 && at >= 0; at--) {
-    const rest = (bytes[at] as number) - owed;
-    bytes[at] = rest & 0xff;
-    owed = -(rest >> 8);
+  for (let offset = VERSION_BYTES - 1, borrow = steps; borrow > 0 && offset >= 0; offset--) {
+    const rest = (bytes[offset] as number) - borrow;
+    bytes[offset] = rest & 0xff;
+    borrow = -(rest >> 8);
   }
   return readVersion(bytes, 0);
 }
 
 /** Writes 16 bytes, big-endian, so that the bytes sort as the versions do. */
-export function writeVersion(version: Version, out: Uint8Array, at: number): void {
+export function writeVersion(version: Version, out: Uint8Array, offset: number): void {
   const wallHi = Math.floor(version.wallMs / 0x1_0000_0000);
-  writeU16(out, at, wallHi);
-  writeU32(out, at + 2, version.wallMs >>> 0);
-  writeU16(out, at + 6, version.logical);
-  writeU32(out, at + 8, version.writerHi);
-  writeU32(out, at + 12, version.writerLo);
+  writeU16(out, offset, wallHi);
+  writeU32(out, offset + 2, version.wallMs >>> 0);
+  writeU16(out, offset + 6, version.logical);
+  writeU32(out, offset + 8, version.writerHi);
+  writeU32(out, offset + 12, version.writerLo);
 }
 
 /** Reads what {@link writeVersion} wrote. The caller has checked that there are 16 bytes. */
-export function readVersion(bytes: Uint8Array, at: number): Version {
+export function readVersion(bytes: Uint8Array, offset: number): Version {
   return {
-    wallMs: readU16(bytes, at) * 0x1_0000_0000 + readU32(bytes, at + 2),
-    logical: readU16(bytes, at + 6),
-    writerHi: readU32(bytes, at + 8),
-    writerLo: readU32(bytes, at + 12),
+    wallMs: readU16(bytes, offset) * 0x1_0000_0000 + readU32(bytes, offset + 2),
+    logical: readU16(bytes, offset + 6),
+    writerHi: readU32(bytes, offset + 8),
+    writerLo: readU32(bytes, offset + 12),
   };
 }
 
@@ -87,8 +87,8 @@ export function encodeVersion(version: Version): Uint8Array {
 }
 
 /** The wall time of an encoded version, without decoding the rest. */
-export function readWallMs(bytes: Uint8Array, at: number): number {
-  return readU16(bytes, at) * 0x1_0000_0000 + readU32(bytes, at + 2);
+export function readWallMs(bytes: Uint8Array, offset: number): number {
+  return readU16(bytes, offset) * 0x1_0000_0000 + readU32(bytes, offset + 2);
 }
 
 /**
@@ -97,13 +97,13 @@ export function readWallMs(bytes: Uint8Array, at: number): number {
  */
 export function compareBytesAt(
   a: Uint8Array,
-  aAt: number,
+  aOffset: number,
   b: Uint8Array,
-  bAt: number,
+  bOffset: number,
   length: number,
 ): number {
   for (let i = 0; i < length; i++) {
-    const difference = (a[aAt + i] as number) - (b[bAt + i] as number);
+    const difference = (a[aOffset + i] as number) - (b[bOffset + i] as number);
     if (difference !== 0) return difference;
   }
   return 0;
@@ -133,35 +133,35 @@ export function parseVersion(text: string): Version | undefined {
   };
 }
 
-export function readU16(bytes: Uint8Array, at: number): number {
-  return ((bytes[at] as number) << 8) | (bytes[at + 1] as number);
+export function readU16(bytes: Uint8Array, offset: number): number {
+  return ((bytes[offset] as number) << 8) | (bytes[offset + 1] as number);
 }
 
-export function readU32(bytes: Uint8Array, at: number): number {
-  return readI32(bytes, at) >>> 0;
+export function readU32(bytes: Uint8Array, offset: number): number {
+  return readI32(bytes, offset) >>> 0;
 }
 
 /**
  * As {@link readU32}, but signed. Use it for XOR and equality: V8 allocates memory for unsigned
  * numbers above 2^31.
  */
-export function readI32(bytes: Uint8Array, at: number): number {
+export function readI32(bytes: Uint8Array, offset: number): number {
   return (
-    ((bytes[at] as number) << 24) |
-    ((bytes[at + 1] as number) << 16) |
-    ((bytes[at + 2] as number) << 8) |
-    (bytes[at + 3] as number)
+    ((bytes[offset] as number) << 24) |
+    ((bytes[offset + 1] as number) << 16) |
+    ((bytes[offset + 2] as number) << 8) |
+    (bytes[offset + 3] as number)
   );
 }
 
-export function writeU16(out: Uint8Array, at: number, value: number): void {
-  out[at] = value >>> 8;
-  out[at + 1] = value;
+export function writeU16(out: Uint8Array, offset: number, value: number): void {
+  out[offset] = value >>> 8;
+  out[offset + 1] = value;
 }
 
-export function writeU32(out: Uint8Array, at: number, value: number): void {
-  out[at] = value >>> 24;
-  out[at + 1] = value >>> 16;
-  out[at + 2] = value >>> 8;
-  out[at + 3] = value;
+export function writeU32(out: Uint8Array, offset: number, value: number): void {
+  out[offset] = value >>> 24;
+  out[offset + 1] = value >>> 16;
+  out[offset + 2] = value >>> 8;
+  out[offset + 3] = value;
 }

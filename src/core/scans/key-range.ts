@@ -55,7 +55,11 @@ export function prefixEnd(prefix: Uint8Array): Uint8Array | undefined {
  * Returns the index of the first of the sorted items whose key is at or above `key`, by binary
  * search.
  */
-export function firstFrom<T>(items: readonly T[], key: Uint8Array, keyOf: (item: T) => Uint8Array) {
+export function lowerBound<T>(
+  items: readonly T[],
+  key: Uint8Array,
+  keyOf: (item: T) => Uint8Array,
+) {
   let [low, high] = [0, items.length];
   while (low < high) {
     const middle = (low + high) >>> 1;

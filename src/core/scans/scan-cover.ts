@@ -13,7 +13,7 @@ export interface CoverPart {
   readonly member: number;
   readonly partitions: PartitionSet;
   /** The partitions for which the node returns full records rather than headers. */
-  readonly whole: PartitionSet;
+  readonly fullRecordPartitions: PartitionSet;
 }
 
 export interface ScanCover {
@@ -32,7 +32,7 @@ export interface ScanCover {
 }
 
 /** Too few replicas of this partition can be reached for the level. */
-export interface Uncovered {
+export interface UncoveredPartition {
   readonly kind: 'uncovered';
   readonly partition: number;
 }
@@ -55,46 +55,47 @@ export function coverPartitions(
   needed: readonly number[],
   rank: readonly number[],
   self: number,
-): ScanCover | Uncovered {
+): ScanCover | UncoveredPartition {
   const missing = [...needed];
-  const short = missing.findIndex(
+  const uncovered = missing.findIndex(
     (count, partition) => (reachable[partition] ?? []).length < count,
   );
-  if (short !== -1) return { kind: 'uncovered', partition: short };
+  if (uncovered !== -1) return { kind: 'uncovered', partition: uncovered };
 
-  const holds = new Map<number, number[]>(rank.map((member) => [member, []]));
+  const partitionsByMember = new Map<number, number[]>(rank.map((member) => [member, []]));
   for (let partition = 0; partition < PARTITIONS; partition++) {
-    for (const member of reachable[partition] ?? []) holds.get(member)?.push(partition);
+    for (const member of reachable[partition] ?? [])
+      partitionsByMember.get(member)?.push(partition);
   }
   const parts: CoverPart[] = [];
   const assigned: number[][] = Array.from({ length: PARTITIONS }, () => []);
-  const take = (member: number): void => {
+  const addMember = (member: number): void => {
     const partitions = emptyPartitionSet();
-    for (const partition of holds.get(member) ?? []) {
+    for (const partition of partitionsByMember.get(member) ?? []) {
       if (missing[partition] === 0) continue;
       missing[partition] = (missing[partition] as number) - 1;
       assigned[partition]?.push(parts.length);
       addPartition(partitions, partition);
     }
-    parts.push({ member, partitions, whole: emptyPartitionSet() });
-    holds.delete(member);
+    parts.push({ member, partitions, fullRecordPartitions: emptyPartitionSet() });
+    partitionsByMember.delete(member);
   };
-  const gain = (member: number): number =>
-    (holds.get(member) ?? []).filter((partition) => missing[partition] !== 0).length;
+  const countGain = (member: number): number =>
+    (partitionsByMember.get(member) ?? []).filter((partition) => missing[partition] !== 0).length;
 
-  if (self !== -1 && gain(self) > 0) take(self);
+  if (self !== -1 && countGain(self) > 0) addMember(self);
   for (;;) {
     let best = -1;
     let bestGain = 0;
     for (const member of rank) {
-      const memberGain = gain(member);
+      const memberGain = countGain(member);
       if (memberGain > bestGain) {
         best = member;
         bestGain = memberGain;
       }
     }
     if (best === -1) break;
-    take(best);
+    addMember(best);
   }
   // The merge skips keys in partitions that no node serves. They would silently be missing from the
   // scan.
@@ -114,8 +115,9 @@ export function coverPartitions(
 function areMirrors([first, ...others]: readonly CoverPart[]): boolean {
   const none = emptyPartitionSet();
   return others.every(
-    ({ partitions, whole }) =>
-      compareKeys(partitions, first?.partitions ?? none) === 0 && compareKeys(whole, none) === 0,
+    ({ partitions, fullRecordPartitions }) =>
+      compareKeys(partitions, first?.partitions ?? none) === 0 &&
+      compareKeys(fullRecordPartitions, none) === 0,
   );
 }
 
@@ -125,16 +127,16 @@ function areMirrors([first, ...others]: readonly CoverPart[]): boolean {
  */
 function chooseProviders(parts: readonly CoverPart[], assigned: number[][], self: number): void {
   const load = parts.map(() => 0);
-  for (const [partition, places] of assigned.entries()) {
-    places.sort(
+  for (const [partition, partIndexes] of assigned.entries()) {
+    partIndexes.sort(
       (a, b) =>
         Number(parts[b]?.member === self) - Number(parts[a]?.member === self) ||
         (load[a] as number) - (load[b] as number) ||
         a - b,
     );
-    const provider = places[0];
+    const provider = partIndexes[0];
     if (provider === undefined) continue;
     load[provider] = (load[provider] as number) + 1;
-    addPartition((parts[provider] as CoverPart).whole, partition);
+    addPartition((parts[provider] as CoverPart).fullRecordPartitions, partition);
   }
 }

@@ -37,7 +37,7 @@ export class PageDigest {
   }
 }
 
-export function digestOfRecords(entries: DigestedPage['entries']): Uint8Array {
+export function computePageDigest(entries: DigestedPage['entries']): Uint8Array {
   const digest = new PageDigest();
   for (const { record } of entries) digest.add(record);
   return digest.end();
@@ -47,9 +47,9 @@ export function digestOfRecords(entries: DigestedPage['entries']): Uint8Array {
  * Whether all `others` have the digest of `page` and end at the same key, and no page has a corrupt
  * record.
  */
-export function areDigestsOf(page: DigestedPage, others: readonly DigestedPage[]): boolean {
+export function matchesDigests(page: DigestedPage, others: readonly DigestedPage[]): boolean {
   if (page.corrupt.length > 0) return false;
-  const digest = digestOfRecords(page.entries);
+  const digest = computePageDigest(page.entries);
   return others.every(
     (other) =>
       other.corrupt.length === 0 &&

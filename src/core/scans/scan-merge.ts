@@ -23,7 +23,7 @@ export interface MergedKey {
   /** The newest record or header found; undefined when no node could read the key. */
   readonly newest: Uint8Array | undefined;
   /** Whether `newest` is the full record rather than only its header. */
-  readonly whole: boolean;
+  readonly isFullRecord: boolean;
   /** Whether all nodes that serve the key hold `newest`. If not, the key needs a read repair. */
   readonly agreed: boolean;
   /** Whether a node holds the key but cannot read it, or sent a record whose checksum fails. */
@@ -53,17 +53,17 @@ export function mergePages(
   pages: readonly MergePage[],
   assigned: readonly (readonly number[])[],
   reverse: boolean,
-  wholeRecords: boolean,
+  hasFullRecords: boolean,
 ): MergedRange {
   const sign = reverse ? -1 : 1;
   const order = (a: Uint8Array, b: Uint8Array): number => sign * compareKeys(a, b);
   const [scannedTo] = pages.flatMap((page) => page.scannedTo ?? []).sort(order);
-  const cursors = pages.flatMap((page, place) => cursorsOf(page, place, order));
+  const cursors = pages.flatMap((page, pageIndex) => createCursors(page, pageIndex, order));
   const keys: MergedKey[] = [];
   let last: Uint8Array | undefined;
 
   for (let round = 1; ; round++) {
-    const key = firstKey(cursors, order, round);
+    const key = findNextKey(cursors, order, round);
     if (key === undefined || (scannedTo !== undefined && order(key, scannedTo) > 0)) break;
     // The next page begins after the last key of this one, so a key out of order would hide
     // others.
@@ -74,50 +74,50 @@ export function mergePages(
     last = key;
 
     const keyHash = hash32(key);
-    const answering = assigned[partitionOf(keyHash)] ?? NO_PLACES;
+    const assignedPages = assigned[partitionOf(keyHash)] ?? NO_PAGES;
     let newest: Uint8Array | undefined;
-    let whole = false;
+    let isFullRecord = false;
     let holders = 0;
     let corrupt = false;
     for (const cursor of cursors) {
       if (cursor.lastRound !== round) continue;
       // Every cursor at this key advances, even if its node was not assigned the key's partition.
-      const record = cursor.entries[cursor.at++]?.record;
-      if (!answering.includes(cursor.place)) continue;
-      const isWhole = wholeRecords && cursor.place === answering[0];
-      if (record === undefined || (isWhole && !cursor.checked && !isIntact(keyHash, record))) {
+      const record = cursor.entries[cursor.index++]?.record;
+      if (!assignedPages.includes(cursor.pageIndex)) continue;
+      const isFullCopy = hasFullRecords && cursor.pageIndex === assignedPages[0];
+      if (record === undefined || (isFullCopy && !cursor.checked && !isIntact(keyHash, record))) {
         corrupt = true;
         continue;
       }
-      const newer = newest === undefined ? 1 : compareRecords(record, newest);
-      if (newer > 0) {
+      const comparison = newest === undefined ? 1 : compareRecords(record, newest);
+      if (comparison > 0) {
         newest = record;
-        whole = isWhole;
+        isFullRecord = isFullCopy;
         holders = 1;
-      } else if (newer === 0) {
+      } else if (comparison === 0) {
         holders++;
-        if (isWhole) {
+        if (isFullCopy) {
           newest = record;
-          whole = true;
+          isFullRecord = true;
         }
       }
     }
     if (newest === undefined && !corrupt) continue;
-    const agreed = holders === answering.length && !corrupt;
-    keys.push({ key, newest, whole, agreed, corrupt });
+    const agreed = holders === assignedPages.length && !corrupt;
+    keys.push({ key, newest, isFullRecord, agreed, corrupt });
   }
   return { keys, scannedTo };
 }
 
 /** A position in the entries of a page, or in its keys that could not be read. */
 interface Cursor {
-  readonly place: number;
+  readonly pageIndex: number;
   readonly checked: boolean;
   readonly entries: readonly {
     readonly key: Uint8Array;
     readonly record: Uint8Array | undefined;
   }[];
-  at: number;
+  index: number;
   /**
    * The last round of the merge in which this cursor was at the next key. Each round merges one
    * key.
@@ -125,22 +125,22 @@ interface Cursor {
   lastRound: number;
 }
 
-function cursorsOf(
+function createCursors(
   { entries, corrupt, checked }: MergePage,
-  place: number,
+  pageIndex: number,
   order: (a: Uint8Array, b: Uint8Array) => number,
 ): Cursor[] {
-  const ofRecords: Cursor = { place, checked, entries, at: 0, lastRound: 0 };
-  if (corrupt.length === 0) return [ofRecords];
-  const unread = [...corrupt].sort(order).map((key) => ({ key, record: undefined }));
-  return [ofRecords, { ...ofRecords, entries: unread }];
+  const recordCursor: Cursor = { pageIndex, checked, entries, index: 0, lastRound: 0 };
+  if (corrupt.length === 0) return [recordCursor];
+  const corruptEntries = [...corrupt].sort(order).map((key) => ({ key, record: undefined }));
+  return [recordCursor, { ...recordCursor, entries: corruptEntries }];
 }
 
 /**
  * Returns the next key in scan order among all cursors, and sets `lastRound` on the cursors that
  * are at it.
  */
-function firstKey(
+function findNextKey(
   cursors: readonly Cursor[],
   order: (a: Uint8Array, b: Uint8Array) => number,
   round: number,
@@ -148,11 +148,11 @@ function firstKey(
   let first: Uint8Array | undefined;
   for (let i = 0; i < cursors.length; i++) {
     const cursor = cursors[i] as Cursor;
-    const key = cursor.entries[cursor.at]?.key;
+    const key = cursor.entries[cursor.index]?.key;
     if (key === undefined) continue;
-    const before = first === undefined ? -1 : order(key, first);
-    if (before > 0) continue;
-    if (before < 0) {
+    const comparison = first === undefined ? -1 : order(key, first);
+    if (comparison > 0) continue;
+    if (comparison < 0) {
       first = key;
       for (let earlier = 0; earlier < i; earlier++) (cursors[earlier] as Cursor).lastRound = 0;
     }
@@ -161,4 +161,4 @@ function firstKey(
   return first;
 }
 
-const NO_PLACES: readonly number[] = [];
+const NO_PAGES: readonly number[] = [];

@@ -17,7 +17,7 @@ export interface TokenScope {
 
 const FORMAT = 1;
 /** The format byte and two hashes of scope and key come first. The key follows. */
-const KEY_AT = 9;
+const KEY_OFFSET = 9;
 const SECOND_SEED = 0x9e3779b9;
 
 /**
@@ -25,12 +25,12 @@ const SECOND_SEED = 0x9e3779b9;
  * no state for it, so any node can serve the next page, and a token never expires.
  */
 export function encodeScanToken(scope: TokenScope, key: Uint8Array): Uint8Array {
-  const token = new Uint8Array(KEY_AT + key.length);
+  const token = new Uint8Array(KEY_OFFSET + key.length);
   token[0] = FORMAT;
-  token.set(key, KEY_AT);
-  const bound = bind(scope, key);
-  writeU32(token, 1, hash32(bound));
-  writeU32(token, 5, hash32(bound, SECOND_SEED));
+  token.set(key, KEY_OFFSET);
+  const hashInput = encodeHashInput(scope, key);
+  writeU32(token, 1, hash32(hashInput));
+  writeU32(token, 5, hash32(hashInput, SECOND_SEED));
   return token;
 }
 
@@ -40,12 +40,13 @@ export function encodeScanToken(scope: TokenScope, key: Uint8Array): Uint8Array 
  * refused: it would lead the scan to keys that the client may not read.
  */
 export function decodeScanToken(scope: TokenScope, token: Uint8Array): Uint8Array | undefined {
-  if (token.length <= KEY_AT || token[0] !== FORMAT) return undefined;
-  const key = token.subarray(KEY_AT);
+  if (token.length <= KEY_OFFSET || token[0] !== FORMAT) return undefined;
+  const key = token.subarray(KEY_OFFSET);
   const { gte, lt } = scope;
   if (compareKeys(key, gte) < 0 || (lt.length > 0 && compareKeys(key, lt) >= 0)) return undefined;
-  const bound = bind(scope, key);
-  return readU32(token, 1) === hash32(bound) && readU32(token, 5) === hash32(bound, SECOND_SEED)
+  const hashInput = encodeHashInput(scope, key);
+  return readU32(token, 1) === hash32(hashInput) &&
+    readU32(token, 5) === hash32(hashInput, SECOND_SEED)
     ? key
     : undefined;
 }
@@ -54,15 +55,15 @@ export function decodeScanToken(scope: TokenScope, token: Uint8Array): Uint8Arra
  * Serializes the scope and key for hashing, with each field prefixed by its length. Without the
  * lengths, two different scopes could give the same bytes.
  */
-function bind(scope: TokenScope, key: Uint8Array): Uint8Array {
-  const parts = [Buffer.from(scope.clusterId, 'utf8'), scope.gte, scope.lt, key];
-  const bytes = new Uint8Array(1 + parts.reduce((sum, part) => sum + 2 + part.length, 0));
+function encodeHashInput(scope: TokenScope, key: Uint8Array): Uint8Array {
+  const fields = [Buffer.from(scope.clusterId, 'utf8'), scope.gte, scope.lt, key];
+  const bytes = new Uint8Array(1 + fields.reduce((sum, field) => sum + 2 + field.length, 0));
   bytes[0] = Number(scope.reverse);
-  let at = 1;
-  for (const part of parts) {
-    writeU16(bytes, at, part.length);
-    bytes.set(part, at + 2);
-    at += 2 + part.length;
+  let offset = 1;
+  for (const field of fields) {
+    writeU16(bytes, offset, field.length);
+    bytes.set(field, offset + 2);
+    offset += 2 + field.length;
   }
   return bytes;
 }

@@ -12,11 +12,11 @@ export function joinList(items: readonly Uint8Array[]): Uint8Array {
   const bytes = Buffer.allocUnsafe(
     items.reduce((sum, { length }) => sum + LENGTH_BYTES + length, 0),
   );
-  let at = 0;
+  let offset = 0;
   for (const item of items) {
-    writeU32(bytes, at, item.length);
-    bytes.set(item, at + LENGTH_BYTES);
-    at += LENGTH_BYTES + item.length;
+    writeU32(bytes, offset, item.length);
+    bytes.set(item, offset + LENGTH_BYTES);
+    offset += LENGTH_BYTES + item.length;
   }
   return bytes;
 }
@@ -25,13 +25,13 @@ export function joinList(items: readonly Uint8Array[]): Uint8Array {
  * Returns the items as views. Returns an empty array if the bytes are malformed or hold more than
  * `maxItems` items.
  */
-export function splitList(bytes: Uint8Array, most: number): Uint8Array[] {
+export function splitList(bytes: Uint8Array, maxItems: number): Uint8Array[] {
   const items: Uint8Array[] = [];
-  for (let at = 0; at < bytes.length;) {
-    const end = at + LENGTH_BYTES + readU32(bytes, at);
-    if (end > bytes.length || items.length === most) return [];
-    items.push(bytes.subarray(at + LENGTH_BYTES, end));
-    at = end;
+  for (let offset = 0; offset < bytes.length;) {
+    const end = offset + LENGTH_BYTES + readU32(bytes, offset);
+    if (end > bytes.length || items.length === maxItems) return [];
+    items.push(bytes.subarray(offset + LENGTH_BYTES, end));
+    offset = end;
   }
   return items;
 }

@@ -3,9 +3,9 @@
 // file derives that key, and encodes and decodes the record.
 
 import { partitionOf } from '../cluster/placement.js';
-import { recall } from '../paxos/answered-requests.js';
-import { ANSWERED, encodeDedupTable, floorOf, NOT_KNOWN } from '../paxos/dedup-table.js';
-import type { Prepared } from '../paxos/linear-decision.js';
+import { lookUpRequest } from '../paxos/deduplication.js';
+import { RESULT_CODES, encodeDedupTable, floorOf, UNKNOWN_RESULT } from '../paxos/dedup-table.js';
+import type { PreparedState } from '../paxos/linear-decision.js';
 import { hash32, hashStripes } from '../records/hash.js';
 import { decodeRecord, encodeRecord } from '../records/record.js';
 import {
@@ -46,7 +46,7 @@ export function isDeleted(decision: Decision): boolean {
 }
 
 /** The step of a Paxos round that proposes a decision, unless one is already chosen. */
-export interface Decide {
+export interface DecideStep {
   readonly kind: 'decide';
   readonly proposed: Decision;
   /**
@@ -57,31 +57,31 @@ export interface Decide {
 }
 
 const PREFIX = reservedKey('tx/');
-const HASH_AT = PREFIX.length + VERSION_BYTES;
-const NUMBER_AT = HASH_AT + 4;
+const HASH_OFFSET = PREFIX.length + VERSION_BYTES;
+const NUMBER_OFFSET = HASH_OFFSET + 4;
 
 /**
  * Builds the key of a decision: the prefix, the transaction id, the hash of the transaction's first
  * key, and the lowest number that puts the result in that key's partition. So a decision needs no
  * replicas beyond those of the transaction's keys.
  */
-export function decisionKey(first: Uint8Array, id: Version): Uint8Array {
-  const firstHash = hash32(first);
-  const key = new Uint8Array(NUMBER_AT + 4);
+export function decisionKey(firstKey: Uint8Array, id: Version): Uint8Array {
+  const firstHash = hash32(firstKey);
+  const key = new Uint8Array(NUMBER_OFFSET + 4);
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
-  writeU32(key, HASH_AT, firstHash);
+  writeU32(key, HASH_OFFSET, firstHash);
   // The search takes 256 tries on average. The two 16-byte stripes before the number are hashed
   // only once.
   const stripes = hashStripes(key);
   for (let number = 1; partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash); number++) {
-    writeU32(key, NUMBER_AT, number);
+    writeU32(key, NUMBER_OFFSET, number);
   }
   return key;
 }
 
 export function isDecisionKey(key: Uint8Array): boolean {
-  return key.length === NUMBER_AT + 4 && compareBytesAt(key, 0, PREFIX, 0, PREFIX.length) === 0;
+  return key.length === NUMBER_OFFSET + 4 && compareBytesAt(key, 0, PREFIX, 0, PREFIX.length) === 0;
 }
 
 /** The id of the transaction that is decided under this key. */
@@ -100,11 +100,12 @@ export function decodeDecision(
 ): Decision | undefined {
   const fields = record && decodeRecord(record);
   if (fields?.dedupTable === undefined) return undefined;
-  const known = recall(fields.dedupTable, readTransactionId(key));
-  if (known.kind !== 'answered') return undefined;
-  const { result, version } = known;
-  if (result === NOT_KNOWN) return { kind: 'forgotten', horizon: floorOf(fields.dedupTable) };
-  if (result !== ANSWERED.applied) return { kind: 'aborted', isLost: result === ANSWERED.lost };
+  const lookup = lookUpRequest(fields.dedupTable, readTransactionId(key));
+  if (lookup.kind !== 'answered') return undefined;
+  const { result, version } = lookup;
+  if (result === UNKNOWN_RESULT) return { kind: 'forgotten', horizon: floorOf(fields.dedupTable) };
+  if (result !== RESULT_CODES.applied)
+    return { kind: 'aborted', isLost: result === RESULT_CODES.lost };
   return { kind: 'applied', version, keys: splitList(fields.value, MAX_TRANSACTION_KEYS) };
 }
 
@@ -112,12 +113,18 @@ export function decodeDecision(
  * Builds the record that a Paxos round proposes for a decision's key. An existing decision is kept,
  * unless the step deletes it.
  */
-export function proposeDecision(key: Uint8Array, step: Decide, prepared: Prepared): Uint8Array {
+export function proposeDecision(
+  key: Uint8Array,
+  step: DecideStep,
+  prepared: PreparedState,
+): Uint8Array {
   const { record, ballot } = prepared;
   const { proposed, earlierHorizon } = step;
   const id = readTransactionId(key);
-  const held = record && decodeRecord(record);
-  const horizon = held?.dedupTable ? floorOf(held.dedupTable) : (held?.version ?? prepared.horizon);
+  const stored = record && decodeRecord(record);
+  const horizon = stored?.dedupTable
+    ? floorOf(stored.dedupTable)
+    : (stored?.version ?? prepared.horizon);
   const mayBeDropped = compareVersions(horizon, earlierHorizon ?? id) > 0;
   let decision = isDeleted(proposed) ? proposed : decodeDecision(key, record);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
@@ -134,6 +141,7 @@ export function proposeDecision(key: Uint8Array, step: Decide, prepared: Prepare
 
 /** The code by which a decision is stored. */
 function toResultCode(decision: Decision): 0 | 1 | 2 | 3 {
-  if (decision.kind === 'aborted') return decision.isLost === true ? ANSWERED.lost : ANSWERED.never;
-  return decision.kind === 'applied' ? ANSWERED.applied : NOT_KNOWN;
+  if (decision.kind === 'aborted')
+    return decision.isLost === true ? RESULT_CODES.lost : RESULT_CODES.never;
+  return decision.kind === 'applied' ? RESULT_CODES.applied : UNKNOWN_RESULT;
 }

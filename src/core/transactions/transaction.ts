@@ -30,40 +30,41 @@ export interface PutWrite extends ValueWithExpiry {
 }
 
 /** The change that a transaction makes to one key. */
-export type PartWrite = PutWrite | { readonly kind: 'delete' };
+export type ItemWrite = PutWrite | { readonly kind: 'delete' };
 
 /** Narrows a write to a put. Returns undefined for a delete, or if there is no write. */
-export function asPut(write: PartWrite | undefined): PutWrite | undefined {
+export function asPut(write: ItemWrite | undefined): PutWrite | undefined {
   return write?.kind === 'put' ? write : undefined;
 }
 
 /** What a transaction does with one key. With neither `expect` nor `write`, it reads the key. */
-export interface Part {
+export interface TransactionItem {
   readonly key: Uint8Array;
   /**
    * The key's condition, encoded as in core/paxos/expectation.ts. Empty if the key is not checked.
    */
   readonly expect: Uint8Array;
-  readonly write: PartWrite | undefined;
+  readonly write: ItemWrite | undefined;
 }
 
 export interface TransactionBody {
   /** When its client first tried it, under any id. In a conflict, the older one wins. */
   readonly startedWallMs: number;
-  readonly parts: readonly Part[];
+  readonly items: readonly TransactionItem[];
 }
 
 /** The kind bytes of an encoded write. */
-const [DELETE, PUT, PUT_FOR, PUT_UNTIL] = [0, 1, 2, 3];
+const [DELETE, PUT, PUT_WITH_TTL, PUT_WITH_EXPIRY] = [0, 1, 2, 3];
 
 /**
  * Encodes a write as one byte for its kind, six for the TTL or expiry time, and then the value. An
  * undefined write is encoded as no bytes.
  */
-export function encodeWrite(write: PartWrite | undefined): Uint8Array {
+export function encodeWrite(write: ItemWrite | undefined): Uint8Array {
   if (write === undefined) return NO_BYTES;
   const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
-  const put = ttlMs !== undefined ? PUT_FOR : expiresAtMs !== undefined ? PUT_UNTIL : PUT;
+  const put =
+    ttlMs !== undefined ? PUT_WITH_TTL : expiresAtMs !== undefined ? PUT_WITH_EXPIRY : PUT;
   const bytes = Buffer.allocUnsafe(1 + TIME_BYTES + (value?.length ?? 0));
   bytes[0] = write.kind === 'delete' ? DELETE : put;
   bytes.writeUIntBE(ttlMs ?? expiresAtMs ?? 0, 1, TIME_BYTES);
@@ -72,11 +73,11 @@ export function encodeWrite(write: PartWrite | undefined): Uint8Array {
 }
 
 /** Decodes a write. Returns undefined if the bytes are empty or malformed. */
-export function decodeWrite(bytes: Uint8Array): PartWrite | undefined {
+export function decodeWrite(bytes: Uint8Array): ItemWrite | undefined {
   if (bytes.length <= TIME_BYTES) return undefined;
   const [kind, ms, value] = [bytes[0], readWallMs(bytes, 1), bytes.subarray(1 + TIME_BYTES)];
-  if (kind === PUT_FOR) return { kind: 'put', value, ttlMs: ms };
-  if (kind === PUT_UNTIL) return { kind: 'put', value, expiresAtMs: ms };
+  if (kind === PUT_WITH_TTL) return { kind: 'put', value, ttlMs: ms };
+  if (kind === PUT_WITH_EXPIRY) return { kind: 'put', value, expiresAtMs: ms };
   if (kind === PUT) return { kind: 'put', value };
   return kind === DELETE ? { kind: 'delete' } : undefined;
 }
@@ -87,33 +88,33 @@ export function decodeWrite(bytes: Uint8Array): PartWrite | undefined {
  */
 export function encodeTransaction(
   id: Version,
-  { startedWallMs, parts }: TransactionBody,
+  { startedWallMs, items }: TransactionBody,
 ): Uint8Array {
-  const items: Uint8Array[] = [encodeUint48(startedWallMs)];
-  for (const { key, expect, write } of parts) items.push(key, expect, encodeWrite(write));
-  const value = joinList(items);
-  return encodeRecord(parts[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });
+  const fields: Uint8Array[] = [encodeUint48(startedWallMs)];
+  for (const { key, expect, write } of items) fields.push(key, expect, encodeWrite(write));
+  const value = joinList(fields);
+  return encodeRecord(items[0]?.key ?? NO_BYTES, { version: id, tombstone: false, value });
 }
 
 /** Returns undefined unless the record is an intact transaction with this first key. */
 export function decodeTransaction(
-  first: Uint8Array,
+  firstKey: Uint8Array,
   record: Uint8Array,
 ): TransactionBody | undefined {
-  const value = isIntact(hash32(first), record) ? decodeRecord(record)?.value : undefined;
-  const [since, ...items] = splitList(value ?? NO_BYTES, 1 + 3 * MAX_TRANSACTION_KEYS);
-  if (since?.length !== TIME_BYTES || Buffer.compare(first, items[0] ?? NO_BYTES) !== 0)
+  const value = isIntact(hash32(firstKey), record) ? decodeRecord(record)?.value : undefined;
+  const [startedAt, ...fields] = splitList(value ?? NO_BYTES, 1 + 3 * MAX_TRANSACTION_KEYS);
+  if (startedAt?.length !== TIME_BYTES || Buffer.compare(firstKey, fields[0] ?? NO_BYTES) !== 0)
     return undefined;
-  const parts: Part[] = [];
-  while (items.length > 0) {
-    const [key, expect, written] = items.splice(0, 3);
+  const items: TransactionItem[] = [];
+  while (fields.length > 0) {
+    const [key, expect, written] = fields.splice(0, 3);
     if (key === undefined || expect === undefined || written === undefined) return undefined;
     const write = decodeWrite(written);
     if (written.length > 0 && write === undefined) return undefined;
     if (expect.length > 0 && decodeExpectation(expect) === undefined) return undefined;
-    parts.push({ key, expect, write });
+    items.push({ key, expect, write });
   }
-  return { startedWallMs: readWallMs(since, 0), parts };
+  return { startedWallMs: readWallMs(startedAt, 0), items };
 }
 
 /** Returns an error unless a transaction or snapshot may have this many keys. */
@@ -126,23 +127,25 @@ export function checkKeyCount(count: number): KvError | undefined {
  * Validates the items of a transaction whose timestamp is `wallMs`. Returns undefined if they are
  * valid.
  */
-export function checkParts(
-  parts: readonly Part[],
+export function checkItems(
+  items: readonly TransactionItem[],
   wallMs: number,
   limits: Limits,
 ): KvError | undefined {
-  const badCount = checkKeyCount(parts.length);
-  if (badCount !== undefined) return badCount;
+  const countError = checkKeyCount(items.length);
+  if (countError !== undefined) return countError;
   let [written, expected] = [0, 0];
-  for (const [at, { key, expect, write }] of parts.entries()) {
+  for (const [index, { key, expect, write }] of items.entries()) {
     const { value = NO_BYTES, ttlMs = 1, expiresAtMs = 0 } = asPut(write) ?? {};
-    const bad = checkKey(key, limits) ?? checkValue(value.length, limits);
-    if (bad !== undefined) return bad;
+    const error = checkKey(key, limits) ?? checkValue(value.length, limits);
+    if (error !== undefined) return error;
     if (isReserved(key)) return invalidArgument('key', 'belongs to the store itself');
-    if (parts.some((other, before) => before < at && Buffer.compare(other.key, key) === 0)) {
+    if (
+      items.some((other, otherIndex) => otherIndex < index && Buffer.compare(other.key, key) === 0)
+    ) {
       return invalidArgument(
         'keys',
-        `key ${at + 1} of the transaction is the same as an earlier one`,
+        `key ${index + 1} of the transaction is the same as an earlier one`,
       );
     }
     if (ttlMs < 1 || Math.max(ttlMs, expiresAtMs - wallMs) > MAX_TTL_MS) {
@@ -158,17 +161,17 @@ export function checkParts(
 }
 
 /** For each item, the record that it read or that failed its check. Otherwise undefined. */
-export type Found = readonly (Uint8Array | undefined)[];
+export type FoundRecords = readonly (Uint8Array | undefined)[];
 
 /**
  * Encodes the records that a transaction found for the response, as one record for its first key.
  */
-export function encodeFound(first: Uint8Array, id: Version, found: Found): Uint8Array {
+export function encodeFound(firstKey: Uint8Array, id: Version, found: FoundRecords): Uint8Array {
   const value = joinList(found.map((record) => record ?? NO_BYTES));
-  return encodeRecord(first, { version: id, tombstone: false, value });
+  return encodeRecord(firstKey, { version: id, tombstone: false, value });
 }
 
-export function decodeFound(answered: Uint8Array = NO_BYTES): Found {
-  const records = splitList(decodeRecord(answered)?.value ?? NO_BYTES, MAX_TRANSACTION_KEYS);
+export function decodeFound(encoded: Uint8Array = NO_BYTES): FoundRecords {
+  const records = splitList(decodeRecord(encoded)?.value ?? NO_BYTES, MAX_TRANSACTION_KEYS);
   return records.map((record) => (record.length === 0 ? undefined : record));
 }

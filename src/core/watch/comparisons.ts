@@ -10,7 +10,7 @@ import type { BufferPosition } from './resume-token.js';
  * The number of comparisons kept for each other replica. A lagging watch needs older ones than the
  * latest.
  */
-const KEPT = 64;
+const MAX_COMPARISONS_PER_PEER = 64;
 
 /**
  * An anti-entropy pass that covered all shared partitions and left no difference. It proves that at
@@ -19,9 +19,9 @@ const KEPT = 64;
  */
 export interface Comparison {
   /** On the monotonic clock. */
-  readonly beganMs: number;
+  readonly startedAtMs: number;
   /** Undefined if the other node keeps no change buffer. */
-  readonly theirs: BufferPosition | undefined;
+  readonly peerPosition: BufferPosition | undefined;
   readonly ownPosition: number;
 }
 
@@ -33,7 +33,10 @@ export class Comparisons {
   readonly #byNode = new Map<string, Comparison[]>();
 
   add(nodeId: string, comparison: Comparison): void {
-    this.#byNode.set(nodeId, [...(this.#byNode.get(nodeId) ?? []), comparison].slice(-KEPT));
+    this.#byNode.set(
+      nodeId,
+      [...(this.#byNode.get(nodeId) ?? []), comparison].slice(-MAX_COMPARISONS_PER_PEER),
+    );
   }
 
   /**
@@ -45,8 +48,8 @@ export class Comparisons {
   }
 
   /** Returns the position in the given node's buffer from which it can resume the watch. */
-  positionOf(nodeId: string, reached: number): BufferPosition | undefined {
-    return this.#last(nodeId, reached)?.theirs;
+  findResumePosition(nodeId: string, reached: number): BufferPosition | undefined {
+    return this.#findLatest(nodeId, reached)?.peerPosition;
   }
 
   /**
@@ -62,14 +65,14 @@ export class Comparisons {
     let resolvedMs = Infinity;
     for (const { others } of groups) {
       const needed = others.length + 1 - majority(others.length + 1);
-      const times = others.map((id) => this.#last(id, reached)?.beganMs ?? -Infinity);
+      const times = others.map((id) => this.#findLatest(id, reached)?.startedAtMs ?? -Infinity);
       times.sort((a, b) => b - a);
       resolvedMs = Math.min(resolvedMs, times[needed - 1] ?? Math.max(reachedAtMs, ...times));
     }
     return resolvedMs;
   }
 
-  #last(nodeId: string, reached: number): Comparison | undefined {
+  #findLatest(nodeId: string, reached: number): Comparison | undefined {
     return this.#byNode.get(nodeId)?.findLast(({ ownPosition }) => ownPosition <= reached);
   }
 }

@@ -4,16 +4,16 @@
 import { ACCESS_KEY } from '../access/access-record.js';
 import { hasPartition, type PartitionSet } from '../cluster/partition-set.js';
 import { partitionOf } from '../cluster/placement.js';
-import { VERSION_AT } from '../records/record.js';
+import { VERSION_OFFSET } from '../records/record.js';
 import { VERSION_BYTES } from '../records/version.js';
 import { Comparisons } from './comparisons.js';
 
 /**
  * An entry consists of the partition (1 byte), the key's length (2), the version (16) and the key.
  */
-const LENGTH_AT = 1;
-const ENTRY_VERSION_AT = 3;
-const KEY_AT = ENTRY_VERSION_AT + VERSION_BYTES;
+const LENGTH_OFFSET = 1;
+const ENTRY_VERSION_OFFSET = 3;
+const KEY_OFFSET = ENTRY_VERSION_OFFSET + VERSION_BYTES;
 /** The ring holds at most one entry for this many bytes of its size. */
 const BYTES_PER_SLOT = 56;
 
@@ -54,24 +54,24 @@ export class Epoch {
    */
   add(key: Uint8Array, keyHash: number, header: Uint8Array | undefined): void {
     const bytes = this.#bytes;
-    const room = bytes.length - (this.#end % bytes.length);
+    const freeBytes = bytes.length - (this.#end % bytes.length);
     // An entry never wraps around. If it does not fit, it starts at the beginning of the ring.
-    if (room < KEY_AT + key.length) this.#end += room;
-    const at = this.#end % bytes.length;
+    if (freeBytes < KEY_OFFSET + key.length) this.#end += freeBytes;
+    const offset = this.#end % bytes.length;
     this.#starts[this.position++ % this.#starts.length] = this.#end;
-    this.#end += KEY_AT + key.length;
-    bytes[at] = partitionOf(keyHash);
-    bytes.writeUInt16BE(key.length, at + LENGTH_AT);
+    this.#end += KEY_OFFSET + key.length;
+    bytes[offset] = partitionOf(keyHash);
+    bytes.writeUInt16BE(key.length, offset + LENGTH_OFFSET);
     for (let i = 0; i < VERSION_BYTES; i++) {
-      bytes[at + ENTRY_VERSION_AT + i] = header?.[VERSION_AT + i] ?? 0;
+      bytes[offset + ENTRY_VERSION_OFFSET + i] = header?.[VERSION_OFFSET + i] ?? 0;
     }
-    bytes.set(key, at + KEY_AT);
+    bytes.set(key, offset + KEY_OFFSET);
   }
 
   /**
    * Whether the ring still has all entries from this position on. Only such positions may be read.
    */
-  remembers(position: number): boolean {
+  hasEntriesFrom(position: number): boolean {
     const behind = this.position - position;
     if (behind <= 0) return behind === 0;
     return (
@@ -83,7 +83,7 @@ export class Epoch {
    * Records that the node starts to serve these partitions. The records that it copied for them
    * have no entries.
    */
-  gained(partitions: readonly number[]): void {
+  recordGainedPartitions(partitions: readonly number[]): void {
     if (partitions.length === 0) return;
     // Add an entry for a reserved key, which watches skip, so that no earlier resume token has the
     // new position.
@@ -104,17 +104,17 @@ export class Epoch {
   }
 
   /** Returns the entry's key as a string with one character for each byte. */
-  nameAt(position: number): string {
-    const at = this.#offsetOf(position);
-    const length = this.#bytes.readUInt16BE(at + LENGTH_AT);
-    return this.#bytes.toString('latin1', at + KEY_AT, at + KEY_AT + length);
+  keyStringAt(position: number): string {
+    const offset = this.#offsetOf(position);
+    const length = this.#bytes.readUInt16BE(offset + LENGTH_OFFSET);
+    return this.#bytes.toString('latin1', offset + KEY_OFFSET, offset + KEY_OFFSET + length);
   }
 
   /** A copy of the version's bytes. All zero if the key had no record. */
   versionAt(position: number): Uint8Array {
-    const at = this.#offsetOf(position) + ENTRY_VERSION_AT;
+    const offset = this.#offsetOf(position) + ENTRY_VERSION_OFFSET;
     const version = new Uint8Array(VERSION_BYTES);
-    for (let i = 0; i < VERSION_BYTES; i++) version[i] = this.#bytes[at + i] as number;
+    for (let i = 0; i < VERSION_BYTES; i++) version[i] = this.#bytes[offset + i] as number;
     return version;
   }
 

@@ -6,21 +6,21 @@ import { encodeVersion, VERSION_BYTES, type Version } from '../records/version.j
 
 /** The first byte of a ticket. Scan tokens use format 1, and watch tokens format 2. */
 const FORMAT = 3;
-const PASSED = 1;
+const HANDED_OVER = 1;
 const HAS_WAITED = 2;
-const OTHERS_WAIT = 4;
+const HAS_OTHER_WAITERS = 4;
 
 /** Tells a waiter that it may try to acquire the lock now. */
-export interface Turn {
+export interface LockTurn {
   /**
    * Whether the key has a record, probably of a lock that its holder handed over. Otherwise the key
    * is absent.
    */
-  readonly isPassed: boolean;
+  readonly isHandedOver: boolean;
   /** Whether this waiter had to wait in the queue. */
   readonly hasWaited: boolean;
   /** Whether other waiters are queued behind this one. */
-  readonly othersWait: boolean;
+  readonly hasOtherWaiters: boolean;
 }
 
 /** Encodes a ticket. Tickets sort bytewise by `since`, the time at which the wait began. */
@@ -36,19 +36,21 @@ export function isTicket(token: Uint8Array): boolean {
  * Encodes the response. An undefined turn is encoded as no bytes, and tells the waiter to poll
  * again.
  */
-export function encodeTurn(turn: Turn | undefined): Uint8Array {
+export function encodeTurn(turn: LockTurn | undefined): Uint8Array {
   if (turn === undefined) return Uint8Array.of();
-  const { isPassed, hasWaited, othersWait } = turn;
+  const { isHandedOver, hasWaited, hasOtherWaiters } = turn;
   return Uint8Array.of(
-    (isPassed ? PASSED : 0) | (hasWaited ? HAS_WAITED : 0) | (othersWait ? OTHERS_WAIT : 0),
+    (isHandedOver ? HANDED_OVER : 0) |
+      (hasWaited ? HAS_WAITED : 0) |
+      (hasOtherWaiters ? HAS_OTHER_WAITERS : 0),
   );
 }
 
-export function decodeTurn([flags]: Uint8Array): Turn | undefined {
+export function decodeTurn([flags]: Uint8Array): LockTurn | undefined {
   if (flags === undefined) return undefined;
   return {
-    isPassed: (flags & PASSED) !== 0,
+    isHandedOver: (flags & HANDED_OVER) !== 0,
     hasWaited: (flags & HAS_WAITED) !== 0,
-    othersWait: (flags & OTHERS_WAIT) !== 0,
+    hasOtherWaiters: (flags & HAS_OTHER_WAITERS) !== 0,
   };
 }

@@ -4,7 +4,7 @@
 /**
  * Converts a key to a string with one character for each byte. Such strings sort like their keys.
  */
-export function nameOfKey(key: Uint8Array): string {
+export function toKeyString(key: Uint8Array): string {
   // For a short key, making a Buffer costs more than the conversion.
   if (key.length <= 64) return Reflect.apply(String.fromCharCode, undefined, key) as string;
   return Buffer.from(key.buffer, key.byteOffset, key.length).toString('latin1');
@@ -14,13 +14,13 @@ export function nameOfKey(key: Uint8Array): string {
  * The keys from `gte` up to `lt`, as converted by {@link toKeyString}. An empty `lt` means no upper
  * bound.
  */
-export interface NamedRange {
+export interface KeyStringRange {
   readonly gte: string;
   readonly lt: string;
 }
 
-export function isInRange(name: string, { gte, lt }: NamedRange): boolean {
-  return name >= gte && (lt === '' || name < lt);
+export function isInRange(keyString: string, { gte, lt }: KeyStringRange): boolean {
+  return keyString >= gte && (lt === '' || keyString < lt);
 }
 
 /**
@@ -30,7 +30,7 @@ export function isInRange(name: string, { gte, lt }: NamedRange): boolean {
  * costly. Instead, ranges are indexed by the prefix that all their keys share. A search takes one
  * lookup for each distinct prefix length.
  */
-export class RangeTable<R extends NamedRange> {
+export class RangeTable<R extends KeyStringRange> {
   readonly #byLength = new Map<number, Map<string, Set<R>>>();
 
   get isEmpty(): boolean {
@@ -38,14 +38,14 @@ export class RangeTable<R extends NamedRange> {
   }
 
   add(range: R): void {
-    const prefix = prefixOf(range);
+    const prefix = findCommonPrefix(range);
     const byPrefix = this.#byLength.get(prefix.length) ?? new Map<string, Set<R>>();
     this.#byLength.set(prefix.length, byPrefix);
     byPrefix.set(prefix, (byPrefix.get(prefix) ?? new Set<R>()).add(range));
   }
 
   delete(range: R): void {
-    const prefix = prefixOf(range);
+    const prefix = findCommonPrefix(range);
     const byPrefix = this.#byLength.get(prefix.length);
     const ranges = byPrefix?.get(prefix);
     ranges?.delete(range);
@@ -54,25 +54,25 @@ export class RangeTable<R extends NamedRange> {
   }
 
   /** Calls `visit` for each range that contains the key. `visit` may delete its range. */
-  forEachWith(name: string, visit: (range: R) => void): void {
-    this.some(name, (range) => {
+  forEachContaining(keyString: string, visit: (range: R) => void): void {
+    this.some(keyString, (range) => {
       visit(range);
       return false;
     });
   }
 
   /** Whether any range that contains the key passes `test`. */
-  some(name: string, test: (range: R) => boolean): boolean {
+  some(keyString: string, test: (range: R) => boolean): boolean {
     for (const [length, byPrefix] of this.#byLength) {
-      const ranges = byPrefix.get(name.slice(0, length));
+      const ranges = byPrefix.get(keyString.slice(0, length));
       if (ranges === undefined) continue;
-      for (const range of ranges) if (isInRange(name, range) && test(range)) return true;
+      for (const range of ranges) if (isInRange(keyString, range) && test(range)) return true;
     }
     return false;
   }
 }
 
-function prefixOf({ gte, lt }: NamedRange): string {
+function findCommonPrefix({ gte, lt }: KeyStringRange): string {
   let length = 0;
   while (length < gte.length && gte[length] === lt[length]) length++;
   // The keys from `ab` up to but excluding `ac` all start with `ab`, not just with `a`.

@@ -22,7 +22,7 @@ export interface BufferPosition {
 }
 
 /** The progress of a watch. A cursor is also valid for any subset of its partitions. */
-export interface Cursor {
+export interface WatchCursor {
   readonly partitions: PartitionSet;
   /**
    * The position from which each replica can continue without a gap, keyed by {@link hashNodeId}.
@@ -38,7 +38,7 @@ interface InitialScan {
    * The resolved timestamp that holds once the scan completes, or 0 for none. All writes that were
    * acknowledged at QUORUM before that time have then been delivered.
    */
-  readonly provesMs: number;
+  readonly resolvedMs: number;
   /** The scan token of its next page. */
   readonly token: Uint8Array;
 }
@@ -52,15 +52,15 @@ export interface WatchScope {
 
 /** The first byte of a resume token. Scan tokens use format 1. */
 const FORMAT = 2;
-const BODY_AT = 5;
+const BODY_OFFSET = 5;
 // The flags say whether the token includes a partition set, and an initial scan.
 const SOME_PARTITIONS = 1;
 const SCANNING = 2;
 const NUMBER_BYTES = 6;
 const POSITION_BYTES = 4 + EPOCH_BYTES + NUMBER_BYTES;
-const ALL = allPartitions();
+const ALL_PARTITIONS = allPartitions();
 
-export function nodeHashOf(nodeId: string): number {
+export function hashNodeId(nodeId: string): number {
   return hash32(Buffer.from(nodeId));
 }
 
@@ -89,56 +89,61 @@ export function laterPosition(
  *  6+n  the initial scan, while it goes on
  * ```
  */
-export function encodeResumeToken(scope: WatchScope, cursor: Cursor): Buffer {
+export function encodeResumeToken(scope: WatchScope, cursor: WatchCursor): Buffer {
   const { partitions, positions, scan } = cursor;
-  const flags = (isSubset(ALL, partitions) ? 0 : SOME_PARTITIONS) | (scan ? SCANNING : 0);
+  const flags =
+    (isSubset(ALL_PARTITIONS, partitions) ? 0 : SOME_PARTITIONS) | (scan ? SCANNING : 0);
   const token = Buffer.allocUnsafe(
-    BODY_AT + fixedBytes(flags, positions.size) + (scan?.token.length ?? 0),
+    BODY_OFFSET + fixedBytes(flags, positions.size) + (scan?.token.length ?? 0),
   );
-  const body = token.subarray(BODY_AT);
+  const body = token.subarray(BODY_OFFSET);
   body[0] = flags;
   body[1] = positions.size;
-  let at = 2;
+  let offset = 2;
   for (const [node, { epoch, position }] of positions) {
-    at = body.writeUInt32BE(node, at);
-    at += body.write(epoch, at, 'hex');
-    at = body.writeUIntBE(position, at, NUMBER_BYTES);
+    offset = body.writeUInt32BE(node, offset);
+    offset += body.write(epoch, offset, 'hex');
+    offset = body.writeUIntBE(position, offset, NUMBER_BYTES);
   }
   if (flags & SOME_PARTITIONS) {
-    body.set(partitions, at);
-    at += PARTITION_SET_BYTES;
+    body.set(partitions, offset);
+    offset += PARTITION_SET_BYTES;
   }
-  if (scan) body.set(scan.token, body.writeUIntBE(scan.provesMs, at, NUMBER_BYTES));
+  if (scan) body.set(scan.token, body.writeUIntBE(scan.resolvedMs, offset, NUMBER_BYTES));
   token[0] = FORMAT;
-  token.writeUInt32BE(checksumOf(scope, body), 1);
+  token.writeUInt32BE(computeChecksum(scope, body), 1);
   return token;
 }
 
 /** Undefined if the token belongs to another scope or was changed. */
-export function decodeResumeToken(scope: WatchScope, token: Uint8Array): Cursor | undefined {
-  if (token.length < BODY_AT || token[0] !== FORMAT) return undefined;
-  const body = Buffer.from(token.subarray(BODY_AT));
-  if (readU32(token, 1) !== checksumOf(scope, body)) return undefined;
+export function decodeResumeToken(scope: WatchScope, token: Uint8Array): WatchCursor | undefined {
+  if (token.length < BODY_OFFSET || token[0] !== FORMAT) return undefined;
+  const body = Buffer.from(token.subarray(BODY_OFFSET));
+  if (readU32(token, 1) !== computeChecksum(scope, body)) return undefined;
   const flags = body[0] ?? 0;
   const count = body[1] ?? 0;
   if (flags > (SOME_PARTITIONS | SCANNING) || body.length < fixedBytes(flags, count))
     return undefined;
   const positions = new Map<number, BufferPosition>();
-  let at = 2;
-  for (let i = 0; i < count; i++, at += POSITION_BYTES) {
-    positions.set(body.readUInt32BE(at), {
-      epoch: body.toString('hex', at + 4, at + 4 + EPOCH_BYTES),
-      position: body.readUIntBE(at + 4 + EPOCH_BYTES, NUMBER_BYTES),
+  let offset = 2;
+  for (let i = 0; i < count; i++, offset += POSITION_BYTES) {
+    positions.set(body.readUInt32BE(offset), {
+      epoch: body.toString('hex', offset + 4, offset + 4 + EPOCH_BYTES),
+      position: body.readUIntBE(offset + 4 + EPOCH_BYTES, NUMBER_BYTES),
     });
   }
-  let partitions = ALL;
+  let partitions = ALL_PARTITIONS;
   if (flags & SOME_PARTITIONS) {
-    partitions = body.subarray(at, at + PARTITION_SET_BYTES);
-    at += PARTITION_SET_BYTES;
+    partitions = body.subarray(offset, offset + PARTITION_SET_BYTES);
+    offset += PARTITION_SET_BYTES;
   }
   if (!(flags & SCANNING)) return { partitions, positions };
-  const provesMs = body.readUIntBE(at, NUMBER_BYTES);
-  return { partitions, positions, scan: { provesMs, token: body.subarray(at + NUMBER_BYTES) } };
+  const resolvedMs = body.readUIntBE(offset, NUMBER_BYTES);
+  return {
+    partitions,
+    positions,
+    scan: { resolvedMs, token: body.subarray(offset + NUMBER_BYTES) },
+  };
 }
 
 /** Returns the size of a token's body, excluding the scan token. */
@@ -147,6 +152,6 @@ function fixedBytes(flags: number, positions: number): number {
   return 2 + positions * POSITION_BYTES + partitions + (flags & SCANNING ? NUMBER_BYTES : 0);
 }
 
-function checksumOf({ clusterId, gte, lt }: WatchScope, body: Uint8Array): number {
+function computeChecksum({ clusterId, gte, lt }: WatchScope, body: Uint8Array): number {
   return hash32(body, hash32(lt, hash32(gte, hash32(Buffer.from(clusterId)))));
 }

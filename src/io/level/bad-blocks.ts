@@ -2,10 +2,10 @@ import type { FileHandle } from 'node:fs/promises';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { EntryCheck, EntryRun, StoreEntry } from '../ports/store.js';
 import { withFile } from '../sync-folder.js';
-import { wrongBytes } from './crc32c.js';
-import { withoutSuffix } from './field-reader.js';
+import { findSingleByteErrors } from './crc32c.js';
+import { stripKeySuffix } from './field-reader.js';
 import * as table from './level-table.js';
-import type { Block, Bounds, Patch } from './level-table.js';
+import type { TableBlock, KeyBounds, TablePatch } from './level-table.js';
 
 // Recovers data from blocks of a LevelDB table (SSTable) that fail their checksums. It runs while a
 // damaged store is closed.
@@ -26,7 +26,7 @@ const MAX_RESTARTS = BLOCK_BYTES / (16 * 4);
  * Both compression types are tried, because a bad block's type byte may be damaged, or may have
  * been overwritten by table-repair.ts.
  */
-const TYPES = [table.PLAIN, table.SNAPPY];
+const COMPRESSION_TYPES = [table.UNCOMPRESSED, table.SNAPPY];
 
 /**
  * Corrects the footer, the index and the data blocks of a table, where each has one wrong byte.
@@ -34,10 +34,10 @@ const TYPES = [table.PLAIN, table.SNAPPY];
  * filters are left to table-repair.ts, which drops them without losing data.
  */
 export async function correctTable(path: string, isPlausible: EntryCheck): Promise<boolean> {
-  const patches: Patch[] = [];
-  for (const bad of await table.badBlocksOf(path)) {
+  const patches: TablePatch[] = [];
+  for (const bad of await table.findBadBlocks(path)) {
     const bytes = await withFile(path, 'r', (file) => correctBlock(file, bad, isPlausible));
-    if (bytes !== undefined) patches.push({ at: bad.at, bytes });
+    if (bytes !== undefined) patches.push({ offset: bad.offset, bytes });
   }
   if (patches.length === 0) return false;
   await table.patchTable(path, patches);
@@ -49,18 +49,19 @@ export async function correctTable(path: string, isPlausible: EntryCheck): Promi
 /** Returns the corrected bytes of a bad block, or undefined if no correction can be confirmed. */
 async function correctBlock(
   file: FileHandle,
-  { kind, at, length, bounds }: Block,
+  { kind, offset, length, bounds }: TableBlock,
   isPlausible: EntryCheck,
 ): Promise<Buffer | undefined> {
-  const bytes = kind === 'filter' || at < 0 ? undefined : await table.read(file, at, length);
+  const bytes =
+    kind === 'filter' || offset < 0 ? undefined : await table.tryRead(file, offset, length);
   if (bytes === undefined) return undefined;
-  if (kind === 'footer') return correctFooter(file, at, bytes);
-  for (const candidate of correctionsOf(bytes)) {
+  if (kind === 'footer') return correctFooter(file, offset, bytes);
+  for (const candidate of generateCorrections(bytes)) {
     try {
       // Only data blocks have key bounds. Any other block here is the index.
       const isConfirmed = bounds
-        ? isOrdered(candidate, bounds) && entriesOf(candidate).every(isPlausible)
-        : await isIndexOf(file, candidate);
+        ? isOrdered(candidate, bounds) && parseStoreEntries(candidate).every(isPlausible)
+        : await isValidIndex(file, candidate);
       if (isConfirmed) return candidate;
     } catch (error) {
       // The candidate is malformed.
@@ -74,12 +75,15 @@ async function correctBlock(
  * Yields the blocks that pass the checksum and differ from `bytes` in at most one byte and the
  * type.
  */
-function* correctionsOf(bytes: Buffer): Generator<Buffer> {
-  const crcAt = bytes.length - table.CRC_BYTES;
-  for (const type of TYPES) {
+function* generateCorrections(bytes: Buffer): Generator<Buffer> {
+  const crcOffset = bytes.length - table.CRC_BYTES;
+  for (const type of COMPRESSION_TYPES) {
     bytes[bytes.length - table.TRAILER_BYTES] = type;
-    for (const [at, bits] of wrongBytes(bytes.subarray(0, crcAt), bytes.readUInt32LE(crcAt)))
-      yield withFlipped(bytes, at, bits);
+    for (const [offset, bits] of findSingleByteErrors(
+      bytes.subarray(0, crcOffset),
+      bytes.readUInt32LE(crcOffset),
+    ))
+      yield flipBits(bytes, offset, bits);
   }
 }
 
@@ -89,48 +93,49 @@ function* correctionsOf(bytes: Buffer): Generator<Buffer> {
  */
 async function correctFooter(
   file: FileHandle,
-  footerAt: number,
+  footerOffset: number,
   footer: Buffer,
 ): Promise<Buffer | undefined> {
-  for (let at = 0; at < footer.length; at++) {
+  for (let offset = 0; offset < footer.length; offset++) {
     for (let bits = 1; bits <= 0xff; bits++) {
-      const candidate = withFlipped(footer, at, bits);
-      const lists = table.listsIn(candidate, footerAt);
-      if (lists === undefined) continue;
-      let soundLists = 0;
-      for await (const [, bytes] of table.checkAll(file, lists)) if (bytes) soundLists += 1;
-      if (soundLists === lists.length) return candidate;
+      const candidate = flipBits(footer, offset, bits);
+      const indexes = table.parseFooter(candidate, footerOffset);
+      if (indexes === undefined) continue;
+      let intactIndexes = 0;
+      for await (const [, bytes] of table.verifyBlocks(file, indexes))
+        if (bytes) intactIndexes += 1;
+      if (intactIndexes === indexes.length) return candidate;
     }
   }
   return undefined;
 }
 
 /** Checks that the index lists contiguous, intact blocks whose keys lie within their bounds. */
-async function isIndexOf(file: FileHandle, index: Buffer): Promise<boolean> {
-  const blocks = table.blocksIn('index', index);
+async function isValidIndex(file: FileHandle, index: Buffer): Promise<boolean> {
+  const blocks = table.parseIndexBlock('index', index);
   let end = 0;
-  for (const { at, length } of blocks) {
-    if (at !== end) return false;
+  for (const { offset, length } of blocks) {
+    if (offset !== end) return false;
     end += length;
   }
   if (end === 0 || end > (await file.stat()).size) return false;
-  for await (const [{ bounds }, bytes] of table.checkAll(file, blocks))
+  for await (const [{ bounds }, bytes] of table.verifyBlocks(file, blocks))
     if (!bytes || !bounds || !isOrdered(bytes, bounds)) return false;
   return true;
 }
 
-function isOrdered(block: Buffer, [first, last]: Bounds): boolean {
-  const keys = [...entriesOf(block).map(([key]) => key), last];
+function isOrdered(block: Buffer, [first, last]: KeyBounds): boolean {
+  const keys = [...parseStoreEntries(block).map(([key]) => key), last];
   return keys.every((key, i) => compareKeys(keys[i - 1] ?? first, key) <= 0);
 }
 
-function entriesOf(block: Buffer): StoreEntry[] {
-  return table.entriesIn(block).map(([key, value]) => [withoutSuffix(key), value]);
+function parseStoreEntries(block: Buffer): StoreEntry[] {
+  return table.parseBlock(block).map(([key, value]) => [stripKeySuffix(key), value]);
 }
 
-function withFlipped(bytes: Buffer, at: number, bits: number): Buffer {
+function flipBits(bytes: Buffer, offset: number, bits: number): Buffer {
   const copy = Buffer.from(bytes);
-  copy[at] = bytes.readUInt8(at) ^ bits;
+  copy[offset] = bytes.readUInt8(offset) ^ bits;
   return copy;
 }
 
@@ -139,8 +144,8 @@ function withFlipped(bytes: Buffer, at: number, bits: number): Buffer {
  * parser lose its position, so parsing restarts at every offset that may be a restart point. Much
  * of the result is garbage, and the caller must check each entry.
  */
-export async function readRuns(path: string, bad: Block): Promise<EntryRun[]> {
-  const bytes = await withFile(path, 'r', (file) => table.read(file, bad.at, bad.length));
+export async function readEntryRuns(path: string, bad: TableBlock): Promise<EntryRun[]> {
+  const bytes = await withFile(path, 'r', (file) => table.tryRead(file, bad.offset, bad.length));
   if (bytes === undefined) return [];
   const stored = bytes.subarray(0, -table.TRAILER_BYTES);
   // The block may or may not be compressed, so try both. Its last words list the restart points.
@@ -148,16 +153,16 @@ export async function readRuns(path: string, bad: Block): Promise<EntryRun[]> {
     const starts = new Set([0]);
     for (let i = 1; i <= MAX_RESTARTS + 1 && 4 * i <= plain.length; i++)
       starts.add(plain.readUInt32LE(plain.length - 4 * i));
-    return Array.from(starts, (start) => readRun(plain, start));
+    return Array.from(starts, (start) => parseEntryRun(plain, start));
   });
 }
 
-function readRun(plain: Buffer, start: number): EntryRun {
+function parseEntryRun(plain: Buffer, start: number): EntryRun {
   const entries: StoreEntry[] = [];
   try {
-    for (const { key, value, at } of table.parseEntries(plain, start)) {
-      if (at >= BLOCK_BYTES) break;
-      entries.push([withoutSuffix(key), value]);
+    for (const { key, value, offset } of table.parseEntries(plain, start)) {
+      if (offset >= BLOCK_BYTES) break;
+      entries.push([stripKeySuffix(key), value]);
     }
   } catch (error) {
     if (!(error instanceof RangeError)) throw error;

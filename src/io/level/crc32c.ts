@@ -9,14 +9,15 @@ const POLYNOMIAL = 0x82f63b78;
  * holds the remainder of each byte value when n zero bytes follow it.
  */
 const TABLES = new Int32Array(8 * 256);
-for (let at = 0; at < TABLES.length; at++) {
-  let rest = at < 256 ? at : (TABLES[at - 256] as number);
-  for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ (rest & 1 ? POLYNOMIAL : 0);
-  TABLES[at] = rest;
+for (let offset = 0; offset < TABLES.length; offset++) {
+  let remainder = offset < 256 ? offset : (TABLES[offset - 256] as number);
+  for (let bit = 0; bit < 8; bit++)
+    remainder = (remainder >>> 1) ^ (remainder & 1 ? POLYNOMIAL : 0);
+  TABLES[offset] = remainder;
 }
 
 /** Returns the remainder of the four bytes of `word` when `zeros` zero bytes follow them. */
-function remainderOf(word: number, zeros: number): number {
+function computeRemainder(word: number, zeros: number): number {
   return (
     (TABLES[(zeros + 3) * 256 + (word & 0xff)] as number) ^
     (TABLES[(zeros + 2) * 256 + ((word >>> 8) & 0xff)] as number) ^
@@ -32,7 +33,8 @@ export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number
   let i = start;
   for (; i + 8 <= end; i += 8) {
     crc =
-      remainderOf(crc ^ words.getInt32(i, true), 4) ^ remainderOf(words.getInt32(i + 4, true), 0);
+      computeRemainder(crc ^ words.getInt32(i, true), 4) ^
+      computeRemainder(words.getInt32(i + 4, true), 0);
   }
   for (; i < end; i++) crc = (crc >>> 8) ^ (TABLES[(crc ^ (bytes[i] as number)) & 0xff] as number);
   return ~crc >>> 0;
@@ -44,7 +46,7 @@ export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number
  */
 const MASK_DELTA = 0xa282ead8;
 
-export function masked(crc: number): number {
+export function maskCrc(crc: number): number {
   return (((crc >>> 15) | (crc << 17)) + MASK_DELTA) >>> 0;
 }
 
@@ -56,19 +58,24 @@ export function masked(crc: number): number {
  * Wider damage can look like a single-byte error by chance: in 4 KiB, once in 4,000 times. In up to
  * 256 MiB, two wrong bits never look like one.
  */
-export function wrongBytes(data: Uint8Array, stored: number): [at: number, bits: number][] {
+export function findSingleByteErrors(
+  data: Uint8Array,
+  stored: number,
+): [at: number, bits: number][] {
   const found: [number, number][] = [];
   const crc = crc32c(data);
   // The wrong byte may be in the stored CRC itself.
-  for (let i = 0, wrong = masked(crc) ^ stored; i < 4; i++)
-    if ((wrong & ~(0xff << (8 * i))) === 0) found.push([data.length + i, wrong >>> (8 * i)]);
+  for (let i = 0, difference = maskCrc(crc) ^ stored; i < 4; i++)
+    if ((difference & ~(0xff << (8 * i))) === 0)
+      found.push([data.length + i, difference >>> (8 * i)]);
   const rotated = (stored - MASK_DELTA) >>> 0;
   // A CRC is linear. When the difference between the two CRCs is run backwards, it shrinks to just
   // the wrong bits at the offset where they entered.
-  let rest = crc ^ ((rotated >>> 17) | (rotated << 15));
-  for (let at = data.length - 1; at >= 0 && rest !== 0; at--) {
-    for (let bit = 0; bit < 8; bit++) rest = rest < 0 ? ((rest ^ POLYNOMIAL) << 1) | 1 : rest << 1;
-    if (rest >>> 8 === 0) found.push([at, rest]);
+  let remainder = crc ^ ((rotated >>> 17) | (rotated << 15));
+  for (let offset = data.length - 1; offset >= 0 && remainder !== 0; offset--) {
+    for (let bit = 0; bit < 8; bit++)
+      remainder = remainder < 0 ? ((remainder ^ POLYNOMIAL) << 1) | 1 : remainder << 1;
+    if (remainder >>> 8 === 0) found.push([offset, remainder]);
   }
   return found;
 }

@@ -4,26 +4,32 @@
 import { randomBytes } from 'node:crypto';
 import { readdir, rm, statfs, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import type { Space } from '../ports/store.js';
-import { sizeOf, bytesOf, logsAmong, tablesAmong, type NumberedFile } from './level-files.js';
-import { liveFilesOf } from './level-manifest.js';
+import type { StoreSpace } from '../ports/store.js';
+import {
+  readFileSize,
+  sumFileSizes,
+  filterLogs,
+  filterTables,
+  type NumberedFile,
+} from './level-files.js';
+import { readLiveFiles } from './level-manifest.js';
 
 const MIB = 1024 * 1024;
 /**
  * The size of the largest compaction, in write buffers. It rewrites the twelve tables of level 0,
  * level 1, and two memtables.
  */
-const BUFFERS_IN_A_COMPACTION = 15;
+const MAX_COMPACTION_BUFFERS = 15;
 /**
  * The headroom is the space reserved for deletes and repairs. It is this much, plus a quarter of
  * the write buffer or of the store, whichever is smaller.
  */
-const LEAST_HEADROOM_BYTES = 2 * MIB;
+const MIN_HEADROOM_BYTES = 2 * MIB;
 /**
  * Opening a store rewrites its write-ahead logs as tables, and needs this much more for other
  * files.
  */
-const OPENING_BYTES = MIB / 4;
+const OPEN_OVERHEAD_BYTES = MIB / 4;
 /**
  * Other programs can fill the disk too, so this file occupies the space that opening the store and
  * some deletes need. It is shrunk when the store cannot be opened otherwise.
@@ -31,7 +37,7 @@ const OPENING_BYTES = MIB / 4;
 const BALLAST_NAME = 'ballast';
 const PROBE_NAME = 'write-probe';
 
-export interface SpaceOptions {
+export interface DiskSpaceOptions {
   readonly folder: string;
   readonly writeBufferBytes: number;
   /** Returns the size in bytes of each live table, by file number. */
@@ -49,13 +55,13 @@ export interface SpaceOptions {
  * data
  * ```
  */
-export class DiskSpace implements Space {
+export class DiskSpace implements StoreSpace {
   reservedBytes = 0;
   /**
    * The capacity for new data at the last measurement. It is negative if headroom is being used.
    */
-  #room = Infinity;
-  #headroom = LEAST_HEADROOM_BYTES;
+  #capacity = Infinity;
+  #headroom = MIN_HEADROOM_BYTES;
   #wasFull = false;
   /**
    * Running totals of the bytes that were admitted, written, and covered by the last measurement.
@@ -66,28 +72,28 @@ export class DiskSpace implements Space {
   #measuring: Promise<void> | undefined;
   #isStopped = false;
 
-  constructor(private readonly options: SpaceOptions) {}
+  constructor(private readonly options: DiskSpaceOptions) {}
 
   get isFull(): boolean {
-    return this.#left <= 0;
+    return this.#remainingBytes <= 0;
   }
 
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean {
     // New data must leave the headroom free, repairs may use it, and deletes are always admitted.
     const limit = kind === 'new' ? 0 : kind === 'repair' ? -this.#headroom : -Infinity;
-    if (this.#left <= limit) return false;
+    if (this.#remainingBytes <= limit) return false;
     this.#admitted += bytes;
-    this.#tell();
+    this.#notifyIfChanged();
     return true;
   }
 
   /**
    * Records that all admitted bytes have been written, and measures again if the estimate is stale.
    */
-  wrote(): void {
+  recordWritten(): void {
     this.#written = this.#admitted;
     const unmeasured = this.#written - this.#measured;
-    if (unmeasured > Math.min(Math.abs(this.#room) / 4, this.#headroom)) void this.measure();
+    if (unmeasured > Math.min(Math.abs(this.#capacity) / 4, this.#headroom)) void this.measure();
   }
 
   /**
@@ -104,10 +110,11 @@ export class DiskSpace implements Space {
   }
 
   /** Shrinks the ballast before a compaction, if another program has used up the reserve. */
-  async lendBallast(): Promise<void> {
-    if (this.#left > -this.#headroom) return;
+  async shrinkBallastIfNeeded(): Promise<void> {
+    if (this.#remainingBytes > -this.#headroom) return;
     const path = join(this.options.folder, BALLAST_NAME);
-    if (((await sizeOf(path)) ?? 0) > 2 * OPENING_BYTES) await truncate(path, 2 * OPENING_BYTES);
+    if (((await readFileSize(path)) ?? 0) > 2 * OPEN_OVERHEAD_BYTES)
+      await truncate(path, 2 * OPEN_OVERHEAD_BYTES);
   }
 
   async stop(): Promise<void> {
@@ -119,8 +126,8 @@ export class DiskSpace implements Space {
    * The estimated capacity for new data. Each byte admitted since the last measurement counts
    * twice, because a compaction may rewrite it.
    */
-  get #left(): number {
-    return this.#room - 2 * (this.#admitted - this.#measured);
+  get #remainingBytes(): number {
+    return this.#capacity - 2 * (this.#admitted - this.#measured);
   }
 
   async #measure(trim: boolean): Promise<void> {
@@ -128,28 +135,31 @@ export class DiskSpace implements Space {
     const written = this.#written;
     const names = await readdir(folder);
     const live = tables();
-    const [logBytes, otherBytes, ballast = 0, free] = await Promise.all([
-      bytesOf(folder, logsAmong(names)),
-      bytesOf(folder, tablesBeside(live, names)),
-      sizeOf(join(folder, BALLAST_NAME)),
-      freeBytes(folder),
+    const [logBytes, compactionOutputBytes, ballast = 0, free] = await Promise.all([
+      sumFileSizes(folder, filterLogs(names)),
+      sumFileSizes(folder, findNonLiveTables(live, names)),
+      readFileSize(join(folder, BALLAST_NAME)),
+      readFreeBytes(folder),
     ]);
     const store = [...live.values()].reduce((sum, bytes) => sum + bytes, logBytes);
-    const { compaction, headroom } = reserveFor(store, writeBufferBytes);
+    const { compaction, headroom } = computeReserve(store, writeBufferBytes);
     // The output that a compaction has already written is deducted from its reserve. The headroom
     // counts twice: once as free space, and once as the minimum ballast.
-    const room = free + ballast - Math.max(compaction - otherBytes, 0) - 2 * headroom;
-    [this.#room, this.#headroom, this.#measured] = [room, headroom, written];
+    const capacity =
+      free + ballast - Math.max(compaction - compactionOutputBytes, 0) - 2 * headroom;
+    [this.#capacity, this.#headroom, this.#measured] = [capacity, headroom, written];
     this.reservedBytes = compaction + headroom;
-    this.#tell();
+    this.#notifyIfChanged();
     // The ballast also covers the size of the logs, but gives up that part as the store needs it.
-    const most = headroom + Math.max(room, 0);
-    const wanted = Math.min(headroom + logBytes, most);
-    if (ballast > (trim ? wanted : most)) await truncate(join(folder, BALLAST_NAME), wanted);
-    else if (room > -headroom) await grow(join(folder, BALLAST_NAME), wanted - ballast);
+    const maxBallast = headroom + Math.max(capacity, 0);
+    const targetBallast = Math.min(headroom + logBytes, maxBallast);
+    if (ballast > (trim ? targetBallast : maxBallast))
+      await truncate(join(folder, BALLAST_NAME), targetBallast);
+    else if (capacity > -headroom)
+      await growFile(join(folder, BALLAST_NAME), targetBallast - ballast);
   }
 
-  #tell(): void {
+  #notifyIfChanged(): void {
     if (this.isFull === this.#wasFull) return;
     this.#wasFull = this.isFull;
     this.options.onChange();
@@ -157,13 +167,13 @@ export class DiskSpace implements Space {
 }
 
 /** Computes how many bytes must stay free for a store of the given size. */
-export function reserveFor(
+export function computeReserve(
   storeBytes: number,
   writeBufferBytes: number,
 ): { compaction: number; headroom: number } {
   return {
-    compaction: Math.min(storeBytes, BUFFERS_IN_A_COMPACTION * writeBufferBytes),
-    headroom: LEAST_HEADROOM_BYTES + Math.floor(Math.min(storeBytes, writeBufferBytes) / 4),
+    compaction: Math.min(storeBytes, MAX_COMPACTION_BUFFERS * writeBufferBytes),
+    headroom: MIN_HEADROOM_BYTES + Math.floor(Math.min(storeBytes, writeBufferBytes) / 4),
   };
 }
 
@@ -171,35 +181,41 @@ export function reserveFor(
  * Frees the space that opening the store needs, if necessary, and returns whether there is enough.
  * If the store is still open, the result includes what can be freed once it is closed.
  */
-export async function makeRoom(folder: string, store: 'open' | 'closed'): Promise<boolean> {
+export async function freeSpaceForOpen(folder: string, store: 'open' | 'closed'): Promise<boolean> {
   const names = await readdir(folder);
   // A table is larger than its log: it adds an index, a filter, and a sequence number per entry.
-  const needed = OPENING_BYTES + 1.25 * (await bytesOf(folder, logsAmong(names)));
-  const fits = async () => (await freeBytes(folder)) >= needed && (await canWrite(folder));
+  const needed = OPEN_OVERHEAD_BYTES + 1.25 * (await sumFileSizes(folder, filterLogs(names)));
+  const fits = async () => (await readFreeBytes(folder)) >= needed && (await canWrite(folder));
   if (await fits()) return true;
   // Whatever filled the disk may also take the freed space, so keep as much ballast as possible.
   const ballast = join(folder, BALLAST_NAME);
-  for (let bytes = (await sizeOf(ballast)) ?? 0; bytes > 0;) {
-    bytes = bytes > OPENING_BYTES ? Math.floor(bytes / 2) : 0;
+  for (let bytes = (await readFileSize(ballast)) ?? 0; bytes > 0;) {
+    bytes = bytes > OPEN_OVERHEAD_BYTES ? Math.floor(bytes / 2) : 0;
     await truncate(ballast, bytes);
     if (await fits()) return true;
   }
   // LevelDB keeps the output of a failed compaction until the store is reopened.
-  const dead = tablesBeside((await liveFilesOf(folder)).tables, names);
+  const dead = findNonLiveTables((await readLiveFiles(folder)).tables, names);
   if (store === 'open')
-    return dead.length > 0 && (await freeBytes(folder)) + (await bytesOf(folder, dead)) >= needed;
+    return (
+      dead.length > 0 &&
+      (await readFreeBytes(folder)) + (await sumFileSizes(folder, dead)) >= needed
+    );
   for (const { name } of dead) await rm(join(folder, name));
   return fits();
 }
 
 /** Returns the free bytes on the folder's disk, or Infinity if the file system reports no size. */
-export async function freeBytes(folder: string): Promise<number> {
+export async function readFreeBytes(folder: string): Promise<number> {
   const { blocks, bavail, bsize } = await statfs(folder);
   return blocks === 0 ? Infinity : bavail * bsize;
 }
 
-function tablesBeside(live: { has(number: number): boolean }, names: string[]): NumberedFile[] {
-  return tablesAmong(names).filter(({ number }) => !live.has(number));
+function findNonLiveTables(
+  live: { has(number: number): boolean },
+  names: string[],
+): NumberedFile[] {
+  return filterTables(names).filter(({ number }) => !live.has(number));
 }
 
 /** Writes a probe file, because quotas and read-only disks can be detected only by writing. */
@@ -217,7 +233,7 @@ async function canWrite(folder: string): Promise<boolean> {
  * Appends up to `bytes` bytes to a file. They are random, because the file system may compress
  * data.
  */
-async function grow(path: string, bytes: number): Promise<void> {
+async function growFile(path: string, bytes: number): Promise<void> {
   const piece = 256 * 1024;
   if (bytes < piece) return;
   const noise = randomBytes(piece);

@@ -3,29 +3,29 @@
  * repairs those files. A varint past the end of the data reads as zero.
  */
 export class FieldReader {
-  at = 0;
+  offset = 0;
 
   constructor(private readonly data: Buffer) {}
 
   get isAtEnd(): boolean {
-    return this.at >= this.data.length;
+    return this.offset >= this.data.length;
   }
 
-  varint(): number {
-    const byte = this.data[this.at++] ?? 0;
-    return byte < 0x80 ? byte : byte - 0x80 + 0x80 * this.varint();
+  readVarint(): number {
+    const byte = this.data[this.offset++] ?? 0;
+    return byte < 0x80 ? byte : byte - 0x80 + 0x80 * this.readVarint();
   }
 
   /**
    * Returns a view of the next `length` bytes. By default, the length is read from a varint prefix.
    */
-  bytes(length = this.varint()): Buffer {
-    return this.data.subarray(this.at, (this.at += length));
+  readBytes(length = this.readVarint()): Buffer {
+    return this.data.subarray(this.offset, (this.offset += length));
   }
 
   /** Reads an unsigned little-endian integer of `length` bytes. */
-  number(length: number): number {
-    return this.bytes(length).readUIntLE(0, length);
+  readUint(length: number): number {
+    return this.readBytes(length).readUIntLE(0, length);
   }
 }
 
@@ -33,6 +33,6 @@ export class FieldReader {
  * Removes the eight bytes of type and sequence number that LevelDB appends to each key in its
  * files.
  */
-export function withoutSuffix(key: Buffer): Buffer {
+export function stripKeySuffix(key: Buffer): Buffer {
   return key.subarray(0, -8);
 }

@@ -8,14 +8,14 @@ import { createServer } from 'node:net';
 import { dirname, join, resolve } from 'node:path';
 import { StoreError } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
-import { sizeOf } from './level-files.js';
+import { readFileSize } from './level-files.js';
 import { LevelDB } from './level-database.js';
-import { attempt, storeErrorOf } from './level-error.js';
+import { withStoreErrors, toStoreError } from './level-error.js';
 
 /** The `open` flag that locks a file exclusively, on Windows and on the BSDs. */
 const O_EXLOCK = process.platform === 'win32' ? 0x1000_0000 : 0x20 | constants.O_NONBLOCK;
 /** The error codes which mean that someone else holds the lock. */
-const IS_TAKEN = new Set(['EADDRINUSE', 'EAGAIN', 'EBUSY']);
+const LOCK_HELD_CODES = new Set(['EADDRINUSE', 'EAGAIN', 'EBUSY']);
 /**
  * Socket names are padded to this length, because Node.js releases pad shorter names differently.
  */
@@ -44,10 +44,10 @@ export interface FolderLock {
  *   them.
  */
 export async function lockFolder(folder: string): Promise<FolderLock> {
-  await attempt(`cannot create ${folder}`, () => createFolder(resolve(folder)));
-  const lock = await attempt(`cannot lock ${folder}`, () =>
+  await withStoreErrors(`cannot create ${folder}`, () => createFolder(resolve(folder)));
+  const lock = await withStoreErrors(`cannot lock ${folder}`, () =>
     (process.platform === 'linux' ? lockByInode : lockByFile)(folder).catch((cause: unknown) => {
-      if (!IS_TAKEN.has((cause as NodeJS.ErrnoException).code ?? '')) throw cause;
+      if (!LOCK_HELD_CODES.has((cause as NodeJS.ErrnoException).code ?? '')) throw cause;
       throw new StoreError('locked', `${folder} is in use, in this or another process`, { cause });
     }),
   );
@@ -65,8 +65,8 @@ export async function lockFolder(folder: string): Promise<FolderLock> {
  * Returns the `locked` error that opening would throw if a node is using the folder. Changes no
  * data.
  */
-export async function lockedError(folder: string): Promise<StoreError | undefined> {
-  if ((await sizeOf(join(folder, 'LOCK'))) === undefined) return undefined;
+export async function findLockError(folder: string): Promise<StoreError | undefined> {
+  if ((await readFileSize(join(folder, 'LOCK'))) === undefined) return undefined;
   try {
     await (await lockFolder(folder)).release();
     return undefined;
@@ -113,11 +113,11 @@ async function lockByFile(folder: string): Promise<Pick<FolderLock, 'release'>> 
 
 /** Rejects if another process holds LevelDB's own lock. */
 async function checkLevelLock(folder: string): Promise<void> {
-  if ((await sizeOf(join(folder, 'LOCK'))) === undefined) return;
+  if ((await readFileSize(join(folder, 'LOCK'))) === undefined) return;
   // LevelDB takes its lock first. These options then make the open fail, whether or not a store
   // exists.
   const probe = new LevelDB(folder, { createIfMissing: false, errorIfExists: true });
-  const error = storeErrorOf(
+  const error = toStoreError(
     await probe.open().catch((cause: unknown) => cause),
     `cannot open ${folder}`,
   );
@@ -133,12 +133,12 @@ async function checkLevelLock(folder: string): Promise<void> {
  */
 async function createFolder(folder: string): Promise<void> {
   try {
-    await createOne(folder);
+    await createAndSync(folder);
   } catch (error) {
     if ((error as NodeJS.ErrnoException).code !== 'ENOENT') throw error;
     // Another node that starts at the same time may create the parent too.
     await createFolder(dirname(folder));
-    await createOne(folder);
+    await createAndSync(folder);
   }
 }
 
@@ -146,7 +146,7 @@ async function createFolder(folder: string): Promise<void> {
  * Creates one folder and syncs its parent, so that it survives a power failure. The sync is needed
  * even if someone else created the folder.
  */
-async function createOne(folder: string): Promise<void> {
+async function createAndSync(folder: string): Promise<void> {
   try {
     await mkdir(folder);
   } catch (error) {

@@ -4,13 +4,13 @@
 
 import { withSnapshot } from './level-cursor.js';
 import type { Database } from './level-database.js';
-import { leaveToCollector } from './native-garbage.js';
+import { recordNativeGarbage } from './native-garbage.js';
 
 /**
  * Each key is a job for LevelDB's four threads, and a commit waits behind all jobs queued before
  * it.
  */
-const KEYS_AT_ONCE = 32;
+const MAX_CONCURRENT_KEYS = 32;
 /**
  * Roughly how much memory the binding retains for a closed iterator, excluding its bounds and
  * value.
@@ -20,7 +20,7 @@ const ITERATOR_BYTES = 512;
  * A key encoding that passes the bounds through as bytes. The unused result key comes back as text,
  * which avoids allocating a buffer.
  */
-const NO_KEYS = { format: 'utf8', encode: same, decode: same } as const;
+const BOUNDS_ONLY_ENCODING = { format: 'utf8', encode: identity, decode: identity } as const;
 
 /**
  * Reads each key with an iterator. ../README.md compares this with `get`.
@@ -43,7 +43,7 @@ export async function readByIterators(
         gte: key,
         lte: key,
         keys: false,
-        keyEncoding: NO_KEYS as never,
+        keyEncoding: BOUNDS_ONLY_ENCODING as never,
         // A seek reads the next block of every level. In a level without keys nearby, that is the
         // same block for many keys, and it may hold a large compressed value.
         fillCache: true,
@@ -54,11 +54,11 @@ export async function readByIterators(
   const values: (Uint8Array | undefined)[] = [];
   try {
     while (values.length < keys.length) {
-      const some = iterators.slice(values.length, values.length + KEYS_AT_ONCE);
-      for (const [entry] of await Promise.all(some.map((iterator) => iterator.nextv(1)))) {
+      const chunk = iterators.slice(values.length, values.length + MAX_CONCURRENT_KEYS);
+      for (const [entry] of await Promise.all(chunk.map((iterator) => iterator.nextv(1)))) {
         void iterators[values.length]?.close();
         const keyBytes = (keys[values.length] as Uint8Array).length;
-        leaveToCollector(ITERATOR_BYTES + 2 * keyBytes + (entry?.[1].length ?? 0));
+        recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (entry?.[1].length ?? 0));
         values.push(entry?.[1]);
       }
     }
@@ -68,6 +68,6 @@ export async function readByIterators(
   return values;
 }
 
-function same(key: Uint8Array): Uint8Array {
+function identity(key: Uint8Array): Uint8Array {
   return key;
 }

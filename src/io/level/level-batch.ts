@@ -2,14 +2,14 @@
 import { invariant } from '../../core/invariant.js';
 import { StoreError, type StoreBatch } from '../ports/store.js';
 import type { Database } from './level-database.js';
-import { storeErrorOf } from './level-error.js';
-import type { LogWatch } from './log-watch.js';
+import { toStoreError } from './level-error.js';
+import type { WalMonitor } from './wal-monitor.js';
 import type { SnapshotGate } from './snapshot-gate.js';
 
 // Atomic write batches for the LevelDB store. `LevelStore.batch` returns them.
 
 /** The overhead of one entry in LevelDB's write buffer, in addition to its key and value. */
-const ENTRY_BYTES = 32;
+const ENTRY_OVERHEAD_BYTES = 32;
 /** A native batch retains its memory when it is cleared, so larger batches are not reused. */
 const MAX_SPARE_BYTES = 8 * 1024 * 1024;
 
@@ -38,7 +38,7 @@ export class LevelBatches {
   constructor(
     private readonly database: Database,
     private readonly gate: SnapshotGate,
-    private readonly logs: LogWatch,
+    private readonly logs: WalMonitor,
     private readonly onWritten: (bytes: number, entries: number) => void,
   ) {}
 
@@ -57,7 +57,7 @@ export class LevelBatches {
         return entries > 0 ? this.logs.afterWrite() : undefined;
       });
     } catch (error) {
-      throw storeErrorOf(error, 'a write failed');
+      throw toStoreError(error, 'a write failed');
     } finally {
       this.release(native, bytes);
     }
@@ -93,17 +93,17 @@ class LevelBatch implements StoreBatch {
 
   put(key: Uint8Array, value: Uint8Array): this {
     invariant(value.length > 0, 'an empty value would be stored');
-    this.#open()._put(key, value);
-    return this.#added(key.length + value.length);
+    this.#requireNative()._put(key, value);
+    return this.#recordEntry(key.length + value.length);
   }
 
   del(key: Uint8Array): this {
-    this.#open()._del(key);
-    return this.#added(key.length);
+    this.#requireNative()._del(key);
+    return this.#recordEntry(key.length);
   }
 
   async commit({ sync }: { readonly sync: boolean }): Promise<void> {
-    const native = this.#open();
+    const native = this.#requireNative();
     this.#native = undefined;
     await this.batches.write(native, this.#bytes, this.length, sync);
   }
@@ -113,13 +113,13 @@ class LevelBatch implements StoreBatch {
     this.#native = undefined;
   }
 
-  #added(bytes: number): this {
+  #recordEntry(bytes: number): this {
     this.length += 1;
-    this.#bytes += ENTRY_BYTES + bytes;
+    this.#bytes += ENTRY_OVERHEAD_BYTES + bytes;
     return this;
   }
 
-  #open(): NativeBatch {
+  #requireNative(): NativeBatch {
     if (this.#native === undefined) throw new StoreError('failed', 'the batch has ended');
     return this.#native;
   }

@@ -6,9 +6,9 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import type { StoreCursor, StoreEntry, StoreRange, StoreView } from '../ports/store.js';
 import type { Database } from './level-database.js';
-import { storeErrorOf } from './level-error.js';
-import { FIRST_KEY, LAST_KEY } from './level-parts.js';
-import { leaveToCollector } from './native-garbage.js';
+import { toStoreError } from './level-error.js';
+import { FIRST_KEY, LAST_KEY } from './table-listing.js';
+import { recordNativeGarbage } from './native-garbage.js';
 
 /** The maximum number of bytes that a cursor reads at once, however many entries are requested. */
 const CURSOR_READ_BYTES = 256 * 1024;
@@ -18,21 +18,21 @@ const SLOT_BYTES = 64;
  * Most ranges are short, so the first read requests at most this many entries. The limit then
  * doubles.
  */
-const FIRST_ENTRIES = 128;
+const FIRST_READ_ENTRIES = 128;
 /**
  * The binding retains the data of the last read until a garbage collection. If that data is larger
  * than this, `close` frees it by reading once more.
  */
-const MAX_LEFT_BYTES = 8 * 1024;
+const MAX_RETAINED_BYTES = 8 * 1024;
 
 const SHORT_KEY_BYTES = 64;
 
 /** The character that replaces invalid UTF-8 in decoded text. */
-const REPLACEMENT = '\ufffd';
+const REPLACEMENT_CHARACTER = '\ufffd';
 
-type LevelIterator = ReturnType<typeof iterate>;
+type LevelIterator = ReturnType<typeof createIterator>;
 /** An entry as LevelDB's binding returns it. `next` turns it into a {@link StoreEntry}. */
-type GivenEntry = [key: Uint8Array | string, value: Uint8Array | string | undefined];
+type RawEntry = [key: Uint8Array | string, value: Uint8Array | string | undefined];
 
 /**
  * Iterates over the database as it was when the cursor was created.
@@ -47,15 +47,15 @@ export class LevelCursor implements StoreCursor {
   readonly #range: StoreRange;
   readonly #database: Database;
   /** The second iterator, if it was opened in advance. */
-  readonly #ofBytes: LevelIterator | undefined;
+  readonly #byteIterator: LevelIterator | undefined;
   #iterator: LevelIterator;
   /** The last key that was returned. */
-  #last: Uint8Array | undefined;
+  #lastKey: Uint8Array | undefined;
   /**
    * Whether LevelDB has had the chance to report errors for all reads so far. See
    * `checkReadErrors`.
    */
-  #isChecked = true;
+  #areErrorsChecked = true;
   /**
    * The memory that the binding retains: the slots of the longest read, and the bytes of the last
    * one.
@@ -68,26 +68,29 @@ export class LevelCursor implements StoreCursor {
     this.#range = range;
     // The bounds have the same encoding as the keys.
     const isText = isUtf8(range.gte) && isUtf8(range.lt);
-    [this.#ofBytes, this.#iterator] = withSnapshot(database, (snapshot) => {
+    [this.#byteIterator, this.#iterator] = withSnapshot(database, (snapshot) => {
       const needsTwo = isText && range.snapshot !== false;
-      const ofBytes = needsTwo ? iterate(database, range, 'view', snapshot) : undefined;
-      return [ofBytes, iterate(database, range, isText ? 'utf8' : 'view', snapshot)] as const;
+      const byteIterator = needsTwo ? createIterator(database, range, 'view', snapshot) : undefined;
+      return [
+        byteIterator,
+        createIterator(database, range, isText ? 'utf8' : 'view', snapshot),
+      ] as const;
     });
   }
 
   async next(count: number): Promise<readonly StoreEntry[]> {
     try {
-      const asked = Math.min(count, Math.max(2 * this.#slots, FIRST_ENTRIES));
-      const entries: GivenEntry[] = await this.#iterator.nextv(asked);
-      this.#isChecked = entries.length === 0;
+      const requested = Math.min(count, Math.max(2 * this.#slots, FIRST_READ_ENTRIES));
+      const entries: RawEntry[] = await this.#iterator.nextv(requested);
+      this.#areErrorsChecked = entries.length === 0;
       // Past the end of the range, the binding is not called, so it still retains the previous
       // read.
       if (entries.length > 0 || this.#slots === 0) {
-        this.#slots = Math.max(this.#slots, asked);
-        this.#lastBytes = bytesOf(entries);
+        this.#slots = Math.max(this.#slots, requested);
+        this.#lastBytes = sumEntryBytes(entries);
       }
-      const converted = finishEntries(entries);
-      if (converted > 0) this.#last = entries[converted - 1]?.[0] as Uint8Array;
+      const converted = convertEntries(entries);
+      if (converted > 0) this.#lastKey = entries[converted - 1]?.[0] as Uint8Array;
       if (converted < entries.length) {
         entries.length = converted;
         await this.#continueAsBytes();
@@ -95,42 +98,42 @@ export class LevelCursor implements StoreCursor {
       }
       return entries as StoreEntry[];
     } catch (error) {
-      this.#isChecked = true;
+      this.#areErrorsChecked = true;
       this.#lastBytes = 0;
-      throw storeErrorOf(error, 'a scan failed');
+      throw toStoreError(error, 'a scan failed');
     }
   }
 
   async close(): Promise<void> {
     // The extra read that checks for errors also frees the data of the previous read.
-    const readsAgain = !this.#isChecked || this.#lastBytes > MAX_LEFT_BYTES;
+    const readsAgain = !this.#areErrorsChecked || this.#lastBytes > MAX_RETAINED_BYTES;
     try {
-      if (readsAgain) await reportErrors(this.#iterator, this.#range.lt);
+      if (readsAgain) await checkReadErrors(this.#iterator, this.#range.lt);
     } catch (error) {
       // After a range was read to its end, an error can only concern keys outside of it.
-      if (!this.#isChecked) throw storeErrorOf(error, 'a scan failed');
+      if (!this.#areErrorsChecked) throw toStoreError(error, 'a scan failed');
     } finally {
-      leaveToCollector(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
-      this.#isChecked = true;
+      recordNativeGarbage(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
+      this.#areErrorsChecked = true;
       this.#slots = this.#lastBytes = 0;
-      await Promise.all([this.#iterator.close(), this.#ofBytes?.close()]);
+      await Promise.all([this.#iterator.close(), this.#byteIterator?.close()]);
     }
   }
 
   /** Switches to an iterator that reads keys as bytes, positioned after the last returned key. */
   async #continueAsBytes(): Promise<void> {
-    await reportErrors(this.#iterator, this.#range.lt);
+    await checkReadErrors(this.#iterator, this.#range.lt);
     await this.#iterator.close();
-    if (this.#ofBytes === undefined) {
-      const rest = rangeAfter(this.#range, this.#last);
+    if (this.#byteIterator === undefined) {
+      const rest = rangeAfter(this.#range, this.#lastKey);
       this.#iterator = withSnapshot(this.#database, (snapshot) =>
-        iterate(this.#database, rest, 'view', snapshot),
+        createIterator(this.#database, rest, 'view', snapshot),
       );
       return;
     }
-    this.#iterator = this.#ofBytes;
-    if (this.#last === undefined) return;
-    this.#iterator.seek(this.#last);
+    this.#iterator = this.#byteIterator;
+    if (this.#lastKey === undefined) return;
+    this.#iterator.seek(this.#lastKey);
     await this.#iterator.nextv(1);
   }
 }
@@ -142,11 +145,13 @@ export class LevelCursor implements StoreCursor {
  */
 export class LevelView implements StoreView {
   readonly #iterator: LevelIterator;
-  #turn: Promise<unknown> = Promise.resolve();
+  #queue: Promise<unknown> = Promise.resolve();
 
   constructor(database: Database) {
     const all = { gte: FIRST_KEY, lt: LAST_KEY };
-    this.#iterator = withSnapshot(database, (snapshot) => iterate(database, all, 'view', snapshot));
+    this.#iterator = withSnapshot(database, (snapshot) =>
+      createIterator(database, all, 'view', snapshot),
+    );
   }
 
   cursor({ gte, lt }: StoreRange): StoreCursor {
@@ -156,22 +161,22 @@ export class LevelView implements StoreView {
       this.#iterator.seek(from);
       const entries = (await this.#iterator.nextv(count)) as unknown[] as StoreEntry[];
       const last = entries.at(-1);
-      if (last !== undefined) await reportErrors(this.#iterator, LAST_KEY);
+      if (last !== undefined) await checkReadErrors(this.#iterator, LAST_KEY);
       from = last === undefined ? lt : keyAfter(last[0]);
       return entries.filter(([key]) => compareKeys(key, lt) < 0);
     };
-    return { next: (count) => this.#inTurn(() => read(count)), close: async () => {} };
+    return { next: (count) => this.#enqueue(() => read(count)), close: async () => {} };
   }
 
   close(): Promise<void> {
-    return this.#inTurn(() => this.#iterator.close());
+    return this.#enqueue(() => this.#iterator.close());
   }
 
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#turn.then(work).catch((error: unknown) => {
-      throw storeErrorOf(error, 'a scan failed');
+  #enqueue<T>(work: () => Promise<T>): Promise<T> {
+    const done = this.#queue.then(work).catch((error: unknown) => {
+      throw toStoreError(error, 'a scan failed');
     });
-    this.#turn = done.catch(() => {});
+    this.#queue = done.catch(() => {});
     return done;
   }
 }
@@ -184,13 +189,13 @@ type Snapshot = ReturnType<Database['snapshot']>;
  * iterators do not need it afterwards: each keeps the sequence number, and pins the memtables and
  * tables that it reads.
  */
-export function withSnapshot<T>(database: Database, make: (snapshot: Snapshot) => T): T {
+export function withSnapshot<T>(database: Database, create: (snapshot: Snapshot) => T): T {
   const snapshot = database.snapshot();
   // Disable reference counting, or abstract-level would reject every step of an iterator whose
   // snapshot is closed.
   snapshot.ref = snapshot.unref = () => {};
   try {
-    return make(snapshot);
+    return create(snapshot);
   } finally {
     void snapshot.close();
   }
@@ -202,13 +207,13 @@ function rangeAfter(range: StoreRange, last: Uint8Array | undefined): StoreRange
   return range.reverse === true ? { ...range, lt: last } : { ...range, gte: keyAfter(last) };
 }
 
-function bytesOf(entries: readonly GivenEntry[]): number {
+function sumEntryBytes(entries: readonly RawEntry[]): number {
   let bytes = 0;
   for (const entry of entries) bytes += entry[0].length + (entry[1]?.length ?? 0);
   return bytes;
 }
 
-function iterate(
+function createIterator(
   database: Database,
   range: StoreRange,
   keyEncoding: 'utf8' | 'view',
@@ -233,7 +238,7 @@ function iterate(
  * reports the error only at the end of the range, so this moves the iterator to `end`. That also
  * reads the last block, and reports its errors too.
  */
-async function reportErrors(iterator: LevelIterator, end: Uint8Array): Promise<void> {
+async function checkReadErrors(iterator: LevelIterator, end: Uint8Array): Promise<void> {
   iterator.seek(end);
   await iterator.nextv(1);
 }
@@ -242,11 +247,11 @@ async function reportErrors(iterator: LevelIterator, end: Uint8Array): Promise<v
  * Converts entries to {@link StoreEntry} in place, stopping at the first key that may not be UTF-8.
  * Returns how many were converted.
  */
-function finishEntries(entries: GivenEntry[]): number {
-  for (let place = 0; place < entries.length; place++) {
-    const entry = entries[place] as GivenEntry;
+function convertEntries(entries: RawEntry[]): number {
+  for (let index = 0; index < entries.length; index++) {
+    const entry = entries[index] as RawEntry;
     const key = typeof entry[0] === 'string' ? encodeKey(entry[0]) : entry[0];
-    if (key === undefined) return place;
+    if (key === undefined) return index;
     entry[0] = key;
     if (typeof entry[1] !== 'object') entry[1] = NO_BYTES;
   }
@@ -264,5 +269,5 @@ function encodeKey(text: string): Uint8Array | undefined {
     for (let i = 0; i < text.length; i++) bits |= key[i] = text.charCodeAt(i);
     if (bits < 0x80) return key;
   }
-  return text.includes(REPLACEMENT) ? undefined : Buffer.from(text);
+  return text.includes(REPLACEMENT_CHARACTER) ? undefined : Buffer.from(text);
 }

@@ -3,7 +3,7 @@
 
 import { readdir, rm } from 'node:fs/promises';
 import { join } from 'node:path';
-import { bytesOf, logsAmong, tablesAmong } from './level-files.js';
+import { sumFileSizes, filterLogs, filterTables } from './level-files.js';
 
 const DATA_FILE = /^\d+\.(?:ldb|sst|log)$/;
 const MANIFEST = /^MANIFEST-(\d+)$/;
@@ -13,7 +13,7 @@ const MANIFEST = /^MANIFEST-(\d+)$/;
  * empty store and delete the data.
  */
 export function hasLostCurrent(names: readonly string[]): boolean {
-  return !names.includes('CURRENT') && hasBegun(names);
+  return !names.includes('CURRENT') && hasBeenOpened(names);
 }
 
 /**
@@ -21,11 +21,11 @@ export function hasLostCurrent(names: readonly string[]): boolean {
  * opens a store without it and reports no error.
  */
 export function hasLostLog(names: readonly string[]): boolean {
-  return !names.some((name) => name.endsWith('.log')) && hasBegun(names);
+  return !names.some((name) => name.endsWith('.log')) && hasBeenOpened(names);
 }
 
 /** A used store has data files, or a manifest numbered above 1, which the first open writes. */
-function hasBegun(names: readonly string[]): boolean {
+function hasBeenOpened(names: readonly string[]): boolean {
   return names.some((name) => DATA_FILE.test(name) || Number(MANIFEST.exec(name)?.[1] ?? 0) > 1);
 }
 
@@ -34,11 +34,11 @@ function hasBegun(names: readonly string[]): boolean {
  * first manifest, and would report such a store as corrupt. No data is lost, because LevelDB
  * deletes that manifest before anything is stored.
  */
-export async function removeUnfinished(folder: string): Promise<void> {
+export async function removeUnfinishedStore(folder: string): Promise<void> {
   const names = await readdir(folder);
-  if (!names.includes('MANIFEST-000001') || tablesAmong(names).length > 0) return;
-  const logs = logsAmong(names);
-  if ((await bytesOf(folder, logs)) > 0) return;
+  if (!names.includes('MANIFEST-000001') || filterTables(names).length > 0) return;
+  const logs = filterLogs(names);
+  if ((await sumFileSizes(folder, logs)) > 0) return;
   const manifests = names.filter((name) => MANIFEST.test(name)).sort();
   for (const name of ['CURRENT', ...logs.map((log) => log.name), ...manifests.toReversed()])
     await rm(join(folder, name), { force: true });

@@ -6,15 +6,15 @@ import { StoreError } from '../ports/store.js';
  * `context`. LevelDB reports system errors only as text, so the reason is found by matching the
  * message.
  */
-export function storeErrorOf(error: unknown, what: string): StoreError {
+export function toStoreError(error: unknown, context: string): StoreError {
   if (error instanceof StoreError) return error;
-  const chain = causesOf(error);
+  const chain = listCauses(error);
   const text = chain.map((cause) => cause.message).join(': ');
   const codes = new Set(chain.map((cause) => (cause as NodeJS.ErrnoException).code));
-  return new StoreError(reasonOf(codes, text), `${what}: ${text}`, { cause: error });
+  return new StoreError(classifyError(codes, text), `${context}: ${text}`, { cause: error });
 }
 
-function reasonOf(codes: ReadonlySet<string | undefined>, text: string): StoreError['reason'] {
+function classifyError(codes: ReadonlySet<string | undefined>, text: string): StoreError['reason'] {
   if (codes.has('LEVEL_LOCKED')) return 'locked';
   if (codes.has('LEVEL_CORRUPTION') || /corruption/i.test(text)) return 'corrupt';
   // CURRENT names a manifest that does not exist.
@@ -28,7 +28,7 @@ function reasonOf(codes: ReadonlySet<string | undefined>, text: string): StoreEr
 }
 
 /** Returns the error and its chain of causes, up to five errors in all. */
-function causesOf(error: unknown): Error[] {
+function listCauses(error: unknown): Error[] {
   const chain: Error[] = [];
   for (let cause = error; isError(cause) && chain.length < 5; cause = cause.cause) {
     chain.push(cause);
@@ -37,10 +37,10 @@ function causesOf(error: unknown): Error[] {
 }
 
 /** Runs `work`, and converts its errors to StoreErrors whose message begins with `context`. */
-export async function attempt<T>(what: string, work: () => Promise<T>): Promise<T> {
+export async function withStoreErrors<T>(context: string, work: () => Promise<T>): Promise<T> {
   try {
     return await work();
   } catch (error) {
-    throw storeErrorOf(error, what);
+    throw toStoreError(error, context);
   }
 }

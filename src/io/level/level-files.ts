@@ -13,24 +13,24 @@ export interface NumberedFile {
 const LOG_NAME = /^\d+\.log$/;
 const TABLE_NAME = /^\d+\.(?:ldb|sst)$/;
 
-export function fileName(number: number, ending: 'log' | 'ldb'): string {
-  return `${String(number).padStart(6, '0')}.${ending}`;
+export function formatFileName(number: number, extension: 'log' | 'ldb'): string {
+  return `${String(number).padStart(6, '0')}.${extension}`;
 }
 
 /** Returns the write-ahead logs among these file names, oldest first. */
-export function logsAmong(names: readonly string[]): NumberedFile[] {
-  return numbered(names, LOG_NAME);
+export function filterLogs(names: readonly string[]): NumberedFile[] {
+  return filterNumberedFiles(names, LOG_NAME);
 }
 
 /** Returns the tables among these file names, oldest first. */
-export function tablesAmong(names: readonly string[]): NumberedFile[] {
-  return numbered(names, TABLE_NAME);
+export function filterTables(names: readonly string[]): NumberedFile[] {
+  return filterNumberedFiles(names, TABLE_NAME);
 }
 
 /**
  * Returns the files that match `pattern`, sorted by the number with which their names must begin.
  */
-export function numbered(names: readonly string[], pattern: RegExp): NumberedFile[] {
+export function filterNumberedFiles(names: readonly string[], pattern: RegExp): NumberedFile[] {
   return names
     .filter((name) => pattern.test(name))
     .map((name) => ({ number: Number.parseInt(name, 10), name }))
@@ -41,28 +41,28 @@ export function numbered(names: readonly string[], pattern: RegExp): NumberedFil
  * Returns the number of the log that LevelDB is writing to, or 0 if there is none. Each new
  * memtable starts a new log.
  */
-export async function newestLog(folder: string): Promise<number> {
-  return logsAmong(await readdir(folder)).at(-1)?.number ?? 0;
+export async function findNewestLog(folder: string): Promise<number> {
+  return filterLogs(await readdir(folder)).at(-1)?.number ?? 0;
 }
 
 /** Returns the total size of the files in bytes. Files that no longer exist count as empty. */
-export function bytesOf(folder: string, files: readonly NumberedFile[]): Promise<number> {
+export function sumFileSizes(folder: string, files: readonly NumberedFile[]): Promise<number> {
   const names = files.map(({ name }) => name);
-  return sumOfSizes(folder, names);
+  return sumSizesByName(folder, names);
 }
 
-export async function sumOfSizes(folder: string, names: readonly string[]): Promise<number> {
-  const sizes = await Promise.all(names.map((name) => sizeOf(join(folder, name))));
+export async function sumSizesByName(folder: string, names: readonly string[]): Promise<number> {
+  const sizes = await Promise.all(names.map((name) => readFileSize(join(folder, name))));
   return sizes.reduce<number>((sum, size) => sum + (size ?? 0), 0);
 }
 
 /** Truncates a file and syncs it. */
-export function cutFile(path: string, length: number): Promise<void> {
+export function truncateAndSync(path: string, length: number): Promise<void> {
   return withFile(path, 'r+', (file) => file.truncate(length).then(() => file.sync()));
 }
 
 /** Returns the size of a file in bytes, or undefined if it is missing or cannot be accessed. */
-export function sizeOf(path: string): Promise<number | undefined> {
+export function readFileSize(path: string): Promise<number | undefined> {
   return stat(path).then(
     ({ size }) => size,
     () => undefined,

@@ -3,10 +3,10 @@
 
 import { createRequire } from 'node:module';
 
-type Classes = Record<string, { readonly prototype: Record<string, unknown> } | undefined>;
+type ExportedClasses = Record<string, { readonly prototype: Record<string, unknown> } | undefined>;
 
 /** The methods that level-batch.ts calls and level-cursor.ts replaces, with their parameter counts. */
-const USED = [
+const REQUIRED_METHODS = [
   {
     module: './chained-batch.js',
     name: 'ChainedBatch',
@@ -20,8 +20,8 @@ export function checkLevelInternals(): void {
   // An application may have several copies, so resolve them as `level` itself does.
   const level = createRequire(import.meta.url).resolve('level');
   const load = createRequire(createRequire(level).resolve('classic-level'));
-  for (const { module, name, methods } of USED) {
-    const prototype = (load(module) as Classes)[name]?.prototype ?? {};
+  for (const { module, name, methods } of REQUIRED_METHODS) {
+    const prototype = (load(module) as ExportedClasses)[name]?.prototype ?? {};
     for (const [method, parameters] of Object.entries(methods)) {
       // An inherited method is no substitute: the `_write` of the base class silently does nothing.
       const found = Object.hasOwn(prototype, method) ? prototype[method] : undefined;

@@ -1,8 +1,8 @@
 import { readdir, readFile } from 'node:fs/promises';
 import { join } from 'node:path';
-import { crc32c, masked, wrongBytes } from './crc32c.js';
+import { crc32c, maskCrc, findSingleByteErrors } from './crc32c.js';
 import { hasLostLog } from './level-damage.js';
-import { logsAmong } from './level-files.js';
+import { filterLogs } from './level-files.js';
 
 // Parses and verifies LevelDB's write-ahead logs before a store is opened, because LevelDB silently
 // skips damaged records. Manifests have the same format.
@@ -14,7 +14,7 @@ import { logsAmong } from './level-files.js';
 
 const BLOCK_BYTES = 32_768;
 const HEADER_BYTES = 7;
-const TYPE_AT = 6;
+const TYPE_OFFSET = 6;
 const FULL = 1;
 const FIRST = 2;
 const MIDDLE = 3;
@@ -41,62 +41,62 @@ export interface LogBatch {
  * Parses a log as LevelDB's recovery would, verifying all checksums. Yields the batches before the
  * first incomplete or corrupt one, and returns the condition of the log.
  */
-export function* readLog(log: Uint8Array): Generator<LogBatch, LogCondition, undefined> {
+export function* parseLog(log: Uint8Array): Generator<LogBatch, LogCondition, undefined> {
   let pieces: Uint8Array[] = [];
-  for (let at = 0; at < log.length;) {
-    if (endOfBlock(at) - at < HEADER_BYTES) {
-      at = endOfBlock(at);
+  for (let offset = 0; offset < log.length;) {
+    if (endOfBlock(offset) - offset < HEADER_BYTES) {
+      offset = endOfBlock(offset);
       continue;
     }
-    const end = endOfIntactRecord(log, at);
-    if (end === undefined) return isUnfinished(log, at) ? 'torn' : 'damaged';
-    const type = log[at + TYPE_AT];
+    const end = findIntactRecordEnd(log, offset);
+    if (end === undefined) return isTornRecord(log, offset) ? 'torn' : 'damaged';
+    const type = log[offset + TYPE_OFFSET];
     // This is a middle or last record without a first one, or a new batch inside another one. In
     // both cases, records have been lost.
     if ((type === MIDDLE || type === LAST) !== pieces.length > 0) return 'damaged';
-    pieces.push(log.subarray(at + HEADER_BYTES, end));
+    pieces.push(log.subarray(offset + HEADER_BYTES, end));
     if (type === FULL || type === LAST) {
       yield { pieces, end };
       pieces = [];
     }
-    at = end;
+    offset = end;
   }
   return pieces.length > 0 ? 'torn' : 'intact';
 }
 
 export function inspectLog(log: Uint8Array): LogCondition {
-  for (const batches = readLog(log); ;) {
+  for (const batches = parseLog(log); ;) {
     const { done, value } = batches.next();
     if (done) return value;
   }
 }
 
-function endOfBlock(at: number): number {
-  return at - (at % BLOCK_BYTES) + BLOCK_BYTES;
+function endOfBlock(offset: number): number {
+  return offset - (offset % BLOCK_BYTES) + BLOCK_BYTES;
 }
 
 /**
  * Returns the end of the record at `offset`, or undefined if the record is incomplete or corrupt.
  */
-function endOfIntactRecord(log: Uint8Array, at: number): number | undefined {
-  if (at + HEADER_BYTES > log.length) return undefined;
-  const end = at + HEADER_BYTES + lengthAt(log, at);
-  if (end > log.length || end > endOfBlock(at)) return undefined;
-  const type = log[at + TYPE_AT] as number;
-  return type >= FULL && type <= LAST && hasValidChecksum(log, at, end) ? end : undefined;
+function findIntactRecordEnd(log: Uint8Array, offset: number): number | undefined {
+  if (offset + HEADER_BYTES > log.length) return undefined;
+  const end = offset + HEADER_BYTES + lengthAt(log, offset);
+  if (end > log.length || end > endOfBlock(offset)) return undefined;
+  const type = log[offset + TYPE_OFFSET] as number;
+  return type >= FULL && type <= LAST && hasValidChecksum(log, offset, end) ? end : undefined;
 }
 
-function lengthAt(log: Uint8Array, at: number): number {
-  return (log[at + 4] as number) | ((log[at + 5] as number) << 8);
+function lengthAt(log: Uint8Array, offset: number): number {
+  return (log[offset + 4] as number) | ((log[offset + 5] as number) << 8);
 }
 
-function checksumAt(log: Uint8Array, at: number): number {
-  return new DataView(log.buffer, log.byteOffset).getUint32(at, true);
+function checksumAt(log: Uint8Array, offset: number): number {
+  return new DataView(log.buffer, log.byteOffset).getUint32(offset, true);
 }
 
 /** Whether the record at `offset` matches its checksum, assuming that its data ends at `end`. */
-function hasValidChecksum(log: Uint8Array, at: number, end: number): boolean {
-  return masked(crc32c(log, at + TYPE_AT, end)) === checksumAt(log, at);
+function hasValidChecksum(log: Uint8Array, offset: number, end: number): boolean {
+  return maskCrc(crc32c(log, offset + TYPE_OFFSET, end)) === checksumAt(log, offset);
 }
 
 /**
@@ -108,22 +108,27 @@ function hasValidChecksum(log: Uint8Array, at: number, end: number): boolean {
  * The record therefore counts as damaged, not torn, if changing one bit or its length would make it
  * valid.
  */
-function isUnfinished(log: Uint8Array, at: number): boolean {
-  if (at + HEADER_BYTES > log.length) return true;
-  if (hasBatchAfter(log, at) || hasValidChecksum(log, at, log.length)) return false;
-  const end = at + HEADER_BYTES + lengthAt(log, at);
-  if (end > endOfBlock(at)) return false;
+function isTornRecord(log: Uint8Array, offset: number): boolean {
+  if (offset + HEADER_BYTES > log.length) return true;
+  if (hasBatchAfter(log, offset) || hasValidChecksum(log, offset, log.length)) return false;
+  const end = offset + HEADER_BYTES + lengthAt(log, offset);
+  if (end > endOfBlock(offset)) return false;
   if (end > log.length) return true;
-  const wrong = wrongBytes(log.subarray(at + TYPE_AT, end), checksumAt(log, at));
+  const byteErrors = findSingleByteErrors(
+    log.subarray(offset + TYPE_OFFSET, end),
+    checksumAt(log, offset),
+  );
   // `bits & (bits - 1)` is zero if only one bit is wrong.
-  return hasUnwrittenPart(log, at, end) && !wrong.some(([, bits]) => (bits & (bits - 1)) === 0);
+  return (
+    hasUnwrittenPart(log, offset, end) && !byteErrors.some(([, bits]) => (bits & (bits - 1)) === 0)
+  );
 }
 
 /** Whether an intact record that starts a batch (FULL or FIRST) follows `offset`. */
-function hasBatchAfter(log: Uint8Array, at: number): boolean {
-  for (let next = at + 1; next < log.length;) {
-    const end = endOfIntactRecord(log, next);
-    if (end !== undefined && (log[next + TYPE_AT] as number) <= FIRST) return true;
+function hasBatchAfter(log: Uint8Array, offset: number): boolean {
+  for (let next = offset + 1; next < log.length;) {
+    const end = findIntactRecordEnd(log, next);
+    if (end !== undefined && (log[next + TYPE_OFFSET] as number) <= FIRST) return true;
     next = end ?? next + 1;
   }
   return false;
@@ -132,8 +137,8 @@ function hasBatchAfter(log: Uint8Array, at: number): boolean {
 /**
  * Whether a run of zeros begins before `end` and continues to the end of a sector or of the file.
  */
-function hasUnwrittenPart(log: Uint8Array, at: number, end: number): boolean {
-  for (let sector = at - (at % SECTOR_BYTES); sector < end; sector += SECTOR_BYTES) {
+function hasUnwrittenPart(log: Uint8Array, offset: number, end: number): boolean {
+  for (let sector = offset - (offset % SECTOR_BYTES); sector < end; sector += SECTOR_BYTES) {
     const sectorEnd = Math.min(sector + SECTOR_BYTES, log.length);
     const rest = log.subarray(Math.min(sectorEnd, end) - 1, sectorEnd);
     if (rest.every((byte) => byte === 0)) return true;
@@ -150,7 +155,7 @@ export async function inspectLogs(folder: string): Promise<'intact' | 'damaged'>
   const files = await readdir(folder);
   if (hasLostLog(files)) return 'damaged';
   let torn = false;
-  for (const { name } of logsAmong(files)) {
+  for (const { name } of filterLogs(files)) {
     const log = await readFile(join(folder, name));
     if (log.length === 0) continue;
     if (torn) return 'damaged';

@@ -5,10 +5,10 @@
 import { readdir, readFile, rename, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { StoreError } from '../ports/store.js';
-import { FieldReader, withoutSuffix } from './field-reader.js';
+import { FieldReader, stripKeySuffix } from './field-reader.js';
 import { hasLostLog } from './level-damage.js';
-import { cutFile, logsAmong, tablesAmong, type NumberedFile } from './level-files.js';
-import { readLog } from './level-log.js';
+import { truncateAndSync, filterLogs, filterTables, type NumberedFile } from './level-files.js';
+import { parseLog } from './level-log.js';
 
 // The tags of the manifest changes that this file interprets.
 const FIRST_LOG = 2;
@@ -57,7 +57,7 @@ export interface LiveFiles {
 }
 
 /** Returns the name of the manifest in use. LevelDB starts a new one each time it opens a store. */
-export async function currentManifest(folder: string): Promise<string> {
+export async function readCurrentManifestName(folder: string): Promise<string> {
   return (await readFile(join(folder, 'CURRENT'), 'latin1')).trim();
 }
 
@@ -65,8 +65,8 @@ export async function currentManifest(folder: string): Promise<string> {
  * Returns the first and last key of every table that the store has had since it was opened. The
  * property `leveldb.sstables` also lists key ranges, but escapes them ambiguously.
  */
-export async function rangesOfTables(folder: string): Promise<KeyRange[]> {
-  const edits = editsOf(await readFile(join(folder, await currentManifest(folder))));
+export async function readTableRanges(folder: string): Promise<KeyRange[]> {
+  const edits = parseEdits(await readFile(join(folder, await readCurrentManifestName(folder))));
   return edits.flatMap(({ added }) => added.map(({ range }) => range));
 }
 
@@ -75,18 +75,22 @@ export async function rangesOfTables(folder: string): Promise<KeyRange[]> {
  * manifest, renames a file to CURRENT, and deletes the old manifest and logs, with no sync between
  * the last two steps. A deletion can therefore reach the disk without the rename.
  */
-export async function finishRename(folder: string): Promise<void> {
-  const [names, current] = await Promise.all([readdir(folder), currentManifest(folder)]);
-  const later = names.find((name) => numberOf(name) > numberOf(current));
-  if (later === undefined || (await isWhole(folder, current)) || !(await isWhole(folder, later)))
+export async function finishManifestSwitch(folder: string): Promise<void> {
+  const [names, current] = await Promise.all([readdir(folder), readCurrentManifestName(folder)]);
+  const later = names.find((name) => parseManifestNumber(name) > parseManifestNumber(current));
+  if (
+    later === undefined ||
+    (await isManifestUsable(folder, current)) ||
+    !(await isManifestUsable(folder, later))
+  )
     return;
   await writeFile(join(folder, 'CURRENT.new'), `${later}\n`, { flush: true });
   await rename(join(folder, 'CURRENT.new'), join(folder, 'CURRENT'));
 }
 
-async function isWhole(folder: string, manifest: string): Promise<boolean> {
+async function isManifestUsable(folder: string, manifest: string): Promise<boolean> {
   try {
-    await filesBy(folder, manifest, false);
+    await readManifestFiles(folder, manifest, false);
     return true;
   } catch (error) {
     if (error instanceof StoreError) return false;
@@ -105,46 +109,56 @@ async function isWhole(folder: string, manifest: string): Promise<boolean> {
  * any edit without losing data, provided that the tables and the first log as of that edit still
  * exist.
  */
-export async function liveFilesOf(folder: string, { cut = false } = {}): Promise<LiveFiles> {
-  return filesBy(folder, await currentManifest(folder), cut);
+export async function readLiveFiles(
+  folder: string,
+  { cut: truncate = false } = {},
+): Promise<LiveFiles> {
+  return readManifestFiles(folder, await readCurrentManifestName(folder), truncate);
 }
 
-async function filesBy(folder: string, name: string, cut: boolean): Promise<LiveFiles> {
+async function readManifestFiles(
+  folder: string,
+  name: string,
+  truncate: boolean,
+): Promise<LiveFiles> {
   const names = await readdir(folder);
   if (!name.startsWith('MANIFEST-') || !names.includes(name))
     throw new StoreError('corrupt', 'CURRENT names no manifest that exists');
   const manifest = await readFile(join(folder, name));
-  const edits = editsOf(manifest);
-  const present = new Set([...logsAmong(names), ...tablesAmong(names)].map(({ number }) => number));
+  const edits = parseEdits(manifest);
+  const present = new Set(
+    [...filterLogs(names), ...filterTables(names)].map(({ number }) => number),
+  );
   // After LevelDB's repair, the first log is 0. The loss of all logs is tolerated here, because it
   // has already been recorded as damage.
-  const isThere = (log: number) => log === 0 || present.has(log) || (log > 0 && hasLostLog(names));
+  const isLogPresent = (log: number) =>
+    log === 0 || present.has(log) || (log > 0 && hasLostLog(names));
   const missing = new Set<number>();
   // Find the longest prefix of edits after which all of the store's files exist.
-  let whole = 0;
+  let usableEdits = 0;
   let log = -1;
   for (const [index, { firstLog, removed, added }] of edits.entries()) {
     for (const number of removed) missing.delete(number);
     for (const { number } of added) if (!present.has(number)) missing.add(number);
     log = firstLog ?? log;
-    if (missing.size === 0 && isThere(log)) whole = index + 1;
+    if (missing.size === 0 && isLogPresent(log)) usableEdits = index + 1;
   }
-  const last = edits[whole - 1];
+  const last = edits[usableEdits - 1];
   if (last === undefined) {
     const what =
       missing.size > 0 ? `table ${[...missing][0]}` : 'its end, or the log that it names,';
     throw new StoreError('corrupt', `${name} is incomplete: ${what} is missing`);
   }
-  if (cut && last.end < manifest.length) await cutFile(join(folder, name), last.end);
-  return filesAfter(edits.slice(0, whole));
+  if (truncate && last.end < manifest.length) await truncateAndSync(join(folder, name), last.end);
+  return applyEdits(edits.slice(0, usableEdits));
 }
 
 /** Returns the number in a manifest's name, or NaN for any other file. */
-function numberOf(name: string): number {
+function parseManifestNumber(name: string): number {
   return Number(/^MANIFEST-(\d+)$/.exec(name)?.[1]);
 }
 
-function filesAfter(edits: readonly Edit[]): LiveFiles {
+function applyEdits(edits: readonly Edit[]): LiveFiles {
   const files = { tables: new Map<number, KeyRange>(), firstLog: 0, lastSequence: 0 };
   for (const { firstLog, lastSequence, removed, added } of edits) {
     for (const number of removed) files.tables.delete(number);
@@ -156,16 +170,16 @@ function filesAfter(edits: readonly Edit[]): LiveFiles {
 }
 
 /** Parses the edits before the first incomplete or corrupt one. */
-function editsOf(manifest: Buffer): Edit[] {
-  return Array.from(readLog(manifest), ({ pieces, end }) => {
+function parseEdits(manifest: Buffer): Edit[] {
+  return Array.from(parseLog(manifest), ({ pieces, end }) => {
     const edit: Edit = { end, removed: [], added: [] };
     for (const reader = new FieldReader(Buffer.concat(pieces)); !reader.isAtEnd;) {
-      const tag = reader.varint();
+      const tag = reader.readVarint();
       const numbers: number[] = [];
       const keys: Buffer[] = [];
       for (const field of FIELDS_BY_TAG[tag] ?? '') {
-        if (field === 'n') numbers.push(reader.varint());
-        else keys.push(withoutSuffix(reader.bytes()));
+        if (field === 'n') numbers.push(reader.readVarint());
+        else keys.push(stripKeySuffix(reader.readBytes()));
       }
       const [first, number = 0] = numbers;
       if (tag === FIRST_LOG) edit.firstLog = first;

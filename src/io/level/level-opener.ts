@@ -10,27 +10,27 @@ import { silentLog, type Log } from '../ports/log.js';
 import { StoreError, type Store, type StoreOpener } from '../ports/store.js';
 import { syncFolder } from '../sync-folder.js';
 import { correctTable } from './bad-blocks.js';
-import { freeBytes, makeRoom } from './disk-space.js';
-import { sizeOf, tablesAmong } from './level-files.js';
+import { readFreeBytes, freeSpaceForOpen } from './disk-space.js';
+import { readFileSize, filterTables } from './level-files.js';
 import { lockFolder, type FolderLock } from './folder-lock.js';
-import { keepLogs, releaseLogs, wereReplayed } from './kept-logs.js';
-import { hasLostCurrent, removeUnfinished } from './level-damage.js';
+import { linkOrRestoreLogs, removeLogLinks, wereReplayed } from './wal-links.js';
+import { hasLostCurrent, removeUnfinishedStore } from './level-damage.js';
 import { LevelDB, type Database } from './level-database.js';
-import { attempt } from './level-error.js';
+import { withStoreErrors } from './level-error.js';
 import { inspectLogs } from './level-log.js';
-import { finishRename, liveFilesOf, type LiveTable } from './level-manifest.js';
+import { finishManifestSwitch, readLiveFiles, type LiveTable } from './level-manifest.js';
 import { LevelStore, SMALL_BUFFER_BYTES } from './level-store.js';
 import { salvageTable } from './level-table.js';
 import {
   isMarkedDamaged,
-  levelBytes,
+  measureStoreBytes,
   markDamaged,
-  moveAside,
-  moveBack,
+  setStoreAside,
+  restoreSetAsideStore,
   unmarkDamaged,
 } from './set-aside.js';
 import { checkBeforeOpening } from './table-check.js';
-import { mendTables, writeReplacements } from './table-mending.js';
+import { repairTables, applyRepairPlan } from './table-repair.js';
 import { isMarkedOrdered, markOrdered, orderVersions, unmarkOrdered } from './version-order.js';
 
 export interface LevelStoreOptions {
@@ -58,23 +58,26 @@ export interface LevelStoreOptions {
  * The size of a table file, as a fraction of the write buffer. LevelDB's default of 2 MiB gives a
  * large store very many files. Each is synced separately, and up to a thousand are open at once.
  */
-const FILE_SHARE = 1 / 2;
+const FILE_SIZE_FRACTION = 1 / 2;
 /**
  * The store size, in write buffers, above which point reads use iterators. Under a load of `get`
  * calls, LevelDB rewrites the whole store for each write buffer (../README.md). Up to this size,
  * that is only about twice what it writes anyway, and `get` is cheaper than an iterator.
  */
-const GROWN_BUFFERS = 8;
+const LARGE_STORE_BUFFERS = 8;
 
 /** Creates an opener for the store in `folder`. It can reopen the store after each close. */
-export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}): StoreOpener {
+export function createLevelStoreOpener(
+  folder: string,
+  options: LevelStoreOptions = {},
+): StoreOpener {
   return {
     verify: () =>
-      attempt(`cannot verify the logs in ${folder}`, async () => {
-        if ((await sizeOf(folder)) === undefined) return 'intact';
+      withStoreErrors(`cannot verify the logs in ${folder}`, async () => {
+        if ((await readFileSize(folder)) === undefined) return 'intact';
         await options.lock?.check();
         if (await isMarkedDamaged(folder)) return 'damaged';
-        await removeUnfinished(folder);
+        await removeUnfinishedStore(folder);
         if ((await inspectLogs(folder)) === 'intact') return 'intact';
         // Opening the store would turn the readable part of the logs into tables and delete the
         // logs, so record the damage first.
@@ -82,42 +85,49 @@ export function levelStoreOpener(folder: string, options: LevelStoreOptions = {}
         return 'damaged';
       }),
     acceptDamage: () =>
-      attempt(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
+      withStoreErrors(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
     setAside: (reason) =>
-      attempt(`cannot set aside the damaged store in ${folder}`, async () => {
-        const [free, bytes] = await Promise.all([freeBytes(folder), levelBytes(folder)]);
+      withStoreErrors(`cannot set aside the damaged store in ${folder}`, async () => {
+        const [free, bytes] = await Promise.all([readFreeBytes(folder), measureStoreBytes(folder)]);
         if (free < bytes) {
           const needed = `a new store beside the damaged one needs ${bytes} bytes`;
           throw new StoreError('full', `${needed}, but only ${free} are free at ${folder}`);
         }
-        return moveAside(folder, reason);
+        return setStoreAside(folder, reason);
       }),
-    correct: (isPlausible) =>
-      attempt(`cannot correct the tables in ${folder}`, async () => {
+    correctBlocks: (isPlausible) =>
+      withStoreErrors(`cannot correct the tables in ${folder}`, async () => {
         await options.lock?.check();
         const corrected: string[] = [];
-        for (const { name } of tablesAmong(await readdir(folder)))
+        for (const { name } of filterTables(await readdir(folder)))
           if (await correctTable(join(folder, name), isPlausible)) corrected.push(name);
         return corrected;
       }),
-    mend: (replace) =>
-      attempt(`cannot repair ${folder}`, async () => {
+    repairBlocks: (replace) =>
+      withStoreErrors(`cannot repair ${folder}`, async () => {
         await options.lock?.check();
         if (!(await hasStore(folder))) return false;
-        const [tables, isOrdered] = [await liveTables(folder), await isMarkedOrdered(folder)];
-        return mendTables(folder, tables, () => openDatabase(folder, options, isOrdered), replace);
+        const [tables, isOrdered] = [await loadLiveTables(folder), await isMarkedOrdered(folder)];
+        return repairTables(
+          folder,
+          tables,
+          () => openDatabase(folder, options, isOrdered),
+          replace,
+        );
       }),
-    takeBack: () =>
-      attempt(`cannot put back the damaged store in ${folder}`, () => moveBack(folder)),
+    restoreSetAside: () =>
+      withStoreErrors(`cannot put back the damaged store in ${folder}`, () =>
+        restoreSetAsideStore(folder),
+      ),
     salvage: () =>
-      attempt(`cannot repair ${folder}`, async () => {
+      withStoreErrors(`cannot repair ${folder}`, async () => {
         await unmarkOrdered(folder);
-        for (const { name } of tablesAmong(await readdir(folder)))
+        for (const { name } of filterTables(await readdir(folder)))
           await salvageTable(join(folder, name));
         await LevelDB.repair(folder);
       }),
     open: () => openLevelStore(folder, options),
-    hasRoom: () => makeRoom(folder, 'open').catch(() => false),
+    hasSpaceToOpen: () => freeSpaceForOpen(folder, 'open').catch(() => false),
   };
 }
 
@@ -133,16 +143,16 @@ export async function openLevelStore(
   const { onDamage = () => {}, onFull = () => {} } = options;
   const sizes = {
     writeBufferBytes,
-    grownBytes: options.grownBytes ?? GROWN_BUFFERS * writeBufferBytes,
+    grownBytes: options.grownBytes ?? LARGE_STORE_BUFFERS * writeBufferBytes,
   };
   const lock = options.lock ?? (await lockFolder(folder));
   const onClosed = async (): Promise<void> => (options.lock ? undefined : lock.release());
-  return attempt(`cannot open ${folder}`, async () => {
+  return withStoreErrors(`cannot open ${folder}`, async () => {
     let database: Database | undefined;
     try {
-      const { isOrdered, isChecked } = await prepare(folder, lock, log);
+      const { isOrdered, isChecked } = await prepareFolder(folder, lock, log);
       database = await openDatabase(folder, options, isOrdered);
-      await writeReplacements(folder, database);
+      await applyRepairPlan(folder, database);
       // Unless the store is marked as ordered, `get` may return old versions of a key until a
       // one-time compaction has run. See version-order.ts.
       if (!isOrdered) {
@@ -167,19 +177,19 @@ export async function openLevelStore(
  * Returns whether the store is marked as ordered (version-order.ts), and whether its tables have
  * been checked.
  */
-async function prepare(
+async function prepareFolder(
   folder: string,
   lock: FolderLock,
   log: Log,
 ): Promise<{ isOrdered: boolean; isChecked: boolean }> {
   await lock.check();
-  await removeUnfinished(folder);
+  await removeUnfinishedStore(folder);
   if (!(await hasStore(folder))) return { isOrdered: true, isChecked: true };
-  const isChecked = await checkBeforeOpening(folder, await liveTables(folder), log);
+  const isChecked = await checkBeforeOpening(folder, await loadLiveTables(folder), log);
   // Check the lock again, because checking the tables may have taken a long time.
   await lock.check();
   // If there is still not enough space, LevelDB reports the error.
-  await makeRoom(folder, 'closed').catch(() => {});
+  await freeSpaceForOpen(folder, 'closed').catch(() => {});
   return { isOrdered: await isMarkedOrdered(folder), isChecked };
 }
 
@@ -190,18 +200,18 @@ async function hasStore(folder: string): Promise<boolean> {
 }
 
 /** Repairs the manifest of a closed store if necessary, and returns the tables that it lists. */
-async function liveTables(folder: string): Promise<LiveTable[]> {
-  await finishRename(folder);
-  const { tables } = await liveFilesOf(folder, { cut: true });
-  return tablesAmong(await readdir(folder)).flatMap((table) => {
+async function loadLiveTables(folder: string): Promise<LiveTable[]> {
+  await finishManifestSwitch(folder);
+  const { tables } = await readLiveFiles(folder, { cut: true });
+  return filterTables(await readdir(folder)).flatMap((table) => {
     const range = tables.get(table.number);
     return range ? [{ ...table, range }] : [];
   });
 }
 
-async function openDatabase(...parameters: Parameters<typeof replay>): Promise<Database> {
+async function openDatabase(...parameters: Parameters<typeof tryOpenDatabase>): Promise<Database> {
   // Retry once, because the failure may be transient.
-  const database = (await replay(...parameters)) ?? (await replay(...parameters));
+  const database = (await tryOpenDatabase(...parameters)) ?? (await tryOpenDatabase(...parameters));
   if (database !== undefined) return database;
   const problem = 'LevelDB could not read its log, or not write its file LOG';
   throw new StoreError('failed', `cannot open ${parameters[0]}: ${problem}. Nothing is lost`);
@@ -211,13 +221,13 @@ async function openDatabase(...parameters: Parameters<typeof replay>): Promise<D
  * Opens the database, which replays its logs. If LevelDB may have skipped a log, this closes the
  * database again and returns undefined.
  */
-async function replay(
+async function tryOpenDatabase(
   folder: string,
   options: LevelStoreOptions,
   isOrdered: boolean,
 ): Promise<Database | undefined> {
-  const isNew = (await sizeOf(join(folder, 'CURRENT'))) === undefined;
-  const pending = isNew ? { logs: [], areKept: true } : await keepLogs(folder);
+  const isNew = (await readFileSize(join(folder, 'CURRENT'))) === undefined;
+  const pending = isNew ? { logs: [], areLinked: true } : await linkOrRestoreLogs(folder);
   const { writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   // The encoding 'view' passes bytes through unchanged. 'buffer' would wrap every Uint8Array that
   // is not a Buffer.
@@ -226,7 +236,7 @@ async function replay(
     valueEncoding: 'view',
     writeBufferSize: writeBufferBytes,
     cacheSize: options.blockCacheBytes ?? SMALL_MEMORY.blockCacheBytes,
-    maxFileSize: options.fileBytes ?? Math.floor(FILE_SHARE * writeBufferBytes),
+    maxFileSize: options.fileBytes ?? Math.floor(FILE_SIZE_FRACTION * writeBufferBytes),
   });
   await database.open();
   try {
@@ -234,10 +244,10 @@ async function replay(
     // LevelDB has renamed a file to CURRENT, but does not sync the folder.
     await syncFolder(folder);
     if (await wereReplayed(folder, pending)) {
-      await releaseLogs(folder);
+      await removeLogLinks(folder);
       return database;
     }
-    if (!pending.areKept) {
+    if (!pending.areLinked) {
       await markDamaged(folder);
       throw new StoreError('corrupt', 'LevelDB may have skipped a log');
     }
@@ -247,7 +257,7 @@ async function replay(
   }
   await database.close();
   // Restore the logs now, because the store may next be opened by an earlier release that cannot.
-  await keepLogs(folder);
+  await linkOrRestoreLogs(folder);
   await syncFolder(folder);
   return undefined;
 }

@@ -19,11 +19,11 @@ import { readByIterators } from './iterator-reads.js';
 import { LevelBatches } from './level-batch.js';
 import { LevelCursor, LevelView } from './level-cursor.js';
 import type { Database } from './level-database.js';
-import { attempt, storeErrorOf } from './level-error.js';
-import { fileName, newestLog } from './level-files.js';
-import { compactedBytes, FIRST_KEY, LAST_KEY, sizesIn } from './level-parts.js';
-import { LogWatch } from './log-watch.js';
-import { levelBytes } from './set-aside.js';
+import { withStoreErrors, toStoreError } from './level-error.js';
+import { formatFileName, findNewestLog } from './level-files.js';
+import { sumCompactedBytes, FIRST_KEY, LAST_KEY, parseTableSizes } from './table-listing.js';
+import { WalMonitor } from './wal-monitor.js';
+import { measureStoreBytes } from './set-aside.js';
 import { SnapshotGate } from './snapshot-gate.js';
 import { checkTable, markSuspect } from './table-check.js';
 import { TableMerger } from './table-merger.js';
@@ -35,18 +35,18 @@ import { countStoreBytes } from './young-buffers.js';
  * `BUFFER_FRACTION` of the store, whichever is larger.
  */
 export const SMALL_BUFFER_BYTES = 16 * 1024 * 1024;
-const BUFFER_SHARE = 1 / 4;
+const BUFFER_FRACTION = 1 / 4;
 /**
  * An entry counts toward the early flush only up to this size, so large values can use the whole
  * buffer. Otherwise they would trigger a flush every few dozen writes, and keep even a small store
  * compacting.
  */
-const COUNTED_ENTRY_BYTES = 4 * 1024;
+const MAX_COUNTED_ENTRY_BYTES = 4 * 1024;
 /** No table has this key, so compacting it does nothing but flush the memtable. */
 const BEYOND_ALL_KEYS = Buffer.concat([LAST_KEY, LAST_KEY]);
-const MEASURE_MS = 1_000;
+const MEASURE_INTERVAL_MS = 1_000;
 
-export interface OpenedLevel {
+export interface LevelStoreDeps {
   readonly folder: string;
   readonly database: Database;
   readonly writeBufferBytes: number;
@@ -74,25 +74,30 @@ export class LevelStore implements Store {
   #compactedBytes = 0;
   readonly #iteratorReads = new Set<Promise<unknown>>();
   /** How many more bytes may be written before the write buffer is flushed early. */
-  #bufferLeft: number;
+  #bytesUntilFlush: number;
   /** The background check that starts on opening, if the tables were not checked beforehand. */
   #firstCheck: Promise<void> | undefined;
   #checking: Promise<void> | undefined;
   #isDamaged = false;
 
-  constructor(private readonly opened: OpenedLevel) {
-    const { folder, database, writeBufferBytes } = opened;
+  constructor(private readonly deps: LevelStoreDeps) {
+    const { folder, database, writeBufferBytes } = deps;
     this.#database = database;
-    this.#bufferLeft = this.#bufferBytes();
-    this.#batches = new LevelBatches(database, this.#gate, new LogWatch(folder), this.#wrote);
+    this.#bytesUntilFlush = this.#computeFlushThreshold();
+    this.#batches = new LevelBatches(database, this.#gate, new WalMonitor(folder), this.#onWritten);
     this.#merger = new TableMerger({
       listing: () => this.listing(),
       getMany: (keys) => this.#readByGets(keys),
     });
-    const tables = () => sizesIn(this.listing());
-    this.space = new DiskSpace({ folder, writeBufferBytes, tables, onChange: this.#onSpace });
+    const tables = () => parseTableSizes(this.listing());
+    this.space = new DiskSpace({
+      folder,
+      writeBufferBytes,
+      tables,
+      onChange: this.#onSpaceChanged,
+    });
     this.#measureSize();
-    this.#stopMeasuring = systemTimers.every(MEASURE_MS, () => {
+    this.#stopMeasuring = systemTimers.every(MEASURE_INTERVAL_MS, () => {
       this.#measureSize();
       void this.space.measure();
     });
@@ -108,16 +113,16 @@ export class LevelStore implements Store {
   }
 
   /** Whether the store is so large that keys with an expected prefix are read with iterators. */
-  isGrown(): boolean {
-    return this.#compactedBytes > this.opened.grownBytes;
+  isLarge(): boolean {
+    return this.#compactedBytes > this.deps.grownBytes;
   }
 
   getMany(
     keys: readonly Uint8Array[],
     expected?: ExpectedPrefix,
   ): Promise<(Uint8Array | undefined)[]> {
-    if (expected === undefined || !this.isGrown()) return this.#readByGets(keys);
-    const reading = this.#readGrown(keys, expected).finally(() =>
+    if (expected === undefined || !this.isLarge()) return this.#readByGets(keys);
+    const reading = this.#readFromLargeStore(keys, expected).finally(() =>
       this.#iteratorReads.delete(reading),
     );
     this.#iteratorReads.add(reading);
@@ -125,14 +130,14 @@ export class LevelStore implements Store {
   }
 
   /** Reads the keys that have an expected prefix with iterators, and all others with `get`. */
-  async #readGrown(
+  async #readFromLargeStore(
     keys: readonly Uint8Array[],
     expected: ExpectedPrefix,
   ): Promise<(Uint8Array | undefined)[]> {
     const prefixes = keys.map((key) => expected(key));
-    const knownKeys = keys.filter((_, at) => prefixes[at] !== undefined);
+    const knownKeys = keys.filter((_, index) => prefixes[index] !== undefined);
     if (knownKeys.length === 0) return this.#readByGets(keys);
-    const otherKeys = keys.filter((_, at) => prefixes[at] === undefined);
+    const otherKeys = keys.filter((_, index) => prefixes[index] === undefined);
     const [known, others] = await Promise.all([
       this.#readVerified(
         knownKeys,
@@ -140,8 +145,10 @@ export class LevelStore implements Store {
       ),
       otherKeys.length === 0 ? [] : this.#readByGets(otherKeys),
     ]);
-    let [knownAt, otherAt] = [0, 0];
-    return prefixes.map((prefix) => (prefix === undefined ? others[otherAt++] : known[knownAt++]));
+    let [knownIndex, otherIndex] = [0, 0];
+    return prefixes.map((prefix) =>
+      prefix === undefined ? others[otherIndex++] : known[knownIndex++],
+    );
   }
 
   /**
@@ -153,21 +160,21 @@ export class LevelStore implements Store {
     prefixes: readonly Uint8Array[],
   ): Promise<(Uint8Array | undefined)[]> {
     try {
-      const values = counted(await readByIterators(this.#database, keys));
-      if (values.every((value, at) => value && hasPrefix(value, prefixes[at] as Uint8Array)))
+      const values = countValueBytes(await readByIterators(this.#database, keys));
+      if (values.every((value, index) => value && hasPrefix(value, prefixes[index] as Uint8Array)))
         return values;
     } catch (error) {
       // An iterator also fails on damage near its key, so `get` may still succeed.
-      this.#readFailed(error);
+      this.#onReadFailed(error);
     }
     return this.#readByGets(keys);
   }
 
   async #readByGets(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     try {
-      return counted(await this.#gate.read(this.#database.getMany(keys as Uint8Array[])));
+      return countValueBytes(await this.#gate.read(this.#database.getMany(keys as Uint8Array[])));
     } catch (error) {
-      throw this.#readFailed(error);
+      throw this.#onReadFailed(error);
     }
   }
 
@@ -175,7 +182,7 @@ export class LevelStore implements Store {
     try {
       return this.#batches.begin();
     } catch (error) {
-      throw storeErrorOf(error, 'cannot prepare a write');
+      throw toStoreError(error, 'cannot prepare a write');
     }
   }
 
@@ -183,7 +190,7 @@ export class LevelStore implements Store {
     try {
       return new LevelView(this.#database);
     } catch (error) {
-      throw storeErrorOf(error, 'cannot take a snapshot');
+      throw toStoreError(error, 'cannot take a snapshot');
     }
   }
 
@@ -191,18 +198,20 @@ export class LevelStore implements Store {
     try {
       return new LevelCursor(this.#database, range);
     } catch (error) {
-      throw storeErrorOf(error, 'a scan failed');
+      throw toStoreError(error, 'a scan failed');
     }
   }
 
   sizeBytes(): Promise<number> {
-    return attempt('cannot determine the size of the store', () => levelBytes(this.opened.folder));
+    return withStoreErrors('cannot determine the size of the store', () =>
+      measureStoreBytes(this.deps.folder),
+    );
   }
 
   compact(from?: Uint8Array): Promise<Uint8Array | undefined> {
-    return attempt('a compaction failed', async () => {
+    return withStoreErrors('a compaction failed', async () => {
       if (from === undefined) {
-        await this.space.lendBallast();
+        await this.space.shrinkBallastIfNeeded();
         await this.#flush();
       }
       const next = await this.#merger.step(from ?? FIRST_KEY);
@@ -211,29 +220,29 @@ export class LevelStore implements Store {
     });
   }
 
-  checkFiles(part = 0, parts = 1): Promise<void> {
-    if (parts > 1) return this.#check(part, parts);
+  checkFiles(slice = 0, sliceCount = 1): Promise<void> {
+    if (sliceCount > 1) return this.#check(slice, sliceCount);
     // Many reads may hit the same damage, so they share one full check.
     return (this.#checking ??= this.#check(0, 1).finally(() => (this.#checking = undefined)));
   }
 
   /** Starts a background check for damaged tables, and returns the error to give to the reader. */
-  #readFailed(cause: unknown): StoreError {
-    const error = storeErrorOf(cause, 'a read failed');
+  #onReadFailed(cause: unknown): StoreError {
+    const error = toStoreError(cause, 'a read failed');
     if (error.reason !== 'handles') this.checkFiles().catch(() => {});
     return error;
   }
 
-  #check(part: number, parts: number): Promise<void> {
-    return attempt('cannot check the tables', async () => {
-      for (const number of sizesIn(this.listing()).keys()) {
-        if (number % parts !== part) continue;
+  #check(slice: number, sliceCount: number): Promise<void> {
+    return withStoreErrors('cannot check the tables', async () => {
+      for (const number of parseTableSizes(this.listing()).keys()) {
+        if (number % sliceCount !== slice) continue;
         if (this.#database.status !== 'open') throw new StoreError('failed', 'the store is closed');
-        const damage = await checkTable(this.opened.folder, fileName(number, 'ldb'));
+        const damage = await checkTable(this.deps.folder, formatFileName(number, 'ldb'));
         if (damage === undefined) continue;
         this.#isDamaged = true;
-        await markSuspect(this.opened.folder, true);
-        this.opened.onDamage(damage);
+        await markSuspect(this.deps.folder, true);
+        this.deps.onDamage(damage);
         throw new StoreError('corrupt', damage);
       }
     });
@@ -244,11 +253,11 @@ export class LevelStore implements Store {
    * opening.
    */
   async checkInBackground(): Promise<void> {
-    await markSuspect(this.opened.folder, true);
+    await markSuspect(this.deps.folder, true);
     // `onDamage` reports any damage. After other failures, the periodic scrub checks the tables.
     this.#firstCheck = this.checkFiles()
       .catch(() => {})
-      .then(() => markSuspect(this.opened.folder, this.#isDamaged));
+      .then(() => markSuspect(this.deps.folder, this.#isDamaged));
   }
 
   /** Writes the memtable to a table, which lets LevelDB delete its write-ahead log. */
@@ -263,58 +272,58 @@ export class LevelStore implements Store {
    * file, so this polls for one.
    */
   async #beginFlush(): Promise<{ done: Promise<void> }> {
-    const log = await newestLog(this.opened.folder);
+    const log = await findNewestLog(this.deps.folder);
     const done = this.#database.compactRange(BEYOND_ALL_KEYS, BEYOND_ALL_KEYS);
     const ended = done.then(() => true);
     do {
       if (await Promise.race([ended, sleep(systemTimers, 1)])) break;
-    } while ((await newestLog(this.opened.folder).catch(() => log)) <= log);
+    } while ((await findNewestLog(this.deps.folder).catch(() => log)) <= log);
     return { done };
   }
 
   #measureSize(): void {
-    this.#compactedBytes = compactedBytes(this.listing());
+    this.#compactedBytes = sumCompactedBytes(this.listing());
   }
 
   /** Returns how many bytes to write before an early flush, or Infinity to use the whole buffer. */
-  #bufferBytes(): number {
-    const bytes = Math.max(SMALL_BUFFER_BYTES, BUFFER_SHARE * compactedBytes(this.listing()));
-    return bytes < this.opened.writeBufferBytes ? bytes : Infinity;
+  #computeFlushThreshold(): number {
+    const bytes = Math.max(SMALL_BUFFER_BYTES, BUFFER_FRACTION * sumCompactedBytes(this.listing()));
+    return bytes < this.deps.writeBufferBytes ? bytes : Infinity;
   }
 
   /**
    * Runs after each batch. LevelDB cannot resize its buffer while it is open, so this flushes it
    * early.
    */
-  readonly #wrote = (bytes: number, entries: number): void => {
-    this.space.wrote();
+  readonly #onWritten = (bytes: number, entries: number): void => {
+    this.space.recordWritten();
     countStoreBytes(bytes);
-    this.#bufferLeft -= Math.min(bytes, entries * COUNTED_ENTRY_BYTES);
-    if (this.#bufferLeft > 0) return;
-    this.#bufferLeft = Infinity;
+    this.#bytesUntilFlush -= Math.min(bytes, entries * MAX_COUNTED_ENTRY_BYTES);
+    if (this.#bytesUntilFlush > 0) return;
+    this.#bytesUntilFlush = Infinity;
     // If the flush fails, either the store has been closed or the next write reports the error.
     this.#flush()
-      .then(() => (this.#bufferLeft = this.#bufferBytes()))
+      .then(() => (this.#bytesUntilFlush = this.#computeFlushThreshold()))
       .catch(() => {});
   };
 
-  readonly #onSpace = (): void => {
-    const { log } = this.opened;
+  readonly #onSpaceChanged = (): void => {
+    const { log } = this.deps;
     if (!this.space.isFull) {
       log.info({ event: 'disk.recovered' }, 'the disk has room for new data again');
       return;
     }
     log.warn(
       { event: 'disk.full', reservedBytes: this.space.reservedBytes },
-      `the disk of ${this.opened.folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes still work. Delete keys, or free space`,
+      `the disk of ${this.deps.folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes still work. Delete keys, or free space`,
     );
-    this.opened.onFull();
+    this.deps.onFull();
     // With an empty log, reopening the store needs very little free space.
     this.#flush().catch(() => {});
   };
 
   close(): Promise<void> {
-    return attempt('cannot close the store', async () => {
+    return withStoreErrors('cannot close the store', async () => {
       this.#stopMeasuring();
       await this.space.stop();
       await Promise.allSettled(this.#iteratorReads);
@@ -322,7 +331,7 @@ export class LevelStore implements Store {
         await this.#gate.write(() => this.#database.close());
         await this.#firstCheck;
       } finally {
-        await this.opened.onClosed();
+        await this.deps.onClosed();
       }
     });
   }
@@ -332,7 +341,7 @@ export class LevelStore implements Store {
  * Reports the size of the values to `countStoreBytes`, which paces garbage collection, and returns
  * them.
  */
-function counted(values: (Uint8Array | undefined)[]): (Uint8Array | undefined)[] {
+function countValueBytes(values: (Uint8Array | undefined)[]): (Uint8Array | undefined)[] {
   let bytes = 0;
   for (const value of values) bytes += value?.length ?? 0;
   countStoreBytes(bytes);

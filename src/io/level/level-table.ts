@@ -4,9 +4,9 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { StoreRange } from '../ports/store.js';
 import { syncFolder, withFile } from '../sync-folder.js';
-import { crc32c, masked } from './crc32c.js';
-import { FieldReader, withoutSuffix } from './field-reader.js';
-import { FIRST_KEY, LAST_KEY } from './level-parts.js';
+import { crc32c, maskCrc } from './crc32c.js';
+import { FieldReader, stripKeySuffix } from './field-reader.js';
+import { FIRST_KEY, LAST_KEY } from './table-listing.js';
 
 // Parses, verifies and patches LevelDB's table files (SSTables), for table checks and repairs.
 // LevelDB verifies no CRCs, and memory-maps its tables, so an unreadable sector kills the process.
@@ -21,31 +21,31 @@ const MAGIC = Buffer.from('57fb808b247547db', 'hex');
 export const TRAILER_BYTES = 5;
 export const CRC_BYTES = 4;
 // The compression types of a block.
-export const PLAIN = 0;
+export const UNCOMPRESSED = 0;
 export const SNAPPY = 1;
 /**
  * An invalid type. LevelDB fails every read of a data block of this type, and ignores such a
  * filter.
  */
-const NO_TYPE = 0xff;
+const INVALID_TYPE = 0xff;
 /** At best, Snappy encodes 64 bytes in three. */
 const MAX_SNAPPY_RATIO = 22;
 const READ_BYTES = 1024 * 1024;
 const PAGE_BYTES = 4096;
 
-export type Bounds = readonly [first: Uint8Array, last: Uint8Array];
+export type KeyBounds = readonly [first: Uint8Array, last: Uint8Array];
 
 /** The position of a block in the file, including its trailer. */
 interface Extent {
-  readonly at: number;
+  readonly offset: number;
   readonly length: number;
 }
 
-export interface Block extends Extent {
+export interface TableBlock extends Extent {
   /** The metaindex counts as part of the filter. */
   readonly kind: 'data' | 'filter' | 'index' | 'footer';
   /** The inclusive bounds of the keys in a data block. Other blocks have none. */
-  readonly bounds?: Bounds;
+  readonly bounds?: KeyBounds;
   /** What is wrong with the block, or undefined if it is intact. */
   readonly problem?: string;
 }
@@ -53,10 +53,10 @@ export interface Block extends Extent {
 /**
  * Returns the damaged blocks of a table. Rejects on file system errors other than unreadable data.
  */
-export function badBlocksOf(path: string): Promise<Block[]> {
+export function findBadBlocks(path: string): Promise<TableBlock[]> {
   return withFile(path, 'r', async (file) => {
-    const bad: Block[] = [];
-    for await (const [block] of blocksOf(file)) if (block.problem) bad.push(block);
+    const bad: TableBlock[] = [];
+    for await (const [block] of readTableBlocks(file)) if (block.problem) bad.push(block);
     return bad;
   });
 }
@@ -69,16 +69,16 @@ export function badBlocksOf(path: string): Promise<Block[]> {
 export function visitBlocks(
   path: string,
   range: StoreRange,
-  visit: (keys: Buffer[], block: Block) => unknown,
+  visit: (keys: Buffer[], block: TableBlock) => unknown,
 ): Promise<void> {
-  const isWanted = ({ bounds }: Block) =>
+  const isWanted = ({ bounds }: TableBlock) =>
     bounds !== undefined &&
     compareKeys(bounds[0], range.lt) < 0 &&
     compareKeys(bounds[1], range.gte) >= 0;
   return withFile(path, 'r', async (file) => {
-    for await (const [block, bytes] of blocksOf(file, isWanted)) {
+    for await (const [block, bytes] of readTableBlocks(file, isWanted)) {
       if (bytes === undefined) continue;
-      const keys = entriesIn(bytes).map(([key]) => key);
+      const keys = parseBlock(bytes).map(([key]) => key);
       await visit(keys, block);
     }
   });
@@ -90,32 +90,33 @@ export function visitBlocks(
  */
 export function replaceBadBlocks(
   path: string,
-  bad: readonly Block[],
-  by: 'unreadable' | 'empty',
+  bad: readonly TableBlock[],
+  mode: 'unreadable' | 'empty',
 ): Promise<void> {
-  const patches = bad.map(({ kind, at, length }): Patch => {
-    if (by === 'unreadable') return { at: at + length - TRAILER_BYTES, bytes: Buffer.of(NO_TYPE) };
+  const patches = bad.map(({ kind, offset, length }): TablePatch => {
+    if (mode === 'unreadable')
+      return { offset: offset + length - TRAILER_BYTES, bytes: Buffer.of(INVALID_TYPE) };
     // A data block of zeros has no entries. A filter of zeros would reject every key, so filters
     // get the invalid type instead.
-    const bytes = Buffer.alloc(length, kind === 'data' ? 0 : NO_TYPE);
-    bytes.writeUInt32LE(checksumOf(bytes), length - CRC_BYTES);
-    return { at, bytes };
+    const bytes = Buffer.alloc(length, kind === 'data' ? 0 : INVALID_TYPE);
+    bytes.writeUInt32LE(computeChecksum(bytes), length - CRC_BYTES);
+    return { offset, bytes };
   });
   return patchTable(path, patches);
 }
 
-export interface Patch {
-  readonly at: number;
+export interface TablePatch {
+  readonly offset: number;
   readonly bytes: Buffer;
 }
 
 /** Replaces a table with a patched copy. Writing a copy also moves the data off any bad sector. */
-export async function patchTable(path: string, patches: readonly Patch[]): Promise<void> {
+export async function patchTable(path: string, patches: readonly TablePatch[]): Promise<void> {
   // If a crash leaves a file with this name behind, LevelDB deletes it.
   const copy = join(dirname(path), '000000.dbtmp');
-  await withFile(path, 'r', (file) => writeFile(copy, pagesOf(file)));
+  await withFile(path, 'r', (file) => writeFile(copy, readFilePages(file)));
   await withFile(copy, 'r+', async (file) => {
-    for (const { at, bytes } of patches) await file.write(bytes, 0, bytes.length, at);
+    for (const { offset, bytes } of patches) await file.write(bytes, 0, bytes.length, offset);
     await file.sync();
   });
   await rename(copy, path);
@@ -127,43 +128,54 @@ export async function patchTable(path: string, patches: readonly Patch[]): Promi
  * are emptied, and a table without readable keys is renamed so that LevelDB ignores it.
  */
 export async function salvageTable(path: string): Promise<void> {
-  const bad = await badBlocksOf(path);
+  const bad = await findBadBlocks(path);
   let keys = 0;
-  await visitBlocks(path, { gte: FIRST_KEY, lt: LAST_KEY }, (some) => (keys += some.length));
+  await visitBlocks(
+    path,
+    { gte: FIRST_KEY, lt: LAST_KEY },
+    (blockKeys) => (keys += blockKeys.length),
+  );
   if (keys === 0) await rename(path, `${path}.damaged`);
   else if (bad.length > 0) await replaceBadBlocks(path, bad, 'empty');
 }
 
-function checksumOf(block: Buffer): number {
-  return masked(crc32c(block, 0, block.length - CRC_BYTES));
+function computeChecksum(block: Buffer): number {
+  return maskCrc(crc32c(block, 0, block.length - CRC_BYTES));
 }
 
 /**
  * A block, and its bytes if it is intact. The bytes are valid only until the next block is read.
  */
-type Checked = [block: Block, bytes?: Buffer];
+type VerifiedBlock = [block: TableBlock, bytes?: Buffer];
 
 /**
  * Verifies and yields the wanted blocks. A damaged index or footer is yielded instead of its
  * blocks.
  */
-async function* blocksOf(
+async function* readTableBlocks(
   file: FileHandle,
-  isWanted: (block: Block) => boolean = () => true,
-): AsyncGenerator<Checked, void, undefined> {
-  const footerAt = (await file.stat()).size - FOOTER_BYTES;
-  const lists =
-    footerAt < 0 ? undefined : listsIn(await read(file, footerAt, FOOTER_BYTES), footerAt);
-  if (lists === undefined) {
+  isWanted: (block: TableBlock) => boolean = () => true,
+): AsyncGenerator<VerifiedBlock, void, undefined> {
+  const footerOffset = (await file.stat()).size - FOOTER_BYTES;
+  const indexes =
+    footerOffset < 0
+      ? undefined
+      : parseFooter(await tryRead(file, footerOffset, FOOTER_BYTES), footerOffset);
+  if (indexes === undefined) {
     yield [
-      { kind: 'footer', at: footerAt, length: FOOTER_BYTES, problem: 'its footer is damaged' },
+      {
+        kind: 'footer',
+        offset: footerOffset,
+        length: FOOTER_BYTES,
+        problem: 'its footer is damaged',
+      },
     ];
     return;
   }
-  for (const list of lists) {
-    const [block, bytes] = checked(list, await read(file, list.at, list.length));
+  for (const index of indexes) {
+    const [block, bytes] = verifyBlock(index, await tryRead(file, index.offset, index.length));
     if (bytes === undefined) yield [block];
-    else yield* checkAll(file, blocksIn(list.kind, bytes).filter(isWanted));
+    else yield* verifyBlocks(file, parseIndexBlock(index.kind, bytes).filter(isWanted));
   }
 }
 
@@ -171,62 +183,67 @@ async function* blocksOf(
  * Verifies and yields the given blocks, which must be in file order. Adjacent blocks share one
  * read.
  */
-export async function* checkAll(
+export async function* verifyBlocks(
   file: FileHandle,
-  blocks: readonly Block[],
-): AsyncGenerator<Checked, void, undefined> {
+  blocks: readonly TableBlock[],
+): AsyncGenerator<VerifiedBlock, void, undefined> {
   const last = blocks.at(-1);
-  const end = last === undefined ? 0 : last.at + last.length;
-  let space = Buffer.alloc(0);
-  let held: Extent = { at: 0, length: 0 };
+  const end = last === undefined ? 0 : last.offset + last.length;
+  let buffer = Buffer.alloc(0);
+  let buffered: Extent = { offset: 0, length: 0 };
   let chunk: Buffer | undefined;
   for (const block of blocks) {
-    const { at, length } = block;
-    if (at + length > held.at + held.length) {
-      held = { at, length: Math.max(length, Math.min(READ_BYTES, end - at)) };
-      if (space.length < held.length) space = Buffer.allocUnsafe(held.length);
-      chunk = await read(file, at, held.length, space);
+    const { offset, length } = block;
+    if (offset + length > buffered.offset + buffered.length) {
+      buffered = { offset, length: Math.max(length, Math.min(READ_BYTES, end - offset)) };
+      if (buffer.length < buffered.length) buffer = Buffer.allocUnsafe(buffered.length);
+      chunk = await tryRead(file, offset, buffered.length, buffer);
     }
-    const bytes = chunk?.subarray(at - held.at, at - held.at + length);
-    yield checked(block, bytes ?? (await read(file, at, length)));
+    const bytes = chunk?.subarray(offset - buffered.offset, offset - buffered.offset + length);
+    yield verifyBlock(block, bytes ?? (await tryRead(file, offset, length)));
   }
 }
 
-function checked(block: Block, bytes: Buffer | undefined): Checked {
-  if (bytes && checksumOf(bytes) === bytes.readUInt32LE(bytes.length - CRC_BYTES))
+function verifyBlock(block: TableBlock, bytes: Buffer | undefined): VerifiedBlock {
+  if (bytes && computeChecksum(bytes) === bytes.readUInt32LE(bytes.length - CRC_BYTES))
     return [block, bytes];
   const what = bytes === undefined ? 'cannot be read' : 'fails its checksum';
-  return [{ ...block, problem: `its block at byte ${block.at} ${what}` }];
+  return [{ ...block, problem: `its block at byte ${block.offset} ${what}` }];
 }
 
 /**
  * Returns the metaindex and the index, which directly precede the footer, or undefined if the
  * footer is invalid.
  */
-export function listsIn(footer: Buffer | undefined, footerAt: number): Block[] | undefined {
+export function parseFooter(
+  footer: Buffer | undefined,
+  footerOffset: number,
+): TableBlock[] | undefined {
   if (!footer?.subarray(-MAGIC.length).equals(MAGIC)) return undefined;
   const reader = new FieldReader(footer);
-  const filters: Block = { kind: 'filter', ...extentAt(reader) };
-  const index: Block = { kind: 'index', ...extentAt(reader) };
-  const fits = filters.at + filters.length === index.at && index.at + index.length === footerAt;
+  const filters: TableBlock = { kind: 'filter', ...readExtent(reader) };
+  const index: TableBlock = { kind: 'index', ...readExtent(reader) };
+  const fits =
+    filters.offset + filters.length === index.offset &&
+    index.offset + index.length === footerOffset;
   return fits ? [filters, index] : undefined;
 }
 
-function extentAt(reader: FieldReader): Extent {
-  return { at: reader.varint(), length: reader.varint() + TRAILER_BYTES };
+function readExtent(reader: FieldReader): Extent {
+  return { offset: reader.readVarint(), length: reader.readVarint() + TRAILER_BYTES };
 }
 
 /**
  * Returns the blocks that an index block lists. The index key of a data block lies between its last
  * entry and the first entry of the next block, so consecutive index keys give its bounds.
  */
-export function blocksIn(list: Block['kind'], bytes: Buffer): Block[] {
-  if (bytes[bytes.length - TRAILER_BYTES] === NO_TYPE) return [];
+export function parseIndexBlock(indexKind: TableBlock['kind'], bytes: Buffer): TableBlock[] {
+  if (bytes[bytes.length - TRAILER_BYTES] === INVALID_TYPE) return [];
   let before: Uint8Array = NO_BYTES;
-  return entriesIn(bytes).map(([key, value]) => {
-    const extent = extentAt(new FieldReader(value));
-    if (list === 'filter') return { kind: 'filter', ...extent };
-    const bounds = [before, withoutSuffix(key)] as const;
+  return parseBlock(bytes).map(([key, value]) => {
+    const extent = readExtent(new FieldReader(value));
+    if (indexKind === 'filter') return { kind: 'filter', ...extent };
+    const bounds = [before, stripKeySuffix(key)] as const;
     before = bounds[1];
     return { kind: 'data', ...extent, bounds };
   });
@@ -237,17 +254,17 @@ export function blocksIn(list: Block['kind'], bytes: Buffer): Block[] {
  * entries, then the 4-byte offset of each restart point (an entry that stores its full key), then
  * the number of restart points.
  */
-export function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
+export function parseBlock(block: Buffer): [key: Buffer, value: Buffer][] {
   const type = block[block.length - TRAILER_BYTES];
   const stored = block.subarray(0, -TRAILER_BYTES);
-  const { plain, isWhole } =
-    type === SNAPPY ? uncompress(stored) : { plain: stored, isWhole: type === PLAIN };
-  if (!isWhole) throw new RangeError('a block cannot be uncompressed');
+  const { plain, isWhole: isComplete } =
+    type === SNAPPY ? uncompress(stored) : { plain: stored, isWhole: type === UNCOMPRESSED };
+  if (!isComplete) throw new RangeError('a block cannot be uncompressed');
   const restarts = plain.readUInt32LE(plain.length - 4);
   if (restarts === 0 && plain.every((byte) => byte === 0)) return [];
   const end = plain.length - 4 * (restarts + 1);
   const entries = [...parseEntries(plain.subarray(0, end), 0)];
-  const starts = new Set([0, ...entries.map(({ at }) => at)]);
+  const starts = new Set([0, ...entries.map(({ offset }) => offset)]);
   for (let i = 0; i < restarts; i++)
     if (!starts.has(plain.readUInt32LE(end + 4 * i)))
       throw new RangeError('a restart point of a block is not at an entry');
@@ -261,20 +278,24 @@ export function entriesIn(block: Buffer): [key: Buffer, value: Buffer][] {
 export function* parseEntries(
   plain: Buffer,
   start: number,
-): Generator<{ key: Buffer; value: Buffer; at: number }> {
+): Generator<{ key: Buffer; value: Buffer; offset: number }> {
   const reader = new FieldReader(plain);
-  reader.at = start;
+  reader.offset = start;
   for (let key = Buffer.alloc(0); !reader.isAtEnd;) {
-    const { at } = reader;
-    const [shared, keyBytes, valueBytes] = [reader.varint(), reader.varint(), reader.varint()];
+    const { offset } = reader;
+    const [shared, keyBytes, valueBytes] = [
+      reader.readVarint(),
+      reader.readVarint(),
+      reader.readVarint(),
+    ];
     if (
       shared > key.length ||
       shared + keyBytes === 0 ||
-      reader.at + keyBytes + valueBytes > plain.length
+      reader.offset + keyBytes + valueBytes > plain.length
     )
       throw new RangeError('an entry of a block is malformed');
-    key = Buffer.concat([key.subarray(0, shared), reader.bytes(keyBytes)]);
-    yield { key, value: reader.bytes(valueBytes), at };
+    key = Buffer.concat([key.subarray(0, shared), reader.readBytes(keyBytes)]);
+    yield { key, value: reader.readBytes(valueBytes), offset };
   }
 }
 
@@ -286,25 +307,26 @@ export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
   const reader = new FieldReader(data);
   let plain = Buffer.alloc(0);
   try {
-    const length = reader.varint();
+    const length = reader.readVarint();
     plain = Buffer.alloc(Math.min(length, MAX_SNAPPY_RATIO * data.length));
-    let at = 0;
+    let offset = 0;
     while (!reader.isAtEnd) {
-      const tag = reader.number(1);
+      const tag = reader.readUint(1);
       const [kind, size] = [tag & 3, tag >>> 2];
       // Kind 0 is a literal. Kinds 1, 2 and 3 are copies, with a distance of 11, 16 or 32 bits.
       if (kind === 0) {
-        const count = 1 + (size < 60 ? size : reader.number(size - 59));
-        reader.bytes(count).copy(plain, at);
-        at += count;
+        const count = 1 + (size < 60 ? size : reader.readUint(size - 59));
+        reader.readBytes(count).copy(plain, offset);
+        offset += count;
         continue;
       }
-      const back = kind === 1 ? 256 * (size >>> 3) + reader.number(1) : reader.number(2 * kind - 2);
-      const end = at + (kind === 1 ? 4 + (size & 7) : 1 + size);
-      if (back === 0 || back > at) return { plain, isWhole: false };
-      for (; at < end; at++) plain[at] = plain[at - back] as number;
+      const distance =
+        kind === 1 ? 256 * (size >>> 3) + reader.readUint(1) : reader.readUint(2 * kind - 2);
+      const end = offset + (kind === 1 ? 4 + (size & 7) : 1 + size);
+      if (distance === 0 || distance > offset) return { plain, isWhole: false };
+      for (; offset < end; offset++) plain[offset] = plain[offset - distance] as number;
     }
-    return { plain, isWhole: at === length && reader.at === data.length };
+    return { plain, isWhole: offset === length && reader.offset === data.length };
   } catch (error) {
     if (!(error instanceof RangeError)) throw error;
     return { plain, isWhole: false };
@@ -312,35 +334,35 @@ export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
 }
 
 /** Yields the whole file page by page, with zeros in place of unreadable pages. */
-async function* pagesOf(file: FileHandle): AsyncGenerator<Buffer, void, undefined> {
+async function* readFilePages(file: FileHandle): AsyncGenerator<Buffer, void, undefined> {
   const { size } = await file.stat();
-  for (let at = 0; at < size; at += PAGE_BYTES) {
-    const length = Math.min(PAGE_BYTES, size - at);
-    yield (await read(file, at, length)) ?? Buffer.alloc(length);
+  for (let offset = 0; offset < size; offset += PAGE_BYTES) {
+    const length = Math.min(PAGE_BYTES, size - offset);
+    yield (await tryRead(file, offset, length)) ?? Buffer.alloc(length);
   }
 }
 
 /** The error codes with which disks and file systems report lost data. */
-const UNREADABLE = new Set(['EIO', 'EBADMSG', 'EUCLEAN', 'ENODATA']);
+const UNREADABLE_CODES = new Set(['EIO', 'EBADMSG', 'EUCLEAN', 'ENODATA']);
 
 /**
  * Reads `length` bytes, or returns undefined if they are unreadable or past the end of the file.
  */
-export async function read(
+export async function tryRead(
   file: FileHandle,
-  at: number,
+  offset: number,
   length: number,
   into = Buffer.allocUnsafe(length),
 ): Promise<Buffer | undefined> {
   try {
     for (let done = 0; done < length;) {
-      const { bytesRead } = await file.read(into, done, length - done, at + done);
+      const { bytesRead } = await file.read(into, done, length - done, offset + done);
       if (bytesRead === 0) return undefined;
       done += bytesRead;
     }
     return into.subarray(0, length);
   } catch (error) {
-    if (UNREADABLE.has((error as NodeJS.ErrnoException).code ?? '')) return undefined;
+    if (UNREADABLE_CODES.has((error as NodeJS.ErrnoException).code ?? '')) return undefined;
     throw error;
   }
 }

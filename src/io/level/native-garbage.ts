@@ -10,7 +10,7 @@ const MIB = 1024 * 1024;
 const MAX_GARBAGE_BYTES = 12 * MIB;
 /** V8 begins a full collection when array buffers have grown by more than 64 MiB. */
 const TRIGGER_BYTES = 65 * MIB;
-const WATCH_MS = 20;
+const CHECK_INTERVAL_MS = 20;
 
 let garbageBytes = 0;
 
@@ -19,11 +19,11 @@ let garbageBytes = 0;
  * accumulated. The binding frees this memory only in a full garbage collection. V8 is unaware of
  * it, and could otherwise let it grow to hundreds of megabytes.
  */
-export function leaveToCollector(bytes: number): void {
+export function recordNativeGarbage(bytes: number): void {
   garbageBytes += bytes;
   if (garbageBytes < MAX_GARBAGE_BYTES) return;
   garbageBytes = 0;
-  collect();
+  triggerFullGc();
 }
 
 /**
@@ -33,21 +33,21 @@ export function leaveToCollector(bytes: number): void {
  * because it would slow down a program with a large heap.
  */
 export function collectBuffersEarly(): void {
-  let leastBytes = Infinity;
+  let minBytes = Infinity;
   setInterval(() => {
     const bytes = getHeapStatistics().external_memory;
-    leastBytes = Math.min(leastBytes, bytes);
-    if (bytes - leastBytes < MAX_GARBAGE_BYTES) return;
-    leastBytes = Infinity;
-    collect();
-  }, WATCH_MS).unref();
+    minBytes = Math.min(minBytes, bytes);
+    if (bytes - minBytes < MAX_GARBAGE_BYTES) return;
+    minBytes = Infinity;
+    triggerFullGc();
+  }, CHECK_INTERVAL_MS).unref();
 }
 
 /**
  * Allocates a large array buffer, which makes V8 start a concurrent full collection. The buffer is
  * never touched, so it uses no physical memory.
  */
-function collect(): void {
+function triggerFullGc(): void {
   try {
     // Bundlers would remove an unused `new ArrayBuffer`, but they keep this call.
     Buffer.allocUnsafeSlow(TRIGGER_BYTES);

@@ -5,7 +5,7 @@
 import { copyFile, link, mkdir, readdir, readFile, rename, rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { systemClock } from '../ports/clock.js';
-import { sumOfSizes } from './level-files.js';
+import { sumSizesByName } from './level-files.js';
 import { syncFolder } from '../sync-folder.js';
 
 /**
@@ -14,33 +14,33 @@ import { syncFolder } from '../sync-folder.js';
  */
 const LEVELDB_FILE =
   /^(?:CURRENT|replacements|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp)|\d+-\d+\.kept)$/;
-const SET_ASIDE = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
+const SET_ASIDE_FOLDER = /^damaged-(\d{4}-\d\d-\d\d)T(\d\d)-(\d\d)-(\d\d\.\d{3}Z)-/;
 const REASON_NAME = 'reason.txt';
 const MAX_NAME_LENGTH = 100;
 /**
  * A file with this name marks the folder's store as damaged. If the store is being set aside, the
  * file contains the name of the target subfolder. LevelDB ignores files with unknown names.
  */
-const MARK_NAME = 'log-damaged';
+const MARKER_NAME = 'log-damaged';
 
 export async function isMarkedDamaged(folder: string): Promise<boolean> {
-  return (await readMark(folder)) !== undefined;
+  return (await readMarker(folder)) !== undefined;
 }
 
 /** Writes the damage marker, and syncs it to disk. */
 export async function markDamaged(folder: string, movedTo = ''): Promise<void> {
-  await writeFile(join(folder, MARK_NAME), movedTo, { flush: true });
+  await writeFile(join(folder, MARKER_NAME), movedTo, { flush: true });
   await syncFolder(folder);
 }
 
 export async function unmarkDamaged(folder: string): Promise<void> {
-  await rm(join(folder, MARK_NAME), { force: true });
+  await rm(join(folder, MARKER_NAME), { force: true });
   await syncFolder(folder);
 }
 
 /** Returns the size in bytes of the folder's store, excluding stores that were set aside. */
-export async function levelBytes(folder: string): Promise<number> {
-  return sumOfSizes(folder, await levelFiles(folder));
+export async function measureStoreBytes(folder: string): Promise<number> {
+  return sumSizesByName(folder, await listStoreFiles(folder));
 }
 
 /**
@@ -50,16 +50,16 @@ export async function levelBytes(folder: string): Promise<number> {
  * The process may die partway through. The store is therefore marked as damaged before the first
  * file is moved, and the next call resumes an unfinished move.
  */
-export async function moveAside(folder: string, failure: string): Promise<string> {
+export async function setStoreAside(folder: string, failure: string): Promise<string> {
   // Keep only LevelDB's own message, which comes last.
   const reason = failure.replace(/^.*(?:Corruption|IO error): /s, '');
-  const files = await levelFiles(folder);
-  const unfinished = (await readMark(folder)) ?? '';
-  const isContinued =
-    SET_ASIDE.test(unfinished) && (await hasNoneOf(join(folder, unfinished), files));
-  const target = isContinued ? unfinished : folderNameOf(reason);
+  const files = await listStoreFiles(folder);
+  const unfinished = (await readMarker(folder)) ?? '';
+  const isResumed =
+    SET_ASIDE_FOLDER.test(unfinished) && (await hasNoneOf(join(folder, unfinished), files));
+  const target = isResumed ? unfinished : buildFolderName(reason);
   const path = join(folder, target);
-  if (!isContinued) {
+  if (!isResumed) {
     await markDamaged(folder, target);
     await mkdir(path);
     await writeFile(join(path, REASON_NAME), `${reason}\n`, { flush: true });
@@ -75,13 +75,13 @@ export async function moveAside(folder: string, failure: string): Promise<string
 /**
  * Replaces the closed store with the one that was set aside last. Returns false if there is none.
  */
-export async function moveBack(folder: string): Promise<boolean> {
+export async function restoreSetAsideStore(folder: string): Promise<boolean> {
   const last = (await listSetAside(folder)).at(-1)?.folder;
   if (last === undefined) return false;
   await markDamaged(folder);
-  for (const name of await levelFiles(folder)) await rm(join(folder, name));
+  for (const name of await listStoreFiles(folder)) await rm(join(folder, name));
   // Link or copy the files instead of moving them, so that an interruption loses none.
-  for (const name of await levelFiles(last))
+  for (const name of await listStoreFiles(last))
     await link(join(last, name), join(folder, name)).catch(() =>
       copyFile(join(last, name), join(folder, name)),
     );
@@ -90,29 +90,29 @@ export async function moveBack(folder: string): Promise<boolean> {
   return true;
 }
 
-async function levelFiles(folder: string): Promise<string[]> {
+async function listStoreFiles(folder: string): Promise<string[]> {
   return (await readdir(folder)).filter((name) => LEVELDB_FILE.test(name));
 }
 
 /** Lists the damaged stores that were set aside in the folder, oldest first. */
 export async function listSetAside(folder: string) {
-  const names = (await readdir(folder)).filter((name) => SET_ASIDE.test(name)).sort();
+  const names = (await readdir(folder)).filter((name) => SET_ASIDE_FOLDER.test(name)).sort();
   return Promise.all(
     names.map(async (name) => {
       const path = join(folder, name);
-      const [, day, hour, minute, second] = SET_ASIDE.exec(name) ?? [];
+      const [, day, hour, minute, second] = SET_ASIDE_FOLDER.exec(name) ?? [];
       return {
         folder: path,
         atMs: Date.parse(`${day}T${hour}:${minute}:${second}`),
         reason: (await readFile(join(path, REASON_NAME), 'utf8').catch(() => '')).trim(),
-        bytes: await sumOfSizes(path, await readdir(path)),
+        bytes: await sumSizesByName(path, await readdir(path)),
       };
     }),
   );
 }
 
-async function readMark(folder: string): Promise<string | undefined> {
-  return readFile(join(folder, MARK_NAME), 'utf8').catch((error: NodeJS.ErrnoException) => {
+async function readMarker(folder: string): Promise<string | undefined> {
+  return readFile(join(folder, MARKER_NAME), 'utf8').catch((error: NodeJS.ErrnoException) => {
     if (error.code === 'ENOENT') return undefined;
     throw error;
   });
@@ -120,16 +120,16 @@ async function readMark(folder: string): Promise<string | undefined> {
 
 /** Whether the folder exists and contains none of these files. */
 async function hasNoneOf(folder: string, files: readonly string[]): Promise<boolean> {
-  const there = await readdir(folder).catch(() => undefined);
-  return there !== undefined && !files.some((name) => there.includes(name));
+  const present = await readdir(folder).catch(() => undefined);
+  return present !== undefined && !files.some((name) => present.includes(name));
 }
 
-function folderNameOf(reason: string): string {
+function buildFolderName(reason: string): string {
   const time = new Date(systemClock.wallMs()).toISOString().replaceAll(':', '-');
   // LevelDB's messages contain full paths. Keep only the file names.
-  const why = reason
+  const slug = reason
     .replaceAll(/\S*\//g, '')
     .toLowerCase()
     .replaceAll(/[^a-z0-9]+/g, '-');
-  return `damaged-${time}-${why}`.slice(0, MAX_NAME_LENGTH).replace(/-$/, '');
+  return `damaged-${time}-${slug}`.slice(0, MAX_NAME_LENGTH).replace(/-$/, '');
 }

@@ -23,7 +23,7 @@
 export class SnapshotGate {
   readonly #reads = new Set<Promise<unknown>>();
   /** Resolves when the next write may start. */
-  #turn: Promise<unknown> = Promise.resolve();
+  #queue: Promise<unknown> = Promise.resolve();
 
   /** Tracks a point read that has just started. The read holds a snapshot until it finishes. */
   async read<T>(reading: Promise<T>): Promise<T> {
@@ -37,11 +37,11 @@ export class SnapshotGate {
 
   /** Runs `work` once it is safe for LevelDB to flush the memtable to a table. */
   write<T>(work: () => Promise<T>): Promise<T> {
-    const written = this.#turn.then(work);
-    this.#turn = written.then(this.#openReads, this.#openReads);
+    const written = this.#queue.then(work);
+    this.#queue = written.then(this.#waitForOpenReads, this.#waitForOpenReads);
     return written;
   }
 
-  readonly #openReads = (): Promise<unknown> | undefined =>
+  readonly #waitForOpenReads = (): Promise<unknown> | undefined =>
     this.#reads.size === 0 ? undefined : Promise.allSettled(this.#reads);
 }

@@ -2,8 +2,8 @@ import { rm, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import type { Log } from '../ports/log.js';
 import { StoreError } from '../ports/store.js';
-import { sizeOf, bytesOf, type NumberedFile } from './level-files.js';
-import { badBlocksOf } from './level-table.js';
+import { readFileSize, sumFileSizes, type NumberedFile } from './level-files.js';
+import { findBadBlocks } from './level-table.js';
 
 // Verifies the checksums of LevelDB's tables at every start, because LevelDB would return damaged
 // bytes as data, or crash on them.
@@ -17,7 +17,7 @@ import { badBlocksOf } from './level-table.js';
  */
 const SMALL_STORE_BYTES = 256 * 1024 * 1024;
 /** A file with this name marks a store whose check has found damage or has not finished. */
-const SUSPECT_NAME = 'check-tables';
+const SUSPECT_MARKER_NAME = 'check-tables';
 
 /**
  * Checks the tables of a closed store and returns true, or returns false if the check can be left
@@ -28,9 +28,9 @@ export async function checkBeforeOpening(
   tables: readonly NumberedFile[],
   log: Log,
 ): Promise<boolean> {
-  const bytes = await bytesOf(folder, tables);
+  const bytes = await sumFileSizes(folder, tables);
   if (bytes > SMALL_STORE_BYTES) {
-    if ((await sizeOf(join(folder, SUSPECT_NAME))) === undefined) return false;
+    if ((await readFileSize(join(folder, SUSPECT_MARKER_NAME))) === undefined) return false;
     log.info(
       { event: 'disk.checking', bytes },
       'checking all tables, because the last run found damage or may have died of it; the node serves when that is done',
@@ -49,7 +49,7 @@ export async function checkBeforeOpening(
  */
 export async function checkTable(folder: string, name: string): Promise<string | undefined> {
   try {
-    const [bad] = await badBlocksOf(join(folder, name));
+    const [bad] = await findBadBlocks(join(folder, name));
     return bad && `table ${name}: ${bad.problem}`;
   } catch (error) {
     // A compaction has replaced the table.
@@ -60,6 +60,6 @@ export async function checkTable(folder: string, name: string): Promise<string |
 
 /** Sets whether the next start must check all tables before opening. Write errors are ignored. */
 export async function markSuspect(folder: string, isSuspect: boolean): Promise<void> {
-  const path = join(folder, SUSPECT_NAME);
+  const path = join(folder, SUSPECT_MARKER_NAME);
   await (isSuspect ? writeFile(path, '') : rm(path, { force: true })).catch(() => {});
 }

@@ -3,24 +3,24 @@
 
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import { sleep, systemTimers } from '../ports/timers.js';
-import { tablesIn, type Table } from './level-parts.js';
+import { parseTables, type LevelTable } from './table-listing.js';
 
 /**
  * LevelDB compacts a table once enough reads have searched it without finding their key: one miss
  * per 16 KiB of the table, and at least 100.
  */
-const BYTES_FOR_A_MISS = 16_384;
-const LEAST_MISSES = 100;
-const LOOK_MS = 10;
+const BYTES_PER_MISS = 16_384;
+const MIN_MISSES = 100;
+const POLL_INTERVAL_MS = 10;
 /** A step waits for at most about a second, so that it does not delay a node's shutdown. */
-const LOOKS_PER_STEP = 100;
+const MAX_POLLS_PER_STEP = 100;
 /**
  * A key is skipped after this many steps, because new tables may keep covering it, and because
  * LevelDB stops compacting after a failure. The limit is enough for all levels on a slow disk.
  */
-const STEPS_PER_KEY = 64;
+const MAX_STEPS_PER_KEY = 64;
 
-export interface MergedStore {
+export interface TableMergerDeps {
   /** Returns LevelDB's property `leveldb.sstables`. Throws if the store is closed. */
   listing(): string;
   getMany(keys: readonly Uint8Array[]): Promise<unknown>;
@@ -40,7 +40,7 @@ export class TableMerger {
   #key: Uint8Array | undefined;
   #steps = 0;
 
-  constructor(private readonly store: MergedStore) {}
+  constructor(private readonly store: TableMergerDeps) {}
 
   /**
    * Triggers the merge of one table, and waits briefly for it. Returns the `from` for the next
@@ -48,17 +48,17 @@ export class TableMerger {
    */
   async step(from: Uint8Array): Promise<Uint8Array | undefined> {
     const listing = this.store.listing();
-    const overlap = firstOverlap(tablesIn(listing), from);
+    const overlap = findFirstOverlap(parseTables(listing), from);
     if (overlap === undefined) return undefined;
     const { key, top, end } = overlap;
     this.#steps =
       this.#key !== undefined && compareKeys(key, this.#key) === 0 ? this.#steps + 1 : 1;
     this.#key = key;
-    if (this.#steps > STEPS_PER_KEY) return end;
-    const misses = Math.max(Math.ceil(top.bytes / BYTES_FOR_A_MISS), LEAST_MISSES);
+    if (this.#steps > MAX_STEPS_PER_KEY) return end;
+    const misses = Math.max(Math.ceil(top.bytes / BYTES_PER_MISS), MIN_MISSES);
     await this.store.getMany(Array.from({ length: misses }, () => key));
-    for (let looks = 0; looks < LOOKS_PER_STEP && this.store.listing() === listing; looks++)
-      await sleep(systemTimers, LOOK_MS);
+    for (let polls = 0; polls < MAX_POLLS_PER_STEP && this.store.listing() === listing; polls++)
+      await sleep(systemTimers, POLL_INTERVAL_MS);
     return key;
   }
 }
@@ -67,7 +67,7 @@ interface Overlap {
   /** A key within the overlap that is almost certainly not stored. */
   readonly key: Uint8Array;
   /** The table that a read of the key searches first. */
-  readonly top: Table;
+  readonly top: LevelTable;
   /**
    * The key just past the deepest overlapping table, where merging resumes if this key is skipped.
    */
@@ -75,14 +75,14 @@ interface Overlap {
 }
 
 /** Finds the first key at or after `from` that lies within the ranges of at least two tables. */
-function firstOverlap(tables: readonly Table[], from: Uint8Array): Overlap | undefined {
+function findFirstOverlap(tables: readonly LevelTable[], from: Uint8Array): Overlap | undefined {
   const starts = tables.map(({ first }) => Buffer.concat([first, UNUSED_SUFFIX]));
   const keys = [from, ...starts.filter((key) => compareKeys(key, from) > 0).sort(compareKeys)];
   for (const key of keys) {
-    const around = tables
+    const covering = tables
       .filter(({ first, last }) => compareKeys(first, key) < 0 && compareKeys(key, last) < 0)
       .sort((a, b) => a.level - b.level || b.number - a.number);
-    const [top, deepest] = [around[0], around.at(-1)];
+    const [top, deepest] = [covering[0], covering.at(-1)];
     if (top && deepest && top !== deepest) return { key, top, end: keyAfter(deepest.last) };
   }
   return undefined;

@@ -4,9 +4,9 @@ import { keyAfter } from '../../core/scans/key-range.js';
 import type { Log } from '../ports/log.js';
 import { LevelView } from './level-cursor.js';
 import type { Database } from './level-database.js';
-import { currentManifest, rangesOfTables } from './level-manifest.js';
-import { FIRST_KEY, LAST_KEY, nextPart } from './level-parts.js';
-import { levelBytes } from './set-aside.js';
+import { readCurrentManifestName, readTableRanges } from './level-manifest.js';
+import { FIRST_KEY, LAST_KEY, findCompactionStepEnd } from './table-listing.js';
+import { measureStoreBytes } from './set-aside.js';
 
 // A one-time compaction that makes LevelDB's `get` reliable. It runs when a store is opened without
 // a valid marker file.
@@ -21,8 +21,8 @@ import { levelBytes } from './set-aside.js';
  * ordered. Any other program that opens the store starts a new manifest, which invalidates the
  * marker.
  */
-const MARK_NAME = 'versions-ordered';
-const PARTS_PER_LOG_LINE = 16;
+const MARKER_NAME = 'versions-ordered';
+const STEPS_PER_LOG_LINE = 16;
 /**
  * Writes are synced, because a power failure can leave holes in an unsynced log, which count as
  * damage.
@@ -32,7 +32,10 @@ const SYNC = { sync: true };
 /** Whether the store has a valid marker. The store must be closed. */
 export async function isMarkedOrdered(folder: string): Promise<boolean> {
   try {
-    return (await readFile(join(folder, MARK_NAME), 'latin1')) === (await currentManifest(folder));
+    return (
+      (await readFile(join(folder, MARKER_NAME), 'latin1')) ===
+      (await readCurrentManifestName(folder))
+    );
   } catch {
     return false;
   }
@@ -43,12 +46,12 @@ export async function isMarkedOrdered(folder: string): Promise<boolean> {
  * open.
  */
 export async function markOrdered(folder: string): Promise<void> {
-  const manifest = await currentManifest(folder);
-  await writeFile(join(folder, MARK_NAME), manifest, { flush: true }).catch(() => {});
+  const manifest = await readCurrentManifestName(folder);
+  await writeFile(join(folder, MARKER_NAME), manifest, { flush: true }).catch(() => {});
 }
 
 export function unmarkOrdered(folder: string): Promise<void> {
-  return rm(join(folder, MARK_NAME), { force: true });
+  return rm(join(folder, MARKER_NAME), { force: true });
 }
 
 /**
@@ -56,8 +59,8 @@ export function unmarkOrdered(folder: string): Promise<void> {
  * is safe to interrupt, and the next run passes quickly over the key ranges that were finished.
  */
 export async function orderVersions(folder: string, database: Database, log: Log): Promise<void> {
-  const tables = (): string => database.getProperty('leveldb.sstables');
-  const bytes = await levelBytes(folder);
+  const readListing = (): string => database.getProperty('leveldb.sstables');
+  const bytes = await measureStoreBytes(folder);
   log.info(
     { event: 'disk.compacting', bytes },
     'compacting the data folder once, because it was salvaged or last opened by another release or program; the node serves when that is done',
@@ -67,17 +70,17 @@ export async function orderVersions(folder: string, database: Database, log: Log
   // may move a newer version deeper meanwhile, so each key range is compacted until the tables stop
   // changing. The range is then in a single level.
   let from: Uint8Array | undefined = FIRST_KEY;
-  for (let part = 1; from !== undefined; part++) {
-    const next: Uint8Array | undefined = nextPart(tables(), from);
-    for (let before = ''; before !== tables();) {
-      before = tables();
+  for (let step = 1; from !== undefined; step++) {
+    const next: Uint8Array | undefined = findCompactionStepEnd(readListing(), from);
+    for (let before = ''; before !== readListing();) {
+      before = readListing();
       await database.compactRange(from, next ?? LAST_KEY);
     }
     // `compactRange` reports no errors, but the next write fails with them. This delete is that
     // write.
     await database.del(LAST_KEY, SYNC);
     from = next;
-    if (part % PARTS_PER_LOG_LINE === 0) {
+    if (step % STEPS_PER_LOG_LINE === 0) {
       const doneBytes = await database.approximateSize(FIRST_KEY, from ?? LAST_KEY);
       const percent = Math.min(99, Math.floor((100 * doneBytes) / bytes));
       log.info({ event: 'disk.compacting', percent }, `compacting the data folder: ${percent} %`);
@@ -97,7 +100,7 @@ export async function orderVersions(folder: string, database: Database, log: Log
 async function rewriteSplitKeys(folder: string, database: Database): Promise<void> {
   const view = new LevelView(database);
   try {
-    const ranges = await rangesOfTables(folder);
+    const ranges = await readTableRanges(folder);
     const lastKeys = new Set(ranges.map(([, last]) => last.toString('hex')));
     for (const [key] of ranges) {
       const [entry] = await view.cursor({ gte: key, lt: keyAfter(key) }).next(1);

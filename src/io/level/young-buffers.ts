@@ -16,7 +16,7 @@ const MAX_GROWTH_BYTES = 8 * MIB;
 let collect: ((options: { type: 'minor' }) => void) | undefined;
 let uncheckedBytes = 0;
 /** The lowest buffer memory measured since the last collection. */
-let leastBytes = Infinity;
+let minBytes = Infinity;
 
 /**
  * Enables the minor collections. Call this only in a process that runs nothing but a node.
@@ -38,8 +38,8 @@ export function countStoreBytes(bytes: number): void {
   uncheckedBytes = 0;
   if (collect === undefined) return;
   const bufferBytes = getHeapStatistics().external_memory;
-  leastBytes = Math.min(leastBytes, bufferBytes);
-  if (bufferBytes - leastBytes < MAX_GROWTH_BYTES) return;
-  leastBytes = Infinity;
+  minBytes = Math.min(minBytes, bufferBytes);
+  if (bufferBytes - minBytes < MAX_GROWTH_BYTES) return;
+  minBytes = Infinity;
   collect({ type: 'minor' });
 }

@@ -7,10 +7,10 @@
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
-import { GUARDED_ACCEPTS } from '../../core/paxos/guard.js';
+import { GUARDED_ACCEPTS } from '../../core/paxos/accept-guard.js';
 import type { Consistency } from '../../core/quorums/consistency.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
-import type { AnsweredCode } from '../../core/paxos/dedup-table.js';
+import type { DedupResultCode } from '../../core/paxos/dedup-table.js';
 import type { Member } from '../../core/cluster/placement.js';
 import type { Receipt } from '../../core/quorums/receipt.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
@@ -46,7 +46,7 @@ export interface Link {
   /**
    * Requests one page of results. Aborting `signal` notifies the node, and the result is CANCELLED.
    */
-  page(request: PageRequest, signal?: CallSignal): Promise<PageAnswer>;
+  fetchPage(request: PageRequest, signal?: CallSignal): Promise<PageResponse>;
   ping(timeoutMs: number): Promise<NodePong | NodeFailure>;
   /** Waits up to `graceMs` for the calls in flight, then closes the channel. */
   close(graceMs: number): Promise<void>;
@@ -80,7 +80,7 @@ export type LinkState =
     };
 
 /** The features that this release supports beyond the first release of its protocol version. */
-export const KNOWS: readonly string[] = [
+export const KNOWN_FEATURES: readonly string[] = [
   'access',
   'add',
   'add-with-ttl',
@@ -201,7 +201,7 @@ export interface CallOptions extends RareOptions {
 }
 
 /** The options of a request that sets only its consistency level. */
-export const PLAIN: Omit<CallOptions, 'level'> = Object.freeze({
+export const DEFAULT_CALL_OPTIONS: Omit<CallOptions, 'level'> = Object.freeze({
   zone: '',
   receipt: false,
   minVersion: NO_BYTES,
@@ -231,10 +231,10 @@ export interface NodeCall {
    */
   readonly fresh: boolean;
   readonly timeoutMs: number;
-  onAnswer(answer: NodeAnswer): void;
+  onResponse(response: NodeResponse): void;
 }
 
-export interface NodeAnswer {
+export interface NodeResponse {
   /** The error code, or undefined if the call succeeded. */
   readonly code: ErrorCode | undefined;
   /** Whether a failed call may have taken effect. */
@@ -253,7 +253,7 @@ export interface NodeAnswer {
   readonly shadow: Uint8Array | undefined;
   readonly receipt: Receipt | undefined;
   /** For a LINEARIZABLE put or an outcome query: what happened to the request. */
-  readonly result?: AnsweredCode;
+  readonly result?: DedupResultCode;
   /**
    * A 16-byte version, whose meaning depends on the call:
    *
@@ -272,7 +272,7 @@ export interface NodeAnswer {
 }
 
 /** The shared response for a success without data: a put was stored, or a get found no key. */
-export const SUCCEEDED: NodeAnswer = Object.freeze({
+export const SUCCESS_RESPONSE: NodeResponse = Object.freeze({
   code: undefined,
   outcome: 'none',
   message: '',
@@ -436,7 +436,7 @@ export interface NodePage {
   readonly holders?: readonly string[];
 }
 
-export type PageAnswer = NodePage | NodeFailure;
+export type PageResponse = NodePage | NodeFailure;
 
 export interface NodePong {
   readonly kind: 'pong';

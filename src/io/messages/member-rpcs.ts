@@ -10,7 +10,7 @@ import type { ListBallot, ListVotes, MemberList, Roster } from '../../core/membe
 import type { PartitionState } from '../../core/members/partition-states.js';
 
 /** The fields that all member list messages share. `version` is that of the sender's list. */
-export interface ListMessage {
+export interface MemberListMessage {
   readonly clusterIdentity: string;
   readonly version: number;
   /** The sender's list. It is included if the receiver may have an older one. */
@@ -51,17 +51,23 @@ export interface MemberRpcs {
   /** Exchanges member lists, so that both nodes end up with the newer one. */
   readonly 'member-list': {
     /** `knock` is set by a node that is waiting to be added as a member, and holds its address. */
-    readonly request: ListMessage & { readonly from: string; readonly knock?: string | undefined };
-    readonly reply: ListMessage & { readonly kind: 'reply'; readonly report: MemberReport };
+    readonly request: MemberListMessage & {
+      readonly from: string;
+      readonly knock?: string | undefined;
+    };
+    readonly response: MemberListMessage & {
+      readonly kind: 'reply';
+      readonly report: MemberReport;
+    };
   };
   /** A Paxos prepare or accept for the list that follows `version`. */
   readonly 'list-vote': {
-    readonly request: ListMessage & ListBallot;
+    readonly request: MemberListMessage & ListBallot;
     /**
      * `votes` is the node's durable Paxos state. It is absent if the node has a different list or
      * may not vote.
      */
-    readonly reply: ListMessage & {
+    readonly response: MemberListMessage & {
       readonly kind: 'reply';
       readonly votes?: ListVotes | undefined;
     };
@@ -104,7 +110,7 @@ export interface MemberChangeReport {
 }
 
 /** The response to an operator's request for a membership change. */
-export interface ChangeBegun {
+export interface MemberChangeStarted {
   /** The change is complete when a list with this version or a later one is final. */
   readonly listVersion: number;
   /** A human-readable description of the change. Empty if there is nothing to do. */

@@ -1,7 +1,7 @@
 import type { IdentityBallot, IdentityVotes } from '../../core/cluster/votes.js';
-import type { Rumour } from '../../core/cluster/membership.js';
+import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
-import type { Features, Finalized } from '../../core/cluster/features.js';
+import type { Features, FinalizedFeatures } from '../../core/cluster/features.js';
 import type { HorizonState } from '../../core/records/horizon.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import type { MemberRpcs } from './member-rpcs.js';
@@ -24,7 +24,7 @@ export interface Rpcs extends MemberRpcs {
    * The handshake on a new connection. Each node identifies itself, and says what it remembers of
    * the other.
    */
-  readonly introduce: { readonly request: Introduction; readonly reply: IntroductionReply };
+  readonly introduce: { readonly request: Introduction; readonly response: IntroductionResponse };
   /**
    * Durably records that `nodeId` now has this incarnation. Refused if a later incarnation is
    * known. From then on, every response of this replica reports that incarnation, and only then may
@@ -32,23 +32,26 @@ export interface Rpcs extends MemberRpcs {
    */
   readonly 'record-incarnation': {
     readonly request: { readonly nodeId: string; readonly incarnation: Uint8Array };
-    readonly reply: Done;
+    readonly response: Done;
   };
   /** Returns the tombstone GC horizons of some partitions. */
   readonly horizons: {
-    readonly request: Placed & { readonly partitions: PartitionSet };
+    readonly request: PlacementVersioned & { readonly partitions: PartitionSet };
     /**
      * 48 bytes for each partition of the set, in order: its promised, sealed and committed
      * horizons. A horizon of all zeros means none.
      */
-    readonly reply: { readonly kind: 'reply'; readonly horizons: Uint8Array };
+    readonly response: { readonly kind: 'reply'; readonly horizons: Uint8Array };
   };
   /**
    * Makes the replica refuse new writes at or below the horizon. The promise is on disk before the
    * response. If a higher horizon is already promised, nothing changes, and the response contains
    * that horizon.
    */
-  readonly 'promise-horizon': { readonly request: HorizonRequest; readonly reply: HorizonPromise };
+  readonly 'promise-horizon': {
+    readonly request: HorizonRequest;
+    readonly response: HorizonPromise;
+  };
   /**
    * Makes the replica also refuse copies at or below the horizon, except from replicas that have
    * committed it. The seal is on disk before the response. Once all replicas have sealed the
@@ -59,37 +62,37 @@ export interface Rpcs extends MemberRpcs {
    */
   readonly 'seal-horizon': {
     readonly request: HorizonRequest & { readonly mark: number };
-    readonly reply: Done;
+    readonly response: Done;
   };
   /**
    * Commits a horizon that all replicas have sealed, so that the replica drops the records that it
    * hides. Refused if it is not sealed here, or if `promised` is not the latest promised horizon.
    */
-  readonly 'commit-horizon': { readonly request: HorizonOutcome; readonly reply: Done };
+  readonly 'commit-horizon': { readonly request: HorizonOutcome; readonly response: Done };
   /**
    * Releases the seal of a horizon that will never be committed. Refused if `promised` is not the
    * latest promised horizon.
    */
-  readonly 'release-horizon': { readonly request: HorizonOutcome; readonly reply: Done };
+  readonly 'release-horizon': { readonly request: HorizonOutcome; readonly response: Done };
   /**
    * Lists the Paxos ballots that the replica has promised, and that no stored record has superseded
    * yet. A replica that has lost its promises copies them from the others.
    */
   readonly promises: {
-    readonly request: Placed & {
+    readonly request: PlacementVersioned & {
       readonly partitions: PartitionSet;
       /**
        * Only keys after this one are returned. If it is empty, the list starts at the first key.
        */
       readonly after: Uint8Array;
     };
-    readonly reply: PromisesReply;
+    readonly response: PromisesResponse;
   };
   /**
    * The first step of anti-entropy: returns the digest of each partition, unless all of them match.
    */
   readonly digests: {
-    readonly request: Placed & {
+    readonly request: PlacementVersioned & {
       /** The id of the sender. */
       readonly from: string;
       readonly partitions: PartitionSet;
@@ -103,7 +106,7 @@ export interface Rpcs extends MemberRpcs {
       /** Whether the sender is serving watches, which may later resume on the receiver. */
       readonly watched?: boolean;
     };
-    readonly reply: {
+    readonly response: {
       readonly kind: 'reply';
       /** False while the hash trees are being rebuilt, during which nothing can be compared. */
       readonly ready: boolean;
@@ -127,7 +130,7 @@ export interface Rpcs extends MemberRpcs {
    * nodes), or of the segments (leaves) in some groups.
    */
   readonly segments: {
-    readonly request: Placed & {
+    readonly request: PlacementVersioned & {
       readonly from: string;
       readonly partition: number;
       /**
@@ -138,7 +141,7 @@ export interface Rpcs extends MemberRpcs {
       /** Whether to return the full 8 bytes of each segment digest, instead of the first 4. */
       readonly wide: boolean;
     };
-    readonly reply: {
+    readonly response: {
       readonly kind: 'reply';
       readonly digests: Uint8Array;
       /** The partition's promised and committed horizons. */
@@ -148,23 +151,23 @@ export interface Rpcs extends MemberRpcs {
   };
   /** Lists the keys in some segments of a partition, with the headers of their records. */
   readonly keys: {
-    readonly request: Placed & {
+    readonly request: PlacementVersioned & {
       readonly from: string;
       readonly partition: number;
       /** In ascending order. */
       readonly segments: readonly number[];
     };
-    readonly reply: KeysReply;
+    readonly response: KeysResponse;
   };
   /** Asks a replica that has these keys to store hints for `target`, which missed the writes. */
   readonly 'store-hints': {
     readonly request: { readonly target: string; readonly keys: readonly Uint8Array[] };
-    readonly reply: Done;
+    readonly response: Done;
   };
   /** Asks whether the node can reach `target`, which the sender cannot (SWIM's indirect probe). */
   readonly probe: {
     readonly request: { readonly target: string };
-    readonly reply: { readonly kind: 'reply'; readonly reached: boolean };
+    readonly response: { readonly kind: 'reply'; readonly reached: boolean };
   };
   /**
    * A Paxos prepare or accept for the cluster's identity. An empty ballot only queries the node's
@@ -173,7 +176,7 @@ export interface Rpcs extends MemberRpcs {
   readonly 'vote-identity': {
     readonly request: IdentityBallot;
     /** The node's durable votes. `decided` is the agreed identity, or empty if it is unknown. */
-    readonly reply: IdentityVotes & { readonly kind: 'reply'; readonly decided: string };
+    readonly response: IdentityVotes & { readonly kind: 'reply'; readonly decided: string };
   };
   /**
    * Finalizes features after an upgrade, which lets nodes store data that the previous release
@@ -181,12 +184,12 @@ export interface Rpcs extends MemberRpcs {
    * node's features.
    */
   readonly finalize: {
-    readonly request: Finalized;
+    readonly request: FinalizedFeatures;
     /**
      * `isNew` means that the node has never served from another data folder or with another
      * release.
      */
-    readonly reply: {
+    readonly response: {
       readonly kind: 'reply';
       readonly features: Features;
       readonly isNew: boolean;
@@ -198,7 +201,7 @@ export interface Rpcs extends MemberRpcs {
    */
   readonly 'hold-snapshot': {
     readonly request: { readonly momentMs: number; readonly isNew: boolean };
-    readonly reply: Done;
+    readonly response: Done;
   };
   /**
    * Releases a snapshot, and reports whether a backup was completed from it, with or without roles.
@@ -209,7 +212,7 @@ export interface Rpcs extends MemberRpcs {
       readonly isBackedUp: boolean;
       readonly lacksRoles: boolean;
     };
-    readonly reply: Done;
+    readonly response: Done;
   };
   /**
    * Returns the key hashes of the transactions that the node is coordinating. Refused before
@@ -217,31 +220,31 @@ export interface Rpcs extends MemberRpcs {
    */
   readonly 'running-commits': {
     readonly request: Record<string, never>;
-    readonly reply: { readonly kind: 'reply'; readonly keyHashes: readonly number[] };
+    readonly response: { readonly kind: 'reply'; readonly keyHashes: readonly number[] };
   };
   /** Returns the node's gossip state for all members. It is requested once after connecting. */
   readonly members: {
     readonly request: { readonly from: string };
-    readonly reply: { readonly kind: 'reply'; readonly members: readonly Rumour[] };
+    readonly response: { readonly kind: 'reply'; readonly members: readonly GossipUpdate[] };
   };
 }
 
 export type RpcKind = keyof Rpcs;
 export type RpcRequest<K extends RpcKind> = Rpcs[K]['request'];
-export type RpcReply<K extends RpcKind> = Rpcs[K]['reply'];
+export type RpcResponse<K extends RpcKind> = Rpcs[K]['response'];
 
 /** A request without its member list version, which is checked before the request is executed. */
-export type RpcBody<K extends RpcKind> = Omit<RpcRequest<K>, keyof Placed>;
+export type RpcBody<K extends RpcKind> = Omit<RpcRequest<K>, keyof PlacementVersioned>;
 
 /**
  * A request about partitions carries the version of the member list by which the sender routed it.
  */
-interface Placed {
+interface PlacementVersioned {
   readonly placementVersion: number;
 }
 
-type OfPartitions = { readonly partition: number } | { readonly partitions: PartitionSet };
-export type PlacedRpc = Placed & OfPartitions;
+type PartitionScoped = { readonly partition: number } | { readonly partitions: PartitionSet };
+export type PartitionRpc = PlacementVersioned & PartitionScoped;
 
 interface RpcRule<Request> {
   /**
@@ -261,9 +264,9 @@ interface RpcRule<Request> {
    * `never` branch makes it a compile error for a request to name partitions without a
    * `placementVersion`.
    */
-  readonly placement: Request extends PlacedRpc
+  readonly placement: Request extends PartitionRpc
     ? 'read' | 'horizon'
-    : Request extends OfPartitions
+    : Request extends PartitionScoped
       ? never
       : undefined;
 }
@@ -310,7 +313,7 @@ export interface Done {
 
 export const DONE: Done = Object.freeze({ kind: 'reply' });
 
-interface HorizonRequest extends Placed {
+interface HorizonRequest extends PlacementVersioned {
   readonly partition: number;
   /** 16 bytes. */
   readonly horizon: Uint8Array;
@@ -343,7 +346,7 @@ export interface CommitProgress {
 }
 
 /** The fields that both nodes send in the handshake. */
-export interface Introduced extends CommitProgress {
+export interface IntroductionInfo extends CommitProgress {
   /** The progress that this node last saw of the other one. Absent if it remembers none. */
   readonly remembers?: CommitProgress;
   /**
@@ -355,7 +358,7 @@ export interface Introduced extends CommitProgress {
   readonly features?: Features;
 }
 
-export interface Introduction extends Introduced {
+export interface Introduction extends IntroductionInfo {
   readonly nodeId: string;
   /** A random id of the sender's process, 16 hex digits. Earlier releases do not send it. */
   readonly start?: string;
@@ -365,11 +368,11 @@ export interface Introduction extends Introduced {
    * The most recent starts on the sender's data folder, which show the commits that the folder
    * lacks.
    */
-  readonly starts?: readonly Start[];
+  readonly starts?: readonly NodeStartRecord[];
 }
 
 /** One start of a node on a data folder that already had commits. */
-export interface Start {
+export interface NodeStartRecord {
   /** The number of the last commit in the folder before the start. */
   readonly found: number;
   /**
@@ -381,12 +384,12 @@ export interface Start {
 /**
  * The response of a seed node: its own id and incarnation, and its gossip state for all members.
  */
-export type SeedAnswer = RpcReply<'members'> & {
+export type SeedResponse = RpcResponse<'members'> & {
   readonly nodeId: string;
   readonly incarnation: Uint8Array;
 };
 
-export interface IntroductionReply extends Introduced {
+export interface IntroductionResponse extends IntroductionInfo {
   readonly kind: 'reply';
   /**
    * `waiting` means that the node does not know yet whether it is new or has lost writes.
@@ -399,7 +402,7 @@ export interface IntroductionReply extends Introduced {
 
 export type ReplicaState = 'serving' | 'waiting' | 'refilling';
 
-export interface PromisesReply {
+export interface PromisesResponse {
   readonly kind: 'reply';
   /** In ascending order. */
   readonly keys: readonly Uint8Array[];
@@ -409,7 +412,7 @@ export interface PromisesReply {
   readonly more: boolean;
 }
 
-export interface KeysReply {
+export interface KeysResponse {
   readonly kind: 'reply';
   readonly keys: readonly Uint8Array[];
   /** The first 25 bytes of the record of each key. */

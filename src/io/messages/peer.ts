@@ -6,12 +6,12 @@
 // tombstones. It is first promised, and later committed.
 
 import type { ErrorCode, KvError } from '../../core/errors.js';
-import type { Rumour } from '../../core/cluster/membership.js';
-import type { AcceptGuard } from '../../core/paxos/guard.js';
+import type { GossipUpdate } from '../../core/cluster/membership.js';
+import type { AcceptGuard } from '../../core/paxos/accept-guard.js';
 import type { Version } from '../../core/records/version.js';
-import type { RpcKind, RpcReply, RpcRequest } from './peer-rpcs.js';
+import type { RpcKind, RpcResponse, RpcRequest } from './peer-rpcs.js';
 import { NO_BYTES } from '../../core/bytes.js';
-import type { AnswerTimes } from '../../core/load/answer-times.js';
+import type { ResponseTimes } from '../../core/load/response-times.js';
 
 /**
  * A replica as a coordinator sees it, whether local, remote or simulated.
@@ -40,17 +40,17 @@ export interface Peer {
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void;
   /** Asks the replica to promise a Paxos ballot. */
   prepare(call: PrepareCall, slot: number): void;
-  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer>;
+  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse>;
   /** Queries the node's clock and state, and exchanges gossip. */
-  ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure>;
+  ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure>;
   /** Makes a background RPC. peer-rpcs.ts declares them all. */
-  ask<K extends RpcKind>(
+  callRpc<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
-  ): Promise<RpcReply<K> | ReplicaFailure>;
+  ): Promise<RpcResponse<K> | ReplicaFailure>;
   /** A hook for metrics, called just before the coordinator counts a response from this replica. */
-  onAnswered?(latency: AnswerTimes): void;
+  onResponseCounted?(latency: ResponseTimes): void;
 }
 
 /** Forwards every call to `inner`. A subclass overrides the calls that it needs to change. */
@@ -86,20 +86,20 @@ export abstract class ForwardingPeer implements Peer {
     this.inner.prepare(call, slot);
   }
 
-  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     return this.inner.scan(request, deadlineMs);
   }
 
-  ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
+  ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
     return this.inner.ping(request, deadlineMs);
   }
 
-  ask<K extends RpcKind>(
+  callRpc<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
-  ): Promise<RpcReply<K> | ReplicaFailure> {
-    return this.inner.ask(kind, request, deadlineMs);
+  ): Promise<RpcResponse<K> | ReplicaFailure> {
+    return this.inner.callRpc(kind, request, deadlineMs);
   }
 }
 
@@ -135,14 +135,14 @@ export interface ApplyCall extends KeyCall {
   /** For a copy: the committed horizon of the source replica (16 bytes), or empty. */
   readonly horizon: Uint8Array;
   /**
-   * Makes an accept conditional (core/paxos/guard.ts). Code that forwards a call must never drop
+   * Makes an accept conditional (core/paxos/accept-guard.ts). Code that forwards a call must never drop
    * it.
    */
   readonly guard?: AcceptGuard | undefined;
-  onApplied(slot: number, answer: ApplyAnswer): void;
+  onApplied(slot: number, response: ApplyResponse): void;
 }
 
-export type ApplyAnswer =
+export type ApplyResponse =
   /**
    * The record is synced to disk. For a lock, its last change has been there for at least
    * `lockAgeMs`.
@@ -166,10 +166,10 @@ export interface PrepareCall extends KeyCall {
    * replicas need not send it again. Empty if there is none.
    */
   readonly known: Uint8Array;
-  onPrepared(slot: number, answer: PrepareAnswer): void;
+  onPrepared(slot: number, response: PrepareResponse): void;
 }
 
-export type PrepareAnswer =
+export type PrepareResponse =
   /**
    * The replica has durably promised to accept nothing below the ballot for this key. `record` is
    * its current record. If that is the call's `known` record, only `header` is set. If the replica
@@ -187,10 +187,10 @@ export type PrepareAnswer =
 export interface ReadCall extends KeyCall {
   /** True while the call is being sent as a hedge, because another replica is slow. */
   readonly isHedging?: boolean;
-  onRead(slot: number, answer: ReadAnswer): void;
+  onRead(slot: number, response: ReadResponse): void;
 }
 
-export type ReadAnswer =
+export type ReadResponse =
   /** `record` is present if it was requested. Reads return only data that is synced to disk. */
   | {
       readonly kind: 'found';
@@ -228,22 +228,28 @@ export interface ReplicaFailure {
 /** One replica's response to a read of a key, which may be a failure. */
 export interface ReplicaCopy {
   readonly node: string;
-  readonly answer: ReadAnswer;
+  readonly response: ReadResponse;
 }
 
 /** Wraps {@link Peer.read} in a promise, for callers that are not on the hot path. */
-export function readFrom(
+export function readFromPeer(
   peer: Peer,
   part: 'record' | 'header',
   call: Omit<ReadCall, 'traceparent' | 'onRead'>,
-): Promise<ReadAnswer> {
+): Promise<ReadResponse> {
   return new Promise((resolve) => {
-    peer.read({ ...call, traceparent: NO_BYTES, onRead: (_, answer) => resolve(answer) }, 0, part);
+    peer.read(
+      { ...call, traceparent: NO_BYTES, onRead: (_, response) => resolve(response) },
+      0,
+      part,
+    );
   });
 }
 
-export function isReplicaFailure(answer: { readonly kind: string }): answer is ReplicaFailure {
-  return answer.kind === 'refused' || answer.kind === 'unreachable' || answer.kind === 'failed';
+export function isReplicaFailure(response: { readonly kind: string }): response is ReplicaFailure {
+  return (
+    response.kind === 'refused' || response.kind === 'unreachable' || response.kind === 'failed'
+  );
 }
 
 /** Asks one replica for a page of a range scan. */
@@ -299,18 +305,18 @@ export interface ReplicaPage {
   readonly momentMs?: number;
 }
 
-export type ScanAnswer = ReplicaPage | ReplicaFailure;
+export type ScanResponse = ReplicaPage | ReplicaFailure;
 
 export interface PingRequest {
   /** The id of the sender. */
   readonly from: string;
   /** A bounded number of gossip updates about members. */
-  readonly rumours: readonly Rumour[];
+  readonly rumours: readonly GossipUpdate[];
   /** Whether the sender's disk has just become full. */
   readonly diskFull?: boolean;
 }
 
-export interface PingAnswer {
+export interface PingResponse {
   readonly kind: 'pong';
   readonly nodeId: string;
   readonly wallMs: number;
@@ -325,7 +331,7 @@ export interface PingAnswer {
   /** The node's current incarnation. See {@link Incarnations}. */
   readonly incarnation: Uint8Array;
   readonly placementVersion: number;
-  readonly rumours: readonly Rumour[];
+  readonly rumours: readonly GossipUpdate[];
   /** A random id of the node's process, 16 hex digits. */
   readonly start?: string;
 }

@@ -36,9 +36,9 @@ export interface Store {
    * one of `sliceCount` subsets. On damage, it notifies whoever opened the store, and rejects. A
    * store without files omits this method.
    */
-  checkFiles?(part?: number, parts?: number): Promise<void>;
+  checkFiles?(slice?: number, sliceCount?: number): Promise<void>;
   /** The disk space accounting. It is absent if space is unlimited. */
-  readonly space?: Space | undefined;
+  readonly space?: StoreSpace | undefined;
   /** Waits for the operations in flight. No call may follow. */
   close(): Promise<void>;
 }
@@ -53,7 +53,7 @@ export type ExpectedPrefix = (key: Uint8Array) => Uint8Array | undefined;
 /**
  * The free space on a store's disk. Part of it is reserved, so that a full store can still shrink.
  */
-export interface Space {
+export interface StoreSpace {
   /** Whether only the reserve is left. */
   readonly isFull: boolean;
   /** The store is full when the disk has only about this many bytes free. */
@@ -86,13 +86,13 @@ export interface StoreOpener {
    * accepts all its corrected entries. Returns the names of the changed files. A store without
    * files omits this method.
    */
-  correct?(isPlausible: EntryCheck): Promise<string[]>;
+  correctBlocks?(isPlausible: EntryCheck): Promise<string[]>;
   /**
    * Drops the bad blocks of a closed store, and atomically writes what `replace` returns in their
    * place. Returns false if there are no bad blocks. Rejects with a {@link StoreError}, whose
    * reason is `corrupt` if the store has other damage. A store without files omits this method.
    */
-  mend?(replace: Replace): Promise<boolean>;
+  repairBlocks?(replace: ReplaceLostEntries): Promise<boolean>;
   /**
    * Moves a closed, damaged store to a location whose name gives the time and reason, and returns
    * that location. Nothing is deleted. Afterward, {@link open} creates a new store, and
@@ -105,7 +105,7 @@ export interface StoreOpener {
    * salvaged. If there is none, it changes nothing and returns false. An opener that does not
    * retain such stores omits this method.
    */
-  takeBack?(): Promise<boolean>;
+  restoreSetAside?(): Promise<boolean>;
   /**
    * Rebuilds a closed, damaged store from whatever can still be read. Rejects with a StoreError.
    */
@@ -113,7 +113,7 @@ export interface StoreOpener {
   /** Rejects with a {@link StoreError}. */
   open(): Promise<Store>;
   /** Whether the disk is writable and has enough space to open the store. */
-  hasRoom(): Promise<boolean>;
+  hasSpaceToOpen(): Promise<boolean>;
 }
 
 /**
@@ -124,7 +124,7 @@ export type EntryCheck = (entry: StoreEntry) => boolean;
 /**
  * Inspects a store that has bad blocks, and returns the writes that make up for their lost entries.
  */
-export type Replace = (damage: Damage) => Promise<readonly Replacement[]>;
+export type ReplaceLostEntries = (damage: StoreDamage) => Promise<readonly Replacement[]>;
 /**
  * One write of a repair. A key without a value is deleted. With `prepend`, the value is added in
  * front of the value that the key has once the bad blocks are gone. After a crash, that may happen
@@ -136,7 +136,7 @@ export type Replacement = readonly [key: Uint8Array, value?: Uint8Array, mode?: 
  * Read access to a store with bad blocks. After the repair, a key whose lost entry was not replaced
  * has an older value, or none.
  */
-export interface Damage {
+export interface StoreDamage {
   readonly blocks: readonly LostBlock[];
   /**
    * Returns `lost` if the key's entry may be in a bad block. About 1% of the other keys in a bad
@@ -233,7 +233,7 @@ export class StoreError extends Error {
 /**
  * Yields the cursor's entries, at most `count` at a time. Closes the cursor however the loop ends.
  */
-export async function* pagesOf(cursor: StoreCursor, count: number) {
+export async function* readCursorPages(cursor: StoreCursor, count: number) {
   try {
     for (let page; (page = await cursor.next(count)).length > 0;) yield page;
   } finally {
@@ -242,10 +242,10 @@ export async function* pagesOf(cursor: StoreCursor, count: number) {
 }
 
 /** Reads at most `count` entries, and closes the cursor. */
-export async function firstPageOf(
+export async function readFirstPage(
   cursor: StoreCursor,
   count: number,
 ): Promise<readonly StoreEntry[]> {
-  for await (const page of pagesOf(cursor, count)) return page;
+  for await (const page of readCursorPages(cursor, count)) return page;
   return [];
 }

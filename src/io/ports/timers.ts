@@ -43,28 +43,28 @@ export const systemTimers: Timers = {
 /** If a timer fires more than this late, the event loop is considered to have stalled. */
 const STALL_MS = 20;
 /** After a stall, a deadline is extended by the length of the stall, up to this limit. */
-const MAX_GRACE_MS = 250;
+const MAX_EXTENSION_MS = 250;
 /** The maximum number of extensions of one deadline. */
-const MAX_GRACES = 2;
+const MAX_EXTENSIONS = 2;
 
 /**
  * Wraps timers for use as deadlines. After the event loop has been blocked, Node.js runs timers
  * before it reads sockets, so a deadline could expire although the response has arrived. These
  * timers let the sockets be read first.
  */
-export function deadlineTimers(timers: Timers, clock: Clock): Timers {
+export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
   return {
     every: (intervalMs, action) => timers.every(intervalMs, action),
     turn: (action) => timers.turn(action),
     after(delayMs, action) {
       let cancel: CancelTimer | undefined;
-      const wait = (waitMs: number, graces: number): void => {
+      const wait = (waitMs: number, extensions: number): void => {
         const dueMs = clock.monotonicMs() + waitMs;
         const fire = (): void => {
           if (cancel === undefined) return;
           const lateMs = clock.monotonicMs() - dueMs;
-          if (lateMs <= STALL_MS || graces === MAX_GRACES) action();
-          else wait(Math.min(lateMs, MAX_GRACE_MS), graces + 1);
+          if (lateMs <= STALL_MS || extensions === MAX_EXTENSIONS) action();
+          else wait(Math.min(lateMs, MAX_EXTENSION_MS), extensions + 1);
         };
         cancel = timers.after(waitMs, () => timers.turn(fire));
       };

@@ -6,29 +6,30 @@ import { countPartitions } from '../../core/cluster/partition-set.js';
 import type { Peer } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { sleep } from '../../io/ports/timers.js';
-import type { Parts } from '../node-parts.js';
-import type { DialogueEnd } from './dialogue.js';
+import type { PickDeps } from '../maintenance-deps.js';
+import type { ComparisonEnd } from './comparison-session.js';
 import type { ExchangeProgress, ExchangeResult } from './exchange.js';
-import type { ExchangeTurns } from './exchange-turns.js';
-import { Loop, jittered } from '../loop.js';
+import type { ExchangeQueue } from './exchange-queue.js';
+import { Loop, addJitter } from '../loop.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 import type { ChangeBuffer } from '../../replica/commit/change-buffer.js';
 
 /** The time limit of one comparison. If it is reached, the peer is compared again soon. */
-const ROUND_MS = 30_000;
+const COMPARISON_TIMEOUT_MS = 30_000;
 /**
  * The range of the random delay before an urgent comparison, as fractions of the anti-entropy
  * interval. With a fixed delay, two nodes that found each other busy or started together would
  * collide again.
  */
-const SOONEST = 0.05;
-const SOON = 0.3;
+const MIN_URGENT_DELAY_FRACTION = 0.05;
+const MAX_URGENT_DELAY_FRACTION = 0.3;
 /** The longest that an operator's repair waits before it retries a busy peer. */
-const BUSY_PAUSE_MS = 500;
+const MAX_BUSY_PAUSE_MS = 500;
 
-export interface AntiEntropyOptions extends SystemPorts, Parts<'sharedWith' | 'tempo' | 'busy'> {
+export interface AntiEntropyOptions
+  extends SystemPorts, PickDeps<'sharedWith' | 'timing' | 'busy'> {
   /** Runs this node's comparisons one at a time. */
-  readonly turns: ExchangeTurns;
+  readonly exchangeQueue: ExchangeQueue;
   /** The other members. It is a new array whenever the member list changes. */
   readonly peers: () => readonly Peer[];
   /** Whether this node is serving. If not, it neither starts comparisons nor responds to them. */
@@ -48,7 +49,7 @@ export interface PeerComparison {
   /** Undefined if no comparison has ended yet, in which case the other fields are meaningless. */
   readonly endedWallMs: number | undefined;
   readonly durationMs: number;
-  readonly end: DialogueEnd;
+  readonly end: ComparisonEnd;
   readonly reason: string | undefined;
   /** The number of keys that differed. */
   readonly differing: number;
@@ -65,7 +66,7 @@ export interface RepairReport {
   readonly result: ExchangeResult | undefined;
 }
 
-const NEVER: Omit<PeerComparison, 'nodeId'> = {
+const NEVER_COMPARED: Omit<PeerComparison, 'nodeId'> = {
   endedWallMs: undefined,
   durationMs: 0,
   end: 'complete',
@@ -100,30 +101,35 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
   /** Whether the last peer was picked from `#urgent`. */
   #wasUrgent = false;
   /** The id of the last peer that was picked in round-robin order. */
-  #after = '';
+  #lastRoundRobinId = '';
 
   protected pauseMs(): number {
-    const { tempo, random } = this.options;
-    return this.#urgent.size > 0 ? this.#soonMs() : jittered(tempo.antiEntropyMs, random);
+    const { timing, random } = this.options;
+    return this.#urgent.size > 0 ? this.#urgentDelayMs() : addJitter(timing.antiEntropyMs, random);
   }
 
   protected async work(signal: AbortSignal): Promise<void> {
     const { serving, clock } = this.options;
-    const peer = serving() ? this.#next() : undefined;
+    const peer = serving() ? this.#pickNextPeer() : undefined;
     if (peer === undefined) return;
-    const { end } = await this.#compare(peer, clock.monotonicMs() + ROUND_MS, undefined, signal);
+    const { end } = await this.#compare(
+      peer,
+      clock.monotonicMs() + COMPARISON_TIMEOUT_MS,
+      undefined,
+      signal,
+    );
     if (end === 'busy' || end === 'late') this.#urgent.add(peer.nodeId);
   }
 
   get peers(): readonly PeerComparison[] {
-    return this.options.peers().map(({ nodeId }) => this.#lastWith(nodeId));
+    return this.options.peers().map(({ nodeId }) => this.#lastComparisonWith(nodeId));
   }
 
   /**
    * Schedules an early comparison with a peer that has just connected, since it may have missed
    * writes.
    */
-  connected(nodeId: string): void {
+  onConnected(nodeId: string): void {
     this.#urgent.add(nodeId);
     this.restartPause();
   }
@@ -144,22 +150,27 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
       if (countPartitions(sharedWith(nodeId)) === 0) continue;
       let result: ExchangeResult | undefined;
       while (peer.connected && (result === undefined || result.end === 'busy')) {
-        if (result !== undefined) await sleep(timers, Math.min(this.#soonMs(), BUSY_PAUSE_MS));
-        const tell = (progress: ExchangeProgress): void => onProgress?.(nodeId, progress);
-        result = await this.#compare(peer, deadlineMs, tell, signal);
+        if (result !== undefined)
+          await sleep(timers, Math.min(this.#urgentDelayMs(), MAX_BUSY_PAUSE_MS));
+        const reportProgress = (progress: ExchangeProgress): void => onProgress?.(nodeId, progress);
+        result = await this.#compare(peer, deadlineMs, reportProgress, signal);
       }
       reports.push({ nodeId, result });
     }
     return reports;
   }
 
-  #soonMs(): number {
-    const { tempo, random } = this.options;
-    return tempo.antiEntropyMs * (SOONEST + (SOON - SOONEST) * random.fraction());
+  #urgentDelayMs(): number {
+    const { timing, random } = this.options;
+    return (
+      timing.antiEntropyMs *
+      (MIN_URGENT_DELAY_FRACTION +
+        (MAX_URGENT_DELAY_FRACTION - MIN_URGENT_DELAY_FRACTION) * random.fraction())
+    );
   }
 
-  #lastWith(nodeId: string): PeerComparison {
-    return this.#comparisons.get(nodeId) ?? { nodeId, ...NEVER };
+  #lastComparisonWith(nodeId: string): PeerComparison {
+    return this.#comparisons.get(nodeId) ?? { nodeId, ...NEVER_COMPARED };
   }
 
   /**
@@ -167,30 +178,30 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
    * by id. Without alternation, a peer that is always busy or far behind would starve all the
    * others.
    */
-  #next(): Peer | undefined {
+  #pickNextPeer(): Peer | undefined {
     const { peers, sharedWith, isCatchingUp } = this.options;
-    const connected = peers().filter(
+    const connectedPeers = peers().filter(
       (peer) => peer.connected && countPartitions(sharedWith(peer.nodeId)) > 0,
     );
     for (const nodeId of this.#urgent) {
       // A peer becomes urgent again when it reconnects.
-      if (connected.every((peer) => peer.nodeId !== nodeId)) this.#urgent.delete(nodeId);
+      if (connectedPeers.every((peer) => peer.nodeId !== nodeId)) this.#urgent.delete(nodeId);
     }
-    const able = connected
+    const eligible = connectedPeers
       .filter(({ nodeId }) => !isCatchingUp(nodeId))
       .sort((a, b) => (a.nodeId < b.nodeId ? -1 : 1));
     if (!this.#wasUrgent) {
       for (const nodeId of this.#urgent) {
-        const peer = able.find((one) => one.nodeId === nodeId);
+        const peer = eligible.find((one) => one.nodeId === nodeId);
         if (peer === undefined) continue;
         this.#wasUrgent = true;
         return peer;
       }
     }
     this.#wasUrgent = false;
-    const inTurn = able.find(({ nodeId }) => nodeId > this.#after) ?? able[0];
-    this.#after = inTurn?.nodeId ?? this.#after;
-    return inTurn;
+    const nextPeer = eligible.find(({ nodeId }) => nodeId > this.#lastRoundRobinId) ?? eligible[0];
+    this.#lastRoundRobinId = nextPeer?.nodeId ?? this.#lastRoundRobinId;
+    return nextPeer;
   }
 
   async #compare(
@@ -200,19 +211,22 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     signal?: AbortSignal,
   ): Promise<ExchangeResult> {
     const { options } = this;
-    const { turns, clock } = options;
+    const { exchangeQueue, clock } = options;
     const { nodeId } = peer;
     this.#urgent.delete(nodeId);
-    const before = this.#lastWith(nodeId);
+    const before = this.#lastComparisonWith(nodeId);
     // The epoch is defined only while this node serves watches.
-    const epoch = options.changes?.watched;
-    const beganMs = clock.monotonicMs();
-    let theirs: BufferPosition | undefined;
+    const epoch = options.changes?.watchedEpoch;
+    const startedAtMs = clock.monotonicMs();
+    let peerPosition: BufferPosition | undefined;
     const peers = options.peers();
-    const result = await turns.exchange(peer, options.sharedWith(nodeId), {
+    const result = await exchangeQueue.exchange(peer, options.sharedWith(nodeId), {
       // Watches rely on this comparison, so it must not use truncated digests, which can hide a
       // difference until a later one.
-      ...(epoch && { exact: true, onPosition: (told: BufferPosition) => void (theirs = told) }),
+      ...(epoch && {
+        exact: true,
+        onPosition: (position: BufferPosition) => void (peerPosition = position),
+      }),
       deadlineMs,
       busy: options.busy,
       signal,
@@ -222,14 +236,14 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
         onProgress?.(progress);
       },
     });
-    this.#note(nodeId, before, result);
-    const counts = result.reason === undefined && result.partitionsLeft === 0;
-    if (epoch !== undefined && counts && peers === options.peers())
-      await options.changes?.compared(epoch, nodeId, beganMs, theirs);
+    this.#recordResult(nodeId, before, result);
+    const isInSync = result.reason === undefined && result.partitionsLeft === 0;
+    if (epoch !== undefined && isInSync && peers === options.peers())
+      await options.changes?.recordComparison(epoch, nodeId, startedAtMs, peerPosition);
     return result;
   }
 
-  #note(nodeId: string, before: PeerComparison, result: ExchangeResult): void {
+  #recordResult(nodeId: string, before: PeerComparison, result: ExchangeResult): void {
     const { clock, log } = this.options;
     const { totals } = this;
     const { end, reason, durationMs, bytesSent, bytesReceived, partitionsLeft } = result;
@@ -259,8 +273,8 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
       partitionsDiffering:
         end === 'complete' ? partitionsLeft : Math.max(partitionsLeft, before.partitionsDiffering),
     });
-    const isNews = reason !== undefined && reason !== before.reason;
-    if (isNews && (end === 'failed' || end === 'complete')) {
+    const isNewReason = reason !== undefined && reason !== before.reason;
+    if (isNewReason && (end === 'failed' || end === 'complete')) {
       const what = end === 'failed' ? 'failed' : 'skipped a part';
       log.warn(
         { event: 'repair.incomplete', peer: nodeId, reason },

@@ -6,35 +6,39 @@
 import { hash32 } from '../../core/records/hash.js';
 import { segmentOf } from '../../core/hash-tree.js';
 import { compareKeys } from '../../core/scans/key-range.js';
-import { partitionSetOf, type PartitionSet } from '../../core/cluster/partition-set.js';
+import { toPartitionSet, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
-import type { KeysReply } from '../../io/messages/peer-rpcs.js';
-import type { Dialogue, UnreadableReplica } from './dialogue.js';
-import { keyDifferences, type KeyDifferences, type ListedKeys } from './key-difference.js';
-import { differingPartitions, differingSegments, type DifferingPartitions } from './tree-walk.js';
+import type { KeysResponse } from '../../io/messages/peer-rpcs.js';
+import type { ComparisonSession, UnreadableReplica } from './comparison-session.js';
+import { findKeyDifferences, type KeyDifferences, type ListedKeys } from './key-difference.js';
+import {
+  findDifferingPartitions,
+  findDifferingSegments,
+  type DifferingPartitions,
+} from './tree-walk.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
-import { forEachAtOnce } from '../loop.js';
-import { rebuildAdvice } from '../../core/rebuild-advice.js';
+import { forEachConcurrently } from '../loop.js';
+import { formatRebuildAdvice } from '../../core/rebuild-advice.js';
 
 // The limits below apply to a nearby peer. They are multiplied by `pace.latencyScale`, which grows
-// with the round-trip time (core/load/distance.ts).
+// with the round-trip time (core/load/round-trip-scale.ts).
 
 /** The number of partitions whose hash trees are compared concurrently. Each takes little work. */
-const LOOKS_AT_ONCE = 32;
+const MAX_CONCURRENT_TREES = 32;
 /**
  * The number of partitions whose keys are compared concurrently. Each holds two lists of up to 256
  * KiB in memory.
  */
-const PARTITIONS_AT_ONCE = 32;
+const MAX_CONCURRENT_PARTITIONS = 32;
 /**
  * The limit while the node is serving requests. It is lower because listing keys reads both
  * replicas' disks.
  */
-const BUSY_PARTITIONS_AT_ONCE = 1;
+const BUSY_CONCURRENT_PARTITIONS = 1;
 /**
  * The maximum number of segments in one request, so that other requests do not wait long behind it.
  */
-const SEGMENTS_AT_ONCE = 128;
+const MAX_SEGMENTS_PER_REQUEST = 128;
 
 export interface ComparisonSettings {
   /**
@@ -70,21 +74,21 @@ export interface ComparisonOptions extends ComparisonSettings {
  * the session ends early.
  */
 export async function compareReplicas(
-  dialogue: Dialogue,
+  session: ComparisonSession,
   partitions: PartitionSet,
   options: ComparisonOptions,
 ): Promise<void> {
-  const first = await differingPartitions(dialogue, partitions, options.onPosition);
+  const first = await findDifferingPartitions(session, partitions, options.onPosition);
   if (first === undefined || first.size === 0) return;
   options.onPartitions?.(first.size);
-  const segments = await segmentsOf(dialogue, [...first.keys()], options);
-  if (segments.size > 0 && options.recheckMs > 0) await recheck(dialogue, first, segments, options);
-  if (dialogue.over) return;
+  const segments = await findSegmentsByPartition(session, [...first.keys()], options);
+  if (segments.size > 0 && options.recheckMs > 0) await recheck(session, first, segments, options);
+  if (session.hasEnded) return;
   options.onPartitions?.(segments.size);
-  const atOnce = partitionsAtOnce(dialogue, segments);
-  await forEachAtOnce([...segments], atOnce, async ([partition, differing]) => {
-    await compareSegments(dialogue, partition, differing, options);
-    if (!dialogue.over) options.onDone?.(partition);
+  const concurrency = computePartitionConcurrency(session, segments);
+  await forEachConcurrently([...segments], concurrency, async ([partition, differing]) => {
+    await compareSegments(session, partition, differing, options);
+    if (!session.hasEnded) options.onDone?.(partition);
   });
 }
 
@@ -95,24 +99,32 @@ type DifferingSegments = Map<number, readonly number[]>;
  * Returns how many partitions to compare concurrently. A longer round trip allows more, but only if
  * their key lists are short enough to fit in memory.
  */
-function partitionsAtOnce({ pace }: Dialogue, segments: DifferingSegments): number {
+function computePartitionConcurrency(
+  { pace }: ComparisonSession,
+  segments: DifferingSegments,
+): number {
   const longest = Math.max(...[...segments.values()].map(({ length }) => length));
-  const fitting = PARTITIONS_AT_ONCE * Math.max(SEGMENTS_AT_ONCE / longest, 1);
-  const wanted = (pace.busy ? BUSY_PARTITIONS_AT_ONCE : PARTITIONS_AT_ONCE) * pace.widening;
-  return Math.min(wanted, fitting);
+  const memoryLimit = MAX_CONCURRENT_PARTITIONS * Math.max(MAX_SEGMENTS_PER_REQUEST / longest, 1);
+  const wanted =
+    (pace.busy ? BUSY_CONCURRENT_PARTITIONS : MAX_CONCURRENT_PARTITIONS) * pace.latencyScale;
+  return Math.min(wanted, memoryLimit);
 }
 
 /** Returns the differing segments of each partition, omitting partitions that no longer differ. */
-async function segmentsOf(
-  dialogue: Dialogue,
+async function findSegmentsByPartition(
+  session: ComparisonSession,
   partitions: readonly number[],
   { exact }: ComparisonOptions,
 ): Promise<DifferingSegments> {
   const found: DifferingSegments = new Map();
-  await forEachAtOnce(partitions, LOOKS_AT_ONCE * dialogue.pace.widening, async (partition) => {
-    const segments = await differingSegments(dialogue, partition, exact);
-    if (segments !== undefined && segments.length > 0) found.set(partition, segments);
-  });
+  await forEachConcurrently(
+    partitions,
+    MAX_CONCURRENT_TREES * session.pace.latencyScale,
+    async (partition) => {
+      const segments = await findDifferingSegments(session, partition, exact);
+      if (segments !== undefined && segments.length > 0) found.set(partition, segments);
+    },
+  );
   return found;
 }
 
@@ -122,25 +134,26 @@ async function segmentsOf(
  * before, nothing was written to it, and its tree is not compared again.
  */
 async function recheck(
-  dialogue: Dialogue,
+  session: ComparisonSession,
   first: DifferingPartitions,
   segments: DifferingSegments,
   options: ComparisonOptions,
 ): Promise<void> {
-  await dialogue.wait(options.recheckMs);
-  const second = await differingPartitions(dialogue, partitionSetOf([...segments.keys()]));
+  await session.wait(options.recheckMs);
+  const second = await findDifferingPartitions(session, toPartitionSet([...segments.keys()]));
   if (second === undefined) return;
-  const moving: number[] = [];
+  const changedPartitions: number[] = [];
   for (const partition of segments.keys()) {
     const now = second.get(partition);
     if (now === undefined) segments.delete(partition);
-    else if (compareKeys(now, first.get(partition) as Uint8Array) !== 0) moving.push(partition);
+    else if (compareKeys(now, first.get(partition) as Uint8Array) !== 0)
+      changedPartitions.push(partition);
   }
-  const again = await segmentsOf(dialogue, moving, options);
-  for (const partition of moving) {
-    const now = new Set(again.get(partition));
-    const still = (segments.get(partition) ?? []).filter((segment) => now.has(segment));
-    if (still.length > 0) segments.set(partition, still);
+  const rechecked = await findSegmentsByPartition(session, changedPartitions, options);
+  for (const partition of changedPartitions) {
+    const now = new Set(rechecked.get(partition));
+    const stillDiffering = (segments.get(partition) ?? []).filter((segment) => now.has(segment));
+    if (stillDiffering.length > 0) segments.set(partition, stillDiffering);
     else segments.delete(partition);
   }
 }
@@ -149,59 +162,65 @@ async function recheck(
  * Lists the keys of the given segments on both replicas, in batches, and reports the differences.
  */
 async function compareSegments(
-  dialogue: Dialogue,
+  session: ComparisonSession,
   partition: number,
   segments: readonly number[],
   { onDifferences, onUnreadable }: ComparisonOptions,
 ): Promise<void> {
-  const { from, pace } = dialogue;
-  for (let at = 0; at < segments.length;) {
-    const asked = segments.slice(at, at + SEGMENTS_AT_ONCE * (pace.busy ? 1 : pace.widening));
-    const both = await dialogue.listBoth({ from, partition, segments: asked });
+  const { from, pace } = session;
+  for (let offset = 0; offset < segments.length;) {
+    const requested = segments.slice(
+      offset,
+      offset + MAX_SEGMENTS_PER_REQUEST * (pace.busy ? 1 : pace.latencyScale),
+    );
+    const both = await session.listBoth({ from, partition, segments: requested });
     if (both === undefined) return;
     if ('nodeId' in both) {
       onUnreadable(partition, both.nodeId, describeUnreadable(partition, both));
       return;
     }
     const { own, theirs } = both;
-    if (!isSound(own, asked.length) || !isSound(theirs, asked.length)) {
-      const { nodeId } = isSound(own, asked.length) ? dialogue.peer : dialogue.self;
+    if (!isWellFormed(own, requested.length) || !isWellFormed(theirs, requested.length)) {
+      const { nodeId } = isWellFormed(own, requested.length) ? session.peer : session.self;
       const reason = `${nodeId}: sent a list of keys that is malformed`;
-      dialogue.finish({ end: 'failed', reason });
+      session.finish({ end: 'failed', reason });
       return;
     }
     // A replica may list only the first few of the requested segments.
     const listed = Math.min(own.listed, theirs.listed);
-    at += listed;
-    const compared = new Set(asked.slice(0, listed));
-    await onDifferences(partition, keyDifferences(clip(own, compared), clip(theirs, compared)));
+    offset += listed;
+    const compared = new Set(requested.slice(0, listed));
+    await onDifferences(
+      partition,
+      findKeyDifferences(restrictToSegments(own, compared), restrictToSegments(theirs, compared)),
+    );
   }
 }
 
 function describeUnreadable(partition: number, { nodeId, message }: UnreadableReplica): string {
   return (
     `${nodeId}: its keys of partition ${partition} cannot be read (${message}); ` +
-    `if this continues, and ${rebuildAdvice(nodeId)}`
+    `if this continues, and ${formatRebuildAdvice(nodeId)}`
   );
 }
 
 /** Removes the keys of segments that the other side has not listed yet. */
-function clip(reply: KeysReply, segments: ReadonlySet<number>): ListedKeys {
-  if (reply.listed === segments.size) return reply;
+function restrictToSegments(response: KeysResponse, segments: ReadonlySet<number>): ListedKeys {
+  if (response.listed === segments.size) return response;
   const isCompared = (key: Uint8Array): boolean => segments.has(segmentOf(hash32(key)));
   return {
-    keys: reply.keys.filter(isCompared),
-    headers: reply.headers.filter((_, i) => isCompared(reply.keys[i] as Uint8Array)),
-    corrupt: reply.corrupt.filter(isCompared),
-    committed: reply.committed,
+    keys: response.keys.filter(isCompared),
+    headers: response.headers.filter((_, i) => isCompared(response.keys[i] as Uint8Array)),
+    corrupt: response.corrupt.filter(isCompared),
+    committed: response.committed,
   };
 }
 
-function isSound(reply: KeysReply, asked: number): boolean {
+function isWellFormed(response: KeysResponse, requested: number): boolean {
   return (
-    reply.listed >= 1 &&
-    reply.listed <= asked &&
-    reply.keys.length === reply.headers.length &&
-    reply.headers.every((header) => header.length === HEADER_BYTES)
+    response.listed >= 1 &&
+    response.listed <= requested &&
+    response.keys.length === response.headers.length &&
+    response.headers.every((header) => header.length === HEADER_BYTES)
   );
 }

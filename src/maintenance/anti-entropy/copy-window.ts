@@ -4,8 +4,8 @@
 
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
-import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../copy-flow.js';
-import type { Dialogue } from './dialogue.js';
+import { CopyFlow, type RecordCopy, type CopyResult, type KeyToCopy } from '../copy-flow.js';
+import type { ComparisonSession } from './comparison-session.js';
 import type { KeyDifference } from './key-difference.js';
 
 /** The maximum number of copies in flight with a nearby peer. */
@@ -16,7 +16,7 @@ const BUSY_WINDOW = 4;
 const OVERLOAD_PAUSE_MS = 20;
 /** The approximate wire size of a call and of a response, excluding the key and record. */
 const CALL_BYTES = 20;
-const ANSWER_BYTES = 8;
+const RESPONSE_BYTES = 8;
 
 /** The outcomes of the copies in one partition. */
 export interface CopyCounts {
@@ -28,7 +28,7 @@ export interface CopyCounts {
    * Records that were rejected because the receiver has committed a tombstone GC horizon that the
    * sender has not.
    */
-  keptOut: number;
+  rejected: number;
   /** Keys that one of the replicas cannot read. An unreadable key list counts as one. */
   corrupt: number;
 }
@@ -38,14 +38,14 @@ export interface CopyCounts {
  * results.
  */
 export class CopyWindow {
-  readonly #flow: CopyFlow<CopyGroup>;
-  readonly #groups = new Set<CopyGroup>();
+  readonly #flow: CopyFlow<CopyBatch>;
+  readonly #batches = new Set<CopyBatch>();
   /** Keys whose copy has not started yet, used as a stack. */
-  #waiting: KeyToCopy<CopyGroup>[] = [];
+  #queue: KeyToCopy<CopyBatch>[] = [];
   #isStopped = false;
 
-  constructor(private readonly dialogue: Dialogue) {
-    const { clock, pace, self, placementVersion } = dialogue.options;
+  constructor(private readonly session: ComparisonSession) {
+    const { clock, pace, self, placementVersion } = session.options;
     this.#flow = new CopyFlow({
       clock,
       pace,
@@ -53,7 +53,7 @@ export class CopyWindow {
       placementVersion: () => placementVersion,
       maxWindow: MAX_WINDOW,
       busyWindow: BUSY_WINDOW,
-      next: () => this.#waiting.pop(),
+      next: () => this.#queue.pop(),
       onEnd: (copy, end) => this.#onEnd(copy, end),
     });
   }
@@ -61,14 +61,14 @@ export class CopyWindow {
   /** Resolves when all keys are copied or have failed, or when the window is stopped. */
   copy(keys: readonly KeyDifference[], counts: CopyCounts): Promise<void> {
     if (keys.length === 0 || this.#isStopped) return Promise.resolve();
-    const { self, peer } = this.dialogue;
+    const { self, peer } = this.session;
     return new Promise((resolve) => {
-      const of: CopyGroup = { counts, left: keys.length, resolve };
+      const batch: CopyBatch = { counts, remaining: keys.length, resolve };
       for (const { key, keyHash, winner } of keys) {
         const [from, to] = winner === 'own' ? [self, peer] : [peer, self];
-        this.#waiting.push({ of, key, keyHash, from, to });
+        this.#queue.push({ context: batch, key, keyHash, from, to });
       }
-      this.#groups.add(of);
+      this.#batches.add(batch);
       this.#flow.pump();
     });
   }
@@ -77,60 +77,60 @@ export class CopyWindow {
   stop(): void {
     this.#isStopped = true;
     this.#flow.stop();
-    this.#waiting = [];
-    for (const { resolve } of this.#groups) resolve();
-    this.#groups.clear();
+    this.#queue = [];
+    for (const { resolve } of this.#batches) resolve();
+    this.#batches.clear();
   }
 
-  #onEnd(copy: Copy<CopyGroup>, end: CopyEnd): void {
+  #onEnd(copy: RecordCopy<CopyBatch>, end: CopyResult): void {
     if (this.#isStopped) return;
-    const isPull = copy.from === this.dialogue.peer;
+    const isPull = copy.from === this.session.peer;
     this.#countTraffic(copy, isPull);
-    const { counts } = copy.of;
+    const { counts } = copy.context;
     if (end === 'taken') {
       if (isPull) counts.pulled += 1;
       else counts.pushed += 1;
-      this.dialogue.traffic.recordBytes += copy.record.length;
+      this.session.traffic.recordBytes += copy.record.length;
     } else if (end !== 'absent') {
-      if (this.#isRetried(copy, end)) return;
+      if (this.#handleFailure(copy, end)) return;
     }
     // An `absent` result also finishes the key: its record was deleted while the key was queued.
-    copy.of.left -= 1;
-    if (copy.of.left > 0) return;
-    this.#groups.delete(copy.of);
-    copy.of.resolve();
+    copy.context.remaining -= 1;
+    if (copy.context.remaining > 0) return;
+    this.#batches.delete(copy.context);
+    copy.context.resolve();
   }
 
-  #countTraffic({ key, record }: Copy<CopyGroup>, isPull: boolean): void {
-    const { traffic } = this.dialogue;
+  #countTraffic({ key, record }: RecordCopy<CopyBatch>, isPull: boolean): void {
+    const { traffic } = this.session;
     if (isPull) {
       traffic.bytesSent += key.length + CALL_BYTES;
-      traffic.bytesReceived += record.length + ANSWER_BYTES;
+      traffic.bytesReceived += record.length + RESPONSE_BYTES;
     } else if (record.length > 0) {
       traffic.bytesSent += key.length + record.length + CALL_BYTES;
-      traffic.bytesReceived += ANSWER_BYTES;
+      traffic.bytesReceived += RESPONSE_BYTES;
     }
   }
 
   /** Handles a failed copy. Returns true if the key will be tried again. */
-  #isRetried(copy: Copy<CopyGroup>, failure: ReplicaFailure): boolean {
-    const { counts } = copy.of;
+  #handleFailure(copy: RecordCopy<CopyBatch>, failure: ReplicaFailure): boolean {
+    const { counts } = copy.context;
     const { kind, code } = failure;
     if (kind === 'refused' && code === 'OVERLOADED') {
-      this.#waiting.push(copy.again);
-      void this.#flow.pause(sleep(this.dialogue.options.timers, OVERLOAD_PAUSE_MS));
+      this.#queue.push(copy.request);
+      void this.#flow.pause(sleep(this.session.options.timers, OVERLOAD_PAUSE_MS));
       return true;
     }
     if (kind === 'refused' && code === 'RECORD_CORRUPT') counts.corrupt += 1;
-    else if (kind === 'refused' && code === 'REFUSED') counts.keptOut += 1;
-    else this.dialogue.fail(copy.answeredBy.nodeId, failure);
+    else if (kind === 'refused' && code === 'REFUSED') counts.rejected += 1;
+    else this.session.fail(copy.lastResponder.nodeId, failure);
     return false;
   }
 }
 
 /** The keys of one `copy` call. `resolve` is called when none remain. */
-interface CopyGroup {
+interface CopyBatch {
   readonly counts: CopyCounts;
-  left: number;
+  remaining: number;
   readonly resolve: () => void;
 }

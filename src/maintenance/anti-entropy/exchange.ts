@@ -6,22 +6,22 @@ import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import type { Peer } from '../../io/messages/peer.js';
 import { compareReplicas, type ComparisonSettings } from './comparison.js';
 import { CopyWindow, type CopyCounts } from './copy-window.js';
-import { Dialogue, type DialogueEnd, type Traffic } from './dialogue.js';
+import { ComparisonSession, type ComparisonEnd, type Traffic } from './comparison-session.js';
 import type { KeyDifference } from './key-difference.js';
-import { Pace } from '../pace.js';
+import { Pacer } from '../pace.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * While the node is serving requests, an exchange pauses three times as long as it works. It is not
  * urgent, and its work delays requests.
  */
-const REST_SHARE = 3;
+const PAUSE_RATIO = 3;
 /**
  * The delay before differences are confirmed. A write normally reaches all replicas much sooner.
  */
 const RECHECK_MS = 50;
 
-const NOTHING_COPIED: CopyCounts = { pulled: 0, pushed: 0, keptOut: 0, corrupt: 0 };
+const NOTHING_COPIED: CopyCounts = { pulled: 0, pushed: 0, rejected: 0, corrupt: 0 };
 
 export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly self: Peer;
@@ -74,11 +74,11 @@ export interface PartitionDifference extends Readonly<CopyCounts> {
   /** The differing keys whose version, on either side, is at or below `horizon`. */
   readonly belowHorizon: number;
   /** Keys that were not copied because of `onlyPulls`. */
-  readonly left: number;
+  readonly notPushed: number;
 }
 
 export interface ExchangeResult extends Readonly<Traffic> {
-  readonly end: DialogueEnd;
+  readonly end: ComparisonEnd;
   /**
    * A human-readable explanation. Undefined if the exchange completed and everything was readable.
    */
@@ -96,7 +96,7 @@ export interface ExchangeResult extends Readonly<Traffic> {
  * groups, segments, keys and records. The cost is therefore proportional to the differences (Merkle
  * tree anti-entropy, after Demers et al. 1987). Never rejects, and always ends by its deadline.
  */
-export async function exchange(
+export async function runExchange(
   ports: ExchangePorts,
   peer: Peer,
   partitions: PartitionSet,
@@ -104,100 +104,108 @@ export async function exchange(
 ): Promise<ExchangeResult> {
   const { self, clock, timers } = ports;
   const startedMs = clock.monotonicMs();
-  const pace = new Pace(clock, timers, options.busy ?? (() => false), REST_SHARE);
+  const pace = new Pacer(clock, timers, options.busy ?? (() => false), PAUSE_RATIO);
   const { deadlineMs, signal, onlyPulls: takes = false } = options;
   const shared = { self, peer, clock, timers, pace, placementVersion: ports.placementVersion() };
-  const dialogue = new Dialogue({ ...shared, from: self.nodeId, takes, deadlineMs, signal });
-  const copies = new CopyWindow(dialogue);
-  void dialogue.whenOver().then(() => copies.stop());
-  const findings = new Findings(dialogue.traffic, options);
-  await compareReplicas(dialogue, partitions, {
+  const session = new ComparisonSession({
+    ...shared,
+    from: self.nodeId,
+    takes,
+    deadlineMs,
+    signal,
+  });
+  const copies = new CopyWindow(session);
+  void session.whenEnded().then(() => copies.stop());
+  const tally = new ExchangeTally(session.traffic, options);
+  await compareReplicas(session, partitions, {
     exact: options.exact ?? options.horizon !== undefined,
     recheckMs: options.recheckMs ?? RECHECK_MS,
     onPosition: options.onPosition,
-    onPartitions: (count) => (findings.partitions = count),
+    onPartitions: (count) => (tally.partitions = count),
     onDifferences(partition, { keys, corrupt }) {
-      const found = findings.of(partition);
-      found.corrupt += corrupt.length;
-      return copies.copy(findings.toCopy(found, keys), found);
+      const counts = tally.getOrCreate(partition);
+      counts.corrupt += corrupt.length;
+      return copies.copy(tally.selectKeysToCopy(counts, keys), counts);
     },
-    onUnreadable: (partition, _, reason) => findings.unreadable(partition, reason),
-    onDone: (partition) => findings.done(partition),
+    onUnreadable: (partition, _, reason) => tally.recordUnreadable(partition, reason),
+    onDone: (partition) => tally.recordDone(partition),
   });
-  const { end, reason } = dialogue.finish({ end: 'complete' });
+  const { end, reason } = session.finish({ end: 'complete' });
   return {
     end,
-    reason: reason ?? findings.obstacle,
-    ...dialogue.traffic,
-    partitionsLeft: findings.partitionsLeft,
-    differences: findings.all,
+    reason: reason ?? tally.unreadableReason,
+    ...session.traffic,
+    partitionsLeft: tally.partitionsLeft,
+    differences: tally.differences,
     durationMs: clock.monotonicMs() - startedMs,
   };
 }
 
-type Found = { -readonly [K in keyof PartitionDifference]: PartitionDifference[K] };
+type PartitionCounts = { -readonly [K in keyof PartitionDifference]: PartitionDifference[K] };
 
 /** Accumulates the per-partition counts of one exchange, and reports progress. */
-class Findings {
-  readonly #found = new Map<number, Found>();
+class ExchangeTally {
+  readonly #countsByPartition = new Map<number, PartitionCounts>();
   /** Why part of a partition could not be read. Only the first reason is kept. */
-  obstacle: string | undefined;
+  unreadableReason: string | undefined;
   /** How many partitions differ. */
   partitions = 0;
   #done = 0;
   /** The number of finished partitions in which no difference remains. */
-  #equal = 0;
+  #inSync = 0;
 
   constructor(
     private readonly traffic: Traffic,
     private readonly options: ExchangeOptions,
   ) {}
 
-  get all(): PartitionDifference[] {
-    return [...this.#found.values()].filter(({ differing, corrupt }) => differing + corrupt > 0);
+  get differences(): PartitionDifference[] {
+    return [...this.#countsByPartition.values()].filter(
+      ({ differing, corrupt }) => differing + corrupt > 0,
+    );
   }
 
   get partitionsLeft(): number {
-    return this.partitions - this.#equal;
+    return this.partitions - this.#inSync;
   }
 
-  of(partition: number): Found {
-    let found = this.#found.get(partition);
-    if (found === undefined) {
-      found = { partition, differing: 0, belowHorizon: 0, left: 0, ...NOTHING_COPIED };
-      this.#found.set(partition, found);
+  getOrCreate(partition: number): PartitionCounts {
+    let counts = this.#countsByPartition.get(partition);
+    if (counts === undefined) {
+      counts = { partition, differing: 0, belowHorizon: 0, notPushed: 0, ...NOTHING_COPIED };
+      this.#countsByPartition.set(partition, counts);
     }
-    return found;
+    return counts;
   }
 
   /** Counts the differences, and returns those that should be copied. */
-  toCopy(found: Found, keys: readonly KeyDifference[]): KeyDifference[] {
+  selectKeysToCopy(counts: PartitionCounts, keys: readonly KeyDifference[]): KeyDifference[] {
     const { onlyPulls = false, horizon = NO_HORIZON, onDifference } = this.options;
     return keys.filter((difference) => {
-      const { winner, header, losing, keptOut } = difference;
-      found.differing += 1;
-      onDifference?.(found.partition, difference);
-      if (isAtOrBelow(losing ?? header, horizon)) found.belowHorizon += 1;
+      const { winner, header, olderHeader, wouldBeRejected } = difference;
+      counts.differing += 1;
+      onDifference?.(counts.partition, difference);
+      if (isAtOrBelow(olderHeader ?? header, horizon)) counts.belowHorizon += 1;
       if (onlyPulls && winner === 'own') {
-        found.left += 1;
+        counts.notPushed += 1;
         return false;
       }
-      if (keptOut) found.keptOut += 1;
-      return !keptOut;
+      if (wouldBeRejected) counts.rejected += 1;
+      return !wouldBeRejected;
     });
   }
 
-  unreadable(partition: number, reason: string): void {
-    this.of(partition).corrupt += 1;
-    this.obstacle ??= reason;
+  recordUnreadable(partition: number, reason: string): void {
+    this.getOrCreate(partition).corrupt += 1;
+    this.unreadableReason ??= reason;
   }
 
-  done(partition: number): void {
-    const { left, keptOut, corrupt } = this.of(partition);
+  recordDone(partition: number): void {
+    const { notPushed, rejected, corrupt } = this.getOrCreate(partition);
     this.#done += 1;
-    if (left + keptOut + corrupt === 0) this.#equal += 1;
+    if (notPushed + rejected + corrupt === 0) this.#inSync += 1;
     let copied = 0;
-    for (const { pulled, pushed } of this.#found.values()) copied += pulled + pushed;
+    for (const { pulled, pushed } of this.#countsByPartition.values()) copied += pulled + pushed;
     const bytes = this.traffic.bytesSent + this.traffic.bytesReceived;
     this.options.onProgress?.({ partitions: this.partitions, done: this.#done, copied, bytes });
   }

@@ -4,11 +4,11 @@
 import { isAtOrBelow, NO_HORIZON } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { compareRecords, isBareTombstone } from '../../core/records/record.js';
-import { readFrom, type ReplicaCopy } from '../../io/messages/peer.js';
-import type { Parts } from '../node-parts.js';
+import { compareRecords, isDroppableTombstone } from '../../core/records/record.js';
+import { readFromPeer, type ReplicaCopy } from '../../io/messages/peer.js';
+import type { PickDeps } from '../maintenance-deps.js';
 
-const READS_AT_ONCE = 64;
+const READ_BATCH_KEYS = 64;
 
 const NOT_CONNECTED = {
   kind: 'unreachable',
@@ -16,7 +16,7 @@ const NOT_CONNECTED = {
   message: 'not connected',
 } as const;
 
-type KeyReadPorts = Parts<'clock' | 'placement' | 'peerOf'>;
+type KeyReadPorts = PickDeps<'clock' | 'placement' | 'peerOf'>;
 
 /** A key, and what each of its replicas holds. */
 export interface KeyCopies {
@@ -26,7 +26,7 @@ export interface KeyCopies {
   readonly copies: readonly ReplicaCopy[];
 }
 
-export interface ReadUntil {
+export interface CopyReadLimits {
   readonly deadlineMs: number;
   /** The timeout of each individual read. */
   readonly timeoutMs: number;
@@ -39,12 +39,12 @@ export interface ReadUntil {
 export async function* readCopies(
   ports: KeyReadPorts,
   keys: readonly Uint8Array[],
-  { deadlineMs, timeoutMs, signal }: ReadUntil,
+  { deadlineMs, timeoutMs, signal }: CopyReadLimits,
 ): AsyncGenerator<KeyCopies, void, undefined> {
-  for (let at = 0; at < keys.length && !signal.aborted; at += READS_AT_ONCE) {
-    const some = keys.slice(at, at + READS_AT_ONCE);
-    const untilMs = Math.min(deadlineMs, ports.clock.monotonicMs() + timeoutMs);
-    yield* await Promise.all(some.map((key) => readKey(ports, key, untilMs)));
+  for (let offset = 0; offset < keys.length && !signal.aborted; offset += READ_BATCH_KEYS) {
+    const batch = keys.slice(offset, offset + READ_BATCH_KEYS);
+    const batchDeadlineMs = Math.min(deadlineMs, ports.clock.monotonicMs() + timeoutMs);
+    yield* await Promise.all(batch.map((key) => readKey(ports, key, batchDeadlineMs)));
   }
 }
 
@@ -59,7 +59,7 @@ async function readKey(
   const call = { key, keyHash, deadlineMs, placementVersion };
   const read = async (node: string): Promise<ReplicaCopy> => {
     const peer = peerOf(node);
-    return { node, answer: peer ? await readFrom(peer, 'header', call) : NOT_CONNECTED };
+    return { node, response: peer ? await readFromPeer(peer, 'header', call) : NOT_CONNECTED };
   };
   const nodes = (preference[partition] as readonly number[]).map((index) => members[index]?.id);
   return { key, partition, copies: await Promise.all(nodes.map((id) => read(id as string))) };
@@ -70,16 +70,18 @@ async function readKey(
  * tombstone at or below its tombstone GC horizon, because it has dropped the same tombstone. A
  * corrupt record counts as a difference. A replica that did not respond is ignored.
  */
-export function differ({ copies }: KeyCopies): boolean {
+export function copiesDiffer({ copies }: KeyCopies): boolean {
   let newest: Uint8Array | undefined;
-  for (const { answer } of copies) {
-    if (answer.kind !== 'found') continue;
-    if (newest === undefined || compareRecords(answer.header, newest) > 0) newest = answer.header;
+  for (const { response } of copies) {
+    if (response.kind !== 'found') continue;
+    if (newest === undefined || compareRecords(response.header, newest) > 0)
+      newest = response.header;
   }
-  return copies.some(({ answer }) => {
-    if (answer.kind === 'found') return compareRecords(answer.header, newest as Uint8Array) !== 0;
-    if (answer.kind !== 'absent') return answer.code === 'RECORD_CORRUPT';
+  return copies.some(({ response }) => {
+    if (response.kind === 'found')
+      return compareRecords(response.header, newest as Uint8Array) !== 0;
+    if (response.kind !== 'absent') return response.code === 'RECORD_CORRUPT';
     if (newest === undefined) return false;
-    return !(isBareTombstone(newest) && isAtOrBelow(newest, answer.horizon ?? NO_HORIZON));
+    return !(isDroppableTombstone(newest) && isAtOrBelow(newest, response.horizon ?? NO_HORIZON));
   });
 }

@@ -3,14 +3,14 @@
 // `committed`, the replica's tombstone GC horizon, which is the version up to which it has dropped
 // tombstones.
 
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
-import { compareRecords, isBareTombstone } from '../../core/records/record.js';
-import type { KeysReply } from '../../io/messages/peer-rpcs.js';
+import { compareRecords, isDroppableTombstone } from '../../core/records/record.js';
+import type { KeysResponse } from '../../io/messages/peer-rpcs.js';
 
 /** The keys of some segments on one replica, with the headers of their records. */
-export type ListedKeys = Omit<KeysReply, 'kind' | 'listed'>;
+export type ListedKeys = Omit<KeysResponse, 'kind' | 'listed'>;
 
 export interface KeyDifference {
   readonly key: Uint8Array;
@@ -20,12 +20,12 @@ export interface KeyDifference {
   /** The header of the newer record. */
   readonly header: Uint8Array;
   /** The header of the older record, or undefined if that replica has no record. */
-  readonly losing: Uint8Array | undefined;
+  readonly olderHeader: Uint8Array | undefined;
   /**
    * Whether the replica with the older record would reject a copy, because it has committed a later
    * horizon.
    */
-  readonly keptOut: boolean;
+  readonly wouldBeRejected: boolean;
 }
 
 export interface KeyDifferences {
@@ -39,47 +39,49 @@ export interface KeyDifferences {
  * record, they agree if the tombstone is at or below the other's horizon, since it was dropped
  * there.
  */
-export function keyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferences {
+export function findKeyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferences {
   const unreadable = new Map<string, Uint8Array>();
-  for (const key of own.corrupt) unreadable.set(latin1Of(key), key);
-  for (const key of theirs.corrupt) unreadable.set(latin1Of(key), key);
+  for (const key of own.corrupt) unreadable.set(toLatin1(key), key);
+  for (const key of theirs.corrupt) unreadable.set(toLatin1(key), key);
 
   const differences: KeyDifference[] = [];
   const add = (
     key: Uint8Array,
     winner: 'own' | 'theirs',
     header: Uint8Array,
-    losing: Uint8Array | undefined,
+    olderHeader: Uint8Array | undefined,
   ): void => {
-    const [holds, lacks] = winner === 'own' ? [own, theirs] : [theirs, own];
-    const belowHorizon = isAtOrBelow(header, lacks.committed);
-    if (belowHorizon && losing === undefined && isBareTombstone(header)) return;
-    const keptOut = belowHorizon && compareHorizons(holds.committed, lacks.committed) < 0;
-    differences.push({ key, keyHash: hash32(key), winner, header, losing, keptOut });
+    const [newerSide, olderSide] = winner === 'own' ? [own, theirs] : [theirs, own];
+    const belowHorizon = isAtOrBelow(header, olderSide.committed);
+    if (belowHorizon && olderHeader === undefined && isDroppableTombstone(header)) return;
+    const wouldBeRejected =
+      belowHorizon && compareHorizons(newerSide.committed, olderSide.committed) < 0;
+    differences.push({ key, keyHash: hash32(key), winner, header, olderHeader, wouldBeRejected });
   };
 
-  const ownHeaders = new Map<string, number>();
-  for (let i = 0; i < own.keys.length; i++) ownHeaders.set(latin1Of(own.keys[i] as Uint8Array), i);
+  const ownIndexByKey = new Map<string, number>();
+  for (let i = 0; i < own.keys.length; i++)
+    ownIndexByKey.set(toLatin1(own.keys[i] as Uint8Array), i);
   for (let i = 0; i < theirs.keys.length; i++) {
     const key = theirs.keys[i] as Uint8Array;
-    const name = latin1Of(key);
-    const at = ownHeaders.get(name);
-    ownHeaders.delete(name);
-    if (unreadable.has(name)) continue;
+    const keyString = toLatin1(key);
+    const ownIndex = ownIndexByKey.get(keyString);
+    ownIndexByKey.delete(keyString);
+    if (unreadable.has(keyString)) continue;
     const theirHeader = theirs.headers[i] as Uint8Array;
-    if (at === undefined) {
+    if (ownIndex === undefined) {
       add(key, 'theirs', theirHeader, undefined);
       continue;
     }
-    const ownHeader = own.headers[at] as Uint8Array;
+    const ownHeader = own.headers[ownIndex] as Uint8Array;
     const order = compareRecords(ownHeader, theirHeader);
     if (order > 0) add(key, 'own', ownHeader, theirHeader);
     else if (order < 0) add(key, 'theirs', theirHeader, ownHeader);
   }
   // The remaining keys exist only on the local replica.
-  for (const [name, at] of ownHeaders) {
-    if (unreadable.has(name)) continue;
-    add(own.keys[at] as Uint8Array, 'own', own.headers[at] as Uint8Array, undefined);
+  for (const [keyString, ownIndex] of ownIndexByKey) {
+    if (unreadable.has(keyString)) continue;
+    add(own.keys[ownIndex] as Uint8Array, 'own', own.headers[ownIndex] as Uint8Array, undefined);
   }
   return { keys: differences, corrupt: [...unreadable.values()] };
 }

@@ -5,25 +5,25 @@
 // 2. After a delay, the suspects are read again from all replicas, and those that still differ are
 //    reported.
 
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
-import { partitionSetOf } from '../../core/cluster/partition-set.js';
+import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { PARTITIONS, partitionOf, type Placement } from '../../core/cluster/placement.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
-import type { Parts } from '../node-parts.js';
+import type { PickDeps } from '../maintenance-deps.js';
 import { compareReplicas } from './comparison.js';
-import { differ, readCopies, type KeyCopies } from './key-copies.js';
-import { Dialogue } from './dialogue.js';
-import type { ExchangeTurns } from './exchange-turns.js';
-import { Pace } from '../pace.js';
+import { copiesDiffer, readCopies, type KeyCopies } from './key-copies.js';
+import { ComparisonSession } from './comparison-session.js';
+import type { ExchangeQueue } from './exchange-queue.js';
+import { Pacer } from '../pace.js';
 
 /** The delay before suspects are read again, which lets in-flight writes finish. */
-const RECHECK_MS = 1_000;
+const RECHECK_DELAY_MS = 1_000;
 const BUSY_PAUSE_MS = 250;
 const TIMEOUT_MS = 5_000;
 /** The time that is reserved before the deadline for reading the suspects again. */
-const READ_AGAIN_MS = 5_000;
+const RECHECK_BUDGET_MS = 5_000;
 
 /**
  * The maximum number of keys that are read again. Further keys count as differing without a
@@ -31,10 +31,10 @@ const READ_AGAIN_MS = 5_000;
  */
 const MAX_SUSPECTS = 100_000;
 
-export interface VerifyPorts extends Parts<'clock' | 'timers' | 'placement' | 'peerOf'> {
+export interface VerifyPorts extends PickDeps<'clock' | 'timers' | 'placement' | 'peerOf'> {
   /** The node that runs the check. It need not be a replica. */
   readonly nodeId: string;
-  readonly turns: ExchangeTurns;
+  readonly exchangeQueue: ExchangeQueue;
 }
 
 export interface VerifyOptions {
@@ -83,7 +83,7 @@ export interface UncomparedReplica {
  * the exchange queue does.
  */
 export function verify(ports: VerifyPorts, options: VerifyOptions): Promise<VerifyReport> {
-  return ports.turns.take(
+  return ports.exchangeQueue.enqueue(
     (_, signal) => new Verification(ports, options, signal).run(),
     options.signal,
   );
@@ -106,7 +106,7 @@ class Verification {
     { readonly partitions: Set<number>; readonly reason: string }
   >();
   /** The nodes that failed and get no more requests, each with the reason. */
-  readonly #silent = new Map<string, string>();
+  readonly #failedNodes = new Map<string, string>();
   /** The deadline of the first phase, which leaves time to read the suspects again. */
   readonly #compareUntilMs: number;
   readonly #timeoutMs: number;
@@ -122,13 +122,13 @@ class Verification {
     const { deadlineMs, timeoutMs = TIMEOUT_MS } = options;
     this.#timeoutMs = timeoutMs;
     const halfMs = (deadlineMs - ports.clock.monotonicMs()) / 2;
-    this.#compareUntilMs = deadlineMs - Math.min(RECHECK_MS + READ_AGAIN_MS, halfMs);
+    this.#compareUntilMs = deadlineMs - Math.min(RECHECK_DELAY_MS + RECHECK_BUDGET_MS, halfMs);
   }
 
   async run(): Promise<VerifyReport> {
     let partitions = Array.from({ length: PARTITIONS }, (_, partition) => partition);
-    while (partitions.length > 0) partitions = await this.#compareAll(this.#pairs(partitions));
-    const keys = await this.#readAgain();
+    while (partitions.length > 0) partitions = await this.#compareAll(this.#buildPairs(partitions));
+    const keys = await this.#recheckSuspects();
     const incomplete = [...this.#uncompared.values()].flatMap((found) => [...found.partitions]);
     return {
       partitionsCompared: PARTITIONS - new Set(incomplete).size,
@@ -147,42 +147,44 @@ class Verification {
 
   /** Compares the pairs. Returns the partitions whose base failed, which must be paired again. */
   async #compareAll(pairs: readonly Pair[]): Promise<number[]> {
-    const again = new Set<number>();
+    const toRetry = new Set<number>();
     for (const [done, pair] of pairs.entries()) {
-      this.#tell(pairs.length, done);
+      this.#reportProgress(pairs.length, done);
       const { base, other, partitions } = pair;
-      const reason = this.#isSilent(base, other) ? undefined : await this.#compare(pair);
-      const silent = [base, other].filter((peer) => this.#isSilent(peer));
-      for (const { nodeId } of silent) {
-        this.#giveUp(nodeId, partitions, this.#silent.get(nodeId) as string);
+      const reason = this.#hasAnyFailed(base, other) ? undefined : await this.#compare(pair);
+      const failedPeers = [base, other].filter((peer) => this.#hasAnyFailed(peer));
+      for (const { nodeId } of failedPeers) {
+        this.#markUncompared(nodeId, partitions, this.#failedNodes.get(nodeId) as string);
       }
-      if (reason !== undefined && silent.length === 0)
-        this.#giveUp(other.nodeId, partitions, reason);
-      if (silent.includes(base)) for (const partition of partitions) again.add(partition);
+      if (reason !== undefined && failedPeers.length === 0)
+        this.#markUncompared(other.nodeId, partitions, reason);
+      if (failedPeers.includes(base)) for (const partition of partitions) toRetry.add(partition);
     }
-    this.#tell(pairs.length, pairs.length);
-    return [...again];
+    this.#reportProgress(pairs.length, pairs.length);
+    return [...toRetry];
   }
 
-  #isSilent(...peers: readonly Peer[]): boolean {
-    return peers.some(({ nodeId }) => this.#silent.has(nodeId));
+  #hasAnyFailed(...peers: readonly Peer[]): boolean {
+    return peers.some(({ nodeId }) => this.#failedNodes.has(nodeId));
   }
 
   /**
    * Pairs each replica of a partition with one base, which is this node if possible and otherwise
    * the first available replica. Disconnected replicas are recorded as not compared.
    */
-  #pairs(partitions: readonly number[]): readonly Pair[] {
+  #buildPairs(partitions: readonly number[]): readonly Pair[] {
     const pairs = new Map<string, Pair>();
-    const absent = new Map<string, number[]>();
+    const disconnected = new Map<string, number[]>();
     for (const partition of partitions) {
-      const peers = this.#replicasOf(partition).filter(({ nodeId }) => !this.#silent.has(nodeId));
+      const peers = this.#replicasOf(partition).filter(
+        ({ nodeId }) => !this.#failedNodes.has(nodeId),
+      );
       const connected = peers.filter(({ peer }) => peer?.connected === true);
       const [first] = connected;
       const base = connected.find(({ nodeId }) => nodeId === this.ports.nodeId) ?? first;
       for (const { nodeId, peer } of peers) {
         if (peer?.connected !== true) {
-          absent.set(nodeId, [...(absent.get(nodeId) ?? []), partition]);
+          disconnected.set(nodeId, [...(disconnected.get(nodeId) ?? []), partition]);
         } else if (base?.peer !== undefined && peer !== base.peer) {
           const name = `${base.nodeId} ${nodeId}`;
           const pair = pairs.get(name) ?? { base: base.peer, other: peer, partitions: [] };
@@ -191,9 +193,9 @@ class Verification {
         }
       }
     }
-    for (const [nodeId, missed] of absent) {
+    for (const [nodeId, missed] of disconnected) {
       const reason = this.ports.peerOf(nodeId)?.unavailable?.message ?? 'not connected';
-      this.#giveUp(nodeId, missed, reason);
+      this.#markUncompared(nodeId, missed, reason);
     }
     return [...pairs.values()];
   }
@@ -213,9 +215,9 @@ class Verification {
   async #compare({ base, other, partitions }: Pair): Promise<string | undefined> {
     const { clock, timers, nodeId } = this.ports;
     const deadlineMs = this.#compareUntilMs;
-    const pace = new Pace(clock, timers, () => false, 0);
+    const pace = new Pacer(clock, timers, () => false, 0);
     for (;;) {
-      const dialogue = new Dialogue({
+      const session = new ComparisonSession({
         placementVersion: this.#placement.version,
         from: nodeId,
         self: base,
@@ -227,77 +229,77 @@ class Verification {
         signal: this.signal,
         timeoutMs: this.#timeoutMs,
       });
-      await compareReplicas(dialogue, partitionSetOf(partitions), {
+      await compareReplicas(session, toPartitionSet(partitions), {
         exact: true,
         recheckMs: 0,
         onDifferences: async (_, { keys, corrupt }) => {
-          for (const { key } of keys) this.#suspect(key);
-          for (const key of corrupt) this.#suspect(key);
+          for (const { key } of keys) this.#addSuspect(key);
+          for (const key of corrupt) this.#addSuspect(key);
         },
         onUnreadable: (partition, unreadable, reason) =>
-          this.#giveUp(unreadable, [partition], reason),
+          this.#markUncompared(unreadable, [partition], reason),
       });
-      const { end, reason } = dialogue.finish({ end: 'complete' });
+      const { end, reason } = session.finish({ end: 'complete' });
       if (end === 'complete') return undefined;
-      if (dialogue.failed !== undefined) this.#silent.set(dialogue.failed, reason);
+      if (session.failedNodeId !== undefined) this.#failedNodes.set(session.failedNodeId, reason);
       if (end !== 'busy') return reason;
       if (clock.monotonicMs() + BUSY_PAUSE_MS >= deadlineMs) return reason;
       await sleep(timers, BUSY_PAUSE_MS);
     }
   }
 
-  #suspect(key: Uint8Array): void {
-    if (this.#suspects.size < MAX_SUSPECTS) this.#suspects.add(latin1Of(key));
-    else this.#count(partitionOf(hash32(key)));
+  #addSuspect(key: Uint8Array): void {
+    if (this.#suspects.size < MAX_SUSPECTS) this.#suspects.add(toLatin1(key));
+    else this.#countDifference(partitionOf(hash32(key)));
   }
 
-  #count(partition: number): void {
+  #countDifference(partition: number): void {
     this.#differing += 1;
     this.#partitionsDiffering.add(partition);
   }
 
   /** Reads the suspected keys again, counts those that still differ, and returns some of them. */
-  async #readAgain(): Promise<readonly KeyCopies[]> {
+  async #recheckSuspects(): Promise<readonly KeyCopies[]> {
     const { maxKeys = 1_000 } = this.options;
-    const told: KeyCopies[] = [];
-    if (this.#suspects.size === 0) return told;
-    await sleep(this.ports.timers, RECHECK_MS);
+    const reported: KeyCopies[] = [];
+    if (this.#suspects.size === 0) return reported;
+    await sleep(this.ports.timers, RECHECK_DELAY_MS);
     const keys = [...this.#suspects].map((name) => Buffer.from(name, 'latin1'));
     const { deadlineMs } = this.options;
     const ports: VerifyPorts = {
       ...this.ports,
-      peerOf: (id) => (this.#silent.has(id) ? undefined : this.ports.peerOf(id)),
+      peerOf: (id) => (this.#failedNodes.has(id) ? undefined : this.ports.peerOf(id)),
     };
-    const until = { deadlineMs, timeoutMs: this.#timeoutMs, signal: this.signal };
-    for await (const copies of readCopies(ports, keys, until)) {
-      this.#noteSilent(copies);
-      if (!differ(copies)) continue;
-      this.#count(copies.partition);
-      if (told.length < maxKeys) told.push(copies);
+    const limits = { deadlineMs, timeoutMs: this.#timeoutMs, signal: this.signal };
+    for await (const copies of readCopies(ports, keys, limits)) {
+      this.#recordFailedReads(copies);
+      if (!copiesDiffer(copies)) continue;
+      this.#countDifference(copies.partition);
+      if (reported.length < maxKeys) reported.push(copies);
     }
-    return told;
+    return reported;
   }
 
   /**
    * Records failed reads. A replica that could not be read again may still differ, so it counts as
    * not compared.
    */
-  #noteSilent({ partition, copies }: KeyCopies): void {
-    for (const { node, answer } of copies) {
-      if (!isReplicaFailure(answer) || answer.code === 'RECORD_CORRUPT') continue;
-      const reason = this.#silent.get(node) ?? `${node}: ${answer.message}`;
-      if (answer.kind !== 'refused') this.#silent.set(node, reason);
-      this.#giveUp(node, [partition], reason);
+  #recordFailedReads({ partition, copies }: KeyCopies): void {
+    for (const { node, response } of copies) {
+      if (!isReplicaFailure(response) || response.code === 'RECORD_CORRUPT') continue;
+      const reason = this.#failedNodes.get(node) ?? `${node}: ${response.message}`;
+      if (response.kind !== 'refused') this.#failedNodes.set(node, reason);
+      this.#markUncompared(node, [partition], reason);
     }
   }
 
-  #giveUp(nodeId: string, partitions: readonly number[], reason: string): void {
+  #markUncompared(nodeId: string, partitions: readonly number[], reason: string): void {
     const uncompared = this.#uncompared.get(nodeId) ?? { partitions: new Set(), reason };
     this.#uncompared.set(nodeId, uncompared);
     for (const partition of partitions) uncompared.partitions.add(partition);
   }
 
-  #tell(comparisons: number, done: number): void {
+  #reportProgress(comparisons: number, done: number): void {
     this.options.onProgress?.({ comparisons, done, suspects: this.#suspects.size });
   }
 }

@@ -14,18 +14,18 @@
 import { KvError } from '../../core/errors.js';
 import {
   recordersNeeded,
-  rebuilds,
+  canRebuildFrom,
   witnessesNeeded,
   type ReplicaGroup,
 } from '../../core/cluster/replica-groups.js';
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
-import type { IntroductionReply, ReplicaState } from '../../io/messages/peer-rpcs.js';
-import { REFUSED_COPY } from '../../io/observations.js';
+import type { IntroductionResponse, ReplicaState } from '../../io/messages/peer-rpcs.js';
+import { REPLACED_NODE_ADVICE } from '../../io/observations.js';
 import { blockingCount } from '../../core/members/member-list.js';
 import { isNameClash } from '../../replica/membership/introduced-peer.js';
-import { untilAborted, Task, Loop, type Obstacle } from '../loop.js';
-import type { AllParts } from '../node-parts.js';
-import { describeCopyAhead, obstacleOf } from './obstacle.js';
+import { untilAborted, Task, Loop, type BlockedReason } from '../loop.js';
+import type { OmitDeps } from '../maintenance-deps.js';
+import { describeCopyAhead, describeBlockedRebuild } from './rebuild-messages.js';
 import type { Rebuild } from './rebuild.js';
 
 const TIMEOUT_MS = 5_000;
@@ -35,9 +35,9 @@ const POLL_MS = 1_000;
  * If no member of some replica group responds, the node waits this long before it trusts its data
  * folder.
  */
-const ALONE_MS = 30_000;
+const NO_RESPONSE_WAIT_MS = 30_000;
 /** The pause after a failed attempt. */
-const PAUSE_MS = 200;
+const RETRY_PAUSE_MS = 200;
 
 /** Another member, as seen by the bootstrap. */
 interface BootstrapPeer extends Peer {
@@ -56,7 +56,7 @@ interface NameClash extends ReplicaFailure {
   readonly incarnation: Uint8Array;
 }
 
-export interface BootstrapOptions extends AllParts<'peerOf' | 'busy'> {
+export interface BootstrapOptions extends OmitDeps<'peerOf' | 'busy'> {
   /** The node's partitions, grouped by the other replicas that they have. */
   readonly groups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
@@ -66,7 +66,7 @@ export interface BootstrapOptions extends AllParts<'peerOf' | 'busy'> {
    */
   readonly whyCutOff: () => string | undefined;
   /** Replaces the rebuild once the membership has changed. See `Reconfiguration.rejoin`. */
-  readonly rejoin: (signal: AbortSignal) => Promise<Obstacle | undefined>;
+  readonly rejoin: (signal: AbortSignal) => Promise<BlockedReason | undefined>;
 }
 
 /**
@@ -75,16 +75,16 @@ export interface BootstrapOptions extends AllParts<'peerOf' | 'busy'> {
  */
 export class Bootstrap extends Task<BootstrapOptions> {
   /** Whether a member has reported that the initial member list may be outdated. */
-  #heardOfChange = false;
+  #changeReported = false;
   /** The state that each member last reported. */
-  readonly #met = new Map<string, ReplicaState>();
+  readonly #memberStates = new Map<string, ReplicaState>();
   /** The cluster identity that each member last reported. */
-  readonly #clusters = new Map<string, string>();
+  readonly #clusterIdentities = new Map<string, string>();
   /** Members that refused this node because another one uses its name, each with its refusal. */
   readonly #nameClashes = new Map<string, NameClash>();
   /** The missing members that were last logged, to avoid repeating the message. */
-  #awaited = '';
-  readonly #saver = new MemorySaver(this.options);
+  #lastLoggedMissing = '';
+  readonly #saver = new MemberStateSaver(this.options);
 
   override start(): void {
     this.#saver.start();
@@ -95,7 +95,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     await Promise.all([super.stop(), this.#saver.stop()]);
   }
 
-  protected failed(err: unknown): void {
+  protected onFailure(err: unknown): void {
     this.options.log.error(
       { event: 'replica.stuck', err },
       'the replica cannot be brought to serve',
@@ -103,17 +103,17 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /** Called when a member has responded to this node's introduction. */
-  met(nodeId: string, reply: IntroductionReply): void {
-    this.#met.set(nodeId, reply.state);
-    this.#clusters.set(nodeId, reply.clusterIdentity ?? '');
+  onIntroductionResponse(nodeId: string, response: IntroductionResponse): void {
+    this.#memberStates.set(nodeId, response.state);
+    this.#clusterIdentities.set(nodeId, response.clusterIdentity ?? '');
     this.#nameClashes.delete(nodeId);
-    this.#heardOfChange ||= reply.listVersion !== undefined;
-    this.options.replica.servingState.heard(nodeId, reply.remembers);
+    this.#changeReported ||= response.listVersion !== undefined;
+    this.options.replica.servingState.checkRememberedProgress(nodeId, response.remembers);
     this.wake.raise();
   }
 
   /** Called when a member has refused this node, possibly because another process uses its name. */
-  refused(nodeId: string, refusal: ReplicaFailure): void {
+  onRefused(nodeId: string, refusal: ReplicaFailure): void {
     const { incarnation } = this.options.replica;
     if (isNameClash(refusal)) this.#nameClashes.set(nodeId, { ...refusal, nodeId, incarnation });
     this.wake.raise();
@@ -156,11 +156,11 @@ export class Bootstrap extends Task<BootstrapOptions> {
     if (why !== undefined) log.warn({ event: 'members.seeking' }, `this node is cut off: ${why}`);
     while (!this.signal.aborted) {
       if (servingState.state === 'serving') {
-        if (await this.#hasNameClash()) continue;
-        this.#knowsCluster();
+        if (await this.#waitIfNameClash()) continue;
+        this.#tryLearnClusterIdentity();
         await this.wake.wait(POLL_MS);
       } else if (servingState.state === 'waiting' && !servingState.isNew) await this.#awaitPeers();
-      else if (this.#hasChanged) await this.#rejoin();
+      else if (this.#membershipMayHaveChanged) await this.#rejoin();
       else if (servingState.isNew) await this.#join();
       else await this.#rebuild();
     }
@@ -170,8 +170,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
     return [...new Set(this.options.groups().flatMap(({ others }) => others))];
   }
 
-  get #hasChanged(): boolean {
-    return this.#heardOfChange || this.options.replica.list.mayHaveChanged;
+  get #membershipMayHaveChanged(): boolean {
+    return this.#changeReported || this.options.replica.list.mayHaveChanged;
   }
 
   /**
@@ -181,33 +181,35 @@ export class Bootstrap extends Task<BootstrapOptions> {
   async #rejoin(): Promise<void> {
     const { servingState } = this.options.replica;
     const { incarnation } = servingState;
-    if (await this.#isBlocked()) return;
-    const obstacle = await this.options.rejoin(this.signal);
+    if (await this.#waitIfBlocked()) return;
+    const blockedReason = await this.options.rejoin(this.signal);
     if (servingState.incarnation !== incarnation) return;
-    if (obstacle === undefined) return this.#serve();
+    if (blockedReason === undefined) return this.#serve();
     // If too few others have kept their data to confirm the list, only an operator can help.
     const { nodeId, list } = this.options.replica;
     const { voters } = list.layout;
-    const forgot = voters.filter((id) => this.#met.get(id) === 'refilling');
+    const lostData = voters.filter((id) => this.#memberStates.get(id) === 'refilling');
     const isStuck =
       servingState.state === 'refilling' &&
       voters.includes(nodeId) &&
-      forgot.length > 0 &&
-      voters.length - 1 - forgot.length < blockingCount(voters.length);
+      lostData.length > 0 &&
+      voters.length - 1 - lostData.length < blockingCount(voters.length);
     servingState.explain(
-      isStuck ? `${servingState.cause}; ${this.#obstacle(forgot)}` : obstacle.blocked,
+      isStuck
+        ? `${servingState.cause}; ${this.#describeBlockedRebuild(lostData)}`
+        : blockedReason.blocked,
     );
-    await this.wake.wait(PAUSE_MS);
+    await this.wake.wait(RETRY_PAUSE_MS);
   }
 
   /** If another process uses this node's name, suspends serving, waits briefly and returns true. */
-  async #hasNameClash(): Promise<boolean> {
+  async #waitIfNameClash(): Promise<boolean> {
     const clash = this.#nameClash;
     if (clash === undefined) return false;
     const { nodeId, code, message } = clash;
     const advice =
       code === 'STALE'
-        ? REFUSED_COPY
+        ? REPLACED_NODE_ADVICE
         : 'Two nodes use this name. Stop the wrong one; if it is the other one, restart this one afterwards';
     this.options.replica.servingState.suspend(`${nodeId} refuses it: ${message}. ${advice}`);
     await this.wake.wait(POLL_MS);
@@ -218,9 +220,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
    * If there is a name clash or the cluster identity is still undetermined, waits briefly and
    * returns true.
    */
-  async #isBlocked(): Promise<boolean> {
-    if (await this.#hasNameClash()) return true;
-    if (this.#knowsCluster()) return false;
+  async #waitIfBlocked(): Promise<boolean> {
+    if (await this.#waitIfNameClash()) return true;
+    if (this.#tryLearnClusterIdentity()) return false;
     await this.wake.wait(POLL_MS);
     return true;
   }
@@ -230,25 +232,28 @@ export class Bootstrap extends Task<BootstrapOptions> {
    * wrong address in the member list cannot decide it. Returns false if they disagree or too few
    * have responded. Returns true otherwise, including when no member has an identity yet.
    */
-  #knowsCluster(): boolean {
+  #tryLearnClusterIdentity(): boolean {
     const { replica } = this.options;
     const { clusterIdentity, servingState } = replica;
-    const named = [...this.#clusters].filter(([, identity]) => identity !== '');
-    const [first] = named;
+    const reported = [...this.#clusterIdentities].filter(([, identity]) => identity !== '');
+    const [first] = reported;
     if (clusterIdentity.known !== '' || first === undefined) return true;
-    const other = named.find(([, identity]) => identity !== first[1]);
+    const other = reported.find(([, identity]) => identity !== first[1]);
     if (other !== undefined) {
       servingState.explain(
         `${first[0]} and ${other[0]} belong to different clusters: one of their addresses is wrong in the member list`,
       );
       return false;
     }
-    const met = new Set(this.#clusters.keys());
+    const responded = new Set(this.#clusterIdentities.keys());
     // A node that is already serving needs no witnesses: an operator allowed it, or it shares no
     // data.
-    const silent = servingState.state === 'serving' ? [] : this.#withTooFew(met, witnessesNeeded);
-    if (silent.length > 0) {
-      this.#explainMissing(namesOf(silent, met));
+    const shortGroups =
+      servingState.state === 'serving'
+        ? []
+        : this.#findGroupsWithTooFew(responded, witnessesNeeded);
+    if (shortGroups.length > 0) {
+      this.#explainMissing(listMissingMembers(shortGroups, responded));
       return false;
     }
     clusterIdentity.learn(first[1]);
@@ -264,24 +269,26 @@ export class Bootstrap extends Task<BootstrapOptions> {
    * seconds, it serves anyway, since they may all be down.
    */
   async #awaitPeers(): Promise<void> {
-    const { clock, tempo, replica } = this.options;
+    const { clock, timing, replica } = this.options;
     const { servingState } = replica;
     if (this.options.whyCutOff() !== undefined) return this.#awaitAcceptance();
     const startedMs = clock.monotonicMs();
     for (;;) {
       if (this.signal.aborted || servingState.state !== 'waiting') return;
-      if (await this.#hasNameClash()) continue;
-      const met = new Set(this.#met.keys());
+      if (await this.#waitIfNameClash()) continue;
+      const responded = new Set(this.#memberStates.keys());
       // Members that a rescue has declared lost will never respond.
-      const unmet = this.#others.filter((id) => !met.has(id) && replica.list.layout.has(id));
-      const isVouchedFor = this.options
+      const missing = this.#others.filter(
+        (id) => !responded.has(id) && replica.list.layout.has(id),
+      );
+      const everyGroupResponded = this.options
         .groups()
-        .every(({ others }) => others.length === 0 || countIn(others, met) > 0);
-      const limitMs = isVouchedFor ? tempo.gossipMs : ALONE_MS;
-      const leftMs = startedMs + limitMs - clock.monotonicMs();
-      if (unmet.length === 0 || leftMs <= 0) return this.#serve();
-      servingState.explain(`it has just started, and waits to hear from ${unmet.join(', ')}`);
-      await this.wake.wait(leftMs);
+        .every(({ others }) => others.length === 0 || countContained(others, responded) > 0);
+      const limitMs = everyGroupResponded ? timing.gossipMs : NO_RESPONSE_WAIT_MS;
+      const remainingMs = startedMs + limitMs - clock.monotonicMs();
+      if (missing.length === 0 || remainingMs <= 0) return this.#serve();
+      servingState.explain(`it has just started, and waits to hear from ${missing.join(', ')}`);
+      await this.wake.wait(remainingMs);
     }
   }
 
@@ -292,7 +299,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
   async #awaitAcceptance(): Promise<void> {
     const { whyCutOff, replica } = this.options;
     for (let why = whyCutOff(); why !== undefined && !this.signal.aborted; why = whyCutOff()) {
-      if (await this.#hasNameClash()) continue;
+      if (await this.#waitIfNameClash()) continue;
       replica.servingState.explain(why);
       await this.wake.wait(POLL_MS);
     }
@@ -307,44 +314,55 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { replica } = this.options;
     const { servingState } = replica;
     const recorded = new Set<string>();
-    while (!this.signal.aborted && !this.#hasChanged && servingState.state === 'waiting') {
-      if (await this.#isBlocked()) continue;
+    while (
+      !this.signal.aborted &&
+      !this.#membershipMayHaveChanged &&
+      servingState.state === 'waiting'
+    ) {
+      if (await this.#waitIfBlocked()) continue;
       // A member that has lost data itself cannot confirm that this node is new.
-      const witnesses = new Set(this.#others.filter((id) => hasKeptData(this.#met.get(id))));
-      const silent = this.#withTooFew(witnesses, witnessesNeeded);
-      if (silent.length > 0) {
-        this.#explainMissing(namesOf(silent, witnesses));
+      const witnesses = new Set(
+        this.#others.filter((id) => hasKeptData(this.#memberStates.get(id))),
+      );
+      const shortGroups = this.#findGroupsWithTooFew(witnesses, witnessesNeeded);
+      if (shortGroups.length > 0) {
+        this.#explainMissing(listMissingMembers(shortGroups, witnesses));
         await this.wake.wait(POLL_MS);
         continue;
       }
-      await this.#recordAtOthers(recorded);
-      if (this.#hasChanged) return;
-      if (this.#withTooFew(recorded, recordersNeeded).length === 0) {
+      await this.#recordIncarnationAtOthers(recorded);
+      if (this.#membershipMayHaveChanged) return;
+      if (this.#findGroupsWithTooFew(recorded, recordersNeeded).length === 0) {
         await this.#serve();
         continue;
       }
       servingState.explain(
-        `it is new, and waits for ${namesOf(this.options.groups(), recorded).join(', ')} to record it on disk`,
+        `it is new, and waits for ${listMissingMembers(this.options.groups(), recorded).join(', ')} to record it on disk`,
       );
-      await this.wake.wait(PAUSE_MS);
+      await this.wake.wait(RETRY_PAUSE_MS);
     }
   }
 
   /** Returns the replica groups that have fewer members in `responded` than they need. */
-  #withTooFew(heard: ReadonlySet<string>, needed: (group: ReplicaGroup) => number): ReplicaGroup[] {
-    return this.options.groups().filter((group) => countIn(group.others, heard) < needed(group));
+  #findGroupsWithTooFew(
+    responded: ReadonlySet<string>,
+    needed: (group: ReplicaGroup) => number,
+  ): ReplicaGroup[] {
+    return this.options
+      .groups()
+      .filter((group) => countContained(group.others, responded) < needed(group));
   }
 
   #explainMissing(missing: readonly string[]): void {
     const { log, replica } = this.options;
     const { servingState } = replica;
     const names = missing.join(', ');
-    if (names !== this.#awaited)
+    if (names !== this.#lastLoggedMissing)
       log.info({ event: 'replica.waiting' }, `does not serve yet: it waits for ${names}`);
-    this.#awaited = names;
+    this.#lastLoggedMissing = names;
     servingState.explain(
       servingState.state === 'refilling'
-        ? `${servingState.cause}; ${this.#obstacle(missing)}`
+        ? `${servingState.cause}; ${this.#describeBlockedRebuild(missing)}`
         : `it needs ${names}, to learn whether its empty data folder is new or has lost data. ` +
             `If the cluster is new, start ${names}, or check their addresses; on Kubernetes, see "Fix a stuck rollout" in the production guide. ` +
             'If this node has had data, first check that its volume is mounted, and restart it. ' +
@@ -356,30 +374,30 @@ export class Bootstrap extends Task<BootstrapOptions> {
    * Explains why the rebuild cannot finish. `source` is a member that can still be copied from in
    * the meantime.
    */
-  #obstacle(missing: readonly string[], source?: string): string {
-    const forgot = missing.filter((id) => this.#met.get(id) === 'refilling');
+  #describeBlockedRebuild(missing: readonly string[], source?: string): string {
+    const lostData = missing.filter((id) => this.#memberStates.get(id) === 'refilling');
     return source === undefined
-      ? obstacleOf(this.options.replica.nodeId, missing, forgot, false)
-      : describeCopyAhead(source, missing, forgot);
+      ? describeBlockedRebuild(this.options.replica.nodeId, missing, lostData, false)
+      : describeCopyAhead(source, missing, lostData);
   }
 
-  async #recordAtOthers(recorded: Set<string>): Promise<void> {
+  async #recordIncarnationAtOthers(recorded: Set<string>): Promise<void> {
     const { peerOf } = this.options;
-    const asked = this.#others.filter((id) => !recorded.has(id) && peerOf(id)?.reachable);
-    const answers = asked.map(async (id) => {
-      if (await this.#recordAt(peerOf(id))) recorded.add(id);
+    const targets = this.#others.filter((id) => !recorded.has(id) && peerOf(id)?.reachable);
+    const responses = targets.map(async (id) => {
+      if (await this.#recordIncarnationAt(peerOf(id))) recorded.add(id);
     });
-    await untilAborted(Promise.all(answers), this.signal);
+    await untilAborted(Promise.all(responses), this.signal);
   }
 
   /** Asks a member to record this node's incarnation on disk. Returns whether it did. */
-  async #recordAt(peer: Peer | undefined): Promise<boolean> {
+  async #recordIncarnationAt(peer: Peer | undefined): Promise<boolean> {
     if (peer === undefined) return false;
     const { clock, replica } = this.options;
     const { incarnation } = replica.servingState;
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
     const request = { nodeId: replica.nodeId, incarnation };
-    return !isReplicaFailure(await peer.ask('record-incarnation', request, deadlineMs));
+    return !isReplicaFailure(await peer.callRpc('record-incarnation', request, deadlineMs));
   }
 
   /**
@@ -392,7 +410,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { incarnation } = servingState;
     const isCurrent = (): boolean =>
       !this.signal.aborted &&
-      !this.#hasChanged &&
+      !this.#membershipMayHaveChanged &&
       servingState.state === 'refilling' &&
       servingState.incarnation === incarnation;
     if (!(await this.#saveIncarnation())) return;
@@ -401,58 +419,68 @@ export class Bootstrap extends Task<BootstrapOptions> {
     // only copied in advance.
     const sources = new Set<string>();
     const copiedAhead = new Set<string>();
-    const beganMs = clock.monotonicMs();
-    let told = '';
+    const startedAtMs = clock.monotonicMs();
+    let lastLogged = '';
     while (isCurrent()) {
-      if (await this.#isBlocked()) continue;
-      const lacking = this.options.groups().filter((group) => !rebuilds(group, sources));
-      if (lacking.length === 0) {
+      if (await this.#waitIfBlocked()) continue;
+      const incompleteGroups = this.options
+        .groups()
+        .filter((group) => !canRebuildFrom(group, sources));
+      if (incompleteGroups.length === 0) {
         const problem = await rebuild.finish();
         if (problem === undefined) return isCurrent() ? this.#serve() : undefined;
         servingState.explain(`${servingState.cause}; ${problem.blocked}, and it tries again`);
-        await this.wake.wait(PAUSE_MS);
+        await this.wake.wait(RETRY_PAUSE_MS);
         continue;
       }
       // The first source sends nearly all of the data, so the node's own zone comes first.
-      const near = lacking.flatMap(({ zoneOthers }) => zoneOthers).sort();
-      const candidates = [...new Set([...near, ...lacking.flatMap(({ others }) => others)])];
-      const able = candidates.filter((id) => sources.has(id) || peerOf(id)?.connected);
+      const sameZone = incompleteGroups.flatMap(({ zoneOthers }) => zoneOthers).sort();
+      const candidates = [
+        ...new Set([...sameZone, ...incompleteGroups.flatMap(({ others }) => others)]),
+      ];
+      const available = candidates.filter((id) => sources.has(id) || peerOf(id)?.connected);
       // Once others record the new incarnation, the previous folder counts as outdated. That folder
       // may simply be on a volume that is not mounted yet, so a rebuild that cannot finish records
       // nothing.
-      const canEnd = lacking.every((group) => rebuilds(group, new Set(able)));
+      const canFinish = incompleteGroups.every((group) =>
+        canRebuildFrom(group, new Set(available)),
+      );
       // If that persists, copy in advance, so that the node has all surviving data in case an
       // operator decides to trust its folder.
-      const mayCopyAhead = clock.monotonicMs() - beganMs >= POLL_MS;
-      const next = able.find((id) => !sources.has(id) && (canEnd || !copiedAhead.has(id)));
-      if (next === undefined || !canEnd) {
-        const obstacle = this.#obstacle(namesOf(lacking, new Set(able)), next);
-        servingState.explain(`${servingState.cause}; ${obstacle}`);
+      const mayCopyAhead = clock.monotonicMs() - startedAtMs >= POLL_MS;
+      const next = available.find((id) => !sources.has(id) && (canFinish || !copiedAhead.has(id)));
+      if (next === undefined || !canFinish) {
+        const blockedReason = this.#describeBlockedRebuild(
+          listMissingMembers(incompleteGroups, new Set(available)),
+          next,
+        );
+        servingState.explain(`${servingState.cause}; ${blockedReason}`);
       }
-      if (next === undefined || !(canEnd || mayCopyAhead)) {
+      if (next === undefined || !(canFinish || mayCopyAhead)) {
         await this.wake.wait(POLL_MS);
         continue;
       }
-      const mayCopy = !canEnd || (await untilAborted(this.#recordAt(peerOf(next)), this.signal));
+      const mayCopy =
+        !canFinish || (await untilAborted(this.#recordIncarnationAt(peerOf(next)), this.signal));
       if (!isCurrent()) return;
-      if (canEnd && mayCopy)
+      if (canFinish && mayCopy)
         servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
       // `from` makes a copy that counts toward the rebuild, whereas `ahead` only prefetches
       // records.
       const problem = mayCopy
-        ? await rebuild[canEnd ? 'from' : 'ahead'](peerOf(next) as Peer, sharedWith(next))
+        ? await rebuild[canFinish ? 'from' : 'ahead'](peerOf(next) as Peer, sharedWith(next))
         : { blocked: `${next} could not record that this node lost its data` };
       if (!isCurrent()) return;
-      if (problem === undefined && !canEnd) copiedAhead.add(next);
+      if (problem === undefined && !canFinish) copiedAhead.add(next);
       else if (problem === undefined) {
         sources.add(next);
         log.info({ event: 'replica.rebuilt', source: next }, `rebuilt from ${next}`);
       } else {
-        const news = `the rebuild is tried again: ${problem.blocked}`;
-        if (news !== told) log.info({ event: 'replica.waiting', source: next }, news);
-        told = news;
-        servingState.explain(`${servingState.cause}; ${news}`);
-        await this.wake.wait(PAUSE_MS);
+        const message = `the rebuild is tried again: ${problem.blocked}`;
+        if (message !== lastLogged) log.info({ event: 'replica.waiting', source: next }, message);
+        lastLogged = message;
+        servingState.explain(`${servingState.cause}; ${message}`);
+        await this.wake.wait(RETRY_PAUSE_MS);
       }
     }
   }
@@ -484,7 +512,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
 
   async #pauseAfter(error: unknown): Promise<void> {
     if (!(error instanceof KvError)) throw error;
-    if (!this.signal.aborted) await this.wake.wait(PAUSE_MS);
+    if (!this.signal.aborted) await this.wake.wait(RETRY_PAUSE_MS);
   }
 }
 
@@ -493,11 +521,11 @@ export class Bootstrap extends Task<BootstrapOptions> {
  * replica's commit counter, which the others remember. An old copy of the data folder is therefore
  * soon detectable, even without client writes.
  */
-class MemorySaver extends Loop<BootstrapOptions> {
+class MemberStateSaver extends Loop<BootstrapOptions> {
   protected readonly name = 'noting on disk what was heard of the other members';
 
   protected pauseMs(): number {
-    return this.options.tempo.gossipMs;
+    return this.options.timing.gossipMs;
   }
 
   protected async work(): Promise<void> {
@@ -517,12 +545,15 @@ function hasKeptData(state: ReplicaState | undefined): boolean {
   return state === 'serving' || state === 'waiting';
 }
 
-function countIn(ids: readonly string[], set: ReadonlySet<string>): number {
+function countContained(ids: readonly string[], set: ReadonlySet<string>): number {
   return ids.filter((id) => set.has(id)).length;
 }
 
 /** Returns the sorted ids of the groups' members that are not in `without`. */
-function namesOf(groups: readonly ReplicaGroup[], without: ReadonlySet<string>): string[] {
+function listMissingMembers(
+  groups: readonly ReplicaGroup[],
+  without: ReadonlySet<string>,
+): string[] {
   const names = new Set(groups.flatMap(({ others }) => others).filter((id) => !without.has(id)));
   return [...names].sort();
 }

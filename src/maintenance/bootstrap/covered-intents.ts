@@ -37,7 +37,7 @@ export class CoveredIntents {
   constructor(private readonly ports: IntentPorts) {}
 
   /** Records that a source had an intent on this key. */
-  note(key: Uint8Array): void {
+  trackKey(key: Uint8Array): void {
     this.#keys.set(Buffer.from(key).toString('latin1'), Uint8Array.from(key));
   }
 
@@ -45,37 +45,37 @@ export class CoveredIntents {
    * Records that a source has been copied, and tracks the intents now stored, since the next source
    * may cover them.
    */
-  copied(source: Peer, partitions: PartitionSet): void {
+  recordSourceCopied(source: Peer, partitions: PartitionSet): void {
     this.#sources.push({ source, partitions });
-    for (const { key } of this.ports.promises.open.intents) this.note(key);
+    for (const { key } of this.ports.promises.open.intents) this.trackKey(key);
   }
 
   /** Returns the merged records to store after the last source. Rejects with a KvError. */
-  async records(wanted: PartitionSet): Promise<KeyRecord[]> {
-    const records = await Promise.all(
-      [...this.#keys.values()].map((key) => this.#join(key, wanted)),
+  async buildMergedRecords(wanted: PartitionSet): Promise<KeyRecord[]> {
+    const results = await Promise.all(
+      [...this.#keys.values()].map((key) => this.#mergeKey(key, wanted)),
     );
-    return records.filter((record) => record !== undefined);
+    return results.filter((record) => record !== undefined);
   }
 
   /**
    * Merges the key's newest record with any intent that it covers. Returns undefined unless the
    * local record is a plain write.
    */
-  async #join(key: Uint8Array, wanted: PartitionSet): Promise<KeyRecord | undefined> {
+  async #mergeKey(key: Uint8Array, wanted: PartitionSet): Promise<KeyRecord | undefined> {
     const partition = partitionOf(hash32(key));
     if (!hasPartition(wanted, partition)) return undefined;
     const own = await this.#read(this.ports.self, key);
     if (own === undefined || !isPlainRecord(own)) return undefined;
     const sources = this.#sources.filter(({ partitions }) => hasPartition(partitions, partition));
     const theirs = await Promise.all(sources.map(({ source }) => this.#read(source, key)));
-    const held = [own, ...theirs];
-    const newest = held
+    const copies = [own, ...theirs];
+    const newest = copies
       .filter((record) => record !== undefined)
       .sort(compareRecords)
       .at(-1);
-    const joined = withCoveredIntent(key, newest, held) as Uint8Array;
-    if (compareRecords(joined, own) >= 0) return new KeyRecord(key, joined);
+    const merged = withCoveredIntent(key, newest, copies) as Uint8Array;
+    if (compareRecords(merged, own) >= 0) return new KeyRecord(key, merged);
     throw new KvError('UNAVAILABLE', 'other replicas must first settle a transaction');
   }
 

@@ -4,30 +4,32 @@ import {
   ballotAbove,
   BALLOT_NONCE_BYTES,
   CLUSTER_IDENTITY_BYTES,
-  isGiven,
-  joinVotes,
+  isGranted,
+  mergeVotes,
   NO_VOTES,
   type IdentityBallot,
 } from '../../core/cluster/votes.js';
 import { witnessesNeeded } from '../../core/cluster/replica-groups.js';
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
-import type { RpcReply } from '../../io/messages/peer-rpcs.js';
-import { hexOf } from '../../core/bytes.js';
+import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
+import { toHex } from '../../core/bytes.js';
 import { untilAborted, Task } from '../loop.js';
-import type { Parts } from '../node-parts.js';
+import type { PickDeps } from '../maintenance-deps.js';
 
 const TIMEOUT_MS = 2_000;
 /** Pauses are partly random, so that two proposers do not keep preempting each other. */
-const PAUSE: Backoff = { baseMs: 50, maxMs: 5_000 };
+const RETRY_BACKOFF: Backoff = { baseMs: 50, maxMs: 5_000 };
 /** An empty ballot, which only queries how a member has voted. */
 const NO_BALLOT: IdentityBallot = { ballot: '', identity: '' };
 
-export interface AgreementOptions extends Parts<'replica' | 'clock' | 'timers' | 'random' | 'log'> {
+export interface AgreementOptions extends PickDeps<
+  'replica' | 'clock' | 'timers' | 'random' | 'log'
+> {
   /** All members but the node itself. */
   readonly others: readonly Peer[];
 }
 
-type Votes = RpcReply<'vote-identity'>;
+type Votes = RpcResponse<'vote-identity'>;
 
 /**
  * Runs single-decree Paxos (core/cluster/votes.ts) to choose the cluster identity, a random id that
@@ -44,9 +46,9 @@ type Votes = RpcReply<'vote-identity'>;
  */
 export class IdentityAgreement extends Task<AgreementOptions> {
   readonly #members: readonly Peer[] = [this.options.replica, ...this.options.others];
-  #highest = '';
+  #highestBallot = '';
 
-  protected failed(err: unknown): void {
+  protected onFailure(err: unknown): void {
     const { log } = this.options;
     log.error(
       { event: 'cluster.unidentified', err },
@@ -60,11 +62,12 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     let retry = 0;
     while (!this.signal.aborted && clusterIdentity.known === '') {
       if (!this.#hasMajority()) {
-        await this.wake.wait(PAUSE.maxMs);
+        await this.wake.wait(RETRY_BACKOFF.maxMs);
         continue;
       }
-      if ((clusterIdentity.mayVote || (await this.#takeOver())) && (await this.#decide())) return;
-      await this.wake.wait(backoffMs(PAUSE, retry++, 0.5 + random.fraction()));
+      if ((clusterIdentity.mayVote || (await this.#recoverVotes())) && (await this.#decide()))
+        return;
+      await this.wake.wait(backoffMs(RETRY_BACKOFF, retry++, 0.5 + random.fraction()));
     }
   }
 
@@ -76,29 +79,31 @@ export class IdentityAgreement extends Task<AgreementOptions> {
   /**
    * Collects and adopts the other members' votes. Returns whether this node may now vote itself.
    */
-  async #takeOver(): Promise<boolean> {
+  async #recoverVotes(): Promise<boolean> {
     const { replica, others, clock } = this.options;
     const { incarnation } = replica;
     const request = { nodeId: replica.nodeId, incarnation };
     // A node that is waiting for its rebuild must not have its incarnation recorded yet
     // (bootstrap.ts), so it only reads the votes.
     const onlyListens = replica.servingState.state === 'refilling';
-    const told = await this.#all(
+    const results = await this.#awaitAll(
       others.map(async (peer) => {
-        if (onlyListens) return this.#ask(peer, NO_BALLOT);
+        if (onlyListens) return this.#requestVote(peer, NO_BALLOT);
         const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
-        const recorded = await peer.ask('record-incarnation', request, deadlineMs);
-        return isReplicaFailure(recorded) ? recorded : this.#ask(peer, NO_BALLOT);
+        const recorded = await peer.callRpc('record-incarnation', request, deadlineMs);
+        return isReplicaFailure(recorded) ? recorded : this.#requestVote(peer, NO_BALLOT);
       }),
     );
-    const votes = told.filter((answer) => answer.kind === 'reply');
-    if (this.#learnFrom(votes) || onlyListens) return false;
+    const votes = results.filter((response) => response.kind === 'reply');
+    if (this.#adoptDecidedIdentity(votes) || onlyListens) return false;
     // Members on an earlier release do not vote, so they have no votes to report.
-    const silent = told.filter((answer) => isReplicaFailure(answer) && isUnknownRpc(answer));
+    const unsupported = results.filter(
+      (response) => isReplicaFailure(response) && isUnknownRpc(response),
+    );
     const group = { others: others.map(({ nodeId }) => nodeId) };
-    if (votes.length + silent.length < witnessesNeeded(group)) return false;
+    if (votes.length + unsupported.length < witnessesNeeded(group)) return false;
     if (replica.incarnation !== incarnation) return false;
-    replica.clusterIdentity.takeOver(votes);
+    replica.clusterIdentity.adoptVotes(votes);
     return true;
   }
 
@@ -109,12 +114,12 @@ export class IdentityAgreement extends Task<AgreementOptions> {
   async #decide(): Promise<boolean> {
     const { replica, random } = this.options;
     const { version } = replica.memory;
-    const ballot = ballotAbove(this.#highest, random.bytes(BALLOT_NONCE_BYTES));
-    const promises = await this.#poll({ ballot, identity: '' });
+    const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
+    const promises = await this.#collectVotes({ ballot, identity: '' });
     if (promises === undefined) return false;
     const identity =
-      joinVotes(NO_VOTES, promises).identity || hexOf(random.bytes(CLUSTER_IDENTITY_BYTES));
-    if ((await this.#poll({ ballot, identity })) === undefined) return false;
+      mergeVotes(NO_VOTES, promises).identity || toHex(random.bytes(CLUSTER_IDENTITY_BYTES));
+    if ((await this.#collectVotes({ ballot, identity })) === undefined) return false;
     // If a member has lost data in the meantime, a vote that it has forgotten may have been
     // counted.
     if (replica.memory.version !== version) return false;
@@ -126,26 +131,29 @@ export class IdentityAgreement extends Task<AgreementOptions> {
    * Sends a ballot to all members, and returns the votes of those that granted it. Returns
    * undefined if they are not a majority, or if the identity turns out to be decided already.
    */
-  async #poll(ballot: IdentityBallot): Promise<readonly Votes[] | undefined> {
-    const answers = await this.#all(this.#members.map((peer) => this.#ask(peer, ballot)));
-    const votes = answers.filter((answer) => answer.kind === 'reply');
-    for (const { promised } of votes) if (promised > this.#highest) this.#highest = promised;
-    if (this.#learnFrom(votes)) return undefined;
-    const given = votes.filter((vote) => isGiven(vote, ballot));
-    return given.length < majority(this.#members.length) ? undefined : given;
+  async #collectVotes(ballot: IdentityBallot): Promise<readonly Votes[] | undefined> {
+    const responses = await this.#awaitAll(
+      this.#members.map((peer) => this.#requestVote(peer, ballot)),
+    );
+    const votes = responses.filter((response) => response.kind === 'reply');
+    for (const { promised } of votes)
+      if (promised > this.#highestBallot) this.#highestBallot = promised;
+    if (this.#adoptDecidedIdentity(votes)) return undefined;
+    const granted = votes.filter((vote) => isGranted(vote, ballot));
+    return granted.length < majority(this.#members.length) ? undefined : granted;
   }
 
-  #ask(peer: Peer, ballot: IdentityBallot): Promise<Votes | ReplicaFailure> {
+  #requestVote(peer: Peer, ballot: IdentityBallot): Promise<Votes | ReplicaFailure> {
     const deadlineMs = this.options.clock.monotonicMs() + TIMEOUT_MS;
-    return peer.ask('vote-identity', ballot, deadlineMs);
+    return peer.callRpc('vote-identity', ballot, deadlineMs);
   }
 
-  #all<T>(answers: readonly Promise<T>[]): Promise<T[]> {
-    return untilAborted(Promise.all(answers), this.signal);
+  #awaitAll<T>(responses: readonly Promise<T>[]): Promise<T[]> {
+    return untilAborted(Promise.all(responses), this.signal);
   }
 
   /** Adopts the identity if any vote reports it as decided, and returns whether one did. */
-  #learnFrom(votes: readonly Votes[]): boolean {
+  #adoptDecidedIdentity(votes: readonly Votes[]): boolean {
     const decided = votes.find((vote) => vote.decided !== '')?.decided ?? '';
     if (decided !== '') this.options.replica.clusterIdentity.learn(decided);
     return decided !== '';

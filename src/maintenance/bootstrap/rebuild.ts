@@ -6,28 +6,28 @@
 // versions up to which tombstones have been dropped). Both are suspended during the rebuild, so
 // that the replica accepts every copy, and are adopted from the sources at the end.
 
-import { NO_BYTES, latin1Of } from '../../core/bytes.js';
+import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import {
   HORIZON_STATE_BYTES,
   isAtOrBelow,
-  joinHorizons,
+  mergeHorizons,
   NO_HORIZON,
   NO_HORIZONS,
   readHorizons,
   type HorizonState,
 } from '../../core/records/horizon.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
-import { lastOfLease, leaseRefuses } from '../../core/paxos/ballot-lease.js';
+import { encodeLastLeasedBallot, leaseRefuses } from '../../core/paxos/ballot-lease.js';
 import {
   addPartition,
   allPartitions,
   countPartitions,
   emptyPartitionSet,
-  partitionSetOf,
-  partitionsIn,
-  without,
+  toPartitionSet,
+  listPartitions,
+  difference,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -38,20 +38,20 @@ import {
   type Peer,
   type ReplicaFailure,
   type ReplicaPage,
-  type ApplyAnswer,
+  type ApplyResponse,
   type ApplyCall,
-  type ScanAnswer,
+  type ScanResponse,
 } from '../../io/messages/peer.js';
 import type { RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { StoreError } from '../../io/ports/store.js';
 import { nextTurn, sleep } from '../../io/ports/timers.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import type { Obstacle } from '../loop.js';
-import { Pace } from '../pace.js';
-import { exchange, type PartitionDifference } from '../anti-entropy/exchange.js';
+import type { BlockedReason } from '../loop.js';
+import { Pacer } from '../pace.js';
+import { runExchange, type PartitionDifference } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import { CoveredIntents } from './covered-intents.js';
-import { IF_DAMAGE_STAYS } from '../record-repair.js';
+import { PERSISTENT_DAMAGE_ADVICE } from '../record-repair.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { hash32 } from '../../core/records/hash.js';
 
@@ -67,12 +67,12 @@ const MAX_PAGE_BYTES = 3 * 1024 * 1024;
  * The fraction of the page size that is used while serving requests, which wait while a page is
  * read and sent.
  */
-const BUSY_PAGE_SHARE = 1 / 4;
+const BUSY_PAGE_FRACTION = 1 / 4;
 /**
  * The number of pages that are applied concurrently, or fewer if latency has made the pages larger.
  * Together, their records fill the group commits and still fit in the write queue.
  */
-const PAGES_AT_ONCE = 3;
+const MAX_CONCURRENT_PAGES = 3;
 const CALL_TIMEOUT_MS = 10_000;
 /** The time limit for comparing with one source, including the copies. */
 const COMPARE_TIMEOUT_MS = 10 * 60_000;
@@ -87,8 +87,8 @@ const MALFORMED = 'it sent tombstone GC horizons that cannot be read';
 export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   /** The local replica, which serves no requests for the data that is being rebuilt. */
   readonly self: Peer;
-  readonly horizons: Pick<LocalReplica['horizons'], 'setAside' | 'adopt'>;
-  readonly promises: Pick<LocalReplica['promiseTransfer'], 'open' | 'setAside' | 'adopt'>;
+  readonly horizons: Pick<LocalReplica['horizons'], 'suspend' | 'adopt'>;
+  readonly promises: Pick<LocalReplica['promiseTransfer'], 'open' | 'suspend' | 'adopt'>;
   readonly sweeper: Pick<LocalReplica['sweeper'], 'rebuild'>;
   readonly placementVersion: () => number;
   /** Set if only some partitions are rebuilt, while the node serves the others. */
@@ -96,7 +96,7 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
     readonly partitions: PartitionSet;
     /** The partitions that are only compared, and not copied in pages first. */
     readonly begun: PartitionSet;
-    readonly pace: Pace | undefined;
+    readonly pace: Pacer | undefined;
     /**
      * The number of sources that are copied in parallel. Pages shrink by this factor, to fit in the
      * write queue.
@@ -109,7 +109,7 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
 interface LocalRecord {
   readonly key: Uint8Array;
   readonly header: Uint8Array;
-  readonly without: Set<string>;
+  readonly missingFrom: Set<string>;
 }
 
 /**
@@ -123,9 +123,9 @@ export class Rebuild {
    * Partitions that need no bulk copy, because they were not empty at the start or have been
    * copied.
    */
-  #begun: PartitionSet | undefined;
+  #skipBulkCopy: PartitionSet | undefined;
   /** The progress of the bulk copy, so that it can resume after a failure. */
-  #copying: { readonly partitions: PartitionSet; next: Uint8Array } | undefined;
+  #bulkCopyProgress: { readonly partitions: PartitionSet; next: Uint8Array } | undefined;
 
   /** The highest horizons that any source reported, by partition. */
   readonly #horizons: (HorizonState | undefined)[] = [];
@@ -135,24 +135,24 @@ export class Rebuild {
    */
   readonly #promises: { readonly key: Uint8Array; readonly ballot: Uint8Array }[] = [];
   /** How many sources have been copied completely, by partition. */
-  readonly #sources = new Uint8Array(PARTITIONS);
+  readonly #sourceCounts = new Uint8Array(PARTITIONS);
   /**
    * Records that a source lacks, by partition and key. There are few, unless many keys were deleted
    * after this folder was saved.
    */
   readonly #localOnly: (Map<string, LocalRecord> | undefined)[] = [];
   readonly #covered: CoveredIntents;
-  readonly #pace: Pace;
+  readonly #pace: Pacer;
 
   constructor(
     private readonly ports: RebuildPorts,
     private readonly signal: AbortSignal,
   ) {
     this.#covered = new CoveredIntents(ports);
-    this.#pace = ports.part?.pace ?? new Pace(ports.clock, ports.timers, () => false, 0);
-    this.#begun = ports.part?.begun;
-    ports.horizons.setAside(ports.part?.partitions);
-    ports.promises.setAside(ports.part?.partitions);
+    this.#pace = ports.part?.pace ?? new Pacer(ports.clock, ports.timers, () => false, 0);
+    this.#skipBulkCopy = ports.part?.begun;
+    ports.horizons.suspend(ports.part?.partitions);
+    ports.promises.suspend(ports.part?.partitions);
   }
 
   /**
@@ -162,8 +162,8 @@ export class Rebuild {
    * After success, everything that `source` held in these partitions when the call began is on disk
    * here, or something newer is.
    */
-  async from(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
-    this.#pace.forgetDistance();
+  async from(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+    this.#pace.resetRoundTrip();
     const problem =
       // Promises must be read before records. A promise that is released in between has been
       // replaced by a record, which is then read.
@@ -173,9 +173,9 @@ export class Rebuild {
       // below these horizons.
       (await this.#readHorizons(source, partitions));
     if (problem !== undefined) return problem;
-    this.#covered.copied(source, partitions);
-    for (const partition of partitionsIn(partitions)) {
-      this.#sources[partition] = (this.#sources[partition] ?? 0) + 1;
+    this.#covered.recordSourceCopied(source, partitions);
+    for (const partition of listPartitions(partitions)) {
+      this.#sourceCounts[partition] = (this.#sourceCounts[partition] ?? 0) + 1;
     }
     return undefined;
   }
@@ -183,8 +183,8 @@ export class Rebuild {
   /**
    * Prefetches only the records, which shortens a later rebuild. Nothing may rely on these copies.
    */
-  ahead(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
-    this.#pace.forgetDistance();
+  ahead(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+    this.#pace.resetRoundTrip();
     return this.#copyRecords(source, partitions);
   }
 
@@ -195,39 +195,41 @@ export class Rebuild {
    * its tombstone is gone. It must not come back, so it is deleted here too. Then this replica
    * adopts the horizons and promises of its sources.
    */
-  async finish(partitions = allPartitions()): Promise<Obstacle | undefined> {
-    const heard = partitionsIn(partitions).map((partition) => ({
+  async finish(partitions = allPartitions()): Promise<BlockedReason | undefined> {
+    const partitionHorizons = listPartitions(partitions).map((partition) => ({
       partition,
       horizons: this.#horizons[partition] ?? NO_HORIZONS,
     }));
-    const gone = heard.flatMap(({ partition, horizons }) =>
+    const deleted = partitionHorizons.flatMap(({ partition, horizons }) =>
       [...(this.#localOnly[partition]?.values() ?? [])].filter(
         (local) =>
-          local.without.size >= (this.#sources[partition] ?? 0) &&
+          local.missingFrom.size >= (this.#sourceCounts[partition] ?? 0) &&
           isAtOrBelow(local.header, horizons.committed),
       ),
     );
     // Each deleted record is overwritten by a tombstone of the same version, which wins the tie,
     // and which the horizon later removes from disk. A transaction intent on an absent key would
     // win that tie instead, so intents need the next version.
-    const tombstones = gone.map(({ key, header }) => {
+    const tombstones = deleted.map(({ key, header }) => {
       const version = hasIntent(header) ? successorOf(versionOf(header)) : versionOf(header);
       return { key, record: encodeRecord(key, { version, tombstone: true, value: NO_BYTES }) };
     });
     try {
-      const covered = await this.#covered.records(partitions);
+      const covered = await this.#covered.buildMergedRecords(partitions);
       const failure = await this.#applyAll([...tombstones, ...covered]);
       if (failure !== undefined) return { blocked: failure.message };
       await Promise.all(
-        heard.map(({ partition, horizons }) => this.ports.horizons.adopt(partition, horizons)),
+        partitionHorizons.map(({ partition, horizons }) =>
+          this.ports.horizons.adopt(partition, horizons),
+        ),
       );
       // A record below a promised ballot is normally marked as in doubt, and is unreadable until a
       // Paxos round settles it. That is unnecessary if the partition has only one other replica:
       // every round needs both, so that replica has seen everything that is copied from it. The
       // exception does not hold once the replicas have changed.
-      const mayDoubt = (partition: number): boolean =>
-        this.ports.part !== undefined || this.#sources[partition] !== 1;
-      await this.ports.promises.adopt(this.#promises, mayDoubt, partitions);
+      const mayBeInDoubt = (partition: number): boolean =>
+        this.ports.part !== undefined || this.#sourceCounts[partition] !== 1;
+      await this.ports.promises.adopt(this.#promises, mayBeInDoubt, partitions);
       return undefined;
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
@@ -235,48 +237,48 @@ export class Rebuild {
     }
   }
 
-  async #copyRecords(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
-    const begun = (this.#begun ??= await this.#partitionsWithData());
+  async #copyRecords(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+    const begun = (this.#skipBulkCopy ??= await this.#findPartitionsWithData());
     if (begun === undefined) return { blocked: 'the data folder of this node cannot be read' };
-    const untouched = without(partitions, begun);
+    const untouched = difference(partitions, begun);
     if (countPartitions(untouched) === 0)
       return this.#compare(source, partitions, COMPARE_TIMEOUT_MS);
-    const beganMs = this.ports.clock.monotonicMs();
-    const obstacle = await this.#copyPages(source, untouched);
-    if (obstacle !== undefined) return obstacle;
-    for (const partition of partitionsIn(untouched)) addPartition(begun, partition);
-    return this.#compare(source, partitions, this.ports.clock.monotonicMs() - beganMs);
+    const startedAtMs = this.ports.clock.monotonicMs();
+    const blockedReason = await this.#copyPages(source, untouched);
+    if (blockedReason !== undefined) return blockedReason;
+    for (const partition of listPartitions(untouched)) addPartition(begun, partition);
+    return this.#compare(source, partitions, this.ports.clock.monotonicMs() - startedAtMs);
   }
 
-  async #readHorizons(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
+  async #readHorizons(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
     const deadlineMs = this.ports.clock.monotonicMs() + CALL_TIMEOUT_MS;
     const request = { partitions, placementVersion: this.ports.placementVersion() };
-    const reply = await source.ask('horizons', request, deadlineMs);
-    if (isReplicaFailure(reply)) return blockedBy(source, reply.message);
-    const heard = partitionsIn(partitions);
-    if (reply.horizons.length !== heard.length * HORIZON_STATE_BYTES)
+    const response = await source.callRpc('horizons', request, deadlineMs);
+    if (isReplicaFailure(response)) return blockedBy(source, response.message);
+    const partitionList = listPartitions(partitions);
+    if (response.horizons.length !== partitionList.length * HORIZON_STATE_BYTES)
       return blockedBy(source, MALFORMED);
-    for (const [at, partition] of heard.entries()) {
-      const horizons = readHorizons(reply.horizons, at * HORIZON_STATE_BYTES);
-      this.#horizons[partition] = joinHorizons(this.#horizons[partition] ?? NO_HORIZONS, horizons);
+    for (const [index, partition] of partitionList.entries()) {
+      const horizons = readHorizons(response.horizons, index * HORIZON_STATE_BYTES);
+      this.#horizons[partition] = mergeHorizons(this.#horizons[partition] ?? NO_HORIZONS, horizons);
     }
     return undefined;
   }
 
-  async #readPromises(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
+  async #readPromises(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
     let after: Uint8Array | undefined = NO_BYTES;
     while (after !== undefined) {
       const sentAtMs = this.ports.clock.monotonicMs();
       const placementVersion = this.ports.placementVersion();
       const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
-      const reply = await source.ask('promises', request, sentAtMs + CALL_TIMEOUT_MS);
-      if (isReplicaFailure(reply)) return blockedBy(source, reply.message);
-      this.#pace.answered(sentAtMs);
-      for (const [i, ballot] of reply.ballots.entries()) {
-        const key = Uint8Array.from(reply.keys[i] as Uint8Array);
+      const response = await source.callRpc('promises', request, sentAtMs + CALL_TIMEOUT_MS);
+      if (isReplicaFailure(response)) return blockedBy(source, response.message);
+      this.#pace.recordResponse(sentAtMs);
+      for (const [i, ballot] of response.ballots.entries()) {
+        const key = Uint8Array.from(response.keys[i] as Uint8Array);
         this.#promises.push({ key, ballot: Uint8Array.from(ballot) });
       }
-      after = reply.more ? reply.keys.at(-1) : undefined;
+      after = response.more ? response.keys.at(-1) : undefined;
     }
     return undefined;
   }
@@ -289,9 +291,9 @@ export class Rebuild {
    * index entry but not its record. The comparison would miss such a record, and keep it even if it
    * was deleted.
    */
-  async #partitionsWithData(): Promise<PartitionSet | undefined> {
+  async #findPartitionsWithData(): Promise<PartitionSet | undefined> {
     const all = allPartitions();
-    const page = await this.#page(this.ports.self, NO_BYTES, all, 1);
+    const page = await this.#fetchPage(this.ports.self, NO_BYTES, all, 1);
     if (isReplicaFailure(page)) return undefined;
     const isEmpty =
       page.entries.length === 0 && page.corrupt.length === 0 && page.scannedTo === undefined;
@@ -314,29 +316,30 @@ export class Rebuild {
     source: Peer,
     partitions: PartitionSet,
     pacedMs: number,
-  ): Promise<Obstacle | undefined> {
+  ): Promise<BlockedReason | undefined> {
     const { clock, timers, part } = this.ports;
     const pace = part?.pace;
     const pacedUntilMs = clock.monotonicMs() + (pace ? pacedMs : 0);
     for (;;) {
-      const result = await exchange(this.ports, source, partitions, {
+      const result = await runExchange(this.ports, source, partitions, {
         deadlineMs: Math.max(clock.monotonicMs(), pacedUntilMs) + COMPARE_TIMEOUT_MS,
         onlyPulls: true,
         recheckMs: 0,
         // Half-length digests can collide, and nothing may be missed here.
         exact: true,
         busy: () => clock.monotonicMs() < pacedUntilMs && pace?.busy === true,
-        onDifference: (partition, differing) => this.#note(source, partition, differing),
+        onDifference: (partition, differing) =>
+          this.#recordDifference(source, partition, differing),
         signal: this.signal,
       });
       if (result.end === 'complete') {
         if (result.reason !== undefined) return { blocked: result.reason };
-        const unread = result.differences.reduce((sum, { corrupt }) => sum + corrupt, 0);
-        if (unread > 0)
+        const corruptCount = result.differences.reduce((sum, { corrupt }) => sum + corrupt, 0);
+        if (corruptCount > 0)
           return {
-            blocked: `${source.nodeId} or this node has damaged records (${unread}); ${IF_DAMAGE_STAYS}`,
+            blocked: `${source.nodeId} or this node has damaged records (${corruptCount}); ${PERSISTENT_DAMAGE_ADVICE}`,
           };
-        return this.#copyDoubted(source, result.differences);
+        return this.#copyInDoubtRecords(source, result.differences);
       }
       // Retry here, because the caller would retry with throttling, which is slower still.
       if (result.end === 'late' && pace !== undefined) continue;
@@ -355,13 +358,13 @@ export class Rebuild {
    * them in doubt here too. Waiting for a Paxos round to settle them would not work: with two
    * replicas, the round needs this one.
    */
-  async #copyDoubted(
+  async #copyInDoubtRecords(
     source: Peer,
     differences: readonly PartitionDifference[],
-  ): Promise<Obstacle | undefined> {
-    const doubted = differences.filter(({ keptOut }) => keptOut > 0).map((one) => one.partition);
-    if (doubted.length === 0) return undefined;
-    return this.#copyPages(source, partitionSetOf(doubted));
+  ): Promise<BlockedReason | undefined> {
+    const inDoubt = differences.filter(({ rejected }) => rejected > 0).map((one) => one.partition);
+    if (inDoubt.length === 0) return undefined;
+    return this.#copyPages(source, toPartitionSet(inDoubt));
   }
 
   /**
@@ -371,87 +374,93 @@ export class Rebuild {
    * this replica may have held that record before it lost data. If the newer record is one that the
    * lease would reject, the promise is recorded so that it can be restored.
    */
-  #note(source: Peer, partition: number, differing: KeyDifference): void {
-    const { key, winner, header, losing } = differing;
-    if (losing !== undefined && hasIntent(losing)) this.#covered.note(key);
-    if (losing === undefined) {
+  #recordDifference(source: Peer, partition: number, differing: KeyDifference): void {
+    const { key, winner, header, olderHeader } = differing;
+    if (olderHeader !== undefined && hasIntent(olderHeader)) this.#covered.trackKey(key);
+    if (olderHeader === undefined) {
       if (winner !== 'own') return;
       const records = (this.#localOnly[partition] ??= new Map<string, LocalRecord>());
-      const name = latin1Of(key);
+      const name = toLatin1(key);
       const local = records.get(name) ?? {
         key: Uint8Array.from(key),
         header: Uint8Array.from(header),
-        without: new Set(),
+        missingFrom: new Set(),
       };
-      local.without.add(source.nodeId);
+      local.missingFrom.add(source.nodeId);
       records.set(name, local);
-    } else if (leaseRefuses(losing, header)) {
-      this.#promises.push({ key: Uint8Array.from(key), ballot: lastOfLease(losing) });
+    } else if (leaseRefuses(olderHeader, header)) {
+      this.#promises.push({
+        key: Uint8Array.from(key),
+        ballot: encodeLastLeasedBallot(olderHeader),
+      });
     }
   }
 
   /** Bulk-copies partitions in key order. Each page is applied while the next ones are fetched. */
-  async #copyPages(source: Peer, partitions: PartitionSet): Promise<Obstacle | undefined> {
-    if (this.#copying === undefined || compareKeys(this.#copying.partitions, partitions) !== 0) {
-      this.#copying = { partitions, next: NO_BYTES };
+  async #copyPages(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+    if (
+      this.#bulkCopyProgress === undefined ||
+      compareKeys(this.#bulkCopyProgress.partitions, partitions) !== 0
+    ) {
+      this.#bulkCopyProgress = { partitions, next: NO_BYTES };
     }
-    const copying = this.#copying;
-    const ask = (gte: Uint8Array) => this.#page(source, gte, partitions, PAGE_ENTRIES);
-    const underWay: {
+    const copying = this.#bulkCopyProgress;
+    const fetchPage = (gte: Uint8Array) => this.#fetchPage(source, gte, partitions, PAGE_ENTRIES);
+    const inFlight: {
       readonly applied: Promise<ReplicaFailure | undefined>;
       readonly next: Uint8Array;
     }[] = [];
-    const awaitOldest = async (): Promise<Obstacle | undefined> => {
-      const first = underWay.shift();
+    const awaitOldest = async (): Promise<BlockedReason | undefined> => {
+      const first = inFlight.shift();
       const failure = await first?.applied;
       if (failure === undefined && first !== undefined) copying.next = first.next;
       return failure && blockedBy(this.ports.self, failure.message);
     };
-    let coming: ReturnType<typeof ask> | undefined = ask(copying.next);
-    while (coming !== undefined) {
-      const page: ScanAnswer = await coming;
+    let nextPage: ReturnType<typeof fetchPage> | undefined = fetchPage(copying.next);
+    while (nextPage !== undefined) {
+      const page: ScanResponse = await nextPage;
       if (isReplicaFailure(page)) return blockedBy(source, page.message);
       // Records that the source can't read are reported by the comparison.
       const scannedTo: Uint8Array | undefined = page.scannedTo;
-      const rest = this.#pace.rest();
-      if (rest !== undefined) await rest;
+      const pause = this.#pace.pauseIfDue();
+      if (pause !== undefined) await pause;
       const next: Uint8Array = scannedTo === undefined ? copying.next : keyAfter(scannedTo);
-      coming = scannedTo === undefined || this.signal.aborted ? undefined : ask(next);
+      nextPage = scannedTo === undefined || this.signal.aborted ? undefined : fetchPage(next);
       // Yield so that the next request is sent first, and the source reads while this page is
       // checked.
       await nextTurn(this.ports.timers);
-      const isFull = underWay.length >= PAGES_AT_ONCE / this.#pace.widening;
+      const isFull = inFlight.length >= MAX_CONCURRENT_PAGES / this.#pace.latencyScale;
       const failure = isFull ? await awaitOldest() : undefined;
       if (failure !== undefined) return failure;
-      underWay.push({ applied: this.#applyAll(page.entries), next });
+      inFlight.push({ applied: this.#applyAll(page.entries), next });
     }
-    while (underWay.length > 0) {
+    while (inFlight.length > 0) {
       const failure = await awaitOldest();
       if (failure !== undefined) return failure;
     }
-    this.#copying = undefined;
+    this.#bulkCopyProgress = undefined;
     return undefined;
   }
 
-  async #page(
+  async #fetchPage(
     from: Peer,
     gte: Uint8Array,
     partitions: PartitionSet,
     limit: number,
-  ): Promise<ScanAnswer> {
+  ): Promise<ScanResponse> {
     const { clock, placementVersion } = this.ports;
     // The pacer keeps the fastest ping, so that a slow first one does not permanently inflate the
     // round-trip time.
-    this.#pace.pinged(from.roundTripMs);
-    const share = (this.#pace.busy ? BUSY_PAGE_SHARE : 1) * this.#pace.widening;
-    const maxBytes = Math.min(PAGE_BYTES * share, MAX_PAGE_BYTES);
+    this.#pace.recordRoundTrip(from.roundTripMs);
+    const sizeFactor = (this.#pace.busy ? BUSY_PAGE_FRACTION : 1) * this.#pace.latencyScale;
+    const maxBytes = Math.min(PAGE_BYTES * sizeFactor, MAX_PAGE_BYTES);
     const atOnce = this.ports.part?.atOnce ?? 1;
     return from.scan(
       {
         gte,
         lt: NO_BYTES,
         reverse: false,
-        limit: Math.ceil(Math.min(limit * share, MAX_SCAN_LIMIT) / atOnce),
+        limit: Math.ceil(Math.min(limit * sizeFactor, MAX_SCAN_LIMIT) / atOnce),
         maxBytes: Math.ceil(maxBytes / atOnce),
         partitions,
         whole: partitions,
@@ -470,20 +479,20 @@ export class Rebuild {
     const deadlineMs = clock.monotonicMs() + CALL_TIMEOUT_MS;
     const placementVersion = this.ports.placementVersion();
     return new Promise((resolve) => {
-      let left = entries.length;
+      let remaining = entries.length;
       let failure: ReplicaFailure | undefined;
-      const onApplied = (_slot: number, answer: ApplyAnswer): void => {
-        if (isReplicaFailure(answer)) failure = answer;
-        if (--left === 0) resolve(failure);
+      const onApplied = (_slot: number, response: ApplyResponse): void => {
+        if (isReplicaFailure(response)) failure = response;
+        if (--remaining === 0) resolve(failure);
       };
       const shared = { deadlineMs, placementVersion, onApplied };
       for (const { key, record } of entries)
-        self.apply(bareCopy(key, hash32(key), record, shared), 0);
+        self.apply(buildCopyCall(key, hash32(key), record, shared), 0);
     });
   }
 }
 
-function blockedBy({ nodeId }: Peer, reason: string): Obstacle {
+function blockedBy({ nodeId }: Peer, reason: string): BlockedReason {
   return { blocked: `${nodeId}: ${reason}` };
 }
 
@@ -491,7 +500,7 @@ function blockedBy({ nodeId }: Peer, reason: string): Obstacle {
  * Builds the call that stores a copy on a replica that is being filled. It carries no horizon,
  * because that replica's horizons are suspended.
  */
-export function bareCopy(
+export function buildCopyCall(
   key: Uint8Array,
   keyHash: number,
   record: Uint8Array,
@@ -511,7 +520,7 @@ export function bareCopy(
 }
 
 /** Returns the ports of a rebuild that come from the local replica. */
-export function rebuiltParts(replica: LocalReplica) {
+export function replicaRebuildPorts(replica: LocalReplica) {
   const { whileRebuilding: self, horizons, sweeper, promiseTransfer: promises } = replica;
   return { self, horizons, sweeper, promises };
 }

@@ -7,31 +7,31 @@ import {
   findConfirmedTime,
   type ClockHealth,
 } from '../../core/clocks/clock-health.js';
-import type { PingAnswer } from '../../io/messages/peer.js';
+import type { PingResponse } from '../../io/messages/peer.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
  * The number of samples that are kept per peer. The offset is taken from the one with the shortest
  * round trip, which has the smallest measurement error.
  */
-const SAMPLES = 8;
+const MAX_SAMPLES = 8;
 /** Readings older than this are dropped: either clock may have changed since. */
-const FORGET_MS = 10_000;
+const MAX_SAMPLE_AGE_MS = 10_000;
 /**
  * How long a peer's reported time counts as evidence that this time has passed. In the largest
  * cluster, gossip can take half of this to ping the same member again.
  */
-const CONFIRMATION_MS = 60_000;
+const MAX_CONFIRMATION_AGE_MS = 60_000;
 /**
  * The tolerance for comparing two readings. Wall clocks have millisecond resolution, and two good
  * clocks drift apart by less than a millisecond while a reading is kept.
  */
-const SLACK_MS = 2;
+const TOLERANCE_MS = 2;
 /**
  * If the wall clock shifts by more than `maxDriftMs` divided by this, it was set, since no clock
  * drifts that much.
  */
-const JUMP_PARTS = 10;
+const JUMP_DIVISOR = 10;
 
 export interface ClockWatchOptions extends Pick<SystemPorts, 'clock' | 'log'> {
   /** The other nodes. It is a new array whenever the member list changes. */
@@ -50,7 +50,7 @@ export interface WatchedPeer {
 }
 
 /** What a ping response reports about the peer's clock. */
-export type ClockReading = Pick<PingAnswer, 'wallMs' | 'quarantined'>;
+export type ClockReading = Pick<PingResponse, 'wallMs' | 'quarantined'>;
 
 /**
  * One reading of a peer's wall clock. It is stored relative to this node's monotonic clock. So if
@@ -81,7 +81,7 @@ export class ClockWatch {
   constructor(private readonly options: ClockWatchOptions) {}
 
   /** Records a peer's response to a ping that was sent at `sentAtMs` (monotonic clock). */
-  heard(nodeId: string, { wallMs, quarantined }: ClockReading, sentAtMs: number): void {
+  recordReading(nodeId: string, { wallMs, quarantined }: ClockReading, sentAtMs: number): void {
     const { clock } = this.options;
     // Nodes that share one clock, as in a test store, have no offsets to measure.
     if (clock.isShared === true) return;
@@ -99,12 +99,12 @@ export class ClockWatch {
    */
   evaluate(): void {
     const { peers, clock, maxDriftMs, log } = this.options;
-    const oldestMs = clock.monotonicMs() - FORGET_MS;
+    const oldestMs = clock.monotonicMs() - MAX_SAMPLE_AGE_MS;
     const baseMs = (this.#evaluatedBaseMs = this.#ownBaseMs);
     const offsets: number[] = [];
     for (const peer of peers().flatMap((nodeId) => this.#peerClocks.get(nodeId) ?? [])) {
       peer.samples = peer.samples.filter(({ atMs }) => atMs > oldestMs);
-      const best = bestOf(peer.samples);
+      const best = findBestSample(peer.samples);
       if (best !== undefined) offsets.push(provenOffsetMs(best, baseMs));
     }
     const before = this.#health;
@@ -130,7 +130,7 @@ export class ClockWatch {
     // If the wall clock was set since the last evaluation, reevaluate it before it timestamps a
     // write.
     const jumpMs = Math.abs(this.#ownBaseMs - this.#evaluatedBaseMs);
-    if (jumpMs > this.options.maxDriftMs / JUMP_PARTS) this.evaluate();
+    if (jumpMs > this.options.maxDriftMs / JUMP_DIVISOR) this.evaluate();
     return this.#health.quarantined;
   }
 
@@ -145,7 +145,7 @@ export class ClockWatch {
    */
   confirmedWallMs(): number {
     const { peers, clock } = this.options;
-    const oldestMs = clock.monotonicMs() - CONFIRMATION_MS;
+    const oldestMs = clock.monotonicMs() - MAX_CONFIRMATION_AGE_MS;
     const reportedMs = peers()
       .flatMap((nodeId) => this.#peerClocks.get(nodeId)?.last ?? [])
       .filter(({ atMs }) => atMs > oldestMs)
@@ -156,7 +156,7 @@ export class ClockWatch {
   peers(): readonly WatchedPeer[] {
     return this.options.peers().map((nodeId) => {
       const { samples = [], quarantined = false } = this.#peerClocks.get(nodeId) ?? {};
-      const best = bestOf(samples);
+      const best = findBestSample(samples);
       const offsetMs = best && best.baseMs - this.#ownBaseMs;
       return { nodeId, offsetMs, roundTripMs: best?.roundTripMs, quarantined };
     });
@@ -180,11 +180,11 @@ function provenOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number): num
 function withSample(samples: readonly Sample[], sample: Sample): Sample[] {
   const agrees = (older: Sample): boolean =>
     Math.abs(older.baseMs - sample.baseMs) <=
-    (older.roundTripMs + sample.roundTripMs) / 2 + SLACK_MS;
-  return [...samples.filter(agrees), sample].slice(-SAMPLES);
+    (older.roundTripMs + sample.roundTripMs) / 2 + TOLERANCE_MS;
+  return [...samples.filter(agrees), sample].slice(-MAX_SAMPLES);
 }
 
 /** Returns the sample with the shortest round trip, preferring the newest. */
-function bestOf(samples: readonly Sample[]): Sample | undefined {
+function findBestSample(samples: readonly Sample[]): Sample | undefined {
   return samples.toReversed().sort((a, b) => a.roundTripMs - b.roundTripMs)[0];
 }

@@ -2,54 +2,56 @@
 // (alive, suspect or dead) and address as gossip updates that are piggybacked on pings.
 
 import {
-  MAX_RUMOURS,
+  MAX_GOSSIP_UPDATES,
   Membership,
   type MemberBelief,
   type MemberStatus,
-  type Rumour,
+  type GossipUpdate,
 } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
 import {
   isReplicaFailure,
   type Peer,
-  type PingAnswer,
+  type PingResponse,
   type PingRequest,
   type ReplicaFailure,
 } from '../../io/messages/peer.js';
-import type { RpcReply } from '../../io/messages/peer-rpcs.js';
+import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
-import type { BackgroundPart } from '../loop.js';
-import { Probe, sleptSince, type ProbePorts } from './probe.js';
-import { Waits } from '../waits.js';
+import type { BackgroundComponent } from '../loop.js';
+import { Probe, wasPausedSince, type ProbePorts } from './probe.js';
+import { CancelableWaits } from '../cancelable-waits.js';
 
 /**
  * The number of members that are probed per round. With at most this many peers, all are probed
  * every round.
  */
-const PROBES = 8;
+const PROBES_PER_ROUND = 8;
 /**
  * How many of a round's probes go to suspects. This clears them or declares them dead quickly,
  * without starving the other members.
  */
-const SUSPECT_PROBES = 2;
+const SUSPECT_PROBES_PER_ROUND = 2;
 /** Extra pings in one round, to members that others suspect. */
-const EXTRA_PINGS = 4;
+const EXTRA_PINGS_PER_ROUND = 4;
 /**
  * How many other members are asked to ping a member that did not respond (SWIM's indirect probe).
  */
-const RELAYS = 3;
+const INDIRECT_PROBES = 3;
 /** The number of rounds that a seed has to accept the connection and respond. */
-const SEED_ROUNDS = 5;
+const SEED_TIMEOUT_ROUNDS = 5;
 /** The number of seeds that are queried at the same time. */
-const SEEDS_AT_ONCE = 8;
+const MAX_CONCURRENT_SEEDS = 8;
 
 /**
  * How many rounds can pass between two pings to a healthy member. In a large cluster, its turn can
  * come first in one pass and last in the next.
  */
 export function maxRoundsBetweenPings(peers: number): number {
-  return peers <= PROBES ? 1 : Math.ceil((2 * peers) / (PROBES - SUSPECT_PROBES));
+  return peers <= PROBES_PER_ROUND
+    ? 1
+    : Math.ceil((2 * peers) / (PROBES_PER_ROUND - SUSPECT_PROBES_PER_ROUND));
 }
 
 export interface GossipOptions extends SystemPorts {
@@ -61,7 +63,7 @@ export interface GossipOptions extends SystemPorts {
   readonly intervalMs: number;
   readonly onRound?: () => void;
   /** Called when a peer responds to a ping. `sentAtMs` is on the monotonic clock. */
-  readonly onPong?: (nodeId: string, pong: PingAnswer, sentAtMs: number) => void;
+  readonly onPong?: (nodeId: string, pong: PingResponse, sentAtMs: number) => void;
   /**
    * Called with a ping's round-trip time, or undefined if there was no response. Feeds circuit
    * breakers and latency estimates.
@@ -71,7 +73,7 @@ export interface GossipOptions extends SystemPorts {
    * Called with the status that requests should assume for the member from now on. Initially all
    * are alive.
    */
-  readonly onStatus?: (nodeId: string, believed: MemberStatus) => void;
+  readonly onStatus?: (nodeId: string, gossipStatus: MemberStatus) => void;
   /** Called when a member has a new address, and no longer responds at the old one. */
   readonly onMoved?: (nodeId: string, address: string) => void;
   /**
@@ -89,7 +91,7 @@ export interface GossipOptions extends SystemPorts {
 export type AskSeed = (
   address: string,
   deadlineMs: number,
-) => Promise<RpcReply<'members'> | ReplicaFailure>;
+) => Promise<RpcResponse<'members'> | ReplicaFailure>;
 
 /**
  * Implements SWIM (Das, Gupta and Motivala 2002). The status rules are in
@@ -102,11 +104,11 @@ export type AskSeed = (
  * A clock jump or a paused process must not cause others to be declared dead, so time is counted in
  * rounds during which this node was running.
  */
-export class Gossip implements BackgroundPart {
+export class Gossip implements BackgroundComponent {
   readonly #members: Membership;
   readonly #probes: readonly Probe[];
-  readonly #probeOf: ReadonlyMap<string, Probe>;
-  readonly #waits: Waits;
+  readonly #probesById: ReadonlyMap<string, Probe>;
+  readonly #waits: CancelableWaits;
   #stopRounds: CancelTimer = () => {};
   /**
    * The status that was last passed to {@link GossipOptions.onStatus}, for members that are not
@@ -114,16 +116,16 @@ export class Gossip implements BackgroundPart {
    */
   readonly #reported = new Map<string, MemberStatus>();
   /** The new addresses of members that still respond at their old ones. */
-  readonly #moves = new Map<string, string>();
+  readonly #pendingMoves = new Map<string, string>();
   /** The order of members in this pass, and the position in it. */
   #pass: readonly Probe[] = [];
-  #turn = 0;
+  #passIndex = 0;
   #rounds = 0;
   #roundAtMs: number;
-  #extraPings = EXTRA_PINGS;
+  #extraPingsLeft = EXTRA_PINGS_PER_ROUND;
   /** Whether this round may still request a peer's full membership state. */
-  #mayAskMembers = true;
-  #seedsAsked = 0;
+  #mayRequestMembers = true;
+  #seedsQueried = 0;
   /**
    * The first round in which seeds may be queried. Round 1 is skipped, because connections are
    * still opening.
@@ -134,30 +136,30 @@ export class Gossip implements BackgroundPart {
     const { nodeId, members, clock, timers, intervalMs } = options;
     this.#roundAtMs = clock.monotonicMs();
     this.#members = new Membership(nodeId, Math.max(1, clock.wallMs()), members, this.#roundAtMs);
-    this.#waits = new Waits(clock, timers);
+    this.#waits = new CancelableWaits(clock, timers);
     const ports: ProbePorts = {
       nodeId,
       intervalMs,
       clock,
       waits: this.#waits,
-      news: (to) => (this.#isRecognized(to) ? this.#members.news(to) : []),
-      take: (from, rumours) => {
-        if (this.#isRecognized(from)) this.#take(rumours);
+      updatesToSend: (to) => (this.#isRecognized(to) ? this.#members.selectUpdates(to) : []),
+      applyUpdates: (from, updates) => {
+        if (this.#isRecognized(from)) this.#applyUpdates(updates);
       },
       onPong: options.onPong ?? (() => {}),
       onPing: options.onPing ?? (() => {}),
-      onAnswered: (probe) => this.#reportStatus(probe),
+      onResponded: (probe) => this.#reportStatus(probe),
       onMissed: (probe) => this.#onMissed(probe),
     };
     this.#probes = options.peers.map((peer) => new Probe(peer, ports));
-    this.#probeOf = new Map(this.#probes.map((probe) => [probe.nodeId, probe]));
+    this.#probesById = new Map(this.#probes.map((probe) => [probe.nodeId, probe]));
   }
 
   /** Starts with a round at once. */
   start(): void {
     const { timers, intervalMs } = this.options;
-    this.#stopRounds = timers.every(intervalMs, () => this.#round());
-    this.#round();
+    this.#stopRounds = timers.every(intervalMs, () => this.#runRound());
+    this.#runRound();
   }
 
   async stop(): Promise<void> {
@@ -168,12 +170,12 @@ export class Gossip implements BackgroundPart {
   /**
    * Handles an incoming ping: applies its gossip updates, and returns the updates for the response.
    */
-  exchange({ from, rumours }: PingRequest): readonly Rumour[] {
-    if (!this.#probeOf.has(from)) return [];
-    this.#take(rumours.slice(0, MAX_RUMOURS));
-    return this.#members.news(
+  handlePing({ from, rumours: updates }: PingRequest): readonly GossipUpdate[] {
+    if (!this.#probesById.has(from)) return [];
+    this.#applyUpdates(updates.slice(0, MAX_GOSSIP_UPDATES));
+    return this.#members.selectUpdates(
       from,
-      rumours.find(({ nodeId }) => nodeId === from),
+      updates.find(({ nodeId }) => nodeId === from),
     );
   }
 
@@ -181,26 +183,26 @@ export class Gossip implements BackgroundPart {
    * Pings `target` on behalf of a node that cannot reach it (SWIM's indirect probe), and returns
    * whether it responded.
    */
-  async reaches(target: string, deadlineMs: number): Promise<boolean> {
+  async probeOnBehalf(target: string, deadlineMs: number): Promise<boolean> {
     if (target === this.options.nodeId) return true;
-    return this.#probeOf.get(target)?.ping(deadlineMs) ?? false;
+    return this.#probesById.get(target)?.ping(deadlineMs) ?? false;
   }
 
   /** Everything that this node knows of the members. */
-  get rumours(): readonly Rumour[] {
+  get updates(): readonly GossipUpdate[] {
     return this.#members.all;
   }
 
   addressOf(nodeId: string): string | undefined {
-    return this.#members.of(nodeId)?.address;
+    return this.#members.get(nodeId)?.address;
   }
 
   /** Returns this node's view of each member, including itself, sorted by id. */
-  beliefs(): readonly MemberBelief[] {
+  memberStatuses(): readonly MemberBelief[] {
     const nowMs = this.options.clock.monotonicMs();
-    return this.#members.all.map((rumour) => ({
-      ...rumour,
-      forMs: nowMs - this.#members.sinceMs(rumour.nodeId),
+    return this.#members.all.map((update) => ({
+      ...update,
+      forMs: nowMs - this.#members.sinceMs(update.nodeId),
     }));
   }
 
@@ -208,73 +210,77 @@ export class Gossip implements BackgroundPart {
    * Pings a member that has just become reachable. At most once per round, such a member is also
    * asked for its full membership state.
    */
-  connected(nodeId: string): void {
-    const probe = this.#probeOf.get(nodeId);
+  onConnected(nodeId: string): void {
+    const probe = this.#probesById.get(nodeId);
     if (probe === undefined || this.#waits.stopped) return;
     const deadlineMs = this.options.clock.monotonicMs() + this.options.intervalMs;
     void probe.ping(deadlineMs);
-    if (!this.#mayAskMembers || !this.#isRecognized(nodeId)) return;
-    this.#mayAskMembers = false;
-    void this.#learnFrom(probe.peer.ask('members', { from: this.options.nodeId }, deadlineMs));
+    if (!this.#mayRequestMembers || !this.#isRecognized(nodeId)) return;
+    this.#mayRequestMembers = false;
+    void this.#applyMembersResponse(
+      probe.peer.callRpc('members', { from: this.options.nodeId }, deadlineMs),
+    );
   }
 
   /**
    * Records that a member responded to a request. If it is suspected or declared dead, a ping lets
    * it refute that.
    */
-  heard(nodeId: string): void {
-    const probe = this.#probeOf.get(nodeId);
+  recordResponse(nodeId: string): void {
+    const probe = this.#probesById.get(nodeId);
     if (probe === undefined || this.#waits.stopped) return;
-    probe.answered();
-    if (this.#members.of(nodeId)?.status !== 'alive') this.#pingOutOfTurn(probe);
+    probe.recordResponse();
+    if (this.#members.get(nodeId)?.status !== 'alive') this.#sendExtraPing(probe);
   }
 
   #isRecognized(nodeId: string): boolean {
     return this.options.isRecognized?.(nodeId) ?? true;
   }
 
-  #round(): void {
+  #runRound(): void {
     const { clock, intervalMs, onRound, log } = this.options;
     const nowMs = clock.monotonicMs();
-    if (sleptSince(this.#roundAtMs + intervalMs, nowMs, intervalMs))
+    if (wasPausedSince(this.#roundAtMs + intervalMs, nowMs, intervalMs))
       this.#members.restartSuspicions();
     this.#roundAtMs = nowMs;
     this.#rounds++;
-    this.#extraPings = EXTRA_PINGS;
-    this.#mayAskMembers = true;
+    this.#extraPingsLeft = EXTRA_PINGS_PER_ROUND;
+    this.#mayRequestMembers = true;
     onRound?.();
-    for (const nodeId of this.#moves.keys()) this.#followMove(nodeId);
-    for (const nodeId of this.#members.passRound((id) => this.#hasAnswered(id), nowMs)) {
+    for (const nodeId of this.#pendingMoves.keys()) this.#followMove(nodeId);
+    for (const nodeId of this.#members.endRound((id) => this.#hasResponded(id), nowMs)) {
       log.warn(
         { event: 'peer.dead', peer: nodeId },
         `${nodeId} is considered dead: it was suspected and has not answered since`,
       );
-      this.#reportStatus(this.#probeOf.get(nodeId));
+      this.#reportStatus(this.#probesById.get(nodeId));
     }
-    for (const probe of this.#targets()) {
+    for (const probe of this.#pickTargets()) {
       // In the first round, connections are still opening, so a missing response is no reason for
       // suspicion.
       if (this.#rounds === 1) void probe.ping(nowMs + intervalMs);
-      else void probe.run(() => this.#relaysFor(probe));
+      else void probe.run(() => this.#pickRelays(probe));
     }
-    this.#askSeeds();
+    this.#querySeeds();
   }
 
   /** The members to probe in this round. */
-  #targets(): Iterable<Probe> {
-    if (this.#probes.length <= PROBES) return this.#probes;
+  #pickTargets(): Iterable<Probe> {
+    if (this.#probes.length <= PROBES_PER_ROUND) return this.#probes;
     const { suspects } = this.#members;
     const targets = new Set<Probe>();
-    for (let i = 0; i < Math.min(suspects.length, SUSPECT_PROBES); i++) {
-      const nodeId = suspects[(this.#rounds * SUSPECT_PROBES + i) % suspects.length] as string;
-      targets.add(this.#probeOf.get(nodeId) as Probe);
+    for (let i = 0; i < Math.min(suspects.length, SUSPECT_PROBES_PER_ROUND); i++) {
+      const nodeId = suspects[
+        (this.#rounds * SUSPECT_PROBES_PER_ROUND + i) % suspects.length
+      ] as string;
+      targets.add(this.#probesById.get(nodeId) as Probe);
     }
-    while (targets.size < PROBES) {
-      if (this.#turn === this.#pass.length) {
-        this.#pass = this.#some(this.#probes, this.#probes.length);
-        this.#turn = 0;
+    while (targets.size < PROBES_PER_ROUND) {
+      if (this.#passIndex === this.#pass.length) {
+        this.#pass = this.#pickRandom(this.#probes, this.#probes.length);
+        this.#passIndex = 0;
       }
-      targets.add(this.#pass[this.#turn++] as Probe);
+      targets.add(this.#pass[this.#passIndex++] as Probe);
     }
     return targets;
   }
@@ -283,13 +289,13 @@ export class Gossip implements BackgroundPart {
    * Picks the members that will ping this one indirectly. There are none unless it is currently
    * considered alive.
    */
-  #relaysFor({ nodeId }: Probe): readonly Probe[] {
-    if (this.#members.of(nodeId)?.status !== 'alive') return [];
-    const able = this.#probes.filter(
+  #pickRelays({ nodeId }: Probe): readonly Probe[] {
+    if (this.#members.get(nodeId)?.status !== 'alive') return [];
+    const candidates = this.#probes.filter(
       (probe) =>
         probe.nodeId !== nodeId && probe.peer.connected && !this.#reported.has(probe.nodeId),
     );
-    return this.#some(able, RELAYS);
+    return this.#pickRandom(candidates, INDIRECT_PROBES);
   }
 
   #onMissed(probe: Probe): void {
@@ -303,35 +309,36 @@ export class Gossip implements BackgroundPart {
     this.#reportStatus(probe);
   }
 
-  #take(rumours: readonly Rumour[]): void {
+  #applyUpdates(updates: readonly GossipUpdate[]): void {
     const { clock, log } = this.options;
     const nowMs = clock.monotonicMs();
-    for (const rumour of rumours) {
-      const { nodeId } = rumour;
-      const before = this.#members.of(nodeId);
-      const outcome = this.#members.take(rumour, nowMs);
+    for (const update of updates) {
+      const { nodeId } = update;
+      const before = this.#members.get(nodeId);
+      const outcome = this.#members.apply(update, nowMs);
       if (outcome === 'refuted') {
         log.info(
-          { event: 'node.suspected', said: rumour.status },
+          { event: 'node.suspected', said: update.status },
           'others did not believe that this node is alive; they are told that it is',
         );
       }
-      if (outcome === 'news') this.#onNews(this.#probeOf.get(nodeId) as Probe, before as Rumour);
+      if (outcome === 'news')
+        this.#onMemberChanged(this.#probesById.get(nodeId) as Probe, before as GossipUpdate);
     }
   }
 
-  #onNews(probe: Probe, before: Rumour): void {
+  #onMemberChanged(probe: Probe, before: GossipUpdate): void {
     const { nodeId } = probe;
-    const { address, status } = this.#members.of(nodeId) as Rumour;
+    const { address, status } = this.#members.get(nodeId) as GossipUpdate;
     if (address !== before.address) {
       this.options.log.info({ event: 'peer.moved', peer: nodeId, address }, `${nodeId} has moved`);
-      this.#moves.set(nodeId, address);
+      this.#pendingMoves.set(nodeId, address);
       this.#followMove(nodeId);
     }
     this.#reportStatus(probe);
     // Another node cannot reach this member. If this node can, the ping notifies the member of the
     // suspicion, so that it can refute it.
-    if (status !== 'alive') this.#pingOutOfTurn(probe);
+    if (status !== 'alive') this.#sendExtraPing(probe);
   }
 
   /**
@@ -339,33 +346,33 @@ export class Gossip implements BackgroundPart {
    * may have come from another process with the same name.
    */
   #followMove(nodeId: string): void {
-    const address = this.#moves.get(nodeId);
+    const address = this.#pendingMoves.get(nodeId);
     if (address === undefined || this.options.isRecognized?.(nodeId) === true) return;
-    this.#moves.delete(nodeId);
+    this.#pendingMoves.delete(nodeId);
     this.options.onMoved?.(nodeId, address);
   }
 
-  #pingOutOfTurn(probe: Probe): void {
-    if (this.#extraPings === 0 || probe.pinging) return;
-    this.#extraPings--;
+  #sendExtraPing(probe: Probe): void {
+    if (this.#extraPingsLeft === 0 || probe.pinging) return;
+    this.#extraPingsLeft--;
     void probe.ping(this.options.clock.monotonicMs() + this.options.intervalMs);
   }
 
   /** Whether the member has responded to this node since its status last changed. */
-  #hasAnswered(nodeId: string): boolean {
-    const heardAtMs = this.#probeOf.get(nodeId)?.heardAtMs ?? -Infinity;
-    return heardAtMs >= this.#members.sinceMs(nodeId);
+  #hasResponded(nodeId: string): boolean {
+    const lastResponseAtMs = this.#probesById.get(nodeId)?.lastResponseAtMs ?? -Infinity;
+    return lastResponseAtMs >= this.#members.sinceMs(nodeId);
   }
 
   /** Reports what requests should assume about the member, if that has changed. */
   #reportStatus(probe: Probe | undefined): void {
     if (probe === undefined) return;
     const { nodeId } = probe;
-    const believed = this.#statusOf(probe);
-    if (believed === (this.#reported.get(nodeId) ?? 'alive')) return;
-    if (believed === 'alive') this.#reported.delete(nodeId);
-    else this.#reported.set(nodeId, believed);
-    this.options.onStatus?.(nodeId, believed);
+    const gossipStatus = this.#computeStatus(probe);
+    if (gossipStatus === (this.#reported.get(nodeId) ?? 'alive')) return;
+    if (gossipStatus === 'alive') this.#reported.delete(nodeId);
+    else this.#reported.set(nodeId, gossipStatus);
+    this.options.onStatus?.(nodeId, gossipStatus);
   }
 
   /**
@@ -373,15 +380,15 @@ export class Gossip implements BackgroundPart {
    * alive. A member whose connection still works is at most a suspect, until that connection or a
    * probe fails.
    */
-  #statusOf({ nodeId, peer, missedAtMs }: Probe): MemberStatus {
-    const status = this.#members.of(nodeId)?.status ?? 'alive';
-    if (status === 'alive' || this.#hasAnswered(nodeId)) return 'alive';
+  #computeStatus({ nodeId, peer, missedAtMs }: Probe): MemberStatus {
+    const status = this.#members.get(nodeId)?.status ?? 'alive';
+    if (status === 'alive' || this.#hasResponded(nodeId)) return 'alive';
     const hasFailed = !peer.connected || missedAtMs >= this.#members.sinceMs(nodeId);
     return status === 'dead' && !hasFailed ? 'suspect' : status;
   }
 
   /** Picks `count` probes at random, or all if there are fewer (Fisher-Yates shuffle). */
-  #some(probes: readonly Probe[], count: number): readonly Probe[] {
+  #pickRandom(probes: readonly Probe[], count: number): readonly Probe[] {
     const drawn = [...probes];
     const size = Math.min(count, drawn.length);
     for (let i = 0; i < size; i++) {
@@ -395,7 +402,7 @@ export class Gossip implements BackgroundPart {
    * While any member is unreachable, asks seeds for its address. Seeds that are already connected
    * are skipped.
    */
-  #askSeeds(): void {
+  #querySeeds(): void {
     const { nodeId, seeds, askSeed, clock, intervalMs } = this.options;
     if (askSeed === undefined || this.#rounds < this.#nextSeedRound) return;
     const reached = this.#probes.filter(({ peer }) => peer.connected);
@@ -403,16 +410,18 @@ export class Gossip implements BackgroundPart {
     const ids = [nodeId, ...reached.map((probe) => probe.nodeId)];
     const known = new Set(ids.map((id) => this.addressOf(id)));
     const others = [...new Set(seeds?.())].filter((seed) => !known.has(seed));
-    const deadlineMs = clock.monotonicMs() + SEED_ROUNDS * intervalMs;
-    this.#nextSeedRound = this.#rounds + SEED_ROUNDS;
-    for (let i = 0; i < Math.min(others.length, SEEDS_AT_ONCE); i++) {
-      const seed = others[this.#seedsAsked++ % others.length] as string;
-      void this.#learnFrom(askSeed(seed, deadlineMs));
+    const deadlineMs = clock.monotonicMs() + SEED_TIMEOUT_ROUNDS * intervalMs;
+    this.#nextSeedRound = this.#rounds + SEED_TIMEOUT_ROUNDS;
+    for (let i = 0; i < Math.min(others.length, MAX_CONCURRENT_SEEDS); i++) {
+      const seed = others[this.#seedsQueried++ % others.length] as string;
+      void this.#applyMembersResponse(askSeed(seed, deadlineMs));
     }
   }
 
-  async #learnFrom(reply: Promise<RpcReply<'members'> | ReplicaFailure>): Promise<void> {
-    const answer = await reply;
-    if (!isReplicaFailure(answer) && !this.#waits.stopped) this.#take(answer.members);
+  async #applyMembersResponse(
+    response: Promise<RpcResponse<'members'> | ReplicaFailure>,
+  ): Promise<void> {
+    const answer = await response;
+    if (!isReplicaFailure(answer) && !this.#waits.stopped) this.#applyUpdates(answer.members);
   }
 }

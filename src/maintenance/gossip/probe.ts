@@ -3,32 +3,32 @@
 // interval.
 
 import { FailureDetector } from '../../core/cluster/failure-detector.js';
-import { MAX_RUMOURS, type Rumour } from '../../core/cluster/membership.js';
+import { MAX_GOSSIP_UPDATES, type GossipUpdate } from '../../core/cluster/membership.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { Peer, PingAnswer } from '../../io/messages/peer.js';
-import type { Waits } from '../waits.js';
+import type { Peer, PingResponse } from '../../io/messages/peer.js';
+import type { CancelableWaits } from '../cancelable-waits.js';
 
 /** The timeout before any round trip has been measured is the gossip interval divided by this. */
-const UNTRIED_PARTS = 3;
+const INITIAL_TIMEOUT_DIVISOR = 3;
 /**
  * The smallest standard deviation that {@link FailureDetector} assumes is the interval divided by
  * this.
  */
-const DEVIATION_PARTS = 40;
+const MIN_DEVIATION_DIVISOR = 40;
 /** The maximum timeout of a direct ping, in rounds, however slow the link is. */
-const SLOWEST_ROUNDS = 5;
+const MAX_TIMEOUT_ROUNDS = 5;
 /** Relays get this multiple of the direct ping's timeout, since their path is longer. */
-const RELAY_SHARE = 1.5;
+const RELAY_TIMEOUT_FACTOR = 1.5;
 /**
  * The fraction of a round that a probe lasts. It ends before the next round, so that each round can
  * start one.
  */
-const PROBE_SHARE = 0.9;
+const PROBE_ROUND_FRACTION = 0.9;
 /**
  * If a timer is late by more than a round divided by this, the process was paused. Missing
  * responses then say nothing about other members.
  */
-const SLEPT_PARTS = 2;
+const PAUSE_DETECTION_DIVISOR = 2;
 
 const UNREACHED = Promise.resolve(false);
 
@@ -37,28 +37,28 @@ export interface ProbePorts {
   readonly nodeId: string;
   readonly intervalMs: number;
   readonly clock: Clock;
-  readonly waits: Waits;
+  readonly waits: CancelableWaits;
   /** Returns the gossip updates to send with a ping to the member. */
-  readonly news: (nodeId: string) => readonly Rumour[];
+  readonly updatesToSend: (nodeId: string) => readonly GossipUpdate[];
   /** Applies the gossip updates in the member's response. Their number is bounded. */
-  readonly take: (from: string, rumours: readonly Rumour[]) => void;
-  readonly onPong: (nodeId: string, pong: PingAnswer, sentAtMs: number) => void;
+  readonly applyUpdates: (from: string, updates: readonly GossipUpdate[]) => void;
+  readonly onPong: (nodeId: string, pong: PingResponse, sentAtMs: number) => void;
   readonly onPing: (nodeId: string, roundTripMs: number | undefined) => void;
-  readonly onAnswered: (probe: Probe) => void;
+  readonly onResponded: (probe: Probe) => void;
   /** Called when neither this node nor any relay got a response. */
   readonly onMissed: (probe: Probe) => void;
 }
 
 /** Whether something due at `dueAtMs` is so late that the process must have been paused. */
-export function sleptSince(dueAtMs: number, nowMs: number, intervalMs: number): boolean {
-  return nowMs - dueAtMs > intervalMs / SLEPT_PARTS;
+export function wasPausedSince(dueAtMs: number, nowMs: number, intervalMs: number): boolean {
+  return nowMs - dueAtMs > intervalMs / PAUSE_DETECTION_DIVISOR;
 }
 
 /** Probes one other member, and holds what this node has directly observed about it. */
 export class Probe {
   readonly nodeId: string;
   /** When the member last responded to anything, or -Infinity if never. */
-  heardAtMs = -Infinity;
+  lastResponseAtMs = -Infinity;
   /** When a probe last failed, both directly and through others. */
   missedAtMs = -Infinity;
   readonly #detector: FailureDetector;
@@ -73,9 +73,9 @@ export class Probe {
     const { intervalMs } = ports;
     this.nodeId = peer.nodeId;
     this.#detector = new FailureDetector({
-      untriedMs: intervalMs / UNTRIED_PARTS,
-      leastDeviationMs: intervalMs / DEVIATION_PARTS,
-      mostMs: SLOWEST_ROUNDS * intervalMs,
+      initialTimeoutMs: intervalMs / INITIAL_TIMEOUT_DIVISOR,
+      minDeviationMs: intervalMs / MIN_DEVIATION_DIVISOR,
+      maxTimeoutMs: MAX_TIMEOUT_ROUNDS * intervalMs,
     });
   }
 
@@ -98,9 +98,9 @@ export class Probe {
   }
 
   /** Records that the member responded to a ping or any other call. */
-  answered(): void {
-    this.heardAtMs = this.ports.clock.monotonicMs();
-    this.ports.onAnswered(this);
+  recordResponse(): void {
+    this.lastResponseAtMs = this.ports.clock.monotonicMs();
+    this.ports.onResponded(this);
   }
 
   /**
@@ -111,66 +111,68 @@ export class Probe {
     if (this.#probing) return;
     this.#probing = true;
     const { clock, intervalMs, waits, onMissed } = this.ports;
-    const beganAtMs = clock.monotonicMs();
+    const startedAtMs = clock.monotonicMs();
     const { timeoutMs } = this.#detector;
-    const endAtMs = beganAtMs + Math.max(PROBE_SHARE * intervalMs, (1 + RELAY_SHARE) * timeoutMs);
+    const endAtMs =
+      startedAtMs +
+      Math.max(PROBE_ROUND_FRACTION * intervalMs, (1 + RELAY_TIMEOUT_FACTOR) * timeoutMs);
     const direct = this.ping(endAtMs);
     const reached =
-      (await waits.within(direct, beganAtMs + timeoutMs)) ||
-      (await waits.within(this.#reachedBy(relays(), direct, endAtMs), endAtMs)) ||
+      (await waits.within(direct, startedAtMs + timeoutMs)) ||
+      (await waits.within(this.#probeIndirectly(relays(), direct, endAtMs), endAtMs)) ||
       // Nobody has reached the member yet, but it may still respond to another call in time.
       (await waits.until(endAtMs));
-    const slept = sleptSince(endAtMs, clock.monotonicMs(), intervalMs);
+    const wasPaused = wasPausedSince(endAtMs, clock.monotonicMs(), intervalMs);
     // If the connection was opened in the meantime, another ping is in flight.
-    const answers = reached || (await (this.#ping ?? UNREACHED));
+    const responded = reached || (await (this.#ping ?? UNREACHED));
     this.#probing = false;
-    if (answers || slept || waits.stopped || this.heardAtMs >= beganAtMs) return;
+    if (responded || wasPaused || waits.stopped || this.lastResponseAtMs >= startedAtMs) return;
     this.missedAtMs = clock.monotonicMs();
     onMissed(this);
   }
 
   async #send(deadlineMs: number): Promise<boolean> {
-    const { nodeId: from, clock, waits, news, take, onPing, onPong } = this.ports;
+    const { nodeId: from, clock, waits, updatesToSend, applyUpdates, onPing, onPong } = this.ports;
     const { nodeId } = this;
     const sentAtMs = clock.monotonicMs();
-    const answer = await this.peer.ping({ from, rumours: news(nodeId) }, deadlineMs);
+    const response = await this.peer.ping({ from, rumours: updatesToSend(nodeId) }, deadlineMs);
     // A ping that was not sent says nothing. A refusal shows that the member is alive.
-    if (waits.stopped || answer.kind === 'unreachable') return false;
-    if (answer.kind === 'failed') {
+    if (waits.stopped || response.kind === 'unreachable') return false;
+    if (response.kind === 'failed') {
       onPing(nodeId, undefined);
       return false;
     }
     const roundTripMs = clock.monotonicMs() - sentAtMs;
     onPing(nodeId, roundTripMs);
     this.#detector.observe(roundTripMs);
-    if (answer.kind === 'pong') {
-      onPong(nodeId, answer, sentAtMs);
-      take(nodeId, answer.rumours.slice(0, MAX_RUMOURS));
+    if (response.kind === 'pong') {
+      onPong(nodeId, response, sentAtMs);
+      applyUpdates(nodeId, response.rumours.slice(0, MAX_GOSSIP_UPDATES));
     }
-    this.answered();
+    this.recordResponse();
     return true;
   }
 
-  #reachedBy(
+  #probeIndirectly(
     relays: readonly Probe[],
     direct: Promise<boolean>,
     deadlineMs: number,
   ): Promise<boolean> {
     const indirect = relays.map(async ({ peer }) => {
-      const answer = await peer.ask('probe', { target: this.nodeId }, deadlineMs);
-      return answer.kind === 'reply' && answer.reached;
+      const response = await peer.callRpc('probe', { target: this.nodeId }, deadlineMs);
+      return response.kind === 'reply' && response.reached;
     });
-    return anyOf([direct, ...indirect]);
+    return anyTrue([direct, ...indirect]);
   }
 }
 
 /** Resolves to true as soon as one promise does, or to false if none does. */
-function anyOf(answers: readonly Promise<boolean>[]): Promise<boolean> {
+function anyTrue(responses: readonly Promise<boolean>[]): Promise<boolean> {
   return new Promise((resolve) => {
-    let open = answers.length;
-    const onAnswer = (reached: boolean): void => {
-      if (reached || --open === 0) resolve(reached);
+    let pending = responses.length;
+    const onResponse = (reached: boolean): void => {
+      if (reached || --pending === 0) resolve(reached);
     };
-    for (const answer of answers) void answer.then(onAnswer);
+    for (const response of responses) void response.then(onResponse);
   });
 }

@@ -7,11 +7,11 @@ import { hash32 } from '../../core/records/hash.js';
 import type { ErrorCode } from '../../core/errors.js';
 import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Hints } from '../../replica/hints/hints.js';
-import { keyOfMark, type Mark } from '../../replica/hints/hinted-keys.js';
-import { CopyFlow, type Copy, type CopyEnd, type KeyToCopy } from '../copy-flow.js';
+import { decodeHintMark, type HintMark } from '../../replica/hints/hinted-keys.js';
+import { CopyFlow, type RecordCopy, type CopyResult, type KeyToCopy } from '../copy-flow.js';
 import { Loop } from '../loop.js';
-import type { Parts } from '../node-parts.js';
-import { Pace } from '../pace.js';
+import type { PickDeps } from '../maintenance-deps.js';
+import { Pacer } from '../pace.js';
 
 /** How often undelivered hints are retried. */
 const POLL_MS = 500;
@@ -25,10 +25,10 @@ const BUSY_WINDOW = 256;
  * While serving requests, delivery pauses only a quarter as long as it works, because a returning
  * node should catch up quickly.
  */
-const REST_SHARE = 0.25;
+const PAUSE_RATIO = 0.25;
 
 /** Errors that may be temporary, so the hint is kept. After any other rejection, it is dropped. */
-const PASSING: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
+const TRANSIENT_ERRORS: ReadonlySet<ErrorCode> = new Set<ErrorCode>([
   'UNAVAILABLE',
   'OVERLOADED',
   'TIMED_OUT',
@@ -43,7 +43,9 @@ export interface HintHolder extends Peer {
   readonly problem: string | undefined;
 }
 
-export interface HintDeliveryOptions extends Parts<'clock' | 'timers' | 'log' | 'peerOf' | 'busy'> {
+export interface HintDeliveryOptions extends PickDeps<
+  'clock' | 'timers' | 'log' | 'peerOf' | 'busy'
+> {
   readonly holder: HintHolder;
   readonly placementVersion: () => number;
   /** Whether both this node and that one are replicas of the partition. Default: they are. */
@@ -84,7 +86,7 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
   #deliver(nodeId: string, isNewConnection: boolean): void {
     const peer = this.options.peerOf(nodeId);
     // A node without a peer is no longer a member, so its hints are dropped.
-    if (peer === undefined) return this.options.holder.hints.forsake(nodeId);
+    if (peer === undefined) return this.options.holder.hints.dropAllForNode(nodeId);
     if (this.#deliveries.get(nodeId)?.peer !== peer)
       this.#deliveries.set(nodeId, new TargetDelivery(peer, this.options));
     this.#deliveries.get(nodeId)?.start(isNewConnection);
@@ -93,22 +95,22 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
 
 /** Delivers the hints for one target. */
 class TargetDelivery {
-  readonly #pace: Pace;
-  readonly #flow: CopyFlow<Mark>;
+  readonly #pace: Pacer;
+  readonly #flow: CopyFlow<HintMark>;
   /** Whether delivery is suspended after a failure, until the next poll or reconnection. */
-  #isHeldUp = false;
+  #awaitsRetry = false;
   /**
    * The number of keys that were delivered since the target reconnected, or undefined once it has
    * caught up.
    */
-  #brought: number | undefined;
+  #deliveredKeys: number | undefined;
 
   constructor(
     readonly peer: Peer,
     readonly options: HintDeliveryOptions,
   ) {
     const { clock, timers, busy, placementVersion } = options;
-    this.#pace = new Pace(clock, timers, busy, REST_SHARE);
+    this.#pace = new Pacer(clock, timers, busy, PAUSE_RATIO);
     this.#flow = new CopyFlow({
       clock,
       pace: this.#pace,
@@ -116,16 +118,16 @@ class TargetDelivery {
       placementVersion,
       maxWindow: MAX_WINDOW,
       busyWindow: BUSY_WINDOW,
-      next: () => this.#next(),
+      next: () => this.#nextKey(),
       onEnd: (copy, end) => this.#onEnd(copy, end),
     });
   }
 
   start(isNewConnection: boolean): void {
-    this.#isHeldUp = false;
+    this.#awaitsRetry = false;
     if (isNewConnection) {
       this.#flow.reset();
-      this.#brought = 0;
+      this.#deliveredKeys = 0;
     }
     if (this.#flow.isIdle) this.#pace.begin();
     this.#flow.pump();
@@ -135,36 +137,36 @@ class TargetDelivery {
     this.#flow.stop();
   }
 
-  #next(): KeyToCopy<Mark> | undefined {
+  #nextKey(): KeyToCopy<HintMark> | undefined {
     const { peer, options } = this;
     const { holder } = options;
-    if (this.#isHeldUp || !peer.connected || holder.problem !== undefined) return undefined;
-    const of = holder.hints.take(peer.nodeId);
-    if (of === undefined) return undefined;
-    const key = keyOfMark(of);
-    return { of, key, keyHash: hash32(key), from: holder, to: peer };
+    if (this.#awaitsRetry || !peer.connected || holder.problem !== undefined) return undefined;
+    const mark = holder.hints.take(peer.nodeId);
+    if (mark === undefined) return undefined;
+    const key = decodeHintMark(mark);
+    return { context: mark, key, keyHash: hash32(key), from: holder, to: peer };
   }
 
-  #onEnd(copy: Copy<Mark>, end: CopyEnd): void {
+  #onEnd(copy: RecordCopy<HintMark>, end: CopyResult): void {
     const { hints } = this.options.holder;
     const { nodeId } = this.peer;
     if (end === 'taken') {
-      hints.confirm(nodeId, copy.of);
-      if (this.#brought !== undefined) this.#brought += 1;
-    } else if (end === 'absent' || this.#isForGood(copy, end)) {
+      hints.confirm(nodeId, copy.context);
+      if (this.#deliveredKeys !== undefined) this.#deliveredKeys += 1;
+    } else if (end === 'absent' || this.#isPermanentFailure(copy, end)) {
       // The record was deleted or is damaged, or the target would refuse it again.
-      hints.drop(nodeId, copy.of);
+      hints.drop(nodeId, copy.context);
     } else {
-      hints.giveBack(nodeId, copy.of);
-      this.#isHeldUp = true;
+      hints.requeue(nodeId, copy.context);
+      this.#awaitsRetry = true;
     }
-    if (hints.hintedTo(nodeId) === 0) this.#tell();
+    if (hints.pendingCount(nodeId) === 0) this.#logCaughtUp();
   }
 
   /** Logs once, when a reconnected target has received everything that it missed. */
-  #tell(): void {
-    const keys = this.#brought ?? 0;
-    this.#brought = undefined;
+  #logCaughtUp(): void {
+    const keys = this.#deliveredKeys ?? 0;
+    this.#deliveredKeys = undefined;
     if (keys === 0) return;
     const { nodeId } = this.peer;
     this.options.log.info(
@@ -173,13 +175,13 @@ class TargetDelivery {
     );
   }
 
-  #isForGood(copy: Copy<Mark>, { kind, code }: ReplicaFailure): boolean {
+  #isPermanentFailure(copy: RecordCopy<HintMark>, { kind, code }: ReplicaFailure): boolean {
     const { holder } = this.options;
     // The holder or the target has left the partition. The membership change synchronizes the
     // replicas before it ends.
     if (this.options.shares?.(this.peer.nodeId, partitionOf(copy.keyHash)) === false) return true;
-    if (copy.answeredBy !== holder) return kind === 'refused' && !PASSING.has(code);
+    if (copy.lastResponder !== holder) return kind === 'refused' && !TRANSIENT_ERRORS.has(code);
     // A failed read need not mean a failed disk: only one block may be damaged.
-    return !PASSING.has(code) || (code === 'STORE_FAILED' && holder.problem === undefined);
+    return !TRANSIENT_ERRORS.has(code) || (code === 'STORE_FAILED' && holder.problem === undefined);
   }
 }

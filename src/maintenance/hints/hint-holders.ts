@@ -5,29 +5,29 @@
 import { checkKey, type Limits } from '../../core/limits.js';
 import { DONE } from '../../io/messages/peer-rpcs.js';
 import { isReplicaFailure } from '../../io/messages/peer.js';
-import { refused, replicaFailureOf } from '../../replica/failure.js';
+import { refused, toReplicaFailure } from '../../replica/failure.js';
 import type { Hints } from '../../replica/hints/hints.js';
 import type { RpcHandlers } from '../../replica/membership/rpc-dispatcher.js';
-import type { Parts } from '../node-parts.js';
+import type { PickDeps } from '../maintenance-deps.js';
 
 /** Keys wait this long, so that several for the same holder and target can be sent together. */
-const BATCH_MS = 10;
+const BATCH_DELAY_MS = 10;
 /**
  * The maximum bytes of keys in one request. Only one request is in flight per batch, so it must
  * carry a round trip's worth of keys.
  */
-const BYTES_AT_ONCE = 1024 * 1024;
+const MAX_REQUEST_BYTES = 1024 * 1024;
 const TIMEOUT_MS = 5_000;
 /** Bound on all keys that are waiting or being sent. */
-const MAX_KEYS = 10_000;
+const MAX_PENDING_KEYS = 10_000;
 
 /** Keys for which one replica should keep hints for one target. */
-interface HintsFor {
+interface HintBatch {
   readonly holder: string;
   readonly target: string;
   keys: Uint8Array[];
   /** Whether a send is scheduled or in flight. */
-  isTelling: boolean;
+  isSending: boolean;
 }
 
 /**
@@ -36,68 +36,68 @@ interface HintsFor {
  * find the difference.
  */
 export class HintHolders {
-  readonly #batches = new Map<string, HintsFor>();
+  readonly #batches = new Map<string, HintBatch>();
   /** The number of keys that are queued or being sent. */
-  #keys = 0;
+  #pendingKeys = 0;
   /** The number of hints that were lost, or may have been. */
   dropped = 0;
   #isStopped = false;
 
-  constructor(private readonly options: Parts<'clock' | 'timers' | 'peerOf'>) {}
+  constructor(private readonly options: PickDeps<'clock' | 'timers' | 'peerOf'>) {}
 
   /**
    * Queues a hint for `holder`, which has the key's record, to deliver to `target`, which missed
    * it.
    */
   keepHint(holder: string, target: string, key: Uint8Array): void {
-    if (this.#isStopped || this.#keys >= MAX_KEYS) {
+    if (this.#isStopped || this.#pendingKeys >= MAX_PENDING_KEYS) {
       this.dropped++;
       return;
     }
     const name = `${holder} ${target}`;
     let batch = this.#batches.get(name);
     if (batch === undefined) {
-      batch = { holder, target, keys: [], isTelling: false };
+      batch = { holder, target, keys: [], isSending: false };
       this.#batches.set(name, batch);
     }
     // Copied, because the key is a view of the frame that it arrived in.
     batch.keys.push(Uint8Array.from(key));
-    this.#keys++;
-    this.#tellSoon(batch);
+    this.#pendingKeys++;
+    this.#scheduleFlush(batch);
   }
 
   stop(): void {
     this.#isStopped = true;
   }
 
-  #tellSoon(batch: HintsFor): void {
-    if (batch.isTelling) return;
-    batch.isTelling = true;
-    this.options.timers.after(BATCH_MS, () => void this.#tell(batch));
+  #scheduleFlush(batch: HintBatch): void {
+    if (batch.isSending) return;
+    batch.isSending = true;
+    this.options.timers.after(BATCH_DELAY_MS, () => void this.#flush(batch));
   }
 
-  async #tell(batch: HintsFor): Promise<void> {
+  async #flush(batch: HintBatch): Promise<void> {
     while (batch.keys.length > 0 && !this.#isStopped) {
       let bytes = 0;
-      const end = batch.keys.findIndex(({ length }) => (bytes += length) > BYTES_AT_ONCE);
+      const end = batch.keys.findIndex(({ length }) => (bytes += length) > MAX_REQUEST_BYTES);
       const keys = batch.keys.splice(0, end === -1 ? Infinity : end);
-      const wasTold = await this.#ask(batch, keys);
-      this.#keys -= keys.length;
-      if (!wasTold) this.dropped += keys.length;
+      const wasStored = await this.#send(batch, keys);
+      this.#pendingKeys -= keys.length;
+      if (!wasStored) this.dropped += keys.length;
     }
-    batch.isTelling = false;
+    batch.isSending = false;
   }
 
-  async #ask({ holder, target }: HintsFor, keys: readonly Uint8Array[]): Promise<boolean> {
+  async #send({ holder, target }: HintBatch, keys: readonly Uint8Array[]): Promise<boolean> {
     const peer = this.options.peerOf(holder);
     if (peer === undefined) return false;
     const deadlineMs = this.options.clock.monotonicMs() + TIMEOUT_MS;
-    return !isReplicaFailure(await peer.ask('store-hints', { target, keys }, deadlineMs));
+    return !isReplicaFailure(await peer.callRpc('store-hints', { target, keys }, deadlineMs));
   }
 }
 
 /** Creates the handler for `store-hints`, with which other nodes ask this replica to keep hints. */
-export function answerHintRequests(
+export function createStoreHintsHandler(
   hints: Hints,
   limits: Limits,
   isTarget: (nodeId: string) => boolean,
@@ -109,6 +109,6 @@ export function answerHintRequests(
       const problem = checkKey(key, limits);
       if (problem !== undefined) return refused('INVALID_ARGUMENT', problem.message);
     }
-    return hints.markDurably(target, keys).then(() => DONE, replicaFailureOf);
+    return hints.markDurably(target, keys).then(() => DONE, toReplicaFailure);
   };
 }

@@ -1,7 +1,7 @@
 import type { Clock } from '../../io/ports/clock.js';
 import type { Peer, ReadCall } from '../../io/messages/peer.js';
 
-const FIRST_MS = 1_000;
+const INITIAL_LIMIT_MS = 1_000;
 
 /**
  * Caps the timeouts of calls to the nodes that data is copied from, once a membership change has
@@ -10,7 +10,7 @@ const FIRST_MS = 1_000;
  * out, so a slow source is still read eventually.
  */
 export class AdaptiveTimeout {
-  #limitMs = FIRST_MS;
+  #limitMs = INITIAL_LIMIT_MS;
   #listVersion = 0;
 
   constructor(private readonly clock: Clock) {}
@@ -20,28 +20,34 @@ export class AdaptiveTimeout {
    * version resets the cap.
    */
   wrap(source: Peer, listVersion: number): Peer {
-    if (listVersion !== this.#listVersion) this.#limitMs = FIRST_MS;
+    if (listVersion !== this.#listVersion) this.#limitMs = INITIAL_LIMIT_MS;
     this.#listVersion = listVersion;
     const limitMs = this.#limitMs;
-    const bounded = (deadlineMs: number): number =>
+    const capDeadline = (deadlineMs: number): number =>
       Math.min(deadlineMs, this.clock.monotonicMs() + limitMs);
-    const noted = <T extends object>(answer: T): T => {
-      if ('code' in answer && answer.code === 'TIMED_OUT') this.#limitMs = 2 * limitMs;
-      return answer;
+    const backOffOnTimeout = <T extends object>(response: T): T => {
+      if ('code' in response && response.code === 'TIMED_OUT') this.#limitMs = 2 * limitMs;
+      return response;
     };
     return {
       nodeId: source.nodeId,
       get connected() {
         return source.connected;
       },
-      ask: async (kind, request, deadlineMs) =>
-        noted(await source.ask(kind, request, bounded(deadlineMs))),
-      scan: async (request, deadlineMs) => noted(await source.scan(request, bounded(deadlineMs))),
+      callRpc: async (kind, request, deadlineMs) =>
+        backOffOnTimeout(await source.callRpc(kind, request, capDeadline(deadlineMs))),
+      scan: async (request, deadlineMs) =>
+        backOffOnTimeout(await source.scan(request, capDeadline(deadlineMs))),
       read(call, slot, part) {
         const { key, keyHash, placementVersion, traceparent } = call;
-        const onRead: ReadCall['onRead'] = (at, answer) => call.onRead(at, noted(answer));
-        const same = { key, keyHash, placementVersion, traceparent };
-        source.read({ ...same, deadlineMs: bounded(call.deadlineMs), onRead }, slot, part);
+        const onRead: ReadCall['onRead'] = (responseSlot, response) =>
+          call.onRead(responseSlot, backOffOnTimeout(response));
+        const callFields = { key, keyHash, placementVersion, traceparent };
+        source.read(
+          { ...callFields, deadlineMs: capDeadline(call.deadlineMs), onRead },
+          slot,
+          part,
+        );
       },
       apply: source.apply.bind(source),
       prepare: source.prepare.bind(source),

@@ -5,17 +5,17 @@
 // Addresses come from three places: the agreed member list ("listed"), this node's settings
 // ("given"), and gossip. A seed is an address that is only asked where the members are.
 
-import type { Rumour } from '../../core/cluster/membership.js';
+import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
-import { addressAmong, areApart, NO_ADDRESS } from '../../core/members/addresses.js';
+import { findAddress, haveDisjointAddresses, NO_ADDRESS } from '../../core/members/addresses.js';
 import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { ADDRESSES_KEY } from '../../replica/store/meta.js';
 import type { NodeSettings } from '../node-ports.js';
-import { problemIn } from './member-ports.js';
+import { messageOrRethrow } from './member-ports.js';
 
-type BookSettings = Pick<
+type AddressBookSettings = Pick<
   NodeSettings,
   'node' | 'address' | 'listensAt' | 'given' | 'seeds' | 'trustFolder'
 >;
@@ -72,18 +72,18 @@ export class AddressBook {
    * Former addresses that the settings have replaced. They are queried as seeds, in case the
    * settings are wrong.
    */
-  readonly replaced: string[] = [];
+  readonly replacedAddresses: string[] = [];
   #entries: Map<string, Entry>;
 
   private constructor(
     private readonly replica: LocalReplica,
-    private readonly settings: BookSettings,
+    private readonly settings: AddressBookSettings,
     private stored: string,
   ) {
-    this.#entries = this.#atStart(new Map(JSON.parse(stored) as [string, Entry][]));
+    this.#entries = this.#buildInitialEntries(new Map(JSON.parse(stored) as [string, Entry][]));
   }
 
-  static async load(replica: LocalReplica, settings: BookSettings): Promise<AddressBook> {
+  static async load(replica: LocalReplica, settings: AddressBookSettings): Promise<AddressBook> {
     const stored = await replica.loadMeta(ADDRESSES_KEY);
     return new AddressBook(replica, settings, stored ? Buffer.from(stored).toString() : '[]');
   }
@@ -125,17 +125,19 @@ export class AddressBook {
       others.every(([, { isUnconfirmed }]) => isUnconfirmed) &&
       others.some(([, { given }]) => given === undefined);
     if (!isCutOff) return undefined;
-    const last = others.map(([id, entry]) => [id, entry.formerAddress ?? entry.listed] as const);
+    const lastKnown = others.map(
+      ([id, entry]) => [id, entry.formerAddress ?? entry.listed] as const,
+    );
     // If all addresses changed at once, the node would ignore these as seeds, so recommend
     // --members.
     const setting = this.#self.isApart
-      ? `--members ${[[node, this.#self.address], ...last].map((pair) => pair.join('=')).join()}`
-      : `--seeds ${last.map(([, address]) => address).join()}`;
+      ? `--members ${[[node, this.#self.address], ...lastKnown].map((pair) => pair.join('=')).join()}`
+      : `--seeds ${lastKnown.map(([, address]) => address).join()}`;
     return (
       'no member has accepted it at its new address yet, so it may run on a copy of the data folder. ' +
       `If it has moved and this lasts, restart it with ${setting} while those nodes run. ` +
       'If it is a copy, or the others have moved too, name all members in --members. ' +
-      `If they are all permanently lost, \`kvctl cluster rescue --lost ${last.map(([id]) => id).join()}\` shows what a rescue would lose`
+      `If they are all permanently lost, \`kvctl cluster rescue --lost ${lastKnown.map(([id]) => id).join()}\` shows what a rescue would lose`
     );
   }
 
@@ -143,32 +145,32 @@ export class AddressBook {
    * Returns why the seed that sent these gossip updates may belong to the cluster that this node
    * was cloned from, or undefined if it is trusted.
    */
-  whyDistrusted(seed: string, rumours: readonly Rumour[]): string | undefined {
+  whyDistrusted(seed: string, updates: readonly GossipUpdate[]): string | undefined {
     const { node } = this.settings;
-    if (this.replaced.includes(seed)) return undefined;
+    if (this.replacedAddresses.includes(seed)) return undefined;
     if (!this.#contacts.includes(seed)) {
       if (!this.fallbackSeeds.includes(seed)) return 'this node has found its cluster meanwhile';
       // Generation 0 means that the seed has restarted since it last saw this node, for example
       // because the cluster was stopped to copy its disks.
-      const own = rumours.find(({ nodeId }) => nodeId === node);
+      const own = updates.find(({ nodeId }) => nodeId === node);
       if (own !== undefined && own.generation > 0 && own.status !== 'alive') return undefined;
       return `it has not seen ${node} go down, so this node may be a copy`;
     }
     const own = Array.from(this.#entries, ([id, { address }]) => ({ id, address }));
-    const told = rumours.map(({ nodeId: id, address }) => ({ id, address }));
-    return this.#self.isApart === true && areApart(own, told, node)
+    const reported = updates.map(({ nodeId: id, address }) => ({ id, address }));
+    return this.#self.isApart === true && haveDisjointAddresses(own, reported, node)
       ? "it knows every member at another address than this node's settings give, so this node may be a copy of its cluster"
       : undefined;
   }
 
   /** Adds the nodes that are new in a member list, and drops those that it no longer has. */
-  follow(layout: Layout): void {
+  applyLayout(layout: Layout): void {
     const { node } = this.settings;
     // After a rescue (a forced membership change), no member may be left that could accept this
     // node.
-    const isAlone = layout.nodes.every(({ id }) => id === node);
+    const isOnlyNode = layout.nodes.every(({ id }) => id === node);
     const entries = new Map([
-      [node, isAlone ? { ...this.#self, isUnconfirmed: undefined } : this.#self],
+      [node, isOnlyNode ? { ...this.#self, isUnconfirmed: undefined } : this.#self],
     ]);
     for (const member of layout.nodes) {
       const entry = this.#entries.get(member.id) ?? this.#newEntry(member, layout);
@@ -178,8 +180,8 @@ export class AddressBook {
     this.#save();
   }
 
-  moved(nodeId: string, address: string): void {
-    this.#change(nodeId, { address });
+  recordMove(nodeId: string, address: string): void {
+    this.#update(nodeId, { address });
   }
 
   /** Records that the member has accepted this node. */
@@ -188,7 +190,7 @@ export class AddressBook {
       const isUnconfirmed = id === nodeId ? undefined : entry.isUnconfirmed;
       this.#entries.set(id, { ...entry, isUnconfirmed, formerAddress: undefined });
     }
-    this.#change(this.settings.node, { isUnconfirmed: undefined, contacts: this.#contacts });
+    this.#update(this.settings.node, { isUnconfirmed: undefined, contacts: this.#contacts });
   }
 
   get #self(): Entry {
@@ -202,11 +204,11 @@ export class AddressBook {
   }
 
   /** Builds the entries at startup from the stored ones and the settings, by the rules above. */
-  #atStart(stored: ReadonlyMap<string, Entry>): Map<string, Entry> {
+  #buildInitialEntries(stored: ReadonlyMap<string, Entry>): Map<string, Entry> {
     const { node, listensAt, given: members = [] } = this.settings;
     const { nodes } = this.replica.list.layout;
     const self = stored.get(node);
-    const former = self?.address ?? addressAmong(nodes, node);
+    const former = self?.address ?? findAddress(nodes, node);
     const own = this.settings.address ?? former ?? '';
     const hasMoved =
       (Boolean(former) && former !== own) || (self?.listensAt ?? listensAt) !== listensAt;
@@ -219,16 +221,20 @@ export class AddressBook {
     for (const { id, address: listed } of nodes.filter((member) => member.id !== node)) {
       const entry = stored.get(id);
       const known = entry && (self || entry.listed === listed) ? entry.address : listed;
-      const given = addressAmong(members, id);
+      const given = findAddress(members, id);
       const isNew = given !== undefined && given !== entry?.given;
       // A folder from release 0.4.0 has no entry for the node itself, and does not record the
       // previous settings.
-      const wins = isNew && (hasMoved || self !== undefined);
+      const settingOverrides = isNew && (hasMoved || self !== undefined);
       // Prefer a changed setting. After a move, forget members that the settings do not name.
-      const address = wins ? given : hasMoved && given === undefined ? NO_ADDRESS : known;
+      const address = settingOverrides
+        ? given
+        : hasMoved && given === undefined
+          ? NO_ADDRESS
+          : known;
       const wasUnconfirmed = hasMoved || entry?.isUnconfirmed === true;
       const isUnconfirmed = wasUnconfirmed || address === NO_ADDRESS || undefined;
-      if (address !== known && !wasUnconfirmed) this.replaced.push(known);
+      if (address !== known && !wasUnconfirmed) this.replacedAddresses.push(known);
       if (given !== undefined && !isNew) isAllNew = false;
       const beforeMove = hasMoved && !entry?.isUnconfirmed ? known : entry?.formerAddress;
       const formerAddress = hasNewIncarnation ? undefined : beforeMove;
@@ -236,8 +242,8 @@ export class AddressBook {
     }
     // True if this is the first start with an address book, or no member has accepted the node
     // since it moved.
-    const isArriving = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
-    const isApart = (isArriving && isAllNew) || (!hasMoved && self?.isApart);
+    const isNewAtAddress = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
+    const isApart = (isNewAtAddress && isAllNew) || (!hasMoved && self?.isApart);
     const isUnconfirmed = entries.size > 0 && former === own && (hasMoved || self?.isUnconfirmed);
     // Older folders have no contacts, but the node's former address is often among its seeds.
     const contacts = self?.contacts ?? (former ? [former] : []);
@@ -258,15 +264,15 @@ export class AddressBook {
    */
   #newEntry({ id, address: listed }: Member, { list, nodes }: Layout): Entry {
     const { node, given: members = [] } = this.settings;
-    const given = addressAmong(members, id);
+    const given = findAddress(members, id);
     const isJoining = !idsOf((list.before ?? list).members).includes(id);
     const own = this.addressOf(node);
-    if (isJoining || (addressAmong(nodes, node) ?? own) === own)
+    if (isJoining || (findAddress(nodes, node) ?? own) === own)
       return { listed, address: listed, given };
     return { listed, address: given ?? NO_ADDRESS, given, isUnconfirmed: true };
   }
 
-  #change(nodeId: string, change: Partial<Entry>): void {
+  #update(nodeId: string, change: Partial<Entry>): void {
     const entry = this.#entries.get(nodeId);
     if (entry !== undefined) this.#entries.set(nodeId, { ...entry, ...change });
     this.#save();
@@ -279,6 +285,6 @@ export class AddressBook {
     const text = JSON.stringify([...this.#entries]);
     if (text === this.stored || this.settings.given === undefined) return;
     this.stored = text;
-    this.replica.saveMeta(ADDRESSES_KEY, Buffer.from(text)).catch(problemIn);
+    this.replica.saveMeta(ADDRESSES_KEY, Buffer.from(text)).catch(messageOrRethrow);
   }
 }

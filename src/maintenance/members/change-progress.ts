@@ -12,25 +12,26 @@ import { majority } from '../../core/quorums/consistency.js';
 import type { ChangeProgress } from '../../io/messages/member-rpcs.js';
 import type { Reports } from './list-exchange.js';
 
-const SILENT = 'it does not answer';
-const NEEDED =
+const NO_RESPONSE_REASON = 'it does not answer';
+const NEEDED_FOR_MAJORITY_REASON =
   'too few replicas are left without it. Start it, or see `kvctl cluster rescue --help`';
 
 /** Returns the nodes that the change is still waiting for, each with the reason. */
-export function waitsOf(layout: Layout, reports: Reports): ChangeProgress['waits'] {
+export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgress['waits'] {
   if (!layout.isChanging) return [];
   const isReady = (id: string): boolean => reports.get(id)?.obstacle === '';
   // After the switch to the new replicas, a node that was declared dead is waited for again once it
   // is back. That spares it a rebuild.
   const isBack = (id: string): boolean =>
     layout.list.before !== undefined && Boolean(reports.get(id)?.places.length);
-  const awaited = new Set(idsOf(layout.nodes).filter((id) => layout.awaits(id) || isBack(id)));
+  const awaited = new Set(idsOf(layout.nodes).filter((id) => layout.mustWaitFor(id) || isBack(id)));
   // Whichever nodes an operator has declared dead, a majority of the new replicas must have all the
   // data.
-  for (const partition of EVERY_PARTITION.filter((at) => layout.isMoving(at))) {
+  for (const partition of EVERY_PARTITION.filter((candidate) => layout.isMoving(candidate))) {
     const replicas = idsOf(layout.replicasOf(partition));
     if (
-      replicas.filter((id) => layout.awaits(id) || isReady(id)).length >= majority(replicas.length)
+      replicas.filter((id) => layout.mustWaitFor(id) || isReady(id)).length >=
+      majority(replicas.length)
     )
       continue;
     for (const id of replicas) if (layout.has(id)) awaited.add(id);
@@ -39,23 +40,28 @@ export function waitsOf(layout: Layout, reports: Reports): ChangeProgress['waits
     .filter((id) => !isReady(id))
     .map((node) => ({
       node,
-      reason: reports.get(node)?.obstacle ?? (layout.awaits(node) ? SILENT : NEEDED),
-      silent: !reports.has(node) && layout.awaits(node),
+      reason:
+        reports.get(node)?.obstacle ??
+        (layout.mustWaitFor(node) ? NO_RESPONSE_REASON : NEEDED_FOR_MAJORITY_REASON),
+      silent: !reports.has(node) && layout.mustWaitFor(node),
     }));
 }
 
 /**
  * Summarizes the change for operators. `copied` and the estimated `total` are numbers of records.
  */
-export function changeProgressOf(layout: Layout, reports: Reports): ChangeProgress {
+export function buildChangeProgress(layout: Layout, reports: Reports): ChangeProgress {
   const { list } = layout;
   const all = [...reports.values()];
-  const places = all.flatMap((report) => report.places);
+  const partitionStates = all.flatMap((report) => report.places);
   const copied = all.reduce((sum, report) => sum + report.copied, 0);
   // Keys are spread by hash, so all partitions have about the same size.
-  const held = places.filter((state) => state === 'held').length;
-  const each = all.reduce((sum, report) => sum + report.held, 0) / Math.max(held, 1);
-  const gained = places.filter((state) => state === 'ahead' || isUnfilled(state)).length;
+  const servedPartitions = partitionStates.filter((state) => state === 'held').length;
+  const recordsPerPartition =
+    all.reduce((sum, report) => sum + report.held, 0) / Math.max(servedPartitions, 1);
+  const gainedPartitions = partitionStates.filter(
+    (state) => state === 'ahead' || isUnfilled(state),
+  ).length;
   return {
     listVersion: list.version,
     members: list.members,
@@ -63,8 +69,8 @@ export function changeProgressOf(layout: Layout, reports: Reports): ChangeProgre
     step: list.next ? 'copying' : list.before ? 'switched' : 'none',
     change: describeChange(list),
     copied,
-    total: Math.max(copied, Math.round(each * gained)),
-    waits: waitsOf(layout, reports),
+    total: Math.max(copied, Math.round(recordsPerPartition * gainedPartitions)),
+    waits: findPendingNodes(layout, reports),
     withoutSeeds: layout.voters.filter((id) => reports.get(id)?.needsSeeds),
   };
 }

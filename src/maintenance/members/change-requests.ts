@@ -5,41 +5,41 @@
 // A change can declare nodes `absent`, so that it does not wait for them. A rescue is a forced
 // change without a majority, which gives up the `lost` nodes and can lose data.
 
-import { featuresForReplication, missingFrom } from '../../core/cluster/features.js';
+import { featuresForReplication, listMissing } from '../../core/cluster/features.js';
 import type { Member } from '../../core/cluster/placement.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { NO_ADDRESS } from '../../core/members/addresses.js';
 import { Layout } from '../../core/members/layout.js';
 import {
   describeChange,
-  endangeredBy,
-  leadsTo,
+  findEndangeredPartitions,
+  includesChange,
   planMemberChange,
-  refusedChange,
-  withoutCopyAfter,
+  createRefusedChangeError,
+  findLostPartitions,
   type MemberChange,
 } from '../../core/members/member-change.js';
 import {
   idsOf,
-  MEMBER_LIST,
+  MEMBER_LIST_FEATURE,
   type MemberList,
   type Roster,
 } from '../../core/members/member-list.js';
 import { isUnfilled } from '../../core/members/partition-states.js';
 import { majority } from '../../core/quorums/consistency.js';
 import type {
-  ChangeBegun,
+  MemberChangeStarted,
   ChangeProgress,
   MemberChangeReport,
 } from '../../io/messages/member-rpcs.js';
 import { isReplicaFailure } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
-import { hexOf } from '../../core/bytes.js';
+import { toHex } from '../../core/bytes.js';
 import type { Finalizer } from '../finalize.js';
-import { REUSE_AFTER_RESCUE } from '../../core/rebuild-advice.js';
-import { changeProgressOf } from './change-progress.js';
+import { REUSE_AFTER_RESCUE_ADVICE } from '../../core/rebuild-advice.js';
+import { buildChangeProgress } from './change-progress.js';
 import type { Reconfiguration } from './reconfiguration.js';
-import { problemIn } from './member-ports.js';
+import { messageOrRethrow } from './member-ports.js';
 
 const PAUSE_MS = 100;
 /** A node that has just been started gets this long to announce itself. */
@@ -48,7 +48,7 @@ const ANNOUNCE_WAIT_MS = 2_000;
  * A running node responds within this time. A connection alone proves nothing, since a paused
  * process keeps it open.
  */
-const ALIVE_MS = 1_000;
+const LIVENESS_TIMEOUT_MS = 1_000;
 
 export class ChangeRequests {
   constructor(
@@ -60,20 +60,24 @@ export class ChangeRequests {
    * Like {@link begin}, but refuses to declare a running node dead. Such a change would be safe,
    * but would needlessly give up the writes that only that node has.
    */
-  async request(asked: MemberChange, deadlineMs: number, dryRun = false): Promise<ChangeBegun> {
+  async request(
+    requested: MemberChange,
+    deadlineMs: number,
+    dryRun = false,
+  ): Promise<MemberChangeStarted> {
     const { ports, exchange } = this.reconfiguration;
     const { nodeId, list } = ports.replica;
-    const declared = asked.absent.filter((id) => list.layout.awaits(id));
-    const answers = await Promise.all(
+    const declared = requested.absent.filter((id) => list.layout.mustWaitFor(id));
+    const responses = await Promise.all(
       declared.map(async (id) => {
         const peer = ports.peerOf(id);
         if (peer?.reachable !== true) return id === nodeId;
-        return !isReplicaFailure(await exchange.sync(peer.raw, Infinity, ALIVE_MS));
+        return !isReplicaFailure(await exchange.sync(peer.raw, Infinity, LIVENESS_TIMEOUT_MS));
       }),
     );
-    const alive = declared.find((_, at) => answers[at]);
-    if (alive === undefined) return this.begin(asked, deadlineMs, dryRun);
-    throw refusedChange(
+    const alive = declared.find((_, index) => responses[index]);
+    if (alive === undefined) return this.begin(requested, deadlineMs, dryRun);
+    throw createRefusedChangeError(
       `${alive} is not down: it answers`,
       `Leave out --dead or --absent, or stop ${alive} first.`,
     );
@@ -83,22 +87,26 @@ export class ChangeRequests {
    * Gets the members to agree on the change, or joins it if it is already in progress. The change
    * then continues in the background. `dryRun` only validates it. Rejects with a KvError.
    */
-  async begin(asked: MemberChange, deadlineMs: number, dryRun = false): Promise<ChangeBegun> {
+  async begin(
+    requested: MemberChange,
+    deadlineMs: number,
+    dryRun = false,
+  ): Promise<MemberChangeStarted> {
     const { ports, ballots } = this.reconfiguration;
     const { replica, clock, timers, random } = ports;
-    const silent = await this.#silentNodes(asked);
-    this.#check(asked);
-    if (asked.kind === 'rescue') checkVoters(replica.list.layout, asked, silent);
-    const nonce = hexOf(random.bytes(8));
+    const unresponsive = await this.#findUnresponsiveNodes(requested);
+    this.#validate(requested);
+    if (requested.kind === 'rescue') checkVoters(replica.list.layout, requested, unresponsive);
+    const nonce = toHex(random.bytes(8));
     // A change that is not allowed is refused before any new node is contacted.
-    if (planMemberChange(replica.list.layout, asked, nonce) !== undefined)
-      checkVoters(replica.list.layout, asked, silent);
-    const change = await this.#withNewNodes(asked);
+    if (planMemberChange(replica.list.layout, requested, nonce) !== undefined)
+      checkVoters(replica.list.layout, requested, unresponsive);
+    const change = await this.#resolveNewNodes(requested);
     const lost = change.kind === 'rescue' ? [...replica.list.layout.list.lost, ...change.lost] : [];
     // Count the loss under a pending proposal too. The ballot adopts that proposal first, and former
     // replicas may then delete their copies.
     const { proposal } = replica.list.votes;
-    const loss = lossUnder(
+    const loss = computeLoss(
       [replica.list.layout, ...(proposal ? [new Layout(proposal)] : [])],
       lost,
     );
@@ -107,25 +115,25 @@ export class ChangeRequests {
     for (;;) {
       const { layout } = replica.list;
       const wanted = planMemberChange(layout, change, nonce);
-      const lacking = this.#featuresLackingFor(layout.list, wanted);
-      if (lacking.length > 0) {
-        await this.finalizer.enable(lacking, change.absent, deadlineMs, dryRun);
+      const missingFeatures = this.#findMissingFeatures(layout.list, wanted);
+      if (missingFeatures.length > 0) {
+        await this.finalizer.enable(missingFeatures, change.absent, deadlineMs, dryRun);
         if (replica.list.layout !== layout) continue;
       }
       if (wanted === undefined || dryRun) {
         const list = wanted ?? layout.list;
         // `again` means that this request only declared a node dead in another change, and must be
         // repeated when that change is over.
-        const again = change.kind !== 'rescue' && !leadsTo(list, change);
-        const begun = { listVersion: list.version, change: describeChange(list), again, ...loss };
-        if (!dryRun) return begun;
+        const again = change.kind !== 'rescue' && !includesChange(list, change);
+        const result = { listVersion: list.version, change: describeChange(list), again, ...loss };
+        if (!dryRun) return result;
         const { members, replication } = list.next ?? list;
         const staying = members.filter(({ id }) => !list.lost.includes(id));
-        return { ...begun, planned: { members: staying, replication } };
+        return { ...result, planned: { members: staying, replication } };
       }
-      await ballots.propose(layout, this.#withAddresses(wanted)).catch(problemIn);
+      await ballots.propose(layout, this.#withAddresses(wanted)).catch(messageOrRethrow);
       if (replica.list.layout !== layout) continue;
-      if (clock.monotonicMs() + 2 * PAUSE_MS >= deadlineMs) throw noVote(layout);
+      if (clock.monotonicMs() + 2 * PAUSE_MS >= deadlineMs) throw noQuorumError(layout);
       await sleep(timers, PAUSE_MS * (0.5 + random.fraction()));
     }
   }
@@ -142,20 +150,21 @@ export class ChangeRequests {
         ...member,
         address: (ports.isConfirmed(member.id) && ports.addressOf(member.id)) || NO_ADDRESS,
       }));
-      return { ...changeProgressOf(layout, reports), members };
+      return { ...buildChangeProgress(layout, reports), members };
     }
   }
 
   status(): MemberChangeReport {
     const { replica, needsSeeds } = this.reconfiguration.ports;
-    const { layout, states, isWhole } = replica.list;
+    const { layout, states, hasAllPartitions } = replica.list;
     const { version, members } = layout.list;
     return {
       listVersion: version,
       members: members.length,
       partitionsArriving: states.filter(isUnfilled).length,
       change: describeChange(layout.list),
-      obstacle: layout.isChanging || !isWhole ? this.reconfiguration.report().obstacle : '',
+      obstacle:
+        layout.isChanging || !hasAllPartitions ? this.reconfiguration.report().obstacle : '',
       needsSeeds: needsSeeds && version > 1 && members.length > 1,
     };
   }
@@ -164,9 +173,9 @@ export class ChangeRequests {
    * Returns the nodes that do not respond. Querying them also fetches the newest member list. Nodes
    * that are declared dead are not waited for.
    */
-  async #silentNodes({ absent }: MemberChange): Promise<string[]> {
+  async #findUnresponsiveNodes({ absent }: MemberChange): Promise<string[]> {
     const { replica, peerOf } = this.reconfiguration.ports;
-    if (!replica.features.own.final.includes(MEMBER_LIST)) return [];
+    if (!replica.features.own.final.includes(MEMBER_LIST_FEATURE)) return [];
     const { layout } = replica.list;
     const ids = idsOf(layout.nodes);
     const reports = await this.reconfiguration.exchange.collectReports(
@@ -177,17 +186,18 @@ export class ChangeRequests {
   }
 
   /** Throws unless this node can start the change, and the nodes that it names are valid. */
-  #check(change: MemberChange): void {
+  #validate(change: MemberChange): void {
     const { replica, peerOf } = this.reconfiguration.ports;
     const { nodeId, features } = replica;
     const ids = idsOf(replica.list.layout.nodes);
     const mayBegin = replica.connected || this.#isWaitingSurvivor(change);
-    const unable =
-      this.reconfiguration.whyNoMember() ?? (mayBegin ? undefined : replica.servingState.reason);
-    if (unable !== undefined) throw new KvError('UNAVAILABLE', `${nodeId}: ${unable}`);
-    if (!features.own.final.includes(MEMBER_LIST)) {
+    const unavailableReason =
+      this.reconfiguration.whyNotMember() ?? (mayBegin ? undefined : replica.servingState.reason);
+    if (unavailableReason !== undefined)
+      throw new KvError('UNAVAILABLE', `${nodeId}: ${unavailableReason}`);
+    if (!features.own.final.includes(MEMBER_LIST_FEATURE)) {
       const old = ids
-        .filter((id) => features.knownBy(id)?.includes(MEMBER_LIST) === false)
+        .filter((id) => features.knownBy(id)?.includes(MEMBER_LIST_FEATURE) === false)
         .join(', ');
       throw new KvError(
         'NOT_SUPPORTED',
@@ -201,12 +211,12 @@ export class ChangeRequests {
     }
     const lost = change.kind === 'rescue' ? change.lost : [];
     for (const id of [...change.absent, ...lost, ...('id' in change ? [change.id] : [])]) {
-      if (!ids.includes(id) && !isGoneBy(replica.list.layout.list, change, id))
+      if (!ids.includes(id) && !wasRemovedBySameChange(replica.list.layout.list, change, id))
         throw invalidArgument('node', `"${id}" is none of the members ${ids.join(', ')}`);
     }
     const alive = lost.find((id) => id === nodeId || peerOf(id)?.reachable === true);
     if (alive !== undefined) {
-      throw refusedChange(
+      throw createRefusedChangeError(
         `${alive} is not lost: it is connected`,
         'Leave it out, or stop it first.',
       );
@@ -227,21 +237,24 @@ export class ChangeRequests {
   }
 
   /** The features that must become final before any node is sent the `wanted` list. */
-  #featuresLackingFor(current: MemberList, wanted: MemberList | undefined): string[] {
+  #findMissingFeatures(current: MemberList, wanted: MemberList | undefined): string[] {
     if (wanted?.next === undefined) return [];
     const { final } = this.reconfiguration.ports.replica.features.own;
     const inUse = featuresForReplication((current.next ?? current).replication);
-    return missingFrom([...final, ...inUse], featuresForReplication(wanted.next.replication));
+    return listMissing([...final, ...inUse], featuresForReplication(wanted.next.replication));
   }
 
-  async #withNewNodes(change: MemberChange): Promise<MemberChange> {
-    if (change.kind === 'replace') return { ...change, by: await this.#contact(change.by) };
+  async #resolveNewNodes(change: MemberChange): Promise<MemberChange> {
+    if (change.kind === 'replace') return { ...change, by: await this.#checkNewNode(change.by) };
     if (change.kind !== 'add') return change;
-    return { ...change, nodes: await Promise.all(change.nodes.map((node) => this.#contact(node))) };
+    return {
+      ...change,
+      nodes: await Promise.all(change.nodes.map((node) => this.#checkNewNode(node))),
+    };
   }
 
   /** Checks that a new node is able to join. Returns it with its address and zone filled in. */
-  async #contact(node: Member): Promise<Member> {
+  async #checkNewNode(node: Member): Promise<Member> {
     const { ports, exchange } = this.reconfiguration;
     const { replica, withNonMember, addressOf, timers } = ports;
     const { id } = node;
@@ -251,25 +264,25 @@ export class ChangeRequests {
       await sleep(timers, PAUSE_MS);
     const found = { ...node, address: find() };
     if (found.address === '') {
-      throw refusedChange(
+      throw createRefusedChangeError(
         `${id} has not announced itself`,
         `Start it with --seeds, or name it as ${id}=HOST:PORT.`,
       );
     }
     const { version } = replica.list.layout.list;
-    const reply = await withNonMember(found, (peer) => exchange.sync(peer));
-    const unfit = (why: string): KvError =>
-      refusedChange(`${id} cannot join: ${why}`, 'See its log.');
-    if (isReplicaFailure(reply)) throw unfit(reply.message);
-    if (reply.report.isLost === true) {
-      throw refusedChange(
+    const response = await withNonMember(found, (peer) => exchange.sync(peer));
+    const cannotJoinError = (why: string): KvError =>
+      createRefusedChangeError(`${id} cannot join: ${why}`, 'See its log.');
+    if (isReplicaFailure(response)) throw cannotJoinError(response.message);
+    if (response.report.isLost === true) {
+      throw createRefusedChangeError(
         `${id} at ${found.address} cannot join: it still has its folder from before the rescue`,
-        `${REUSE_AFTER_RESCUE}.`,
+        `${REUSE_AFTER_RESCUE_ADVICE}.`,
       );
     }
-    if (reply.version < version) throw unfit('it does not take the member list');
-    if (reply.report.isQuarantined) throw unfit('its clock is wrong');
-    return { ...found, zone: node.zone || (reply.report.zone ?? '') };
+    if (response.version < version) throw cannotJoinError('it does not take the member list');
+    if (response.report.isQuarantined) throw cannotJoinError('its clock is wrong');
+    return { ...found, zone: node.zone || (response.report.zone ?? '') };
   }
 
   /**
@@ -294,17 +307,21 @@ export class ChangeRequests {
  * Returns the partitions that losing these nodes endangers or leaves without a copy, under any of
  * the layouts.
  */
-function lossUnder(
+function computeLoss(
   layouts: readonly Layout[],
   lost: readonly string[],
-): Pick<ChangeBegun, 'endangered' | 'withoutCopy'> {
-  const union = (find: typeof endangeredBy): number[] =>
+): Pick<MemberChangeStarted, 'endangered' | 'withoutCopy'> {
+  const union = (find: typeof findEndangeredPartitions): number[] =>
     [...new Set(layouts.flatMap((layout) => find(layout, lost)))].sort((a, b) => a - b);
-  return { endangered: union(endangeredBy), withoutCopy: union(withoutCopyAfter) };
+  return { endangered: union(findEndangeredPartitions), withoutCopy: union(findLostPartitions) };
 }
 
 /** Whether the node is no longer a member because the same change has already been made. */
-function isGoneBy({ members, rescues }: MemberList, change: MemberChange, id: string): boolean {
+function wasRemovedBySameChange(
+  { members, rescues }: MemberList,
+  change: MemberChange,
+  id: string,
+): boolean {
   if (change.kind === 'rescue') return rescues.some(({ lost }) => lost.includes(id));
   if (change.kind !== 'replace') return false;
   // A node that replaced another has `seat` set, since it took over that node's position in the
@@ -316,11 +333,11 @@ function isGoneBy({ members, rescues }: MemberList, change: MemberChange, id: st
  * Throws if too few voters respond. A ballot that cannot win would end only at the deadline, with
  * an unknown outcome.
  */
-function checkVoters(layout: Layout, change: MemberChange, silent: readonly string[]): void {
+function checkVoters(layout: Layout, change: MemberChange, unresponsive: readonly string[]): void {
   const isRescue = change.kind === 'rescue';
   const voters = layout.voters.filter((id) => !isRescue || !change.lost.includes(id));
   const needed = isRescue ? voters.length : majority(voters.length);
-  const missing = voters.filter((id) => silent.includes(id));
+  const missing = voters.filter((id) => unresponsive.includes(id));
   if (voters.length - missing.length >= needed) return;
   const remedy = isRescue ? 'add them to --lost' : 'see `kvctl cluster rescue --help`';
   throw new KvError(
@@ -330,7 +347,7 @@ function checkVoters(layout: Layout, change: MemberChange, silent: readonly stri
   );
 }
 
-function noVote({ voters }: Layout): KvError {
+function noQuorumError({ voters }: Layout): KvError {
   return new KvError('NO_QUORUM', `too few of ${voters.join(', ')} have voted on the change`, {
     outcome: 'unknown',
     advice:

@@ -1,4 +1,4 @@
-import { partitionSetOf } from '../../core/cluster/partition-set.js';
+import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { invariant } from '../../core/invariant.js';
 import { isSynced } from '../../core/members/sources.js';
@@ -8,9 +8,9 @@ import { isSource } from '../../core/members/partition-states.js';
 import { isAtOrBelow } from '../../core/records/horizon.js';
 import { compareRecords, versionOf } from '../../core/records/record.js';
 import { encodeVersion } from '../../core/records/version.js';
-import { readFrom, type Peer } from '../../io/messages/peer.js';
-import { forEachAtOnce, untilAborted, type Obstacle } from '../loop.js';
-import { exchange } from '../anti-entropy/exchange.js';
+import { readFromPeer, type Peer } from '../../io/messages/peer.js';
+import { forEachConcurrently, untilAborted, type BlockedReason } from '../loop.js';
+import { runExchange } from '../anti-entropy/exchange.js';
 import type { KeyDifference } from '../anti-entropy/key-difference.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
@@ -47,16 +47,20 @@ export class FinalSync {
    * Makes one attempt. Call it again until it returns undefined. A different `signal` discards the
    * progress so far.
    */
-  async run(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
+  async run(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
     invariant(layout.list.before !== undefined, 'the final sync would run before the switch');
     if (signal !== this.#signal) this.#copied.clear();
     this.#signal = signal;
     // The partitions that this node serves ('held'), and whose replicas have changed.
-    const moving = replica.list.partitions((state, at) => state === 'held' && layout.isMoving(at));
+    const moving = replica.list.partitions(
+      (state, candidate) => state === 'held' && layout.isMoving(candidate),
+    );
     if (moving.length === 0) return undefined;
-    const sources = [...new Set(idsOf(moving.flatMap((at) => layout.formerOf(at))))].sort();
+    const sources = [
+      ...new Set(idsOf(moving.flatMap((candidate) => layout.formerReplicasOf(candidate)))),
+    ].sort();
     const reports = await untilAborted(this.lists.collectReports(layout, sources), signal);
     const unfinished: string[] = [];
     const copyFrom = async (id: string): Promise<void> => {
@@ -64,15 +68,19 @@ export class FinalSync {
       const source = peerOf(id);
       const copied = this.#copied.get(id) ?? new Set();
       this.#copied.set(id, copied);
-      const due = moving.filter((at) => !copied.has(at) && idsOf(layout.formerOf(at)).includes(id));
-      if (source === undefined || due.length === 0) return;
+      const pending = moving.filter(
+        (candidate) =>
+          !copied.has(candidate) && idsOf(layout.formerReplicasOf(candidate)).includes(id),
+      );
+      if (source === undefined || pending.length === 0) return;
       // `places` is the state of each partition on the source.
-      const offered = due.filter((at) => isSource(reports.get(id)?.places[at]));
-      const done = offered.length === 0 ? [] : await this.#pull(layout, source, offered, signal);
+      const available = pending.filter((candidate) => isSource(reports.get(id)?.places[candidate]));
+      const done =
+        available.length === 0 ? [] : await this.#pull(layout, source, available, signal);
       for (const partition of done) copied.add(partition);
-      if (done.length < due.length) unfinished.push(id);
+      if (done.length < pending.length) unfinished.push(id);
     };
-    await untilAborted(forEachAtOnce(sources, layout.list.replication, copyFrom), signal);
+    await untilAborted(forEachConcurrently(sources, layout.list.replication, copyFrom), signal);
     const isDone = moving.every((partition) =>
       isSynced({
         layout,
@@ -100,7 +108,7 @@ export class FinalSync {
     const newer: KeyDifference[] = [];
     const ports = { self, clock, timers, placementVersion: () => layout.placement.version };
     const from = this.#timeout.wrap(source, layout.list.version);
-    const result = await exchange(ports, from, partitionSetOf(partitions), {
+    const result = await runExchange(ports, from, toPartitionSet(partitions), {
       deadlineMs: clock.monotonicMs() + COMPARE_TIMEOUT_MS,
       onlyPulls: true,
       recheckMs: 0,
@@ -112,12 +120,12 @@ export class FinalSync {
     });
     if (result.end !== 'complete') return [];
     const done = new Set(partitions);
-    for (const { partition, corrupt, keptOut } of result.differences) {
-      if (corrupt + keptOut === 0) continue;
+    for (const { partition, corrupt, rejected } of result.differences) {
+      if (corrupt + rejected === 0) continue;
       // The result only counts the copies that failed, so each newer key is checked.
       const keys = newer.filter(({ keyHash }) => partitionOf(keyHash) === partition);
-      const areHere = await Promise.all(keys.map((key) => this.#hasOrSettles(layout, key)));
-      if (corrupt > 0 || newer.length === MAX_NEWER_KEYS || areHere.includes(false))
+      const arePresent = await Promise.all(keys.map((key) => this.#checkOrSettle(layout, key)));
+      if (corrupt > 0 || newer.length === MAX_NEWER_KEYS || arePresent.includes(false))
         done.delete(partition);
     }
     return [...done];
@@ -131,12 +139,17 @@ export class FinalSync {
    * because of one. Only a Paxos round can decide such a key, so this runs one and returns false.
    * The next comparison sees the result.
    */
-  async #hasOrSettles(layout: Layout, { key, keyHash, header }: KeyDifference): Promise<boolean> {
+  async #checkOrSettle(layout: Layout, { key, keyHash, header }: KeyDifference): Promise<boolean> {
     const { replica, clock, settle } = this.ports;
     if (isAtOrBelow(header, replica.horizons.of(partitionOf(keyHash)).sealed)) return true;
     const deadlineMs = clock.monotonicMs() + KEY_TIMEOUT_MS;
     const placementVersion = layout.placement.version;
-    const own = await readFrom(replica, 'header', { key, keyHash, deadlineMs, placementVersion });
+    const own = await readFromPeer(replica, 'header', {
+      key,
+      keyHash,
+      deadlineMs,
+      placementVersion,
+    });
     if (own.kind === 'found' && compareRecords(own.header, header) >= 0) return true;
     await settle(key, encodeVersion(versionOf(header)), deadlineMs);
     return false;

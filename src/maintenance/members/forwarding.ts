@@ -4,28 +4,30 @@
 import { partitionOf } from '../../core/cluster/placement.js';
 import type { Layout } from '../../core/members/layout.js';
 import { EVERY_PARTITION, idsOf } from '../../core/members/member-list.js';
-import type { HeldKey } from '../../replica/commit/held-key.js';
+import type { GroupKeyState } from '../../replica/commit/group-key-state.js';
 import type { MemberPorts } from './member-ports.js';
-import { bareCopy } from '../bootstrap/rebuild.js';
+import { buildCopyCall } from '../bootstrap/rebuild.js';
 
 /**
  * The limit on bytes in flight, above which records are not forwarded. Each call counts as its
  * record plus `CALL_BYTES`. Forwarding thus takes at most a quarter of a connection's limits on
  * bytes and calls, and requests get the rest.
  */
-const MAX_BYTES = 16 * 1024 * 1024;
+const MAX_IN_FLIGHT_BYTES = 16 * 1024 * 1024;
 const CALL_BYTES = 4 * 1024;
 const TIMEOUT_MS = 5_000;
 
 /**
  * Chooses the replica from which a joining one copies a partition, preferring one that is leaving.
  */
-export function sourceAmong(
+export function chooseCopySource(
   replicas: readonly string[],
   layout: Layout,
   partition: number,
 ): string | undefined {
-  return replicas.find((id) => !idsOf(layout.plannedOf(partition)).includes(id)) ?? replicas[0];
+  return (
+    replicas.find((id) => !idsOf(layout.plannedReplicasOf(partition)).includes(id)) ?? replicas[0]
+  );
 }
 
 /**
@@ -41,18 +43,18 @@ export function sourceAmong(
 export class Forwarding {
   /** The nodes to send to, by partition. */
   #joining: (readonly string[])[] = [];
-  #bytes = 0;
+  #inFlightBytes = 0;
 
   constructor(private readonly ports: MemberPorts) {}
 
   /** Recomputes where to forward each partition. Call it for every new member list. */
-  follow(layout: Layout): void {
+  applyLayout(layout: Layout): void {
     const { nodeId, changes } = this.ports.replica;
     this.#joining = EVERY_PARTITION.map((partition) => {
       const replicas = idsOf(layout.replicasOf(partition));
-      const awaited = replicas.filter((id) => layout.awaits(id));
-      if (sourceAmong(awaited, layout, partition) !== nodeId) return [];
-      return idsOf(layout.plannedOf(partition)).filter((id) => !replicas.includes(id));
+      const awaited = replicas.filter((id) => layout.mustWaitFor(id));
+      if (chooseCopySource(awaited, layout, partition) !== nodeId) return [];
+      return idsOf(layout.plannedReplicasOf(partition)).filter((id) => !replicas.includes(id));
     });
     if (this.#joining.some((ids) => ids.length > 0)) changes.listeners.add(this.#send);
     else changes.listeners.delete(this.#send);
@@ -61,18 +63,18 @@ export class Forwarding {
   /**
    * Called with the keys whose records the replica has just stored. `winner` is the stored record.
    */
-  readonly #send = (winners: readonly HeldKey[]): void => {
+  readonly #send = (storedKeys: readonly GroupKeyState[]): void => {
     const { replica, clock, peerOf } = this.ports;
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
     const placementVersion = replica.list.layout.placement.version;
     const shared = { deadlineMs, placementVersion, onApplied: this.#onApplied };
-    for (const { key, keyHash, winner } of winners) {
+    for (const { key, keyHash, winner } of storedKeys) {
       for (const id of this.#joining[partitionOf(keyHash)] ?? []) {
         const peer = peerOf(id);
-        if (peer?.connected !== true || this.#bytes >= MAX_BYTES) continue;
+        if (peer?.connected !== true || this.#inFlightBytes >= MAX_IN_FLIGHT_BYTES) continue;
         const record = winner as Uint8Array;
-        const call = bareCopy(key, keyHash, record, shared);
-        this.#bytes += record.length + CALL_BYTES;
+        const call = buildCopyCall(key, keyHash, record, shared);
+        this.#inFlightBytes += record.length + CALL_BYTES;
         peer.apply(call, record.length + CALL_BYTES);
       }
     }
@@ -82,6 +84,6 @@ export class Forwarding {
    * The `slot` argument, which `apply` passes back unchanged, carries the byte count to release.
    */
   readonly #onApplied = (bytes: number): void => {
-    this.#bytes -= bytes;
+    this.#inFlightBytes -= bytes;
   };
 }

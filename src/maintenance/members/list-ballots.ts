@@ -1,4 +1,4 @@
-import { BALLOT_NONCE_BYTES, ballotAbove, joinVotes } from '../../core/cluster/votes.js';
+import { BALLOT_NONCE_BYTES, ballotAbove, mergeVotes } from '../../core/cluster/votes.js';
 import { invariant } from '../../core/invariant.js';
 import type { Layout } from '../../core/members/layout.js';
 import {
@@ -10,7 +10,7 @@ import {
   type MemberList,
 } from '../../core/members/member-list.js';
 import { majority } from '../../core/quorums/consistency.js';
-import type { Obstacle } from '../loop.js';
+import type { BlockedReason } from '../loop.js';
 import type { ListExchange } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 
@@ -20,7 +20,7 @@ import type { MemberPorts } from './member-ports.js';
  * node that has lost its data find the newest list.
  */
 export class ListBallots {
-  #highest = '';
+  #highestBallot = '';
 
   constructor(
     private readonly ports: MemberPorts,
@@ -44,17 +44,17 @@ export class ListBallots {
     const voters = layout.voters.filter((id) => !isRescue || !wanted.lost.includes(id));
     const needed = isRescue ? voters.length : majority(voters.length);
     // This version changes whenever a member is found to have lost its data.
-    const incarnations = replica.memory.version;
-    const ballot = ballotAbove(this.#highest, random.bytes(BALLOT_NONCE_BYTES));
-    const poll = async (proposal?: MemberList): Promise<ListVotes[] | undefined> => {
-      const given = await this.#poll(list, voters, needed, { ballot, proposal });
+    const incarnationsVersion = replica.memory.version;
+    const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
+    const runPhase = async (proposal?: MemberList): Promise<ListVotes[] | undefined> => {
+      const granted = await this.#collectVotes(list, voters, needed, { ballot, proposal });
       // A member that has lost its data meanwhile may have forgotten a vote that was counted.
-      return replica.memory.version === incarnations ? given : undefined;
+      return replica.memory.version === incarnationsVersion ? granted : undefined;
     };
     // The prepare phase has no proposal. The accept phase follows.
-    const promises = await poll();
-    const proposal = promises && (joinVotes(NO_LIST_VOTES, promises).proposal ?? wanted);
-    if (proposal === undefined || (await poll(proposal)) === undefined) return;
+    const promises = await runPhase();
+    const proposal = promises && (mergeVotes(NO_LIST_VOTES, promises).proposal ?? wanted);
+    if (proposal === undefined || (await runPhase(proposal)) === undefined) return;
     await replica.list.learn(proposal);
   }
 
@@ -66,7 +66,7 @@ export class ListBallots {
    * must therefore record its new incarnation (the id that changes with each data loss), and then
    * report its votes. If none of them has accepted a next list, none was chosen.
    */
-  async findNewest(): Promise<Obstacle | undefined> {
+  async findNewest(): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId, incarnation } = replica;
     const { layout } = replica.list;
@@ -74,30 +74,30 @@ export class ListBallots {
     await replica.servingState.persist();
     const others = voters.filter((id) => id !== nodeId);
     // If it was the only voter, any other node may be the only one that knows what it chose.
-    const asked =
+    const witnesses =
       others.length > 0
         ? others
-        : idsOf(layout.nodes).filter((id) => id !== nodeId && layout.awaits(id));
-    const needed = others.length > 0 ? blockingCount(voters.length) : asked.length;
+        : idsOf(layout.nodes).filter((id) => id !== nodeId && layout.mustWaitFor(id));
+    const needed = others.length > 0 ? blockingCount(voters.length) : witnesses.length;
     const waiting = {
-      blocked: `it needs ${needed} of ${asked.join(', ')} to confirm member list ${list.version}`,
+      blocked: `it needs ${needed} of ${witnesses.join(', ')} to confirm member list ${list.version}`,
     };
     // Do not record the new incarnation unless this attempt can succeed. The node's previous folder
     // may come back, and would then count as outdated.
-    if (others.length > 0 && asked.filter((id) => peerOf(id)?.connected).length < needed) {
+    if (others.length > 0 && witnesses.filter((id) => peerOf(id)?.connected).length < needed) {
       // If an operator decides to trust this folder, the next start must find the list in it.
       await replica.list.persist();
       return waiting;
     }
-    const recorded = await this.exchange.recordAt(asked);
+    const recorded = await this.exchange.recordIncarnationAt(witnesses);
     // An empty ballot only reads a member's votes.
-    const answers = await Promise.all(
+    const responses = await Promise.all(
       recorded.map((id) => this.exchange.vote(id, list, { ballot: '' })),
     );
-    const told = answers.filter((votes) => votes !== undefined);
-    if (told.length < needed || replica.incarnation !== incarnation) return waiting;
-    if (!(await replica.list.recover(layout, told))) return waiting;
-    if (joinVotes(NO_LIST_VOTES, told).proposal === undefined) return undefined;
+    const reportedVotes = responses.filter((votes) => votes !== undefined);
+    if (reportedVotes.length < needed || replica.incarnation !== incarnation) return waiting;
+    if (!(await replica.list.recover(layout, reportedVotes))) return waiting;
+    if (mergeVotes(NO_LIST_VOTES, reportedVotes).proposal === undefined) return undefined;
     await this.propose(layout);
     return { blocked: `it waits for the vote on the member list after ${list.version}` };
   }
@@ -106,22 +106,22 @@ export class ListBallots {
    * Sends one phase of a ballot. Resolves as soon as `needed` voters have granted it, or to
    * undefined if it is preempted or too few do.
    */
-  #poll(
+  #collectVotes(
     list: MemberList,
     voters: readonly string[],
     needed: number,
     ballot: ListBallot,
   ): Promise<ListVotes[] | undefined> {
     return new Promise((resolve, reject) => {
-      const given: ListVotes[] = [];
-      const asked = voters.map(async (id) => {
+      const granted: ListVotes[] = [];
+      const requests = voters.map(async (id) => {
         const votes = await this.exchange.vote(id, list, ballot);
         if (votes === undefined) return;
-        if (votes.promised > this.#highest) this.#highest = votes.promised;
+        if (votes.promised > this.#highestBallot) this.#highestBallot = votes.promised;
         if (votes.promised !== ballot.ballot) resolve(undefined);
-        else if (given.push(votes) === needed) resolve([...given]);
+        else if (granted.push(votes) === needed) resolve([...granted]);
       });
-      Promise.all(asked).then(() => resolve(undefined), reject);
+      Promise.all(requests).then(() => resolve(undefined), reject);
     });
   }
 }

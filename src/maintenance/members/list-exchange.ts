@@ -10,20 +10,20 @@ import {
   type ListVotes,
   type MemberList,
 } from '../../core/members/member-list.js';
-import type { ListMessage, MemberReport } from '../../io/messages/member-rpcs.js';
-import type { RpcReply } from '../../io/messages/peer-rpcs.js';
+import type { MemberListMessage, MemberReport } from '../../io/messages/member-rpcs.js';
+import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
-import { problemIn, type MemberPorts } from './member-ports.js';
+import { messageOrRethrow, type MemberPorts } from './member-ports.js';
 
 const TIMEOUT_MS = 2_000;
 /**
  * The timeout for a node that was declared dead, in addition to two round trips. It is short so
  * that such a node does not slow down every step.
  */
-const ABSENT_MS = 200;
+const ABSENT_TIMEOUT_MS = 200;
 /** How long the address of a node that waits to be added is remembered. */
-const JOIN_REQUEST_MS = 10_000;
-const BEHIND = 'it has not recorded the member list yet';
+const JOIN_REQUEST_TTL_MS = 10_000;
+const BEHIND_REASON = 'it has not recorded the member list yet';
 
 /**
  * The nodes' reports, by node id. In a report, `places` is the state of each partition, and
@@ -35,26 +35,26 @@ export type Reports = ReadonlyMap<string, MemberReport>;
 export class ListExchange {
   readonly #joinRequests = new Map<string, { address: string; untilMs: number }>();
   /** The last error from storing a list, so that it is logged only once. */
-  #problem: string | undefined;
+  #lastStoreError: string | undefined;
 
   constructor(
     private readonly ports: MemberPorts,
     private readonly ownReport: () => MemberReport,
   ) {
     const { replica } = ports;
-    replica.answer('member-list', async (request) => {
+    replica.registerHandler('member-list', async (request) => {
       await this.#receive(request);
       // `knock` is the address of a sender that is not a member, and is waiting to be added.
-      if (request.knock !== undefined) this.#noteJoinRequest(request.from, request.knock);
-      return { kind: 'reply', ...this.#messageFor(request.version), report: ownReport() };
+      if (request.knock !== undefined) this.#recordJoinRequest(request.from, request.knock);
+      return { kind: 'reply', ...this.#buildMessage(request.version), report: ownReport() };
     });
-    replica.answer('list-vote', async (request) => {
+    replica.registerHandler('list-vote', async (request) => {
       const isOurs = await this.#receive(request);
       try {
         const votes = isOurs ? await replica.list.vote(request.version, request) : undefined;
-        return { kind: 'reply', ...this.#messageFor(request.version), votes };
+        return { kind: 'reply', ...this.#buildMessage(request.version), votes };
       } catch (error) {
-        return { kind: 'failed', code: 'STORE_FAILED', message: problemIn(error) };
+        return { kind: 'failed', code: 'STORE_FAILED', message: messageOrRethrow(error) };
       }
     });
   }
@@ -77,21 +77,22 @@ export class ListExchange {
    */
   async sync(
     peer: Peer,
-    theirs = Infinity,
+    peerVersion = Infinity,
     timeoutMs = TIMEOUT_MS,
-  ): Promise<RpcReply<'member-list'> | ReplicaFailure> {
+  ): Promise<RpcResponse<'member-list'> | ReplicaFailure> {
     const { replica, clock, addressOf, certified, isConfirmed } = this.ports;
     const from = replica.nodeId;
     const knock = replica.list.layout.has(from) ? undefined : addressOf(from) || certified?.address;
     // Send no list to an unconfirmed peer: this node may be a clone, and the peer may belong to the
     // original cluster.
-    const mayTell = isConfirmed(peer.nodeId);
-    const request = { ...this.#messageFor(mayTell ? theirs : Infinity), from, knock };
-    const reply = await peer.ask('member-list', request, clock.monotonicMs() + timeoutMs);
-    if (isReplicaFailure(reply)) return reply;
-    await this.#receive(reply);
-    const isBehind = mayTell && reply.version < request.version && request.list === undefined;
-    return isBehind ? this.sync(peer, reply.version, timeoutMs) : reply;
+    const maySendList = isConfirmed(peer.nodeId);
+    const request = { ...this.#buildMessage(maySendList ? peerVersion : Infinity), from, knock };
+    const response = await peer.callRpc('member-list', request, clock.monotonicMs() + timeoutMs);
+    if (isReplicaFailure(response)) return response;
+    await this.#receive(response);
+    const isBehind =
+      maySendList && response.version < request.version && request.list === undefined;
+    return isBehind ? this.sync(peer, response.version, timeoutMs) : response;
   }
 
   /**
@@ -102,12 +103,12 @@ export class ListExchange {
   async collectReports(
     layout: Layout,
     ids: readonly string[] = idsOf(layout.nodes),
-    theirs = Infinity,
+    peerVersion = Infinity,
   ): Promise<Reports> {
     const { replica, peerOf } = this.ports;
     const reports = new Map<string, MemberReport>();
-    const take = (id: string, report: MemberReport, isCurrent: boolean): void =>
-      void reports.set(id, isCurrent ? report : { ...report, places: [], obstacle: BEHIND });
+    const addReport = (id: string, report: MemberReport, isCurrent: boolean): void =>
+      void reports.set(id, isCurrent ? report : { ...report, places: [], obstacle: BEHIND_REASON });
     await Promise.all(
       ids.map(async (id) => {
         const peer = peerOf(id);
@@ -115,15 +116,15 @@ export class ListExchange {
         if (peer?.raw.connected !== true || !layout.has(id)) return;
         // Before its introduction, a node may not know that its folder is an old copy.
         const wasIntroduced = peer.connected;
-        const absentMs = Math.min(ABSENT_MS + 2 * (peer.roundTripMs ?? 0), TIMEOUT_MS);
-        const timeoutMs = layout.awaits(id) ? TIMEOUT_MS : absentMs;
-        const reply = await this.sync(peer.raw, theirs, timeoutMs);
-        if (isReplicaFailure(reply)) return;
-        const isReliable = (wasIntroduced && peer.connected) || reply.report.places.length === 0;
-        take(id, reply.report, isReliable && reply.version === layout.list.version);
+        const absentMs = Math.min(ABSENT_TIMEOUT_MS + 2 * (peer.roundTripMs ?? 0), TIMEOUT_MS);
+        const timeoutMs = layout.mustWaitFor(id) ? TIMEOUT_MS : absentMs;
+        const response = await this.sync(peer.raw, peerVersion, timeoutMs);
+        if (isReplicaFailure(response)) return;
+        const isReliable = (wasIntroduced && peer.connected) || response.report.places.length === 0;
+        addReport(id, response.report, isReliable && response.version === layout.list.version);
       }),
     );
-    take(replica.nodeId, this.ownReport(), replica.list.layout === layout);
+    addReport(replica.nodeId, this.ownReport(), replica.list.layout === layout);
     return reports;
   }
 
@@ -138,34 +139,36 @@ export class ListExchange {
     const clusterIdentity = replica.clusterIdentity.known;
     const request = { clusterIdentity, version: list.version, list, ...ballot };
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
-    const reply = await (other?.raw ?? replica).ask('list-vote', request, deadlineMs);
-    if (isReplicaFailure(reply)) return undefined;
-    await this.#receive(reply);
-    return reply.votes;
+    const response = await (other?.raw ?? replica).callRpc('list-vote', request, deadlineMs);
+    if (isReplicaFailure(response)) return undefined;
+    await this.#receive(response);
+    return response.votes;
   }
 
   /**
    * Asks the nodes to record this node's incarnation (the id that changes with each data loss) on
    * disk. Returns those that did.
    */
-  async recordAt(ids: readonly string[]): Promise<string[]> {
+  async recordIncarnationAt(ids: readonly string[]): Promise<string[]> {
     const { replica, peerOf, clock } = this.ports;
     const request = { nodeId: replica.nodeId, incarnation: replica.incarnation };
-    const asked = ids.flatMap((id) => peerOf(id) ?? []).filter((peer) => peer.reachable);
+    const targets = ids.flatMap((id) => peerOf(id) ?? []).filter((peer) => peer.reachable);
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
-    const asking = asked.map((peer) => peer.ask('record-incarnation', request, deadlineMs));
-    const answers = await Promise.all(asking);
-    return asked.filter((_, at) => answers[at]?.kind === 'reply').map(({ nodeId }) => nodeId);
+    const calls = targets.map((peer) => peer.callRpc('record-incarnation', request, deadlineMs));
+    const responses = await Promise.all(calls);
+    return targets
+      .filter((_, index) => responses[index]?.kind === 'reply')
+      .map(({ nodeId }) => nodeId);
   }
 
-  #messageFor(theirs: number): ListMessage {
+  #buildMessage(peerVersion: number): MemberListMessage {
     const { replica } = this.ports;
     const { list } = replica.list.layout;
     const { version } = list;
     return {
       clusterIdentity: replica.clusterIdentity.known,
       version,
-      list: theirs < version ? list : undefined,
+      list: peerVersion < version ? list : undefined,
     };
   }
 
@@ -173,7 +176,7 @@ export class ListExchange {
    * Stores the message's list if it is newer. Returns whether the sender is known to belong to this
    * cluster.
    */
-  async #receive({ clusterIdentity, list }: ListMessage): Promise<boolean> {
+  async #receive({ clusterIdentity, list }: MemberListMessage): Promise<boolean> {
     const { replica, log } = this.ports;
     const { known } = replica.clusterIdentity;
     const { isNew, state } = replica.servingState;
@@ -183,24 +186,24 @@ export class ListExchange {
     try {
       if (list !== undefined && (isOurs || isEmptyNode)) await replica.list.learn(list);
     } catch (error) {
-      const problem = problemIn(error);
-      if (problem !== this.#problem)
+      const problem = messageOrRethrow(error);
+      if (problem !== this.#lastStoreError)
         log.warn(
           { event: 'members.unrecorded' },
           `a later member list was not recorded: ${problem}`,
         );
-      this.#problem = problem;
+      this.#lastStoreError = problem;
     }
     return isOurs;
   }
 
-  #noteJoinRequest(nodeId: string, address: string): void {
+  #recordJoinRequest(nodeId: string, address: string): void {
     for (const id of this.#joinRequests.keys())
       if (this.joinAddressOf(id) === undefined) this.#joinRequests.delete(id);
     if (this.#joinRequests.size >= MAX_MEMBERS && !this.#joinRequests.has(nodeId)) return;
     this.#joinRequests.set(nodeId, {
       address,
-      untilMs: this.ports.clock.monotonicMs() + JOIN_REQUEST_MS,
+      untilMs: this.ports.clock.monotonicMs() + JOIN_REQUEST_TTL_MS,
     });
   }
 }

@@ -1,7 +1,7 @@
 import { idsOf } from '../../core/members/member-list.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
 import { MEMBER_FEATURES_KEY } from '../../replica/store/meta.js';
-import { problemIn } from './member-ports.js';
+import { messageOrRethrow } from './member-ports.js';
 
 /**
  * Remembers which features each member's release supports, as of its last handshake, so that a node
@@ -13,14 +13,14 @@ export class MemberFeatures {
 
   private constructor(
     private readonly replica: LocalReplica,
-    private stored: string,
+    private storedJson: string,
   ) {
-    this.#features = new Map(JSON.parse(stored) as [string, string[]][]);
+    this.#features = new Map(JSON.parse(storedJson) as [string, string[]][]);
   }
 
   static async load(replica: LocalReplica): Promise<MemberFeatures> {
-    const stored = await replica.loadMeta(MEMBER_FEATURES_KEY);
-    return new MemberFeatures(replica, stored ? Buffer.from(stored).toString() : '[]');
+    const storedJson = await replica.loadMeta(MEMBER_FEATURES_KEY);
+    return new MemberFeatures(replica, storedJson ? Buffer.from(storedJson).toString() : '[]');
   }
 
   /**
@@ -38,10 +38,10 @@ export class MemberFeatures {
   save(): void {
     const entries = this.#collect();
     const text = JSON.stringify(entries);
-    if (text === this.stored) return;
-    this.stored = text;
+    if (text === this.storedJson) return;
+    this.storedJson = text;
     this.#features = new Map(entries);
-    this.replica.saveMeta(MEMBER_FEATURES_KEY, Buffer.from(text)).catch(problemIn);
+    this.replica.saveMeta(MEMBER_FEATURES_KEY, Buffer.from(text)).catch(messageOrRethrow);
   }
 
   #collect(): [string, readonly string[]][] {

@@ -5,7 +5,7 @@ import { KvError } from '../../core/errors.js';
 import type { Peer } from '../../io/messages/peer.js';
 import { StoreError } from '../../io/ports/store.js';
 import type { IntroducedPeer } from '../../replica/membership/introduced-peer.js';
-import type { AllParts } from '../node-parts.js';
+import type { OmitDeps } from '../maintenance-deps.js';
 
 /** Controls a restarted node's wait for the other members (bootstrap/bootstrap.ts). */
 interface Startup {
@@ -18,7 +18,7 @@ interface Startup {
 /**
  * The common dependencies of background work, plus those that are specific to membership changes.
  */
-export interface MemberPorts extends AllParts<'placement' | 'tempo' | 'peerOf' | 'sharedWith'> {
+export interface MemberPorts extends OmitDeps<'placement' | 'timing' | 'peerOf' | 'sharedWith'> {
   /**
    * Returns the connection to a node. Undefined for this node, and for nodes that are not in the
    * member list.
@@ -44,7 +44,7 @@ export interface MemberPorts extends AllParts<'placement' | 'tempo' | 'peerOf' |
  * Returns the message of an expected disk or peer error, which the caller can retry. Rethrows any
  * other error, since it indicates a bug.
  */
-export function problemIn(error: unknown): string {
+export function messageOrRethrow(error: unknown): string {
   if (error instanceof KvError || error instanceof StoreError) return error.message;
   throw error;
 }

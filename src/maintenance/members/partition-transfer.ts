@@ -10,19 +10,19 @@
 // records of a partition in state 'none' are deleted (`purge`). Other nodes report their partition
 // states as `places`.
 
-import { partitionSetOf } from '../../core/cluster/partition-set.js';
+import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { wideningAt } from '../../core/load/distance.js';
-import { isFilled, sourcesOf, type SourceProgress } from '../../core/members/sources.js';
+import { computeRoundTripScale } from '../../core/load/round-trip-scale.js';
+import { isFilled, listSources, type SourceProgress } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { isSource, isUnfilled } from '../../core/members/partition-states.js';
 import type { Peer } from '../../io/messages/peer.js';
-import { forEachAtOnce, untilAborted, type Obstacle } from '../loop.js';
-import { obstacleOf } from '../bootstrap/obstacle.js';
-import { Rebuild, rebuiltParts } from '../bootstrap/rebuild.js';
-import { Pace } from '../pace.js';
-import { sourceAmong } from './forwarding.js';
+import { forEachConcurrently, untilAborted, type BlockedReason } from '../loop.js';
+import { describeBlockedRebuild } from '../bootstrap/rebuild-messages.js';
+import { Rebuild, replicaRebuildPorts } from '../bootstrap/rebuild.js';
+import { Pacer } from '../pace.js';
+import { chooseCopySource } from './forwarding.js';
 import type { ListExchange, Reports } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { AdaptiveTimeout } from './adaptive-timeout.js';
@@ -30,7 +30,7 @@ import { AdaptiveTimeout } from './adaptive-timeout.js';
 /**
  * While either side is serving requests, copying ahead pauses this many times as long as it works.
  */
-const REST_SHARE = 6;
+const PAUSE_RATIO = 6;
 /** How often a source is asked whether it serves requests. */
 const BUSY_CHECK_MS = 1_000;
 
@@ -54,68 +54,77 @@ export class PartitionTransfer {
    * Fills the partitions for which enough sources are available, and starts serving them. Returns
    * why any others must wait.
    */
-  async fill(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
+  async fill(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId, list } = replica;
-    const open = list.partitions(isUnfilled);
-    if (open.length === 0) return undefined;
-    await this.#dropDamaged(open);
+    const unfilled = list.partitions(isUnfilled);
+    if (unfilled.length === 0) return undefined;
+    await this.#dropDamaged(unfilled);
     const isLacking = list.states.includes('lacking');
-    const all = [...new Set(open.flatMap((partition) => sourcesOf(layout, partition, nodeId)))];
+    const allSources = [
+      ...new Set(unfilled.flatMap((partition) => listSources(layout, partition, nodeId))),
+    ];
     // The first source sends nearly all of the data, so the node's own zone comes first.
     const zones = new Map(layout.nodes.map(({ id, zone }) => [id, zone]));
-    const distanceOf = (id: string): number => Number(zones.get(id) !== zones.get(nodeId));
-    all.sort((a, b) => distanceOf(a) - distanceOf(b));
+    const zoneRank = (id: string): number => Number(zones.get(id) !== zones.get(nodeId));
+    allSources.sort((a, b) => zoneRank(a) - zoneRank(b));
     // After a data loss, sources must first record this node's new incarnation. See
     // core/cluster/replica-groups.ts.
-    const asked = isLacking ? await untilAborted(this.exchange.recordAt(all), signal) : all;
-    const reports = await untilAborted(this.exchange.collectReports(layout, asked), signal);
-    const has = (id: string, partition: number): boolean =>
+    const candidates = isLacking
+      ? await untilAborted(this.exchange.recordIncarnationAt(allSources), signal)
+      : allSources;
+    const reports = await untilAborted(this.exchange.collectReports(layout, candidates), signal);
+    const canSupply = (id: string, partition: number): boolean =>
       isSource(reports.get(id)?.places[partition]);
     // Returns the partitions that would be complete after reading these sources.
-    const filledBy = (ids: readonly string[]): number[] =>
-      open.filter((partition) =>
+    const findFillable = (ids: readonly string[]): number[] =>
+      unfilled.filter((partition) =>
         this.isFilled({
           layout,
           partition,
           nodeId,
-          hasRead: (id) => ids.includes(id) && has(id, partition),
+          hasRead: (id) => ids.includes(id) && canSupply(id, partition),
           stateOf: (id) => reports.get(id)?.places[partition],
         }),
       );
-    const possible = filledBy(asked);
-    const away = all.filter((id) => !open.some((partition) => has(id, partition)));
-    let problem: Obstacle = {
-      blocked: `it needs ${away.join(', ') || 'more replicas'} to fill its partitions`,
+    const fillable = findFillable(candidates);
+    const unavailable = allSources.filter(
+      (id) => !unfilled.some((partition) => canSupply(id, partition)),
+    );
+    let problem: BlockedReason = {
+      blocked: `it needs ${unavailable.join(', ') || 'more replicas'} to fill its partitions`,
     };
-    if (possible.length === 0) {
-      const lacks = (id: string) => open.some((at) => reports.get(id)?.places[at] === 'lacking');
-      const forgot = away.filter(lacks);
-      const isStuck = isLacking && forgot.length > 0 && !layout.isChanging;
-      return isStuck ? { blocked: obstacleOf(nodeId, away, forgot, true) } : problem;
+    if (fillable.length === 0) {
+      const lacks = (id: string) =>
+        unfilled.some((candidate) => reports.get(id)?.places[candidate] === 'lacking');
+      const lostData = unavailable.filter(lacks);
+      const isStuck = isLacking && lostData.length > 0 && !layout.isChanging;
+      return isStuck
+        ? { blocked: describeBlockedRebuild(nodeId, unavailable, lostData, true) }
+        : problem;
     }
 
-    const rebuild = this.#rebuild(layout, possible, isLacking, signal);
-    const read: string[] = [];
-    for (const id of asked) {
+    const rebuild = this.#createRebuild(layout, fillable, isLacking, signal);
+    const readSources: string[] = [];
+    for (const id of candidates) {
       const source = peerOf(id);
-      const done = filledBy(read);
-      const wanted = possible.filter(
-        (partition) => has(id, partition) && !done.includes(partition),
+      const done = findFillable(readSources);
+      const wanted = fillable.filter(
+        (partition) => canSupply(id, partition) && !done.includes(partition),
       );
       if (source === undefined || wanted.length === 0) continue;
       const from = isLacking ? source : this.#timeout.wrap(source, layout.list.version);
-      const failure = await untilAborted(rebuild.from(from, partitionSetOf(wanted)), signal);
-      if (failure === undefined) read.push(id);
+      const failure = await untilAborted(rebuild.from(from, toPartitionSet(wanted)), signal);
+      if (failure === undefined) readSources.push(id);
       else problem = failure;
     }
-    const filled = filledBy(read);
+    const filled = findFillable(readSources);
     if (filled.length === 0) return problem;
-    const failure = await rebuild.finish(partitionSetOf(filled));
+    const failure = await rebuild.finish(toPartitionSet(filled));
     if (failure !== undefined) return failure;
     signal.throwIfAborted();
-    await list.mark(layout, filled, 'held');
-    return list.isWhole ? undefined : problem;
+    await list.setPartitionStates(layout, filled, 'held');
+    return list.hasAllPartitions ? undefined : problem;
   }
 
   /**
@@ -129,42 +138,51 @@ export class PartitionTransfer {
     layout: Layout,
     signal: AbortSignal,
     isFirstPass: boolean,
-  ): Promise<Obstacle | undefined> {
+  ): Promise<BlockedReason | undefined> {
     const { replica, peerOf, clock, timers } = this.ports;
     const { list, nodeId } = replica;
-    const fresh = list.partitions(
-      (state, at) => state === 'none' && idsOf(layout.plannedOf(at)).includes(nodeId),
+    const newlyPlanned = list.partitions(
+      (state, candidate) =>
+        state === 'none' && idsOf(layout.plannedReplicasOf(candidate)).includes(nodeId),
     );
-    if (fresh.length > 0) await list.mark(layout, fresh, 'ahead');
+    if (newlyPlanned.length > 0) await list.setPartitionStates(layout, newlyPlanned, 'ahead');
     const gained = list.partitions((state) => state === 'ahead');
     if (gained.length === 0) return undefined;
     await this.#dropDamaged(gained);
     const reports = await untilAborted(this.exchange.collectReports(layout), signal);
     const bySource = new Map<string, number[]>();
     for (const partition of gained) {
-      const replicas = idsOf(layout.replicasOf(partition)).filter((id) => layout.awaits(id));
+      const replicas = idsOf(layout.replicasOf(partition)).filter((id) => layout.mustWaitFor(id));
       if (replicas.length === 0) continue;
-      const able = replicas.filter((id) => reports.get(id)?.places[partition] === 'held');
-      const source = sourceAmong(able, layout, partition);
+      const servingReplicas = replicas.filter(
+        (id) => reports.get(id)?.places[partition] === 'held',
+      );
+      const source = chooseCopySource(servingReplicas, layout, partition);
       if (source === undefined)
         return { blocked: `it needs one of ${replicas.join(', ')} to copy from` };
       bySource.set(source, [...(bySource.get(source) ?? []), partition]);
     }
     // Distant sources are read in parallel to save round trips, but only a few: each takes memory.
-    const distanceMs = Math.max(
+    const maxRoundTripMs = Math.max(
       0,
       ...[...bySource.keys()].map((id) => peerOf(id)?.roundTripMs ?? 0),
     );
-    const atOnce = Math.min(bySource.size, wideningAt(distanceMs), layout.list.replication);
-    let problem: Obstacle | undefined;
-    const copying = forEachAtOnce([...bySource], atOnce, async ([id, partitions]) => {
+    const atOnce = Math.min(
+      bySource.size,
+      computeRoundTripScale(maxRoundTripMs),
+      layout.list.replication,
+    );
+    let problem: BlockedReason | undefined;
+    const copying = forEachConcurrently([...bySource], atOnce, async ([id, partitions]) => {
       if (problem !== undefined) return;
-      const isBusy = this.#watchLoad(layout, id, reports);
+      const isBusy = this.#createBusyCheck(layout, id, reports);
       // An empty partition makes the source scan all its records, so that is throttled in any pass.
-      const rests = isFirstPass || partitions.some((at) => replica.trees.counts(at).records === 0);
-      const pace = rests ? new Pace(clock, timers, isBusy, REST_SHARE * atOnce) : undefined;
-      const rebuild = this.#rebuild(layout, partitions, true, signal, pace, atOnce);
-      problem = (await rebuild.ahead(peerOf(id) as Peer, partitionSetOf(partitions))) ?? problem;
+      const isThrottled =
+        isFirstPass ||
+        partitions.some((candidate) => replica.trees.counts(candidate).records === 0);
+      const pace = isThrottled ? new Pacer(clock, timers, isBusy, PAUSE_RATIO * atOnce) : undefined;
+      const rebuild = this.#createRebuild(layout, partitions, true, signal, pace, atOnce);
+      problem = (await rebuild.ahead(peerOf(id) as Peer, toPartitionSet(partitions))) ?? problem;
     });
     await untilAborted(copying, signal);
     return problem;
@@ -173,10 +191,10 @@ export class PartitionTransfer {
   /** Deletes the records and promises of partitions that the node has given up. */
   async purge(signal: AbortSignal): Promise<void> {
     const { replica, busy } = this.ports;
-    const gone = replica.list.partitions((state) => state === 'none');
-    replica.promises.giveUp(partitionSetOf(gone));
-    await this.#dropDamaged(gone);
-    for (const partition of gone) {
+    const released = replica.list.partitions((state) => state === 'none');
+    replica.promises.dropPartitions(toPartitionSet(released));
+    await this.#dropDamaged(released);
+    for (const partition of released) {
       if (replica.trees.counts(partition).records === 0) continue;
       await replica.sweeper.sweep(partition, { drop: () => true, rests: busy(), signal });
     }
@@ -186,13 +204,13 @@ export class PartitionTransfer {
    * Returns a function that reports whether this node or the source is serving requests. It polls
    * the source, since that can change during a long copy.
    */
-  #watchLoad(layout: Layout, source: string, first: Reports): () => boolean {
+  #createBusyCheck(layout: Layout, source: string, first: Reports): () => boolean {
     const { clock, busy } = this.ports;
     let reports = first;
-    let askedMs = clock.monotonicMs();
+    let polledAtMs = clock.monotonicMs();
     return () => {
-      if (clock.monotonicMs() - askedMs >= BUSY_CHECK_MS) {
-        askedMs = clock.monotonicMs();
+      if (clock.monotonicMs() - polledAtMs >= BUSY_CHECK_MS) {
+        polledAtMs = clock.monotonicMs();
         void this.exchange.collectReports(layout, [source]).then((later) => (reports = later));
       }
       return busy() || reports.get(source)?.isBusy !== false;
@@ -211,12 +229,12 @@ export class PartitionTransfer {
    * If `byPages` is set, empty partitions are bulk-copied in pages, for which a source scans all
    * its records.
    */
-  #rebuild(
+  #createRebuild(
     layout: Layout,
     partitions: readonly number[],
     byPages: boolean,
     signal: AbortSignal,
-    pace?: Pace,
+    pace?: Pacer,
     atOnce = 1,
   ): Rebuild {
     signal.throwIfAborted();
@@ -226,11 +244,14 @@ export class PartitionTransfer {
       (partition) => !byPages || replica.trees.counts(partition).records > 0,
     );
     const part = {
-      partitions: partitionSetOf(partitions),
-      begun: partitionSetOf(begun),
+      partitions: toPartitionSet(partitions),
+      begun: toPartitionSet(begun),
       pace,
       atOnce,
     };
-    return new Rebuild({ ...rebuiltParts(replica), clock, timers, placementVersion, part }, signal);
+    return new Rebuild(
+      { ...replicaRebuildPorts(replica), clock, timers, placementVersion, part },
+      signal,
+    );
   }
 }

@@ -11,26 +11,26 @@ import {
 } from '../../core/cluster/partition-set.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import type { Member } from '../../core/cluster/placement.js';
-import { replicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
+import { buildReplicaGroups, type ReplicaGroup } from '../../core/cluster/replica-groups.js';
 import type { Layout } from '../../core/members/layout.js';
-import { refusedChange } from '../../core/members/member-change.js';
+import { createRefusedChangeError } from '../../core/members/member-change.js';
 import { idsOf } from '../../core/members/member-list.js';
 import { majority } from '../../core/quorums/consistency.js';
 import type { Peer, ReplicaFailure } from '../../io/messages/peer.js';
-import type { IntroductionReply, SeedAnswer } from '../../io/messages/peer-rpcs.js';
+import type { IntroductionResponse, SeedResponse } from '../../io/messages/peer-rpcs.js';
 import { refused } from '../../replica/failure.js';
 import type { LocalReplica } from '../../replica/local-replica.js';
-import { Claims, type RefusedCopy } from '../../replica/membership/claims.js';
+import { MemberClaims, type RefusedCopy } from '../../replica/membership/member-claims.js';
 import { IntroducedPeer, needsOperator } from '../../replica/membership/introduced-peer.js';
-import { Recognition } from '../../replica/membership/recognition.js';
+import { PeerClassifier } from '../../replica/membership/peer-classifier.js';
 import type { Gossip } from '../gossip/gossip.js';
-import type { BackgroundPart } from '../loop.js';
+import type { BackgroundComponent } from '../loop.js';
 import type { NodeSettings, NodePorts } from '../node-ports.js';
-import { Signal } from '../signal.js';
+import { WakeSignal } from '../wake-signal.js';
 import type { AddressBook } from './address-book.js';
 
 /** How long a joining node gets to start listening. `kvctl` waits at least 10 s for the result. */
-const CONNECT_MS = 5_000;
+const CONNECT_TIMEOUT_MS = 5_000;
 
 export interface ConnectionOptions {
   readonly replica: LocalReplica;
@@ -40,12 +40,12 @@ export interface ConnectionOptions {
   readonly newGossip: (nodes: readonly Member[], peers: readonly Peer[]) => Gossip;
   readonly onRefused: (nodeId: string, refusal: ReplicaFailure) => void;
   /** Called with a member's response to this node's introduction. */
-  readonly onMet: (nodeId: string, reply: IntroductionReply) => void;
+  readonly onMet: (nodeId: string, response: IntroductionResponse) => void;
   readonly onIntroduced: (nodeId: string) => void;
 }
 
 /** Opens and closes connections as the member list changes, and handles incoming introductions. */
-export class PeerConnections implements BackgroundPart {
+export class PeerConnections implements BackgroundComponent {
   /**
    * The other nodes. `others`, `ids` and `groups` are replaced by new arrays for each member list.
    */
@@ -54,14 +54,14 @@ export class PeerConnections implements BackgroundPart {
   /** This node's partitions, grouped by their other replicas. */
   groups: readonly ReplicaGroup[] = [];
   readonly #peers = new Map<string, IntroducedPeer>();
-  readonly #recognition: Recognition;
-  readonly #claims: Claims;
-  readonly #shared = new Map<string, PartitionSet>();
+  readonly #recognition: PeerClassifier;
+  readonly #claims: MemberClaims;
+  readonly #sharedPartitions = new Map<string, PartitionSet>();
   /**
    * Members whose introduction this node has given a final response: `serving`, or a permanent
    * refusal.
    */
-  readonly #heard = new Set<string>();
+  readonly #notified = new Set<string>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
   #state: 'new' | 'started' | 'stopped' = 'new';
@@ -75,17 +75,17 @@ export class PeerConnections implements BackgroundPart {
     const { replica } = options;
     const { nodeId, memory, introductions, clusterIdentity, features } = replica;
     const peers = this.#peers;
-    this.#recognition = new Recognition(clusterIdentity, memory);
+    this.#recognition = new PeerClassifier(clusterIdentity, memory);
     memory.onLaterIncarnation = (id) => peers.get(id)?.onLaterIncarnation();
     features.onChange = () => {
       for (const [id, peer] of peers) {
-        const refusal = features.refusalOf(id);
+        const refusal = features.checkPeer(id);
         if (refusal === undefined) peer.announce();
         else peer.refuse(refusal);
       }
     };
 
-    this.#claims = new Claims({
+    this.#claims = new MemberClaims({
       selfId: nodeId,
       rawPeerOf: (id) => peers.get(id)?.raw,
       addressOf: (id) => this.addressOf(id),
@@ -99,20 +99,20 @@ export class PeerConnections implements BackgroundPart {
           `the process at ${address} runs on an old data folder of ${peer}, and is refused: stop it`,
         ),
     });
-    replica.answer('introduce', async (request) => {
+    replica.registerHandler('introduce', async (request) => {
       const unlisted = [request.nodeId, nodeId].find((id) => !replica.list.layout.has(id));
       if (unlisted !== undefined)
         return refused('UNAVAILABLE', `${unlisted} is not in the member list of ${nodeId}`);
       const refusal =
         (await this.#claims.check(request)) ?? features.compareWith(request.nodeId, request);
       if (refusal !== undefined) {
-        if (needsOperator(refusal)) this.#heard.add(request.nodeId);
+        if (needsOperator(refusal)) this.#notified.add(request.nodeId);
         return refusal;
       }
-      const reply = introductions.introduce(request);
-      if (reply.state === 'serving') this.#heard.add(request.nodeId);
-      peers.get(request.nodeId)?.heard(request);
-      return reply;
+      const response = introductions.introduce(request);
+      if (response.state === 'serving') this.#notified.add(request.nodeId);
+      peers.get(request.nodeId)?.onPeerIntroduction(request);
+      return response;
     });
   }
 
@@ -125,11 +125,11 @@ export class PeerConnections implements BackgroundPart {
    * count, because they also arrive on temporary connections to seeds. Refused members are left
    * out, because waiting for them would not help.
    */
-  get unheard(): string[] {
+  get unnotifiedMembers(): string[] {
     return this.others
       .filter(({ refusal }) => refusal === undefined || !needsOperator(refusal))
       .map(({ nodeId }) => nodeId)
-      .filter((id) => !this.#heard.has(id));
+      .filter((id) => !this.#notified.has(id));
   }
 
   /** The gossip instance. It is replaced whenever nodes are added or removed. */
@@ -139,7 +139,7 @@ export class PeerConnections implements BackgroundPart {
 
   /** The partitions of which both this node and that one are replicas. */
   readonly sharedWith = (nodeId: string): PartitionSet =>
-    this.#shared.get(nodeId) ?? emptyPartitionSet();
+    this.#sharedPartitions.get(nodeId) ?? emptyPartitionSet();
 
   addressOf(nodeId: string): string {
     return this.#gossip?.addressOf(nodeId) ?? '';
@@ -160,7 +160,7 @@ export class PeerConnections implements BackgroundPart {
    * Returns why the response of the seed at `address` must not be trusted, or undefined if it may
    * be.
    */
-  whyNotBelieved(address: string, seed: SeedAnswer): string | undefined {
+  whySeedDistrusted(address: string, seed: SeedResponse): string | undefined {
     const { replica, addresses } = this.options;
     const remembered = replica.memory.of(seed.nodeId)?.incarnation;
     if (remembered !== undefined && compareIncarnations(remembered, seed.incarnation) > 0)
@@ -182,19 +182,20 @@ export class PeerConnections implements BackgroundPart {
    * Updates the connections and gossip to match the replica's member list. Returns whether that
    * list is new.
    */
-  follow(): boolean {
+  syncWithMemberList(): boolean {
     const { nodeId, list } = this.options.replica;
     const { layout } = list;
     if (layout === this.#layout || this.#state === 'stopped') return false;
-    this.options.addresses.follow(layout);
-    const nodes = this.#nodesOf(layout);
+    this.options.addresses.applyLayout(layout);
+    const nodes = this.#resolveNodes(layout);
     this.#layout = layout;
-    const hasChanged = this.#connect(nodes.filter(({ id }) => id !== nodeId));
+    const hasChanged = this.#updateConnections(nodes.filter(({ id }) => id !== nodeId));
     this.others = [...this.introduced.values()];
     this.ids = [...this.introduced.keys()];
-    this.groups = replicaGroups(layout.placement, nodeId);
-    this.#shared.clear();
-    for (const id of this.ids) this.#shared.set(id, sharedPartitions(layout.placement, nodeId, id));
+    this.groups = buildReplicaGroups(layout.placement, nodeId);
+    this.#sharedPartitions.clear();
+    for (const id of this.ids)
+      this.#sharedPartitions.set(id, sharedPartitions(layout.placement, nodeId, id));
     if (
       hasChanged ||
       this.#gossip === undefined ||
@@ -215,7 +216,7 @@ export class PeerConnections implements BackgroundPart {
   /** Connects to a node that is not a member, for the duration of `use`. Rejects with a KvError. */
   async withNonMember<T>(node: Member, use: (peer: Peer) => Promise<T>): Promise<T> {
     const { peerTo, release, timers } = this.ports;
-    const connected = new Signal(timers);
+    const connected = new WakeSignal(timers);
     const events = {
       onGreeted: () => undefined,
       onConnected: () => connected.raise(),
@@ -223,16 +224,16 @@ export class PeerConnections implements BackgroundPart {
       onCommitCounter() {},
     };
     const peer = peerTo(node, events, () => this.options.replica.clusterIdentity.known);
-    await connected.wait(CONNECT_MS);
+    await connected.wait(CONNECT_TIMEOUT_MS);
     if (peer.connected) return use(peer).finally(() => release?.(peer));
-    throw refusedChange(
+    throw createRefusedChangeError(
       `${node.id} at ${node.address} cannot join: ${release?.(peer) ?? 'it does not answer'}`,
       'If it belongs to another cluster, leave it as it is, and check the address. A new node needs this release, a new folder, and --seeds.',
     );
   }
 
   /** Returns the nodes of the list, plus this one, each with its last known address. */
-  #nodesOf({ nodes }: Layout): Member[] {
+  #resolveNodes({ nodes }: Layout): Member[] {
     const { node: nodeId, address: own } = this.settings;
     const all = idsOf(nodes).includes(nodeId)
       ? nodes
@@ -255,22 +256,22 @@ export class PeerConnections implements BackgroundPart {
       timers,
       memory: replica.memory,
       introduction: () => ({
-        ...replica.introductions.introduction(id, replica.nodeId),
+        ...replica.introductions.buildIntroduction(id, replica.nodeId),
         address: this.addressOf(replica.nodeId),
       }),
       classify: (other) => this.#recognition.classify(other),
-      checkFeatures: (reply) => replica.features.compareWith(id, reply),
+      checkFeatures: (response) => replica.features.compareWith(id, response),
       // Pinging immediately lets a node learn that its clock is wrong before it timestamps a write.
-      onReachable: () => this.gossip.connected(id),
+      onReachable: () => this.gossip.onConnected(id),
       onRefused: (refusal) => {
         const { message: reason } = refusal;
         log.warn({ event: 'peer.refused', peer: id, reason }, `not working with ${id}: ${reason}`);
         // LOCKED means that the member knows another process under this node's name.
-        if (refusal.code !== 'LOCKED' || !this.#outvotes(id)) onRefused(id, refusal);
+        if (refusal.code !== 'LOCKED' || !this.#mayIgnoreRefusal(id)) onRefused(id, refusal);
       },
-      onMet(reply) {
+      onMet(response) {
         addresses.confirm(id);
-        onMet(id, reply);
+        onMet(id, response);
       },
       onIntroduced: () => onIntroduced(id),
     });
@@ -281,7 +282,7 @@ export class PeerConnections implements BackgroundPart {
    * clone for this node, and refuse the real one. That must not stop a node that is serving with a
    * majority, unless it has moved and that member has never accepted it.
    */
-  #outvotes(nodeId: string): boolean {
+  #mayIgnoreRefusal(nodeId: string): boolean {
     const accepting = this.others.filter(({ reachable }) => reachable).length;
     return (
       this.options.replica.servingState.state === 'serving' &&
@@ -293,16 +294,16 @@ export class PeerConnections implements BackgroundPart {
   /**
    * Opens and closes connections to match `nodes`. Returns whether any node was added or removed.
    */
-  #connect(nodes: readonly Member[]): boolean {
+  #updateConnections(nodes: readonly Member[]): boolean {
     const peers = this.#peers;
-    const gone = this.others.filter(({ nodeId }) => !idsOf(nodes).includes(nodeId));
-    for (const peer of gone) {
+    const removed = this.others.filter(({ nodeId }) => !idsOf(nodes).includes(nodeId));
+    for (const peer of removed) {
       peers.delete(peer.nodeId);
       peer.close();
       this.ports.release?.(peer.raw);
     }
-    const kept = peers.size;
+    const retainedCount = peers.size;
     for (const node of nodes) if (!peers.has(node.id)) peers.set(node.id, this.#open(node));
-    return gone.length > 0 || peers.size > kept;
+    return removed.length > 0 || peers.size > retainedCount;
   }
 }

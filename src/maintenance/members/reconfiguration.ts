@@ -9,24 +9,24 @@
 //
 // A `Layout` is a member list together with the partition placement that follows from it.
 
-import { isFilled, sourcesOf } from '../../core/members/sources.js';
+import { isFilled, listSources } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
 import { describeChange } from '../../core/members/member-change.js';
-import { idsOf, stepAfter, type ListVotes } from '../../core/members/member-list.js';
+import { idsOf, advanceChange, type ListVotes } from '../../core/members/member-list.js';
 import { isUnfilled } from '../../core/members/partition-states.js';
 import type { MemberReport } from '../../io/messages/member-rpcs.js';
-import { untilAborted, type Obstacle, type BackgroundPart } from '../loop.js';
-import { IF_DAMAGE_STAYS } from '../record-repair.js';
-import { Signal } from '../signal.js';
-import { REUSE_AFTER_RESCUE } from '../../core/rebuild-advice.js';
+import { untilAborted, type BlockedReason, type BackgroundComponent } from '../loop.js';
+import { PERSISTENT_DAMAGE_ADVICE } from '../record-repair.js';
+import { WakeSignal } from '../wake-signal.js';
+import { REUSE_AFTER_RESCUE_ADVICE } from '../../core/rebuild-advice.js';
 import { PartitionTransfer } from './partition-transfer.js';
-import { waitsOf } from './change-progress.js';
+import { findPendingNodes } from './change-progress.js';
 import { FinalSync } from './final-sync.js';
 import { Forwarding } from './forwarding.js';
-import { LastCopies, NO_TREES } from './last-copies.js';
+import { SoleReplicaCheck, TREES_NOT_READY } from './sole-replica-check.js';
 import { ListBallots } from './list-ballots.js';
 import { ListExchange } from './list-exchange.js';
-import { problemIn, type MemberPorts } from './member-ports.js';
+import { messageOrRethrow, type MemberPorts } from './member-ports.js';
 
 /** Poll often just after the list changes, because requests may be waiting for it. */
 const MIN_PAUSE_MS = 10;
@@ -39,9 +39,9 @@ const IDLE_MS = 3_600_000;
  * may wait about as long as the last pass took.
  */
 const SHORT_PASS_MS = 500;
-const DAMAGED: Obstacle = { blocked: `it has damaged records; ${IF_DAMAGE_STAYS}` };
-const WORKING: Obstacle = { blocked: 'it is copying records' };
-const NO_ROOM: Obstacle = {
+const DAMAGED: BlockedReason = { blocked: `it has damaged records; ${PERSISTENT_DAMAGE_ADVICE}` };
+const WORKING: BlockedReason = { blocked: 'it is copying records' };
+const DISK_FULL: BlockedReason = {
   blocked:
     'its own disk is too full for the partitions that it gains. Enlarge the disk, delete keys, or run `kvctl cluster abort`',
 };
@@ -51,22 +51,22 @@ const NO_ROOM: Obstacle = {
  * tasks, because the member list determines the work. In the vote loop, the connected voter with
  * the lowest id proposes the next list once all nodes are ready for it.
  */
-export class Reconfiguration implements BackgroundPart {
+export class Reconfiguration implements BackgroundComponent {
   readonly exchange: ListExchange;
   readonly ballots: ListBallots;
   readonly transfer: PartitionTransfer;
   readonly finalSync: FinalSync;
   readonly forwarding: Forwarding;
-  readonly #lastCopies: LastCopies;
-  readonly #wakeWork: Signal;
-  readonly #wakeVote: Signal;
+  readonly #soleReplicaCheck: SoleReplicaCheck;
+  readonly #wakeWork: WakeSignal;
+  readonly #wakeVote: WakeSignal;
   #layout: Layout;
   /** When the work last restarted, on the monotonic clock. */
-  #sinceMs: number;
+  #restartedAtMs: number;
   /** Aborted when the list or the serving state changes, which restarts the work. */
   #step = new AbortController();
   /** Why this node is not ready for the next list, or undefined once it has done its part. */
-  #obstacle: Obstacle | undefined = WORKING;
+  #blockedReason: BlockedReason | undefined = WORKING;
   /** The duration of the last pass of copying ahead, or Infinity before the first. */
   #lastPassMs = Infinity;
   /** This node's latest votes on the next list, and since when they have been unchanged. */
@@ -80,16 +80,16 @@ export class Reconfiguration implements BackgroundPart {
     this.transfer = new PartitionTransfer(ports, this.exchange);
     this.finalSync = new FinalSync(ports, this.exchange);
     this.forwarding = new Forwarding(ports);
-    this.#lastCopies = new LastCopies(ports.replica);
-    this.#wakeWork = new Signal(ports.timers);
-    this.#wakeVote = new Signal(ports.timers);
+    this.#soleReplicaCheck = new SoleReplicaCheck(ports.replica);
+    this.#wakeWork = new WakeSignal(ports.timers);
+    this.#wakeVote = new WakeSignal(ports.timers);
     this.#layout = ports.replica.list.layout;
-    this.#sinceMs = ports.clock.monotonicMs();
+    this.#restartedAtMs = ports.clock.monotonicMs();
   }
 
   start(): void {
-    this.forwarding.follow(this.#layout);
-    if (this.#layout.list.version > 1 && this.whyNoMember() !== undefined) this.#logList();
+    this.forwarding.applyLayout(this.#layout);
+    if (this.#layout.list.version > 1 && this.whyNotMember() !== undefined) this.#logList();
     this.#running = Promise.all([
       this.#repeat(this.#wakeWork, (layout, signal) => this.#work(layout, signal)),
       this.#repeat(this.#wakeVote, (layout, signal) => untilAborted(this.#vote(layout), signal)),
@@ -110,7 +110,7 @@ export class Reconfiguration implements BackgroundPart {
       return;
     }
     this.#layout = layout;
-    this.forwarding.follow(layout);
+    this.forwarding.applyLayout(layout);
     this.#logList();
     this.restart();
     // Version 0 sends the list to every node at once. Asking first whether they have it would cost
@@ -122,10 +122,10 @@ export class Reconfiguration implements BackgroundPart {
     const { list } = this.#layout;
     const { version, members, next, before } = list;
     const step = next ? ' (planned)' : before ? ' (switched)' : '';
-    const news = this.whyNoMember() ?? (describeChange(list) || idsOf(members).join(', '));
+    const description = this.whyNotMember() ?? (describeChange(list) || idsOf(members).join(', '));
     this.ports.log[this.ports.replica.list.isLost ? 'warn' : 'info'](
       { event: 'members.changed', listVersion: version },
-      `member list ${version}${step}: ${news}`,
+      `member list ${version}${step}: ${description}`,
     );
   }
 
@@ -133,9 +133,9 @@ export class Reconfiguration implements BackgroundPart {
   restart(): void {
     this.#step.abort();
     this.#step = new AbortController();
-    this.#obstacle = WORKING;
+    this.#blockedReason = WORKING;
     this.#lastPassMs = Infinity;
-    this.#sinceMs = this.ports.clock.monotonicMs();
+    this.#restartedAtMs = this.ports.clock.monotonicMs();
     this.#wakeWork.raise();
     this.#wakeVote.raise();
   }
@@ -152,11 +152,11 @@ export class Reconfiguration implements BackgroundPart {
   }
 
   /** Returns a human-readable reason why this node is not a member, or undefined if it is one. */
-  whyNoMember(): string | undefined {
+  whyNotMember(): string | undefined {
     const { nodeId, connected, list } = this.ports.replica;
     if (this.#layout.has(nodeId)) return undefined;
     if (list.isLost)
-      return `a rescue has given ${nodeId} up, so it serves nothing. Stop it. ${REUSE_AFTER_RESCUE}. Then run \`kvctl cluster add ${nodeId}\``;
+      return `a rescue has given ${nodeId} up, so it serves nothing. Stop it. ${REUSE_AFTER_RESCUE_ADVICE}. Then run \`kvctl cluster add ${nodeId}\``;
     return connected
       ? `removed from the cluster by list ${this.#layout.list.version} or earlier. Stop it; its data folder can be deleted`
       : `it is no member. If it is new, run \`kvctl cluster add ${nodeId}\`; if it was removed, stop it`;
@@ -166,21 +166,21 @@ export class Reconfiguration implements BackgroundPart {
    * Makes one attempt to rejoin the cluster, for a node without data. Returns why it must wait, if
    * so.
    */
-  async rejoin(signal: AbortSignal): Promise<Obstacle | undefined> {
+  async rejoin(signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { replica } = this.ports;
-    const noMember = this.whyNoMember();
-    if (noMember !== undefined) return { blocked: noMember };
+    const notMemberReason = this.whyNotMember();
+    if (notMemberReason !== undefined) return { blocked: notMemberReason };
     if (this.#layout.list.version === 0 || replica.clusterIdentity.known === '')
       return { blocked: 'it waits for the member list' };
     try {
-      const obstacle = await untilAborted(this.ballots.findNewest(), signal);
-      if (obstacle !== undefined) return obstacle;
+      const blockedReason = await untilAborted(this.ballots.findNewest(), signal);
+      if (blockedReason !== undefined) return blockedReason;
       await replica.clusterIdentity.persist();
       // A damaged log may have lost an index entry but not its record.
       await replica.sweeper.rebuild(signal);
       return undefined;
     } catch (error) {
-      return { blocked: problemIn(error) };
+      return { blocked: messageOrRethrow(error) };
     }
   }
 
@@ -188,14 +188,18 @@ export class Reconfiguration implements BackgroundPart {
    * Whether responses from these replicas are enough to repair a damaged record in a partition that
    * is moving.
    */
-  async mayRepair(layout: Layout, partition: number, heard: ReadonlySet<string>): Promise<boolean> {
+  async mayRepair(
+    layout: Layout,
+    partition: number,
+    responders: ReadonlySet<string>,
+  ): Promise<boolean> {
     const { nodeId } = this.ports.replica;
     const reports = await this.exchange.collectReports(
       layout,
-      sourcesOf(layout, partition, nodeId),
+      listSources(layout, partition, nodeId),
     );
     const stateOf = (id: string) => reports.get(id)?.places[partition];
-    return isFilled({ layout, partition, nodeId, hasRead: (id) => heard.has(id), stateOf });
+    return isFilled({ layout, partition, nodeId, hasRead: (id) => responders.has(id), stateOf });
   }
 
   /**
@@ -204,7 +208,7 @@ export class Reconfiguration implements BackgroundPart {
    * partitions.
    */
   report(): MemberReport {
-    const { replica, quarantined, busy, needsSeeds, certified } = this.ports;
+    const { replica, isQuarantined, busy, needsSeeds, certified } = this.ports;
     const { list, trees } = replica;
     let held = 0;
     let copied = 0;
@@ -215,8 +219,8 @@ export class Reconfiguration implements BackgroundPart {
     });
     return {
       places: replica.connected ? list.states : [],
-      obstacle: (this.#notReadyReason() ?? this.#obstacle)?.blocked ?? '',
-      isQuarantined: quarantined(),
+      obstacle: (this.#notReadyReason() ?? this.#blockedReason)?.blocked ?? '',
+      isQuarantined: isQuarantined(),
       isBusy: busy(),
       ...(list.isLost && { isLost: true }),
       zone: certified?.zone,
@@ -230,27 +234,27 @@ export class Reconfiguration implements BackgroundPart {
    * Returns any health problem that blocks the change. After the switch, requests may wait for this
    * node, so it must be healthy beforehand.
    */
-  #notReadyReason(): Obstacle | undefined {
-    const { replica, quarantined } = this.ports;
+  #notReadyReason(): BlockedReason | undefined {
+    const { replica, isQuarantined } = this.ports;
     if (!replica.connected) return { blocked: replica.servingState.reason };
     // A blocked change may be waiting for damaged records to be repaired, so report those first.
-    const isStuck = this.#layout.isChanging && this.#obstacle !== undefined;
+    const isStuck = this.#layout.isChanging && this.#blockedReason !== undefined;
     if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
     if (this.#layout.list.next === undefined) return undefined;
-    if (isStuck && replica.isFull && replica.list.states.includes('ahead')) return NO_ROOM;
+    if (isStuck && replica.isFull && replica.list.states.includes('ahead')) return DISK_FULL;
     if (replica.corruptKeys.length > 0) return DAMAGED;
-    if (quarantined() && replica.list.states.includes('ahead'))
+    if (isQuarantined() && replica.list.states.includes('ahead'))
       return { blocked: 'its clock is wrong' };
     if (replica.problem !== undefined) return { blocked: replica.problem };
-    return replica.trees.ready ? undefined : NO_TREES;
+    return replica.trees.ready ? undefined : TREES_NOT_READY;
   }
 
   /** Runs `step` repeatedly until stopped. `step` returns the pause before its next run. */
   async #repeat(
-    wake: Signal,
+    wake: WakeSignal,
     step: (layout: Layout, signal: AbortSignal) => Promise<number>,
   ): Promise<void> {
-    let told = '';
+    let lastError = '';
     while (!this.#isStopped) {
       const { signal } = this.#step;
       let pauseMs = MAX_PAUSE_MS;
@@ -259,13 +263,13 @@ export class Reconfiguration implements BackgroundPart {
           ? await step(this.#layout, signal)
           : IDLE_MS;
       } catch (error) {
-        if (!signal.aborted && told !== String(error)) {
+        if (!signal.aborted && lastError !== String(error)) {
           this.ports.log.warn(
             { event: 'task.failed', err: error },
             'a step of the member change failed, and is tried again',
           );
         }
-        told = String(error);
+        lastError = String(error);
       }
       await wake.wait(pauseMs);
     }
@@ -274,7 +278,7 @@ export class Reconfiguration implements BackgroundPart {
   /** A jittered pause that grows with the time since the work last restarted. */
   get #pauseMs(): number {
     const { clock, random } = this.ports;
-    const ageMs = clock.monotonicMs() - this.#sinceMs;
+    const ageMs = clock.monotonicMs() - this.#restartedAtMs;
     return Math.min(MIN_PAUSE_MS + ageMs / 8, MAX_PAUSE_MS) * (0.5 + random.fraction());
   }
 
@@ -282,26 +286,30 @@ export class Reconfiguration implements BackgroundPart {
     const { replica } = this.ports;
     if (!replica.connected || layout.list.version === 0 || replica.list.isLost) return IDLE_MS;
     if (!replica.trees.ready) return this.#pauseMs;
-    const obstacle =
+    const blockedReason =
       (await this.transfer.fill(layout, signal)) ?? (await this.#prepareNext(layout, signal));
     signal.throwIfAborted();
-    this.#obstacle = obstacle;
-    return obstacle === undefined ? POLL_MS : this.#pauseMs;
+    this.#blockedReason = blockedReason;
+    return blockedReason === undefined ? POLL_MS : this.#pauseMs;
   }
 
   /** Does the work that must precede the next list. Returns undefined once it is done. */
-  async #prepareNext(layout: Layout, signal: AbortSignal): Promise<Obstacle | undefined> {
+  async #prepareNext(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { clock, replica } = this.ports;
     signal.throwIfAborted();
     if (layout.list.before !== undefined) return this.finalSync.run(layout, signal);
     await this.transfer.purge(signal);
     if (!replica.trees.ready) return WORKING;
-    const unchecked = await this.#lastCopies.check(layout, signal);
+    const unchecked = await this.#soleReplicaCheck.check(layout, signal);
     if (unchecked !== undefined) return unchecked;
-    const beganMs = clock.monotonicMs();
-    const obstacle = await this.transfer.copyAhead(layout, signal, this.#lastPassMs === Infinity);
-    if (obstacle !== undefined) return obstacle;
-    const passMs = clock.monotonicMs() - beganMs;
+    const startedAtMs = clock.monotonicMs();
+    const blockedReason = await this.transfer.copyAhead(
+      layout,
+      signal,
+      this.#lastPassMs === Infinity,
+    );
+    if (blockedReason !== undefined) return blockedReason;
+    const passMs = clock.monotonicMs() - startedAtMs;
     // Under heavy writes or high latency, passes never get short, so also stop once they barely
     // improve.
     const isCaughtUp = passMs < SHORT_PASS_MS || passMs > 0.8 * this.#lastPassMs;
@@ -312,24 +320,24 @@ export class Reconfiguration implements BackgroundPart {
   async #vote(layout: Layout): Promise<number> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
-    if (this.#isAbandoned()) await this.ballots.propose(layout);
+    if (this.#hasAbandonedProposal()) await this.ballots.propose(layout);
     if (!layout.has(nodeId)) await this.exchange.collectReports(layout);
     if (!layout.has(nodeId) || !layout.isChanging) return POLL_MS;
-    const first = layout.voters.find(
-      (id) => layout.awaits(id) && (id === nodeId ? replica : peerOf(id))?.connected === true,
+    const proposer = layout.voters.find(
+      (id) => layout.mustWaitFor(id) && (id === nodeId ? replica : peerOf(id))?.connected === true,
     );
-    if (first !== undefined && first !== nodeId) {
+    if (proposer !== undefined && proposer !== nodeId) {
       // Nobody sends the final list to a node that it no longer names, so a departing node must
       // poll.
-      if (!layout.voters.includes(nodeId)) await this.exchange.collectReports(layout, [first]);
-    } else if (waitsOf(layout, await this.exchange.collectReports(layout)).length === 0) {
-      await this.ballots.propose(layout, stepAfter(layout.list));
+      if (!layout.voters.includes(nodeId)) await this.exchange.collectReports(layout, [proposer]);
+    } else if (findPendingNodes(layout, await this.exchange.collectReports(layout)).length === 0) {
+      await this.ballots.propose(layout, advanceChange(layout.list));
     }
     return this.#pauseMs;
   }
 
   /** Whether this node has accepted a list whose proposer seems to have died. */
-  #isAbandoned(): boolean {
+  #hasAbandonedProposal(): boolean {
     const { votes } = this.ports.replica.list;
     const nowMs = this.ports.clock.monotonicMs();
     if (this.#undecided?.votes !== votes) this.#undecided = { votes, sinceMs: nowMs };

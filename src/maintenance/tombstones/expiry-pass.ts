@@ -8,7 +8,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import type { MemberBelief } from '../../core/cluster/membership.js';
 import { isReplicaFailure } from '../../io/messages/peer.js';
 import type { TombstoneCopy } from '../../replica/tombstones/expired-values.js';
-import type { Parts } from '../node-parts.js';
+import type { PickDeps } from '../maintenance-deps.js';
 
 /**
  * A horizon can also stall with all replicas connected, for example because one is too full to
@@ -25,8 +25,8 @@ const APPLY_TIMEOUT_MS = 10_000;
  */
 const KEEPS_EXPIRY_TOMBSTONES = 'watch-groups';
 
-export interface ExpiryPassOptions extends Parts<
-  'replica' | 'placement' | 'peerOf' | 'tempo' | 'clock' | 'log'
+export interface ExpiryPassOptions extends PickDeps<
+  'replica' | 'placement' | 'peerOf' | 'timing' | 'clock' | 'log'
 > {
   /** A wall time that has passed even if some clocks are wrong; -Infinity if none is known. */
   readonly confirmedWallMs: () => number;
@@ -34,7 +34,7 @@ export interface ExpiryPassOptions extends Parts<
    * Returns each member's status according to gossip. The connection to a dead member may still be
    * open.
    */
-  readonly beliefs: () => readonly MemberBelief[];
+  readonly memberStatuses: () => readonly MemberBelief[];
   readonly allMembersHave: (feature: string) => boolean;
 }
 
@@ -52,19 +52,19 @@ export class ExpiryPass {
    * when aborted.
    */
   async run(signal: AbortSignal): Promise<void> {
-    const { replica, placement, confirmedWallMs, allMembersHave, tempo, log } = this.options;
+    const { replica, placement, confirmedWallMs, allMembersHave, timing, log } = this.options;
     if (!allMembersHave(KEEPS_EXPIRY_TOMBSTONES)) return;
     const { expired } = replica.horizons;
     const checksStalled = ++this.#rounds % STALLED_ROUNDS === 0;
-    const dueMs = Math.min(replica.horizons.wallMs, confirmedWallMs()) - tempo.horizonLagMs;
-    const overdueMs = dueMs - STALLED_ROUNDS * tempo.horizonEveryMs;
+    const dueMs = Math.min(replica.horizons.wallMs, confirmedWallMs()) - timing.horizonLagMs;
+    const overdueMs = dueMs - STALLED_ROUNDS * timing.horizonEveryMs;
     const { members, preference } = placement();
     const absent = this.#findAbsentMembers();
-    const before = expired.replaced;
+    const replacedBefore = expired.replaced;
     const failures: unknown[] = [];
-    for (const [partition, places] of preference.entries()) {
+    for (const [partition, memberIndexes] of preference.entries()) {
       if (!replica.connected || !replica.list.serves(partition)) continue;
-      const lacksReplica = places.some((place) => absent.has(members[place]?.id ?? ''));
+      const lacksReplica = memberIndexes.some((index) => absent.has(members[index]?.id ?? ''));
       if (!lacksReplica && !checksStalled) continue;
       const untilMs = lacksReplica ? dueMs : overdueMs;
       // One unreadable partition must not prevent the later ones from being freed.
@@ -73,7 +73,7 @@ export class ExpiryPass {
         .catch((error: unknown) => failures.push(error));
       signal.throwIfAborted();
     }
-    const values = expired.replaced - before;
+    const values = expired.replaced - replacedBefore;
     if (values > 0) {
       const message = `tombstone GC is held up, so ${values} expired values were replaced with tombstones`;
       log.info({ event: 'horizon.stalled', values }, message);
@@ -82,8 +82,8 @@ export class ExpiryPass {
   }
 
   #findAbsentMembers(): ReadonlySet<string> {
-    const { beliefs, peerOf } = this.options;
-    const absent = beliefs().filter(
+    const { memberStatuses, peerOf } = this.options;
+    const absent = memberStatuses().filter(
       ({ nodeId, status }) => status === 'dead' || !peerOf(nodeId)?.connected,
     );
     return new Set(absent.map(({ nodeId }) => nodeId));
@@ -99,7 +99,7 @@ export class ExpiryPass {
           placementVersion: placement().version,
           deadlineMs: clock.monotonicMs() + APPLY_TIMEOUT_MS,
           traceparent: NO_BYTES,
-          onApplied: (_, answer) => resolve(!isReplicaFailure(answer)),
+          onApplied: (_, response) => resolve(!isReplicaFailure(response)),
         },
         0,
       );

@@ -7,7 +7,7 @@
 // 3. If nothing differed at or below the horizon, all replicas seal it and then commit it.
 //    Otherwise the vote repeats from step 1.
 
-import { partitionSetOf } from '../../core/cluster/partition-set.js';
+import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import {
   isUndecided,
   readHorizons,
@@ -19,31 +19,31 @@ import { KvError } from '../../core/errors.js';
 import { encodeVersion } from '../../core/records/version.js';
 import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
-import type { ExchangeTurns } from '../anti-entropy/exchange-turns.js';
+import type { ExchangeQueue } from '../anti-entropy/exchange-queue.js';
 import type { ExchangeResult } from '../anti-entropy/exchange.js';
-import type { AllParts } from '../node-parts.js';
+import type { OmitDeps } from '../maintenance-deps.js';
 import { ExpiryPass, type ExpiryPassOptions } from './expiry-pass.js';
 import { HorizonVote } from './horizon-vote.js';
-import { untilAborted, Loop, jittered, forEachAtOnce } from '../loop.js';
+import { untilAborted, Loop, addJitter, forEachConcurrently } from '../loop.js';
 
 /** The number of partitions that are voted on concurrently. */
-const VOTES_AT_ONCE = 16;
+const MAX_CONCURRENT_VOTES = 16;
 /** How many times a partition is compared before it is left for the next round. */
-const COMPARISONS = 3;
-const COMPARISON_MS = 30_000;
+const MAX_COMPARISONS = 3;
+const COMPARISON_TIMEOUT_MS = 30_000;
 /** A busy replica is retried after one to two times this fraction of the anti-entropy interval. */
-const BUSY_PART = 0.05;
-const BUSY_TRIES = 20;
-const ASK_TIMEOUT_MS = 5_000;
+const BUSY_PAUSE_FRACTION = 0.05;
+const MAX_BUSY_ATTEMPTS = 20;
+const RPC_TIMEOUT_MS = 5_000;
 /**
  * The first replica of a partition runs its votes. If it has moved no horizon for this many rounds,
  * the second one takes over, and so on.
  */
 const TAKEOVER_ROUNDS = 10;
 
-export interface HorizonRoundsOptions extends AllParts<'sharedWith' | 'settle'>, ExpiryPassOptions {
+export interface HorizonRoundsOptions extends OmitDeps<'sharedWith' | 'settle'>, ExpiryPassOptions {
   /** Runs this node's comparisons one at a time. */
-  readonly turns: ExchangeTurns;
+  readonly exchangeQueue: ExchangeQueue;
 }
 
 /** A summary of one round, for the log. */
@@ -56,7 +56,7 @@ export interface HorizonRoundReport {
   readonly obstacles: readonly string[];
 }
 
-const NOTHING: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
+const EMPTY_REPORT: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
 
 /**
  * Advances the horizons of the partitions for which this node is first in the preference list.
@@ -72,21 +72,21 @@ const NOTHING: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
 export class HorizonRounds extends Loop<HorizonRoundsOptions> {
   protected readonly name = 'the round that lets tombstones be dropped';
   readonly #expiry = new ExpiryPass(this.options);
-  #last = NOTHING;
+  #lastReport = EMPTY_REPORT;
   #lastHorizonMs = 0;
 
   protected pauseMs(): number {
-    return jittered(this.options.tempo.horizonEveryMs, this.options.random);
+    return addJitter(this.options.timing.horizonEveryMs, this.options.random);
   }
 
   /** Runs one round. Rejects when the signal is aborted. */
   async work(signal: AbortSignal): Promise<HorizonRoundReport> {
-    const report = await this.#round(signal);
+    const report = await this.#runRound(signal);
     const { moved, voted, obstacles } = report;
     const { log } = this.options;
     const waiting = 'no tombstones can be dropped yet: deleted keys still take up disk space';
     // Each reason is logged once, however long it lasts.
-    const isNew = obstacles.some((obstacle) => !this.#last.obstacles.includes(obstacle));
+    const isNew = obstacles.some((reason) => !this.#lastReport.obstacles.includes(reason));
     if (moved > 0)
       log.info(
         { event: 'horizon.moved', ...report },
@@ -94,20 +94,20 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
       );
     else if (voted > 0 && isNew) log.info({ event: 'horizon.waiting', ...report }, waiting);
     else if (voted > 0) log.debug({ ...report }, waiting);
-    this.#last = report;
+    this.#lastReport = report;
     await this.#expiry.run(signal);
     return report;
   }
 
-  async #round(signal: AbortSignal): Promise<HorizonRoundReport> {
-    const { replica, tempo, quarantined } = this.options;
+  async #runRound(signal: AbortSignal): Promise<HorizonRoundReport> {
+    const { replica, timing, isQuarantined } = this.options;
     // A node whose clock is wrong must not choose horizons.
-    if (quarantined() || !replica.trees.ready) return NOTHING;
+    if (isQuarantined() || !replica.trees.ready) return EMPTY_REPORT;
     // First delete the records that earlier horizons have already made obsolete.
     await untilAborted(replica.horizons.hidden.dropAll(), signal);
-    const wallMs = replica.horizons.wallMs - tempo.horizonLagMs;
+    const wallMs = replica.horizons.wallMs - timing.horizonLagMs;
     // No horizon may be used twice.
-    if (wallMs <= this.#lastHorizonMs) return NOTHING;
+    if (wallMs <= this.#lastHorizonMs) return EMPTY_REPORT;
     this.#lastHorizonMs = wallMs;
     const writer = Buffer.from(replica.writer, 'hex');
     const [writerHi, writerLo] = [writer.readUInt32BE(0), writer.readUInt32BE(4)];
@@ -118,7 +118,7 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
 
 /** One round: the votes of all eligible partitions on the same new horizon. */
 class HorizonRound {
-  readonly #obstacles = new Set<string>();
+  readonly #blockedReasons = new Set<string>();
   #moved = 0;
 
   constructor(
@@ -128,42 +128,42 @@ class HorizonRound {
   ) {}
 
   async run(): Promise<HorizonRoundReport> {
-    const votes = await this.#votes();
-    let open: readonly HorizonVote[] = votes;
-    for (let i = 0; i < COMPARISONS && open.length > 0; i++) {
-      const promised = await this.#each(open, (vote) => vote.promise());
+    const votes = await this.#planVotes();
+    let pending: readonly HorizonVote[] = votes;
+    for (let i = 0; i < MAX_COMPARISONS && pending.length > 0; i++) {
+      const promised = await this.#runStep(pending, (vote) => vote.promise());
       const { clean, differing } = await this.#compare(promised);
-      await this.#each(clean, async (vote) => {
+      await this.#runStep(clean, async (vote) => {
         await vote.seal();
         await vote.commit();
         this.#moved += 1;
       });
-      open = differing;
+      pending = differing;
     }
-    if (open.length > 0)
-      this.#obstacles.add('replicas still differ below the tombstone GC horizon');
-    return { voted: votes.length, moved: this.#moved, obstacles: [...this.#obstacles] };
+    if (pending.length > 0)
+      this.#blockedReasons.add('replicas still differ below the tombstone GC horizon');
+    return { voted: votes.length, moved: this.#moved, obstacles: [...this.#blockedReasons] };
   }
 
   /**
    * Returns a vote for each partition whose horizon should move, and whose replicas are all
    * reachable.
    */
-  async #votes(): Promise<readonly HorizonVote[]> {
+  async #planVotes(): Promise<readonly HorizonVote[]> {
     const { replica, peerOf, placement, clock } = this.options;
     const { members, preference, version } = placement();
     const votes: HorizonVote[] = [];
-    for (const [partition, places] of preference.entries()) {
-      const ids = places.map((place) => members[place]?.id ?? '');
+    for (const [partition, memberIndexes] of preference.entries()) {
+      const ids = memberIndexes.map((index) => members[index]?.id ?? '');
       if (replica.gate.check(partition, version, 'horizon') !== undefined) continue;
-      const turn = ids.indexOf(replica.nodeId);
-      if (turn < 0 || (turn > 0 && !this.#isOverdue(partition, turn))) continue;
+      const rank = ids.indexOf(replica.nodeId);
+      if (rank < 0 || (rank > 0 && !this.#isOverdue(partition, rank))) continue;
       const replicas = ids.map(peerOf).filter((peer) => peer?.connected === true) as Peer[];
       if (replicas.length === ids.length) {
         votes.push(new HorizonVote(partition, this.horizon, replicas, clock, version));
       }
     }
-    const unfinished = await this.#unfinished(votes);
+    const unfinished = await this.#findUnfinished(votes);
     return votes.filter(
       ({ partition }) => unfinished.has(partition) || this.#isOverdue(partition, 0),
     );
@@ -173,19 +173,19 @@ class HorizonRound {
    * Whether the replica at index `rank` of the preference list should run the partition's vote. The
    * higher the rank, the longer the tombstones must have waited.
    */
-  #isOverdue(partition: number, turn: number): boolean {
-    const { replica, tempo } = this.options;
-    const takeoverMs = turn * TAKEOVER_ROUNDS * tempo.horizonEveryMs;
-    const untilMs = replica.horizons.wallMs - tempo.horizonLagMs - takeoverMs;
+  #isOverdue(partition: number, rank: number): boolean {
+    const { replica, timing } = this.options;
+    const takeoverMs = rank * TAKEOVER_ROUNDS * timing.horizonEveryMs;
+    const untilMs = replica.horizons.wallMs - timing.horizonLagMs - takeoverMs;
     return replica.trees.dropTimes(partition).earliestMs <= untilMs;
   }
 
   /** Returns the partitions whose replicas have different horizons, or an unfinished vote. */
-  async #unfinished(votes: readonly HorizonVote[]): Promise<ReadonlySet<number>> {
+  async #findUnfinished(votes: readonly HorizonVote[]): Promise<ReadonlySet<number>> {
     const { replica } = this.options;
     const unfinished = new Set<number>();
-    for (const [peer, partitions] of byPeer(votes, replica)) {
-      const states = await this.#horizonsOf(peer, partitions);
+    for (const [peer, partitions] of groupPartitionsByPeer(votes, replica)) {
+      const states = await this.#fetchHorizons(peer, partitions);
       for (const [i, state] of states.entries()) {
         const partition = partitions[i] as number;
         const own = replica.horizons.of(partition);
@@ -196,17 +196,20 @@ class HorizonRound {
     return unfinished;
   }
 
-  async #horizonsOf(peer: Peer, partitions: readonly number[]): Promise<readonly HorizonState[]> {
-    const deadlineMs = this.options.clock.monotonicMs() + ASK_TIMEOUT_MS;
+  async #fetchHorizons(
+    peer: Peer,
+    partitions: readonly number[],
+  ): Promise<readonly HorizonState[]> {
+    const deadlineMs = this.options.clock.monotonicMs() + RPC_TIMEOUT_MS;
     const placementVersion = this.options.placement().version;
-    const request = { partitions: partitionSetOf(partitions), placementVersion };
-    const asked = peer.ask('horizons', request, deadlineMs);
-    const reply = await untilAborted(asked, this.signal);
-    if (isReplicaFailure(reply)) {
-      this.#obstacles.add(`${peer.nodeId}: ${reply.message}`);
+    const request = { partitions: toPartitionSet(partitions), placementVersion };
+    const call = peer.callRpc('horizons', request, deadlineMs);
+    const response = await untilAborted(call, this.signal);
+    if (isReplicaFailure(response)) {
+      this.#blockedReasons.add(`${peer.nodeId}: ${response.message}`);
       return [];
     }
-    return partitions.map((_, i) => readHorizons(reply.horizons, i * HORIZON_STATE_BYTES));
+    return partitions.map((_, i) => readHorizons(response.horizons, i * HORIZON_STATE_BYTES));
   }
 
   /**
@@ -218,16 +221,16 @@ class HorizonRound {
   ): Promise<{ readonly clean: HorizonVote[]; readonly differing: HorizonVote[] }> {
     const failed = new Set<number>();
     const dirty = new Set<number>();
-    for (const [peer, partitions] of byPeer(votes, this.options.replica)) {
-      const rest = partitions.filter((partition) => !failed.has(partition));
-      if (rest.length === 0) continue;
-      const result = await this.#exchange(peer, rest);
+    for (const [peer, partitions] of groupPartitionsByPeer(votes, this.options.replica)) {
+      const remaining = partitions.filter((partition) => !failed.has(partition));
+      if (remaining.length === 0) continue;
+      const result = await this.#exchange(peer, remaining);
       for (const found of result.differences) {
-        if (found.belowHorizon + found.keptOut + found.corrupt > 0) dirty.add(found.partition);
+        if (found.belowHorizon + found.rejected + found.corrupt > 0) dirty.add(found.partition);
       }
-      if (result.reason !== undefined) this.#obstacles.add(result.reason);
+      if (result.reason !== undefined) this.#blockedReasons.add(result.reason);
       if (result.end === 'complete') continue;
-      for (const partition of rest) failed.add(partition);
+      for (const partition of remaining) failed.add(partition);
     }
     const compared = votes.filter(({ partition }) => !failed.has(partition));
     return {
@@ -237,44 +240,47 @@ class HorizonRound {
   }
 
   async #exchange(peer: Peer, partitions: readonly number[]): Promise<ExchangeResult> {
-    const { turns, clock, timers, random, tempo, busy } = this.options;
+    const { exchangeQueue, clock, timers, random, timing, busy } = this.options;
     for (let tries = 1; ; tries++) {
-      const result = await turns.exchange(peer, partitionSetOf(partitions), {
-        deadlineMs: clock.monotonicMs() + COMPARISON_MS,
+      const result = await exchangeQueue.exchange(peer, toPartitionSet(partitions), {
+        deadlineMs: clock.monotonicMs() + COMPARISON_TIMEOUT_MS,
         horizon: this.horizon,
         busy,
         signal: this.signal,
       });
       this.signal.throwIfAborted();
-      if (result.end !== 'busy' || tries === BUSY_TRIES) return result;
-      const pauseMs = tempo.antiEntropyMs * BUSY_PART * (1 + random.fraction());
+      if (result.end !== 'busy' || tries === MAX_BUSY_ATTEMPTS) return result;
+      const pauseMs = timing.antiEntropyMs * BUSY_PAUSE_FRACTION * (1 + random.fraction());
       await sleep(timers, pauseMs, this.signal);
     }
   }
 
   /** Runs one step of several votes concurrently. Returns the votes for which it succeeded. */
-  async #each(
+  async #runStep(
     votes: readonly HorizonVote[],
     step: (vote: HorizonVote) => Promise<void>,
   ): Promise<HorizonVote[]> {
-    const through: HorizonVote[] = [];
-    const stepping = forEachAtOnce(votes, VOTES_AT_ONCE, async (vote) => {
+    const succeeded: HorizonVote[] = [];
+    const stepping = forEachConcurrently(votes, MAX_CONCURRENT_VOTES, async (vote) => {
       if (this.signal.aborted) return;
       try {
         await step(vote);
-        through.push(vote);
+        succeeded.push(vote);
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
-        this.#obstacles.add(error.message);
+        this.#blockedReasons.add(error.message);
       }
     });
     await untilAborted(stepping, this.signal);
-    return through;
+    return succeeded;
   }
 }
 
 /** Maps each other replica to the sorted partitions in whose votes it takes part. */
-function byPeer(votes: readonly HorizonVote[], self: Peer): ReadonlyMap<Peer, number[]> {
+function groupPartitionsByPeer(
+  votes: readonly HorizonVote[],
+  self: Peer,
+): ReadonlyMap<Peer, number[]> {
   const partitions = new Map<Peer, number[]>();
   for (const { partition, replicas } of votes) {
     for (const peer of replicas)

@@ -1,4 +1,4 @@
-import { compareHorizons, outcomeOfSealed, isUndecided } from '../../core/records/horizon.js';
+import { compareHorizons, decideSealedHorizon, isUndecided } from '../../core/records/horizon.js';
 import { KvError } from '../../core/errors.js';
 import { invariant } from '../../core/invariant.js';
 import type { Clock } from '../../io/ports/clock.js';
@@ -6,12 +6,12 @@ import { isReplicaFailure, type Peer } from '../../io/messages/peer.js';
 import type {
   RpcBody,
   RpcKind,
-  RpcReply,
+  RpcResponse,
   RpcRequest,
   HorizonPromise,
 } from '../../io/messages/peer-rpcs.js';
 
-const ASK_TIMEOUT_MS = 5_000;
+const RPC_TIMEOUT_MS = 5_000;
 
 /**
  * Gets all replicas of one partition to agree on a new tombstone GC horizon, the version up to
@@ -52,12 +52,12 @@ export class HorizonVote {
    */
   async promise(): Promise<void> {
     const { partition, horizon } = this;
-    const promises = await this.#all(() => ['promise-horizon', { partition, horizon }]);
+    const promises = await this.#callAll(() => ['promise-horizon', { partition, horizon }]);
     if (promises.some(({ promised }) => compareHorizons(promised, horizon) > 0)) {
       throw new KvError('REFUSED', 'another node is moving the tombstone GC horizon already');
     }
     this.#marks = promises.map(({ mark }) => mark);
-    await this.#finishEarlier(promises);
+    await this.#finishEarlierVote(promises);
   }
 
   /**
@@ -71,16 +71,17 @@ export class HorizonVote {
     );
     const { partition, horizon } = this;
     try {
-      await this.#all((place) => [
+      await this.#callAll((replicaIndex) => [
         'seal-horizon',
-        { partition, horizon, mark: this.#marks[place] as number },
+        { partition, horizon, mark: this.#marks[replicaIndex] as number },
       ]);
       this.#isSealed = true;
     } catch (error) {
       // A replica that misses this release is notified in the next vote.
-      await this.#all(() => ['release-horizon', { partition, horizon, promised: horizon }]).catch(
-        () => {},
-      );
+      await this.#callAll(() => [
+        'release-horizon',
+        { partition, horizon, promised: horizon },
+      ]).catch(() => {});
       throw error;
     }
   }
@@ -92,45 +93,58 @@ export class HorizonVote {
   async commit(): Promise<void> {
     invariant(this.#isSealed, 'tombstones would be dropped before all replicas sealed the horizon');
     const { partition, horizon } = this;
-    await this.#all(() => ['commit-horizon', { partition, horizon, promised: horizon }]);
+    await this.#callAll(() => ['commit-horizon', { partition, horizon, promised: horizon }]);
   }
 
   /**
    * Resolves horizons that an earlier vote left sealed. Each is committed if any replica has
    * committed it, and otherwise released.
    */
-  async #finishEarlier(promises: readonly HorizonPromise[]): Promise<void> {
+  async #finishEarlierVote(promises: readonly HorizonPromise[]): Promise<void> {
     const committed = promises.map((one) => one.committed);
     const { partition } = this;
     await Promise.all(
-      promises.map(async (one, place) => {
+      promises.map(async (one, replicaIndex) => {
         if (!isUndecided(one)) return;
         const request = { partition, horizon: one.sealed, promised: this.horizon };
-        await this.#ask(place, `${outcomeOfSealed(one.sealed, committed)}-horizon`, request);
+        await this.#call(
+          replicaIndex,
+          `${decideSealedHorizon(one.sealed, committed)}-horizon`,
+          request,
+        );
       }),
     );
   }
 
   /** Calls all replicas. Waits for every response, even after a failure. */
-  async #all<K extends RpcKind>(
-    ask: (place: number) => [kind: K, request: RpcBody<K>],
-  ): Promise<RpcReply<K>[]> {
-    const answers = await Promise.allSettled(
-      this.replicas.map((_, place) => this.#ask(place, ...ask(place))),
+  async #callAll<K extends RpcKind>(
+    buildRequest: (replicaIndex: number) => [kind: K, request: RpcBody<K>],
+  ): Promise<RpcResponse<K>[]> {
+    const responses = await Promise.allSettled(
+      this.replicas.map((_, replicaIndex) =>
+        this.#call(replicaIndex, ...buildRequest(replicaIndex)),
+      ),
     );
-    return answers.map((answer) => {
-      if (answer.status === 'rejected') throw answer.reason;
-      return answer.value;
+    return responses.map((response) => {
+      if (response.status === 'rejected') throw response.reason;
+      return response.value;
     });
   }
 
-  async #ask<K extends RpcKind>(place: number, kind: K, request: RpcBody<K>): Promise<RpcReply<K>> {
-    const replica = this.replicas[place] as Peer;
-    const deadlineMs = this.clock.monotonicMs() + ASK_TIMEOUT_MS;
-    const placed = { ...request, placementVersion: this.placementVersion } as RpcRequest<K>;
-    const answer = await replica.ask(kind, placed, deadlineMs);
-    if (!isReplicaFailure(answer)) return answer;
+  async #call<K extends RpcKind>(
+    replicaIndex: number,
+    kind: K,
+    request: RpcBody<K>,
+  ): Promise<RpcResponse<K>> {
+    const replica = this.replicas[replicaIndex] as Peer;
+    const deadlineMs = this.clock.monotonicMs() + RPC_TIMEOUT_MS;
+    const versionedRequest = {
+      ...request,
+      placementVersion: this.placementVersion,
+    } as RpcRequest<K>;
+    const response = await replica.callRpc(kind, versionedRequest, deadlineMs);
+    if (!isReplicaFailure(response)) return response;
     const node = replica.nodeId;
-    throw new KvError(answer.code, `${node}: ${answer.message}`, { node });
+    throw new KvError(response.code, `${node}: ${response.message}`, { node });
   }
 }

@@ -7,7 +7,7 @@ import { DEFAULT_LIMITS } from '../../core/limits.js';
 /** The largest primes below 2^32 and 2^23. */
 const WIDE_PRIME = 2 ** 32 - 5;
 const NARROW_PRIME = 2 ** 23 - 15;
-const SUMS = 3;
+const PART_COUNT = 3;
 
 /** Longer keys all get a zero fingerprint. Coordinators reject such keys. */
 export const MAX_KEY_BYTES = DEFAULT_LIMITS.maxKeyBytes;
@@ -28,11 +28,11 @@ export const FINGERPRINT_SEED_BYTES = 16;
  */
 export class Fingerprint {
   /** The result of the last {@link compute} call: three parts of 32, 32 and 23 bits. */
-  readonly parts = new Int32Array(SUMS);
+  readonly parts = new Int32Array(PART_COUNT);
   readonly #factors: Uint32Array;
 
   constructor(seed: Uint8Array) {
-    const outputLength = SUMS * MAX_KEY_BYTES * Uint32Array.BYTES_PER_ELEMENT;
+    const outputLength = PART_COUNT * MAX_KEY_BYTES * Uint32Array.BYTES_PER_ELEMENT;
     const bytes = createHash('shake256', { outputLength }).update(seed).digest();
     this.#factors = new Uint32Array(new Uint8Array(bytes).buffer);
   }
@@ -40,17 +40,17 @@ export class Fingerprint {
   /**
    * Computes the key's fingerprint into {@link parts}. All parts are zero if the key is too long.
    */
-  take(key: Uint8Array): void {
+  compute(key: Uint8Array): void {
     const factors = this.#factors;
     let a = 0;
     let b = 0;
     let c = 0;
     const length = key.length > MAX_KEY_BYTES ? 0 : key.length;
-    for (let i = 0, at = 0; i < length; i++, at += SUMS) {
+    for (let i = 0, factorIndex = 0; i < length; i++, factorIndex += PART_COUNT) {
       const term = (key[i] as number) + 1;
-      a += term * (factors[at] as number);
-      b += term * (factors[at + 1] as number);
-      c += term * (factors[at + 2] as number);
+      a += term * (factors[factorIndex] as number);
+      b += term * (factors[factorIndex + 1] as number);
+      c += term * (factors[factorIndex + 2] as number);
     }
     this.parts[0] = scatter(modulo(a, WIDE_PRIME));
     this.parts[1] = scatter(modulo(b, WIDE_PRIME));

@@ -1,4 +1,4 @@
-import { copyOf } from '../../core/bytes.js';
+import { copyBytes } from '../../core/bytes.js';
 import { readU16, writeU16 } from '../../core/records/version.js';
 import { compareKeys, LONG_KEY_BYTES } from '../../core/scans/key-range.js';
 
@@ -24,7 +24,7 @@ export class KeyBlock {
   /** The number of keys in the block. */
   length = 0;
   /** Whether a scan has read the block since it was created or last considered for eviction. */
-  isRead = false;
+  wasRead = false;
   /** The block's memory footprint, which never changes. */
   readonly bytes: number;
   readonly #buffer: ArrayBuffer;
@@ -36,8 +36,8 @@ export class KeyBlock {
 
   /** `keys` must be sorted and distinct. */
   constructor(gte: Uint8Array, lt: Uint8Array, keys: readonly Uint8Array[]) {
-    this.gte = copyOf(gte);
-    this.lt = copyOf(lt);
+    this.gte = copyBytes(gte);
+    this.lt = copyBytes(lt);
     const keyBytes = keys.reduce((sum, key) => sum + LENGTH_BYTES + key.length, 0);
     const slots = keys.length + Math.max(keys.length >> 1, MIN_SPARE_KEYS);
     const dataBytes = keyBytes + Math.max(keyBytes >> 1, MIN_SPARE_KEYS * SHORT_KEY_BYTES);
@@ -54,7 +54,7 @@ export class KeyBlock {
   }
 
   /** Returns the index of the first key that is at or above `key`, by binary search. */
-  indexFrom(key: Uint8Array): number {
+  lowerBound(key: Uint8Array): number {
     let low = 0;
     for (let high = this.length; low < high;) {
       const middle = (low + high) >>> 1;
@@ -66,8 +66,8 @@ export class KeyBlock {
 
   /** Adds the key unless it is present. Returns false if the key is new and the block is full. */
   add(key: Uint8Array): boolean {
-    const index = this.indexFrom(key);
-    if (this.#isAt(index, key)) return true;
+    const index = this.lowerBound(key);
+    if (this.#hasKeyAt(index, key)) return true;
     const fits = this.#end + LENGTH_BYTES + key.length <= this.#data.length;
     if (!fits || this.length === this.#offsets.length) return false;
     this.#offsets.copyWithin(index + 1, index, this.length++);
@@ -76,8 +76,8 @@ export class KeyBlock {
   }
 
   remove(key: Uint8Array): void {
-    const index = this.indexFrom(key);
-    if (this.#isAt(index, key)) this.#offsets.copyWithin(index, index + 1, this.length--);
+    const index = this.lowerBound(key);
+    if (this.#hasKeyAt(index, key)) this.#offsets.copyWithin(index, index + 1, this.length--);
   }
 
   #append(key: Uint8Array): number {
@@ -88,7 +88,7 @@ export class KeyBlock {
     return offset;
   }
 
-  #isAt(index: number, key: Uint8Array): boolean {
+  #hasKeyAt(index: number, key: Uint8Array): boolean {
     return index < this.length && this.#compare(index, key) === 0;
   }
 
@@ -99,8 +99,8 @@ export class KeyBlock {
     const length = readU16(data, offset);
     const shared = Math.min(length, key.length);
     if (shared > LONG_KEY_BYTES) return compareKeys(this.keyAt(index), key);
-    for (let i = 0, at = offset + LENGTH_BYTES; i < shared; i++, at++) {
-      const difference = (data[at] as number) - (key[i] as number);
+    for (let i = 0, position = offset + LENGTH_BYTES; i < shared; i++, position++) {
+      const difference = (data[position] as number) - (key[i] as number);
       if (difference !== 0) return difference;
     }
     return length - key.length;

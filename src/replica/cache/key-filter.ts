@@ -14,15 +14,15 @@ export class KeyFilter {
 
   add(wordHash: number, bitsHash: number): void {
     const words = (this.#words ??= new Int32Array(Math.ceil(this.bytes / 4)));
-    const at = (wordHash >>> 1) % words.length;
-    words[at] = (words[at] as number) | bitsOf(bitsHash);
+    const index = (wordHash >>> 1) % words.length;
+    words[index] = (words[index] as number) | toBitMask(bitsHash);
   }
 
   /** Returns false only if no key with these hashes was added. */
   mayHave(wordHash: number, bitsHash: number): boolean {
     const words = this.#words;
     if (words === undefined) return false;
-    return (~(words[(wordHash >>> 1) % words.length] as number) & bitsOf(bitsHash)) === 0;
+    return (~(words[(wordHash >>> 1) % words.length] as number) & toBitMask(bitsHash)) === 0;
   }
 
   clear(): void {
@@ -34,6 +34,6 @@ export class KeyFilter {
  * Builds a mask of up to four bits from the hash. Each shift uses only the low five bits of its
  * count.
  */
-function bitsOf(hash: number): number {
+function toBitMask(hash: number): number {
   return (1 << hash) | (1 << (hash >>> 5)) | (1 << (hash >>> 10)) | (1 << (hash >>> 15));
 }

@@ -12,10 +12,10 @@ import { KeyFilter } from './key-filter.js';
 const BUCKET_AT = 0;
 const NEXT_AT = 4;
 /** The three parts of the fingerprint. The third takes the upper 23 bits of its three bytes. */
-const FIRST_AT = 8;
-const SECOND_AT = 12;
-const THIRD_AT = 16;
-const THIRD_SHIFT = 9;
+const FINGERPRINT_0_AT = 8;
+const FINGERPRINT_1_AT = 12;
+const FINGERPRINT_2_AT = 16;
+const FINGERPRINT_2_SHIFT = 9;
 /** The lowest bit of this byte is set if the entry was used since the clock hand last passed it. */
 const USED_AT = 18;
 /** The record's size, rounded up to a power of `SIZE_STEP` and stored as the exponent. */
@@ -27,7 +27,7 @@ const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 
 /** Bloom filter bytes per slot. This is enough for five times as many keys as there are slots. */
 const FILTER_BYTES = 5;
-export const INDEX_BYTES_A_KEY = SLOT_BYTES + FILTER_BYTES;
+export const INDEX_BYTES_PER_KEY = SLOT_BYTES + FILTER_BYTES;
 
 const PAGE_BITS = 12;
 const PAGE_SLOTS = 1 << PAGE_BITS;
@@ -49,9 +49,9 @@ export class KeyIndex {
   /** The maximum number of entries. */
   readonly capacity: number;
   /** The size of the largest record seen so far, including its key. */
-  largest = 0;
+  maxEntryBytes = 0;
   readonly #fingerprint: Fingerprint;
-  readonly #leftOut: KeyFilter;
+  readonly #unindexed: KeyFilter;
   readonly #pages: DataView[] = [];
   /** The number of allocated slots, whether in use or free. This is also the number of buckets. */
   #slots = 0;
@@ -64,9 +64,9 @@ export class KeyIndex {
 
   /** `seed` must be random and secret. */
   constructor(bytes: number, seed: Uint8Array) {
-    this.capacity = Math.max(1, Math.floor(bytes / INDEX_BYTES_A_KEY));
+    this.capacity = Math.max(1, Math.floor(bytes / INDEX_BYTES_PER_KEY));
     this.#fingerprint = new Fingerprint(seed);
-    this.#leftOut = new KeyFilter(this.capacity * FILTER_BYTES);
+    this.#unindexed = new KeyFilter(this.capacity * FILTER_BYTES);
   }
 
   /** The part of its memory budget that the index has not allocated yet. */
@@ -80,9 +80,9 @@ export class KeyIndex {
     if (slot === NONE) return undefined;
     this.#setUsed(slot, 1);
     const page = this.#pageOf(slot);
-    const at = offsetOf(slot) + HEADER_AT;
+    const offset = offsetOf(slot) + HEADER_AT;
     const header = new Uint8Array(HEADER_BYTES);
-    for (let i = 0; i < HEADER_BYTES; i++) header[i] = page.getUint8(at + i);
+    for (let i = 0; i < HEADER_BYTES; i++) header[i] = page.getUint8(offset + i);
     return header;
   }
 
@@ -94,19 +94,19 @@ export class KeyIndex {
     const slot = this.#find(key);
     if (slot === NONE) return undefined;
     const page = this.#pageOf(slot);
-    const at = offsetOf(slot) + HEADER_AT;
-    for (let i = 0; i < HEADER_BYTES; i++) target[i] = page.getUint8(at + i);
+    const offset = offsetOf(slot) + HEADER_AT;
+    for (let i = 0; i < HEADER_BYTES; i++) target[i] = page.getUint8(offset + i);
     return this.#sizeAt(slot);
   }
 
   /** Like {@link recordSize}, but returns 0 if the size is at most `SMALL_BYTES` or is unknown. */
   sizeOf(key: Uint8Array): number {
-    const bytes = this.largest <= SMALL_BYTES ? 0 : (this.bytesOf(key) ?? 0);
+    const bytes = this.maxEntryBytes <= SMALL_BYTES ? 0 : (this.recordSize(key) ?? 0);
     return bytes <= SMALL_BYTES ? 0 : bytes;
   }
 
   /** Returns the record's size in bytes, rounded up, or undefined if the key is not indexed. */
-  bytesOf(key: Uint8Array): number | undefined {
+  recordSize(key: Uint8Array): number | undefined {
     const slot = this.#find(key);
     return slot === NONE ? undefined : this.#sizeAt(slot);
   }
@@ -117,14 +117,14 @@ export class KeyIndex {
     if (slot === NONE) return false;
     if (record === undefined) return true;
     const page = this.#pageOf(slot);
-    const at = offsetOf(slot) + HEADER_AT;
-    for (let i = 0; i < DIGEST_BYTES; i++) if (page.getUint8(at + i) !== record[i]) return true;
+    const offset = offsetOf(slot) + HEADER_AT;
+    for (let i = 0; i < DIGEST_BYTES; i++) if (page.getUint8(offset + i) !== record[i]) return true;
     return false;
   }
 
   /** Returns false only if the key was never added, or has been removed. */
   mayHave(key: Uint8Array): boolean {
-    return this.#find(key) !== NONE || this.#mayBeLeftOut();
+    return this.#find(key) !== NONE || this.#mayBeUnindexed();
   }
 
   /**
@@ -132,11 +132,11 @@ export class KeyIndex {
    * how many bytes larger the previous record was, or undefined if the key was not indexed.
    */
   set(key: Uint8Array, record: Uint8Array, bytes = record.length): number | undefined {
-    this.largest = Math.max(this.largest, key.length + bytes);
+    this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + bytes);
     const slot = this.#find(key);
     const before = slot === NONE ? undefined : this.#sizeAt(slot);
-    if (key.length > MAX_KEY_BYTES) this.#noteLeftOut();
-    else this.#write(slot === NONE ? this.#insert() : slot, record, bytes);
+    if (key.length > MAX_KEY_BYTES) this.#addToFilter();
+    else this.#writeHeader(slot === NONE ? this.#insert() : slot, record, bytes);
     return before && before - this.#sizeAt(slot);
   }
 
@@ -144,17 +144,17 @@ export class KeyIndex {
    * Like {@link set}, for a record that may be outdated. Does nothing if the key may have been
    * added already, and never evicts another key.
    */
-  offer(key: Uint8Array, record: Uint8Array): void {
-    this.largest = Math.max(this.largest, key.length + record.length);
+  setIfUnknown(key: Uint8Array, record: Uint8Array): void {
+    this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + record.length);
     if (this.mayHave(key)) return;
-    if (this.size === this.capacity || key.length > MAX_KEY_BYTES) this.#noteLeftOut();
-    else this.#write(this.#insert(), record, record.length);
+    if (this.size === this.capacity || key.length > MAX_KEY_BYTES) this.#addToFilter();
+    else this.#writeHeader(this.#insert(), record, record.length);
   }
 
   /** Drops the key's entry and adds the key to the filter: it may now have any record, or none. */
-  leaveOut(key: Uint8Array): void {
+  markUnindexed(key: Uint8Array): void {
     this.remove(key);
-    this.#noteLeftOut();
+    this.#addToFilter();
   }
 
   /** Removes a key whose record is gone. Returns the record's rounded size, if it was indexed. */
@@ -169,7 +169,7 @@ export class KeyIndex {
   clear(): void {
     this.#slots = this.size = this.#hand = 0;
     this.#free = NONE;
-    this.#leftOut.clear();
+    this.#unindexed.clear();
   }
 
   /**
@@ -177,29 +177,29 @@ export class KeyIndex {
    * `#fingerprint`, on which `#insert`, `#mayBeUnindexed` and `#addToFilter` then operate.
    */
   #find(key: Uint8Array): number {
-    this.#fingerprint.take(key);
+    this.#fingerprint.compute(key);
     if (this.size === 0) return NONE;
     const { parts } = this.#fingerprint;
-    let slot = this.#read(this.#bucketOf(parts[0] as number), BUCKET_AT);
+    let slot = this.#readField(this.#bucketOf(parts[0] as number), BUCKET_AT);
     while (
       slot !== NONE &&
-      (this.#read(slot, FIRST_AT) !== parts[0] ||
-        this.#read(slot, SECOND_AT) !== parts[1] ||
-        this.#read(slot, THIRD_AT) >>> THIRD_SHIFT !== parts[2])
+      (this.#readField(slot, FINGERPRINT_0_AT) !== parts[0] ||
+        this.#readField(slot, FINGERPRINT_1_AT) !== parts[1] ||
+        this.#readField(slot, FINGERPRINT_2_AT) >>> FINGERPRINT_2_SHIFT !== parts[2])
     ) {
-      slot = this.#read(slot, NEXT_AT);
+      slot = this.#readField(slot, NEXT_AT);
     }
     return slot;
   }
 
-  #mayBeLeftOut(): boolean {
+  #mayBeUnindexed(): boolean {
     const { parts } = this.#fingerprint;
-    return this.#leftOut.mayHave(parts[0] as number, parts[1] as number);
+    return this.#unindexed.mayHave(parts[0] as number, parts[1] as number);
   }
 
-  #noteLeftOut(): void {
+  #addToFilter(): void {
     const { parts } = this.#fingerprint;
-    this.#leftOut.add(parts[0] as number, parts[1] as number);
+    this.#unindexed.add(parts[0] as number, parts[1] as number);
   }
 
   /**
@@ -209,21 +209,21 @@ export class KeyIndex {
     if (this.size === this.capacity) this.#evict();
     let slot = this.#free;
     if (slot === NONE) slot = this.#grow();
-    else this.#free = this.#read(slot, NEXT_AT);
+    else this.#free = this.#readField(slot, NEXT_AT);
     const { parts } = this.#fingerprint;
-    this.#store(slot, FIRST_AT, parts[0] as number);
-    this.#store(slot, SECOND_AT, parts[1] as number);
-    this.#store(slot, THIRD_AT, (parts[2] as number) << THIRD_SHIFT);
+    this.#writeField(slot, FINGERPRINT_0_AT, parts[0] as number);
+    this.#writeField(slot, FINGERPRINT_1_AT, parts[1] as number);
+    this.#writeField(slot, FINGERPRINT_2_AT, (parts[2] as number) << FINGERPRINT_2_SHIFT);
     this.#link(slot);
     this.size += 1;
     return slot;
   }
 
-  #write(slot: number, record: Uint8Array, bytes: number): void {
+  #writeHeader(slot: number, record: Uint8Array, bytes: number): void {
     const page = this.#pageOf(slot);
-    page.setUint8(offsetOf(slot) + SIZE_AT, powerOf(bytes));
-    const at = offsetOf(slot) + HEADER_AT;
-    for (let i = 0; i < HEADER_BYTES; i++) page.setUint8(at + i, record[i] as number);
+    page.setUint8(offsetOf(slot) + SIZE_AT, toSizeExponent(bytes));
+    const offset = offsetOf(slot) + HEADER_AT;
+    for (let i = 0; i < HEADER_BYTES; i++) page.setUint8(offset + i, record[i] as number);
   }
 
   #sizeAt(slot: number): number {
@@ -239,26 +239,30 @@ export class KeyIndex {
       slot = (slot + 1) % this.capacity;
     }
     this.#hand = (slot + 1) % this.capacity;
-    this.#leftOut.add(this.#read(slot, FIRST_AT), this.#read(slot, SECOND_AT));
+    this.#unindexed.add(
+      this.#readField(slot, FINGERPRINT_0_AT),
+      this.#readField(slot, FINGERPRINT_1_AT),
+    );
     this.#release(slot);
   }
 
   /** Sets the entry's used bit, and returns the previous value. */
   #setUsed(slot: number, bit: 0 | 1): number {
     const page = this.#pageOf(slot);
-    const at = offsetOf(slot) + USED_AT;
-    const byte = page.getUint8(at);
-    page.setUint8(at, (byte & ~1) | bit);
+    const offset = offsetOf(slot) + USED_AT;
+    const byte = page.getUint8(offset);
+    page.setUint8(offset, (byte & ~1) | bit);
     return byte & 1;
   }
 
   /** Unlinks the entry from its bucket's chain, and puts its slot on the free list. */
   #release(slot: number): void {
-    let before = this.#bucketOf(this.#read(slot, FIRST_AT));
+    let before = this.#bucketOf(this.#readField(slot, FINGERPRINT_0_AT));
     let field = BUCKET_AT;
-    for (; this.#read(before, field) !== slot; field = NEXT_AT) before = this.#read(before, field);
-    this.#store(before, field, this.#read(slot, NEXT_AT));
-    this.#store(slot, NEXT_AT, this.#free);
+    for (; this.#readField(before, field) !== slot; field = NEXT_AT)
+      before = this.#readField(before, field);
+    this.#writeField(before, field, this.#readField(slot, NEXT_AT));
+    this.#writeField(slot, NEXT_AT, this.#free);
     this.#free = slot;
     this.size -= 1;
   }
@@ -272,13 +276,13 @@ export class KeyIndex {
     if (added === this.#pages.length * PAGE_SLOTS) {
       this.#pages.push(new DataView(new ArrayBuffer(PAGE_SLOTS * SLOT_BYTES)));
     }
-    this.#store(added, BUCKET_AT, NONE);
+    this.#writeField(added, BUCKET_AT, NONE);
     if (added === 0) return added;
     const split = added & (maskOf(added) >>> 1);
-    let slot = this.#read(split, BUCKET_AT);
-    this.#store(split, BUCKET_AT, NONE);
+    let slot = this.#readField(split, BUCKET_AT);
+    this.#writeField(split, BUCKET_AT, NONE);
     while (slot !== NONE) {
-      const next = this.#read(slot, NEXT_AT);
+      const next = this.#readField(slot, NEXT_AT);
       this.#link(slot);
       slot = next;
     }
@@ -287,9 +291,9 @@ export class KeyIndex {
 
   /** Inserts the entry at the head of its bucket's chain. */
   #link(slot: number): void {
-    const bucket = this.#bucketOf(this.#read(slot, FIRST_AT));
-    this.#store(slot, NEXT_AT, this.#read(bucket, BUCKET_AT));
-    this.#store(bucket, BUCKET_AT, slot);
+    const bucket = this.#bucketOf(this.#readField(slot, FINGERPRINT_0_AT));
+    this.#writeField(slot, NEXT_AT, this.#readField(bucket, BUCKET_AT));
+    this.#writeField(bucket, BUCKET_AT, slot);
   }
 
   /**
@@ -301,11 +305,11 @@ export class KeyIndex {
     return bucket < this.#slots ? bucket : bucket & (mask >>> 1);
   }
 
-  #read(slot: number, field: number): number {
+  #readField(slot: number, field: number): number {
     return this.#pageOf(slot).getInt32(offsetOf(slot) + field);
   }
 
-  #store(slot: number, field: number, value: number): void {
+  #writeField(slot: number, field: number, value: number): void {
     this.#pageOf(slot).setInt32(offsetOf(slot) + field, value);
   }
 
@@ -316,10 +320,10 @@ export class KeyIndex {
 
 /** Returns the size that the index stores for a record of this many bytes: up to 7% more. */
 export function roundedSize(bytes: number): number {
-  return SIZES[powerOf(bytes)] ?? bytes;
+  return SIZES[toSizeExponent(bytes)] ?? bytes;
 }
 
-function powerOf(bytes: number): number {
+function toSizeExponent(bytes: number): number {
   return Math.ceil(Math.log(bytes) / Math.log(SIZE_STEP));
 }
 

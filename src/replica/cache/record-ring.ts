@@ -9,15 +9,15 @@ import { compareBytesAt, readI32, readU16, writeU16 } from '../../core/records/v
 export const MAX_RECORD_BYTES = 4_096;
 /** The length of each record is stored before it. */
 const LENGTH_BYTES = 2;
-const FIRST_BYTES = 8 * 1024 * 1024;
+const INITIAL_RING_BYTES = 8 * 1024 * 1024;
 
 /** The lookup table is 4-way set-associative, with one set per `RING_BYTES_PER_SET` of the ring. */
 const WAYS = 4;
-const BYTES_A_SET = 256;
+const RING_BYTES_PER_SET = 256;
 const SET_BYTES = WAYS * Float64Array.BYTES_PER_ELEMENT;
 
 /** The position that stands for a record that is not cached. */
-export const NOWHERE = 0;
+export const NOT_CACHED = 0;
 const NO_WAY = -1;
 
 /**
@@ -30,18 +30,18 @@ export class RecordRing {
   #buffer = new ArrayBuffer(0);
   #slab = new Uint8Array(this.#buffer);
   /** The lookup table. It holds record positions, in the set that each record's digest selects. */
-  #places = new Float64Array(0);
+  #positions = new Float64Array(0);
   /**
    * The position of the next record. Positions keep growing from one lap of the ring to the next.
    * Those below `#end - #slab.length` have been overwritten.
    */
-  #end = NOWHERE + 1;
-  #addedInRound = 0;
+  #end = NOT_CACHED + 1;
+  #addedInLap = 0;
 
   /** `bytes` is the memory limit for the ring and its lookup table together. */
   constructor(bytes: number) {
-    this.#maxBytes = Math.floor((bytes * BYTES_A_SET) / (BYTES_A_SET + SET_BYTES));
-    this.#resize(FIRST_BYTES);
+    this.#maxBytes = Math.floor((bytes * RING_BYTES_PER_SET) / (RING_BYTES_PER_SET + SET_BYTES));
+    this.#resize(INITIAL_RING_BYTES);
   }
 
   /**
@@ -49,70 +49,70 @@ export class RecordRing {
    * if one lap cannot hold a record for each key, so a small store uses little memory however often
    * its records change.
    */
-  add(record: Uint8Array, keys: number): void {
+  add(record: Uint8Array, keyCount: number): void {
     const bytes = LENGTH_BYTES + record.length;
     if (record.length > MAX_RECORD_BYTES || bytes > this.#slab.length) return;
-    const left = this.#slab.length - this.#offsetOf(this.#end);
+    const remainingBytes = this.#slab.length - this.#offsetOf(this.#end);
     // A record does not wrap around the end.
-    if (bytes >= left) this.#endRound(left, keys);
+    if (bytes >= remainingBytes) this.#endLap(remainingBytes, keyCount);
     this.#put(this.#end, record);
     this.#end += bytes;
-    this.#addedInRound += 1;
+    this.#addedInLap += 1;
   }
 
   /**
    * If the record with this header is cached, replaces it with `record` and returns true. The new
    * record reuses the position if it fits, so that writes do not evict the records of other keys.
    */
-  replace(header: Uint8Array, record: Uint8Array, keys: number): boolean {
-    const way = this.#wayOf(header);
+  replace(header: Uint8Array, record: Uint8Array, keyCount: number): boolean {
+    const way = this.#findWay(header);
     if (way === NO_WAY) return false;
-    const place = this.#places[way] as number;
-    this.#places[way] = NOWHERE;
-    if (record.length > readU16(this.#slab, this.#offsetOf(place))) this.add(record, keys);
-    else this.#put(place, record);
+    const position = this.#positions[way] as number;
+    this.#positions[way] = NOT_CACHED;
+    if (record.length > readU16(this.#slab, this.#offsetOf(position))) this.add(record, keyCount);
+    else this.#put(position, record);
     return true;
   }
 
   /** Returns the position of the record with this header, or {@link NOT_CACHED}. */
   find(header: Uint8Array): number {
-    const way = this.#wayOf(header);
-    return way === NO_WAY ? NOWHERE : (this.#places[way] as number);
+    const way = this.#findWay(header);
+    return way === NO_WAY ? NOT_CACHED : (this.#positions[way] as number);
   }
 
   /**
    * Returns the record at `position`, or undefined if it has been overwritten. The result is a view
    * that is valid until the next record is added or replaced.
    */
-  get(place: number): Uint8Array | undefined {
+  get(position: number): Uint8Array | undefined {
     const slab = this.#slab;
-    if (place < this.#end - slab.length) return undefined;
-    const at = this.#offsetOf(place);
-    return new Uint8Array(this.#buffer, at + LENGTH_BYTES, readU16(slab, at));
+    if (position < this.#end - slab.length) return undefined;
+    const offset = this.#offsetOf(position);
+    return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(slab, offset));
   }
 
-  #put(place: number, record: Uint8Array): void {
-    const at = this.#offsetOf(place);
-    writeU16(this.#slab, at, record.length);
-    this.#slab.set(record, at + LENGTH_BYTES);
-    const places = this.#places;
-    const first = this.#setOf(record);
+  #put(position: number, record: Uint8Array): void {
+    const offset = this.#offsetOf(position);
+    writeU16(this.#slab, offset, record.length);
+    this.#slab.set(record, offset + LENGTH_BYTES);
+    const positions = this.#positions;
+    const first = this.#setStart(record);
     let oldest = first;
     for (let way = first + 1; way < first + WAYS; way++) {
-      if ((places[way] as number) < (places[oldest] as number)) oldest = way;
+      if ((positions[way] as number) < (positions[oldest] as number)) oldest = way;
     }
-    places[oldest] = place;
+    positions[oldest] = position;
   }
 
   /** Returns the lookup table index of the record with this header, or NO_WAY. */
-  #wayOf(header: Uint8Array): number {
+  #findWay(header: Uint8Array): number {
     const slab = this.#slab;
-    const first = this.#setOf(header);
+    const first = this.#setStart(header);
     for (let way = first; way < first + WAYS; way++) {
-      const place = this.#places[way] as number;
-      if (place < this.#end - slab.length) continue;
-      const at = this.#offsetOf(place) + LENGTH_BYTES;
-      if (compareBytesAt(slab, at, header, 0, HEADER_BYTES) === 0) return way;
+      const position = this.#positions[way] as number;
+      if (position < this.#end - slab.length) continue;
+      const offset = this.#offsetOf(position) + LENGTH_BYTES;
+      if (compareBytesAt(slab, offset, header, 0, HEADER_BYTES) === 0) return way;
     }
     return NO_WAY;
   }
@@ -120,25 +120,25 @@ export class RecordRing {
   /**
    * Equivalent to `position % length`, which is much slower for numbers that may exceed 32 bits.
    */
-  #offsetOf(place: number): number {
+  #offsetOf(position: number): number {
     const { length } = this.#slab;
-    return (place - Math.floor(place / length) * length) >>> 0;
+    return (position - Math.floor(position / length) * length) >>> 0;
   }
 
   /** Returns the lookup table index at which the header's set starts. */
-  #setOf(header: Uint8Array): number {
-    return ((readI32(header, 0) >>> 2) % (this.#places.length / WAYS)) * WAYS;
+  #setStart(header: Uint8Array): number {
+    return ((readI32(header, 0) >>> 2) % (this.#positions.length / WAYS)) * WAYS;
   }
 
   /**
    * Wraps around, or grows the ring if the finished lap added fewer records than there are keys.
    */
-  #endRound(left: number, keys: number): void {
+  #endLap(remainingBytes: number, keyCount: number): void {
     const { length } = this.#slab;
-    const rounds = keys / Math.max(this.#addedInRound, 1);
-    if (rounds > 1 && length < this.#maxBytes) this.#resize(length * Math.ceil(rounds));
-    else this.#end += left;
-    this.#addedInRound = 0;
+    const lapsNeeded = keyCount / Math.max(this.#addedInLap, 1);
+    if (lapsNeeded > 1 && length < this.#maxBytes) this.#resize(length * Math.ceil(lapsNeeded));
+    else this.#end += remainingBytes;
+    this.#addedInLap = 0;
   }
 
   /**
@@ -148,7 +148,7 @@ export class RecordRing {
     const bytes = Math.min(wanted, this.#maxBytes);
     this.#buffer = new ArrayBuffer(bytes);
     this.#slab = new Uint8Array(this.#buffer);
-    this.#places = new Float64Array(Math.ceil(bytes / BYTES_A_SET) * WAYS);
+    this.#positions = new Float64Array(Math.ceil(bytes / RING_BYTES_PER_SET) * WAYS);
     this.#end = (Math.ceil(this.#end / bytes) + 1) * bytes;
   }
 }

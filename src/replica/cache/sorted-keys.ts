@@ -2,7 +2,7 @@
 // (../reads/range-scan.ts) list keys in order without opening a LevelDB iterator. `KnownRecords`
 // reports new and removed keys to it.
 
-import { copyOf, NO_BYTES } from '../../core/bytes.js';
+import { copyBytes, NO_BYTES } from '../../core/bytes.js';
 import { compareKeys, isBelow, keyAfter } from '../../core/scans/key-range.js';
 import type { ReplicaScan } from '../../io/messages/peer.js';
 import { MAX_KEY_BYTES } from './fingerprint.js';
@@ -51,7 +51,7 @@ export class SortedKeys {
   constructor(private readonly maxBytes: () => number) {}
 
   /** Whether another block can be loaded without evicting one. */
-  get hasRoom(): boolean {
+  get hasCapacity(): boolean {
     return this.bytes + MIN_FREE_BYTES <= this.maxBytes();
   }
 
@@ -61,11 +61,11 @@ export class SortedKeys {
   read(range: KeyRange, count: number): KeyRun | undefined {
     const { gte, lt, reverse } = range;
     const block = this.#blocks[this.#indexOfStart(range)];
-    if (block === undefined || !holdsStart(block, range)) return undefined;
-    block.isRead = true;
+    if (block === undefined || !containsStart(block, range)) return undefined;
+    block.wasRead = true;
 
-    const from = block.indexFrom(gte);
-    const to = lt.length === 0 ? block.length : block.indexFrom(lt);
+    const from = block.lowerBound(gte);
+    const to = lt.length === 0 ? block.length : block.lowerBound(lt);
     const keys: Uint8Array[] = [];
     const length = Math.min(to - from, count);
     for (let i = 0; i < length; i++) keys.push(block.keyAt(reverse ? to - 1 - i : from + i));
@@ -85,9 +85,9 @@ export class SortedKeys {
     range: KeyRange,
     readStore: (gap: KeyRange) => Promise<LoadedKeys | undefined>,
   ): Promise<void> {
-    const gap = this.#gapAt(range);
+    const gap = this.#findGap(range);
     if (gap === undefined) return;
-    const added = this.#writing.map(copyOf);
+    const added = this.#writing.map(copyBytes);
     this.#loads.add(added);
     try {
       const loaded = await readStore(gap);
@@ -98,12 +98,12 @@ export class SortedKeys {
   }
 
   /** Call this with a batch's new keys before it is written, and {@link afterWrite} afterwards. */
-  willWrite(keys: readonly Uint8Array[]): void {
+  beforeWrite(keys: readonly Uint8Array[]): void {
     this.#writing = keys;
     for (const key of keys) this.add(key);
   }
 
-  wrote(): void {
+  afterWrite(): void {
     this.#writing = [];
     // The key index may have grown, which lowers the limit.
     this.#evict();
@@ -114,9 +114,9 @@ export class SortedKeys {
     // Only corruption produces such a key. No block can hold it, so its range must be read from the
     // store.
     if (key.length > MAX_KEY_BYTES) return this.invalidate(key);
-    for (const added of this.#loads) added.push(copyOf(key));
+    for (const added of this.#loads) added.push(copyBytes(key));
     const index = this.#indexOf(key);
-    if (index >= 0 && !(this.#blocks[index] as KeyBlock).add(key)) this.#overflow(index, key);
+    if (index >= 0 && !(this.#blocks[index] as KeyBlock).add(key)) this.#handleOverflow(index, key);
   }
 
   /** Records that the key is no longer on disk. */
@@ -141,16 +141,20 @@ export class SortedKeys {
   }
 
   /** Creates a block from a finished load, plus the keys that were `added` while it ran. */
-  #insert(asked: KeyRange, { keys, isComplete }: LoadedKeys, added: readonly Uint8Array[]): void {
+  #insert(
+    requested: KeyRange,
+    { keys, isComplete }: LoadedKeys,
+    added: readonly Uint8Array[],
+  ): void {
     // Another load may have filled a part of the gap meanwhile.
-    const gap = this.#gapAt(asked);
+    const gap = this.#findGap(requested);
     if (gap === undefined) return;
-    const read = isComplete ? asked : rangeThrough(asked, keys.at(-1) as Uint8Array);
+    const read = isComplete ? requested : rangeThrough(requested, keys.at(-1) as Uint8Array);
     const gte = compareKeys(gap.gte, read.gte) > 0 ? gap.gte : read.gte;
     const lt = gap.lt.length > 0 && isBelow(gap.lt, read.lt) ? gap.lt : read.lt;
     const isWithin = (key: Uint8Array) => compareKeys(key, gte) >= 0 && isBelow(key, lt);
     const within = keys.filter(isWithin);
-    if (asked.reverse) within.reverse();
+    if (requested.reverse) within.reverse();
     const block = new KeyBlock(gte, lt, within);
     if (!added.filter(isWithin).every((key) => block.add(key))) return;
 
@@ -161,12 +165,12 @@ export class SortedKeys {
   }
 
   /** Reallocates, splits or drops the block at `index`, which is too full for the new `key`. */
-  #overflow(index: number, key: Uint8Array): void {
+  #handleOverflow(index: number, key: Uint8Array): void {
     const block = this.#blocks[index] as KeyBlock;
     this.#drop(index);
-    if (!block.isRead) return;
-    const keys = Array.from({ length: block.length }, (_, at) => block.keyAt(at));
-    keys.splice(block.indexFrom(key), 0, key);
+    if (!block.wasRead) return;
+    const keys = Array.from({ length: block.length }, (_, keyIndex) => block.keyAt(keyIndex));
+    keys.splice(block.lowerBound(key), 0, key);
     const isLarge = keys.length > 1 && keys.reduce((sum, one) => sum + one.length, 0) > SPLIT_BYTES;
     const upper = isLarge ? keys.splice(keys.length >> 1) : [];
     const [middle] = upper;
@@ -201,9 +205,9 @@ export class SortedKeys {
     while (this.bytes > this.maxBytes()) {
       this.#hand %= this.#blocks.length;
       const block = this.#blocks[this.#hand] as KeyBlock;
-      if (block.isRead) this.#hand++;
+      if (block.wasRead) this.#hand++;
       else this.#drop(this.#hand);
-      block.isRead = false;
+      block.wasRead = false;
     }
   }
 
@@ -216,11 +220,11 @@ export class SortedKeys {
    * Returns the range from the start of `range` to the next block, or undefined if `range` starts
    * in a block.
    */
-  #gapAt(range: KeyRange): KeyRange | undefined {
+  #findGap(range: KeyRange): KeyRange | undefined {
     const { gte, lt, reverse } = range;
     const index = this.#indexOfStart(range);
     const before = this.#blocks[index];
-    if (before !== undefined && holdsStart(before, range)) return undefined;
+    if (before !== undefined && containsStart(before, range)) return undefined;
     return reverse
       ? { gte: before?.lt ?? NO_BYTES, lt, reverse }
       : { gte, lt: this.#blocks[index + 1]?.gte ?? NO_BYTES, reverse };
@@ -256,7 +260,7 @@ export class SortedKeys {
 /**
  * Given a block that begins before the start of the range, returns whether it reaches that start.
  */
-function holdsStart(block: KeyBlock, { gte, lt, reverse }: KeyRange): boolean {
+function containsStart(block: KeyBlock, { gte, lt, reverse }: KeyRange): boolean {
   if (!reverse) return isBelow(gte, block.lt);
   return block.lt.length === 0 || !isBelow(block.lt, lt);
 }

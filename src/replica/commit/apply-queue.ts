@@ -34,7 +34,7 @@ export const DEFAULT_QUEUE_BOUNDS: QueueBounds = {
 /**
  * Sizes the queue to hold the local coordinator's backlog plus the budget for other nodes' writes.
  */
-export function queueBoundsOf(memory: MemoryPlan | undefined): QueueBounds {
+export function computeQueueBounds(memory: MemoryPlan | undefined): QueueBounds {
   if (memory === undefined) return DEFAULT_QUEUE_BOUNDS;
   return { ...DEFAULT_QUEUE_BOUNDS, queueBytes: memory.backlogBytes + memory.callBytes };
 }

@@ -7,7 +7,7 @@
 
 import { partitionOf } from '../../core/cluster/placement.js';
 import {
-  changedOf,
+  changedVersionOf,
   isExpiryTombstone,
   isHead,
   isPlainRecord,
@@ -17,19 +17,19 @@ import {
 import { compareVersions } from '../../core/records/version.js';
 import { Epoch } from '../../core/watch/epoch.js';
 import { EPOCH_BYTES, type BufferPosition } from '../../core/watch/resume-token.js';
-import type { HeldKey } from './held-key.js';
+import type { GroupKeyState } from './group-key-state.js';
 import { horizonVersion } from '../../core/records/horizon.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Recording continues this long after it was last needed, so that a watcher can resume. */
-const KEEP_MS = 3_600_000;
+const RECORDING_IDLE_MS = 3_600_000;
 /** A node counts as watched for this long after a watch call. No call waits as long as this. */
 const WATCHED_MS = 60_000;
 
 /** What the change buffer needs from its replica. */
-interface Disk {
+interface ChangeSource {
   /** Returns whether the replica is serving, and knows what is on its disk. */
-  isSound(): boolean;
+  isHealthy(): boolean;
   serves(partition: number): boolean;
   /** Returns the partition's committed tombstone GC horizon. */
   horizonOf(partition: number): Uint8Array;
@@ -50,14 +50,14 @@ export class ChangeBuffer {
   /** Called when a node that had no watchers gets one. */
   onWatched: () => void = () => {};
   /** Each listener receives the records that every group commit stores, even without an epoch. */
-  readonly listeners = new Set<(winners: readonly HeldKey[]) => void>();
+  readonly listeners = new Set<(winners: readonly GroupKeyState[]) => void>();
   #epoch: Epoch | undefined;
-  #keptUntilMs = 0;
+  #recordUntilMs = 0;
   #watchedUntilMs = -Infinity;
 
   constructor(
     private readonly options: Pick<SystemPorts, 'clock' | 'random'>,
-    private readonly disk: Disk,
+    private readonly source: ChangeSource,
   ) {}
 
   /** The current epoch, or undefined while nothing is being recorded. */
@@ -66,14 +66,14 @@ export class ChangeBuffer {
   }
 
   serves(partition: number): boolean {
-    return this.disk.serves(partition);
+    return this.source.serves(partition);
   }
 
   /**
    * The current epoch, if this node has watchers. Its anti-entropy comparisons must then be
    * reported to {@link recordComparison}.
    */
-  get watched(): Epoch | undefined {
+  get watchedEpoch(): Epoch | undefined {
     return this.options.clock.monotonicMs() < this.#watchedUntilMs ? this.#epoch : undefined;
   }
 
@@ -81,18 +81,18 @@ export class ChangeBuffer {
    * Starts or extends recording, for a watch on another node that may fail over to this one.
    * Returns the epoch, or undefined if the replica is not healthy.
    */
-  keep(): Epoch | undefined {
-    if (!this.disk.isSound()) return undefined;
+  keepRecording(): Epoch | undefined {
+    if (!this.source.isHealthy()) return undefined;
     const { clock, random } = this.options;
-    this.#keptUntilMs = clock.monotonicMs() + KEEP_MS;
+    this.#recordUntilMs = clock.monotonicMs() + RECORDING_IDLE_MS;
     this.#epoch ??= new Epoch(Buffer.from(random.bytes(EPOCH_BYTES)).toString('hex'), this.bytes);
     return this.#epoch;
   }
 
   /** Like {@link keepRecording}, for a watch that this node serves. */
   watch(): Epoch | undefined {
-    const before = this.watched;
-    const epoch = this.keep();
+    const before = this.watchedEpoch;
+    const epoch = this.keepRecording();
     this.#watchedUntilMs = this.options.clock.monotonicMs() + WATCHED_MS;
     if (epoch !== before) this.onWatched();
     return epoch;
@@ -102,7 +102,7 @@ export class ChangeBuffer {
    * Adds entries for records that have been synced. If they were added before the sync, a watch
    * page could advance past the entries while reads cannot find the records yet.
    */
-  wrote(winners: readonly HeldKey[]): void {
+  onWritten(winners: readonly GroupKeyState[]): void {
     for (const listener of this.listeners) listener(winners);
     const epoch = this.#epoch;
     if (epoch === undefined || winners.length === 0) return;
@@ -111,9 +111,9 @@ export class ChangeBuffer {
       // need.
       if (!this.serves(partitionOf(keyHash))) continue;
       if (this.#staysAbsent(keyHash, winner as Uint8Array, stored)) continue;
-      if (!repeats(winner as Uint8Array, stored)) epoch.add(key, keyHash, winner);
+      if (!isInvisibleChange(winner as Uint8Array, stored)) epoch.add(key, keyHash, winner);
     }
-    if (this.options.clock.monotonicMs() > this.#keptUntilMs) this.end();
+    if (this.options.clock.monotonicMs() > this.#recordUntilMs) this.end();
     else this.onChange();
   }
 
@@ -126,13 +126,13 @@ export class ChangeBuffer {
   #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
     if (isPlainRecord(record) || !isTombstone(record) || !isTombstone(before ?? record))
       return false;
-    const changed = changedOf(record);
-    const horizon = horizonVersion(this.disk.horizonOf(partitionOf(keyHash)));
+    const changed = changedVersionOf(record);
+    const horizon = horizonVersion(this.source.horizonOf(partitionOf(keyHash)));
     return changed.wallMs === 0 || compareVersions(changed, horizon) === 0;
   }
 
   /** Adds an entry for a repaired record, which may be newer than any that this replica had. */
-  repaired(key: Uint8Array, keyHash: number, record: Uint8Array | undefined): void {
+  onRepaired(key: Uint8Array, keyHash: number, record: Uint8Array | undefined): void {
     this.#epoch?.add(key, keyHash, record);
     this.onChange();
   }
@@ -147,19 +147,19 @@ export class ChangeBuffer {
    * Records a successful anti-entropy comparison with `nodeId` that began in `epoch`. `theirs` is
    * that node's buffer position. core/watch/comparisons.ts explains how watches use this.
    */
-  async compared(
+  async recordComparison(
     epoch: Epoch,
     nodeId: string,
-    beganMs: number,
-    theirs: BufferPosition | undefined,
+    startedAtMs: number,
+    peerPosition: BufferPosition | undefined,
   ): Promise<void> {
     try {
       // The comparison may have read records from disk whose entries have not been added yet.
-      await this.disk.whenReported();
+      await this.source.whenReported();
     } catch {
       return;
     }
-    epoch.comparisons.add(nodeId, { beganMs, theirs, ownPosition: epoch.position });
+    epoch.comparisons.add(nodeId, { startedAtMs, peerPosition, ownPosition: epoch.position });
   }
 }
 
@@ -167,9 +167,9 @@ export class ChangeBuffer {
  * Returns whether the record changes nothing that users see: an expired value was replaced with its
  * tombstone, or a Paxos round is known to have stored the same value again.
  */
-function repeats(record: Uint8Array, before: Uint8Array | undefined): boolean {
+function isInvisibleChange(record: Uint8Array, before: Uint8Array | undefined): boolean {
   if (before === undefined) return false;
   if (isExpiryTombstone(record)) return compareVersions(versionOf(record), versionOf(before)) === 0;
   if (isPlainRecord(record) || !isHead(before)) return false;
-  return compareVersions(changedOf(record), changedOf(before)) === 0;
+  return compareVersions(changedVersionOf(record), changedVersionOf(before)) === 0;
 }

@@ -2,7 +2,7 @@
  * The size of the table. Keys whose hashes have the same low bits share an entry. That is safe: a
  * change to one key then only prevents concurrent reads of the others from being cached.
  */
-const TIMES = 8_192;
+const TABLE_SIZE = 8_192;
 
 /**
  * Tracks when each key last changed on disk, on a logical clock that ticks once per change. Reads
@@ -10,7 +10,7 @@ const TIMES = 8_192;
  * `KnownRecords` checks for that here before it caches the record.
  */
 export class ChangeTimes {
-  readonly #changedAt = new Float64Array(TIMES);
+  readonly #changedAt = new Float64Array(TABLE_SIZE);
   #allChangedAt = 0;
   #now = 0;
 
@@ -20,24 +20,25 @@ export class ChangeTimes {
   }
 
   /** Records that the key has changed. Reads that begin from now on see the change. */
-  changed(keyHash: number): void {
-    this.#changedAt[keyHash & (TIMES - 1)] = ++this.#now;
+  recordChange(keyHash: number): void {
+    this.#changedAt[keyHash & (TABLE_SIZE - 1)] = ++this.#now;
   }
 
   /** Like {@link recordChange}, for all keys. */
-  anyChanged(): void {
+  recordAllChanged(): void {
     this.#allChangedAt = ++this.#now;
   }
 
   /** Treats every read as outdated until {@link recordAllChanged} is called. */
-  willChange(): void {
+  invalidateReads(): void {
     this.#allChangedAt = Number.POSITIVE_INFINITY;
   }
 
   /** Returns whether a read that began at logical time `since` has seen the key's last change. */
   isUnchanged(keyHash: number, since: number): boolean {
     return (
-      this.#allChangedAt <= since && (this.#changedAt[keyHash & (TIMES - 1)] as number) <= since
+      this.#allChangedAt <= since &&
+      (this.#changedAt[keyHash & (TABLE_SIZE - 1)] as number) <= since
     );
   }
 }

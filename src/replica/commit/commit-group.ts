@@ -3,17 +3,17 @@
 // and finally calls `respond` or `respondWithFailure`.
 
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
-import type { Space } from '../../io/ports/store.js';
-import { answerTo, applyRecord, type CheckGuard } from './apply.js';
-import type { HeldKey } from './held-key.js';
+import type { StoreSpace } from '../../io/ports/store.js';
+import { buildApplyResponse, applyRecord, type CheckGuard } from './apply.js';
+import type { GroupKeyState } from './group-key-state.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import type { CommittingKeys, KnownRecords } from './known-records.js';
 import { isKeyOf, recordKey } from '../store/layout.js';
-import type { GuardParts } from '../paxos/guards.js';
+import type { GuardDeps } from '../paxos/guards.js';
 import type { PromisedBallots } from '../paxos/promised-ballots.js';
 
 /** What the calls of a group commit are checked against. */
-export interface CommitParts extends GuardParts {
+export interface CommitDeps extends GuardDeps {
   readonly known: KnownRecords;
   /**
    * Revalidates a call after its wait in the queue. Returns a rejection if it is no longer valid.
@@ -27,15 +27,15 @@ export class CommitGroup implements CommittingKeys {
   /** For each call, the number that its caller uses to match the response. */
   readonly #slots: number[] = [];
   /** The state of each call's key. Calls for the same key share one object. */
-  readonly #held: HeldKey[] = [];
+  readonly #keyStates: GroupKeyState[] = [];
   /** A chained hash table of the keys, by the low hash bits. A Map would be resized as it fills. */
-  readonly #chains: (HeldKey | undefined)[] = [];
+  readonly #chains: (GroupKeyState | undefined)[] = [];
   /** The rejections from {@link decide}, by call index. There are almost never any. */
   #refused: Map<number, ReplicaFailure> | undefined;
 
   /** `calls` is the expected number of calls, which sizes the hash table. */
   constructor(calls: number) {
-    const chains = powerOfTwoFrom(calls);
+    const chains = ceilPowerOfTwo(calls);
     for (let i = 0; i < chains; i++) this.#chains.push(undefined);
   }
 
@@ -43,11 +43,11 @@ export class CommitGroup implements CommittingKeys {
    * Adds a call. If its key is new to the group, returns the key's state, for which the caller must
    * look up the stored record.
    */
-  add(call: ApplyCall, slot: number): HeldKey | undefined {
+  add(call: ApplyCall, slot: number): GroupKeyState | undefined {
     const chain = this.#chainOf(call.keyHash);
     const next = this.#chains[chain];
-    const known = find(next, call.keyHash, call.key);
-    const held = known ?? {
+    const existing = find(next, call.keyHash, call.key);
+    const keyState = existing ?? {
       key: call.key,
       storeKey: recordKey(call.key),
       keyHash: call.keyHash,
@@ -57,21 +57,21 @@ export class CommitGroup implements CommittingKeys {
       winner: undefined,
       lockAgeMs: undefined,
     };
-    if (known === undefined) this.#chains[chain] = held;
+    if (existing === undefined) this.#chains[chain] = keyState;
     this.#calls.push(call);
     this.#slots.push(slot);
-    this.#held.push(held);
-    return known === undefined ? held : undefined;
+    this.#keyStates.push(keyState);
+    return existing === undefined ? keyState : undefined;
   }
 
-  mentions(keyHash: number): boolean {
-    let held = this.#chains[this.#chainOf(keyHash)];
-    while (held !== undefined && held.keyHash !== keyHash) held = held.next;
-    return held !== undefined;
+  hasKeyHash(keyHash: number): boolean {
+    let keyState = this.#chains[this.#chainOf(keyHash)];
+    while (keyState !== undefined && keyState.keyHash !== keyHash) keyState = keyState.next;
+    return keyState !== undefined;
   }
 
   /** Returns the key's state if the group has a write for it. */
-  find(key: Uint8Array, keyHash: number): HeldKey | undefined {
+  find(key: Uint8Array, keyHash: number): GroupKeyState | undefined {
     return find(this.#chains[this.#chainOf(keyHash)], keyHash, key);
   }
 
@@ -79,18 +79,18 @@ export class CommitGroup implements CommittingKeys {
   decide(
     horizons: HorizonTable,
     promises: PromisedBallots,
-    space?: Space,
+    space?: StoreSpace,
     checkGuard?: CheckGuard,
-  ): HeldKey[] {
-    const winners: HeldKey[] = [];
+  ): GroupKeyState[] {
+    const winners: GroupKeyState[] = [];
     for (let i = 0; i < this.#calls.length; i++) {
-      const held = this.#held[i] as HeldKey;
-      if (held.failure !== undefined) continue;
-      const first = held.winner === undefined;
+      const keyState = this.#keyStates[i] as GroupKeyState;
+      if (keyState.failure !== undefined) continue;
+      const first = keyState.winner === undefined;
       const call = this.#calls[i] as ApplyCall;
-      const decided = applyRecord(held, call, horizons, promises, space, checkGuard);
+      const decided = applyRecord(keyState, call, horizons, promises, space, checkGuard);
       if (decided === 'taken') {
-        if (first) winners.push(held);
+        if (first) winners.push(keyState);
       } else if (decided !== 'kept') {
         this.#refused ??= new Map();
         this.#refused.set(i, decided);
@@ -108,25 +108,25 @@ export class CommitGroup implements CommittingKeys {
    * Responds to all calls once the winning records are on disk. Returns how many records were
    * stored (`applied`), and how many lost to an equal or newer one (`kept`).
    */
-  answer(): { readonly applied: number; readonly kept: number } {
+  respond(): { readonly applied: number; readonly kept: number } {
     let applied = 0;
     let kept = 0;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as ApplyCall;
-      const held = this.#held[i] as HeldKey;
-      const answer = this.#refusalOf(i) ?? answerTo(held, call.record);
-      if (answer.kind === 'applied') applied += 1;
-      else if (answer.kind === 'kept') kept += 1;
-      call.onApplied(this.#slots[i] as number, answer);
+      const keyState = this.#keyStates[i] as GroupKeyState;
+      const response = this.#refusalOf(i) ?? buildApplyResponse(keyState, call.record);
+      if (response.kind === 'applied') applied += 1;
+      else if (response.kind === 'kept') kept += 1;
+      call.onApplied(this.#slots[i] as number, response);
     }
     return { applied, kept };
   }
 
   /** Responds to all calls after a failed write, when the winning records may not be on disk. */
-  answerFailure(failure: ReplicaFailure): void {
+  respondWithFailure(failure: ReplicaFailure): void {
     for (let i = 0; i < this.#calls.length; i++) {
-      const answer = this.#refusalOf(i) ?? failure;
-      (this.#calls[i] as ApplyCall).onApplied(this.#slots[i] as number, answer);
+      const response = this.#refusalOf(i) ?? failure;
+      (this.#calls[i] as ApplyCall).onApplied(this.#slots[i] as number, response);
     }
   }
 
@@ -138,18 +138,25 @@ export class CommitGroup implements CommittingKeys {
    * Returns the call's rejection, if it has one that applies whether or not the commit succeeds.
    */
   #refusalOf(index: number): ReplicaFailure | undefined {
-    return (this.#held[index] as HeldKey).failure ?? this.#refused?.get(index);
+    return (this.#keyStates[index] as GroupKeyState).failure ?? this.#refused?.get(index);
   }
 }
 
-function find(chain: HeldKey | undefined, keyHash: number, key: Uint8Array): HeldKey | undefined {
-  let held = chain;
-  while (held !== undefined && !(held.keyHash === keyHash && isKeyOf(held.storeKey, key))) {
-    held = held.next;
+function find(
+  chain: GroupKeyState | undefined,
+  keyHash: number,
+  key: Uint8Array,
+): GroupKeyState | undefined {
+  let keyState = chain;
+  while (
+    keyState !== undefined &&
+    !(keyState.keyHash === keyHash && isKeyOf(keyState.storeKey, key))
+  ) {
+    keyState = keyState.next;
   }
-  return held;
+  return keyState;
 }
 
-function powerOfTwoFrom(atLeast: number): number {
+function ceilPowerOfTwo(atLeast: number): number {
   return 2 ** Math.ceil(Math.log2(Math.max(atLeast, 1)));
 }

@@ -1,5 +1,5 @@
 import { invariant } from '../../core/invariant.js';
-import { AnswerTimes } from '../../core/load/answer-times.js';
+import { ResponseTimes } from '../../core/load/response-times.js';
 import { KvError } from '../../core/errors.js';
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { Store, StoreBatch } from '../../io/ports/store.js';
@@ -8,13 +8,13 @@ import { nextTurn, sleep } from '../../io/ports/timers.js';
 import { Guards, type FindDecision } from '../paxos/guards.js';
 import { PrepareGroup } from '../paxos/prepare-group.js';
 import { writeApplied, type CheckGuard } from './apply.js';
-import type { HeldKey } from './held-key.js';
+import type { GroupKeyState } from './group-key-state.js';
 import { ApplyQueue, type PendingGroup, type QueueBounds } from './apply-queue.js';
-import { CommitGroup, type CommitParts } from './commit-group.js';
-import { describeStoreError, LATE, refused, STOPPING } from '../failure.js';
+import { CommitGroup, type CommitDeps } from './commit-group.js';
+import { describeStoreError, DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 import type { KnownRecords } from './known-records.js';
 import { recordKey, segmentEntryKey } from '../store/layout.js';
-import { lookUpHeld } from '../store/lookup.js';
+import { lookUpGroupKeys } from '../store/lookup.js';
 import { COMMIT_COUNTER_KEY, requireCommits, sealNumber } from '../store/meta.js';
 import type { ReopeningStore } from '../store/reopening-store.js';
 
@@ -22,7 +22,7 @@ const REOPEN_PAUSE_MS = 1_000;
 
 const OVERLOADED = refused('OVERLOADED', 'too many writes wait for the disk of this replica');
 
-export interface GroupCommitOptions extends CommitParts, Omit<SystemPorts, 'random'> {
+export interface GroupCommitOptions extends CommitDeps, Omit<SystemPorts, 'random'> {
   readonly store: ReopeningStore;
   readonly bounds: QueueBounds;
   /** The commit counter that is currently on disk. */
@@ -69,7 +69,7 @@ export class GroupCommit {
   /** The rejection that all calls get after a failed commit, until the store has been reopened. */
   #failure: ReplicaFailure | undefined;
   /** Tracks how long a commit usually takes, and whether the current one is stalled. */
-  readonly times = new AnswerTimes();
+  readonly times = new ResponseTimes();
 
   constructor(private readonly options: GroupCommitOptions) {
     this.#store = options.store;
@@ -77,7 +77,7 @@ export class GroupCommit {
     this.#queue = new ApplyQueue(options.bounds);
     this.commitCounter = options.commitCounter;
     this.guards = new Guards(options, options.commitCounter);
-    this.#known.walk();
+    this.#known.reloadIndex();
   }
 
   /** The number of writes that are waiting for a commit. */
@@ -140,7 +140,7 @@ export class GroupCommit {
    * If `run` throws, nothing is written and this rejects with the same error. Any other failure
    * rejects with a KvError.
    */
-  alone(run: (batch: StoreBatch) => Promise<(() => void) | void>): Promise<void> {
+  runExclusive(run: (batch: StoreBatch) => Promise<(() => void) | void>): Promise<void> {
     return this.#enqueue((caller) => this.#tasks.push({ run, ...caller }));
   }
 
@@ -151,7 +151,7 @@ export class GroupCommit {
   remove(batch: StoreBatch, key: Uint8Array, keyHash: number, header: Uint8Array): () => void {
     batch.del(recordKey(key)).del(segmentEntryKey(keyHash, key));
     this.#known.isRemoving = true;
-    return () => this.#known.removed(key, keyHash, header);
+    return () => this.#known.onRemoved(key, keyHash, header);
   }
 
   /**
@@ -161,7 +161,7 @@ export class GroupCommit {
   async stop(): Promise<boolean> {
     this.#stopping = true;
     await this.#loop;
-    await this.#known.storedKeys.stop();
+    await this.#known.indexLoader.stop();
     return this.#failure === undefined;
   }
 
@@ -180,7 +180,7 @@ export class GroupCommit {
 
   /** Starts the commit loop unless it is running. */
   #wake(): void {
-    this.#store.meter?.queued();
+    this.#store.meter?.onWorkQueued();
     if (this.#loop !== undefined) return;
     this.#loop = new Promise((resolve, reject) => {
       this.options.timers.turn(() => {
@@ -191,16 +191,16 @@ export class GroupCommit {
 
   async #run(): Promise<void> {
     while (this.#hasWork) {
-      const beganMs = this.options.clock.monotonicMs();
-      this.times.sent(beganMs);
+      const startedAtMs = this.options.clock.monotonicMs();
+      this.times.recordSent(startedAtMs);
       const task = this.#tasks.shift();
-      if (task !== undefined) await this.#runAlone(task);
+      if (task !== undefined) await this.#runTask(task);
       const changes = this.#changes;
       this.#changes = [];
       if (this.#failure === undefined) {
         await this.#commit(this.#queue.take(), this.#takePrepares(), changes);
       } else rejectAll(changes, this.#failure);
-      this.times.answered(beganMs, this.options.clock.monotonicMs());
+      this.times.recordResponse(startedAtMs, this.options.clock.monotonicMs());
       if (this.#failure !== undefined) await this.#recover(this.#failure);
       // Yield so that the responses are sent first. Calls that arrive in the meantime join the next
       // group, which saves syncs.
@@ -224,7 +224,7 @@ export class GroupCommit {
     );
   }
 
-  async #runAlone(task: PendingTask): Promise<void> {
+  async #runTask(task: PendingTask): Promise<void> {
     let batch: StoreBatch | undefined;
     let failure: ReplicaFailure | undefined;
     try {
@@ -255,80 +255,89 @@ export class GroupCommit {
   ): Promise<void> {
     const { meter } = this.#store;
     const { horizons, promises, clock } = this.options;
-    meter?.began(group?.calls.length ?? 0);
+    meter?.onCommitStarted(group?.calls.length ?? 0);
     const writes = new CommitGroup(group?.calls.length ?? 0);
-    const lookedUp = group === undefined ? [] : await this.#gather(writes, group);
+    const lookedUp = group === undefined ? [] : await this.#collectWrites(writes, group);
     await prepares?.lookUp(this.#store, this.#known);
-    meter?.lookedUp();
-    const winners = writes.decide(horizons, promises, this.#store.space, this.#guardsOf(writes));
+    meter?.onLookupDone();
+    const winners = writes.decide(
+      horizons,
+      promises,
+      this.#store.space,
+      this.#createGuardCheck(writes),
+    );
     this.#known.snapshots?.beforeBatch(writes);
     prepares?.decide(clock.monotonicMs(), writes, this.options);
     if (winners.length > 0 || changes.length > 0 || promises.entries.hasDue) {
-      this.#known.willCommit(writes, winners);
+      this.#known.beforeCommit(writes, winners);
       const failure = await this.#write(winners, changes);
-      meter?.ended(failure === undefined);
+      meter?.onCommitEnded(failure === undefined);
       if (failure !== undefined) {
-        this.#known.lost(winners);
-        writes.answerFailure(failure);
-        prepares?.answerFailure(failure);
+        this.#known.onCommitFailed(winners);
+        writes.respondWithFailure(failure);
+        prepares?.respondWithFailure(failure);
         rejectAll(changes, failure);
         return;
       }
-      promises.entries.written();
-    } else meter?.ended(false);
+      promises.entries.onSynced();
+    } else meter?.onCommitEnded(false);
     this.guards.isAnyUnsynced = false;
-    this.#known.wrote(winners);
-    for (const held of winners) promises.clearUpTo(held, held.winner as Uint8Array);
-    const { applied, kept } = writes.answer();
+    this.#known.onSynced(winners);
+    for (const keyState of winners) promises.clearUpTo(keyState, keyState.winner as Uint8Array);
+    const { applied, kept } = writes.respond();
     this.applied += applied;
     this.kept += kept;
-    prepares?.answer();
+    prepares?.respond();
     for (const change of changes) change.resolve();
-    this.#known.remember(lookedUp, winners);
+    this.#known.finishCommit(lookedUp, winners);
   }
 
   /**
    * Creates the guard check for a group. The guard of a Paxos accept may depend on a transaction
    * decision in the same batch. That is safe, because both reach the disk together.
    */
-  #guardsOf(writes: CommitGroup): CheckGuard {
+  #createGuardCheck(writes: CommitGroup): CheckGuard {
     const findDecision: FindDecision = (key, keyHash) =>
       writes.find(key, keyHash)?.winner ?? this.#known.open.findDecision(key);
-    return (call, guard, holds) => this.guards.check(call, guard, holds, findDecision);
+    return (call, guard, current) => this.guards.check(call, guard, current, findDecision);
   }
 
   /**
    * Adds the calls that are still valid to `writes`, and looks up their keys' current records.
    * Returns the keys that had to be read from disk.
    */
-  async #gather(writes: CommitGroup, group: PendingGroup): Promise<readonly HeldKey[]> {
+  async #collectWrites(
+    writes: CommitGroup,
+    group: PendingGroup,
+  ): Promise<readonly GroupKeyState[]> {
     const nowMs = this.options.clock.monotonicMs();
-    const unknown: HeldKey[] = [];
+    const uncached: GroupKeyState[] = [];
     for (let i = 0; i < group.calls.length; i++) {
       const call = group.calls[i] as ApplyCall;
       const slot = group.slots[i] as number;
-      const refusal = call.deadlineMs <= nowMs ? LATE : this.options.recheck(call);
+      const refusal = call.deadlineMs <= nowMs ? DEADLINE_PASSED : this.options.recheck(call);
       if (refusal !== undefined) {
         call.onApplied(slot, refusal);
         continue;
       }
-      const held = writes.add(call, slot);
-      if (held === undefined) continue;
-      if (!this.#known.recall(held)) unknown.push(held);
+      const keyState = writes.add(call, slot);
+      if (keyState === undefined) continue;
+      if (!this.#known.lookUpInMemory(keyState)) uncached.push(keyState);
     }
-    if (unknown.length > 0) this.corrupt += await lookUpHeld(this.#store, unknown, this.#known);
-    return unknown;
+    if (uncached.length > 0)
+      this.corrupt += await lookUpGroupKeys(this.#store, uncached, this.#known);
+    return uncached;
   }
 
   /** Writes and syncs one batch. A failure's kind is 'failed' if the batch may still be on disk. */
   async #write(
-    winners: readonly HeldKey[],
+    winners: readonly GroupKeyState[],
     changes: readonly PendingChange[],
   ): Promise<ReplicaFailure | undefined> {
     let batch: StoreBatch | undefined;
     try {
       batch = this.#store.batch();
-      for (const held of winners) writeApplied(batch, held, held.winner as Uint8Array);
+      for (const keyState of winners) writeApplied(batch, keyState, keyState.winner as Uint8Array);
       this.options.promises.entries.write(batch);
       for (const change of changes) change.fill(batch);
     } catch (error) {
@@ -375,9 +384,9 @@ export class GroupCommit {
     let logged = '';
     // Log each reason once rather than at every attempt, because the log may be on the same full
     // disk.
-    const logOnce = (obstacle: string): void => {
-      if (obstacle !== logged) this.options.log.warn({ event: 'disk.full' }, obstacle);
-      logged = obstacle;
+    const logOnce = (reason: string): void => {
+      if (reason !== logged) this.options.log.warn({ event: 'disk.full' }, reason);
+      logged = reason;
     };
     while (!this.#stopping) {
       try {
@@ -387,7 +396,7 @@ export class GroupCommit {
             { event: 'disk.recovered' },
             'the store has been opened again and takes writes',
           );
-          this.#known.walk();
+          this.#known.reloadIndex();
           return;
         }
         logOnce('the disk is full or cannot be written: writes are refused until that has changed');
@@ -408,7 +417,7 @@ export class GroupCommit {
         (group.calls[i] as ApplyCall).onApplied(group.slots[i] as number, failure);
       }
     }
-    this.#takePrepares()?.answerFailure(failure);
+    this.#takePrepares()?.respondWithFailure(failure);
     rejectAll([...this.#changes, ...this.#tasks], failure);
     this.#changes = [];
     this.#tasks = [];

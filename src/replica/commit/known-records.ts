@@ -15,16 +15,16 @@ import {
 import { isDecisionKey } from '../../core/transactions/decision.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { Store } from '../../io/ports/store.js';
-import type { HeldKey } from './held-key.js';
+import type { GroupKeyState } from './group-key-state.js';
 import { ChangeTimes } from './change-times.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
 import { FINGERPRINT_SEED_BYTES } from '../cache/fingerprint.js';
 import { KeyIndex } from '../cache/key-index.js';
 import { LockAges } from '../paxos/lock-ages.js';
-import { NOWHERE, RecordRing } from '../cache/record-ring.js';
+import { NOT_CACHED, RecordRing } from '../cache/record-ring.js';
 import { SortedKeys } from '../cache/sorted-keys.js';
 import { isRecordKey, userKeyOf } from '../store/layout.js';
-import { StoredKeys } from '../store/stored-keys.js';
+import { KeyIndexLoader } from '../store/key-index-loader.js';
 import type { Trees } from '../merkle/trees.js';
 import type { ChangeBuffer } from './change-buffer.js';
 import type { Snapshots } from '../snapshots/snapshots.js';
@@ -36,7 +36,7 @@ const DURING_BATCH = 'the index was taken for the disk while a batch was being w
 /** The keys of a group that is being committed. */
 export interface CommittingKeys {
   /** Returns whether the group has a key with this hash. */
-  mentions(keyHash: number): boolean;
+  hasKeyHash(keyHash: number): boolean;
 }
 
 /**
@@ -73,7 +73,7 @@ export class KnownRecords {
   /** The transaction intents and decisions that are still unresolved. */
   readonly open: OpenRecords;
   /** Loads the key index in the background, and reports whether it is complete. */
-  readonly storedKeys: StoredKeys;
+  readonly indexLoader: KeyIndexLoader;
   readonly #records: RecordRing;
   readonly #changes = new ChangeTimes();
   /** The group that is being committed. A read may see its keys before or after the change. */
@@ -92,14 +92,14 @@ export class KnownRecords {
     this.index = new KeyIndex(memory.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
     this.sortedKeys = new SortedKeys(() => sortedKeyBytes(this.index.unusedBytes));
     this.#records = new RecordRing(memory.recordBytes);
-    this.storedKeys = new StoredKeys(
+    this.indexLoader = new KeyIndexLoader(
       store,
       log,
       this.index,
       trees,
       this.open,
       corrupt,
-      (key, keyHash) => this.foundCorrupt(key, keyHash),
+      (key, keyHash) => this.markCorrupt(key, keyHash),
     );
   }
 
@@ -109,15 +109,18 @@ export class KnownRecords {
    * as would fit into a sixteenth of the memory if each record of unknown size were the largest,
    * and at least one key.
    */
-  endOfRead(items: readonly { readonly key: Uint8Array }[], start: number, last: number): number {
-    const { index, storedKeys } = this;
-    const largest = Math.max(index.largest, storedKeys.complete ? 0 : DEFAULT_LIMITS.maxValueBytes);
-    let room = this.memory.totalBytes / 16;
-    if ((last - start) * largest <= room) return last;
+  findReadEnd(items: readonly { readonly key: Uint8Array }[], start: number, last: number): number {
+    const { index, indexLoader } = this;
+    const largest = Math.max(
+      index.maxEntryBytes,
+      indexLoader.isComplete ? 0 : DEFAULT_LIMITS.maxValueBytes,
+    );
+    let remainingBytes = this.memory.totalBytes / 16;
+    if ((last - start) * largest <= remainingBytes) return last;
     let end = start;
-    while (end < last && room > 0) {
+    while (end < last && remainingBytes > 0) {
       const { key } = items[end++] as { key: Uint8Array };
-      room -= index.bytesOf(key) ?? (this.mayHave(key) ? largest : 0);
+      remainingBytes -= index.recordSize(key) ?? (this.mayHave(key) ? largest : 0);
     }
     return end;
   }
@@ -125,15 +128,15 @@ export class KnownRecords {
   /**
    * Returns whether the key's state on disk is known without a read. If so, sets `keyState.stored`.
    */
-  recall(held: HeldKey): boolean {
+  lookUpInMemory(keyState: GroupKeyState): boolean {
     invariant(this.#committing === undefined, DURING_BATCH);
-    held.stored = this.index.get(held.key);
-    return held.stored !== undefined || !this.mayHave(held.key);
+    keyState.stored = this.index.get(keyState.key);
+    return keyState.stored !== undefined || !this.mayHave(keyState.key);
   }
 
   /** Returns false only if the key is certainly not on disk. No batch may be in flight. */
   mayHave(key: Uint8Array): boolean {
-    return !this.storedKeys.complete || this.index.mayHave(key);
+    return !this.indexLoader.isComplete || this.index.mayHave(key);
   }
 
   /**
@@ -142,13 +145,13 @@ export class KnownRecords {
    * the old one.
    */
   header(key: Uint8Array, keyHash: number): Uint8Array | undefined {
-    if (this.#committing?.mentions(keyHash) === true) return undefined;
+    if (this.#committing?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.get(key);
   }
 
   /** Like {@link header}, with the calling convention of {@link KeyIndex.copyHeader}. */
   copyHeader(key: Uint8Array, keyHash: number, target: Uint8Array): number | undefined {
-    if (this.#committing?.mentions(keyHash) === true) return undefined;
+    if (this.#committing?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.copyHeader(key, target);
   }
 
@@ -167,7 +170,7 @@ export class KnownRecords {
    * Returns whether the key is known to have no record. This is safe while a batch is in flight.
    */
   isAbsent(key: Uint8Array, keyHash: number): boolean {
-    return !this.mayHave(key) && this.#committing?.mentions(keyHash) !== true;
+    return !this.mayHave(key) && this.#committing?.hasKeyHash(keyHash) !== true;
   }
 
   /**
@@ -176,11 +179,11 @@ export class KnownRecords {
    */
   record(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     const header = this.header(key, keyHash);
-    return header && this.recordWith(header);
+    return header && this.findRecord(header);
   }
 
   /** Returns a view of the cached record with this header, if there is one. */
-  recordWith(header: Uint8Array): Uint8Array | undefined {
+  findRecord(header: Uint8Array): Uint8Array | undefined {
     return this.#records.get(this.#records.find(header));
   }
 
@@ -188,7 +191,7 @@ export class KnownRecords {
    * A counter of changes to the store. Capture it before reading the disk, and pass it to
    * {@link verifyRead} and {@link cacheRead} with the result.
    */
-  get moment(): number {
+  get changeSeq(): number {
     return this.#changes.now;
   }
 
@@ -196,9 +199,10 @@ export class KnownRecords {
    * Returns whether the key is unchanged since `changeSeq`, so that no read can have seen another
    * record.
    */
-  isUnchanged(keyHash: number, moment: number): boolean {
+  isUnchanged(keyHash: number, changeSeq: number): boolean {
     return (
-      this.#changes.isUnchanged(keyHash, moment) && this.#committing?.mentions(keyHash) !== true
+      this.#changes.isUnchanged(keyHash, changeSeq) &&
+      this.#committing?.hasKeyHash(keyHash) !== true
     );
   }
 
@@ -208,21 +212,21 @@ export class KnownRecords {
    * false. The index check is needed because damage to a key or to LevelDB's own fields breaks no
    * checksum. Such damage hides the record, and exposes an older one or none.
    */
-  confirms(
+  verifyRead(
     key: Uint8Array,
     keyHash: number,
     record: Uint8Array | undefined,
-    moment: number,
+    changeSeq: number,
   ): boolean {
     if (record !== undefined && !isIntact(keyHash, record)) {
-      this.foundCorrupt(key, keyHash);
+      this.markCorrupt(key, keyHash);
       return false;
     }
-    if (this.isRemoving || !this.isUnchanged(keyHash, moment)) return true;
+    if (this.isRemoving || !this.isUnchanged(keyHash, changeSeq)) return true;
     if (!this.index.contradicts(key, record)) return true;
     // If this finds a damaged file, the store itself notifies the code that opened it.
     this.store.checkFiles?.().catch(() => {});
-    this.forget(key, keyHash);
+    this.invalidate(key, keyHash);
     this.corrupt.add(key, keyHash, true);
     return false;
   }
@@ -230,11 +234,11 @@ export class KnownRecords {
   /**
    * Caches an intact record that was read, unless it may have been replaced since the read began.
    */
-  learn(key: Uint8Array, keyHash: number, record: Uint8Array, moment: number): void {
-    if (!this.#changes.isUnchanged(keyHash, moment)) return;
+  cacheRead(key: Uint8Array, keyHash: number, record: Uint8Array, changeSeq: number): void {
+    if (!this.#changes.isUnchanged(keyHash, changeSeq)) return;
     // If a batch is in flight, its record of the key will overwrite this entry afterwards.
     if (this.index.get(key) === undefined) this.index.set(key, record);
-    if (this.#records.find(record) === NOWHERE) this.#records.add(record, this.index.size);
+    if (this.#records.find(record) === NOT_CACHED) this.#records.add(record, this.index.size);
   }
 
   /**
@@ -245,44 +249,44 @@ export class KnownRecords {
   isOnDisk(key: Uint8Array, header: Uint8Array): boolean {
     invariant(this.#committing === undefined, DURING_BATCH);
     if (header.length !== HEADER_BYTES || hasExpiry(header)) return false;
-    const held = this.index.get(key);
-    return held !== undefined && haveSameHeader(held, header);
+    const indexed = this.index.get(key);
+    return indexed !== undefined && haveSameHeader(indexed, header);
   }
 
   /**
    * Call this before writing the batch of `group`, in which `winners` have new records. Afterwards
    * call {@link finishCommit} or {@link onCommitFailed}.
    */
-  willCommit(group: CommittingKeys, winners: readonly HeldKey[]): void {
+  beforeCommit(group: CommittingKeys, winners: readonly GroupKeyState[]): void {
     this.#committing = group;
     const newKeys: Uint8Array[] = [];
-    for (const held of winners) if (held.stored === undefined) newKeys.push(held.key);
-    this.sortedKeys.willWrite(newKeys);
+    for (const keyState of winners) if (keyState.stored === undefined) newKeys.push(keyState.key);
+    this.sortedKeys.beforeWrite(newKeys);
   }
 
   /** Invalidates the keys of a failed batch, which may or may not be on disk. */
-  lost(winners: readonly HeldKey[]): void {
-    this.snapshots?.letGoAll('a write to its disk failed');
+  onCommitFailed(winners: readonly GroupKeyState[]): void {
+    this.snapshots?.releaseAll('a write to its disk failed');
     this.#committing = undefined;
-    for (const { key } of winners) this.index.leaveOut(key);
-    this.#anyMayHaveChanged();
+    for (const { key } of winners) this.index.markUnindexed(key);
+    this.#invalidateAllKeys();
   }
 
   /**
    * Reports that the new records are on disk. Call this before responding and {@link finishCommit}.
    */
-  wrote(winners: readonly HeldKey[]): void {
-    for (const held of winners) {
-      const winner = held.winner as Uint8Array;
-      this.trees.replace(held.keyHash, held.stored, winner);
-      this.open.stored(held.key, winner);
-      held.lockAgeMs = this.lockAges.stored(held.key, winner);
+  onSynced(winners: readonly GroupKeyState[]): void {
+    for (const keyState of winners) {
+      const winner = keyState.winner as Uint8Array;
+      this.trees.replace(keyState.keyHash, keyState.stored, winner);
+      this.open.onStored(keyState.key, winner);
+      keyState.lockAgeMs = this.lockAges.onStored(keyState.key, winner);
     }
-    this.changeBuffer?.wrote(winners);
+    this.changeBuffer?.onWritten(winners);
   }
 
   /** Caches the records that the group has read or written, and ends the commit. */
-  remember(lookedUp: readonly HeldKey[], winners: readonly HeldKey[]): void {
+  finishCommit(lookedUp: readonly GroupKeyState[], winners: readonly GroupKeyState[]): void {
     for (const { key, stored, storedBytes, winner } of lookedUp) {
       if (stored !== undefined && winner === undefined) this.index.set(key, stored, storedBytes);
     }
@@ -290,84 +294,86 @@ export class KnownRecords {
       const record = winner as Uint8Array;
       // If the index lacks the previous record's size, that record was read, so `storedBytes` has
       // it.
-      this.#release(this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length);
+      this.#addReleasedBytes(
+        this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length,
+      );
       // If the old record was cached, cache the new one, so that a frequently read key stays in
       // memory.
       const keys = this.index.size;
-      const isKept = stored !== undefined && this.#records.replace(stored, record, keys);
-      if (!isKept && isReadByNextRound(key, record)) this.#records.add(record, keys);
-      this.#changes.changed(keyHash);
+      const wasCached = stored !== undefined && this.#records.replace(stored, record, keys);
+      if (!wasCached && isReadByNextRound(key, record)) this.#records.add(record, keys);
+      this.#changes.recordChange(keyHash);
     }
-    this.sortedKeys.wrote();
+    this.sortedKeys.afterWrite();
     this.#committing = undefined;
   }
 
   /** Reports that the key's record, which had this header, has been deleted from the disk. */
-  removed(key: Uint8Array, keyHash: number, header: Uint8Array): void {
-    this.#release(this.index.remove(key) ?? header.length);
+  onRemoved(key: Uint8Array, keyHash: number, header: Uint8Array): void {
+    this.#addReleasedBytes(this.index.remove(key) ?? header.length);
     this.sortedKeys.remove(key);
     // An index load in flight may still come across the record, but it skips unindexed keys.
-    if (!this.storedKeys.complete) this.index.leaveOut(key);
-    this.#changes.changed(keyHash);
+    if (!this.indexLoader.isComplete) this.index.markUnindexed(key);
+    this.#changes.recordChange(keyHash);
     this.trees.replace(keyHash, header, undefined);
-    this.open.stored(key, undefined);
+    this.open.onStored(key, undefined);
   }
 
   /** Reports that the key's record on disk is corrupt. */
-  foundCorrupt(key: Uint8Array, keyHash: number): void {
-    this.forget(key, keyHash);
+  markCorrupt(key: Uint8Array, keyHash: number): void {
+    this.invalidate(key, keyHash);
     this.corrupt.add(key, keyHash);
   }
 
   /** Reports that the key has been repaired, and its Merkle tree segment has been recomputed. */
-  repaired(key: Uint8Array, keyHash: number, record?: Uint8Array): void {
-    this.changeBuffer?.repaired(key, keyHash, record);
-    this.forget(key, keyHash);
-    this.lockAges.forget();
+  onRepaired(key: Uint8Array, keyHash: number, record?: Uint8Array): void {
+    this.changeBuffer?.onRepaired(key, keyHash, record);
+    this.invalidate(key, keyHash);
+    this.lockAges.clear();
     this.corrupt.delete(key);
-    if (record) this.trees.dropTimes(partitionOf(keyHash)).note(segmentOf(keyHash), record);
-    this.open.stored(key, record);
+    if (record) this.trees.dropTimes(partitionOf(keyHash)).track(segmentOf(keyHash), record);
+    this.open.onStored(key, record);
   }
 
   /** Forgets everything, because the disk may have changed. */
   clear(): void {
     this.changeBuffer?.end();
-    this.#anyMayHaveChanged();
-    this.#changes.willChange();
-    this.storedKeys.clear();
+    this.#invalidateAllKeys();
+    this.#changes.invalidateReads();
+    this.indexLoader.clear();
     this.trees.clear();
     this.corrupt.clear();
   }
 
   /** Empties the index, and starts reloading it in the background. No batch may be in flight. */
-  walk(): void {
+  reloadIndex(): void {
     invariant(this.#committing === undefined, DURING_BATCH);
-    this.#changes.anyChanged();
+    this.#changes.recordAllChanged();
     this.sortedKeys.clear();
-    this.storedKeys.walk();
+    this.indexLoader.startLoad();
   }
 
   /** Like {@link reloadIndex}, but also discards and rebuilds the Merkle trees. */
   rebuild(): void {
-    this.#anyMayHaveChanged();
+    this.#invalidateAllKeys();
     this.trees.clear();
-    this.walk();
+    this.reloadIndex();
   }
 
   /** Invalidates the key's cached state, and stops reads in flight from caching an older record. */
-  forget(key: Uint8Array, keyHash: number): void {
-    this.index.leaveOut(key);
+  invalidate(key: Uint8Array, keyHash: number): void {
+    this.index.markUnindexed(key);
     this.sortedKeys.add(key);
-    this.#changes.changed(keyHash);
+    this.#changes.recordChange(keyHash);
   }
 
-  #release(bytes: number): void {
+  #addReleasedBytes(bytes: number): void {
     this.releasedBytes = Math.max(this.releasedBytes + bytes, 0);
   }
 
-  #anyMayHaveChanged(): void {
-    this.lockAges.forget();
-    this.#changes.anyChanged();
+  #invalidateAllKeys(): void {
+    this.lockAges.clear();
+    this.#changes.recordAllChanged();
     this.sortedKeys.clear();
   }
 }

@@ -4,17 +4,17 @@
 import type { StoreBatch } from '../../io/ports/store.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
 import { hintKey, PRESENT } from '../store/layout.js';
-import { keyOfMark, type Mark, type HintedKeys } from './hinted-keys.js';
+import { decodeHintMark, type HintMark, type HintedKeys } from './hinted-keys.js';
 
 /**
  * Hints wait this long before being saved, so that more of them, and perhaps a write, share a
  * batch.
  */
-const BATCH_MS = 10;
+const BATCH_DELAY_MS = 10;
 /**
  * The maximum hints per batch. Writes share the batch, and each hint delays them by microseconds.
  */
-const BATCH_MARKS = 256;
+const MAX_HINTS_PER_BATCH = 256;
 const RETRY_MS = 1_000;
 
 export interface HintSaverOptions {
@@ -40,31 +40,31 @@ export class HintSaver {
     this.#isStopping = true;
     this.#cancelTimer?.();
     await this.#saving;
-    if (this.#unsaved > 0) await this.#save(1).catch(() => {});
+    if (this.#unsavedCount > 0) await this.#save(1).catch(() => {});
   }
 
-  get #unsaved(): number {
+  get #unsavedCount(): number {
     let unsaved = 0;
-    for (const keys of this.options.targets.values()) unsaved += keys.unsaved;
+    for (const keys of this.options.targets.values()) unsaved += keys.unsavedCount;
     return unsaved;
   }
 
   /** Call this when a hint has changed. */
   saveSoon(): void {
     if (this.#saving !== undefined || this.#isFailing || this.#isStopping) return;
-    if (this.#unsaved >= BATCH_MARKS) this.#startSaving();
-    else this.#cancelTimer ??= this.options.timers.after(BATCH_MS, () => this.#startSaving());
+    if (this.#unsavedCount >= MAX_HINTS_PER_BATCH) this.#startSaving();
+    else this.#cancelTimer ??= this.options.timers.after(BATCH_DELAY_MS, () => this.#startSaving());
   }
 
   #startSaving(): void {
     this.#cancelTimer?.();
     this.#cancelTimer = undefined;
-    this.#saving = this.#saveGathered();
+    this.#saving = this.#saveAndReschedule();
   }
 
-  async #saveGathered(): Promise<void> {
+  async #saveAndReschedule(): Promise<void> {
     try {
-      await this.#save(BATCH_MARKS);
+      await this.#save(MAX_HINTS_PER_BATCH);
       this.#isFailing = false;
     } catch {
       // The group commit logs the failure. The hints remain flagged as unsaved, and are retried.
@@ -74,32 +74,32 @@ export class HintSaver {
     if (this.#isStopping) return;
     if (this.#isFailing) {
       this.#cancelTimer = this.options.timers.after(RETRY_MS, () => this.#startSaving());
-    } else if (this.#unsaved > 0) {
+    } else if (this.#unsavedCount > 0) {
       this.saveSoon();
     }
   }
 
   /** Writes one batch, and further ones while at least `minUnsaved` hints are unsaved. */
-  async #save(least: number): Promise<void> {
+  async #save(minUnsaved: number): Promise<void> {
     do await this.#saveBatch();
-    while (this.#unsaved >= least);
+    while (this.#unsavedCount >= minUnsaved);
   }
 
   async #saveBatch(): Promise<void> {
-    const taken: (readonly [string, Mark[]])[] = [];
+    const taken: (readonly [string, HintMark[]])[] = [];
     try {
       await this.options.change((batch) => {
-        let room = BATCH_MARKS;
+        let remaining = MAX_HINTS_PER_BATCH;
         for (const [nodeId, keys] of this.options.targets) {
-          const marks = keys.takeUnsaved(room);
-          room -= marks.length;
+          const marks = keys.takeUnsaved(remaining);
+          remaining -= marks.length;
           taken.push([nodeId, marks]);
           this.write(batch, nodeId, marks);
         }
       });
     } catch (error) {
       for (const [nodeId, marks] of taken)
-        for (const mark of marks) this.options.targets.get(nodeId)?.unsave(mark);
+        for (const mark of marks) this.options.targets.get(nodeId)?.markUnsaved(mark);
       throw error;
     }
   }
@@ -108,11 +108,11 @@ export class HintSaver {
    * Puts or deletes each hint according to its in-memory state at the time the batch is filled. A
    * later batch therefore never restores an earlier state.
    */
-  write(batch: StoreBatch, nodeId: string, marks: readonly Mark[]): void {
+  write(batch: StoreBatch, nodeId: string, marks: readonly HintMark[]): void {
     const target = Buffer.from(nodeId, 'latin1');
     const keys = this.options.targets.get(nodeId);
     for (const mark of marks) {
-      const storeKey = hintKey(target, keyOfMark(mark));
+      const storeKey = hintKey(target, decodeHintMark(mark));
       if (keys?.has(mark) === true) batch.put(storeKey, PRESENT);
       else batch.del(storeKey);
     }

@@ -4,9 +4,9 @@
  * A hinted key as a string with one character per byte. Unlike a buffer, it is compared by value in
  * a Set, and it takes half as much memory.
  */
-export type Mark = string;
+export type HintMark = string;
 
-export function keyOfMark(mark: Mark): Buffer {
+export function decodeHintMark(mark: HintMark): Buffer {
   return Buffer.from(mark, 'latin1');
 }
 
@@ -16,13 +16,13 @@ export function keyOfMark(mark: Mark): Buffer {
  * tracks which hints were added or removed since they were last saved.
  */
 export class HintedKeys {
-  readonly #waiting = new Set<Mark>();
+  readonly #waiting = new Set<HintMark>();
   /**
    * The keys in flight. The value is true if the target has missed another write to the key since
    * it was taken, so that the record being sent may be outdated.
    */
-  readonly #sending = new Map<Mark, boolean>();
-  readonly #unsaved = new Set<Mark>();
+  readonly #sending = new Map<HintMark, boolean>();
+  readonly #unsaved = new Set<HintMark>();
   /**
    * A long-lived iterator, which keeps its position and also sees keys that are added later. A new
    * iterator for each key would have to skip all the deleted entries.
@@ -34,18 +34,18 @@ export class HintedKeys {
   }
 
   /** The number of hints whose state may differ from the disk. */
-  get unsaved(): number {
+  get unsavedCount(): number {
     return this.#unsaved.size;
   }
 
-  has(mark: Mark): boolean {
+  has(mark: HintMark): boolean {
     return this.#waiting.has(mark) || this.#sending.has(mark);
   }
 
   /**
    * Records that the target has missed a write to the key. Returns false if a hint already exists.
    */
-  add(mark: Mark): boolean {
+  add(mark: HintMark): boolean {
     if (this.#sending.has(mark)) {
       this.#sending.set(mark, true);
       return false;
@@ -56,7 +56,7 @@ export class HintedKeys {
   }
 
   /** Returns the key that has waited longest, and marks it as in flight. */
-  take(): Mark | undefined {
+  take(): HintMark | undefined {
     let next = this.#next.next();
     if (next.done === true) {
       this.#next = this.#waiting.values();
@@ -72,21 +72,21 @@ export class HintedKeys {
    * Removes a key that was delivered or abandoned. If the target has missed another write to it in
    * the meantime, requeues it instead and returns false.
    */
-  end(mark: Mark): boolean {
+  finish(mark: HintMark): boolean {
     if (this.#sending.get(mark) === true) {
-      this.giveBack(mark);
+      this.requeue(mark);
       return false;
     }
     return this.#sending.delete(mark);
   }
 
   /** Puts a key that could not be delivered back in the queue. */
-  giveBack(mark: Mark): void {
+  requeue(mark: HintMark): void {
     if (this.#sending.delete(mark)) this.#waiting.add(mark);
   }
 
   /** Removes all hints, and returns them. */
-  clear(): Mark[] {
+  clear(): HintMark[] {
     const marks = [...this.#waiting, ...this.#sending.keys()];
     this.#waiting.clear();
     this.#sending.clear();
@@ -94,13 +94,13 @@ export class HintedKeys {
   }
 
   /** Records that the hint must be written to disk or deleted from it. */
-  unsave(mark: Mark): void {
+  markUnsaved(mark: HintMark): void {
     this.#unsaved.add(mark);
   }
 
   /** Takes up to `count` changed keys. They count as saved from now on. */
-  takeUnsaved(count: number): Mark[] {
-    const marks: Mark[] = [];
+  takeUnsaved(count: number): HintMark[] {
+    const marks: HintMark[] = [];
     for (const mark of this.#unsaved) {
       if (marks.length === count) break;
       marks.push(mark);

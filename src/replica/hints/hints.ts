@@ -3,17 +3,17 @@
 // A *mark* is a hinted key, encoded as a string.
 
 import { invariant } from '../../core/invariant.js';
-import { pagesOf, type Store } from '../../io/ports/store.js';
+import { readCursorPages, type Store } from '../../io/ports/store.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { HintSaver, type HintSaverOptions } from './hint-saver.js';
-import { ALL_HINTS, partsOfHint } from '../store/layout.js';
-import { HintedKeys, type Mark } from './hinted-keys.js';
+import { ALL_HINTS, parseHintKey } from '../store/layout.js';
+import { HintedKeys, type HintMark } from './hinted-keys.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 
-const LOAD_MARKS = 1_000;
+const LOAD_PAGE_HINTS = 1_000;
 const RETRY_MS = 1_000;
-const LOAD_TRIES = 10;
+const MAX_LOAD_ATTEMPTS = 10;
 
 export interface HintBounds {
   /** The maximum number of hints for one target. */
@@ -28,7 +28,7 @@ const DEFAULT_HINT_BOUNDS: HintBounds = {
 };
 
 /** Memory that a hint takes besides the bytes of its key. */
-const MARK_BYTES = 64;
+const HINT_OVERHEAD_BYTES = 64;
 
 export interface HintsOptions extends Omit<HintSaverOptions, 'targets'>, Pick<SystemPorts, 'log'> {
   /** The store from which the hints of earlier runs are loaded at startup. */
@@ -71,7 +71,7 @@ export class Hints {
   }
 
   /** Returns the number of pending hints for this target. */
-  hintedTo(nodeId: string): number {
+  pendingCount(nodeId: string): number {
     return this.#targets.get(nodeId)?.size ?? 0;
   }
 
@@ -83,7 +83,10 @@ export class Hints {
   status() {
     return {
       /** For each target with hints, how many keys it has missed. */
-      hinted: this.targets().map((nodeId) => ({ nodeId, keys: this.#of(nodeId).size })),
+      hinted: this.targets().map((nodeId) => ({
+        nodeId,
+        keys: this.#getOrCreateQueue(nodeId).size,
+      })),
       /** Hints removed because the target has the key now. */
       delivered: this.#delivered,
       /** Hints dropped for lack of space, or as undeliverable. Anti-entropy repairs these keys. */
@@ -92,7 +95,7 @@ export class Hints {
   }
 
   isHinted(nodeId: string, key: Uint8Array): boolean {
-    return this.#targets.get(nodeId)?.has(latin1Of(key)) ?? false;
+    return this.#targets.get(nodeId)?.has(toLatin1(key)) ?? false;
   }
 
   /**
@@ -100,8 +103,8 @@ export class Hints {
    * the node crashes first, anti-entropy repairs the key.
    */
   mark(nodeId: string, key: Uint8Array): void {
-    const mark = latin1Of(key);
-    if (this.#add(nodeId, mark)) this.#unsave(nodeId, mark);
+    const mark = toLatin1(key);
+    if (this.#add(nodeId, mark)) this.#markUnsaved(nodeId, mark);
   }
 
   /**
@@ -109,12 +112,12 @@ export class Hints {
    * KvError if they may not be.
    */
   async markDurably(nodeId: string, keys: readonly Uint8Array[]): Promise<void> {
-    const marks = keys.map(latin1Of);
+    const marks = keys.map(toLatin1);
     for (const mark of marks) this.#add(nodeId, mark);
     try {
       await this.options.change((batch) => this.#saver.write(batch, nodeId, marks));
     } catch (error) {
-      for (const mark of marks) this.#unsave(nodeId, mark);
+      for (const mark of marks) this.#markUnsaved(nodeId, mark);
       throw error;
     }
   }
@@ -123,32 +126,32 @@ export class Hints {
    * Returns the next key to send to the target, or undefined if there is none. The caller must then
    * call {@link confirm}, {@link drop} or {@link requeue}.
    */
-  take(nodeId: string): Mark | undefined {
+  take(nodeId: string): HintMark | undefined {
     return this.#isLoaded ? this.#targets.get(nodeId)?.take() : undefined;
   }
 
   /** Removes a hint that has been delivered. */
-  confirm(nodeId: string, mark: Mark): void {
-    if (this.#end(nodeId, mark)) this.#delivered++;
+  confirm(nodeId: string, mark: HintMark): void {
+    if (this.#finish(nodeId, mark)) this.#delivered++;
   }
 
   /** Removes a hint that can never be delivered. */
-  drop(nodeId: string, mark: Mark): void {
-    if (this.#end(nodeId, mark)) this.#dropped++;
+  drop(nodeId: string, mark: HintMark): void {
+    if (this.#finish(nodeId, mark)) this.#dropped++;
   }
 
   /** Puts a hint whose delivery failed back in the queue. */
-  giveBack(nodeId: string, mark: Mark): void {
-    this.#targets.get(nodeId)?.giveBack(mark);
+  requeue(nodeId: string, mark: HintMark): void {
+    this.#targets.get(nodeId)?.requeue(mark);
   }
 
   /** Drops all hints for a node that is no longer a member. */
-  forsake(nodeId: string): void {
+  dropAllForNode(nodeId: string): void {
     if (!this.#isLoaded) return;
     for (const mark of this.#targets.get(nodeId)?.clear() ?? []) {
       this.#bytes -= bytesOf(mark);
       this.#dropped++;
-      this.#unsave(nodeId, mark);
+      this.#markUnsaved(nodeId, mark);
     }
   }
 
@@ -160,7 +163,7 @@ export class Hints {
     await this.#saver.stop();
   }
 
-  #of(nodeId: string): HintedKeys {
+  #getOrCreateQueue(nodeId: string): HintedKeys {
     let keys = this.#targets.get(nodeId);
     if (keys === undefined) {
       keys = new HintedKeys();
@@ -172,13 +175,13 @@ export class Hints {
   /**
    * Adds a hint in memory. Returns false if it already exists, or was dropped for lack of space.
    */
-  #add(nodeId: string, mark: Mark): boolean {
-    const keys = this.#of(nodeId);
+  #add(nodeId: string, mark: HintMark): boolean {
+    const keys = this.#getOrCreateQueue(nodeId);
     const isFull =
       keys.size >= this.#bounds.marksPerTarget || this.#bytes + bytesOf(mark) > this.#bounds.bytes;
     if (isFull && !keys.has(mark)) {
       this.#dropped++;
-      this.#tellOverflow(nodeId, keys.size);
+      this.#logOverflow(nodeId, keys.size);
       return false;
     }
     const isNew = keys.add(mark);
@@ -186,7 +189,7 @@ export class Hints {
     return isNew;
   }
 
-  #tellOverflow(nodeId: string, keys: number): void {
+  #logOverflow(nodeId: string, keys: number): void {
     if (this.#overflowing.has(nodeId)) return;
     this.#overflowing.add(nodeId);
     this.options.log.warn(
@@ -198,18 +201,18 @@ export class Hints {
   /**
    * Removes a hint in flight. Returns false, and keeps it, if the target has missed the key again.
    */
-  #end(nodeId: string, mark: Mark): boolean {
+  #finish(nodeId: string, mark: HintMark): boolean {
     const keys = this.#targets.get(nodeId);
-    if (keys?.end(mark) !== true) return false;
+    if (keys?.finish(mark) !== true) return false;
     invariant(this.#isLoaded, 'a hint was removed that the load may bring back');
     if (keys.size === 0) this.#overflowing.delete(nodeId);
     this.#bytes -= bytesOf(mark);
-    this.#unsave(nodeId, mark);
+    this.#markUnsaved(nodeId, mark);
     return true;
   }
 
-  #unsave(nodeId: string, mark: Mark): void {
-    this.#of(nodeId).unsave(mark);
+  #markUnsaved(nodeId: string, mark: HintMark): void {
+    this.#getOrCreateQueue(nodeId).markUnsaved(mark);
     this.#saver.saveSoon();
   }
 
@@ -219,7 +222,7 @@ export class Hints {
       await this.#loadAll();
     } catch (error) {
       log.warn({ event: 'hints.unreadable', err: error }, 'the hints on disk cannot be read');
-      if (tries < LOAD_TRIES && !this.#isStopping) {
+      if (tries < MAX_LOAD_ATTEMPTS && !this.#isStopping) {
         this.#cancelLoad = timers.after(RETRY_MS, () => {
           this.#loading = this.#load(tries + 1);
         });
@@ -235,23 +238,24 @@ export class Hints {
    */
   async #loadAll(): Promise<void> {
     const cursor = this.options.store.cursor({ ...ALL_HINTS, values: false });
-    for await (const entries of pagesOf(cursor, LOAD_MARKS)) {
+    for await (const entries of readCursorPages(cursor, LOAD_PAGE_HINTS)) {
       for (const [storeKey] of entries) this.#loadOne(storeKey);
       if (this.#isStopping) return;
     }
   }
 
   #loadOne(storeKey: Uint8Array): void {
-    const parts = partsOfHint(storeKey);
+    const parsed = parseHintKey(storeKey);
     // No release writes such a malformed key, so skipping it loses nothing.
-    if (parts === undefined) return;
-    const nodeId = latin1Of(parts.target);
-    const mark = latin1Of(parts.userKey);
+    if (parsed === undefined) return;
+    const nodeId = toLatin1(parsed.target);
+    const mark = toLatin1(parsed.userKey);
     // If the disk has more hints than the current limits allow, delete this one.
-    if (!this.#add(nodeId, mark) && !this.#of(nodeId).has(mark)) this.#unsave(nodeId, mark);
+    if (!this.#add(nodeId, mark) && !this.#getOrCreateQueue(nodeId).has(mark))
+      this.#markUnsaved(nodeId, mark);
   }
 }
 
-function bytesOf(mark: Mark): number {
-  return MARK_BYTES + mark.length;
+function bytesOf(mark: HintMark): number {
+  return HINT_OVERHEAD_BYTES + mark.length;
 }

@@ -2,23 +2,23 @@
 // acceptor while the members agree on that id. An *incarnation* is an id that a node changes
 // whenever it loses data, which may include its earlier votes.
 
-import { hexOf } from '../../core/bytes.js';
+import { toHex } from '../../core/bytes.js';
 import {
-  joinVotes,
+  mergeVotes,
   NO_VOTES,
   voteOn,
   type IdentityBallot,
   type IdentityVotes,
 } from '../../core/cluster/votes.js';
-import type { RpcReply } from '../../io/messages/peer-rpcs.js';
+import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcServer } from './rpc-dispatcher.js';
-import { failureOf, refused } from '../failure.js';
+import { catchWriteFailure, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { CLUSTER_KEY, sealJson } from '../store/meta.js';
 
 /** The maximum number of stored incarnations. A folder goes through fewer during an upgrade. */
-const MOST_INCARNATIONS = 32;
+const MAX_INCARNATIONS = 32;
 const MAY_HAVE_VOTED = refused(
   'UNAVAILABLE',
   'it does not know yet whether it has voted on the identity of the cluster before',
@@ -50,27 +50,27 @@ export interface StoredIdentity {
  * - `forgot`: it has lost data.
  * - `trusted`: the operator has confirmed that nothing was lost.
  */
-export type FolderPast = 'new' | 'whole' | 'forgot' | 'trusted';
+export type FolderHistory = 'new' | 'whole' | 'forgot' | 'trusted';
 
 /**
  * Builds the entry to store at startup. `current` is the incarnation in which the node starts.
  * `before` and `found` are the entry and the incarnation that were on disk.
  */
-export function identityAtStart(
+export function buildStartupIdentity(
   before: StoredIdentity | undefined,
-  past: FolderPast,
+  history: FolderHistory,
   current: Uint8Array,
   found = current,
 ): StoredIdentity {
-  const incarnation = hexOf(current);
+  const incarnation = toHex(current);
   const { identity = '', votes = NO_VOTES, incarnations = [] } = before ?? {};
-  const all = identity === '' ? [...new Set([...incarnations, hexOf(found), incarnation])] : [];
-  const rest = { identity, votes, incarnations: all.slice(-MOST_INCARNATIONS) };
-  if (past === 'trusted') return { ...rest, votesOf: incarnation, votesAreAll: true };
-  if (past === 'forgot') return { ...rest, votesOf: '', votesAreAll: false };
+  const all = identity === '' ? [...new Set([...incarnations, toHex(found), incarnation])] : [];
+  const rest = { identity, votes, incarnations: all.slice(-MAX_INCARNATIONS) };
+  if (history === 'trusted') return { ...rest, votesOf: incarnation, votesAreAll: true };
+  if (history === 'forgot') return { ...rest, votesOf: '', votesAreAll: false };
   // If there is no entry, the folder was used by an earlier release, which never votes but may have
   // lost data.
-  const { votesOf = incarnation, votesAreAll = past === 'whole' } = before ?? {};
+  const { votesOf = incarnation, votesAreAll = history === 'whole' } = before ?? {};
   return { ...rest, votesOf, votesAreAll };
 }
 
@@ -92,7 +92,7 @@ export class ClusterIdentity {
     private readonly replica: RpcServer & { readonly incarnation: Uint8Array },
   ) {
     this.#stored = stored;
-    replica.answer('vote-identity', (ballot) => this.vote(ballot));
+    replica.registerHandler('vote-identity', (ballot) => this.vote(ballot));
   }
 
   /** The cluster's identity, or an empty string while it is unknown. */
@@ -106,7 +106,7 @@ export class ClusterIdentity {
   }
 
   get #hasLostData(): boolean {
-    return this.#stored.votesOf !== hexOf(this.replica.incarnation);
+    return this.#stored.votesOf !== toHex(this.replica.incarnation);
   }
 
   /** All known incarnations of the folder, including the current one. */
@@ -127,15 +127,15 @@ export class ClusterIdentity {
    * Handles a vote request: a prepare if `identity` is empty, and otherwise an accept. An empty
    * `ballot` only queries the votes.
    */
-  async vote(asked: IdentityBallot): Promise<RpcReply<'vote-identity'> | ReplicaFailure> {
-    const { ballot, identity } = asked;
+  async vote(request: IdentityBallot): Promise<RpcResponse<'vote-identity'> | ReplicaFailure> {
+    const { ballot, identity } = request;
     const before = this.#stored.votes;
     if (this.known !== '') return { kind: 'reply', ...before, decided: this.known };
     if (this.#hasLostData || (ballot !== '' && !this.mayVote)) return MAY_HAVE_VOTED;
     const votes = voteOn(before, ballot, identity === '' ? undefined : { identity });
     if (votes !== before) {
       this.#change({ ...this.#stored, votes });
-      const failure = await failureOf(this.persist());
+      const failure = await catchWriteFailure(this.persist());
       if (failure !== undefined) return failure;
     }
     return { kind: 'reply', ...votes, decided: '' };
@@ -145,10 +145,10 @@ export class ClusterIdentity {
    * Adopts the votes that other members reported after they had recorded this node's current
    * incarnation. From then on, this node may vote too.
    */
-  takeOver(told: readonly IdentityVotes[]): void {
-    const { promised, accepted, identity } = joinVotes(this.#stored.votes, told);
+  adoptVotes(reported: readonly IdentityVotes[]): void {
+    const { promised, accepted, identity } = mergeVotes(this.#stored.votes, reported);
     const votes = { promised, accepted, identity };
-    const votesOf = hexOf(this.replica.incarnation);
+    const votesOf = toHex(this.replica.incarnation);
     this.#change({ ...this.#stored, votes, votesOf, votesAreAll: true });
   }
 

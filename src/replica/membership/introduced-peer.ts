@@ -16,23 +16,23 @@ import {
   type ReadCall,
   type ReplicaFailure,
   type ReplicaScan,
-  type ScanAnswer,
+  type ScanResponse,
 } from '../../io/messages/peer.js';
 import {
   RPC_RULES,
   type RpcKind,
-  type RpcReply,
+  type RpcResponse,
   type RpcRequest,
   type Introduction,
-  type IntroductionReply,
+  type IntroductionResponse,
 } from '../../io/messages/peer-rpcs.js';
 import { refused } from '../failure.js';
 import { isAhead, type PeerMemory } from './peer-memory.js';
-import type { PeerIdentity, Belonging } from './recognition.js';
+import type { PeerIdentity, ClusterAffiliation } from './peer-classifier.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 const TIMEOUT_MS = 2_000;
-const PAUSE: Backoff = { baseMs: 50, maxMs: 1_000 };
+const RETRY_BACKOFF: Backoff = { baseMs: 50, maxMs: 1_000 };
 /**
  * The pause before retrying a node of another cluster, in case an operator has fixed the mistake.
  */
@@ -62,9 +62,9 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
   /** Builds this node's introduction: its own state, and what it remembers of the peer. */
   readonly introduction: () => Introduction;
   /** Determines whether the peer belongs to this cluster. */
-  readonly classify: (other: PeerIdentity) => Belonging;
+  readonly classify: (other: PeerIdentity) => ClusterAffiliation;
   /** Compares the two nodes' features. Returns a rejection if either is too old for the other. */
-  readonly checkFeatures: (reply: IntroductionReply) => ReplicaFailure | undefined;
+  readonly checkFeatures: (response: IntroductionResponse) => ReplicaFailure | undefined;
   /** Called on each new connection, and again when the peer turns out to belong to this cluster. */
   readonly onReachable: () => void;
   /**
@@ -73,7 +73,7 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
    */
   readonly onRefused: (refusal: ReplicaFailure) => void;
   /** Called when the peer has responded to an introduction, whether or not it is serving. */
-  readonly onMet: (reply: IntroductionReply) => void;
+  readonly onMet: (response: IntroductionResponse) => void;
   /** Called once per connection, when the handshake is complete and the peer is serving. */
   readonly onIntroduced: () => void;
 }
@@ -111,11 +111,11 @@ export class IntroducedPeer extends ForwardingPeer {
    */
   #counter: number | undefined;
   /** Incremented by each new connection or incarnation, which invalidates earlier introductions. */
-  #attempts = 0;
+  #generation = 0;
   /** Cuts the pause before the next attempt short. Undefined unless a pause is in progress. */
   #retryNow: (() => void) | undefined;
   /** The commit counter in the peer's last introduction, or -1 if it has sent none. */
-  #heardAt = -1;
+  #lastIntroducedCounter = -1;
 
   constructor(private readonly ports: IntroductionPorts) {
     super();
@@ -125,7 +125,7 @@ export class IntroducedPeer extends ForwardingPeer {
       onConnected: () => this.#onConnected(),
       onIncarnations: (incarnations) => this.#onIncarnations(incarnations),
       onCommitCounter: (commitCounter) => {
-        this.#learnCounter();
+        this.#recordCounter();
         this.#counter = commitCounter;
       },
     });
@@ -156,46 +156,46 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /** The failure that calls get while the connection is open but the handshake is incomplete. */
   get unavailable(): ReplicaFailure | undefined {
-    return this.inner.connected && !this.connected ? this.#unusable() : undefined;
+    return this.inner.connected && !this.connected ? this.#buildUnavailableFailure() : undefined;
   }
 
   override apply(call: ApplyCall, slot: number): void {
     if (this.#incarnation !== undefined) this.inner.apply(call, slot);
-    else this.ports.timers.turn(() => call.onApplied(slot, this.#unusable()));
+    else this.ports.timers.turn(() => call.onApplied(slot, this.#buildUnavailableFailure()));
   }
 
   override read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     if (this.#incarnation !== undefined) this.inner.read(call, slot, part);
-    else this.ports.timers.turn(() => call.onRead(slot, this.#unusable()));
+    else this.ports.timers.turn(() => call.onRead(slot, this.#buildUnavailableFailure()));
   }
 
   override prepare(call: PrepareCall, slot: number): void {
     if (this.#incarnation !== undefined) this.inner.prepare(call, slot);
-    else this.ports.timers.turn(() => call.onPrepared(slot, this.#unusable()));
+    else this.ports.timers.turn(() => call.onPrepared(slot, this.#buildUnavailableFailure()));
   }
 
-  override async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  override async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     return this.#incarnation !== undefined
       ? this.inner.scan(request, deadlineMs)
-      : this.#unusable();
+      : this.#buildUnavailableFailure();
   }
 
-  override async ask<K extends RpcKind>(
+  override async callRpc<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
-  ): Promise<RpcReply<K> | ReplicaFailure> {
+  ): Promise<RpcResponse<K> | ReplicaFailure> {
     if (this.#incarnation === undefined && !RPC_RULES[kind].beforeIntroduction)
-      return this.#unusable();
-    return this.inner.ask(kind, request, deadlineMs);
+      return this.#buildUnavailableFailure();
+    return this.inner.callRpc(kind, request, deadlineMs);
   }
 
   /** Handles the peer's own introduction. If its state has changed, retries this node's at once. */
-  heard({ commitCounter }: Introduction): void {
+  onPeerIntroduction({ commitCounter }: Introduction): void {
     // The peer had mistaken another process for this node, and has now reached this one.
     if (this.refusal?.code === 'LOCKED') return this.#startIntroducing();
-    if (commitCounter === this.#heardAt) return;
-    this.#heardAt = commitCounter;
+    if (commitCounter === this.#lastIntroducedCounter) return;
+    this.#lastIntroducedCounter = commitCounter;
     this.#retryNow?.();
   }
 
@@ -219,7 +219,7 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /** Stops sending introductions. The connection itself is closed by its owner. */
   close(): void {
-    this.#learnCounter();
+    this.#recordCounter();
     this.#closed = true;
     this.#retryNow?.();
   }
@@ -253,7 +253,7 @@ export class IntroducedPeer extends ForwardingPeer {
     this.#startIntroducing();
   }
 
-  #learnCounter(): void {
+  #recordCounter(): void {
     if (this.#incarnation === undefined || this.#counter === undefined) return;
     this.ports.memory.learn(this.nodeId, this.#incarnation, this.#counter);
   }
@@ -261,14 +261,14 @@ export class IntroducedPeer extends ForwardingPeer {
   #startIntroducing(): void {
     this.#incarnation = undefined;
     this.#counter = undefined;
-    this.#attempts++;
+    this.#generation++;
     this.#retryNow?.();
-    void this.#keepIntroducing(this.#attempts);
+    void this.#keepIntroducing(this.#generation);
   }
 
-  async #keepIntroducing(attempts: number): Promise<void> {
+  async #keepIntroducing(generation: number): Promise<void> {
     const isCurrent = (): boolean =>
-      !this.#closed && attempts === this.#attempts && this.inner.connected;
+      !this.#closed && generation === this.#generation && this.inner.connected;
     for (let retry = 0; isCurrent(); retry++) {
       const incarnation = await this.#introduce();
       if (!isCurrent()) return;
@@ -281,7 +281,7 @@ export class IntroducedPeer extends ForwardingPeer {
       // that process's place at its next restart.
       if (this.#refusal?.code === 'LOCKED') return;
       const isForeign = this.#refusal?.code === 'WRONG_CLUSTER';
-      await this.#pause(isForeign ? FOREIGN_PAUSE_MS : backoffMs(PAUSE, retry, 1));
+      await this.#pause(isForeign ? FOREIGN_PAUSE_MS : backoffMs(RETRY_BACKOFF, retry, 1));
     }
   }
 
@@ -291,45 +291,45 @@ export class IntroducedPeer extends ForwardingPeer {
    */
   async #introduce(): Promise<Uint8Array | undefined> {
     const { clock, memory, introduction, onMet } = this.ports;
-    const said = introduction();
-    const attempts = this.#attempts;
+    const sent = introduction();
+    const generation = this.#generation;
     // Send nothing to a node of another cluster. If it runs an earlier release, it would conclude
     // from an introduction that it has lost data.
-    if (this.#isOfOtherCluster(said.nodeId)) return this.refuse(this.#wrongCluster());
-    const reply = await this.inner.ask('introduce', said, clock.monotonicMs() + TIMEOUT_MS);
-    if (this.#closed || attempts !== this.#attempts) return undefined;
-    if (isReplicaFailure(reply)) {
+    if (this.#isOfOtherCluster(sent.nodeId)) return this.refuse(this.#buildWrongClusterFailure());
+    const response = await this.inner.callRpc('introduce', sent, clock.monotonicMs() + TIMEOUT_MS);
+    if (this.#closed || generation !== this.#generation) return undefined;
+    if (isReplicaFailure(response)) {
       // STALE may only be due to commits that this node has made since it sent the introduction.
-      return reply.code === 'STALE' && isAhead(introduction(), said)
+      return response.code === 'STALE' && isAhead(introduction(), sent)
         ? undefined
-        : this.refuse(reply);
+        : this.refuse(response);
     }
-    const { incarnation } = reply;
-    const belonging = this.#classify({ ...reply, remembers: reply.remembers?.incarnation });
-    if (belonging === 'foreign') return this.refuse(this.#wrongCluster());
-    const tooOld = this.ports.checkFeatures(reply);
+    const { incarnation } = response;
+    const affiliation = this.#classify({ ...response, remembers: response.remembers?.incarnation });
+    if (affiliation === 'foreign') return this.refuse(this.#buildWrongClusterFailure());
+    const tooOld = this.ports.checkFeatures(response);
     if (tooOld !== undefined) return this.refuse(tooOld);
     this.#refusal = undefined;
-    if (belonging === 'member') this.#recognize();
-    this.#isRebuilding = reply.state === 'refilling';
-    onMet(reply);
-    if (belonging !== 'member' || reply.state !== 'serving') return undefined;
+    if (affiliation === 'member') this.#recognize();
+    this.#isRebuilding = response.state === 'refilling';
+    onMet(response);
+    if (affiliation !== 'member' || response.state !== 'serving') return undefined;
     // The peer lacks commits that this node remembers, was told so, and still claims to be serving.
     // Do not rely on it.
-    if (said.remembers !== undefined && isAhead(said.remembers, reply)) return undefined;
-    memory.learn(this.nodeId, incarnation, reply.commitCounter);
+    if (sent.remembers !== undefined && isAhead(sent.remembers, response)) return undefined;
+    memory.learn(this.nodeId, incarnation, response.commitCounter);
     // Another node may have reported a later incarnation meanwhile.
     return this.#isSuperseded(incarnation) ? undefined : incarnation;
   }
 
   /** Builds the response to a request that is not sent because the handshake is incomplete. */
-  #unusable(): ReplicaFailure {
-    const doing = this.#isRebuilding ? 'it is being rebuilt' : 'not known to serve yet';
-    const state = this.inner.connected ? doing : 'not connected';
+  #buildUnavailableFailure(): ReplicaFailure {
+    const activity = this.#isRebuilding ? 'it is being rebuilt' : 'not known to serve yet';
+    const state = this.inner.connected ? activity : 'not connected';
     return { kind: 'unreachable', code: 'UNAVAILABLE', message: this.refusal?.message ?? state };
   }
 
-  #classify(identity: Omit<PeerIdentity, 'nodeId'>): Belonging {
+  #classify(identity: Omit<PeerIdentity, 'nodeId'>): ClusterAffiliation {
     return this.ports.classify({ nodeId: this.nodeId, ...identity });
   }
 
@@ -342,7 +342,7 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.#classify({ incarnation, remembers, clusterIdentity }) === 'foreign';
   }
 
-  #wrongCluster(): ReplicaFailure {
+  #buildWrongClusterFailure(): ReplicaFailure {
     return refused('WRONG_CLUSTER', `this ${this.nodeId} belongs to another cluster`);
   }
 
@@ -358,11 +358,11 @@ export class IntroducedPeer extends ForwardingPeer {
     // If only an announcement failed, the nodes still work together, and nothing would ever clear
     // the recorded reason.
     if (this.#incarnation !== undefined && !needsOperator(failure)) return undefined;
-    const isNews = this.#refusal?.message !== failure.message;
+    const isNewReason = this.#refusal?.message !== failure.message;
     this.#refusal = failure;
     if (!needsOperator(failure)) return undefined;
     this.#recognized = false;
-    if (isNews) this.ports.onRefused(failure);
+    if (isNewReason) this.ports.onRefused(failure);
     // The handshake completed before the rejection was known, so repeat it.
     if (this.#incarnation !== undefined) this.#startIntroducing();
     return undefined;

@@ -4,16 +4,16 @@
 // drives the sending side.
 
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
-import { DONE, type RpcReply, type RpcRequest, type Done } from '../../io/messages/peer-rpcs.js';
+import { DONE, type RpcResponse, type RpcRequest, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Incarnations, ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcServer } from './rpc-dispatcher.js';
 import type { ClusterIdentity } from './cluster-identity.js';
-import { failureOf, refused } from '../failure.js';
+import { catchWriteFailure, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { PEERS_KEY, seal } from '../store/meta.js';
 import type { PeerMemory } from './peer-memory.js';
 import type { ServingState } from '../serving-state.js';
-import type { ListStore } from './list-store.js';
+import type { MemberListStore } from './member-list-store.js';
 import type { NodeFeatures } from './node-features.js';
 
 /** The components of the local replica whose state an introduction reports. */
@@ -22,7 +22,7 @@ export interface IntroducedReplica extends RpcServer {
   readonly memory: PeerMemory;
   readonly clusterIdentity: ClusterIdentity;
   readonly features: NodeFeatures;
-  readonly list: ListStore;
+  readonly list: MemberListStore;
   /** A random id that identifies this process. */
   readonly writer: string;
 }
@@ -35,8 +35,8 @@ export class Introductions {
     private readonly replica: IntroducedReplica,
     private readonly commit: GroupCommit,
   ) {
-    replica.answer('introduce', async (request) => this.introduce(request));
-    replica.answer('record-incarnation', (request) => this.recordIncarnation(request));
+    replica.registerHandler('introduce', async (request) => this.introduce(request));
+    replica.registerHandler('record-incarnation', (request) => this.recordIncarnation(request));
   }
 
   /**
@@ -52,16 +52,16 @@ export class Introductions {
   }
 
   /** Builds the introduction that this node sends to `nodeId`. */
-  introduction(nodeId: string, selfId: string): RpcRequest<'introduce'> {
+  buildIntroduction(nodeId: string, selfId: string): RpcRequest<'introduce'> {
     const { writer: start, servingState } = this.replica;
     return { nodeId: selfId, start, starts: servingState.starts, ...this.#describeTo(nodeId) };
   }
 
   /** Handles another node's introduction. */
-  introduce(request: RpcRequest<'introduce'>): RpcReply<'introduce'> {
+  introduce(request: RpcRequest<'introduce'>): RpcResponse<'introduce'> {
     // The request does not say whether its sender is serving. Only serving nodes have data to lose,
     // so the sender's progress is not recorded here.
-    this.replica.servingState.heard(request.nodeId, request.remembers);
+    this.replica.servingState.checkRememberedProgress(request.nodeId, request.remembers);
     const { list, servingState } = this.replica;
     return {
       kind: 'reply',
@@ -84,14 +84,16 @@ export class Introductions {
    * disk, every response from this node carries it. Coordinators can thus avoid counting those
    * responses together with one from an earlier incarnation.
    */
-  async recordIncarnation(asked: RpcRequest<'record-incarnation'>): Promise<Done | ReplicaFailure> {
-    const { nodeId, incarnation } = asked;
+  async recordIncarnation(
+    request: RpcRequest<'record-incarnation'>,
+  ): Promise<Done | ReplicaFailure> {
+    const { nodeId, incarnation } = request;
     const known = this.replica.memory.of(nodeId);
     if (known !== undefined && compareIncarnations(incarnation, known.incarnation) < 0) {
       return refused('STALE', `a later incarnation of ${nodeId} is known here`);
     }
     this.replica.memory.learn(nodeId, incarnation, 0);
-    return (await failureOf(this.persist())) ?? DONE;
+    return (await catchWriteFailure(this.persist())) ?? DONE;
   }
 
   /** Writes what this node remembers of the others to disk. Rejects with a KvError. */
@@ -99,7 +101,7 @@ export class Introductions {
     try {
       await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.replica.memory.encode()));
     } catch (error) {
-      this.replica.memory.lost();
+      this.replica.memory.markDirty();
       throw error;
     }
   }

@@ -1,15 +1,15 @@
 import {
   featuresForReplication,
-  joinFinalized,
+  mergeFinalized,
   NO_FEATURES,
-  whyTooOld,
+  explainTooOld,
   type Features,
-  type Finalized,
+  type FinalizedFeatures,
 } from '../../core/cluster/features.js';
-import type { RpcReply, Introduction } from '../../io/messages/peer-rpcs.js';
+import type { RpcResponse, Introduction } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { GroupCommit } from '../commit/group-commit.js';
-import { failureOf, refused } from '../failure.js';
+import { catchWriteFailure, refused } from '../failure.js';
 import type { ServingState } from '../serving-state.js';
 import type { DataFolder } from '../store/data-folder.js';
 import { writeFormat } from '../store/folder-format.js';
@@ -37,15 +37,15 @@ export class NodeFeatures {
   onChange: () => void = () => {};
   readonly knows: readonly string[];
   /** The features that each other member reported in its last handshake. */
-  readonly #known = new Map<string, readonly string[]>();
+  readonly #peerFeatures = new Map<string, readonly string[]>();
   /**
    * If this process started with an empty folder, the incarnation (data loss id) that it began
    * with.
    */
-  readonly #newIn: Uint8Array | undefined;
+  readonly #freshIncarnation: Uint8Array | undefined;
   /** The latest `needs` and `final`, which may not be on disk yet. */
-  #wanted: Finalized;
-  #onDisk: Finalized;
+  #latest: FinalizedFeatures;
+  #onDisk: FinalizedFeatures;
 
   constructor(
     private readonly replica: OwnReplica,
@@ -54,22 +54,22 @@ export class NodeFeatures {
     replication: number,
   ) {
     this.knows = features.knows;
-    this.#newIn = isUnused ? replica.servingState.incarnation : undefined;
+    this.#freshIncarnation = isUnused ? replica.servingState.incarnation : undefined;
     // A new cluster's replication factor comes from its settings, so no membership change has
     // finalized the features that it requires.
-    this.#wanted = joinFinalized(features, {
+    this.#latest = mergeFinalized(features, {
       needs: featuresForReplication(replication),
       final: [],
     });
     this.#onDisk = features;
-    replica.answer('finalize', (step) => this.#answer(step));
+    replica.registerHandler('finalize', (step) => this.#handleFinalize(step));
   }
 
   /**
    * Takes effect before it is known to be on disk, because a failed sync may still have written it.
    */
   get needs(): readonly string[] {
-    return this.#wanted.needs;
+    return this.#latest.needs;
   }
 
   /** The features reported to other nodes and operators. One is final only once that is on disk. */
@@ -79,12 +79,12 @@ export class NodeFeatures {
 
   /** Whether the node has never served from another folder, or with another release. */
   get isNew(): boolean {
-    return this.#newIn === this.replica.servingState.incarnation;
+    return this.#freshIncarnation === this.replica.servingState.incarnation;
   }
 
   /** Returns the features that a member supported at its last handshake, if there has been one. */
   knownBy(nodeId: string): readonly string[] | undefined {
-    return nodeId === this.replica.nodeId ? this.knows : this.#known.get(nodeId);
+    return nodeId === this.replica.nodeId ? this.knows : this.#peerFeatures.get(nodeId);
   }
 
   /**
@@ -95,12 +95,12 @@ export class NodeFeatures {
     nodeId: string,
     { features = NO_FEATURES, clusterIdentity }: Pick<Introduction, 'features' | 'clusterIdentity'>,
   ): ReplicaFailure | undefined {
-    this.#known.set(nodeId, features.knows);
-    const refusal = this.#checkKnown(features) ?? this.refusalOf(nodeId);
+    this.#peerFeatures.set(nodeId, features.knows);
+    const refusal = this.#checkSupported(features) ?? this.checkPeer(nodeId);
     if (refusal !== undefined) return refusal;
     // A node of another cluster, reached through a wrong address, must not finalize this one.
     const { known } = this.replica.clusterIdentity;
-    if (known !== '' && clusterIdentity === known && this.#join(features)) {
+    if (known !== '' && clusterIdentity === known && this.#merge(features)) {
       // If this fails, maintenance/bootstrap/bootstrap.ts calls it again.
       this.persist().catch(() => {});
     }
@@ -108,51 +108,53 @@ export class NodeFeatures {
   }
 
   /** Returns a rejection if the member is known to be too old for this node. */
-  refusalOf(nodeId: string): ReplicaFailure | undefined {
-    const knows = this.#known.get(nodeId);
-    return knows && incompatible(whyTooOld(nodeId, knows, this.needs));
+  checkPeer(nodeId: string): ReplicaFailure | undefined {
+    const knows = this.#peerFeatures.get(nodeId);
+    return knows && toIncompatibleFailure(explainTooOld(nodeId, knows, this.needs));
   }
 
   /** Persists `needs` and `final` if they have changed. Rejects with a KvError. */
   async persist(): Promise<void> {
-    const wanted = this.#wanted;
-    if (wanted === this.#onDisk) return;
+    const latest = this.#latest;
+    if (latest === this.#onDisk) return;
     // Other nodes adopt `needs` only from a node that knows the cluster identity, so persist that
     // first.
     await this.replica.clusterIdentity.persist();
-    await this.commit.change((batch) => void writeFormat(batch, this.#wanted));
-    this.#onDisk = wanted === this.#wanted ? wanted : joinFinalized(this.#onDisk, wanted);
+    await this.commit.change((batch) => void writeFormat(batch, this.#latest));
+    this.#onDisk = latest === this.#latest ? latest : mergeFinalized(this.#onDisk, latest);
     this.onChange();
   }
 
-  async #answer(step: Finalized): Promise<RpcReply<'finalize'> | ReplicaFailure> {
+  async #handleFinalize(
+    step: FinalizedFeatures,
+  ): Promise<RpcResponse<'finalize'> | ReplicaFailure> {
     if (this.replica.clusterIdentity.known === '') {
       return refused('UNAVAILABLE', 'it does not know the identity of the cluster yet');
     }
-    const refusal = this.#checkKnown(step);
+    const refusal = this.#checkSupported(step);
     if (refusal !== undefined) return refusal;
     // A full disk must be detected in the first step, because the second cannot be undone.
     const { problem } = this.commit;
     if (problem !== undefined) return refused('STORE_FAILED', problem);
-    this.#join(step);
-    const failure = await failureOf(this.persist());
+    this.#merge(step);
+    const failure = await catchWriteFailure(this.persist());
     if (failure !== undefined) return failure;
     return { kind: 'reply', features: this.own, isNew: this.isNew };
   }
 
-  #checkKnown(other: Finalized): ReplicaFailure | undefined {
-    const { needs } = joinFinalized(this.#wanted, other);
-    return incompatible(whyTooOld(this.replica.nodeId, this.knows, needs));
+  #checkSupported(other: FinalizedFeatures): ReplicaFailure | undefined {
+    const { needs } = mergeFinalized(this.#latest, other);
+    return toIncompatibleFailure(explainTooOld(this.replica.nodeId, this.knows, needs));
   }
 
   /** Merges `other` into this node's features. Returns whether that added any. */
-  #join(other: Finalized): boolean {
-    const before = this.#wanted;
-    this.#wanted = joinFinalized(before, other);
-    return this.#wanted !== before;
+  #merge(other: FinalizedFeatures): boolean {
+    const before = this.#latest;
+    this.#latest = mergeFinalized(before, other);
+    return this.#latest !== before;
   }
 }
 
-function incompatible(why: string | undefined): ReplicaFailure | undefined {
+function toIncompatibleFailure(why: string | undefined): ReplicaFailure | undefined {
   return why === undefined ? undefined : refused('INCOMPATIBLE', why);
 }

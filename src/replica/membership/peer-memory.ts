@@ -1,10 +1,10 @@
-import { hexOf } from '../../core/bytes.js';
+import { toHex } from '../../core/bytes.js';
 import { compareIncarnations, INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import type { CommitProgress, Start } from '../../io/messages/peer-rpcs.js';
+import type { CommitProgress, NodeStartRecord } from '../../io/messages/peer-rpcs.js';
 import { lacksCommit } from '../store/starts.js';
 
-const NO_ONE: Incarnations['known'] = Object.freeze([]);
+const NO_NODES: Incarnations['known'] = Object.freeze([]);
 
 /**
  * Remembers how far each other node has progressed: its last known incarnation (an id that the node
@@ -19,7 +19,7 @@ export class PeerMemory {
   readonly #changedAt = new Map<string, number>();
   /** Incremented each time a later incarnation of any node is learned. */
   version = 0;
-  #known: Incarnations['known'] | undefined = NO_ONE;
+  #known: Incarnations['known'] | undefined = NO_NODES;
   /** Whether anything has changed since the last {@link encode}. */
   dirty = false;
 
@@ -93,12 +93,12 @@ export class PeerMemory {
     this.dirty = false;
     const lines = [...this.#nodes]
       .filter(([nodeId]) => nodeId !== this.self)
-      .map(([nodeId, node]) => [nodeId, hexOf(node.incarnation), node.commitCounter]);
+      .map(([nodeId, node]) => [nodeId, toHex(node.incarnation), node.commitCounter]);
     return Buffer.from(JSON.stringify(lines), 'utf8');
   }
 
   /** Call this if the result of {@link encode} did not reach the disk. */
-  lost(): void {
+  markDirty(): void {
     this.dirty = true;
   }
 }
@@ -112,10 +112,10 @@ export function isAhead(remembered: CommitProgress, own: CommitProgress): boolea
 /**
  * Like {@link isAhead}, but also detects commits that were lost before one of the node's restarts.
  */
-export function hasLost(
+export function hasLostCommits(
   remembered: CommitProgress,
   own: CommitProgress,
-  starts: readonly Start[],
+  starts: readonly NodeStartRecord[],
 ): boolean {
   const isSame = compareIncarnations(remembered.incarnation, own.incarnation) === 0;
   return isAhead(remembered, own) || (isSame && lacksCommit(starts, remembered.commitCounter));

@@ -1,19 +1,22 @@
 import {
   hasPartition,
-  partitionSetOf,
+  toPartitionSet,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
-import { RPC_RULES, type RpcKind, type PlacedRpc } from '../../io/messages/peer-rpcs.js';
+import { RPC_RULES, type RpcKind, type PartitionRpc } from '../../io/messages/peer-rpcs.js';
 import type { ApplyCall, PrepareCall, ReadCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { refused } from '../failure.js';
-import type { ListStore } from './list-store.js';
+import type { MemberListStore } from './member-list-store.js';
 
-const OUTDATED = refused(
+const OUTDATED_LIST = refused(
   'PLACEMENT_CHANGED',
   'the request went by an older member list than that of the replica',
 );
-const UNKNOWN = refused('PLACEMENT_CHANGED', 'the replica has not recorded that member list yet');
+const UNKNOWN_LIST = refused(
+  'PLACEMENT_CHANGED',
+  'the replica has not recorded that member list yet',
+);
 const NOT_HELD = refused('PLACEMENT_CHANGED', 'the replica does not hold the partition at present');
 const MOVING = refused('PLACEMENT_CHANGED', 'tombstones are kept until the member change is over');
 
@@ -21,7 +24,7 @@ const MOVING = refused('PLACEMENT_CHANGED', 'tombstones are kept until the membe
  * How a request uses a partition. `horizon` is a step that advances its tombstone GC horizon.
  * `fill` copies records to a replica, which is allowed before that replica serves the partition.
  */
-export type Use = 'read' | 'write' | 'horizon' | 'fill';
+export type PartitionUse = 'read' | 'write' | 'horizon' | 'fill';
 
 /**
  * Rejects replica calls that were routed with the wrong member list. A coordinator with an outdated
@@ -34,13 +37,13 @@ export type Use = 'read' | 'write' | 'horizon' | 'fill';
  * it.
  */
 export class PlacementGate {
-  constructor(private readonly list: ListStore) {}
+  constructor(private readonly list: MemberListStore) {}
 
   /** Returns a rejection unless a request routed with list `version` may use the partition. */
-  check(partition: number, version: number, use: Use): ReplicaFailure | undefined {
+  check(partition: number, version: number, use: PartitionUse): ReplicaFailure | undefined {
     const { layout, states } = this.list;
-    if (version < (layout.list.moved[partition] as number)) return OUTDATED;
-    if (version > layout.list.version) return UNKNOWN;
+    if (version < (layout.list.moved[partition] as number)) return OUTDATED_LIST;
+    if (version > layout.list.version) return UNKNOWN_LIST;
     // A horizon that advanced now could pass a record that only a departing replica has.
     if (use === 'horizon' && layout.isMoving(partition)) return MOVING;
     const state = states[partition];
@@ -51,7 +54,7 @@ export class PlacementGate {
 
   checkCall(
     call: Pick<ReadCall, 'keyHash' | 'placementVersion'>,
-    use: Use,
+    use: PartitionUse,
   ): ReplicaFailure | undefined {
     return this.check(partitionOf(call.keyHash), call.placementVersion, use);
   }
@@ -61,7 +64,11 @@ export class PlacementGate {
     return this.checkCall(call, 'fill');
   }
 
-  checkSet(partitions: PartitionSet, version: number, use: Use): ReplicaFailure | undefined {
+  checkSet(
+    partitions: PartitionSet,
+    version: number,
+    use: PartitionUse,
+  ): ReplicaFailure | undefined {
     // Until the first membership change, there is only one list.
     if (version === 1 && !this.list.mayHaveChanged) return undefined;
     for (let partition = 0; partition < PARTITIONS; partition++) {
@@ -74,12 +81,13 @@ export class PlacementGate {
   checkRpc(kind: RpcKind, request: object): ReplicaFailure | undefined {
     const use = RPC_RULES[kind].placement;
     if (use === undefined) return undefined;
-    const placed = request as PlacedRpc & { readonly watched?: boolean };
+    const placed = request as PartitionRpc & { readonly watched?: boolean };
     const version = placed.placementVersion;
     const partitions =
-      'partitions' in placed ? placed.partitions : partitionSetOf([placed.partition]);
+      'partitions' in placed ? placed.partitions : toPartitionSet([placed.partition]);
     // Watches assume that every shared partition was compared, so refuse an outdated list.
-    if (placed.watched === true && version < this.list.layout.placement.version) return OUTDATED;
+    if (placed.watched === true && version < this.list.layout.placement.version)
+      return OUTDATED_LIST;
     return this.checkSet(partitions, version, use);
   }
 
@@ -88,11 +96,11 @@ export class PlacementGate {
    * read would wrongly respond "absent". This wraps the call so that it is checked again when its
    * response is ready.
    */
-  checkedAtAnswer(call: ReadCall, use: Use): ReadCall {
+  wrapWithRecheck(call: ReadCall, use: PartitionUse): ReadCall {
     if (!this.list.layout.isChanging) return call;
     const { key, keyHash, deadlineMs, placementVersion, traceparent } = call;
-    const onRead: ReadCall['onRead'] = (slot, answer) =>
-      call.onRead(slot, this.checkCall(call, use) ?? answer);
+    const onRead: ReadCall['onRead'] = (slot, response) =>
+      call.onRead(slot, this.checkCall(call, use) ?? response);
     return { key, keyHash, deadlineMs, placementVersion, traceparent, onRead };
   }
 }

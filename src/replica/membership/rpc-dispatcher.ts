@@ -5,7 +5,7 @@ import type { ReplicaFailure } from '../../io/messages/peer.js';
 import {
   RPC_RULES,
   type RpcKind,
-  type RpcReply,
+  type RpcResponse,
   type RpcRequest,
 } from '../../io/messages/peer-rpcs.js';
 import { refused, STOPPING } from '../failure.js';
@@ -15,18 +15,18 @@ export type RpcHandlers = {
   [K in RpcKind]: (
     request: RpcRequest<K>,
     deadlineMs: number,
-  ) => Promise<RpcReply<K> | ReplicaFailure>;
+  ) => Promise<RpcResponse<K> | ReplicaFailure>;
 };
 
 /** A replica with which components can register RPC handlers. */
 export interface RpcServer {
-  answer<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void;
+  registerHandler<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void;
 }
 
 export class RpcDispatcher {
   readonly #handlers: Partial<RpcHandlers> = {};
 
-  answer<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void {
+  registerHandler<K extends RpcKind>(kind: K, handler: RpcHandlers[K]): void {
     this.#handlers[kind] = handler;
   }
 
@@ -34,14 +34,14 @@ export class RpcDispatcher {
    * Calls the handler for `kind`. `refusal` is set if the replica is not serving. It is then
    * returned instead, unless this kind is allowed in that state and the replica is not stopping.
    */
-  async ask<K extends RpcKind>(
+  async dispatch<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
-    closed?: ReplicaFailure,
-  ): Promise<RpcReply<K> | ReplicaFailure> {
-    if (closed === STOPPING || (closed !== undefined && !RPC_RULES[kind].whileNotServing))
-      return closed;
+    refusal?: ReplicaFailure,
+  ): Promise<RpcResponse<K> | ReplicaFailure> {
+    if (refusal === STOPPING || (refusal !== undefined && !RPC_RULES[kind].whileNotServing))
+      return refusal;
     const handler = this.#handlers[kind] as RpcHandlers[K] | undefined;
     return handler?.(request, deadlineMs) ?? refused('UNAVAILABLE', `${kind}: not ready to answer`);
   }

@@ -1,5 +1,5 @@
 import { SEGMENTS } from '../../core/hash-tree.js';
-import { hasExpiry, HEADER_BYTES, isTombstone, VERSION_AT } from '../../core/records/record.js';
+import { hasExpiry, HEADER_BYTES, isTombstone, VERSION_OFFSET } from '../../core/records/record.js';
 import { readWallMs } from '../../core/records/version.js';
 
 /**
@@ -21,14 +21,14 @@ export class DropTimes {
   constructor(public earliestMs = Infinity) {}
 
   /** Lowers the times to cover a record in this segment. Its header suffices unless it expires. */
-  note(segment: number, record: Uint8Array): void {
+  track(segment: number, record: Uint8Array): void {
     if (!isTombstone(record) && !hasExpiry(record)) return;
     const expiresAtMs = hasExpiry(record) ? readWallMs(record, HEADER_BYTES) : 0;
-    const wallMs = Math.max(readWallMs(record, VERSION_AT), expiresAtMs);
+    const wallMs = Math.max(readWallMs(record, VERSION_OFFSET), expiresAtMs);
     const times = this.#times;
     times[segment] = Math.min(times[segment] as number, wallMs);
     this.earliestMs = Math.min(this.earliestMs, wallMs);
-    if (!isTombstone(record)) this.#values?.note(segment, record);
+    if (!isTombstone(record)) this.#values?.track(segment, record);
   }
 
   /**
@@ -47,10 +47,11 @@ export class DropTimes {
   /**
    * Returns the segments in which a horizon at this time could drop a record, in ascending order.
    */
-  dueAt(wallMs: number): number[] {
+  findDueSegments(wallMs: number): number[] {
     const times = this.#times;
     const due: number[] = [];
-    for (let at = 0; at < SEGMENTS; at++) if ((times[at] as number) <= wallMs) due.push(at);
+    for (let index = 0; index < SEGMENTS; index++)
+      if ((times[index] as number) <= wallMs) due.push(index);
     return due;
   }
 
@@ -58,7 +59,7 @@ export class DropTimes {
    * Recomputes the times of these segments. `read` must call {@link track} for each record that
    * remains in them. Records that are written in the meantime are tracked by their writer.
    */
-  async renew(segments: readonly number[], read: () => Promise<void>): Promise<void> {
+  async recompute(segments: readonly number[], read: () => Promise<void>): Promise<void> {
     const times = this.#times;
     for (const segment of segments) times[segment] = Infinity;
     try {
@@ -75,7 +76,7 @@ export class DropTimes {
    * running.
    */
   raise(): void {
-    const earliestMs = this.#times.reduce((least, wallMs) => Math.min(least, wallMs));
+    const earliestMs = this.#times.reduce((min, wallMs) => Math.min(min, wallMs));
     this.earliestMs = Math.max(this.earliestMs, earliestMs);
     this.#values = undefined;
   }

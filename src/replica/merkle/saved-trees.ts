@@ -3,7 +3,11 @@
 
 import { encodeUint48 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
-import { addPartition, emptyPartitionSet, partitionsIn } from '../../core/cluster/partition-set.js';
+import {
+  addPartition,
+  emptyPartitionSet,
+  listPartitions,
+} from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { StoreError, type Store, type StoreBatch } from '../../io/ports/store.js';
 import { readMeta, seal, treeKey, TREES_KEY } from '../store/meta.js';
@@ -45,12 +49,12 @@ export async function loadTrees(
     if (saved === undefined) return false;
     if (!saved.subarray(0, COUNTER_BYTES).equals(encodeUint48(commitCounter))) return false;
     const partitions = saved.subarray(COUNTER_BYTES);
-    for (const partition of partitionsIn(partitions)) {
+    for (const partition of listPartitions(partitions)) {
       const tree = await readMeta(store, treeKey(partition));
       if (tree === undefined) return false;
       trees.load(partition, tree);
     }
-    trees.complete();
+    trees.markReady();
     return true;
   } catch (error) {
     // The saved trees are corrupt. They are only an optimization, so let them be recomputed.

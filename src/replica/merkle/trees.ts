@@ -14,7 +14,7 @@ import {
 } from '../../core/hash-tree.js';
 import {
   countPartitions,
-  partitionsIn,
+  listPartitions,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
@@ -45,7 +45,7 @@ class Counts implements PartitionCounts {
   /** Counts a record. This needs the whole record, not just its header. */
   add(segment: number, record: Uint8Array): void {
     this.#count(record, 1);
-    this.dropTimes.note(segment, record);
+    this.dropTimes.track(segment, record);
   }
 
   /** `before` may be just a header. Its drop time is not withdrawn. */
@@ -58,10 +58,10 @@ class Counts implements PartitionCounts {
     if (this.tombstones === 0 && this.expiring === 0) this.dropTimes.clear();
   }
 
-  #count(record: Uint8Array, by: 1 | -1): void {
-    this.records += by;
-    if (isTombstone(record)) this.tombstones += by;
-    else if (hasExpiry(record)) this.expiring += by;
+  #count(record: Uint8Array, delta: 1 | -1): void {
+    this.records += delta;
+    if (isTombstone(record)) this.tombstones += delta;
+    else if (hasExpiry(record)) this.expiring += delta;
   }
 }
 
@@ -101,7 +101,7 @@ export class Trees {
   }
 
   /** Marks the trees as ready, once all records have been added. */
-  complete(): void {
+  markReady(): void {
     this.#ready = true;
     for (const counts of this.#counts) counts.clearUnusedDropTimes();
   }
@@ -122,7 +122,7 @@ export class Trees {
     const partition = partitionOf(keyHash);
     const tree = (this.#trees[partition] ??= new HashTree());
     const segment = segmentOf(keyHash);
-    if (before !== undefined && after !== undefined) tree.exchange(segment, before, after);
+    if (before !== undefined && after !== undefined) tree.replace(segment, before, after);
     else if (before !== undefined) tree.toggle(segment, before);
     else if (after !== undefined) tree.toggle(segment, after);
     const counts = this.#counts[partition] as Counts;
@@ -176,8 +176,8 @@ export class Trees {
   /** Returns the root digests of these partitions, 8 bytes each, in order. */
   digests(partitions: PartitionSet): Uint8Array {
     const digests = new Uint8Array(countPartitions(partitions) * TREE_DIGEST_BYTES);
-    for (const [i, partition] of partitionsIn(partitions).entries())
-      this.#trees[partition]?.writeWhole(digests, i * TREE_DIGEST_BYTES);
+    for (const [i, partition] of listPartitions(partitions).entries())
+      this.#trees[partition]?.writeRoot(digests, i * TREE_DIGEST_BYTES);
     return digests;
   }
 
@@ -192,7 +192,7 @@ export class Trees {
    */
   groupDigests(partition: number, wide: boolean): Uint8Array {
     const tree = this.#trees[partition];
-    return written(GROUPS, wide, (group, out, at) => tree?.writeGroup(group, out, at));
+    return packDigests(GROUPS, wide, (group, out, offset) => tree?.writeGroup(group, out, offset));
   }
 
   /**
@@ -201,9 +201,9 @@ export class Trees {
    */
   segmentDigests(partition: number, groups: Uint8Array, wide: boolean): Uint8Array {
     const tree = this.#trees[partition];
-    return written(groups.length * SEGMENTS_PER_GROUP, wide, (i, out, at) => {
+    return packDigests(groups.length * SEGMENTS_PER_GROUP, wide, (i, out, offset) => {
       const group = groups[Math.floor(i / SEGMENTS_PER_GROUP)] as number;
-      tree?.writeSegment(group * SEGMENTS_PER_GROUP + (i % SEGMENTS_PER_GROUP), out, at);
+      tree?.writeSegment(group * SEGMENTS_PER_GROUP + (i % SEGMENTS_PER_GROUP), out, offset);
     });
   }
 
@@ -213,7 +213,7 @@ export class Trees {
   }
 
   /** Whether the digest of a segment equals that of `disk`. */
-  hasSegment(partition: number, segment: number, disk: HashTree): boolean {
+  matchesSegment(partition: number, segment: number, disk: HashTree): boolean {
     return this.#trees[partition]?.equalsSegment(segment, disk) ?? disk.isSegmentEmpty(segment);
   }
 
@@ -232,14 +232,14 @@ export class Trees {
     saved.writeUInt32BE(Math.max(counts.tombstones, 0), 4);
     saved.writeUInt32BE(Math.max(counts.expiring, 0), 8);
     saved.writeUIntBE(Math.min(counts.dropTimes.earliestMs, MAX_WALL_MS), 12, 6);
-    let at = COUNTS_BYTES;
+    let offset = COUNTS_BYTES;
     for (let segment = 0; segment < SEGMENTS; segment++) {
       if (tree.isSegmentEmpty(segment)) continue;
-      saved.writeUInt16BE(segment, at);
-      tree.writeSegment(segment, saved, at + 2);
-      at += SAVED_SEGMENT_BYTES;
+      saved.writeUInt16BE(segment, offset);
+      tree.writeSegment(segment, saved, offset + 2);
+      offset += SAVED_SEGMENT_BYTES;
     }
-    return saved.subarray(0, at);
+    return saved.subarray(0, offset);
   }
 
   /** Restores an empty partition from what {@link save} returned. */
@@ -251,8 +251,8 @@ export class Trees {
     counts.dropTimes = new DropTimes(saved.readUIntBE(12, 6));
     const tree = new HashTree();
     this.#trees[partition] = tree;
-    for (let at = COUNTS_BYTES; at < saved.length; at += SAVED_SEGMENT_BYTES) {
-      tree.readSegment(saved.readUInt16BE(at), saved, at + 2);
+    for (let offset = COUNTS_BYTES; offset < saved.length; offset += SAVED_SEGMENT_BYTES) {
+      tree.readSegment(saved.readUInt16BE(offset), saved, offset + 2);
     }
   }
 }
@@ -261,15 +261,15 @@ export class Trees {
  * Concatenates `count` digests. `write` writes full ones; unless `wide`, only their first halves
  * are kept.
  */
-function written(
+function packDigests(
   count: number,
   wide: boolean,
-  write: (index: number, out: Uint8Array, at: number) => void,
+  write: (index: number, out: Uint8Array, offset: number) => void,
 ): Uint8Array {
   const width = digestBytes(wide);
   // Each narrow digest overwrites the second half of the previous one. The last one needs extra
   // space for its own second half.
-  const room = new Uint8Array(count * width + TREE_DIGEST_BYTES);
-  for (let i = 0; i < count; i++) write(i, room, i * width);
-  return room.subarray(0, count * width);
+  const buffer = new Uint8Array(count * width + TREE_DIGEST_BYTES);
+  for (let i = 0; i < count; i++) write(i, buffer, i * width);
+  return buffer.subarray(0, count * width);
 }

@@ -1,11 +1,11 @@
 // The acceptor's side of *guarded accepts*, which save a Paxos round trip. The coordinator collects
 // one vote less than a majority, and sends its accept with a *guard* that describes the missing
 // vote: a promise, or the accept of a transaction's decision. This replica stores the record only
-// if it can cast that vote itself. core/paxos/guard.ts has the full protocol.
+// if it can cast that vote itself. core/paxos/accept-guard.ts has the full protocol.
 
-import { partitionsIn, type PartitionSet } from '../../core/cluster/partition-set.js';
+import { listPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
-import { isProposalUnchanged, type AcceptGuard } from '../../core/paxos/guard.js';
+import { isProposalUnchanged, type AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareRecords, haveSameHeader } from '../../core/records/record.js';
 import type { ApplyCall, KeyCall, ReplicaFailure } from '../../io/messages/peer.js';
@@ -17,13 +17,13 @@ import { copyOfVersion, preempted, type PromisedBallots } from './promised-ballo
  */
 export type FindDecision = (key: Uint8Array, keyHash: number) => Uint8Array | undefined;
 
-export interface GuardParts {
+export interface GuardDeps {
   readonly horizons: HorizonTable;
   readonly promises: PromisedBallots;
   /**
    * Returns a rejection unless the replica serves the key under that version of the member list.
    */
-  readonly checkHeld: (
+  readonly checkPlacement: (
     call: Pick<KeyCall, 'keyHash' | 'placementVersion'>,
   ) => ReplicaFailure | undefined;
 }
@@ -39,7 +39,7 @@ export class Guards {
    * `commitCounter` is the counter at startup, which is above any that the data folder had before.
    */
   constructor(
-    private readonly parts: GuardParts,
+    private readonly deps: GuardDeps,
     commitCounter: number,
   ) {
     this.#validFrom = new Float64Array(PARTITIONS).fill(commitCounter);
@@ -47,7 +47,7 @@ export class Guards {
 
   /** Invalidates all guards for these partitions that coordinators may have sent so far. */
   expire(partitions: PartitionSet, commitCounter: number): void {
-    for (const partition of partitionsIn(partitions))
+    for (const partition of listPartitions(partitions))
       this.#validFrom[partition] = commitCounter + 1;
   }
 
@@ -59,26 +59,30 @@ export class Guards {
   check(
     call: ApplyCall,
     guard: AcceptGuard,
-    holds: Uint8Array | undefined,
+    current: Uint8Array | undefined,
     findDecision: FindDecision,
   ): ReplicaFailure | undefined {
     const isMet =
       guard.decisionKey === undefined
-        ? this.#completesPromises(call, guard, holds)
+        ? this.#completesPromises(call, guard, current)
         : this.#completesDecision(call, guard, guard.decisionKey, findDecision);
     this.isAnyUnsynced ||= isMet;
     if (isMet) return undefined;
     const { record } = call;
-    const newest = holds !== undefined && compareRecords(holds, record) > 0 ? holds : record;
-    return this.parts.promises.checkWrite(call, holds) ?? preempted(copyOfVersion(newest));
+    const newest = current !== undefined && compareRecords(current, record) > 0 ? current : record;
+    return this.deps.promises.checkWrite(call, current) ?? preempted(copyOfVersion(newest));
   }
 
   /**
    * Returns whether this replica's promise would have left the coordinator's proposal unchanged.
    */
-  #completesPromises(call: ApplyCall, guard: AcceptGuard, holds: Uint8Array | undefined): boolean {
-    const { committed } = this.parts.horizons.of(partitionOf(call.keyHash));
-    return this.#isValid(guard, call.keyHash) && isProposalUnchanged(guard, holds, committed);
+  #completesPromises(
+    call: ApplyCall,
+    guard: AcceptGuard,
+    current: Uint8Array | undefined,
+  ): boolean {
+    const { committed } = this.deps.horizons.of(partitionOf(call.keyHash));
+    return this.#isValid(guard, call.keyHash) && isProposalUnchanged(guard, current, committed);
   }
 
   /**
@@ -91,11 +95,11 @@ export class Guards {
     key: Uint8Array,
     findDecision: FindDecision,
   ): boolean {
-    const { promises, checkHeld } = this.parts;
+    const { promises, checkPlacement } = this.deps;
     const decision = { key, keyHash: hash32(key), placementVersion };
-    const holds = findDecision(key, decision.keyHash);
-    if (holds === undefined || !haveSameHeader(holds, guard.base)) return false;
-    const refusal = checkHeld(decision) ?? promises.checkNotInDoubt(decision);
+    const current = findDecision(key, decision.keyHash);
+    if (current === undefined || !haveSameHeader(current, guard.base)) return false;
+    const refusal = checkPlacement(decision) ?? promises.checkNotInDoubt(decision);
     return refusal === undefined && this.#isValid(guard, decision.keyHash);
   }
 

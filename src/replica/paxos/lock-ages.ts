@@ -1,4 +1,4 @@
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 import { isLockValue } from '../../core/paxos/lock-value.js';
 import { decodeRecord, isPlainRecord, isTombstone } from '../../core/records/record.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
@@ -9,7 +9,7 @@ const MAX_LOCKS = 16_384;
 /** Ages are sent in 32 bits, which is 49 days. */
 const MAX_AGE_MS = 0xffff_ffff;
 
-interface HeldLock {
+interface TrackedLock {
   /** The version of the lock's last change. */
   readonly changed: Version;
   /** When this replica stored that change, on the monotonic clock. */
@@ -36,78 +36,80 @@ interface HeldLock {
  */
 export class LockAges {
   /** By key. */
-  readonly #locks = new Map<string, HeldLock>();
-  #othersSinceMs: number;
+  readonly #locks = new Map<string, TrackedLock>();
+  #untrackedSinceMs: number;
 
   constructor(
     private readonly clock: Clock,
     private readonly maxLocks = MAX_LOCKS,
   ) {
-    this.#othersSinceMs = clock.monotonicMs();
+    this.#untrackedSinceMs = clock.monotonicMs();
   }
 
   /**
    * Reports that `record` is now on disk. Returns the age of its last change in whole ms, or
    * undefined if it is not a lock or has only just changed.
    */
-  stored(key: Uint8Array, record: Uint8Array): number | undefined {
+  onStored(key: Uint8Array, record: Uint8Array): number | undefined {
     // Fast path: only Paxos rounds write locks, and nearly all records come from plain writes.
     if (isPlainRecord(record)) return undefined;
     if (isTombstone(record)) {
-      if (this.#locks.size > 0) this.#locks.delete(latin1Of(key));
+      if (this.#locks.size > 0) this.#locks.delete(toLatin1(key));
       return undefined;
     }
-    const changed = changeOfLock(record);
+    const changed = decodeLockChange(record);
     if (changed === undefined) return undefined;
-    const name = latin1Of(key);
-    const held = this.#locks.get(name);
-    if (held !== undefined && compareVersions(held.changed, changed) === 0)
-      return this.#ageOf(held) || undefined;
-    this.#remember(name, { changed, sinceMs: this.clock.monotonicMs() });
+    const name = toLatin1(key);
+    const tracked = this.#locks.get(name);
+    if (tracked !== undefined && compareVersions(tracked.changed, changed) === 0)
+      return this.#ageOf(tracked) || undefined;
+    this.#track(name, { changed, sinceMs: this.clock.monotonicMs() });
     return undefined;
   }
 
   /** Returns the age that {@link onStored} would return for a proposed record, or 0. */
   peek(key: Uint8Array, record: Uint8Array): number {
-    const held = this.#locks.size === 0 ? undefined : this.#locks.get(latin1Of(key));
-    const changed = held && changeOfLock(record);
-    return held && changed && compareVersions(held.changed, changed) === 0 ? this.#ageOf(held) : 0;
+    const tracked = this.#locks.size === 0 ? undefined : this.#locks.get(toLatin1(key));
+    const changed = tracked && decodeLockChange(record);
+    return tracked && changed && compareVersions(tracked.changed, changed) === 0
+      ? this.#ageOf(tracked)
+      : 0;
   }
 
   /**
    * Starts tracking a lock that was read between batches, since the next round may store it again.
    */
-  found(key: Uint8Array, record: Uint8Array): void {
-    const changed = isPlainRecord(record) ? undefined : changeOfLock(record);
+  onRead(key: Uint8Array, record: Uint8Array): void {
+    const changed = isPlainRecord(record) ? undefined : decodeLockChange(record);
     if (changed === undefined) return;
-    const name = latin1Of(key);
+    const name = toLatin1(key);
     if (this.#locks.has(name)) return;
-    this.#remember(name, { changed, sinceMs: this.#othersSinceMs });
+    this.#track(name, { changed, sinceMs: this.#untrackedSinceMs });
   }
 
   /** Forgets all locks, because the disk may have changes that were not reported here. */
-  forget(): void {
+  clear(): void {
     this.#locks.clear();
-    this.#othersSinceMs = this.clock.monotonicMs();
+    this.#untrackedSinceMs = this.clock.monotonicMs();
   }
 
-  #ageOf({ sinceMs }: HeldLock): number {
+  #ageOf({ sinceMs }: TrackedLock): number {
     return Math.min(Math.floor(this.clock.monotonicMs() - sinceMs), MAX_AGE_MS);
   }
 
-  #remember(name: string, lock: HeldLock): void {
+  #track(name: string, lock: TrackedLock): void {
     // Delete first, so that the Map stays ordered by time of change.
     this.#locks.delete(name);
     this.#locks.set(name, lock);
     if (this.#locks.size <= this.maxLocks) return;
-    const [oldest, { sinceMs }] = this.#locks.entries().next().value as [string, HeldLock];
+    const [oldest, { sinceMs }] = this.#locks.entries().next().value as [string, TrackedLock];
     this.#locks.delete(oldest);
-    this.#othersSinceMs = Math.max(this.#othersSinceMs, sinceMs);
+    this.#untrackedSinceMs = Math.max(this.#untrackedSinceMs, sinceMs);
   }
 }
 
 /** Returns the version of the lock's last change, or undefined if the record is not a lock. */
-function changeOfLock(record: Uint8Array): Version | undefined {
+function decodeLockChange(record: Uint8Array): Version | undefined {
   const fields = decodeRecord(record);
   if (fields === undefined || fields.tombstone || !isLockValue(fields.value)) return undefined;
   return fields.changed ?? fields.version;

@@ -1,10 +1,10 @@
 import { isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { haveSameHeader } from '../../core/records/record.js';
-import type { PrepareAnswer, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { PrepareResponse, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
-import type { CommitGroup, CommitParts } from '../commit/commit-group.js';
-import { CORRUPT, describeStoreError, LATE, refused } from '../failure.js';
+import type { CommitGroup, CommitDeps } from '../commit/commit-group.js';
+import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
@@ -25,7 +25,7 @@ export class PrepareGroup {
    * already.
    */
   readonly #found: Lookup[] = [];
-  readonly #answers: PrepareAnswer[] = [];
+  readonly #responses: PrepareResponse[] = [];
 
   // The arrays are parallel, so that nothing is allocated per call.
   readonly #calls: PrepareCall[] = [];
@@ -60,42 +60,42 @@ export class PrepareGroup {
       }
     }
     if (keys.length === 0) return;
-    for (const [at, found] of (await lookUp(store, keys)).entries()) {
-      const index = indexes[at] as number;
+    for (const [position, found] of (await lookUp(store, keys)).entries()) {
+      const index = indexes[position] as number;
       const { key, keyHash } = this.#calls[index] as PrepareCall;
-      const isSound =
-        found instanceof StoreError || known.confirms(key, keyHash, found, known.moment);
-      this.#found[index] = isSound ? found : DAMAGED;
+      const isValid =
+        found instanceof StoreError || known.verifyRead(key, keyHash, found, known.changeSeq);
+      this.#found[index] = isValid ? found : DAMAGED;
     }
   }
 
   /** Call this after the writes of the group have been decided. */
-  decide(nowMs: number, applies: CommitGroup, parts: CommitParts): void {
-    const { known, recheck } = parts;
+  decide(nowMs: number, writes: CommitGroup, deps: CommitDeps): void {
+    const { known, recheck } = deps;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
-      const answer =
+      const response =
         call.deadlineMs <= nowMs
-          ? LATE
-          : (recheck(call) ?? this.#decide(call, this.#found[i], applies, parts));
-      if (answer.kind === 'promised') this.#noteLock(call, this.#found[i], known);
-      this.#answers.push(answer);
+          ? DEADLINE_PASSED
+          : (recheck(call) ?? this.#decide(call, this.#found[i], writes, deps));
+      if (response.kind === 'promised') this.#trackLock(call, this.#found[i], known);
+      this.#responses.push(response);
     }
   }
 
   /** Responds to all calls once the promises are on disk. */
-  answer(): void {
+  respond(): void {
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
-      call.onPrepared(this.#slots[i] as number, this.#answers[i] as PrepareAnswer);
+      call.onPrepared(this.#slots[i] as number, this.#responses[i] as PrepareResponse);
     }
   }
 
   /** Responds to all calls after a failed write, when the promises may not be on disk. */
-  answerFailure(failure: ReplicaFailure): void {
+  respondWithFailure(failure: ReplicaFailure): void {
     for (const [i, call] of this.#calls.entries()) {
-      const answer = this.#answers[i];
-      const reported = answer === undefined || answer.kind === 'promised' ? failure : answer;
+      const response = this.#responses[i];
+      const reported = response === undefined || response.kind === 'promised' ? failure : response;
       call.onPrepared(this.#slots[i] as number, reported);
     }
   }
@@ -104,30 +104,30 @@ export class PrepareGroup {
    * If the key is a client's lock, tracks its age. The round may store the same lock again, which
    * must not make it look renewed.
    */
-  #noteLock({ key, known }: PrepareCall, found: Lookup, { lockAges }: KnownRecords): void {
+  #trackLock({ key, known }: PrepareCall, found: Lookup, { lockAges }: KnownRecords): void {
     if (found !== undefined && found !== known && !(found instanceof StoreError)) {
-      lockAges.found(key, found);
+      lockAges.onRead(key, found);
     }
   }
 
   #decide(
     call: PrepareCall,
     found: Lookup,
-    applies: CommitGroup,
-    { horizons, promises }: CommitParts,
-  ): PrepareAnswer {
-    const applied = applies.find(call.key, call.keyHash);
+    writes: CommitGroup,
+    { horizons, promises }: CommitDeps,
+  ): PrepareResponse {
+    const applied = writes.find(call.key, call.keyHash);
     if (applied?.failure !== undefined) return applied.failure;
-    const holds = applied?.winner ?? found;
-    if (holds instanceof StoreError) return refused('STORE_FAILED', describeStoreError(holds));
-    if (holds === DAMAGED) return CORRUPT;
+    const current = applied?.winner ?? found;
+    if (current instanceof StoreError) return refused('STORE_FAILED', describeStoreError(current));
+    if (current === DAMAGED) return CORRUPT;
     const { promised, committed } = horizons.of(partitionOf(call.keyHash));
-    const refusal = promises.prepare(call, holds, promised);
+    const refusal = promises.prepare(call, current, promised);
     if (refusal !== undefined) return refusal;
     const horizon = committed.length === 0 ? undefined : committed;
-    if (holds === undefined || isHidden(holds, committed)) return { kind: 'promised', horizon };
-    return haveSameHeader(holds, call.known)
+    if (current === undefined || isHidden(current, committed)) return { kind: 'promised', horizon };
+    return haveSameHeader(current, call.known)
       ? { kind: 'promised', header: call.known, horizon }
-      : { kind: 'promised', record: holds, horizon };
+      : { kind: 'promised', record: current, horizon };
   }
 }

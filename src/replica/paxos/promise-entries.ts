@@ -68,7 +68,7 @@ export class PromiseEntries {
    * Registers an entry loaded at startup, with its live promises. Call this in ascending `number`
    * order.
    */
-  found(number: number, size: number, promises: readonly TrackedPromise[]): void {
+  addLoaded(number: number, size: number, promises: readonly TrackedPromise[]): void {
     this.#nextNumber = number + 1;
     const entry: PromiseEntry = { number, size, promises, live: 0, mayCompact: true };
     this.#adopt(entry);
@@ -76,14 +76,14 @@ export class PromiseEntries {
   }
 
   /** Schedules a new or changed promise for the next batch. */
-  changed(promise: TrackedPromise): void {
+  markDue(promise: TrackedPromise): void {
     if (promise.isDue) return;
     promise.isDue = true;
     this.#due.push(promise);
   }
 
   /** Records that a record or a tombstone GC horizon on disk has ended the promise. */
-  ended(promise: TrackedPromise): void {
+  markEnded(promise: TrackedPromise): void {
     promise.hasEnded = true;
     this.#release(promise);
   }
@@ -94,8 +94,8 @@ export class PromiseEntries {
    */
   write(batch: StoreBatch): void {
     this.#retryLastBatch();
-    for (let at = 0; at < this.#due.length; at += MAX_PER_ENTRY) {
-      this.#addEntry(this.#due.slice(at, at + MAX_PER_ENTRY));
+    for (let start = 0; start < this.#due.length; start += MAX_PER_ENTRY) {
+      this.#addEntry(this.#due.slice(start, start + MAX_PER_ENTRY));
     }
     this.#due = [];
     this.#deleting = this.#obsolete;
@@ -107,7 +107,7 @@ export class PromiseEntries {
   }
 
   /** Reports that the batch from the last {@link write} is on disk. */
-  written(): void {
+  onSynced(): void {
     for (const entry of this.#writing) {
       this.#adopt(entry);
       this.#recent.push(entry);
@@ -127,7 +127,7 @@ export class PromiseEntries {
    */
   #retryLastBatch(): void {
     for (const entry of this.#writing) {
-      for (const promise of entry.promises) this.changed(promise);
+      for (const promise of entry.promises) this.markDue(promise);
     }
     this.#obsolete.push(...this.#writing, ...this.#deleting);
     this.#writing = [];
@@ -172,7 +172,7 @@ export class PromiseEntries {
     if (!entry.mayCompact || entry.live * 2 >= entry.size) return;
     entry.mayCompact = false;
     for (const promise of entry.promises) {
-      if (promise.entry === entry) this.changed(promise);
+      if (promise.entry === entry) this.markDue(promise);
     }
   }
 }

@@ -6,12 +6,12 @@ import {
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import type { RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
+import type { RpcResponse, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { Store } from '../../io/ports/store.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import type { GroupCommit } from '../commit/group-commit.js';
-import { failureOf } from '../failure.js';
+import { catchWriteFailure } from '../failure.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp } from '../store/lookup.js';
 import type { PromisedBallots } from './promised-ballots.js';
@@ -37,7 +37,7 @@ export class PromiseTransfer {
     readonly open: OpenRecords,
   ) {
     this.#promises = replica.promises;
-    replica.answer(
+    replica.registerHandler(
       'promises',
       async (request) => (await this.#expireGuards(request.partitions)) ?? this.#list(request),
     );
@@ -45,21 +45,23 @@ export class PromiseTransfer {
 
   /**
    * Invalidates the guarded accepts in flight. Such an accept relies on other replicas' votes
-   * (core/paxos/guard.ts), and the requesting replica may have lost one of those. Afterwards, every
+   * (core/paxos/accept-guard.ts), and the requesting replica may have lost one of those. Afterwards, every
    * guarded accept sent so far is either on disk, where that replica will find it, or will be
    * rejected. Returns a failure if a failed sync may have stored one.
    */
   async #expireGuards(partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     const { commit } = this;
     commit.guards.expire(partitions, commit.commitCounter);
-    return commit.guards.isAnyUnsynced ? failureOf(commit.alone(async () => undefined)) : undefined;
+    return commit.guards.isAnyUnsynced
+      ? catchWriteFailure(commit.runExclusive(async () => undefined))
+      : undefined;
   }
 
-  #list({ partitions, after }: RpcRequest<'promises'>): RpcReply<'promises'> {
+  #list({ partitions, after }: RpcRequest<'promises'>): RpcResponse<'promises'> {
     const keys: Uint8Array[] = [];
     const ballots: Uint8Array[] = [];
     let bytes = 0;
-    for (const { key, ballot } of this.#promises.sorted(partitions, after)) {
+    for (const { key, ballot } of this.#promises.listSorted(partitions, after)) {
       bytes += key.length + ballot.length;
       if (keys.length === MAX_PAGE_KEYS || (bytes > MAX_PAGE_BYTES && keys.length > 0)) {
         return { kind: 'reply', keys, ballots, more: true };
@@ -74,8 +76,8 @@ export class PromiseTransfer {
    * Stops enforcing promises after a data loss, so that the replica accepts every copied record
    * until {@link adopt} is called. The promises on disk are unchanged.
    */
-  setAside(partitions?: PartitionSet): void {
-    this.#promises.setAside(partitions);
+  suspend(partitions?: PartitionSet): void {
+    this.#promises.suspend(partitions);
   }
 
   /**
@@ -91,34 +93,34 @@ export class PromiseTransfer {
     partitions = allPartitions(),
   ): Promise<void> {
     const wanted = adopted.filter(({ key }) => hasPartition(partitions, partitionOf(hash32(key))));
-    const all = [...this.#promises.sorted(partitions, NO_BYTES), ...wanted];
-    const kept: StoredPromise[] = [];
-    for (let at = 0; at < all.length; at += MAX_PAGE_KEYS) {
-      const some = all.slice(at, at + MAX_PAGE_KEYS);
-      const storeKeys = some.map(({ key }) => recordKey(key));
-      const held = await lookUp(this.store, storeKeys);
-      for (const [i, { key, ballot }] of some.entries()) {
-        const record = held[i];
+    const all = [...this.#promises.listSorted(partitions, NO_BYTES), ...wanted];
+    const toInstall: StoredPromise[] = [];
+    for (let start = 0; start < all.length; start += MAX_PAGE_KEYS) {
+      const chunk = all.slice(start, start + MAX_PAGE_KEYS);
+      const storeKeys = chunk.map(({ key }) => recordKey(key));
+      const records = await lookUp(this.store, storeKeys);
+      for (const [i, { key, ballot }] of chunk.entries()) {
+        const record = records[i];
         if (isAtOrAbove(key, record, ballot)) continue;
         const isInDoubt = record !== undefined && mayDoubt(partitionOf(hash32(key)));
-        kept.push({ key, ballot, isInDoubt });
+        toInstall.push({ key, ballot, isInDoubt });
       }
     }
     this.#promises.enforce(partitions);
-    await this.keep(kept);
+    await this.install(toInstall);
   }
 
   /**
    * Installs these promises unconditionally. They are durable when this resolves. Rejects with a
    * KvError.
    */
-  async keep(kept: readonly StoredPromise[]): Promise<void> {
-    for (const { key, ballot, isInDoubt } of kept) {
+  async install(toInstall: readonly StoredPromise[]): Promise<void> {
+    for (const { key, ballot, isInDoubt } of toInstall) {
       const keyHash = hash32(key);
       this.#promises.raise(key, keyHash, ballot);
-      if (isInDoubt === true) this.#promises.doubt(key, keyHash);
+      if (isInDoubt === true) this.#promises.markInDoubt(key, keyHash);
     }
     // The next batch writes all changed promises, so an empty change is enough.
-    if (kept.length > 0) await this.commit.change(() => {});
+    if (toInstall.length > 0) await this.commit.change(() => {});
   }
 }

@@ -5,11 +5,11 @@
 // rebuild. A *ballot lease* in a record reserves the key's next ballots for one coordinator.
 
 import { invariant } from '../../core/invariant.js';
-import { latin1Of, NO_BYTES } from '../../core/bytes.js';
+import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { hash32 } from '../../core/records/hash.js';
 import {
-  lastOfLease,
+  encodeLastLeasedBallot,
   leasedUntilMs,
   leaseRefuses,
   leaseRefusesBallot,
@@ -19,16 +19,16 @@ import {
   addPartition,
   allPartitions,
   hasPartition,
-  partitionsIn,
-  without,
+  listPartitions,
+  difference,
   type PartitionSet,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { hasIntent, isLeased, isPlainRecord, VERSION_AT } from '../../core/records/record.js';
+import { hasIntent, isLeased, isPlainRecord, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareBytesAt, readWallMs, VERSION_BYTES } from '../../core/records/version.js';
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { compareHorizons } from '../../core/records/horizon.js';
-import type { HeldKey } from '../commit/held-key.js';
+import type { GroupKeyState } from '../commit/group-key-state.js';
 import { refused } from '../failure.js';
 import { PromiseEntries, type TrackedPromise } from './promise-entries.js';
 import type { StoredEntry, StoredPromise } from './stored-promises.js';
@@ -46,7 +46,7 @@ const OVERLOADED = refused(
  * Returns a rejection if the ballot is too far ahead of the clock. `highestKnownMs` is the highest
  * wall time of any ballot or record of its key, on any replica that the coordinator knows of.
  */
-type CheckBallot = (ballot: Uint8Array, nearMs: number) => ReplicaFailure | undefined;
+type CheckBallot = (ballot: Uint8Array, highestKnownMs: number) => ReplicaFailure | undefined;
 
 interface Promised extends Chained<Promised>, TrackedPromise {
   /** 16 bytes. */
@@ -75,7 +75,7 @@ interface Promised extends Chained<Promised>, TrackedPromise {
  */
 export class PromisedBallots {
   readonly #promised = new HashChains<Promised>();
-  readonly #doubted = new Set<Promised>();
+  readonly #inDoubt = new Set<Promised>();
   /** The on-disk form of the promises, which the group commit writes. */
   readonly entries = new PromiseEntries();
   /** The keys for which a ballot lease has caused a copy to be rejected, by the key as a string. */
@@ -89,8 +89,8 @@ export class PromisedBallots {
     private readonly checkBallot: CheckBallot = () => undefined,
   ) {
     for (const { number, size, promises } of stored) {
-      const taken = promises.flatMap((promise) => this.#load(promise) ?? []);
-      this.entries.found(number, size, taken);
+      const loaded = promises.flatMap((promise) => this.#load(promise) ?? []);
+      this.entries.addLoaded(number, size, loaded);
     }
   }
 
@@ -98,8 +98,8 @@ export class PromisedBallots {
     return this.#promised.size;
   }
 
-  get hasDoubts(): boolean {
-    return this.#doubted.size > 0;
+  get hasKeysInDoubt(): boolean {
+    return this.#inDoubt.size > 0;
   }
 
   /**
@@ -112,7 +112,7 @@ export class PromisedBallots {
   }
 
   /** Returns the promises in these partitions for keys after `after`, in key order. */
-  sorted(partitions: PartitionSet, after: Uint8Array): readonly StoredPromise[] {
+  listSorted(partitions: PartitionSet, after: Uint8Array): readonly StoredPromise[] {
     return [...this.#promised]
       .filter(({ keyHash }) => hasPartition(partitions, partitionOf(keyHash)))
       .filter(({ key }) => compareKeys(key, after) > 0)
@@ -120,20 +120,20 @@ export class PromisedBallots {
   }
 
   /** Suspends promises until {@link enforce}: the replica has lost data, and must accept copies. */
-  setAside(partitions = allPartitions()): void {
-    this.#enforced = without(this.#enforced, partitions);
+  suspend(partitions = allPartitions()): void {
+    this.#enforced = difference(this.#enforced, partitions);
   }
 
   enforce(partitions = allPartitions()): void {
-    for (const partition of partitionsIn(partitions)) addPartition(this.#enforced, partition);
+    for (const partition of listPartitions(partitions)) addPartition(this.#enforced, partition);
   }
 
   /**
    * Ends all promises in partitions that this node no longer replicates, since no round will end
    * them.
    */
-  giveUp(partitions: PartitionSet): void {
-    this.#endAll((one) => hasPartition(partitions, partitionOf(one.keyHash)));
+  dropPartitions(partitions: PartitionSet): void {
+    this.#endAll((promise) => hasPartition(partitions, partitionOf(promise.keyHash)));
   }
 
   /**
@@ -143,18 +143,18 @@ export class PromisedBallots {
    * holding the record. This lasts, even across restarts, until a round stores a record at or above
    * the promise.
    */
-  doubt(key: Uint8Array, keyHash: number): void {
+  markInDoubt(key: Uint8Array, keyHash: number): void {
     const promised = this.#find(key, keyHash);
     if (promised === undefined) return;
     promised.isStale = true;
     if (promised.isInDoubt) return;
     promised.isInDoubt = true;
-    this.#doubted.add(promised);
-    this.entries.changed(promised);
+    this.#inDoubt.add(promised);
+    this.entries.markDue(promised);
   }
 
   /** Returns a rejection if the key's record is in doubt. */
-  checkNotInDoubt(call: Pick<HeldKey, 'key' | 'keyHash'>): ReplicaFailure | undefined {
+  checkNotInDoubt(call: Pick<GroupKeyState, 'key' | 'keyHash'>): ReplicaFailure | undefined {
     if (this.#promised.size === 0 || !hasPartition(this.#enforced, partitionOf(call.keyHash)))
       return undefined;
     const promised = this.#find(call.key, call.keyHash);
@@ -165,20 +165,20 @@ export class PromisedBallots {
    * Checks a record that is newer than `current`, the record or header on disk. Returns a rejection
    * if a promise, a transaction's intent or a ballot lease forbids storing it.
    */
-  checkWrite(call: ApplyCall, holds: Uint8Array | undefined): ReplicaFailure | undefined {
+  checkWrite(call: ApplyCall, current: Uint8Array | undefined): ReplicaFailure | undefined {
     if (!hasPartition(this.#enforced, partitionOf(call.keyHash))) return undefined;
     const { record } = call;
     const ballot = this.of(call.key, call.keyHash);
     if (ballot !== undefined && isBelow(record, ballot)) return preempted(ballot);
-    if (holds === undefined) return undefined;
+    if (current === undefined) return undefined;
     // A plain write would change what a transaction has checked. The rejection makes the
     // coordinator retry it as a Paxos round, which waits for the transaction.
-    if (hasIntent(holds) && isPlainRecord(record)) return preempted(copyOfVersion(record));
-    if (!leaseRefuses(holds, record)) return undefined;
-    const above = lastOfLease(holds);
+    if (hasIntent(current) && isPlainRecord(record)) return preempted(copyOfVersion(record));
+    if (!leaseRefuses(current, record)) return undefined;
+    const above = encodeLastLeasedBallot(current);
     if (call.source === 'copy' && this.#refusedCopies.size < MAX_REFUSED_COPIES) {
       const key = Uint8Array.from(call.key);
-      this.#refusedCopies.set(latin1Of(key), { key, above });
+      this.#refusedCopies.set(toLatin1(key), { key, above });
     }
     return preempted(above);
   }
@@ -188,16 +188,17 @@ export class PromisedBallots {
    * rejected copy, and those whose round seems abandoned because their promise has not changed
    * since the last call. A key may be returned repeatedly until a round has run.
    */
-  unsettled(most: number): readonly UnsettledKey[] {
+  collectUnsettled(limit: number): readonly UnsettledKey[] {
     const keys: UnsettledKey[] = [];
-    for (const [name, unsettled] of this.#refusedCopies) {
-      if (keys.length === most) return keys;
+    for (const [name, collectUnsettled] of this.#refusedCopies) {
+      if (keys.length === limit) return keys;
       this.#refusedCopies.delete(name);
-      keys.push(unsettled);
+      keys.push(collectUnsettled);
     }
-    for (const one of this.#promised) {
-      if (one.isStale && keys.length < most) keys.push({ key: one.key, above: one.ballot });
-      one.isStale = true;
+    for (const promise of this.#promised) {
+      if (promise.isStale && keys.length < limit)
+        keys.push({ key: promise.key, above: promise.ballot });
+      promise.isStale = true;
     }
     return keys;
   }
@@ -209,41 +210,41 @@ export class PromisedBallots {
    */
   prepare(
     call: PrepareCall,
-    holds: Uint8Array | undefined,
+    current: Uint8Array | undefined,
     promisedHorizon: Uint8Array,
   ): ReplicaFailure | undefined {
     const { key, keyHash, ballot, above } = call;
-    const known = this.#find(key, keyHash);
-    const before = known?.ballot;
+    const existing = this.#find(key, keyHash);
+    const before = existing?.ballot;
     if (before !== undefined && compareBytesAt(ballot, 0, before, 0, VERSION_BYTES) <= 0) {
       return preempted(before);
     }
-    if (holds !== undefined) {
-      if (compareBytesAt(ballot, 0, holds, VERSION_AT, VERSION_BYTES) <= 0) {
-        return preempted(copyOfVersion(holds));
+    if (current !== undefined) {
+      if (compareBytesAt(ballot, 0, current, VERSION_OFFSET, VERSION_BYTES) <= 0) {
+        return preempted(copyOfVersion(current));
       }
-      if (leaseRefusesBallot(holds, ballot)) return preempted(lastOfLease(holds));
+      if (leaseRefusesBallot(current, ballot)) return preempted(encodeLastLeasedBallot(current));
     }
     if (compareHorizons(ballot, promisedHorizon) <= 0) return preempted(promisedHorizon);
-    const nearMs = Math.max(wallOf(before), reservedUntilMs(holds), wallOf(above));
-    const refusal = this.checkBallot(ballot, nearMs);
+    const highestKnownMs = Math.max(wallMsOf(before), reservedUntilMs(current), wallMsOf(above));
+    const refusal = this.checkBallot(ballot, highestKnownMs);
     if (refusal !== undefined) return refusal;
     if (before === undefined && this.#promised.size >= MAX_PROMISES) return OVERLOADED;
-    this.#setBallot(known ?? this.#add(key, keyHash), ballot);
+    this.#setBallot(existing ?? this.#add(key, keyHash), ballot);
     return undefined;
   }
 
   /** Promises at least this ballot, regardless of the record on disk. Copies its arguments. */
   raise(key: Uint8Array, keyHash: number, ballot: Uint8Array): void {
-    const known = this.#find(key, keyHash);
-    if (known === undefined) this.#setBallot(this.#add(key, keyHash), ballot);
-    else if (compareBytesAt(ballot, 0, known.ballot, 0, VERSION_BYTES) > 0) {
-      this.#setBallot(known, ballot);
+    const existing = this.#find(key, keyHash);
+    if (existing === undefined) this.#setBallot(this.#add(key, keyHash), ballot);
+    else if (compareBytesAt(ballot, 0, existing.ballot, 0, VERSION_BYTES) > 0) {
+      this.#setBallot(existing, ballot);
     }
   }
 
   /** Ends the key's promise if `record`, which is now on disk, has reached its ballot. */
-  clearUpTo({ key, keyHash }: HeldKey, record: Uint8Array): void {
+  clearUpTo({ key, keyHash }: GroupKeyState, record: Uint8Array): void {
     if (this.#promised.size === 0) return;
     const promised = this.#find(key, keyHash);
     if (promised !== undefined && !isBelow(record, promised.ballot)) this.#end(promised);
@@ -255,36 +256,43 @@ export class PromisedBallots {
    */
   drop(partition: number, horizon: Uint8Array): void {
     this.#endAll(
-      (one) => partitionOf(one.keyHash) === partition && compareHorizons(one.ballot, horizon) <= 0,
+      (promise) =>
+        partitionOf(promise.keyHash) === partition && compareHorizons(promise.ballot, horizon) <= 0,
     );
   }
 
-  #endAll(hasEnded: (one: Promised) => boolean): void {
-    for (const one of [...this.#promised].filter(hasEnded)) this.#end(one);
+  #endAll(hasEnded: (promise: Promised) => boolean): void {
+    for (const promise of [...this.#promised].filter(hasEnded)) this.#end(promise);
   }
 
   /** Restores a promise from disk. Returns undefined if an earlier entry has a higher ballot. */
   #load({ key, ballot, isInDoubt }: StoredPromise): Promised | undefined {
     const keyHash = hash32(key);
-    const known = this.#find(key, keyHash);
-    if (known !== undefined && compareBytesAt(ballot, 0, known.ballot, 0, VERSION_BYTES) < 0) {
+    const existing = this.#find(key, keyHash);
+    if (
+      existing !== undefined &&
+      compareBytesAt(ballot, 0, existing.ballot, 0, VERSION_BYTES) < 0
+    ) {
       return undefined;
     }
-    const taken = known ?? this.#add(key, keyHash);
-    taken.ballot = new Uint8Array(ballot);
-    taken.isInDoubt = isInDoubt === true;
-    taken.isStale = taken.isInDoubt;
-    if (taken.isInDoubt) this.#doubted.add(taken);
-    else this.#doubted.delete(taken);
-    return taken;
+    const loaded = existing ?? this.#add(key, keyHash);
+    loaded.ballot = new Uint8Array(ballot);
+    loaded.isInDoubt = isInDoubt === true;
+    loaded.isStale = loaded.isInDoubt;
+    if (loaded.isInDoubt) this.#inDoubt.add(loaded);
+    else this.#inDoubt.delete(loaded);
+    return loaded;
   }
 
   #find(key: Uint8Array, keyHash: number): Promised | undefined {
-    let one = this.#promised.chain(keyHash);
-    while (one !== undefined && (one.keyHash !== keyHash || Buffer.compare(one.key, key) !== 0)) {
-      one = one.next;
+    let promise = this.#promised.chain(keyHash);
+    while (
+      promise !== undefined &&
+      (promise.keyHash !== keyHash || Buffer.compare(promise.key, key) !== 0)
+    ) {
+      promise = promise.next;
     }
-    return one;
+    return promise;
   }
 
   /** Adds a promise without a ballot, which the caller must set. */
@@ -308,13 +316,13 @@ export class PromisedBallots {
     invariant(compareHorizons(ballot, promised.ballot) > 0, 'a promise would be lowered');
     promised.ballot = new Uint8Array(ballot);
     promised.isStale = false;
-    this.entries.changed(promised);
+    this.entries.markDue(promised);
   }
 
   #end(promised: Promised): void {
     this.#promised.delete(promised);
-    if (promised.isInDoubt) this.#doubted.delete(promised);
-    this.entries.ended(promised);
+    if (promised.isInDoubt) this.#inDoubt.delete(promised);
+    this.entries.markEnded(promised);
   }
 }
 
@@ -326,14 +334,14 @@ export interface UnsettledKey {
 }
 
 function isBelow(record: Uint8Array, ballot: Uint8Array): boolean {
-  return compareBytesAt(record, VERSION_AT, ballot, 0, VERSION_BYTES) < 0;
+  return compareBytesAt(record, VERSION_OFFSET, ballot, 0, VERSION_BYTES) < 0;
 }
 
 export function copyOfVersion(record: Uint8Array): Uint8Array {
-  return new Uint8Array(record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES));
+  return new Uint8Array(record.subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES));
 }
 
-function wallOf(ballot: Uint8Array | undefined): number {
+function wallMsOf(ballot: Uint8Array | undefined): number {
   return ballot === undefined || ballot.length === 0 ? 0 : readWallMs(ballot, 0);
 }
 
@@ -341,9 +349,9 @@ function wallOf(ballot: Uint8Array | undefined): number {
  * Returns the wall time that other coordinators' ballots must exceed: the record's, or its lease's
  * end.
  */
-function reservedUntilMs(holds: Uint8Array | undefined): number {
-  if (holds === undefined) return 0;
-  return isLeased(holds) ? leasedUntilMs(holds) : readWallMs(holds, VERSION_AT);
+function reservedUntilMs(current: Uint8Array | undefined): number {
+  if (current === undefined) return 0;
+  return isLeased(current) ? leasedUntilMs(current) : readWallMs(current, VERSION_OFFSET);
 }
 
 /** Builds the rejection of a write or prepare. The next ballot must be above `promised`. */

@@ -6,10 +6,10 @@ import { KvError } from '../../core/errors.js';
 import { compareHorizons, type HorizonState } from '../../core/records/horizon.js';
 import { hash32 } from '../../core/records/hash.js';
 import { partitionOf } from '../../core/cluster/placement.js';
-import { isIntact, VERSION_AT } from '../../core/records/record.js';
+import { isIntact, VERSION_OFFSET } from '../../core/records/record.js';
 import { compareBytesAt, readU16, VERSION_BYTES, writeU16 } from '../../core/records/version.js';
-import { pagesOf, type Store } from '../../io/ports/store.js';
-import { ALL_PROMISES, numberOfPromises, promisesKey, recordKey } from '../store/layout.js';
+import { readCursorPages, type Store } from '../../io/ports/store.js';
+import { ALL_PROMISES, parsePromisesKey, promisesKey, recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 import { seal, unseal } from '../store/meta.js';
 
@@ -18,9 +18,9 @@ const BALLOT_AT = 1;
 const LENGTH_AT = BALLOT_AT + VERSION_BYTES;
 const KEY_AT = LENGTH_AT + 2;
 
-const ENTRIES_AT_ONCE = 16;
+const ENTRIES_PER_READ = 16;
 /** This is small, because whole records are read for these keys. */
-const KEYS_AT_ONCE = 64;
+const KEYS_PER_READ = 64;
 
 export interface StoredPromise {
   readonly key: Uint8Array;
@@ -45,13 +45,13 @@ export function sealPromises(number: number, promises: readonly StoredPromise[])
   let length = 0;
   for (const { key } of promises) length += KEY_AT + key.length;
   const bytes = Buffer.allocUnsafe(length);
-  let at = 0;
+  let offset = 0;
   for (const { key, ballot, isInDoubt } of promises) {
-    bytes[at] = isInDoubt === true ? 1 : 0;
-    bytes.set(ballot, at + BALLOT_AT);
-    writeU16(bytes, at + LENGTH_AT, key.length);
-    bytes.set(key, at + KEY_AT);
-    at += KEY_AT + key.length;
+    bytes[offset] = isInDoubt === true ? 1 : 0;
+    bytes.set(ballot, offset + BALLOT_AT);
+    writeU16(bytes, offset + LENGTH_AT, key.length);
+    bytes.set(key, offset + KEY_AT);
+    offset += KEY_AT + key.length;
   }
   return seal(promisesKey(number), bytes);
 }
@@ -66,11 +66,11 @@ export async function loadPromises(
   horizons: readonly HorizonState[],
 ): Promise<StoredEntry[]> {
   const entries: StoredEntry[] = [];
-  for await (const found of pagesOf(store.cursor(ALL_PROMISES), ENTRIES_AT_ONCE)) {
+  for await (const found of readCursorPages(store.cursor(ALL_PROMISES), ENTRIES_PER_READ)) {
     for (const [storeKey, sealed] of found) {
       const promises = unsealPromises(storeKey, sealed);
-      const live = await withoutEnded(store, horizons, promises);
-      entries.push({ number: numberOfPromises(storeKey), size: promises.length, promises: live });
+      const live = await filterLive(store, horizons, promises);
+      entries.push({ number: parsePromisesKey(storeKey), size: promises.length, promises: live });
     }
   }
   return entries;
@@ -81,25 +81,25 @@ export function isAtOrAbove(key: Uint8Array, record: Lookup, ballot: Uint8Array)
   return (
     record instanceof Uint8Array &&
     isIntact(hash32(key), record) &&
-    compareBytesAt(record, VERSION_AT, ballot, 0, VERSION_BYTES) >= 0
+    compareBytesAt(record, VERSION_OFFSET, ballot, 0, VERSION_BYTES) >= 0
   );
 }
 
-async function withoutEnded(
+async function filterLive(
   store: Store,
   horizons: readonly HorizonState[],
   promises: readonly StoredPromise[],
 ): Promise<StoredPromise[]> {
   const live: StoredPromise[] = [];
-  for (let at = 0; at < promises.length; at += KEYS_AT_ONCE) {
-    const some = promises.slice(at, at + KEYS_AT_ONCE).filter(({ key, ballot }) => {
+  for (let offset = 0; offset < promises.length; offset += KEYS_PER_READ) {
+    const chunk = promises.slice(offset, offset + KEYS_PER_READ).filter(({ key, ballot }) => {
       const horizon = horizons[partitionOf(hash32(key))];
       return horizon === undefined || compareHorizons(ballot, horizon.committed) > 0;
     });
-    const storeKeys = some.map(({ key }) => recordKey(key));
-    const held = await lookUp(store, storeKeys);
-    for (const [i, promise] of some.entries()) {
-      if (!isAtOrAbove(promise.key, held[i], promise.ballot)) live.push(promise);
+    const storeKeys = chunk.map(({ key }) => recordKey(key));
+    const records = await lookUp(store, storeKeys);
+    for (const [i, promise] of chunk.entries()) {
+      if (!isAtOrAbove(promise.key, records[i], promise.ballot)) live.push(promise);
     }
   }
   return live;
@@ -114,15 +114,15 @@ function unsealPromises(storeKey: Uint8Array, sealed: Uint8Array): StoredPromise
     );
   }
   const promises: StoredPromise[] = [];
-  let at = 0;
-  while (at < bytes.length) {
-    const end = at + KEY_AT + readU16(bytes, at + LENGTH_AT);
+  let offset = 0;
+  while (offset < bytes.length) {
+    const end = offset + KEY_AT + readU16(bytes, offset + LENGTH_AT);
     promises.push({
-      key: bytes.subarray(at + KEY_AT, end),
-      ballot: bytes.subarray(at + BALLOT_AT, at + LENGTH_AT),
-      isInDoubt: bytes[at] === 1,
+      key: bytes.subarray(offset + KEY_AT, end),
+      ballot: bytes.subarray(offset + BALLOT_AT, offset + LENGTH_AT),
+      isInDoubt: bytes[offset] === 1,
     });
-    at = end;
+    offset = end;
   }
   return promises;
 }

@@ -43,9 +43,9 @@ export class KeyCursor {
    * checksum could tell them apart.
    */
   async next(count: number): Promise<Uint8Array[] | undefined> {
-    const fitting = Math.ceil(this.#readBytes / this.index.largest);
+    const maxKeys = Math.ceil(this.#readBytes / this.index.maxEntryBytes);
     this.#readBytes = Math.min(2 * this.#readBytes, MAX_READ_BYTES);
-    const entries = await this.#cursor.next(Math.min(count, fitting));
+    const entries = await this.#cursor.next(Math.min(count, maxKeys));
     const keys = entries.map((entry) => userKeyOf(entry[0]));
     for (const key of keys) {
       if (this.#last !== undefined && this.#direction * compareKeys(key, this.#last) <= 0)

@@ -11,8 +11,8 @@ import { KeyCursor } from './key-cursor.js';
 import { MAX_READ_BYTES } from './page-filler.js';
 
 /** The first read of a load is short, because the records may be large. */
-const FIRST_KEYS = 32;
-const GROWTH = 4;
+const FIRST_READ_KEYS = 32;
+const GROWTH_FACTOR = 4;
 /** A load stops when it reaches either of these limits. */
 const MAX_KEYS = 1_024;
 const MAX_BLOCK_BYTES = 64 * 1024;
@@ -57,13 +57,13 @@ async function readKeys(
   let keyBytes = 0;
   let recordBytes = 0;
   while (keys.length < MAX_KEYS && keyBytes < MAX_BLOCK_BYTES && recordBytes < MAX_READ_BYTES) {
-    const total = Math.min(Math.max(GROWTH * keys.length, FIRST_KEYS), MAX_KEYS);
+    const total = Math.min(Math.max(GROWTH_FACTOR * keys.length, FIRST_READ_KEYS), MAX_KEYS);
     const read = await cursor.next(total - keys.length);
     if (read === undefined) return undefined;
     if (read.length === 0) return { keys, isComplete: true };
     for (const key of read) {
       if (key.length > MAX_KEY_BYTES) return undefined;
-      const bytes = known.index.bytesOf(key);
+      const bytes = known.index.recordSize(key);
       // A key that the index knows to be absent is corrupt, or has just been removed.
       if (bytes === undefined && known.isAbsent(key, hash32(key))) return undefined;
       keys.push(key);

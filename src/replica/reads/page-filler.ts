@@ -16,8 +16,8 @@ import { roundedSize } from '../cache/key-index.js';
 import { rangeAfter, type KeyRange } from '../cache/sorted-keys.js';
 
 /** A page examines at most `EXAMINED_PER_ENTRY * limit + MIN_EXAMINED` keys. */
-const LOOKS_PER_ENTRY = 4;
-const LOOKS_AT_LEAST = 1_024;
+const EXAMINED_PER_ENTRY = 4;
+const MIN_EXAMINED = 1_024;
 
 /** A page also ends when it has read this many bytes of records, even if it keeps only their heads. */
 export const MAX_READ_BYTES = 4 * 1024 * 1024;
@@ -42,23 +42,23 @@ export class PageFiller {
   #buffer: ArrayBufferLike | undefined;
   #copied = 0;
   #length = 0;
-  #looks = 0;
+  #examined = 0;
   #bytes = 0;
   #readBytes = 0;
   #lastKey: Uint8Array | undefined;
   /** How many more keys the page may examine, including those that it skips. */
-  looksLeft: number;
+  examineBudget: number;
 
   constructor(
     readonly request: ReplicaScan,
     private readonly horizons: HorizonTable,
   ) {
     this.#digest = request.asDigest ? new PageDigest() : undefined;
-    this.looksLeft = LOOKS_PER_ENTRY * request.limit + LOOKS_AT_LEAST;
+    this.examineBudget = EXAMINED_PER_ENTRY * request.limit + MIN_EXAMINED;
   }
 
   /** How many more records fit into the page. */
-  get room(): number {
+  get remainingEntries(): number {
     return this.request.limit - this.#length;
   }
 
@@ -67,8 +67,8 @@ export class PageFiller {
    * plus one, which shows whether the range continues.
    */
   get keysWanted(): number {
-    const looksPerEntry = (this.#looks + 1) / (this.#length + 1);
-    return Math.min(Math.ceil((this.room + 1) * looksPerEntry), this.looksLeft);
+    const examinedPerEntry = (this.#examined + 1) / (this.#length + 1);
+    return Math.min(Math.ceil((this.remainingEntries + 1) * examinedPerEntry), this.examineBudget);
   }
 
   /** The part of the range that has not been examined yet, in user keys. */
@@ -78,7 +78,7 @@ export class PageFiller {
 
   /** Whether the page has reached its limit of records, or of examined keys. */
   get isFull(): boolean {
-    return this.#length >= this.request.limit || this.looksLeft === 0;
+    return this.#length >= this.request.limit || this.examineBudget === 0;
   }
 
   /** Returns whether the key belongs to one of the requested partitions. */
@@ -87,15 +87,15 @@ export class PageFiller {
   }
 
   /** Counts the key as examined, without adding anything to the page. */
-  pass(key: Uint8Array): void {
+  skip(key: Uint8Array): void {
     this.#lastKey = key;
-    this.#looks += 1;
-    this.looksLeft -= 1;
+    this.#examined += 1;
+    this.examineBudget -= 1;
   }
 
   addCorrupt(key: Uint8Array): void {
     this.#corrupt.push(key);
-    this.pass(key);
+    this.skip(key);
   }
 
   /** Whether the page returns values. If not, the key index can supply most entries. */
@@ -144,17 +144,17 @@ export class PageFiller {
       const bytes = this.#bytes + key.length + counted;
       if (this.#length > 0 && bytes > this.request.maxBytes) return false;
       if (this.#digest === undefined) {
-        const given = isWhole ? record : headOf(record);
+        const returned = isWhole ? record : headOf(record);
         this.#entries.push(
-          new KeyRecord(key, isView || given !== record ? this.#copyOf(given) : given),
+          new KeyRecord(key, isView || returned !== record ? this.#copyOf(returned) : returned),
         );
       } else this.#digest.add(record);
       this.#length += 1;
       this.#bytes = bytes;
     }
-    this.pass(key);
+    this.skip(key);
     this.#readBytes += size;
-    if (this.#readBytes >= MAX_READ_BYTES) this.looksLeft = 0;
+    if (this.#readBytes >= MAX_READ_BYTES) this.examineBudget = 0;
     return true;
   }
 
@@ -172,7 +172,7 @@ export class PageFiller {
   }
 
   /** Returns the page for a range that has no more keys. */
-  end(): ReplicaPage {
+  buildFinalPage(): ReplicaPage {
     const page: ReplicaPage = { kind: 'page', entries: this.#entries, corrupt: this.#corrupt };
     return this.#digest === undefined ? page : { digest: this.#digest.end(), ...page };
   }
@@ -181,11 +181,11 @@ export class PageFiller {
    * Returns the page for a range that may have more keys, with the position to resume from. At
    * least one key has been examined, because the first entry always fits.
    */
-  stop(): ReplicaPage {
+  buildPartialPage(): ReplicaPage {
     const scannedTo = this.#lastKey;
     // Without `scannedTo`, the page would say that the range ends here, and the remaining keys
     // would be lost.
     invariant(scannedTo !== undefined, 'a page of a scan ended before it had looked at a key');
-    return { scannedTo, ...this.end() };
+    return { scannedTo, ...this.buildFinalPage() };
   }
 }

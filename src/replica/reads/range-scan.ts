@@ -9,10 +9,10 @@ import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
 import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { ReplicaScan, ScanAnswer } from '../../io/messages/peer.js';
+import type { ReplicaScan, ScanResponse } from '../../io/messages/peer.js';
 import { StoreError, type Store, type StoreEntry } from '../../io/ports/store.js';
 import { nextTurn, type Timers } from '../../io/ports/timers.js';
-import { describeStoreError, LATE, refused } from '../failure.js';
+import { describeStoreError, DEADLINE_PASSED, refused } from '../failure.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import type { KeyRange, KeyRun } from '../cache/sorted-keys.js';
 import type { KnownRecords } from '../commit/known-records.js';
@@ -20,26 +20,26 @@ import { recordRange, userKeyOf } from '../store/layout.js';
 import { KeyCursor } from './key-cursor.js';
 import { loadKeys } from './load-keys.js';
 import { PageFiller } from './page-filler.js';
-import { PageRecall } from './page-recall.js';
+import { CachedPageReader } from './cached-page-reader.js';
 import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
 import { ScanQueue } from './scan-queue.js';
 
 /** The entries per read. Between reads, the event loop runs and the deadline is checked. */
-const ENTRIES_AT_ONCE = 1_024;
+const ENTRIES_PER_READ = 1_024;
 
 /**
  * How many recent pages are tracked to detect repeats; a power of two. A page that recurs less
  * often would be evicted from the cache before its next use, so caching it would be wasted work.
  */
-const PAGES = 256;
+const RECENT_PAGES = 256;
 
 /** A page of up to this many records is a lookup rather than part of an export, so it is cached. */
-const SHORT_PAGE = 256;
+const SHORT_PAGE_RECORDS = 256;
 
 type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
 
 /** Why a page has ended: it is full, the range has no more keys, or the deadline has passed. */
-type End = 'full' | 'end' | 'late';
+type PageEnd = 'full' | 'end' | 'late';
 
 /**
  * A page ends after a bounded amount of work even if it has found little, because a range may be
@@ -48,9 +48,9 @@ type End = 'full' | 'end' | 'late';
  */
 export class RangeScans {
   readonly #queue: ScanQueue;
-  readonly #recall: PageRecall;
+  readonly #cachedReader: CachedPageReader;
   /** The hashes of the start keys of recent pages, indexed by their low bits. */
-  readonly #recent = new Uint32Array(PAGES);
+  readonly #recent = new Uint32Array(RECENT_PAGES);
 
   constructor(
     private readonly store: Store,
@@ -60,44 +60,48 @@ export class RangeScans {
     private readonly timers: Timers,
   ) {
     this.#queue = new ScanQueue(clock, timers);
-    this.#recall = new PageRecall(store, known);
+    this.#cachedReader = new CachedPageReader(store, known);
   }
 
   /** Queues the request, and reads one page: from a backup snapshot if `momentMs` is set. */
-  async page(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  async page(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const problem = checkScan(request);
     if (problem !== undefined) return refused('INVALID_ARGUMENT', problem);
     const { momentMs } = request;
     return this.#queue.run(request.limit, deadlineMs, () =>
       momentMs === undefined
-        ? this.#page(request, deadlineMs)
-        : this.#pageAt(momentMs, request, deadlineMs),
+        ? this.#readPage(request, deadlineMs)
+        : this.#readSnapshotPage(momentMs, request, deadlineMs),
     );
   }
 
-  async #pageAt(momentMs: number, request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  async #readSnapshotPage(
+    momentMs: number,
+    request: ReplicaScan,
+    deadlineMs: number,
+  ): Promise<ScanResponse> {
     const page = await this.known.snapshots?.page(momentMs, request);
     if (page?.kind === 'page' && page.corrupt.length > 0) {
       // Only a current record can be repaired, and it may be intact by now, so check the live data.
-      const now = await this.#page(request, deadlineMs);
-      if (now.kind === 'page')
-        for (const key of now.corrupt) this.known.foundCorrupt(key, hash32(key));
+      const livePage = await this.#readPage(request, deadlineMs);
+      if (livePage.kind === 'page')
+        for (const key of livePage.corrupt) this.known.markCorrupt(key, hash32(key));
     }
     return page ?? refused('STALE', 'holds no snapshots');
   }
 
   /** Rejects further pages, and resolves when those in flight have finished. */
   stop(): Promise<void> {
-    this.known.snapshots?.letGoAll('it is stopping');
+    this.known.snapshots?.releaseAll('it is stopping');
     return this.#queue.stop();
   }
 
-  async #page(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  async #readPage(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const page = new PageFiller(request, this.horizons);
     try {
       const end = await this.#fill(page, deadlineMs);
-      if (end === 'late') return LATE;
-      return end === 'end' ? page.end() : page.stop();
+      if (end === 'late') return DEADLINE_PASSED;
+      return end === 'end' ? page.buildFinalPage() : page.buildPartialPage();
     } catch (error) {
       if (error instanceof KvError) return refused(error.code, error.message);
       if (!(error instanceof StoreError)) throw error;
@@ -109,49 +113,49 @@ export class RangeScans {
    * Fills the page from each source in turn. A source returns 'no keys' if it lacks the next keys,
    * and 'no records' if it has the keys but cannot supply their records.
    */
-  async #fill(page: PageFiller, deadlineMs: number): Promise<End> {
+  async #fill(page: PageFiller, deadlineMs: number): Promise<PageEnd> {
     const isRepeated = this.#isRepeated(page.request);
     const end = await this.#fromSortedKeys(page, isRepeated, deadlineMs);
     if (end !== 'no keys' && end !== 'no records') return end;
     if (end === 'no keys' && !page.hasValues && this.#hasAllHeaders) {
-      const walked = await this.#walkKeys(page, isRepeated, deadlineMs);
-      if (walked !== 'no records') return walked;
+      const keysResult = await this.#fromStoreKeys(page, isRepeated, deadlineMs);
+      if (keysResult !== 'no records') return keysResult;
     }
     // If the range's keys did not fit in memory, its records are unlikely to.
-    const maxCached = isRepeated ? ENTRIES_AT_ONCE : end === 'no records' ? SHORT_PAGE : 0;
-    return this.#walkRecords(page, maxCached, deadlineMs);
+    const maxCached = isRepeated ? ENTRIES_PER_READ : end === 'no records' ? SHORT_PAGE_RECORDS : 0;
+    return this.#fromStoreRecords(page, maxCached, deadlineMs);
   }
 
   /** Records the page's start key, and returns whether a recent page began at the same key. */
   #isRepeated({ gte, lt, reverse }: KeyRange): boolean {
     const start = hash32(reverse ? lt : gte);
-    const isRepeated = this.#recent[start % PAGES] === start;
-    this.#recent[start % PAGES] = start;
+    const isRepeated = this.#recent[start % RECENT_PAGES] === start;
+    this.#recent[start % RECENT_PAGES] = start;
     return isRepeated;
   }
 
   get #hasAllHeaders(): boolean {
-    const { index, storedKeys } = this.known;
-    return storedKeys.complete && index.size < index.capacity;
+    const { index, indexLoader } = this.known;
+    return indexLoader.isComplete && index.size < index.capacity;
   }
 
   async #fromSortedKeys(
     page: PageFiller,
     isRepeated: boolean,
     deadlineMs: number,
-  ): Promise<End | 'no keys' | 'no records'> {
+  ): Promise<PageEnd | 'no keys' | 'no records'> {
     const { sortedKeys } = this.known;
     let hasLoaded = false;
-    let looks = 0;
+    let examined = 0;
     for (let range: KeyRange | undefined = page.request; range !== undefined;) {
-      if (looks >= ENTRIES_AT_ONCE) {
-        looks = 0;
+      if (examined >= ENTRIES_PER_READ) {
+        examined = 0;
         await nextTurn(this.timers);
       }
       if (this.clock.monotonicMs() >= deadlineMs) return 'late';
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
-        const isWorthwhile = this.#hasAllHeaders && sortedKeys.hasRoom;
+        const isWorthwhile = this.#hasAllHeaders && sortedKeys.hasCapacity;
         // Even if loading is not worthwhile, a repeated page loads one block per request, so that a
         // polled range ends up in memory.
         if (!isWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
@@ -163,28 +167,28 @@ export class RangeScans {
         run = sortedKeys.read(range, page.keysWanted);
       }
       if (run === undefined) return 'no keys';
-      const result = await this.#recall.fill(page, run.keys, isRepeated);
+      const result = await this.#cachedReader.fill(page, run.keys, isRepeated);
       if (result !== 'exhausted') return result === 'full' ? result : 'no records';
-      looks += run.keys.length;
+      examined += run.keys.length;
       range = run.rest;
     }
     return 'end';
   }
 
   /** Reads only keys from the store, and the rest from memory. */
-  async #walkKeys(
+  async #fromStoreKeys(
     page: PageFiller,
     isRepeated: boolean,
     deadlineMs: number,
-  ): Promise<End | 'no records'> {
+  ): Promise<PageEnd | 'no records'> {
     const cursor = new KeyCursor(this.store, this.known.index, page.rest);
     try {
       for (;;) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
-        const keys = await cursor.next(Math.min(page.keysWanted, ENTRIES_AT_ONCE));
+        const keys = await cursor.next(Math.min(page.keysWanted, ENTRIES_PER_READ));
         if (keys === undefined) return 'no records';
         if (keys.length === 0) return 'end';
-        const result = await this.#recall.fill(page, keys, isRepeated);
+        const result = await this.#cachedReader.fill(page, keys, isRepeated);
         if (result !== 'exhausted') return result === 'full' ? result : 'no records';
       }
     } finally {
@@ -193,18 +197,22 @@ export class RangeScans {
   }
 
   /** Reads records from the store, and caches them if there are at most `maxCached`. */
-  async #walkRecords(page: PageFiller, maxCached: number, deadlineMs: number): Promise<End> {
-    const { moment } = this.known;
+  async #fromStoreRecords(
+    page: PageFiller,
+    maxCached: number,
+    deadlineMs: number,
+  ): Promise<PageEnd> {
+    const { changeSeq } = this.known;
     const { gte, lt } = recordRange(page.rest.gte, page.rest.lt);
     const cursor = this.store.cursor({ gte, lt, reverse: page.request.reverse, snapshot: false });
     const found: FoundRecord[] = [];
-    let end: End | undefined;
+    let end: PageEnd | undefined;
     try {
       while (end === undefined) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
-        const entries = await cursor.next(Math.min(page.keysWanted, ENTRIES_AT_ONCE));
+        const entries = await cursor.next(Math.min(page.keysWanted, ENTRIES_PER_READ));
         if (entries.length === 0) end = 'end';
-        else if (!this.#addRecords(page, entries, moment, found, maxCached)) end = 'full';
+        else if (!this.#addRecords(page, entries, changeSeq, found, maxCached)) end = 'full';
       }
     } finally {
       await cursor.close();
@@ -212,7 +220,7 @@ export class RangeScans {
     // Only after closing the cursor is it certain that it skipped no corrupt block with newer
     // records.
     if (found.length > maxCached) return end;
-    for (const one of found) this.known.learn(...one, moment);
+    for (const one of found) this.known.cacheRead(...one, changeSeq);
     return end;
   }
 
@@ -220,7 +228,7 @@ export class RangeScans {
   #addRecords(
     page: PageFiller,
     entries: readonly StoreEntry[],
-    moment: number,
+    changeSeq: number,
     found: FoundRecord[],
     maxCached: number,
   ): boolean {
@@ -228,13 +236,13 @@ export class RangeScans {
       if (page.isFull) return false;
       const key = userKeyOf(storeKey);
       const keyHash = hash32(key);
-      if (!page.covers(keyHash)) page.pass(key);
-      else if (!this.known.confirms(key, keyHash, record, moment)) page.addCorrupt(key);
+      if (!page.covers(keyHash)) page.skip(key);
+      else if (!this.known.verifyRead(key, keyHash, record, changeSeq)) page.addCorrupt(key);
       else if (!page.add(key, keyHash, record)) return false;
       else if (found.length <= maxCached && record.length <= MAX_RECORD_BYTES)
         found.push([key, keyHash, record]);
     }
-    return page.looksLeft > 0;
+    return page.examineBudget > 0;
   }
 }
 

@@ -2,31 +2,31 @@
 // (digest, flags and version).
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
-import { copyOf } from '../../core/bytes.js';
+import { copyBytes } from '../../core/bytes.js';
 import { isAtOrBelow, isHidden } from '../../core/records/horizon.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hasExpiry, headerOf } from '../../core/records/record.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { ReadAnswer, ReadCall, ReplicaFailure } from '../../io/messages/peer.js';
+import type { ReadResponse, ReadCall, ReplicaFailure } from '../../io/messages/peer.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
 import type { Timers } from '../../io/ports/timers.js';
-import { CORRUPT, describeStoreError, LATE, refused, STOPPING } from '../failure.js';
+import { CORRUPT, describeStoreError, DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 import type { HorizonTable } from '../tombstones/horizon-table.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { recordKey } from '../store/layout.js';
 import { lookUp, type Lookup } from '../store/lookup.js';
 
 /** The maximum number of keys in one store read. Fewer are read if their records are large. */
-const GROUP_READS = 1_024;
+const MAX_GROUP_KEYS = 1_024;
 /**
  * The maximum number of concurrent store reads. LevelDB has four threads, and this leaves some of
  * them for syncs and scans.
  */
-const GROUPS_AT_ONCE = 2;
+const MAX_GROUPS_IN_FLIGHT = 2;
 const MAX_WAITING = 16_384;
 
 const OVERLOADED = refused('OVERLOADED', 'too many reads wait for the disk of this replica');
-const ABSENT: ReadAnswer = { kind: 'absent' };
+const ABSENT: ReadResponse = { kind: 'absent' };
 const NOTHING: readonly Lookup[] = [];
 
 type Part = 'record' | 'header';
@@ -44,9 +44,9 @@ interface ReadGroup {
  * only after its sync.
  */
 export class ReadBatching {
-  #batching: ReadGroup = newGroup();
-  #turnAsked = false;
-  #underWay = 0;
+  #pending: ReadGroup = newGroup();
+  #isScheduled = false;
+  #inFlight = 0;
   #stopping = false;
   #onIdle: (() => void) | undefined;
   /** How often a stored record failed its checksum when it was read. */
@@ -66,12 +66,12 @@ export class ReadBatching {
    */
   read(call: ReadCall, slot: number, part: Part): ReplicaFailure | undefined {
     if (this.#stopping) return STOPPING;
-    const group = this.#batching;
+    const group = this.#pending;
     if (group.calls.length >= MAX_WAITING) return OVERLOADED;
     group.calls.push(call);
     group.slots.push(slot);
     group.parts.push(part);
-    this.#askTurn();
+    this.#scheduleGroup();
     return undefined;
   }
 
@@ -85,29 +85,29 @@ export class ReadBatching {
   }
 
   get #idle(): boolean {
-    return this.#underWay === 0 && this.#batching.calls.length === 0;
+    return this.#inFlight === 0 && this.#pending.calls.length === 0;
   }
 
   /**
    * Schedules a group for the next turn. If too many are in flight, the first to finish does that.
    */
-  #askTurn(): void {
-    if (this.#turnAsked || this.#underWay >= GROUPS_AT_ONCE) return;
-    this.#turnAsked = true;
+  #scheduleGroup(): void {
+    if (this.#isScheduled || this.#inFlight >= MAX_GROUPS_IN_FLIGHT) return;
+    this.#isScheduled = true;
     this.timers.turn(() => {
-      this.#turnAsked = false;
+      this.#isScheduled = false;
       void this.#readGroup(this.#take());
     });
   }
 
   #take(): ReadGroup {
-    const gathered = this.#batching;
-    const end = this.known.endOfRead(
+    const gathered = this.#pending;
+    const end = this.known.findReadEnd(
       gathered.calls,
       0,
-      Math.min(gathered.calls.length, GROUP_READS),
+      Math.min(gathered.calls.length, MAX_GROUP_KEYS),
     );
-    this.#batching = {
+    this.#pending = {
       calls: gathered.calls.splice(end),
       slots: gathered.slots.splice(end),
       parts: gathered.parts.splice(end),
@@ -116,19 +116,19 @@ export class ReadBatching {
   }
 
   async #readGroup(group: ReadGroup): Promise<void> {
-    const storeKeys = this.#sift(group);
-    this.#underWay += 1;
-    if (this.#batching.calls.length > 0) this.#askTurn();
-    const { moment } = this.known;
+    const storeKeys = this.#respondFromMemory(group);
+    this.#inFlight += 1;
+    if (this.#pending.calls.length > 0) this.#scheduleGroup();
+    const { changeSeq } = this.known;
     const found = storeKeys.length > 0 ? await this.#lookUp(group, storeKeys) : NOTHING;
-    this.#underWay -= 1;
+    this.#inFlight -= 1;
     for (let i = 0; i < group.calls.length; i++) {
       const call = group.calls[i] as ReadCall;
       const part = group.parts[i] as Part;
-      const answer = this.#checked(call, found[i], part, moment);
-      call.onRead(group.slots[i] as number, answer);
+      const response = this.#verifyAndBuildResponse(call, found[i], part, changeSeq);
+      call.onRead(group.slots[i] as number, response);
     }
-    if (this.#batching.calls.length > 0) this.#askTurn();
+    if (this.#pending.calls.length > 0) this.#scheduleGroup();
     else if (this.#idle) this.#onIdle?.();
   }
 
@@ -155,7 +155,7 @@ export class ReadBatching {
    * Responds to the reads that have timed out or can be served from memory. Compacts the group to
    * the remaining ones, and returns their store keys.
    */
-  #sift({ calls, slots, parts }: ReadGroup): Buffer[] {
+  #respondFromMemory({ calls, slots, parts }: ReadGroup): Buffer[] {
     const nowMs = this.clock.monotonicMs();
     const storeKeys: Buffer[] = [];
     for (let i = 0; i < calls.length; i++) {
@@ -163,18 +163,18 @@ export class ReadBatching {
       const slot = slots[i] as number;
       const part = parts[i] as Part;
       if (call.deadlineMs <= nowMs) {
-        call.onRead(slot, LATE);
+        call.onRead(slot, DEADLINE_PASSED);
         continue;
       }
-      const known = this.#recall(call, part);
-      if (known !== undefined || this.known.isAbsent(call.key, call.keyHash)) {
-        call.onRead(slot, this.#answer(call, known, part));
+      const cached = this.#findInMemory(call, part);
+      if (cached !== undefined || this.known.isAbsent(call.key, call.keyHash)) {
+        call.onRead(slot, this.#buildResponse(call, cached, part));
         continue;
       }
-      const place = storeKeys.push(recordKey(call.key)) - 1;
-      calls[place] = call;
-      slots[place] = slot;
-      parts[place] = part;
+      const position = storeKeys.push(recordKey(call.key)) - 1;
+      calls[position] = call;
+      slots[position] = slot;
+      parts[position] = part;
     }
     calls.length = storeKeys.length;
     slots.length = storeKeys.length;
@@ -183,7 +183,7 @@ export class ReadBatching {
   }
 
   /** Returns a copy of the record or header from memory, or undefined if the store must be read. */
-  #recall({ key, keyHash }: ReadCall, part: Part): Uint8Array | undefined {
+  #findInMemory({ key, keyHash }: ReadCall, part: Part): Uint8Array | undefined {
     if (part === 'header') {
       const header = this.known.header(key, keyHash);
       if (header === undefined || !hasExpiry(header)) return header;
@@ -199,31 +199,36 @@ export class ReadBatching {
    * Verifies and caches a record from the store, and builds its response. `changeSeq` was captured
    * before the read.
    */
-  #checked(call: ReadCall, record: Lookup, part: Part, moment: number): ReadAnswer {
+  #verifyAndBuildResponse(
+    call: ReadCall,
+    record: Lookup,
+    part: Part,
+    changeSeq: number,
+  ): ReadResponse {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
-    if (!this.known.confirms(call.key, call.keyHash, record, moment)) {
+    if (!this.known.verifyRead(call.key, call.keyHash, record, changeSeq)) {
       this.corrupt += 1;
       return CORRUPT;
     }
-    if (record !== undefined) this.known.learn(call.key, call.keyHash, record, moment);
-    return this.#answer(call, record, part);
+    if (record !== undefined) this.known.cacheRead(call.key, call.keyHash, record, changeSeq);
+    return this.#buildResponse(call, record, part);
   }
 
   /** Builds the response. If only the header was requested, `record` may be just a header. */
-  #answer(call: ReadCall, record: Uint8Array | undefined, part: Part): ReadAnswer {
+  #buildResponse(call: ReadCall, record: Uint8Array | undefined, part: Part): ReadResponse {
     const horizon = this.horizons.of(partitionOf(call.keyHash)).committed;
     if (record === undefined || isHidden(record, horizon)) {
       return horizon.length === 0 ? ABSENT : { kind: 'absent', horizon };
     }
-    return foundAnswer(record, part, horizon);
+    return buildFoundResponse(record, part, horizon);
   }
 }
 
 /** Builds the response for a record, omitting `horizon` if the partition has none, as most do. */
-function foundAnswer(record: Uint8Array, part: Part, horizon: Uint8Array): ReadAnswer {
+function buildFoundResponse(record: Uint8Array, part: Part, horizon: Uint8Array): ReadResponse {
   // A view of a large record's header would keep the whole record in memory.
   const isPinning = part === 'header' && record.length > SMALL_BYTES;
-  const header = isPinning ? copyOf(headerOf(record)) : headerOf(record);
+  const header = isPinning ? copyBytes(headerOf(record)) : headerOf(record);
   if (horizon.length === 0) {
     return part === 'record' ? { kind: 'found', header, record } : { kind: 'found', header };
   }

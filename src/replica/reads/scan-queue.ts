@@ -3,14 +3,14 @@
 
 import type { Clock } from '../../io/ports/clock.js';
 import type { Timers } from '../../io/ports/timers.js';
-import type { ReplicaFailure, ScanAnswer } from '../../io/messages/peer.js';
-import { LATE, refused, STOPPING } from '../failure.js';
+import type { ReplicaFailure, ScanResponse } from '../../io/messages/peer.js';
+import { DEADLINE_PASSED, refused, STOPPING } from '../failure.js';
 
 /**
  * The maximum number of pages that are read concurrently. LevelDB has four threads, and twice as
  * many pages keep them busy. With more, syncs would wait longer.
  */
-const AT_ONCE = 8;
+const MAX_PAGES_IN_FLIGHT = 8;
 
 /** The fixed cost of a page, for its cursor and messages, counted in records. */
 const PAGE_COST = 50;
@@ -24,13 +24,13 @@ const MAX_WAITING_COST = 40_000;
 const OVERLOADED = refused('OVERLOADED', 'too many scans wait for the disk of this replica');
 
 /** Reads one page. It rejects only if there is a bug. */
-export type PageWork = () => Promise<ScanAnswer>;
+export type PageWork = () => Promise<ScanResponse>;
 
 interface Waiting {
   readonly cost: number;
   readonly deadlineMs: number;
   readonly work: PageWork;
-  readonly resolve: (answer: Promise<ScanAnswer> | ReplicaFailure) => void;
+  readonly resolve: (response: Promise<ScanResponse> | ReplicaFailure) => void;
 }
 
 /**
@@ -39,7 +39,7 @@ interface Waiting {
  */
 export class ScanQueue {
   readonly #waiting = new Set<Waiting>();
-  readonly #underWay = new Set<Promise<unknown>>();
+  readonly #inFlight = new Set<Promise<unknown>>();
   #waitingCost = 0;
   #isStopped = false;
 
@@ -53,9 +53,10 @@ export class ScanQueue {
    * queue. Responds with OVERLOADED if the queue is full, with TIMED_OUT if the deadline (on the
    * monotonic clock) passes while it waits, and with UNAVAILABLE after {@link stop}.
    */
-  run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanAnswer> | ReplicaFailure {
+  run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanResponse> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
-    if (this.#underWay.size < AT_ONCE && this.#waiting.size === 0) return this.#begin(work);
+    if (this.#inFlight.size < MAX_PAGES_IN_FLIGHT && this.#waiting.size === 0)
+      return this.#begin(work);
     const cost = limit + PAGE_COST;
     if (this.#waitingCost + cost > MAX_WAITING_COST) return OVERLOADED;
     this.#waitingCost += cost;
@@ -69,16 +70,16 @@ export class ScanQueue {
     this.#isStopped = true;
     for (const { resolve } of this.#waiting) resolve(STOPPING);
     this.#waiting.clear();
-    await Promise.allSettled(this.#underWay);
+    await Promise.allSettled(this.#inFlight);
   }
 
-  async #begin(work: PageWork): Promise<ScanAnswer> {
+  async #begin(work: PageWork): Promise<ScanResponse> {
     const page = work();
-    this.#underWay.add(page);
+    this.#inFlight.add(page);
     try {
       return await page;
     } finally {
-      this.#underWay.delete(page);
+      this.#inFlight.delete(page);
       // Continue in another event loop turn. Otherwise, pages served from memory would run back to
       // back and starve everything else.
       if (this.#waiting.size > 0) this.timers.turn(() => this.#next());
@@ -87,12 +88,12 @@ export class ScanQueue {
 
   /** Starts waiting pages, oldest first, and refuses those whose deadline has passed. */
   #next(): void {
-    for (const one of this.#waiting) {
-      if (this.#underWay.size >= AT_ONCE) return;
-      this.#waiting.delete(one);
-      this.#waitingCost -= one.cost;
-      const isLate = this.clock.monotonicMs() >= one.deadlineMs;
-      one.resolve(isLate ? LATE : this.#begin(one.work));
+    for (const queued of this.#waiting) {
+      if (this.#inFlight.size >= MAX_PAGES_IN_FLIGHT) return;
+      this.#waiting.delete(queued);
+      this.#waitingCost -= queued.cost;
+      const isLate = this.clock.monotonicMs() >= queued.deadlineMs;
+      queued.resolve(isLate ? DEADLINE_PASSED : this.#begin(queued.work));
     }
   }
 }

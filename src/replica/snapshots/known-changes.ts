@@ -1,14 +1,14 @@
 import { withoutSum } from '../../core/paxos/addition.js';
-import { allTablesOf } from '../../core/paxos/dedup-overflow.js';
-import { ANSWERED, SERIAL, TableReader } from '../../core/paxos/dedup-table.js';
-import { changedOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
+import { listAllTables } from '../../core/paxos/dedup-overflow.js';
+import { RESULT_CODES, SERIAL_FLAG, DedupTableReader } from '../../core/paxos/dedup-table.js';
+import { changedVersionOf, decodeRecord, isPlainRecord } from '../../core/records/record.js';
 import { compareVersions, ZERO_VERSION, type Version } from '../../core/records/version.js';
 import { isReserved } from '../../core/reserved-keys.js';
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 
 const MAX_BYTES = 32 * 1024 * 1024;
 const OVERHEAD_BYTES = 200;
@@ -32,20 +32,20 @@ export class KnownChanges {
   /**
    * Collects the changes listed by a record from after the moment. Throws if memory is exhausted.
    */
-  note(key: Uint8Array, record: Uint8Array, momentMs: number): void {
+  collect(key: Uint8Array, record: Uint8Array, momentMs: number): void {
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
-    for (const one of allTablesOf(table)) this.#noteChanges(latin1Of(key), one, momentMs);
+    for (const one of listAllTables(table)) this.#collectFromTable(toLatin1(key), one, momentMs);
     if (this.#bytes > MAX_BYTES) throw new Error('too many keys changed just after the moment');
   }
 
-  #noteChanges(name: string, table: Uint8Array, momentMs: number): void {
-    for (const request = new TableReader(table); request.next();) {
-      const code = request.result & ~SERIAL;
+  #collectFromTable(name: string, table: Uint8Array, momentMs: number): void {
+    for (const request = new DedupTableReader(table); request.next();) {
+      const code = request.result & ~SERIAL_FLAG;
       // Only successful writes and counter additions have changed the key.
-      if (code !== ANSWERED.applied && code !== ANSWERED.added) continue;
-      const version = code === ANSWERED.added ? withoutSum(request.version) : request.version;
+      if (code !== RESULT_CODES.applied && code !== RESULT_CODES.added) continue;
+      const version = code === RESULT_CODES.added ? withoutSum(request.version) : request.version;
       const known = this.#versions.get(name);
       if (version.wallMs > momentMs || compareVersions(version, known ?? ZERO_VERSION) <= 0)
         continue;
@@ -58,17 +58,17 @@ export class KnownChanges {
    * Returns the page with the keys added to `corrupt` for which it lacks a known change. That is
    * how a replica abstains on a key.
    */
-  checked(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
+  flagMissingChanges(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
     if (this.#versions.size === 0) return page;
-    const from = latin1Of(gte);
-    const to = page.scannedTo === undefined ? latin1Of(lt) : `${latin1Of(page.scannedTo)}\0`;
+    const from = toLatin1(gte);
+    const to = page.scannedTo === undefined ? toLatin1(lt) : `${toLatin1(page.scannedTo)}\0`;
     const corrupt = [...page.corrupt];
     let records: Map<string, Uint8Array> | undefined;
     for (const [name, version] of this.#versions) {
       if (name < from || (to !== '' && name >= to)) continue;
-      records ??= new Map(page.entries.map(({ key, record }) => [latin1Of(key), record]));
+      records ??= new Map(page.entries.map(({ key, record }) => [toLatin1(key), record]));
       const found = records.get(name);
-      if (found !== undefined && compareVersions(changedOf(found), version) >= 0) continue;
+      if (found !== undefined && compareVersions(changedVersionOf(found), version) >= 0) continue;
       const key = Buffer.from(name, 'latin1');
       if (hasPartition(partitions, partitionOf(hash32(key)))) corrupt.push(key);
     }

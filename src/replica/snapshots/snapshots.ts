@@ -8,8 +8,13 @@
 
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
-import { momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/moment.js';
-import type { ApplyCall, ReplicaFailure, ReplicaScan, ScanAnswer } from '../../io/messages/peer.js';
+import { momentMarginMs, SNAPSHOT_IDLE_MS } from '../../core/scans/snapshot-moment.js';
+import type {
+  ApplyCall,
+  ReplicaFailure,
+  ReplicaScan,
+  ScanResponse,
+} from '../../io/messages/peer.js';
 import { DONE, type Done } from '../../io/messages/peer-rpcs.js';
 import type { Store } from '../../io/ports/store.js';
 import { sleep, type CancelTimer } from '../../io/ports/timers.js';
@@ -17,7 +22,7 @@ import { describeStoreError, refused } from '../failure.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
 import type { CorruptKeys } from '../store/corrupt-keys.js';
 import { LAST_BACKUP_KEY, LAST_BACKUP_WITHOUT_ROLES_KEY } from '../store/meta.js';
-import { HeldMoment } from './held-moment.js';
+import { ReplicaSnapshot } from './replica-snapshot.js';
 import type { Decision } from '../../core/transactions/decision.js';
 import { deriveOutcome, type AttemptOutcome, type Intent } from '../../core/transactions/intent.js';
 import type { OpenRecords } from '../paxos/open-records.js';
@@ -43,7 +48,7 @@ export interface SnapshotPorts {
   readonly latestMs: () => number;
   readonly serves: (partition: number) => boolean;
   readonly placementVersion: () => number;
-  readonly commit: { alone(task: () => Promise<undefined>): Promise<void> };
+  readonly commit: { runExclusive(task: () => Promise<undefined>): Promise<void> };
 }
 
 interface Replica extends RpcServer {
@@ -54,8 +59,8 @@ interface Replica extends RpcServer {
   saveMeta(key: Uint8Array, value: Uint8Array): Promise<void>;
 }
 
-interface Held {
-  readonly moment: HeldMoment;
+interface ActiveSnapshot {
+  readonly snapshot: ReplicaSnapshot;
   /** The keys that have intents in its view. */
   readonly intents: readonly Uint8Array[];
   readonly placementVersion: number;
@@ -75,27 +80,27 @@ export class Snapshots {
   lastBackupMs = 0;
   /** The moment of the last such backup that omitted roles and revocations; 0 if none. */
   lastBackupWithoutRolesMs = 0;
-  readonly #held = new Map<number, Held>();
+  readonly #active = new Map<number, ActiveSnapshot>();
 
   constructor(
     private readonly options: SnapshotsOptions,
     private readonly replica: Replica,
     private readonly ports: SnapshotPorts,
   ) {
-    replica.answer('hold-snapshot', async ({ momentMs, isNew }) => {
-      if (isNew) return this.#refusalOf(momentMs) ?? this.#hold(momentMs);
+    replica.registerHandler('hold-snapshot', async ({ momentMs, isNew }) => {
+      if (isNew) return this.#checkCanStart(momentMs) ?? this.#hold(momentMs);
       return this.#use(momentMs) === undefined ? NOT_HELD : DONE;
     });
-    replica.answer('release-snapshot', async ({ momentMs, isBackedUp, lacksRoles }) => {
-      const wasHeld = this.#held.has(momentMs);
-      this.#letGo(momentMs, 'it is no longer needed');
+    replica.registerHandler('release-snapshot', async ({ momentMs, isBackedUp, lacksRoles }) => {
+      const wasHeld = this.#active.has(momentMs);
+      this.#release(momentMs, 'it is no longer needed');
       if (isBackedUp && wasHeld) await this.#recordBackup(momentMs, lacksRoles);
       return DONE;
     });
   }
 
   get count(): number {
-    return this.#held.size;
+    return this.#active.size;
   }
 
   /**
@@ -103,29 +108,33 @@ export class Snapshots {
    * cannot fail a write.
    */
   beforeBatch(group: { accepted(): readonly ApplyCall[] }): void {
-    if (this.#held.size === 0) return;
-    for (const { moment } of this.#held.values()) {
+    if (this.#active.size === 0) return;
+    for (const { snapshot } of this.#active.values()) {
       try {
-        if (!moment.isClosed) moment.beforeBatch(group.accepted(), this.options.clock.wallMs());
+        if (!snapshot.isClosed) snapshot.beforeBatch(group.accepted(), this.options.clock.wallMs());
       } catch (error) {
-        this.#letGo(moment.momentMs, describeStoreError(error));
+        this.#release(snapshot.momentMs, describeStoreError(error));
       }
     }
   }
 
-  async page(momentMs: number, request: ReplicaScan): Promise<ScanAnswer> {
-    const moment = this.#use(momentMs);
-    if (!moment?.served.every((is, at) => is || !hasPartition(request.partitions, at)))
+  async page(momentMs: number, request: ReplicaScan): Promise<ScanResponse> {
+    const snapshot = this.#use(momentMs);
+    if (
+      !snapshot?.served.every(
+        (isServed, partitionIndex) => isServed || !hasPartition(request.partitions, partitionIndex),
+      )
+    )
       return NOT_HELD;
     try {
-      return { ...(await moment.page({ ...request, reverse: false })), momentMs };
+      return { ...(await snapshot.page({ ...request, reverse: false })), momentMs };
     } catch (error) {
-      return this.#letGo(momentMs, describeStoreError(error));
+      return this.#release(momentMs, describeStoreError(error));
     }
   }
 
-  letGoAll(reason: string): void {
-    for (const momentMs of this.#held.keys()) this.#letGo(momentMs, reason);
+  releaseAll(reason: string): void {
+    for (const momentMs of this.#active.keys()) this.#release(momentMs, reason);
   }
 
   /** Reads {@link lastBackupMs} and {@link lastBackupWithoutRolesMs} from the data folder. */
@@ -148,7 +157,7 @@ export class Snapshots {
   }
 
   /** Returns a rejection if the replica cannot start a snapshot for this moment. */
-  #refusalOf(momentMs: number): ReplicaFailure | undefined {
+  #checkCanStart(momentMs: number): ReplicaFailure | undefined {
     const { clock, maxDriftMs, quarantined } = this.options;
     const aheadMs = momentMs - clock.wallMs();
     if (quarantined()) return WRONG_CLOCK;
@@ -158,9 +167,9 @@ export class Snapshots {
     if (aheadMs < 0 || this.ports.latestMs() > momentMs) {
       return refused('STALE', 'has seen a later time already');
     }
-    if (this.#held.has(momentMs))
+    if (this.#active.has(momentMs))
       return refused('OVERLOADED', 'holds this moment for another backup');
-    return this.#held.size < MAX_SNAPSHOTS
+    return this.#active.size < MAX_SNAPSHOTS
       ? undefined
       : refused('OVERLOADED', `holds ${MAX_SNAPSHOTS} snapshots, the limit`);
   }
@@ -168,7 +177,7 @@ export class Snapshots {
   /** Starts a snapshot, and resolves when it is closed and readable. */
   async #hold(momentMs: number): Promise<Done | ReplicaFailure> {
     const { clock, timers, maxDriftMs, quarantined } = this.options;
-    const { moment, intents, ended } = this.#begin(momentMs);
+    const { snapshot, intents, ended } = this.#begin(momentMs);
     const closeAtMs = momentMs + momentMarginMs(maxDriftMs);
     try {
       // Both the timer and the wall clock must agree, so that a jump cannot close it early.
@@ -179,15 +188,15 @@ export class Snapshots {
           ended.signal,
         );
       }
-      await this.ports.commit.alone(async () => {
+      await this.ports.commit.runExclusive(async () => {
         ended.signal.throwIfAborted();
-        moment.close();
+        snapshot.close();
       });
-      await moment.complete(intents, (intent) => this.#fetchOutcome(intent, momentMs));
+      await snapshot.complete(intents, (intent) => this.#fetchOutcome(intent, momentMs));
       ended.signal.throwIfAborted();
-      return quarantined() ? this.#letGo(momentMs, 'its clock is wrong') : DONE;
+      return quarantined() ? this.#release(momentMs, 'its clock is wrong') : DONE;
     } catch (error) {
-      return this.#letGo(momentMs, describeStoreError(ended.signal.reason ?? error));
+      return this.#release(momentMs, describeStoreError(ended.signal.reason ?? error));
     }
   }
 
@@ -201,56 +210,57 @@ export class Snapshots {
     return deriveOutcome(intent.attempt, decision);
   }
 
-  #begin(momentMs: number): Held {
+  #begin(momentMs: number): ActiveSnapshot {
     const { store, corrupt, serves } = this.ports;
     const { repaired } = corrupt;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intents: Uint8Array[] = [];
-    const moment = new HeldMoment(momentMs, served, () => {
+    const snapshot = new ReplicaSnapshot(momentMs, served, () => {
       // A repair bypasses `beforeBatch`, and may have stored a record from after the moment.
       if (corrupt.repaired !== repaired) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
       for (const { key } of this.replica.open.intents) intents.push(key);
       return store.view();
     });
-    const held = {
-      moment,
+    const active = {
+      snapshot,
       intents,
       placementVersion: this.ports.placementVersion(),
       incarnation: this.replica.incarnation,
       ended: new AbortController(),
     };
-    this.#held.set(momentMs, held);
-    this.#keep(held);
-    return held;
+    this.#active.set(momentMs, active);
+    this.#resetIdleTimer(active);
+    return active;
   }
 
   /**
    * Returns the snapshot if it is complete and still counts towards a majority, which it does not
    * after a data loss or a placement change. Restarts its idle timer.
    */
-  #use(momentMs: number): HeldMoment | undefined {
-    const held = this.#held.get(momentMs);
-    if (!held?.moment.isReadable || held.incarnation !== this.replica.incarnation) return undefined;
-    if (held.placementVersion !== this.ports.placementVersion()) return undefined;
-    this.#keep(held);
-    return held.moment;
+  #use(momentMs: number): ReplicaSnapshot | undefined {
+    const active = this.#active.get(momentMs);
+    if (!active?.snapshot.isReadable || active.incarnation !== this.replica.incarnation)
+      return undefined;
+    if (active.placementVersion !== this.ports.placementVersion()) return undefined;
+    this.#resetIdleTimer(active);
+    return active.snapshot;
   }
 
-  #keep(held: Held): void {
-    held.cancelExpiry?.();
-    held.cancelExpiry = this.options.timers.after(SNAPSHOT_IDLE_MS, () => {
-      this.#letGo(held.moment.momentMs, 'nobody has asked for it');
+  #resetIdleTimer(active: ActiveSnapshot): void {
+    active.cancelExpiry?.();
+    active.cancelExpiry = this.options.timers.after(SNAPSHOT_IDLE_MS, () => {
+      this.#release(active.snapshot.momentMs, 'nobody has asked for it');
     });
   }
 
   /** Releases the snapshot, and returns the failure to report to its users. */
-  #letGo(momentMs: number, reason: string): ReplicaFailure {
-    const held = this.#held.get(momentMs);
-    this.#held.delete(momentMs);
-    held?.cancelExpiry?.();
-    held?.ended.abort(reason);
-    held?.moment.release().catch((err: unknown) => {
+  #release(momentMs: number, reason: string): ReplicaFailure {
+    const active = this.#active.get(momentMs);
+    this.#active.delete(momentMs);
+    active?.cancelExpiry?.();
+    active?.ended.abort(reason);
+    active?.snapshot.release().catch((err: unknown) => {
       this.options.log.warn(
         { event: 'snapshot.not-released', err },
         'a snapshot could not be released',

@@ -31,9 +31,9 @@ export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
   for (const { startsBlock, entries } of runs) {
     let from = startsBlock ? gte : undefined;
     for (const entry of entries) {
-      const isSound = has({ gte, lt }, entry[0]) && passesChecksum(entry);
-      if (isSound && from && compareKeys(from, entry[0]) <= 0) spans.push({ from, entry });
-      from = isSound ? keyAfter(entry[0]) : undefined;
+      const isValid = rangeContains({ gte, lt }, entry[0]) && passesChecksum(entry);
+      if (isValid && from && compareKeys(from, entry[0]) <= 0) spans.push({ from, entry });
+      from = isValid ? keyAfter(entry[0]) : undefined;
     }
   }
   const remains: BlockRemains = { proven: [], gaps: [] };
@@ -55,22 +55,22 @@ export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
  */
 export function isPlausibleEntry(entry: StoreEntry): boolean {
   const [key, value] = entry;
-  if (has(layout.ALL_SEGMENT_ENTRIES, key))
-    return segmentEntryOf(layout.userKeyOfEntry(key)).equals(key);
-  if (value.length === 0 || has(layout.ALL_HINTS, key)) return true;
-  return passesChecksum(entry) || (has(layout.ALL_RECORDS, key) && isPlaceholder(value));
+  if (rangeContains(layout.ALL_SEGMENT_ENTRIES, key))
+    return toSegmentEntryKey(layout.userKeyOfEntry(key)).equals(key);
+  if (value.length === 0 || rangeContains(layout.ALL_HINTS, key)) return true;
+  return passesChecksum(entry) || (rangeContains(layout.ALL_RECORDS, key) && isPlaceholder(value));
 }
 
 function passesChecksum([key, value]: StoreEntry): boolean {
-  return has(layout.ALL_RECORDS, key)
+  return rangeContains(layout.ALL_RECORDS, key)
     ? isIntact(hash32(layout.userKeyOf(key)), value)
     : unseal(key, value) !== undefined;
 }
 
-export function segmentEntryOf(userKey: Uint8Array): Buffer {
+export function toSegmentEntryKey(userKey: Uint8Array): Buffer {
   return layout.segmentEntryKey(hash32(userKey), userKey);
 }
 
-export function has({ gte, lt }: StoreRange, key: Uint8Array): boolean {
+export function rangeContains({ gte, lt }: StoreRange, key: Uint8Array): boolean {
   return compareKeys(gte, key) <= 0 && compareKeys(key, lt) < 0;
 }

@@ -1,6 +1,6 @@
 import { KvError } from '../../core/errors.js';
 import { REPLICA_DRIFT_FACTOR } from '../../core/limits.js';
-import { driftMs, lastVersionOf, type HybridClock } from '../../core/clocks/hlc.js';
+import { driftMs, maxVersionAt, type HybridClock } from '../../core/clocks/hlc.js';
 import { readU32, type Version } from '../../core/records/version.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { CLOCK_BOUND_KEY, sealNumber } from './meta.js';
@@ -30,7 +30,7 @@ export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'>
  * that no version is issued twice.
  */
 export class ClockBound {
-  #raise: Promise<void> | undefined;
+  #raiseInFlight: Promise<void> | undefined;
   /** How long it took to write the last limit. */
   #raiseTookMs = 0;
 
@@ -48,11 +48,11 @@ export class ClockBound {
       if (version !== undefined) {
         // Raise the limit early. A failure is ignored: a later call that reaches the limit retries
         // and reports it.
-        if (hlc.needsRaise(maxDriftMs / 2) && this.#raise === undefined)
-          this.#raised().catch(() => {});
+        if (hlc.needsRaise(maxDriftMs / 2) && this.#raiseInFlight === undefined)
+          this.#raiseLimit().catch(() => {});
         return version;
       }
-      await this.#raised();
+      await this.#raiseLimit();
     }
   }
 
@@ -66,17 +66,17 @@ export class ClockBound {
   }
 
   /** Raises the limit. Concurrent callers share one write. */
-  #raised(): Promise<void> {
-    this.#raise ??= this.#raiseOnce().finally(() => {
-      this.#raise = undefined;
+  #raiseLimit(): Promise<void> {
+    this.#raiseInFlight ??= this.#raiseOnce().finally(() => {
+      this.#raiseInFlight = undefined;
     });
-    return this.#raise;
+    return this.#raiseInFlight;
   }
 
   async #raiseOnce(): Promise<void> {
     const { hlc, clock, commit, maxDriftMs } = this.options;
     const limitMs = hlc.nextLimitMs(Math.max(maxDriftMs, 2 * this.#raiseTookMs));
-    const beganMs = clock.monotonicMs();
+    const startedAtMs = clock.monotonicMs();
     const { writer } = hlc;
     try {
       await commit.putMeta(CLOCK_BOUND_KEY, sealNumber(CLOCK_BOUND_KEY, limitMs));
@@ -85,7 +85,7 @@ export class ClockBound {
       // The limit may be on disk or not, but no version was issued.
       throw new KvError(error.code, `no stamp can be issued: ${error.message}`, { cause: error });
     }
-    this.#raiseTookMs = Math.ceil(clock.monotonicMs() - beganMs);
+    this.#raiseTookMs = Math.ceil(clock.monotonicMs() - startedAtMs);
     // If the clock has restarted in the meantime, it has a limit of its own.
     if (writer === hlc.writer) hlc.raiseLimit(limitMs);
   }
@@ -99,8 +99,8 @@ export class ClockBound {
     const { hlc, clock, random, maxDriftMs } = this.options;
     const aheadMs = driftMs(hlc.latest, clock.wallMs());
     if (aheadMs <= REPLICA_DRIFT_FACTOR * maxDriftMs) return;
-    const after = lastVersionOf(Math.floor(clock.wallMs()) + maxDriftMs - 1);
+    const after = maxVersionAt(Math.floor(clock.wallMs()) + maxDriftMs - 1);
     const writer = random.bytes(8);
-    hlc.startOver(after, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
+    hlc.restartAt(after, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
   }
 }

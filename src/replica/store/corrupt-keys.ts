@@ -1,7 +1,7 @@
 // The in-memory set of keys whose records on this replica are known to be corrupt. Reads and scans
 // add keys to it, and maintenance/record-repair.ts repairs them from other replicas.
 
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 import type { Clock } from '../../io/ports/clock.js';
 import type { ReplicaFailure, ReplicaPage } from '../../io/messages/peer.js';
 import { CORRUPT } from '../failure.js';
@@ -12,7 +12,7 @@ const MAX_KEYS = 10_000;
  * to leave time for the response, and clocks run at slightly different rates. The margin covers
  * both, because it exceeds 1% of the maximum request duration.
  */
-const SPARE_MS = 1_000;
+const DEADLINE_MARGIN_MS = 1_000;
 
 /** A key whose record on disk is damaged. */
 export interface CorruptKey {
@@ -22,7 +22,7 @@ export interface CorruptKey {
    * The monotonic time after which no coordinator can still count an earlier response from this
    * replica about the key.
    */
-  readonly uncountedFromMs: number;
+  readonly responsesExpireAtMs: number;
   /** Whether the damage hides the record, so that the disk shows an intact older one or none. */
   readonly isHidden: boolean;
 }
@@ -58,13 +58,13 @@ export class CorruptKeys {
   }
 
   /** Records the deadline of a call, until which its response may be counted. */
-  taking(deadlineMs: number): void {
+  recordDeadline(deadlineMs: number): void {
     if (deadlineMs > this.#latestDeadlineMs) this.#latestDeadlineMs = deadlineMs;
   }
 
   /** Returns a rejection if the key is listed, even if the disk returns an intact record again. */
   check(key: Uint8Array): ReplicaFailure | undefined {
-    return this.#keys.size > 0 && this.#keys.has(latin1Of(key)) ? CORRUPT : undefined;
+    return this.#keys.size > 0 && this.#keys.has(toLatin1(key)) ? CORRUPT : undefined;
   }
 
   /** Moves the entries of keys that are known to be damaged to the page's `corrupt`. */
@@ -77,20 +77,21 @@ export class CorruptKeys {
   }
 
   isHidden(key: Uint8Array): boolean {
-    return this.#keys.get(latin1Of(key))?.isHidden === true;
+    return this.#keys.get(toLatin1(key))?.isHidden === true;
   }
 
   add(key: Uint8Array, keyHash: number, isHidden = false): void {
-    const name = latin1Of(key);
+    const name = toLatin1(key);
     if (this.isFull || this.#keys.has(name)) return;
-    const longestMs = this.clock.monotonicMs() + this.longestRequestMs;
-    const uncountedFromMs = Math.min(this.#latestDeadlineMs, longestMs) + SPARE_MS;
-    this.#keys.set(name, { key: Uint8Array.from(key), keyHash, uncountedFromMs, isHidden });
+    const maxDeadlineMs = this.clock.monotonicMs() + this.longestRequestMs;
+    const responsesExpireAtMs =
+      Math.min(this.#latestDeadlineMs, maxDeadlineMs) + DEADLINE_MARGIN_MS;
+    this.#keys.set(name, { key: Uint8Array.from(key), keyHash, responsesExpireAtMs, isHidden });
   }
 
   /** Removes a key that has been repaired. */
   delete(key: Uint8Array): void {
-    if (this.#keys.delete(latin1Of(key))) this.repaired += 1;
+    if (this.#keys.delete(toLatin1(key))) this.repaired += 1;
   }
 
   list(): readonly CorruptKey[] {

@@ -8,19 +8,19 @@
 // With `trustFolder`, the node instead salvages whatever can still be read, and serves that.
 
 import { KvError } from '../../core/errors.js';
-import { rebuildAdvice } from '../../core/rebuild-advice.js';
+import { formatRebuildAdvice } from '../../core/rebuild-advice.js';
 import type { Log } from '../../io/ports/log.js';
 import { StoreError, type StoreOpener } from '../../io/ports/store.js';
 import { isPlausibleEntry } from './block-remains.js';
 import {
   awaitsFirstRecord,
-  nameSalvaged,
+  restoreSalvagedMetadata,
   openDataFolder,
   type DataFolder,
   type FolderOptions,
 } from './data-folder.js';
-import { storeFailure } from '../failure.js';
-import { replaceLost, type LossOptions } from './lost-entries.js';
+import { toStoreKvError } from '../failure.js';
+import { planReplacements, type LossOptions } from './lost-entries.js';
 import { ReopeningStore } from './reopening-store.js';
 
 export interface DamageOptions extends LossOptions {
@@ -29,7 +29,7 @@ export interface DamageOptions extends LossOptions {
   readonly log: Log;
 }
 
-const ALONE_ADVICE =
+const NO_COPIES_ADVICE =
   'No other node has a copy of what it holds. Put back a copy of the folder, if there is one. ' +
   'If not, start the node once with --trust-folder: it keeps all that can still be read, and the rest is lost.';
 
@@ -44,27 +44,27 @@ export async function openOrReplaceFolder(
 ): Promise<DataFolder> {
   const { hasCopies, trustFolder, identity, log } = options;
   const { nodeId } = identity;
-  const needsPerson = !hasCopies && !trustFolder;
+  const needsOperator = !hasCopies && !trustFolder;
   try {
-    if (needsPerson && (await opener.verify()) === 'damaged') {
+    if (needsOperator && (await opener.verify()) === 'damaged') {
       throw new StoreError('corrupt', 'its log has lost what was written');
     }
     // If an earlier start moved the files aside and no node has rebuilt this one since, those files
     // are all that is left. Put them back, and throw so that they are salvaged.
     if (
       trustFolder &&
-      opener.takeBack &&
+      opener.restoreSetAside &&
       (await awaitsFirstRecord(opener)) &&
-      (await opener.takeBack())
+      (await opener.restoreSetAside())
     )
       throw new StoreError('corrupt', 'the files that were set aside have been put back');
-    return await (trustFolder ? openDataFolder : openOrMend)(opener, options);
+    return await (trustFolder ? openDataFolder : openOrDropBadBlocks)(opener, options);
   } catch (error) {
-    const failure = storeFailure(error, nodeId);
-    const reason = damageIn(failure);
+    const failure = toStoreKvError(error, nodeId);
+    const reason = describeDamage(failure);
     if (reason === undefined) throw failure;
-    if (needsPerson) {
-      const details = { node: nodeId, cause: error, advice: ALONE_ADVICE };
+    if (needsOperator) {
+      const details = { node: nodeId, cause: error, advice: NO_COPIES_ADVICE };
       throw new KvError('STORE_FAILED', failure.message, details);
     }
     if (trustFolder) {
@@ -74,7 +74,7 @@ export async function openOrReplaceFolder(
       );
       return salvage(opener, options);
     }
-    const place = await setAside(opener, reason, nodeId);
+    const place = await moveFilesAside(opener, reason, nodeId);
     log.warn(
       { event: 'disk.damaged', reason, place },
       `the data folder is damaged: its files have been moved to ${place}, and the node is rebuilt from the others`,
@@ -83,12 +83,18 @@ export async function openOrReplaceFolder(
   return openDataFolder(opener, options);
 }
 
-async function openOrMend(opener: StoreOpener, options: DamageOptions): Promise<DataFolder> {
+async function openOrDropBadBlocks(
+  opener: StoreOpener,
+  options: DamageOptions,
+): Promise<DataFolder> {
   try {
     return await openOrCorrect(opener, options);
   } catch (error) {
-    const reason = damageIn(storeFailure(error, options.identity.nodeId));
-    if (reason === undefined || !(await opener.mend?.((damage) => replaceLost(damage, options))))
+    const reason = describeDamage(toStoreKvError(error, options.identity.nodeId));
+    if (
+      reason === undefined ||
+      !(await opener.repairBlocks?.((damage) => planReplacements(damage, options)))
+    )
       throw error;
     options.log.warn(
       { event: 'disk.damaged', reason },
@@ -102,8 +108,8 @@ async function openOrCorrect(opener: StoreOpener, options: DamageOptions): Promi
   try {
     return await openDataFolder(opener, options);
   } catch (error) {
-    if (damageIn(storeFailure(error, options.identity.nodeId)) === undefined) throw error;
-    const tables = (await opener.correct?.(isPlausibleEntry)) ?? [];
+    if (describeDamage(toStoreKvError(error, options.identity.nodeId)) === undefined) throw error;
+    const tables = (await opener.correctBlocks?.(isPlausibleEntry)) ?? [];
     if (tables.length === 0) throw error;
     for (const table of tables)
       options.log.warn(
@@ -115,35 +121,39 @@ async function openOrCorrect(opener: StoreOpener, options: DamageOptions): Promi
 }
 
 /** Returns a description of the corruption, or undefined if the error has another cause. */
-function damageIn({ cause }: KvError): string | undefined {
+function describeDamage({ cause }: KvError): string | undefined {
   return cause instanceof StoreError && cause.reason === 'corrupt' ? cause.message : undefined;
 }
 
-async function setAside(opener: StoreOpener, reason: string, nodeId: string): Promise<string> {
+async function moveFilesAside(
+  opener: StoreOpener,
+  reason: string,
+  nodeId: string,
+): Promise<string> {
   try {
     return await opener.setAside(reason);
   } catch (error) {
-    const { message } = storeFailure(error, nodeId);
+    const { message } = toStoreKvError(error, nodeId);
     throw new KvError('STORE_FAILED', `the data folder is damaged (${reason}); ${message}`, {
       node: nodeId,
       cause: error,
-      advice: `Free some space, so that it can keep the damaged files while it is rebuilt. Or, ${rebuildAdvice(nodeId)}.`,
+      advice: `Free some space, so that it can keep the damaged files while it is rebuilt. Or, ${formatRebuildAdvice(nodeId)}.`,
     });
   }
 }
 
 async function salvage(opener: StoreOpener, options: FolderOptions): Promise<DataFolder> {
   try {
-    await opener.correct?.(isPlausibleEntry);
+    await opener.correctBlocks?.(isPlausibleEntry);
     await opener.salvage();
     const store = await ReopeningStore.open(opener);
     try {
-      await nameSalvaged(store, options);
+      await restoreSalvagedMetadata(store, options);
     } finally {
       await store.close();
     }
   } catch (error) {
-    throw storeFailure(error, options.identity.nodeId);
+    throw toStoreKvError(error, options.identity.nodeId);
   }
   return openDataFolder(opener, options);
 }

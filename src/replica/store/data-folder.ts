@@ -6,11 +6,11 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import type { HorizonState } from '../../core/records/horizon.js';
 import {
-  incarnationAfter,
+  nextIncarnation,
   INCARNATION_BYTES,
-  INCARNATION_CHANCE_BYTES,
+  INCARNATION_NONCE_BYTES,
 } from '../../core/cluster/incarnation.js';
-import type { ReplicaState, Start } from '../../io/messages/peer-rpcs.js';
+import type { ReplicaState, NodeStartRecord } from '../../io/messages/peer-rpcs.js';
 import {
   StoreError,
   type Store,
@@ -18,8 +18,8 @@ import {
   type StoreOpener,
   type StoreRange,
 } from '../../io/ports/store.js';
-import { identityAtStart, type StoredIdentity } from '../membership/cluster-identity.js';
-import { storeFailure } from '../failure.js';
+import { buildStartupIdentity, type StoredIdentity } from '../membership/cluster-identity.js';
+import { toStoreKvError } from '../failure.js';
 import { loadHorizons } from '../tombstones/horizon-table.js';
 import { ALL_RECORDS, WHOLE_STORE } from './layout.js';
 import {
@@ -42,11 +42,11 @@ import {
   sealJson,
   readJson,
 } from './meta.js';
-import { beginAfter, decodeStarts, encodeStarts } from './starts.js';
+import { createStart, decodeStarts, encodeStarts } from './starts.js';
 import { ReopeningStore } from './reopening-store.js';
 import { loadPromises, type StoredEntry } from '../paxos/stored-promises.js';
 import type { Features } from '../../core/cluster/features.js';
-import { KNOWS } from '../../io/messages/link.js';
+import { KNOWN_FEATURES } from '../../io/messages/link.js';
 import { NOT_FINALIZED, readFormat, writeFormat } from './folder-format.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
@@ -76,7 +76,7 @@ export interface FolderOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly identity: FolderIdentity;
   /** The operator confirms that the folder has lost nothing, even if it appears to have. */
   readonly trustFolder: boolean;
-  /** The features that this release supports. Default: {@link KNOWS}. */
+  /** The features that this release supports. Default: {@link KNOWN_FEATURES}. */
   readonly knows?: readonly string[];
 }
 
@@ -100,7 +100,7 @@ export interface DataFolder {
   /** The counter before this start. It differs because opening the folder is itself a commit. */
   readonly foundCommitCounter: number;
   /** The last starts on this folder, including this one; empty for a new folder. */
-  readonly starts: readonly Start[];
+  readonly starts: readonly NodeStartRecord[];
   /** The wall time of every version that the node has issued is at most this. */
   readonly clockBoundMs: number;
   /** The tombstone GC horizons, by partition. */
@@ -130,13 +130,13 @@ export async function openDataFolder(
     store = await ReopeningStore.open(opener);
     const folder = (await isEmpty(store))
       ? await initialize(store, options, isDamaged)
-      : await claim(store, options, isDamaged);
+      : await loadExisting(store, options, isDamaged);
     if (isDamaged) await opener.acceptDamage();
     return folder;
   } catch (error) {
     // Report the first error, not one that follows from it.
     await store?.close().catch(() => {});
-    throw storeFailure(error, nodeId);
+    throw toStoreKvError(error, nodeId);
   }
 }
 
@@ -181,12 +181,15 @@ export async function awaitsFirstRecord(opener: StoreOpener): Promise<boolean> {
  * Rewrites the folder's identifying metadata if a salvaged store has lost any of it. Rejects with a
  * StoreError if nothing in the store can be read.
  */
-export async function nameSalvaged(store: ReopeningStore, options: FolderOptions): Promise<void> {
+export async function restoreSalvagedMetadata(
+  store: ReopeningStore,
+  options: FolderOptions,
+): Promise<void> {
   if (await isEmpty(store)) throw new StoreError('corrupt', 'nothing in it can be read');
-  const said = [FORMAT_KEY, IDENTITY_KEY, INCARNATION_KEY, SERVING_STATE_KEY].map((key) =>
+  const entries = [FORMAT_KEY, IDENTITY_KEY, INCARNATION_KEY, SERVING_STATE_KEY].map((key) =>
     readMeta(store, key).catch(() => undefined),
   );
-  if ((await Promise.all(said)).includes(undefined)) await initialize(store, options, false);
+  if ((await Promise.all(entries)).includes(undefined)) await initialize(store, options, false);
 }
 
 async function initialize(
@@ -197,8 +200,8 @@ async function initialize(
   const { clusterId, clusterName, nodeId } = options.identity;
   const incarnation = newIncarnation(undefined, options);
   const servingState = options.trustFolder ? SERVING : isDamaged ? LOG_DAMAGED : FOUND_EMPTY;
-  const past = options.trustFolder ? 'trusted' : isDamaged ? 'forgot' : 'new';
-  const clusterIdentity = identityAtStart(undefined, past, incarnation);
+  const history = options.trustFolder ? 'trusted' : isDamaged ? 'forgot' : 'new';
+  const clusterIdentity = buildStartupIdentity(undefined, history, incarnation);
   await writeFormat(store.batch(), NOT_FINALIZED)
     .put(IDENTITY_KEY, sealJson(IDENTITY_KEY, { clusterId, clusterName, nodeId }))
     .put(INCARNATION_KEY, seal(INCARNATION_KEY, incarnation))
@@ -211,7 +214,7 @@ async function initialize(
     servingState,
     isUnused: !isDamaged,
     clusterIdentity,
-    features: { ...NOT_FINALIZED, knows: options.knows ?? KNOWS },
+    features: { ...NOT_FINALIZED, knows: options.knows ?? KNOWN_FEATURES },
     peers: undefined,
     stoppedCleanly: true,
     commitCounter: 0,
@@ -224,27 +227,27 @@ async function initialize(
 }
 
 /** Validates and loads a folder that has been used before, and records this start in it. */
-async function claim(
+async function loadExisting(
   store: ReopeningStore,
   options: FolderOptions,
   isDamaged: boolean,
 ): Promise<DataFolder> {
-  const { knows = KNOWS } = options;
+  const { knows = KNOWN_FEATURES } = options;
   const features = { ...(await readFormat(store, knows)), knows };
   await checkIdentity(store, options.identity);
   const before = await readMeta(store, INCARNATION_KEY);
-  if (before?.length !== INCARNATION_BYTES) throw incomplete('incarnation');
+  if (before?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');
   const stored = isDamaged ? LOG_DAMAGED : await readServingState(store);
   const servingState = options.trustFolder ? SERVING : stored;
   const keepsIncarnation = !options.trustFolder && stored.state !== 'refilling';
   const incarnation = keepsIncarnation ? before : newIncarnation(before, options);
-  const past = options.trustFolder ? 'trusted' : PAST_OF[stored.state];
+  const history = options.trustFolder ? 'trusted' : HISTORY_BY_STATE[stored.state];
   const known = await readJson<StoredIdentity>(store, CLUSTER_KEY);
-  const clusterIdentity = identityAtStart(known, past, incarnation, before);
+  const clusterIdentity = buildStartupIdentity(known, history, incarnation, before);
   const foundCommitCounter = await readMetaNumber(store, COMMIT_COUNTER_KEY);
   const earlier = decodeStarts(await readMeta(store, STARTS_KEY));
-  const starts = [...earlier, beginAfter(foundCommitCounter, options.random)];
-  const { commitCounter } = starts.at(-1) as Start;
+  const starts = [...earlier, createStart(foundCommitCounter, options.random)];
+  const { commitCounter } = starts.at(-1) as NodeStartRecord;
   const clockBoundMs = await readMetaNumber(store, CLOCK_BOUND_KEY);
   const horizons = await loadHorizons(store);
   const promises = await loadPromises(store, horizons);
@@ -284,13 +287,13 @@ const LOG_DAMAGED: StoredServingState = {
   state: 'refilling',
   reason: 'its data folder was damaged',
 };
-const PAST_OF = { serving: 'whole', waiting: 'new', refilling: 'forgot' } as const;
+const HISTORY_BY_STATE = { serving: 'whole', waiting: 'new', refilling: 'forgot' } as const;
 
 async function readServingState(store: Store): Promise<StoredServingState> {
   const servingState = await readJson<StoredServingState>(store, SERVING_STATE_KEY);
-  if (servingState === undefined) throw incomplete('serving state');
+  if (servingState === undefined) throw missingEntryError('serving state');
   // An unknown state may mean that the replica has lost data and must not serve.
-  if (Object.hasOwn(PAST_OF, servingState.state)) return servingState;
+  if (Object.hasOwn(HISTORY_BY_STATE, servingState.state)) return servingState;
   throw new KvError(
     'INCOMPATIBLE',
     `the data folder has a replica in the state '${servingState.state}', which this release does not know; use the release that wrote it`,
@@ -298,8 +301,8 @@ async function readServingState(store: Store): Promise<StoredServingState> {
 }
 
 export function newIncarnation(before: Uint8Array | undefined, options: FolderOptions): Uint8Array {
-  const chance = options.random.bytes(INCARNATION_CHANCE_BYTES);
-  return incarnationAfter(before, options.clock.wallMs(), chance);
+  const randomBytes = options.random.bytes(INCARNATION_NONCE_BYTES);
+  return nextIncarnation(before, options.clock.wallMs(), randomBytes);
 }
 
 async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<boolean> {
@@ -314,7 +317,7 @@ async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<b
 
 async function checkIdentity(store: Store, expected: FolderIdentity): Promise<void> {
   const found = await readJson<FolderIdentity>(store, IDENTITY_KEY);
-  if (found === undefined) throw incomplete('identity');
+  if (found === undefined) throw missingEntryError('identity');
   if (found.clusterId !== expected.clusterId) {
     throw new KvError(
       'WRONG_CLUSTER',
@@ -340,6 +343,6 @@ async function checkIdentity(store: Store, expected: FolderIdentity): Promise<vo
   }
 }
 
-function incomplete(what: string): StoreError {
+function missingEntryError(what: string): StoreError {
   return new StoreError('corrupt', `its ${what} is missing`);
 }

@@ -1,16 +1,21 @@
 // The full check of a node's disk that `kvctl verify --deep` runs.
 
-import { bufferOf } from '../../core/bytes.js';
+import { asBuffer } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
 import { isIntact } from '../../core/records/record.js';
 import { keyAfter } from '../../core/scans/key-range.js';
-import { firstPageOf, type Store, type StoreEntry, type StoreRange } from '../../io/ports/store.js';
+import {
+  readFirstPage,
+  type Store,
+  type StoreEntry,
+  type StoreRange,
+} from '../../io/ports/store.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import type { KnownRecords } from '../commit/known-records.js';
 import { ALL_RECORDS, userKeyOf } from './layout.js';
 
-const RECORDS_AT_ONCE = 256;
-const MAX_KEYS = 100;
+const RECORDS_PER_READ = 256;
+const MAX_REPORTED_KEYS = 100;
 
 export interface DiskCheck {
   readonly records: number;
@@ -28,20 +33,20 @@ export interface DiskCheck {
 export async function checkDisk(
   { store, commit, known }: { store: Store; commit: GroupCommit; known: KnownRecords },
   signal: AbortSignal,
-  onProgress: (soFar: DiskCheck) => void,
+  onProgress: (progress: DiskCheck) => void,
 ): Promise<DiskCheck> {
-  const scan = (range: StoreRange) => firstPageOf(store.cursor(range), RECORDS_AT_ONCE);
+  const scan = (range: StoreRange) => readFirstPage(store.cursor(range), RECORDS_PER_READ);
   const found = { records: 0, misread: 0, misreadKeys: [] as Uint8Array[] };
 
   /** Repeats both reads with writes paused, since a write between them may explain a mismatch. */
   const checkAgain = (storeKey: Uint8Array): Promise<void> =>
-    commit.alone(async () => {
+    commit.runExclusive(async () => {
       const [entry] = await scan({ gte: storeKey, lt: keyAfter(storeKey) });
       const key = userKeyOf(storeKey);
       if (!isSame(entry?.[1], await store.get(storeKey))) {
-        if (++found.misread <= MAX_KEYS) found.misreadKeys.push(key);
+        if (++found.misread <= MAX_REPORTED_KEYS) found.misreadKeys.push(key);
       } else if (entry !== undefined && !isIntact(hash32(key), entry[1])) {
-        known.foundCorrupt(key, hash32(key));
+        known.markCorrupt(key, hash32(key));
       }
       return undefined;
     });
@@ -52,9 +57,10 @@ export async function checkDisk(
     const entries = await scan({ ...ALL_RECORDS, gte });
     if (entries.length === 0) return found;
     const records = await store.getMany(entries.map(([storeKey]) => storeKey));
-    for (const [at, [storeKey, record]] of entries.entries()) {
-      const isSound = isSame(record, records[at]) && isIntact(hash32(userKeyOf(storeKey)), record);
-      if (!isSound) await checkAgain(storeKey);
+    for (const [index, [storeKey, record]] of entries.entries()) {
+      const isValid =
+        isSame(record, records[index]) && isIntact(hash32(userKeyOf(storeKey)), record);
+      if (!isValid) await checkAgain(storeKey);
     }
     gte = keyAfter((entries.at(-1) as StoreEntry)[0]);
     found.records += entries.length;
@@ -63,5 +69,5 @@ export async function checkDisk(
 }
 
 function isSame(a: Uint8Array | undefined, b: Uint8Array | undefined): boolean {
-  return a === undefined || b === undefined ? a === b : bufferOf(a).equals(b);
+  return a === undefined || b === undefined ? a === b : asBuffer(a).equals(b);
 }

@@ -2,7 +2,7 @@
 // would misread. Once an operator *finalizes* an upgrade, the folder lists the features that a
 // release `needs` in order to open it, and those that are `final` and may be used.
 
-import { missingFrom, type Finalized } from '../../core/cluster/features.js';
+import { listMissing, type FinalizedFeatures } from '../../core/cluster/features.js';
 import { KvError } from '../../core/errors.js';
 import { StoreError, type Store, type StoreBatch } from '../../io/ports/store.js';
 import {
@@ -23,13 +23,13 @@ const FIRST_FORMAT = 4;
  */
 export const FOLDER_FORMAT = 5;
 
-export const NOT_FINALIZED: Finalized = { needs: [], final: [] };
+export const NOT_FINALIZED: FinalizedFeatures = { needs: [], final: [] };
 
 const USE_LATER_RELEASE =
   'The data is unchanged. Start the node with the release that last used this folder, or a later one.';
 
 /** Adds the format number and `needs` to one batch, so that a crash leaves both or neither. */
-export function writeFormat(batch: StoreBatch, { needs, final }: Finalized): StoreBatch {
+export function writeFormat(batch: StoreBatch, { needs, final }: FinalizedFeatures): StoreBatch {
   if (needs.length === 0) return batch.put(FORMAT_KEY, sealNumber(FORMAT_KEY, FIRST_FORMAT));
   return batch
     .put(FORMAT_KEY, sealNumber(FORMAT_KEY, FOLDER_FORMAT))
@@ -40,7 +40,10 @@ export function writeFormat(batch: StoreBatch, { needs, final }: Finalized): Sto
  * Returns the folder's finalized features. Rejects with INCOMPATIBLE if a release that supports
  * only the features `knows` would misread the folder.
  */
-export async function readFormat(store: Store, knows: readonly string[]): Promise<Finalized> {
+export async function readFormat(
+  store: Store,
+  knows: readonly string[],
+): Promise<FinalizedFeatures> {
   const format = await readMetaNumber(store, FORMAT_KEY);
   if (format === 0) {
     // Every commit writes the commit counter, so a folder that has one belongs to a Quorate node.
@@ -63,8 +66,8 @@ export async function readFormat(store: Store, knows: readonly string[]): Promis
   // A damaged store may have lost the `needs` entry, but must not revert to the first format. The
   // node relearns the other feature names from the members.
   const implied = format === FIRST_FORMAT ? NOT_FINALIZED : { needs: ['finalize'], final: [] };
-  const finalized = (await readJson<Finalized>(store, NEEDS_KEY)) ?? implied;
-  const unknown = missingFrom(knows, finalized.needs);
+  const finalized = (await readJson<FinalizedFeatures>(store, NEEDS_KEY)) ?? implied;
+  const unknown = listMissing(knows, finalized.needs);
   if (unknown.length === 0) return finalized;
   throw new KvError(
     'INCOMPATIBLE',

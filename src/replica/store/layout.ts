@@ -61,7 +61,7 @@ export function promisesKey(number: number): Buffer {
   return key;
 }
 
-export function numberOfPromises(storeKey: Uint8Array): number {
+export function parsePromisesKey(storeKey: Uint8Array): number {
   return Buffer.from(storeKey).readUIntBE(1, NUMBER_BYTES);
 }
 
@@ -100,7 +100,7 @@ export function hintKey(target: Uint8Array, userKey: Uint8Array): Buffer {
 }
 
 /** Splits a hint's store key into views of its fields. Returns undefined if it is malformed. */
-export function partsOfHint(
+export function parseHintKey(
   storeKey: Uint8Array,
 ): { readonly target: Uint8Array; readonly userKey: Uint8Array } | undefined {
   const userKeyAt = 2 + (storeKey[1] ?? 0);
@@ -137,7 +137,7 @@ export function segmentOfEntry(entryKey: Uint8Array): number {
 /**
  * Builds the range of a partition's index entries for the segments `from` to `until` (exclusive).
  */
-export function segmentEntries(
+export function segmentEntryRange(
   partition: number,
   from: number,
   until: number,

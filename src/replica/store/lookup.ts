@@ -2,10 +2,10 @@
 // of failing the whole batch.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
-import { copyOf } from '../../core/bytes.js';
+import { copyBytes } from '../../core/bytes.js';
 import { headerOf, isIntact } from '../../core/records/record.js';
 import { StoreError, type Store } from '../../io/ports/store.js';
-import type { HeldKey } from '../commit/held-key.js';
+import type { GroupKeyState } from '../commit/group-key-state.js';
 import { CORRUPT, describeStoreError, refused } from '../failure.js';
 
 /** The result of reading one key: its value, undefined if it is absent, or the read error. */
@@ -34,12 +34,12 @@ export async function lookUp(store: Store, keys: readonly Uint8Array[]): Promise
 }
 
 /** The methods of `KnownRecords` that a lookup needs. */
-interface Known {
+interface LookupDeps {
   /**
    * Returns where a read that begins at index `start` must end to stay within its memory budget.
    */
-  endOfRead(keys: readonly HeldKey[], start: number, last: number): number;
-  foundCorrupt(key: Uint8Array, keyHash: number): void;
+  findReadEnd(keys: readonly GroupKeyState[], start: number, last: number): number;
+  markCorrupt(key: Uint8Array, keyHash: number): void;
 }
 
 /**
@@ -47,39 +47,43 @@ interface Known {
  * Large records are read a few at a time, and only their headers are kept. Returns the number of
  * corrupt records.
  */
-export async function lookUpHeld(
+export async function lookUpGroupKeys(
   store: Store,
-  keys: readonly HeldKey[],
-  known: Known,
+  keys: readonly GroupKeyState[],
+  known: LookupDeps,
 ): Promise<number> {
   let corrupt = 0;
   for (let start = 0, end: number; start < keys.length; start = end) {
-    end = known.endOfRead(keys, start, keys.length);
-    corrupt += await lookUpAtOnce(store, keys.slice(start, end), known);
+    end = known.findReadEnd(keys, start, keys.length);
+    corrupt += await lookUpChunk(store, keys.slice(start, end), known);
   }
   return corrupt;
 }
 
-async function lookUpAtOnce(store: Store, keys: readonly HeldKey[], known: Known): Promise<number> {
+async function lookUpChunk(
+  store: Store,
+  keys: readonly GroupKeyState[],
+  known: LookupDeps,
+): Promise<number> {
   let corrupt = 0;
   const found = await lookUp(
     store,
-    keys.map((held) => held.storeKey),
+    keys.map((keyState) => keyState.storeKey),
   );
   for (let i = 0; i < keys.length; i++) {
-    const held = keys[i] as HeldKey;
+    const keyState = keys[i] as GroupKeyState;
     const record = found[i];
     if (record instanceof StoreError) {
-      held.failure = refused('STORE_FAILED', describeStoreError(record));
-    } else if (record !== undefined && !isIntact(held.keyHash, record)) {
-      held.failure = CORRUPT;
+      keyState.failure = refused('STORE_FAILED', describeStoreError(record));
+    } else if (record !== undefined && !isIntact(keyState.keyHash, record)) {
+      keyState.failure = CORRUPT;
       corrupt += 1;
-      known.foundCorrupt(held.key, held.keyHash);
+      known.markCorrupt(keyState.key, keyState.keyHash);
     } else {
-      held.stored = record;
+      keyState.stored = record;
       if (record === undefined || record.length <= SMALL_BYTES) continue;
-      held.stored = copyOf(headerOf(record));
-      held.storedBytes = record.length;
+      keyState.stored = copyBytes(headerOf(record));
+      keyState.storedBytes = record.length;
     }
   }
   return corrupt;

@@ -4,17 +4,22 @@
 // other replicas.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
-import { latin1Of } from '../../core/bytes.js';
+import { toLatin1 } from '../../core/bytes.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { hash32 } from '../../core/records/hash.js';
 import { compareKeys, keyAfter } from '../../core/scans/key-range.js';
 import {
   StoreError,
-  type Damage,
+  type StoreDamage,
   type Replacement,
   type StoreRange,
 } from '../../io/ports/store.js';
-import { examineBlock, has, segmentEntryOf, type BlockRemains } from './block-remains.js';
+import {
+  examineBlock,
+  rangeContains,
+  toSegmentEntryKey,
+  type BlockRemains,
+} from './block-remains.js';
 import { newIncarnation, SERVING, type FolderOptions } from './data-folder.js';
 import { FOLDER_FORMAT } from './folder-format.js';
 import * as layout from './layout.js';
@@ -23,7 +28,7 @@ import { encodePlaceholder, findSurvivor } from './lost-record.js';
 import * as meta from './meta.js';
 
 /** The entries that hold what a node has promised to other nodes, or knows about them. */
-const OF_THE_CLUSTER = [
+const CLUSTER_STATE_KEYS = [
   meta.MEMBER_LIST_KEY,
   meta.FORMAT_KEY,
   meta.NEEDS_KEY,
@@ -53,26 +58,33 @@ export interface LossOptions extends FolderOptions {
  * Lost hints need no replacement, because anti-entropy does their work. Nor does the persisted
  * clock limit, which a rebuilt node lacks as well.
  */
-export async function replaceLost(damage: Damage, options: LossOptions): Promise<Replacement[]> {
+export async function planReplacements(
+  damage: StoreDamage,
+  options: LossOptions,
+): Promise<Replacement[]> {
   const remains = await examineBlocks(damage);
   const { proven, gaps } = remains;
   const isLost = (key: Uint8Array) => isLostIn(damage, gaps, key);
   // A node that began alone stores a member list once others join it.
   if (!options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined) {
-    if (touches(gaps, PROMISES) || (await Promise.all(OF_THE_CLUSTER.map(isLost))).includes(true))
-      throw unbounded('what the node knows of its cluster, or has promised to it');
+    if (
+      overlaps(gaps, PROMISES) ||
+      (await Promise.all(CLUSTER_STATE_KEYS.map(isLost))).includes(true)
+    )
+      throw unboundedLossError('what the node knows of its cluster, or has promised to it');
   }
-  if (touches(gaps, ALL_RECORDS) && touches(gaps, ALL_SEGMENT_ENTRIES))
-    throw unbounded('both copies of the names of some keys');
+  if (overlaps(gaps, ALL_RECORDS) && overlaps(gaps, ALL_SEGMENT_ENTRIES))
+    throw unboundedLossError('both copies of the names of some keys');
 
   // Delete the saved Merkle trees, because they include the lost records.
   const replacements: Replacement[] = [...proven, [meta.TREES_KEY]];
-  for (const entry of freshEntries(options)) if (await isLost(entry[0])) replacements.push(entry);
+  for (const entry of buildFreshMetadata(options))
+    if (await isLost(entry[0])) replacements.push(entry);
   return replacements.concat(await replaceRecords(damage, remains));
 }
 
 /** Examines all corrupt blocks, and omits the entries that newer tables have superseded. */
-async function examineBlocks(damage: Damage): Promise<BlockRemains> {
+async function examineBlocks(damage: StoreDamage): Promise<BlockRemains> {
   const all: BlockRemains = { proven: [], gaps: [] };
   for (const block of damage.blocks) {
     const { proven, gaps } = examineBlock(block);
@@ -80,7 +92,7 @@ async function examineBlocks(damage: Damage): Promise<BlockRemains> {
     for (const [key, value] of proven) {
       if ((await damage.get(key)) !== 'lost') continue;
       // If the read may have failed at another corrupt block, that block may hold a newer entry.
-      if (damage.blocks.some((other) => other !== block && has(other, key)))
+      if (damage.blocks.some((other) => other !== block && rangeContains(other, key)))
         all.gaps.push({ gte: key, lt: keyAfter(key) });
       else all.proven.push([key, value]);
     }
@@ -88,12 +100,16 @@ async function examineBlocks(damage: Damage): Promise<BlockRemains> {
   return all;
 }
 
-async function isLostIn(damage: Damage, gaps: StoreRange[], key: Uint8Array): Promise<boolean> {
-  return gaps.some((gap) => has(gap, key)) && (await damage.get(key)) === 'lost';
+async function isLostIn(
+  damage: StoreDamage,
+  gaps: StoreRange[],
+  key: Uint8Array,
+): Promise<boolean> {
+  return gaps.some((gap) => rangeContains(gap, key)) && (await damage.get(key)) === 'lost';
 }
 
 /** Builds the replacements for metadata that can be recreated or deleted if it is lost. */
-function freshEntries(options: LossOptions): Replacement[] {
+function buildFreshMetadata(options: LossOptions): Replacement[] {
   const { clusterId, clusterName, nodeId } = options.identity;
   const { IDENTITY_KEY, FORMAT_KEY, INCARNATION_KEY, SERVING_STATE_KEY } = meta;
   return [
@@ -115,29 +131,29 @@ function freshEntries(options: LossOptions): Replacement[] {
  * Either copy therefore names the keys that the other has lost, and shows whether they exist.
  */
 async function replaceRecords(
-  damage: Damage,
+  damage: StoreDamage,
   { proven, gaps }: BlockRemains,
 ): Promise<Replacement[]> {
   const found = new Map<string, Replacement>();
-  const replace = async (replacement: Replacement, twin: Uint8Array): Promise<void> => {
+  const replace = async (replacement: Replacement, counterpart: Uint8Array): Promise<void> => {
     const [key] = replacement;
-    found.set(latin1Of(key), (await damage.get(twin)) === undefined ? [key] : replacement);
+    found.set(toLatin1(key), (await damage.get(counterpart)) === undefined ? [key] : replacement);
   };
   const check = async (key: Uint8Array): Promise<void> => {
-    const isRecord = has(ALL_RECORDS, key);
-    if (!isRecord && !has(ALL_SEGMENT_ENTRIES, key)) return;
+    const isRecord = rangeContains(ALL_RECORDS, key);
+    if (!isRecord && !rangeContains(ALL_SEGMENT_ENTRIES, key)) return;
     const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
-    const [record, entry] = [layout.recordKey(userKey), segmentEntryOf(userKey)];
-    if ((await isLostIn(damage, gaps, record)) && !found.has(latin1Of(record))) {
-      const survivor = findSurvivor(hash32(userKey), parsedValuesOf(damage, record));
+    const [record, entry] = [layout.recordKey(userKey), toSegmentEntryKey(userKey)];
+    if ((await isLostIn(damage, gaps, record)) && !found.has(toLatin1(record))) {
+      const survivor = findSurvivor(hash32(userKey), findCandidateValues(damage, record));
       await replace([record, encodePlaceholder(survivor), 'prepend'], entry);
     }
     if (await isLostIn(damage, gaps, entry)) await replace([entry, layout.PRESENT], record);
   };
   const checkAll = (keys: Uint8Array[]) => Promise.all(keys.map(check));
   await checkAll(proven.map(([key]) => key));
-  if (touches(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, checkAll);
-  if (touches(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, checkAll);
+  if (overlaps(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, checkAll);
+  if (overlaps(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, checkAll);
   // If a deletion was lost, the key may survive only in the older entry that it masked.
   for (const block of damage.blocks) await damage.visitKeys(block, checkAll);
   return [...found.values()];
@@ -148,18 +164,20 @@ async function replaceRecords(
  * all keys that share its prefix, but a record's checksum identifies its key. Every value that is
  * cheap to check is therefore included.
  */
-function parsedValuesOf({ blocks }: Damage, key: Uint8Array): Uint8Array[] {
-  const runs = blocks.filter((block) => has(block, key)).flatMap((block) => block.runs);
+function findCandidateValues({ blocks }: StoreDamage, key: Uint8Array): Uint8Array[] {
+  const runs = blocks.filter((block) => rangeContains(block, key)).flatMap((block) => block.runs);
   return runs
     .flatMap(({ entries }) => entries)
     .filter(([parsed, value]) => value.length <= SMALL_BYTES || compareKeys(parsed, key) === 0)
     .map(([, value]) => value);
 }
 
-function touches(ranges: readonly StoreRange[], family: StoreRange): boolean {
-  return ranges.some((range) => has(range, family.gte) || has(family, range.gte));
+function overlaps(ranges: readonly StoreRange[], family: StoreRange): boolean {
+  return ranges.some(
+    (range) => rangeContains(range, family.gte) || rangeContains(family, range.gte),
+  );
 }
 
-function unbounded(what: string): StoreError {
+function unboundedLossError(what: string): StoreError {
   return new StoreError('corrupt', `bad blocks of its tables may have held ${what}`);
 }

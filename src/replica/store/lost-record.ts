@@ -9,18 +9,21 @@ import { compareRecords, HEADER_BYTES, isIntact } from '../../core/records/recor
 //
 // The older entry is what the key has in lower LevelDB tables: a record, or another placeholder.
 
-const MARK = Buffer.alloc(HEADER_BYTES);
-const RECORD_AT = MARK.length + 4;
+const PLACEHOLDER_PREFIX = Buffer.alloc(HEADER_BYTES);
+const RECORD_AT = PLACEHOLDER_PREFIX.length + 4;
 
 /** Encodes a placeholder without the older entry, which the store appends. */
 export function encodePlaceholder(record: Uint8Array | undefined): Uint8Array {
   const head = Buffer.alloc(RECORD_AT);
-  head.writeUInt32BE(record?.length ?? 0, MARK.length);
+  head.writeUInt32BE(record?.length ?? 0, PLACEHOLDER_PREFIX.length);
   return record ? Buffer.concat([head, record]) : head;
 }
 
 export function isPlaceholder(stored: Uint8Array): boolean {
-  return stored.length >= RECORD_AT && MARK.equals(stored.subarray(0, MARK.length));
+  return (
+    stored.length >= RECORD_AT &&
+    PLACEHOLDER_PREFIX.equals(stored.subarray(0, PLACEHOLDER_PREFIX.length))
+  );
 }
 
 /**
@@ -38,7 +41,7 @@ function unwrap(stored: Uint8Array): Uint8Array[] {
   const records: Uint8Array[] = [];
   let rest = Buffer.from(stored.buffer, stored.byteOffset, stored.length);
   while (isPlaceholder(rest)) {
-    const end = RECORD_AT + rest.readUInt32BE(MARK.length);
+    const end = RECORD_AT + rest.readUInt32BE(PLACEHOLDER_PREFIX.length);
     records.push(rest.subarray(RECORD_AT, end));
     rest = rest.subarray(end);
   }

@@ -33,7 +33,7 @@ export const MEMBER_LIST_KEY = metaKey('member-list');
 export const ADDRESSES_KEY = metaKey('addresses');
 /** The features of each member's release (maintenance/members/member-features.ts). */
 export const MEMBER_FEATURES_KEY = metaKey('member-features');
-/** About how many bytes a compaction would free, in decimal (maintenance/tombstones/reclaim.ts). */
+/** About how many bytes a compaction would free, in decimal (maintenance/tombstones/space-reclaimer.ts). */
 export const RELEASED_KEY = metaKey('released');
 /** The snapshot time of the last completed backup, in decimal (snapshots/snapshots.ts). */
 export const LAST_BACKUP_KEY = metaKey('last-backup');
@@ -91,7 +91,7 @@ export function sealNumber(key: Uint8Array, value: number): Uint8Array {
 
 /** The value of `key`, if there is one. Rejects with a StoreError if it fails its checksum. */
 export async function readMeta(store: Store, key: Uint8Array): Promise<Buffer | undefined> {
-  return checked(key, await store.get(key));
+  return unsealOrThrow(key, await store.get(key));
 }
 
 /** As {@link readMeta}, for several keys in one read. */
@@ -100,13 +100,13 @@ export async function readMetas(
   keys: readonly Uint8Array[],
 ): Promise<(Buffer | undefined)[]> {
   const found = await store.getMany(keys);
-  return keys.map((key, at) => checked(key, found[at]));
+  return keys.map((key, index) => unsealOrThrow(key, found[index]));
 }
 
-function checked(key: Uint8Array, sealed: Uint8Array | undefined): Buffer | undefined {
+function unsealOrThrow(key: Uint8Array, sealed: Uint8Array | undefined): Buffer | undefined {
   if (sealed === undefined) return undefined;
   const value = unseal(key, sealed);
-  if (value === undefined) throw damaged(key);
+  if (value === undefined) throw checksumError(key);
   return value;
 }
 
@@ -123,11 +123,11 @@ export function unseal(key: Uint8Array, sealed: Uint8Array): Buffer | undefined 
 export async function readMetaNumber(store: Store, key: Uint8Array): Promise<number> {
   const bytes = await readMeta(store, key);
   if (bytes === undefined) return 0;
-  if (bytes.length !== NUMBER_BYTES) throw damaged(key);
+  if (bytes.length !== NUMBER_BYTES) throw checksumError(key);
   return bytes.readUIntBE(0, NUMBER_BYTES);
 }
 
-function damaged(key: Uint8Array): StoreError {
+function checksumError(key: Uint8Array): StoreError {
   const name = Buffer.from(key.subarray(1)).toString('ascii');
   return new StoreError('corrupt', `its entry '${name}' fails its checksum`);
 }

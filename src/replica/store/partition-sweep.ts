@@ -24,10 +24,10 @@ export interface SweepResult {
 /** For each step, call `add` or `addCorrupt` for each record, then `check` and `advance`. */
 export class PartitionSweep {
   /** The first segment that has not been checked. */
-  next = 0;
+  nextSegment = 0;
   readonly #recount: Recount;
   /** The digests of the records on disk. */
-  readonly #disk = new HashTree();
+  readonly #diskTree = new HashTree();
   /** The segments that have a damaged record. */
   readonly #corrupt = new Set<number>();
   readonly #result = { records: 0, keys: 0, keyBytes: 0, dropped: 0, corrupt: 0, differing: 0 };
@@ -42,7 +42,7 @@ export class PartitionSweep {
 
   /** Adds an intact record. Returns true if it is to be removed. */
   add(segment: number, key: Uint8Array, record: Uint8Array): boolean {
-    this.#disk.toggle(segment, record);
+    this.#diskTree.toggle(segment, record);
     const isDropped = this.drop(record);
     if (isDropped) {
       this.#result.dropped += 1;
@@ -69,9 +69,10 @@ export class PartitionSweep {
    * those to be removed must still be in the tree.
    */
   check(until: number): void {
-    for (let segment = this.next; segment < until; segment++) {
-      if (this.trees.hasSegment(this.partition, segment, this.#disk)) continue;
-      if (this.#corrupt.has(segment)) this.trees.setSegment(this.partition, segment, this.#disk);
+    for (let segment = this.nextSegment; segment < until; segment++) {
+      if (this.trees.matchesSegment(this.partition, segment, this.#diskTree)) continue;
+      if (this.#corrupt.has(segment))
+        this.trees.setSegment(this.partition, segment, this.#diskTree);
       else this.#result.differing += 1;
     }
   }
@@ -81,7 +82,7 @@ export class PartitionSweep {
    * From now on, writes to these segments update the new counts.
    */
   advance(until: number): void {
-    this.next = until;
+    this.nextSegment = until;
     this.#recount.countedTo = until;
   }
 

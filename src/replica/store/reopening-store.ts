@@ -1,7 +1,7 @@
 import {
   StoreError,
   type ExpectedPrefix,
-  type Space,
+  type StoreSpace,
   type Store,
   type StoreBatch,
   type StoreCursor,
@@ -47,7 +47,7 @@ export class ReopeningStore implements Store {
    */
   async reopen(verify: (store: Store) => Promise<void>): Promise<boolean> {
     if (this.#store !== undefined) {
-      if (!(await this.#opener.hasRoom())) return false;
+      if (!(await this.#opener.hasSpaceToOpen())) return false;
       const store = this.#store;
       this.#store = undefined;
       await store.close();
@@ -68,44 +68,44 @@ export class ReopeningStore implements Store {
 
   async get(key: Uint8Array): Promise<Uint8Array | undefined> {
     this.reads += 1;
-    const reading = this.#open().get(key);
-    return this.meter?.read(reading) ?? reading;
+    const reading = this.#requireOpen().get(key);
+    return this.meter?.timeRead(reading) ?? reading;
   }
 
   async getMany(keys: readonly Uint8Array[]): Promise<(Uint8Array | undefined)[]> {
     this.reads += keys.length;
-    const found = await this.#open().getMany(keys, this.expected);
+    const found = await this.#requireOpen().getMany(keys, this.expected);
     // Callers treat undefined as an absent key, so a short result would make stored keys look new.
     if (found.length === keys.length) return found;
     throw new StoreError('failed', `it gave ${found.length} values for ${keys.length} keys`);
   }
 
   batch(): StoreBatch {
-    return this.#open().batch();
+    return this.#requireOpen().batch();
   }
 
   cursor(range: StoreRange): StoreCursor {
     this.reads += 1;
-    return this.#open().cursor(range);
+    return this.#requireOpen().cursor(range);
   }
 
   view(): StoreView {
-    return this.#open().view();
+    return this.#requireOpen().view();
   }
 
   async sizeBytes(): Promise<number> {
-    return this.#open().sizeBytes();
+    return this.#requireOpen().sizeBytes();
   }
 
   async compact(from?: Uint8Array): Promise<Uint8Array | undefined> {
-    return this.#open().compact(from);
+    return this.#requireOpen().compact(from);
   }
 
   async checkFiles(part?: number, parts?: number): Promise<void> {
     await this.#store?.checkFiles?.(part, parts);
   }
 
-  get space(): Space | undefined {
+  get space(): StoreSpace | undefined {
     return this.#store?.space;
   }
 
@@ -115,7 +115,7 @@ export class ReopeningStore implements Store {
     await store?.close();
   }
 
-  #open(): Store {
+  #requireOpen(): Store {
     if (this.#store === undefined) {
       throw new StoreError(
         'failed',

@@ -4,14 +4,14 @@
 // layout.ts).
 
 import { hash32 } from '../../core/records/hash.js';
-import { pagesOf, type Store } from '../../io/ports/store.js';
-import { recordKey, segmentEntries, segmentOfEntry, userKeyOfEntry } from './layout.js';
+import { readCursorPages, type Store } from '../../io/ports/store.js';
+import { recordKey, segmentEntryRange, segmentOfEntry, userKeyOfEntry } from './layout.js';
 import { lookUp, type Lookup } from './lookup.js';
 
-const ENTRIES_AT_ONCE = 512;
+const ENTRIES_PER_READ = 512;
 /** Opening a cursor costs about as much as skipping this many entries. */
-const ENTRIES_FOR_A_CURSOR = 64;
-const RUNS_AT_ONCE = 4;
+const CURSOR_COST_ENTRIES = 64;
+const CONCURRENT_RUNS = 4;
 /**
  * The initial and maximum number of records per read. It is halved after a read above LARGE_BYTES.
  */
@@ -44,52 +44,57 @@ export async function* readScattered(
   store: Store,
   partition: number,
   segments: readonly number[],
-  density: number,
+  keysPerSegment: number,
 ): AsyncGenerator<readonly Uint8Array[], void, undefined> {
-  const runs = runsOf(segments, density);
-  for (let first = 0; first < runs.length; first += RUNS_AT_ONCE) {
-    const some = runs.slice(first, first + RUNS_AT_ONCE);
+  const runs = splitIntoRuns(segments, keysPerSegment);
+  for (let first = 0; first < runs.length; first += CONCURRENT_RUNS) {
+    const chunk = runs.slice(first, first + CONCURRENT_RUNS);
     const read = await Promise.all(
-      some.map((run) =>
+      chunk.map((run) =>
         readSegments(store, partition, run[0] as number, (run.at(-1) as number) + 1),
       ),
     );
-    for (let i = 0; i < some.length; i++) {
-      yield* bySegment(read[i] as readonly Uint8Array[], some[i] as readonly number[]);
+    for (let i = 0; i < chunk.length; i++) {
+      yield* groupBySegment(read[i] as readonly Uint8Array[], chunk[i] as readonly number[]);
     }
   }
 }
 
 /** Splits the segments into runs that each use one cursor: not too long, and without wide gaps. */
-function runsOf(segments: readonly number[], density: number): readonly (readonly number[])[] {
+function splitIntoRuns(
+  segments: readonly number[],
+  keysPerSegment: number,
+): readonly (readonly number[])[] {
   const runs: number[][] = [];
   for (const segment of segments) {
     const run = runs.at(-1);
     const isNear =
       run !== undefined &&
-      (segment - (run.at(-1) as number)) * density <= ENTRIES_FOR_A_CURSOR &&
-      (segment - (run[0] as number)) * density <= ENTRIES_AT_ONCE;
+      (segment - (run.at(-1) as number)) * keysPerSegment <= CURSOR_COST_ENTRIES &&
+      (segment - (run[0] as number)) * keysPerSegment <= ENTRIES_PER_READ;
     if (isNear) run.push(segment);
     else runs.push([segment]);
   }
   return runs;
 }
 
-function* bySegment(
+function* groupBySegment(
   entries: readonly Uint8Array[],
   segments: readonly number[],
 ): Generator<readonly Uint8Array[], void, undefined> {
-  let at = 0;
+  let index = 0;
   for (const segment of segments) {
-    while (at < entries.length && segmentOfEntry(entries[at] as Uint8Array) < segment) at++;
-    const from = at;
-    while (at < entries.length && segmentOfEntry(entries[at] as Uint8Array) === segment) at++;
-    yield entries.slice(from, at);
+    while (index < entries.length && segmentOfEntry(entries[index] as Uint8Array) < segment)
+      index++;
+    const from = index;
+    while (index < entries.length && segmentOfEntry(entries[index] as Uint8Array) === segment)
+      index++;
+    yield entries.slice(from, index);
   }
 }
 
 /**
- * Reads whole segments, from `from` up to `until` (exclusive), and stops early once it has `enough`
+ * Reads whole segments, from `from` up to `until` (exclusive), and stops early once it has `minEntries`
  * entries. Rejects with a StoreError.
  */
 export async function readPage(
@@ -97,14 +102,14 @@ export async function readPage(
   partition: number,
   from: number,
   until: number,
-  enough: number,
+  minEntries: number,
 ): Promise<IndexPage> {
   const entries: Uint8Array[] = [];
-  const cursor = store.cursor({ ...segmentEntries(partition, from, until), values: false });
+  const cursor = store.cursor({ ...segmentEntryRange(partition, from, until), values: false });
   let segment = from;
-  for await (const some of pagesOf(cursor, ENTRIES_AT_ONCE)) {
-    for (const [entryKey] of some) {
-      if (segmentOfEntry(entryKey) !== segment && entries.length >= enough) {
+  for await (const chunk of readCursorPages(cursor, ENTRIES_PER_READ)) {
+    for (const [entryKey] of chunk) {
+      if (segmentOfEntry(entryKey) !== segment && entries.length >= minEntries) {
         return { entries, until: segmentOfEntry(entryKey) };
       }
       segment = segmentOfEntry(entryKey);
@@ -126,20 +131,21 @@ export interface IndexedRecord {
 }
 
 /** Reads the records of these entries, in order, a few at a time. */
-export async function* indexedRecords(
+export async function* readIndexedRecords(
   store: Store,
   entries: readonly Uint8Array[],
 ): AsyncGenerator<IndexedRecord, void, undefined> {
-  let atOnce = FIRST_RECORDS;
+  let batchSize = FIRST_RECORDS;
   for (let from = 0; from < entries.length;) {
-    const some = entries.slice(from, from + atOnce);
-    from += some.length;
-    const keys = some.map(userKeyOfEntry);
+    const chunk = entries.slice(from, from + batchSize);
+    from += chunk.length;
+    const keys = chunk.map(userKeyOfEntry);
     const records = await lookUp(store, keys.map(recordKey));
     let bytes = 0;
     for (const record of records) if (record instanceof Uint8Array) bytes += record.length;
-    atOnce = bytes > LARGE_BYTES ? Math.ceil(atOnce / 2) : Math.min(2 * atOnce, MAX_RECORDS);
+    batchSize =
+      bytes > LARGE_BYTES ? Math.ceil(batchSize / 2) : Math.min(2 * batchSize, MAX_RECORDS);
     for (const [i, key] of keys.entries())
-      yield { entryKey: some[i] as Uint8Array, key, keyHash: hash32(key), record: records[i] };
+      yield { entryKey: chunk[i] as Uint8Array, key, keyHash: hash32(key), record: records[i] };
   }
 }

@@ -3,20 +3,20 @@
 // that they saw. At each start, the counter jumps far ahead. A remembered counter that falls into
 // such a gap reveals a lost commit.
 
-import type { Start } from '../../io/messages/peer-rpcs.js';
+import type { NodeStartRecord } from '../../io/messages/peer-rpcs.js';
 import type { Random } from '../../io/ports/random.js';
 
 /**
  * The minimum jump: more commits than can be lost unnoticed, yet 48 bits allow millions of starts.
  */
-const LEAP = 2 ** 24;
+const MIN_COUNTER_JUMP = 2 ** 24;
 /** The size of the random number that is added to the jump. */
-const LEAP_BYTES = 3;
+const JUMP_RANDOM_BYTES = 3;
 /**
  * The maximum number of recorded starts. A peer that was away for more starts than this cannot
  * reveal commits that were lost before them.
  */
-const MOST_STARTS = 64;
+const MAX_STARTS = 64;
 
 /**
  * Creates the entry for a new start, whose counter is far above `found`, the last one in the
@@ -27,24 +27,24 @@ const MOST_STARTS = 64;
  * lost ones, and the loss would go unnoticed. The gap's width is random, so that two processes that
  * start from copies of one folder also differ.
  */
-export function beginAfter(found: number, random: Random): Start {
-  const chance = Buffer.from(random.bytes(LEAP_BYTES)).readUIntBE(0, LEAP_BYTES);
-  return { found, commitCounter: found + LEAP + chance };
+export function createStart(found: number, random: Random): NodeStartRecord {
+  const jitter = Buffer.from(random.bytes(JUMP_RANDOM_BYTES)).readUIntBE(0, JUMP_RANDOM_BYTES);
+  return { found, commitCounter: found + MIN_COUNTER_JUMP + jitter };
 }
 
 /** Returns whether a commit that another node remembers was lost before one of these starts. */
-export function lacksCommit(starts: readonly Start[], remembered: number): boolean {
+export function lacksCommit(starts: readonly NodeStartRecord[], remembered: number): boolean {
   return starts.some(
     ({ found, commitCounter }) => found < remembered && remembered < commitCounter,
   );
 }
 
-export function encodeStarts(starts: readonly Start[]): Uint8Array {
-  const pairs = starts.slice(-MOST_STARTS).map((start) => [start.found, start.commitCounter]);
+export function encodeStarts(starts: readonly NodeStartRecord[]): Uint8Array {
+  const pairs = starts.slice(-MAX_STARTS).map((start) => [start.found, start.commitCounter]);
   return Buffer.from(JSON.stringify(pairs), 'utf8');
 }
 
-export function decodeStarts(encoded: Uint8Array | undefined): readonly Start[] {
+export function decodeStarts(encoded: Uint8Array | undefined): readonly NodeStartRecord[] {
   if (encoded === undefined) return [];
   const pairs = JSON.parse(Buffer.from(encoded).toString('utf8')) as [number, number][];
   return pairs.map(([found, commitCounter]) => ({ found, commitCounter }));

@@ -7,7 +7,7 @@ import { hash32 } from '../../core/records/hash.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import { partitionOf } from '../../core/cluster/placement.js';
 import { isIntact } from '../../core/records/record.js';
-import { StoreError, pagesOf, type Store, type StoreBatch } from '../../io/ports/store.js';
+import { StoreError, readCursorPages, type Store, type StoreBatch } from '../../io/ports/store.js';
 import { sleep } from '../../io/ports/timers.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import type { KnownRecords } from '../commit/known-records.js';
@@ -22,7 +22,7 @@ import {
 import { lookUp } from './lookup.js';
 import { findSurvivor, isPlaceholder } from './lost-record.js';
 import { PartitionSweep, type SweepResult } from './partition-sweep.js';
-import { indexedRecords, readPage, readSegments } from './segment-index.js';
+import { readIndexedRecords, readPage, readSegments } from './segment-index.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
@@ -31,11 +31,11 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
  */
 const STEP_RECORDS = 256;
 const STEP_BYTES = 1024 * 1024;
-const KEYS_AT_ONCE = 1_000;
+const KEYS_PER_READ = 1_000;
 /** This is lower than KEYS_PER_READ, because whole records are read. */
-const RECORDS_AT_ONCE = 32;
+const RECORDS_PER_READ = 32;
 /** The maximum pause, even after a slow step, because other sweeps may be waiting. */
-const MAX_REST_MS = 500;
+const MAX_PAUSE_MS = 500;
 
 export interface SweepOptions {
   /** Which records to remove. Default: none. */
@@ -90,8 +90,8 @@ export class Sweeper {
   }
 
   /** Whether the last load of the key index hit unreadable data: see {@link reloadIndex}. */
-  get needsWalk(): boolean {
-    return this.known.storedKeys.walkFailed;
+  get needsIndexReload(): boolean {
+    return this.known.indexLoader.loadFailed;
   }
 
   /**
@@ -100,7 +100,7 @@ export class Sweeper {
    * StoreError or a KvError, or when it is aborted.
    */
   sweep(partition: number, options: SweepOptions = {}): Promise<SweepResult | undefined> {
-    return this.#inTurn(() => this.#sweep(partition, options));
+    return this.#runSerially(() => this.#sweep(partition, options));
   }
 
   /**
@@ -118,18 +118,18 @@ export class Sweeper {
     const partition = partitionOf(keyHash);
     const segment = segmentOf(keyHash);
     let result: 'replaced' | 'intact' | undefined;
-    await this.commit.alone(async (batch) => {
+    await this.commit.runExclusive(async (batch) => {
       if (!trees.ready) return undefined;
-      const [held] = await lookUp(this.store, [recordKey(key)]);
-      if (held instanceof StoreError) throw held;
+      const [stored] = await lookUp(this.store, [recordKey(key)]);
+      if (stored instanceof StoreError) throw stored;
       const isCorrupt =
-        (held !== undefined && !isIntact(keyHash, held)) || this.known.corrupt.isHidden(key);
-      const now = isCorrupt ? record : held;
+        (stored !== undefined && !isIntact(keyHash, stored)) || this.known.corrupt.isHidden(key);
+      const repairedRecord = isCorrupt ? record : stored;
       if (isCorrupt) this.#overwrite(batch, key, keyHash, record);
       const disk = new HashTree();
-      if (now !== undefined) disk.toggle(segment, now);
+      if (repairedRecord !== undefined) disk.toggle(segment, repairedRecord);
       const entries = await readSegments(this.store, partition, segment, segment + 1);
-      for await (const other of indexedRecords(this.store, entries)) {
+      for await (const other of readIndexedRecords(this.store, entries)) {
         if (other.record instanceof StoreError) throw other.record;
         if (other.record === undefined || compareKeys(other.key, key) === 0) continue;
         if (isIntact(other.keyHash, other.record)) disk.toggle(segment, other.record);
@@ -137,7 +137,7 @@ export class Sweeper {
       return () => {
         result = isCorrupt ? 'replaced' : 'intact';
         trees.setSegment(partition, segment, disk);
-        this.known.repaired(key, keyHash, now);
+        this.known.onRepaired(key, keyHash, repairedRecord);
       };
     });
     return result;
@@ -156,8 +156,8 @@ export class Sweeper {
    * Starts another background scan of all records, which fills the key index and any unfinished
    * trees.
    */
-  walkAgain(): Promise<void> {
-    return this.commit.alone(async () => this.known.walk());
+  reloadIndex(): Promise<void> {
+    return this.commit.runExclusive(async () => this.known.reloadIndex());
   }
 
   /**
@@ -166,23 +166,23 @@ export class Sweeper {
    * Rejects with a StoreError or a KvError, or when it is aborted.
    */
   rebuild(signal?: AbortSignal): Promise<void> {
-    return this.#inTurn(() => this.#rebuild(signal));
+    return this.#runSerially(() => this.#rebuild(signal));
   }
 
   async #sweep(partition: number, options: SweepOptions): Promise<SweepResult | undefined> {
     if (!this.known.trees.ready) return undefined;
     const sweep = new PartitionSweep(partition, this.known.trees, options.drop ?? (() => false));
     const { signal } = options;
-    while (sweep.next < SEGMENTS) {
+    while (sweep.nextSegment < SEGMENTS) {
       signal?.throwIfAborted();
-      const beganMs = this.ports.clock.monotonicMs();
-      await this.commit.alone(async (batch) =>
+      const startedAtMs = this.ports.clock.monotonicMs();
+      await this.commit.runExclusive(async (batch) =>
         sweep.isValid ? this.#step(sweep, batch) : undefined,
       );
       if (!sweep.isValid) return undefined;
-      if (options.rests === true && sweep.next < SEGMENTS) {
-        const restMs = Math.min(this.ports.clock.monotonicMs() - beganMs, MAX_REST_MS);
-        await sleep(this.ports.timers, restMs, signal);
+      if (options.rests === true && sweep.nextSegment < SEGMENTS) {
+        const pauseMs = Math.min(this.ports.clock.monotonicMs() - startedAtMs, MAX_PAUSE_MS);
+        await sleep(this.ports.timers, pauseMs, signal);
       }
     }
     const result = sweep.end();
@@ -197,13 +197,22 @@ export class Sweeper {
    * sync.
    */
   async #step(sweep: PartitionSweep, batch: StoreBatch): Promise<() => void> {
-    const { partition, next } = sweep;
-    const { entries, until } = await readPage(this.store, partition, next, SEGMENTS, STEP_RECORDS);
+    const { partition, nextSegment } = sweep;
+    const { entries, until } = await readPage(
+      this.store,
+      partition,
+      nextSegment,
+      SEGMENTS,
+      STEP_RECORDS,
+    );
     const onDone: (() => void)[] = [];
     let to = until;
     let bytes = 0;
     let segment = -1;
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(this.store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(
+      this.store,
+      entries,
+    )) {
       if (segmentOfEntry(entryKey) !== segment && bytes >= STEP_BYTES) {
         to = segmentOfEntry(entryKey);
         break;
@@ -211,12 +220,12 @@ export class Sweeper {
       if (record instanceof StoreError) throw record;
       segment = segmentOfEntry(entryKey);
       bytes += record?.length ?? 0;
-      if (!this.known.confirms(key, keyHash, record, this.known.moment)) {
+      if (!this.known.verifyRead(key, keyHash, record, this.known.changeSeq)) {
         sweep.addCorrupt(segment);
       } else if (record === undefined) {
         batch.del(entryKey);
         // If the trees still include the missing record, their rebuild fixes that.
-        this.known.forget(key, keyHash);
+        this.known.invalidate(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
         onDone.push(this.commit.remove(batch, key, keyHash, record));
       } else {
@@ -238,7 +247,7 @@ export class Sweeper {
       batch.del(recordKey(key)).del(entryKey);
     } else {
       // Caches must not serve the old record while the batch is being written.
-      this.known.forget(key, keyHash);
+      this.known.invalidate(key, keyHash);
       batch.put(recordKey(key), record).put(entryKey, PRESENT);
     }
   }
@@ -246,22 +255,22 @@ export class Sweeper {
   async #rebuild(signal: AbortSignal | undefined): Promise<void> {
     signal?.throwIfAborted();
     const cursor = this.store.cursor({ ...ALL_RECORDS, values: false });
-    for await (const records of pagesOf(cursor, KEYS_AT_ONCE)) {
+    for await (const records of readCursorPages(cursor, KEYS_PER_READ)) {
       await this.#completeIndex(records.map(([storeKey]) => userKeyOf(storeKey)));
       signal?.throwIfAborted();
     }
-    await this.commit.alone(async () => this.known.rebuild());
+    await this.commit.runExclusive(async () => this.known.rebuild());
   }
 
   /** Adds the index entries that are missing for these keys, if their records still exist. */
   async #completeIndex(keys: readonly Uint8Array[]): Promise<void> {
     const entries = await this.store.getMany(keys.map((key) => segmentEntryKey(hash32(key), key)));
     const missing = keys.filter((_, i) => entries[i] === undefined);
-    for (let at = 0; at < missing.length; at += RECORDS_AT_ONCE) {
-      const some = missing.slice(at, at + RECORDS_AT_ONCE);
-      await this.commit.alone(async (batch) => {
-        const records = await this.store.getMany(some.map(recordKey));
-        for (const [i, key] of some.entries()) {
+    for (let start = 0; start < missing.length; start += RECORDS_PER_READ) {
+      const chunk = missing.slice(start, start + RECORDS_PER_READ);
+      await this.commit.runExclusive(async (batch) => {
+        const records = await this.store.getMany(chunk.map(recordKey));
+        for (const [i, key] of chunk.entries()) {
           if (records[i] !== undefined) batch.put(segmentEntryKey(hash32(key), key), PRESENT);
         }
         return undefined;
@@ -270,7 +279,7 @@ export class Sweeper {
   }
 
   /** Runs `work` after all earlier sweeps and rebuilds have finished. */
-  #inTurn<T>(work: () => Promise<T>): Promise<T> {
+  #runSerially<T>(work: () => Promise<T>): Promise<T> {
     const done = this.#last.then(work);
     this.#last = done.catch(() => {});
     return done;

@@ -1,7 +1,7 @@
 import type { Clock } from '../../io/ports/clock.js';
 
 /** Smaller forward steps are followed at once. */
-const STEP_MS = 1_000;
+const MAX_TRUSTED_STEP_MS = 1_000;
 const TRUST_AFTER_MS = 24 * 3_600_000;
 
 /**
@@ -22,7 +22,7 @@ export class CautiousClock {
   wallMs(): number {
     const nowMs = this.clock.monotonicMs();
     const baseMs = this.clock.wallMs() - nowMs;
-    const isAhead = baseMs > this.#baseMs + STEP_MS;
+    const isAhead = baseMs > this.#baseMs + MAX_TRUSTED_STEP_MS;
     if (isAhead) this.#aheadSinceMs ??= nowMs;
     if (!isAhead || nowMs - (this.#aheadSinceMs as number) >= TRUST_AFTER_MS) {
       this.#baseMs = baseMs;

@@ -4,13 +4,13 @@
 // safe.
 
 import { SEGMENTS } from '../../core/hash-tree.js';
-import { expiryTombstoneOf, isExpired } from '../../core/records/expiry.js';
+import { buildExpiryTombstone, isExpired } from '../../core/records/expiry.js';
 import { isHidden } from '../../core/records/horizon.js';
 import { hasExpiry, hasIntent, isIntact, isTombstone } from '../../core/records/record.js';
 import type { ApplyCall } from '../../io/messages/peer.js';
 import { StoreError } from '../../io/ports/store.js';
 import { segmentOfEntry, userKeyOfEntry } from '../store/layout.js';
-import { indexedRecords, readScattered } from '../store/segment-index.js';
+import { readIndexedRecords, readScattered } from '../store/segment-index.js';
 import type { DropTimes } from '../merkle/drop-times.js';
 import type { HiddenRecordsOptions } from './hidden-records.js';
 
@@ -19,7 +19,7 @@ const STEP_KEYS = 256;
 
 export type TombstoneCopy = Pick<ApplyCall, 'key' | 'keyHash' | 'record' | 'horizon'>;
 
-interface Replacement {
+interface ExpiryPassOptions {
   readonly partition: number;
   /** Values that had expired at this wall time are replaced. */
   readonly untilMs: number;
@@ -39,20 +39,20 @@ export class ExpiredValues {
    * which a value may have expired. A value that cannot be replaced now is found again by the next
    * call. Rejects with a StoreError, or when it is aborted.
    */
-  async replace(replacement: Replacement): Promise<void> {
-    const { partition, untilMs, signal } = replacement;
+  async replace(pass: ExpiryPassOptions): Promise<void> {
+    const { partition, untilMs, signal } = pass;
     const { trees } = this.options.known;
     const { records, expiring } = trees.counts(partition);
     if (!trees.ready || expiring <= 0 || trees.dropTimes(partition).earliestMs > untilMs) return;
     const times = trees.dropTimes(partition).trackValues();
-    const density = Math.max(records, 0) / SEGMENTS;
-    const due = times.dueAt(untilMs);
+    const keysPerSegment = Math.max(records, 0) / SEGMENTS;
+    const due = times.findDueSegments(untilMs);
     while (due.length > 0) {
       signal.throwIfAborted();
-      const segments = due.splice(0, Math.ceil(STEP_KEYS / (density + 1)));
-      await times.renew(segments, async () => {
-        const entries = await this.#findCandidates(partition, segments, density);
-        await this.#replaceAmong(entries, times, replacement);
+      const segments = due.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
+      await times.recompute(segments, async () => {
+        const entries = await this.#findCandidates(partition, segments, keysPerSegment);
+        await this.#replaceAmong(entries, times, pass);
       });
     }
   }
@@ -64,11 +64,11 @@ export class ExpiredValues {
   async #findCandidates(
     partition: number,
     segments: readonly number[],
-    density: number,
+    keysPerSegment: number,
   ): Promise<Uint8Array[]> {
     const { store, known } = this.options;
     const candidates: Uint8Array[] = [];
-    for await (const entries of readScattered(store, partition, segments, density)) {
+    for await (const entries of readScattered(store, partition, segments, keysPerSegment)) {
       for (const entryKey of entries) {
         const header = known.index.get(userKeyOfEntry(entryKey));
         if (header === undefined || isExpiringValue(header)) candidates.push(entryKey);
@@ -84,28 +84,29 @@ export class ExpiredValues {
   async #replaceAmong(
     entries: readonly Uint8Array[],
     times: DropTimes,
-    { partition, untilMs, apply }: Replacement,
+    { partition, untilMs, apply }: ExpiryPassOptions,
   ): Promise<void> {
     const { store, known, table } = this.options;
     // As with every copied record, the tombstone GC horizon must be read before the record.
     const horizon = table.of(partition).committed;
     const copies: (TombstoneCopy & { readonly segment: number })[] = [];
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
       if (record instanceof StoreError) throw record;
       if (record === undefined) continue;
       if (!isIntact(keyHash, record)) {
-        known.foundCorrupt(key, keyHash);
+        known.markCorrupt(key, keyHash);
         continue;
       }
       if (!isExpiringValue(record) || isHidden(record, horizon)) continue;
       const segment = segmentOfEntry(entryKey);
-      if (hasIntent(record) || !isExpired(record, untilMs)) times.note(segment, record);
-      else copies.push({ segment, key, keyHash, horizon, record: expiryTombstoneOf(key, record) });
+      if (hasIntent(record) || !isExpired(record, untilMs)) times.track(segment, record);
+      else
+        copies.push({ segment, key, keyHash, horizon, record: buildExpiryTombstone(key, record) });
     }
     await Promise.all(
       copies.map(async ({ segment, ...copy }) => {
         if (await apply(copy)) this.replaced += 1;
-        else times.note(segment, copy.record);
+        else times.track(segment, copy.record);
       }),
     );
   }

@@ -17,14 +17,14 @@ import type { KnownRecords } from '../commit/known-records.js';
 import { STOPPING } from '../failure.js';
 import type { DropTimes } from '../merkle/drop-times.js';
 import { segmentOfEntry, userKeyOfEntry } from '../store/layout.js';
-import { indexedRecords, readScattered } from '../store/segment-index.js';
+import { readIndexedRecords, readScattered } from '../store/segment-index.js';
 import type { HorizonTable } from './horizon-table.js';
 
 /** The approximate number of keys per step. Writes wait while a step removes records. */
 const STEP_KEYS = 1_024;
 /** Writes also wait while a removal rereads records. These limit their number and size. */
-const REMOVAL_READS = 256;
-const REMOVAL_BYTES = 1024 * 1024;
+const MAX_REMOVAL_READS = 256;
+const MAX_REMOVAL_BYTES = 1024 * 1024;
 
 export interface HiddenRecordsOptions {
   readonly table: HorizonTable;
@@ -42,7 +42,7 @@ interface Pass {
    */
   readonly times: DropTimes;
   /** The estimated average. */
-  readonly density: number;
+  readonly keysPerSegment: number;
 }
 
 /** Record headers, keyed by their segment index entry. */
@@ -117,13 +117,13 @@ export class HiddenRecords {
     const { table, known } = this.options;
     const horizon = table.of(partition).committed;
     const times = known.trees.dropTimes(partition);
-    const density = Math.max(known.trees.counts(partition).records, 0) / SEGMENTS;
-    const due = times.dueAt(readWallMs(horizon, 0));
+    const keysPerSegment = Math.max(known.trees.counts(partition).records, 0) / SEGMENTS;
+    const due = times.findDueSegments(readWallMs(horizon, 0));
     while (due.length > 0) {
       if (!this.#mayHide(partition)) return;
-      const segments = due.splice(0, Math.ceil(STEP_KEYS / (density + 1)));
-      await times.renew(segments, () =>
-        this.#step({ partition, horizon, times, density }, segments),
+      const segments = due.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
+      await times.recompute(segments, () =>
+        this.#step({ partition, horizon, times, keysPerSegment }, segments),
       );
     }
     times.raise();
@@ -132,31 +132,37 @@ export class HiddenRecords {
   /** Removes the hidden records of these segments, and tracks the drop times of the others. */
   async #step(pass: Pass, segments: readonly number[]): Promise<void> {
     const { store, known } = this.options;
-    const { moment } = known;
+    const { changeSeq } = known;
     const hidden: HeaderByEntry = new Map();
     let hiddenBytes = 0;
-    const judge = (entryKey: Uint8Array, record: Uint8Array): void => {
-      if (!isHidden(record, pass.horizon)) return pass.times.note(segmentOfEntry(entryKey), record);
+    const classify = (entryKey: Uint8Array, record: Uint8Array): void => {
+      if (!isHidden(record, pass.horizon))
+        return pass.times.track(segmentOfEntry(entryKey), record);
       // Copy the header, because a view would keep the whole record in memory.
       hidden.set(entryKey, Uint8Array.from(headerOf(record)));
       hiddenBytes += record.length;
     };
     const toRead: Uint8Array[] = [];
-    for await (const entries of readScattered(store, pass.partition, segments, pass.density)) {
+    for await (const entries of readScattered(
+      store,
+      pass.partition,
+      segments,
+      pass.keysPerSegment,
+    )) {
       for (const entryKey of entries) {
         const header = known.index.get(userKeyOfEntry(entryKey));
         // A header does not say when its record expires.
         if (header === undefined || hasExpiry(header)) toRead.push(entryKey);
-        else judge(entryKey, header);
+        else classify(entryKey, header);
       }
     }
     for await (const [entryKey, record] of this.#read(toRead)) {
-      judge(entryKey, record);
-      if (hiddenBytes < REMOVAL_BYTES) continue;
-      while (hidden.size > 0) await this.#remove(hidden, moment);
+      classify(entryKey, record);
+      if (hiddenBytes < MAX_REMOVAL_BYTES) continue;
+      while (hidden.size > 0) await this.#remove(hidden, changeSeq);
       hiddenBytes = 0;
     }
-    while (hidden.size > 0) await this.#remove(hidden, moment);
+    while (hidden.size > 0) await this.#remove(hidden, changeSeq);
   }
 
   /**
@@ -164,24 +170,24 @@ export class HiddenRecords {
    * since they were read. `changeSeq` was captured before that read. If the caches cannot tell
    * whether a record has changed, it is read again.
    */
-  #remove(hidden: HeaderByEntry, moment: number): Promise<void> {
+  #remove(hidden: HeaderByEntry, changeSeq: number): Promise<void> {
     const { commit, known } = this.options;
-    return commit.alone(async (batch) => {
+    return commit.runExclusive(async (batch) => {
       const onSynced: (() => void)[] = [];
-      const removeIfSame = (entryKey: Uint8Array, now: Uint8Array): void => {
+      const removeIfSame = (entryKey: Uint8Array, current: Uint8Array): void => {
         const [key, header] = [userKeyOfEntry(entryKey), hidden.get(entryKey) as Uint8Array];
-        if (haveSameHeader(now, header))
+        if (haveSameHeader(current, header))
           onSynced.push(commit.remove(batch, key, hash32(key), header));
       };
       const taken: Uint8Array[] = [];
       const toRead: Uint8Array[] = [];
       for (const [entryKey, header] of hidden) {
         const key = userKeyOfEntry(entryKey);
-        const now = known.isUnchanged(hash32(key), moment) ? header : known.index.get(key);
-        if (now === undefined) toRead.push(entryKey);
-        else removeIfSame(entryKey, now);
+        const current = known.isUnchanged(hash32(key), changeSeq) ? header : known.index.get(key);
+        if (current === undefined) toRead.push(entryKey);
+        else removeIfSame(entryKey, current);
         taken.push(entryKey);
-        if (toRead.length === REMOVAL_READS) break;
+        if (toRead.length === MAX_REMOVAL_READS) break;
       }
       for await (const [entryKey, record] of this.#read(toRead)) removeIfSame(entryKey, record);
       for (const entryKey of taken) hidden.delete(entryKey);
@@ -198,12 +204,12 @@ export class HiddenRecords {
    */
   async *#read(entries: readonly Uint8Array[]): AsyncGenerator<[Uint8Array, Uint8Array]> {
     const { store, known } = this.options;
-    for await (const { entryKey, key, keyHash, record } of indexedRecords(store, entries)) {
+    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
       if (this.#stopping) throw new KvError(STOPPING.code, STOPPING.message);
       if (record instanceof StoreError) throw record;
       if (record === undefined) continue;
       if (isIntact(keyHash, record)) yield [entryKey, record];
-      else known.foundCorrupt(key, keyHash);
+      else known.markCorrupt(key, keyHash);
     }
   }
 }

@@ -23,7 +23,7 @@ import {
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { readWallMs } from '../../core/records/version.js';
 import type { ApplyCall, ReplicaFailure } from '../../io/messages/peer.js';
-import { pagesOf, type Store } from '../../io/ports/store.js';
+import { readCursorPages, type Store } from '../../io/ports/store.js';
 import { refused } from '../failure.js';
 import { ALL_HORIZONS, horizonKey } from '../store/layout.js';
 import { seal, unseal } from '../store/meta.js';
@@ -62,7 +62,7 @@ export class HorizonTable {
     firstMark = 0,
     private readonly reachMs: () => number = () => Infinity,
   ) {
-    this.#states = Array.from({ length: PARTITIONS }, (_, at) => states[at] ?? NO_HORIZONS);
+    this.#states = Array.from({ length: PARTITIONS }, (_, index) => states[index] ?? NO_HORIZONS);
     this.#marks = Array.from({ length: PARTITIONS }, () => firstMark);
   }
 
@@ -99,7 +99,7 @@ export class HorizonTable {
   }
 
   /** Records a change at or below the promised horizon, which invalidates earlier comparisons. */
-  disturb(partition: number): void {
+  incrementMark(partition: number): void {
     this.#marks[partition] = this.mark(partition) + 1;
   }
 
@@ -126,28 +126,29 @@ export class HorizonTable {
   }
 
   /** Call this when the call's record is about to be written, to keep the mark up to date. */
-  taken(call: ApplyCall): void {
+  onWriteAccepted(call: ApplyCall): void {
     const partition = partitionOf(call.keyHash);
     const state = this.of(partition);
-    if (state !== NO_HORIZONS && isAtOrBelow(call.record, state.promised)) this.disturb(partition);
+    if (state !== NO_HORIZONS && isAtOrBelow(call.record, state.promised))
+      this.incrementMark(partition);
   }
 }
 
 /** Reads the horizons from disk. Rejects with STORE_FAILED if one of them fails its checksum. */
 export async function loadHorizons(store: Store): Promise<HorizonState[]> {
   const states = Array.from({ length: PARTITIONS }, () => NO_HORIZONS);
-  for await (const entries of pagesOf(store.cursor(ALL_HORIZONS), PARTITIONS)) {
+  for await (const entries of readCursorPages(store.cursor(ALL_HORIZONS), PARTITIONS)) {
     for (const [key, sealed] of entries) {
       const partition = key.at(-1) as number;
       const bytes = unseal(key, sealed);
-      if (bytes?.length !== HORIZON_STATE_BYTES) throw damaged(partition);
+      if (bytes?.length !== HORIZON_STATE_BYTES) throw checksumError(partition);
       states[partition] = readHorizons(bytes, 0);
     }
   }
   return states;
 }
 
-function damaged(partition: number): KvError {
+function checksumError(partition: number): KvError {
   const what = `the tombstone GC horizons of partition ${partition} fail their checksum`;
   return new KvError('STORE_FAILED', `the data folder is damaged: ${what}`);
 }

@@ -12,7 +12,7 @@ import {
   compareHorizons,
   HORIZON_BYTES,
   HORIZON_STATE_BYTES,
-  joinHorizons,
+  mergeHorizons,
   NO_HORIZON,
   NO_HORIZONS,
   promiseHorizon,
@@ -26,13 +26,13 @@ import {
   allPartitions,
   countPartitions,
   PARTITION_SET_BYTES,
-  partitionsIn,
+  listPartitions,
 } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
 import { readWallMs } from '../../core/records/version.js';
 import {
   DONE,
-  type RpcReply,
+  type RpcResponse,
   type RpcBody,
   type HorizonPromise,
   type Done,
@@ -40,7 +40,7 @@ import {
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreBatch } from '../../io/ports/store.js';
 import type { RpcServer } from '../membership/rpc-dispatcher.js';
-import { refused, outOfBounds, replicaFailureOf } from '../failure.js';
+import { refused, outOfBounds, toReplicaFailure } from '../failure.js';
 import { encodeHorizonEntry, type HorizonTable } from './horizon-table.js';
 import { HiddenRecords, type HiddenRecordsOptions } from './hidden-records.js';
 import { ExpiredValues } from './expired-values.js';
@@ -57,7 +57,7 @@ export interface HorizonsOptions extends HiddenRecordsOptions, Pick<SystemPorts,
 
 const OTHER_PROMISE = refused('REFUSED', 'another tombstone GC horizon has been promised since');
 const NOT_SEALED = refused('REFUSED', 'this tombstone GC horizon is not sealed here');
-const DISTURBED = refused(
+const MARK_CHANGED = refused(
   'REFUSED',
   'a copy below the tombstone GC horizon has arrived since it was promised: compare the replicas again',
 );
@@ -72,7 +72,7 @@ export class Horizons {
   readonly hidden: HiddenRecords;
   readonly expired: ExpiredValues;
   /** By partition, the horizons that are not enforced while the replica is being rebuilt. */
-  readonly #aside: (HorizonState | undefined)[] = [];
+  readonly #suspended: (HorizonState | undefined)[] = [];
   /** The horizons on disk. Each is the same object as in the table if nothing has to be written. */
   readonly #stored: HorizonState[];
 
@@ -81,15 +81,15 @@ export class Horizons {
     this.#wall = new CautiousClock(options.clock);
     this.hidden = new HiddenRecords(options);
     this.expired = new ExpiredValues(options);
-    this.#stored = Array.from({ length: PARTITIONS }, (_, at) => options.table.of(at));
+    this.#stored = Array.from({ length: PARTITIONS }, (_, index) => options.table.of(index));
   }
 
-  answerOn(replica: RpcServer): void {
-    replica.answer('horizons', (request) => this.list(request));
-    replica.answer('promise-horizon', (request) => this.promise(request));
-    replica.answer('seal-horizon', (request) => this.seal(request));
-    replica.answer('commit-horizon', (request) => this.commit(request));
-    replica.answer('release-horizon', (request) => this.release(request));
+  registerHandlers(replica: RpcServer): void {
+    replica.registerHandler('horizons', (request) => this.list(request));
+    replica.registerHandler('promise-horizon', (request) => this.promise(request));
+    replica.registerHandler('seal-horizon', (request) => this.seal(request));
+    replica.registerHandler('commit-horizon', (request) => this.commit(request));
+    replica.registerHandler('release-horizon', (request) => this.release(request));
   }
 
   /**
@@ -106,10 +106,12 @@ export class Horizons {
     return this.#wall.wallMs();
   }
 
-  async list({ partitions }: RpcBody<'horizons'>): Promise<RpcReply<'horizons'> | ReplicaFailure> {
+  async list({
+    partitions,
+  }: RpcBody<'horizons'>): Promise<RpcResponse<'horizons'> | ReplicaFailure> {
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const horizons = new Uint8Array(countPartitions(partitions) * HORIZON_STATE_BYTES);
-    for (const [i, partition] of partitionsIn(partitions).entries())
+    for (const [i, partition] of listPartitions(partitions).entries())
       writeHorizons(this.#table.of(partition), horizons, i * HORIZON_STATE_BYTES);
     return { kind: 'reply', horizons };
   }
@@ -135,7 +137,7 @@ export class Horizons {
     const state = this.#table.of(partition);
     const sealed = sealHorizon(state, horizon);
     if (sealed === undefined) return OTHER_PROMISE;
-    if (sealed !== state && mark !== this.#mark(partition)) return DISTURBED;
+    if (sealed !== state && mark !== this.#mark(partition)) return MARK_CHANGED;
     return this.#store(partition, sealed);
   }
 
@@ -145,12 +147,12 @@ export class Horizons {
     const { partition, horizon, promised } = request;
     const committed = commitHorizon(this.#table.of(partition), horizon, promised);
     if (committed === undefined) return NOT_SEALED;
-    const answer = await this.#store(partition, committed);
-    if (answer.kind === 'reply') {
+    const response = await this.#store(partition, committed);
+    if (response.kind === 'reply') {
       this.hidden.drop(partition);
       this.options.promises.drop(partition, horizon);
     }
-    return answer;
+    return response;
   }
 
   async release(request: RpcBody<'release-horizon'>): Promise<Done | ReplicaFailure> {
@@ -167,11 +169,11 @@ export class Horizons {
    * them as the others, so it must accept every copy until {@link adopt} is called. The horizons on
    * disk are unchanged.
    */
-  setAside(partitions = allPartitions()): void {
-    for (const partition of partitionsIn(partitions)) {
+  suspend(partitions = allPartitions()): void {
+    for (const partition of listPartitions(partitions)) {
       const state = this.#table.of(partition);
       if (state === NO_HORIZONS) continue;
-      this.#aside[partition] = joinHorizons(this.#aside[partition] ?? NO_HORIZONS, state);
+      this.#suspended[partition] = mergeHorizons(this.#suspended[partition] ?? NO_HORIZONS, state);
       this.#table.set(partition, NO_HORIZONS);
     }
   }
@@ -182,12 +184,12 @@ export class Horizons {
    * others at or below the committed horizon. Rejects with a KvError.
    */
   async adopt(partition: number, state: HorizonState): Promise<void> {
-    const own = joinHorizons(this.#aside[partition] ?? NO_HORIZONS, this.#table.of(partition));
-    const joined = joinHorizons(own, state);
+    const own = mergeHorizons(this.#suspended[partition] ?? NO_HORIZONS, this.#table.of(partition));
+    const joined = mergeHorizons(own, state);
     if (joined.promised.length === 0) return;
     this.#table.set(partition, joined);
-    this.#aside[partition] = undefined;
-    this.#table.disturb(partition);
+    this.#suspended[partition] = undefined;
+    this.#table.incrementMark(partition);
     const failure = await this.#write(partition);
     if (failure !== undefined) throw new KvError(failure.code, failure.message);
     this.hidden.drop(partition);
@@ -212,13 +214,13 @@ export class Horizons {
     let written: HorizonState | undefined;
     const fill = (batch: StoreBatch): void => {
       written = this.#table.of(partition);
-      const whole = joinHorizons(this.#aside[partition] ?? NO_HORIZONS, written);
-      batch.put(horizonKey(partition), encodeHorizonEntry(partition, whole));
+      const combined = mergeHorizons(this.#suspended[partition] ?? NO_HORIZONS, written);
+      batch.put(horizonKey(partition), encodeHorizonEntry(partition, combined));
     };
     try {
       await this.options.commit.change(fill);
     } catch (error) {
-      return replicaFailureOf(error);
+      return toReplicaFailure(error);
     }
     if (written !== undefined) this.#stored[partition] = written;
     return undefined;

@@ -44,8 +44,8 @@ export function checkAccessChange(
     // A revocation time in the future would reject even new certificates for that name until then.
     // A time that is already stored is accepted, or it would block every other change.
     if (atMs - wallMs > maxDriftMs && atMs !== before?.revoked.get(name)) {
-      const ahead = `is ${atMs - wallMs} ms ahead of the clock of the node`;
-      throw invalidArgument(`revoked.${name}`, `${ahead}, the limit is ${maxDriftMs}`);
+      const aheadText = `is ${atMs - wallMs} ms ahead of the clock of the node`;
+      throw invalidArgument(`revoked.${name}`, `${aheadText}, the limit is ${maxDriftMs}`);
     }
   }
   return describeChanges(before ?? EMPTY_ACCESS, after);

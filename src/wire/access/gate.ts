@@ -3,8 +3,8 @@
 
 import type { EventEmitter } from 'node:events';
 import type { ServiceDefinition, StatusObject, UntypedServiceImplementation } from '@grpc/grpc-js';
-import type { Caller, CallerOf } from '../../core/access/caller.js';
-import { bufferOf } from '../../core/bytes.js';
+import type { Caller, CallerLookup } from '../../core/access/caller.js';
+import { asBuffer } from '../../core/bytes.js';
 import { invalidArgument, KvError } from '../../core/errors.js';
 import type { Clock } from '../../io/ports/clock.js';
 import { v1 } from '../messages/messages.js';
@@ -13,42 +13,42 @@ import { CLUSTER_SERVICE } from '../messages/services.js';
 import { toGrpcStatus } from '../server/grpc-status.js';
 import type { ForwardCall, Forwarder } from '../server/forwarder.js';
 import { Guard, type AccessControl } from './guard.js';
-import type { Right, Rights } from './method-rules.js';
+import type { MethodPermission, ServicePermissions } from './method-rules.js';
 
 export interface GateOptions<Services> {
   readonly nodeId: string;
   /** Looks up the caller by the remote address of its connection. */
-  readonly callerOf: CallerOf;
+  readonly callerOf: CallerLookup;
   /** Undefined on a node that has no TLS identity. */
   readonly access: AccessControl | undefined;
   /** Creates the services for one connection. They must check every key with the given guard. */
-  readonly servicesFor: (guard: Guard) => Services;
+  readonly createServices: (guard: Guard) => Services;
   readonly clock: Clock;
 }
 
 /** The signature that all gRPC handlers share. Only those with a single response get a callback. */
 type Handler = (
   call: EventEmitter & { getPeer(): string },
-  callback?: (error: StatusObject | null, answer?: Buffer) => void,
+  callback?: (error: StatusObject | null, response?: Buffer) => void,
 ) => void;
 
 interface Method<Services> {
   /** The method's name in the audit log, such as `Kv.Get`. */
   readonly name: string;
-  readonly right: Right;
+  readonly permission: MethodPermission;
   readonly responseStream: boolean;
-  readonly handlerOf: (services: Services) => Handler;
+  readonly getHandler: (services: Services) => Handler;
 }
 
 /** The guard and the service instances of one caller. They are created on its first call. */
-interface Admitted<Services> {
+interface CallerServices<Services> {
   readonly guard: Guard;
   readonly services: Services;
 }
 
 /** Authorizes each gRPC call, and dispatches it to the service instances of its caller. */
 export class Gate<Services> {
-  readonly #admitted = new WeakMap<Caller, Admitted<Services>>();
+  readonly #servicesByCaller = new WeakMap<Caller, CallerServices<Services>>();
   /** The methods that `Cluster.Forward` may relay, by gRPC path. */
   readonly #forwardable = new Map<string, Method<Services>>();
 
@@ -58,26 +58,26 @@ export class Gate<Services> {
   ) {}
 
   /** Returns the handlers to register for a service, each wrapped in the authorization check. */
-  before<Service extends ServiceDefinition>(
+  wrapService<Service extends ServiceDefinition>(
     service: Service,
-    rights: Rights<Service>,
-    handlersOf: (services: Services) => UntypedServiceImplementation,
+    permissions: ServicePermissions<Service>,
+    getHandlers: (services: Services) => UntypedServiceImplementation,
   ): UntypedServiceImplementation {
     const gated: UntypedServiceImplementation = {};
     for (const [key, { path, requestStream, responseStream }] of Object.entries(service)) {
       const method: Method<Services> = {
         name: path.slice(path.lastIndexOf('.') + 1).replace('/', '.'),
-        right: rights[key as keyof Service],
+        permission: permissions[key as keyof Service],
         responseStream,
-        handlerOf: (services) => handlersOf(services)[key] as Handler,
+        getHandler: (services) => getHandlers(services)[key] as Handler,
       };
       const isForward = path === CLUSTER_SERVICE.forward.path;
       if (!requestStream && !isForward) this.#forwardable.set(path, method);
       const handler: Handler = (call, callback) => {
         try {
-          const caller = this.#callerOf(call.getPeer());
+          const caller = this.#requireCaller(call.getPeer());
           if (isForward) this.#forward(call as ForwardCall, caller);
-          else this.#admit(caller, method)(call, callback);
+          else this.#authorize(caller, method)(call, callback);
         } catch (error) {
           const status = toGrpcStatus(error, this.options.nodeId);
           if (callback === undefined) call.emit('error', status);
@@ -93,26 +93,26 @@ export class Gate<Services> {
    * Throws if the connection is unknown. It must not be treated as a client without TLS, because
    * such a client may call every method.
    */
-  #callerOf(from: string): Caller {
+  #requireCaller(from: string): Caller {
     const caller = this.options.callerOf(from);
     if (caller !== undefined) return caller;
     throw new KvError('UNAUTHENTICATED', 'the node does not know this connection');
   }
 
   /** Returns the caller's handler for the method. Throws if the caller may not call it. */
-  #admit(caller: Caller, { name, right, handlerOf }: Method<Services>): Handler {
-    let admitted = this.#admitted.get(caller);
-    if (admitted === undefined) {
-      const guard = this.#guardOf(caller);
-      admitted = { guard, services: this.options.servicesFor(guard) };
-      this.#admitted.set(caller, admitted);
+  #authorize(caller: Caller, { name, permission, getHandler }: Method<Services>): Handler {
+    let callerServices = this.#servicesByCaller.get(caller);
+    if (callerServices === undefined) {
+      const guard = this.#createGuard(caller);
+      callerServices = { guard, services: this.options.createServices(guard) };
+      this.#servicesByCaller.set(caller, callerServices);
     }
-    const refusal = admitted.guard.checkMethod(name, right);
+    const refusal = callerServices.guard.checkMethod(name, permission);
     if (refusal !== undefined) throw refusal;
-    return handlerOf(admitted.services);
+    return getHandler(callerServices.services);
   }
 
-  #guardOf(caller: Caller): Guard {
+  #createGuard(caller: Caller): Guard {
     return new Guard(caller, this.options.access, this.options.clock);
   }
 
@@ -123,16 +123,16 @@ export class Gate<Services> {
    */
   #forward(call: ForwardCall, sender: Caller): void {
     const request = decodeBody(() => v1.ForwardRequest.decode(call.request), 'ForwardRequest');
-    const caller = request.caller ? this.#vouchedFor(request.caller, sender) : sender;
+    const caller = request.caller ? this.#resolveForwardedCaller(request.caller, sender) : sender;
     const method = this.#forwardable.get(request.method);
     if (method === undefined) throw invalidArgument('method', 'is none that can be forwarded');
     const { nodeId } = this.options;
     if (request.node === nodeId) {
-      Object.assign(call, { request: bufferOf(request.request) });
-      const handler = this.#admit(caller, method);
-      handler(call, (error, answer) => {
+      Object.assign(call, { request: asBuffer(request.request) });
+      const handler = this.#authorize(caller, method);
+      handler(call, (error, response) => {
         if (error) return void call.emit('error', error);
-        call.write(answer as Buffer);
+        call.write(response as Buffer);
         call.end();
       });
     } else if (request.caller) {
@@ -145,15 +145,15 @@ export class Gate<Services> {
    * trusted only if `sender` has a node certificate: a node already has all permissions, so it
    * gains none by naming another caller. The audit log names both.
    */
-  #vouchedFor(told: v1.IForwardedCaller, sender: Caller): Caller {
-    const from = `${told.from?.slice(0, 64)} through ${sender.principal?.name ?? sender.from}`;
+  #resolveForwardedCaller(claimed: v1.IForwardedCaller, sender: Caller): Caller {
+    const from = `${claimed.from?.slice(0, 64)} through ${sender.principal?.name ?? sender.from}`;
     if (sender.principal === undefined) return { from, principal: undefined };
-    const forbidden = this.#guardOf(sender).checkMethod('Cluster.Forward for others', 'node');
+    const forbidden = this.#createGuard(sender).checkMethod('Cluster.Forward for others', 'node');
     if (forbidden !== undefined) throw forbidden;
-    const { role, name, serial, notBeforeMs } = told as v1.ForwardedCaller;
+    const { role, name, serial, notBeforeMs } = claimed as v1.ForwardedCaller;
     const principal = { role, name, serial, notBeforeMs };
     // The forwarding node may not have read a revocation yet.
-    const revoked = this.options.access?.revocations.refusalOf(principal);
+    const revoked = this.options.access?.revocations.findRejectionReason(principal);
     if (revoked === undefined) return { from, principal };
     this.options.access?.audit.record({ audit: 'refused', principal, from, message: revoked });
     throw new KvError('UNAUTHENTICATED', revoked);

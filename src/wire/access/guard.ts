@@ -9,11 +9,11 @@ import type { Revocations } from '../../core/access/revocations.js';
 import type { Role, Roles } from '../../core/access/roles.js';
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError, type ErrorCode } from '../../core/errors.js';
-import { isProbe, isReserved } from '../../core/reserved-keys.js';
+import { isProbeKey, isReserved } from '../../core/reserved-keys.js';
 import { compareKeys } from '../../core/scans/key-range.js';
 import type { AuditLog } from '../../io/audit-log.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { Right } from './method-rules.js';
+import type { MethodPermission } from './method-rules.js';
 
 /** The state that a node with a TLS identity needs to authorize calls. */
 export interface AccessControl {
@@ -27,11 +27,11 @@ export interface AccessControl {
   readonly membersWithoutRoles: () => readonly string[];
   readonly audit: AuditLog;
   /** Called for each call that a role's rate limit rejects. */
-  onLimited?(role: string): void;
+  onRateLimited?(role: string): void;
 }
 
 /** The role of plaintext connections, if the node accepts them: all methods and all user keys. */
-const WITHOUT_TLS: Role = { grant: ADMIN_GRANT, rate: undefined };
+const PLAINTEXT_ROLE: Role = { grant: ADMIN_GRANT, rate: undefined };
 
 /**
  * Checks each call of one connection against the rules that are current at that time. Every check
@@ -41,7 +41,7 @@ const WITHOUT_TLS: Role = { grant: ADMIN_GRANT, rate: undefined };
 export class Guard {
   /** The caller's cached role. It is looked up again when the roles differ from `#cachedRoles`. */
   #role: Role | undefined;
-  #foundIn: Roles | undefined;
+  #cachedRoles: Roles | undefined;
 
   /** `access` is undefined on a node without a TLS identity. */
   constructor(
@@ -50,18 +50,18 @@ export class Guard {
     private readonly clock: Clock,
   ) {}
 
-  checkMethod(call: string, right: Right): KvError | undefined {
-    if (right === 'any' || right === 'keys') return undefined;
-    if (right === 'node') {
+  checkMethod(call: string, permission: MethodPermission): KvError | undefined {
+    if (permission === 'any' || permission === 'keys') return undefined;
+    if (permission === 'node') {
       // This check cannot wait for the access record, which nodes read from each other.
       const { principal } = this.caller;
       if (principal === undefined || principal.role === 'node') return undefined;
       return this.#forbid(call, `may not call ${call}, which is for nodes`);
     }
     const role = this.#currentRole();
-    if (role === undefined) return this.#whyNoRole(call);
+    if (role === undefined) return this.#missingRoleError(call);
     if (!role.grant.isAdmin) return this.#forbid(call, `may not call ${call}, which needs admin`);
-    if (right === 'audited') this.recordAction(call, `called ${call}`);
+    if (permission === 'audited') this.recordAction(call, `called ${call}`);
     return undefined;
   }
 
@@ -74,30 +74,30 @@ export class Guard {
 
   checkKey(call: string, key: Uint8Array, use: 'read' | 'write'): KvError | undefined {
     const role = this.#currentRole();
-    if (role === undefined) return this.#whyNoRole(call);
+    if (role === undefined) return this.#missingRoleError(call);
     const { grant } = role;
     if (use === 'read' ? grant.mayRead(key) : grant.mayWrite(key)) return undefined;
     if (!isReserved(key)) {
-      return this.#forbid(call, `may not ${use} this key; ${allowedTo(use, grant)}`, key);
+      return this.#forbid(call, `may not ${use} this key; ${describeAllowedKeys(use, grant)}`, key);
     }
     // A role that may write all user keys (the empty prefix) may also write the reserved keys that
     // `kvctl doctor --probe` uses.
-    if (isProbe(key) && grant.rules.write.includes('')) return undefined;
+    if (isProbeKey(key) && grant.rules.write.includes('')) return undefined;
     if (compareKeys(key, ACCESS_KEY) !== 0) {
       return this.#forbid(call, `may not ${use} this key, which belongs to the store itself`, key);
     }
     // The access record holds no secrets, and backups must include it without admin permissions.
     const isAllowed = use === 'read' ? grant.mayScan(NO_BYTES, NO_BYTES) : grant.isAdmin;
-    if (isAllowed && role !== WITHOUT_TLS) return undefined;
+    if (isAllowed && role !== PLAINTEXT_ROLE) return undefined;
     const needs = use === 'read' ? 'admin or the right to read all keys' : 'admin';
     return this.#forbid(call, `may not ${use} the access record, which needs ${needs}`, key);
   }
 
   checkRange(call: string, gte: Uint8Array, lt: Uint8Array): KvError | undefined {
     const role = this.#currentRole();
-    if (role === undefined) return this.#whyNoRole(call);
+    if (role === undefined) return this.#missingRoleError(call);
     if (role.grant.mayScan(gte, lt)) return undefined;
-    const allowed = allowedTo('read', role.grant);
+    const allowed = describeAllowedKeys('read', role.grant);
     return this.#forbid(
       call,
       `may not read this range, which must lie in one prefix; ${allowed}`,
@@ -109,8 +109,8 @@ export class Guard {
    * Returns the caller's role, or the error that explains why it has none. The role is a different
    * object after the rules have changed.
    */
-  roleFor(call: string): Role | KvError {
-    return this.#currentRole() ?? this.#whyNoRole(call);
+  resolveRole(call: string): Role | KvError {
+    return this.#currentRole() ?? this.#missingRoleError(call);
   }
 
   /**
@@ -119,9 +119,9 @@ export class Guard {
    */
   checkRate(): KvError | undefined {
     const rate = this.#role?.rate;
-    if (rate === undefined || rate.take(this.clock.monotonicMs())) return undefined;
+    if (rate === undefined || rate.tryAcquire(this.clock.monotonicMs())) return undefined;
     const role = this.caller.principal?.role ?? '';
-    this.access?.onLimited?.(role);
+    this.access?.onRateLimited?.(role);
     return new KvError(
       'OVERLOADED',
       `role ${role} is limited to ${rate.perSecond} calls a second on each node`,
@@ -129,28 +129,28 @@ export class Guard {
   }
 
   /** Writes an administrative action of the caller to the audit log. */
-  recordAction(call: string, did: string): void {
+  recordAction(call: string, action: string): void {
     const { principal, from } = this.caller;
-    const message = `${this.#who} ${did}`;
+    const message = `${this.#callerDescription} ${action}`;
     this.access?.audit.record({ audit: 'admin', principal, from, call, message });
   }
 
   #currentRole(): Role | undefined {
     const { principal } = this.caller;
-    if (principal === undefined) return WITHOUT_TLS;
+    if (principal === undefined) return PLAINTEXT_ROLE;
     const roles = this.access?.roles();
-    if (roles !== this.#foundIn) {
-      this.#foundIn = roles;
+    if (roles !== this.#cachedRoles) {
+      this.#cachedRoles = roles;
       // A revocation closes the connection, but calls that were already read may still arrive.
-      this.#role = this.#revocation === undefined ? roles?.get(principal.role) : undefined;
+      this.#role = this.#revocationReason === undefined ? roles?.get(principal.role) : undefined;
     }
     return this.#role;
   }
 
-  #whyNoRole(call: string): KvError {
-    const revocation = this.#revocation;
+  #missingRoleError(call: string): KvError {
+    const revocation = this.#revocationReason;
     if (revocation !== undefined) return this.#deny('UNAUTHENTICATED', call, revocation);
-    if (this.#foundIn === undefined) {
+    if (this.#cachedRoles === undefined) {
       return new KvError(
         'UNAVAILABLE',
         'the node has not read the access record from a quorum yet',
@@ -162,12 +162,12 @@ export class Guard {
     return this.#deny('UNAVAILABLE', call, message);
   }
 
-  get #revocation(): string | undefined {
+  get #revocationReason(): string | undefined {
     const { principal } = this.caller;
-    return principal && this.access?.revocations.refusalOf(principal);
+    return principal && this.access?.revocations.findRejectionReason(principal);
   }
 
-  get #who(): string {
+  get #callerDescription(): string {
     const { principal } = this.caller;
     return principal
       ? `${principal.name} (role ${principal.role})`
@@ -175,7 +175,7 @@ export class Guard {
   }
 
   #forbid(call: string, what: string, key?: Uint8Array): KvError {
-    return this.#deny('FORBIDDEN', call, `${this.#who} ${what}`, key);
+    return this.#deny('FORBIDDEN', call, `${this.#callerDescription} ${what}`, key);
   }
 
   #deny(code: ErrorCode, call: string, message: string, key?: Uint8Array): KvError {
@@ -185,7 +185,7 @@ export class Guard {
   }
 }
 
-function allowedTo(use: 'read' | 'write', { rules: { read, write } }: Grant): string {
+function describeAllowedKeys(use: 'read' | 'write', { rules: { read, write } }: Grant): string {
   const prefixes = use === 'read' ? [...read, ...write] : write;
   if (prefixes.length === 0) return `it may ${use} nothing`;
   return `it may ${use} keys that begin with ${prefixes.map((each) => JSON.stringify(each)).join(', ')}`;

@@ -1,16 +1,16 @@
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
-import { ANSWERED } from '../../core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
 import type { Version } from '../../core/records/version.js';
-import { isProbe, isReserved } from '../../core/reserved-keys.js';
+import { isProbeKey, isReserved } from '../../core/reserved-keys.js';
 import {
   operationName,
-  SUCCEEDED,
+  SUCCESS_RESPONSE,
   type GroupRange,
-  type NodeAnswer,
+  type NodeResponse,
   type NodeFailure,
   type NodeGroupPoll,
-  type PageAnswer,
+  type PageResponse,
   type PageRequest,
   type Welcome,
 } from '../../io/messages/link.js';
@@ -42,8 +42,8 @@ export class GuardedBackend implements KvBackend {
         ? this.#checkCommit(operation)
         : guard.checkKey(operationName(kind), key, kind === 'get' ? 'read' : 'write')) ??
       guard.checkRate();
-    if (refusal !== undefined) operation.onAnswer(answerOf(refusal));
-    else if (kind === 'put' && isReserved(key) && !isProbe(key)) this.#changeAccess(operation);
+    if (refusal !== undefined) operation.onResponse(toErrorResponse(refusal));
+    else if (kind === 'put' && isReserved(key) && !isProbeKey(key)) this.#changeAccess(operation);
     else this.backend.execute(operation);
   }
 
@@ -51,7 +51,7 @@ export class GuardedBackend implements KvBackend {
     this.backend.cancel(operation);
   }
 
-  async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer> {
+  async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     if (request.kind === 'group-poll') return this.#poll(request, deadlineMs, signal);
     const { guard } = this;
     const refusal =
@@ -59,11 +59,11 @@ export class GuardedBackend implements KvBackend {
       // Waiting in a lock's queue delays other clients, so it requires write permission.
       (request.kind === 'lock-wait' ? guard.checkKey('scan', request.gte, 'write') : undefined) ??
       guard.checkRate();
-    if (refusal !== undefined) return failureOf(refusal);
+    if (refusal !== undefined) return toNodeFailure(refusal);
     const page = await this.backend.page(request, deadlineMs, signal);
     // A watch may have waited a long time for its page, so check again in case the rules changed.
-    const since = guard.checkRange('scan', request.gte, request.lt);
-    return since === undefined ? page : failureOf(since);
+    const laterRefusal = guard.checkRange('scan', request.gte, request.lt);
+    return laterRefusal === undefined ? page : toNodeFailure(laterRefusal);
   }
 
   stamp(): Promise<Version> {
@@ -79,12 +79,12 @@ export class GuardedBackend implements KvBackend {
     request: NodeGroupPoll,
     deadlineMs: number,
     signal?: CallSignal,
-  ): Promise<PageAnswer> {
+  ): Promise<PageResponse> {
     const { guard } = this;
-    const role = guard.roleFor('scan');
-    if (role instanceof KvError) return failureOf(role);
+    const role = guard.resolveRole('scan');
+    if (role instanceof KvError) return toNodeFailure(role);
     const refusal = guard.checkRate();
-    if (refusal !== undefined) return failureOf(refusal);
+    if (refusal !== undefined) return toNodeFailure(refusal);
     const added: GroupRange[] = [];
     const forbidden: number[] = [];
     for (const range of request.group.added) {
@@ -93,19 +93,19 @@ export class GuardedBackend implements KvBackend {
     }
     const checked = { ...request, group: { ...request.group, added }, role, forbidden };
     const page = await this.backend.page(checked, deadlineMs, signal);
-    if (guard.roleFor('scan') === role) return page;
-    return failureOf(
+    if (guard.resolveRole('scan') === role) return page;
+    return toNodeFailure(
       new KvError('STALE', 'the access rules have changed; begin a new watch group'),
     );
   }
 
   /** Checks every key of a transaction. One missing permission rejects the whole transaction. */
-  #checkCommit({ key: first, record }: KvOperation): KvError | undefined {
+  #checkCommit({ key: firstKey, record }: KvOperation): KvError | undefined {
     // An undecodable transaction is checked as a write of its first key. The coordinator then
     // rejects it.
-    const parts = decodeTransaction(first, record)?.parts ?? [{ key: first, write: {} }];
+    const items = decodeTransaction(firstKey, record)?.items ?? [{ key: firstKey, write: {} }];
     let refusal: KvError | undefined;
-    for (const { key, write } of parts)
+    for (const { key, write } of items)
       refusal ??= this.guard.checkKey('commit', key, write ? 'write' : 'read');
     return refusal;
   }
@@ -118,28 +118,29 @@ export class GuardedBackend implements KvBackend {
     const { guard } = this;
     let changes: readonly string[];
     try {
-      const older = guard.access?.membersWithoutRoles() ?? [];
-      changes = checkAccessChange(operation, this.welcome(), older);
+      const membersWithoutRoles = guard.access?.membersWithoutRoles() ?? [];
+      changes = checkAccessChange(operation, this.welcome(), membersWithoutRoles);
     } catch (error) {
-      operation.onAnswer(answerOf(toKvError(error)));
+      operation.onResponse(toErrorResponse(toKvError(error)));
       return;
     }
-    const onAnswer = (answer: NodeAnswer): void => {
-      const isApplied = answer.result === ANSWERED.applied;
-      if (isApplied || answer.outcome === 'unknown') {
-        for (const did of changes) guard.recordAction('put', isApplied ? did : `may have ${did}`);
+    const onResponse = (response: NodeResponse): void => {
+      const isApplied = response.result === RESULT_CODES.applied;
+      if (isApplied || response.outcome === 'unknown') {
+        for (const change of changes)
+          guard.recordAction('put', isApplied ? change : `may have ${change}`);
       }
-      operation.onAnswer(answer);
+      operation.onResponse(response);
     };
     const { kind, key, record, options, fresh, deadlineMs } = operation;
-    this.backend.execute({ kind, key, record, options, fresh, deadlineMs, onAnswer });
+    this.backend.execute({ kind, key, record, options, fresh, deadlineMs, onResponse });
   }
 }
 
-function answerOf({ code, message }: KvError): NodeAnswer {
-  return { ...SUCCEEDED, code, message };
+function toErrorResponse({ code, message }: KvError): NodeResponse {
+  return { ...SUCCESS_RESPONSE, code, message };
 }
 
-function failureOf({ code, message }: KvError): NodeFailure {
+function toNodeFailure({ code, message }: KvError): NodeFailure {
   return { kind: 'failure', code, outcome: 'none', message };
 }

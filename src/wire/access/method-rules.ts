@@ -9,7 +9,7 @@ import type {
 } from '../messages/services.js';
 
 /** The permission that a caller needs to start a gRPC method. */
-export type Right =
+export type MethodPermission =
   /** Any connection that the node has accepted. */
   | 'any'
   /** Like `any`, but the {@link Guard} then checks each key and range in the call. */
@@ -22,9 +22,9 @@ export type Right =
   | 'node';
 
 /** Maps every method of a service to its permission. Omitting a method is a compile error. */
-export type Rights<Service> = Readonly<Record<keyof Service, Right>>;
+export type ServicePermissions<Service> = Readonly<Record<keyof Service, MethodPermission>>;
 
-export const KV_RIGHTS: Rights<typeof KV_SERVICE> = {
+export const KV_PERMISSIONS: ServicePermissions<typeof KV_SERVICE> = {
   get: 'keys',
   put: 'keys',
   delete: 'keys',
@@ -37,9 +37,9 @@ export const KV_RIGHTS: Rights<typeof KV_SERVICE> = {
   channel: 'keys',
 };
 
-export const PEER_RIGHTS: Rights<typeof PEER_SERVICE> = { channel: 'node' };
+export const PEER_PERMISSIONS: ServicePermissions<typeof PEER_SERVICE> = { channel: 'node' };
 
-export const CLUSTER_RIGHTS: Rights<typeof CLUSTER_SERVICE> = {
+export const CLUSTER_PERMISSIONS: ServicePermissions<typeof CLUSTER_SERVICE> = {
   describe: 'any',
   status: 'any',
   explain: 'keys',
@@ -57,7 +57,7 @@ export const CLUSTER_RIGHTS: Rights<typeof CLUSTER_SERVICE> = {
   forward: 'any',
 };
 
-export const ADMIN_RIGHTS: Rights<typeof ADMIN_SERVICE> = {
+export const ADMIN_PERMISSIONS: ServicePermissions<typeof ADMIN_SERVICE> = {
   getFaults: 'admin',
   // Not `audited`, because the handler writes its own audit event, which lists the faults.
   setFaults: 'admin',

@@ -6,7 +6,7 @@
 import { invalidArgument } from '../../core/errors.js';
 import type { KeyRecord } from '../../core/records/key-record.js';
 import { FrameReader } from './frame-reader.js';
-import { LARGE_RECORD_BYTES, type Body } from './frame-writer.js';
+import { LARGE_RECORD_BYTES, type FrameBody } from './frame-writer.js';
 import { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { elementSize, putElement } from '../messages/protobuf-fields.js';
@@ -20,20 +20,20 @@ const MAX_ID = 0xffff_ffff;
  * All calls in a batch get the deadline of the first. Another call can join only if its deadline is
  * later by at most this time, and by at most the following fraction of the remaining time.
  */
-const MAX_SPREAD_MS = 10;
-const MAX_SPREAD_SHARE = 1 / 16;
+const MAX_DEADLINE_SPREAD_MS = 10;
+const MAX_DEADLINE_SPREAD_FRACTION = 1 / 16;
 
 /**
  * The writes that follow the first one in a batch. Its encoding is identical to that of the
  * protobuf message `More`.
  */
-export class RestOfBatch implements Body {
+export class BatchTail implements FrameBody {
   readonly #writes: KeyRecord[] = [];
   length = 0;
   /** An upper bound on the size that these calls would have in a frame if they were not batched. */
   frameBytes = 0;
 
-  get calls(): number {
+  get callCount(): number {
     return this.#writes.length;
   }
 
@@ -44,10 +44,10 @@ export class RestOfBatch implements Body {
   }
 
   writeTo(out: Uint8Array, start: number): void {
-    let at = start;
+    let offset = start;
     for (const { key, record } of this.#writes) {
-      at = putElement(out, at, WRITES_TAG, key);
-      at = putElement(out, at, WRITES_TAG, record);
+      offset = putElement(out, offset, WRITES_TAG, key);
+      offset = putElement(out, offset, WRITES_TAG, record);
     }
   }
 }
@@ -57,45 +57,46 @@ export class RestOfBatch implements Body {
  * of `maxBytes`. `remainingMs` is the time until the first call's deadline. Returns undefined if
  * there are no such calls.
  */
-export function takeRest(
+export function collectBatchTail(
   queue: readonly OutgoingCall[],
   first: number,
-  leftMs: number,
-  roomBytes: number,
-): RestOfBatch | undefined {
+  remainingMs: number,
+  maxBytes: number,
+): BatchTail | undefined {
   const call = queue[first] as OutgoingCall;
-  const latestMs = call.deadlineMs + Math.min(leftMs * MAX_SPREAD_SHARE, MAX_SPREAD_MS);
-  let rest: RestOfBatch | undefined;
+  const latestMs =
+    call.deadlineMs + Math.min(remainingMs * MAX_DEADLINE_SPREAD_FRACTION, MAX_DEADLINE_SPREAD_MS);
+  let tail: BatchTail | undefined;
   const end = Math.min(queue.length, first + MAX_BATCH_CALLS);
   for (let i = first + 1; i < end; i++) {
     const next = queue[i] as OutgoingCall;
     const { deadlineMs } = next;
     if (next.id !== call.id + i - first || next.frameBytes >= LARGE_RECORD_BYTES) break;
     if (deadlineMs < call.deadlineMs || deadlineMs > latestMs) break;
-    const write = call.batchedWith(next);
-    if (write === undefined || (rest?.frameBytes ?? 0) + next.frameBytes > roomBytes) break;
-    rest ??= new RestOfBatch();
-    rest.add(next, write);
+    const write = call.tryBatch(next);
+    if (write === undefined || (tail?.frameBytes ?? 0) + next.frameBytes > maxBytes) break;
+    tail ??= new BatchTail();
+    tail.add(next, write);
   }
-  return rest;
+  return tail;
 }
 
 /**
  * Decodes the tail of a batch as alternating keys and records, which are views into the body.
  * Throws INVALID_ARGUMENT if the body is malformed.
  */
-export function decodeRest({ id, body }: v1.Call): readonly Uint8Array[] {
+export function decodeBatchTail({ id, body }: v1.Call): readonly Uint8Array[] {
   let writes: readonly Uint8Array[];
   try {
     ({ writes } = v1.More.decode(new FrameReader(body)));
   } catch (cause) {
-    throw badBody(`not a valid quorate.v1.More (${String(cause)})`);
+    throw invalidBodyError(`not a valid quorate.v1.More (${String(cause)})`);
   }
   if (writes.length % 2 !== 0)
-    throw badBody(`${writes.length} keys and records, they must come in pairs`);
+    throw invalidBodyError(`${writes.length} keys and records, they must come in pairs`);
   const calls = 1 + writes.length / 2;
   if (calls > MAX_BATCH_CALLS)
-    throw badBody(`a batch of ${calls} calls, the limit is ${MAX_BATCH_CALLS}`);
+    throw invalidBodyError(`a batch of ${calls} calls, the limit is ${MAX_BATCH_CALLS}`);
   if (id + calls - 1 > MAX_ID) {
     const problem = `a batch of ${calls} calls from id ${id} exceeds the highest id, ${MAX_ID}`;
     throw invalidArgument('calls.id', problem);
@@ -103,6 +104,6 @@ export function decodeRest({ id, body }: v1.Call): readonly Uint8Array[] {
   return writes;
 }
 
-function badBody(problem: string): Error {
+function invalidBodyError(problem: string): Error {
   return invalidArgument('calls.body', problem);
 }

@@ -10,19 +10,24 @@ import { v1 } from '../messages/messages.js';
  * Returns the size of the stored records that a call will read, as far as the key index knows it.
  * Returns 0 if all stored records are too small to be charged.
  */
-export function bytesReadBy(call: v1.Call, sizes: RecordSizes): number {
-  if (sizes.largest <= SMALL_BYTES) return 0;
+export function estimateReadBytes(call: v1.Call, sizes: RecordSizes): number {
+  if (sizes.maxEntryBytes <= SMALL_BYTES) return 0;
   const { kind, key } = call;
-  if (kind === v1.CallKind.CALL_COMMIT) return bytesOfCommit(key, call.record, sizes);
+  if (kind === v1.CallKind.CALL_COMMIT) return estimateCommitReadBytes(key, call.record, sizes);
   // A linearizable put runs a Paxos round, which reads the current record.
-  const isRound = kind === v1.CallKind.CALL_PUT && call.consistency === v1.Consistency.LINEARIZABLE;
-  return isRound || readsRecord(kind) ? sizes.sizeOf(key) : 0;
+  const isPaxosRound =
+    kind === v1.CallKind.CALL_PUT && call.consistency === v1.Consistency.LINEARIZABLE;
+  return isPaxosRound || readsRecord(kind) ? sizes.sizeOf(key) : 0;
 }
 
 /** Returns the total size of the stored records of all keys in an encoded transaction. */
-export function bytesOfCommit(first: Uint8Array, record: Uint8Array, sizes: RecordSizes): number {
-  const parts = decodeTransaction(first, record)?.parts ?? [];
-  return parts.reduce((sum, { key }) => sum + sizes.sizeOf(key), 0);
+export function estimateCommitReadBytes(
+  firstKey: Uint8Array,
+  record: Uint8Array,
+  sizes: RecordSizes,
+): number {
+  const items = decodeTransaction(firstKey, record)?.items ?? [];
+  return items.reduce((sum, { key }) => sum + sizes.sizeOf(key), 0);
 }
 
 function readsRecord(kind: v1.CallKind): boolean {

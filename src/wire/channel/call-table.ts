@@ -18,7 +18,7 @@ export const DEFAULT_CHANNEL_BOUNDS: ChannelBounds = { calls: 16_384, bytes: 64 
 /**
  * The minimum interval between deadline checks, so a call may fail this long after its deadline.
  */
-const SWEEP_EVERY_MS = 10;
+const MIN_DEADLINE_CHECK_INTERVAL_MS = 10;
 const MAX_ID = 0xffff_ffff;
 
 export interface CallTableOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
@@ -40,9 +40,9 @@ export class CallTable {
    * No call has an earlier deadline than this. The next deadline check is scheduled for this time.
    */
   #earliestDeadlineMs = Infinity;
-  #cancelSweep: CancelTimer | undefined;
+  #cancelDeadlineCheck: CancelTimer | undefined;
   /** Failures to deliver in the next event loop turn. */
-  readonly #late: (() => void)[] = [];
+  readonly #pendingFailures: (() => void)[] = [];
   #onIdle: (() => void) | undefined;
 
   constructor(private readonly options: CallTableOptions) {}
@@ -73,7 +73,7 @@ export class CallTable {
     call.id = id;
     this.#calls.add(call);
     this.#bytes += call.frameBytes;
-    if (call.deadlineMs < this.#earliestDeadlineMs) this.#sweepAt(call.deadlineMs);
+    if (call.deadlineMs < this.#earliestDeadlineMs) this.#scheduleDeadlineCheck(call.deadlineMs);
     return true;
   }
 
@@ -87,7 +87,7 @@ export class CallTable {
   }
 
   /** Removes a call without notifying it. The caller then delivers its response or failure. */
-  forget(call: OutgoingCall): void {
+  remove(call: OutgoingCall): void {
     this.#calls.delete(call.id);
     this.#bytes -= call.frameBytes;
     call.id = 0;
@@ -96,13 +96,13 @@ export class CallTable {
 
   /** Removes the call and fails it. */
   fail(call: OutgoingCall, code: ErrorCode, message: string): void {
-    this.forget(call);
+    this.remove(call);
     this.failLater(call, code, message);
   }
 
   failAll(code: ErrorCode, message: string): void {
     for (const call of this.#calls.list()) this.fail(call, code, message);
-    this.#sweepAt(Infinity);
+    this.#scheduleDeadlineCheck(Infinity);
   }
 
   /**
@@ -111,42 +111,45 @@ export class CallTable {
    */
   failLater(call: OutgoingCall, code: ErrorCode, message: string): void {
     const { written } = call;
-    this.#late.push(() => call.failed(code, message, written));
-    if (this.#late.length === 1) this.options.timers.turn(this.#deliverLate);
+    this.#pendingFailures.push(() => call.onFailure(code, message, written));
+    if (this.#pendingFailures.length === 1) this.options.timers.turn(this.#deliverFailures);
   }
 
   /** Resolves when no call is in flight, or after `graceMs`. */
-  idle(graceMs: number): Promise<void> {
+  waitUntilIdle(graceMs: number): Promise<void> {
     if (this.#calls.size === 0) return Promise.resolve();
     return new Promise((resolve) => {
       const cancelTimer = this.options.timers.after(graceMs, resolve);
-      const earlier = this.#onIdle;
+      const previousOnIdle = this.#onIdle;
       this.#onIdle = () => {
-        earlier?.();
+        previousOnIdle?.();
         cancelTimer();
         resolve();
       };
     });
   }
 
-  readonly #deliverLate = (): void => {
-    for (const fail of this.#late.splice(0)) fail();
+  readonly #deliverFailures = (): void => {
+    for (const fail of this.#pendingFailures.splice(0)) fail();
   };
 
   /**
    * Schedules the next deadline check. One timer serves all calls, and it keeps running when they
    * complete, so that a call rarely needs to set a timer.
    */
-  #sweepAt(deadlineMs: number): void {
+  #scheduleDeadlineCheck(deadlineMs: number): void {
     this.#earliestDeadlineMs = deadlineMs;
-    this.#cancelSweep?.();
+    this.#cancelDeadlineCheck?.();
     if (deadlineMs === Infinity) return;
     const { clock, timers } = this.options;
-    const delayMs = Math.max(Math.ceil(deadlineMs - clock.monotonicMs()), SWEEP_EVERY_MS);
-    this.#cancelSweep = timers.after(delayMs, this.#sweep);
+    const delayMs = Math.max(
+      Math.ceil(deadlineMs - clock.monotonicMs()),
+      MIN_DEADLINE_CHECK_INTERVAL_MS,
+    );
+    this.#cancelDeadlineCheck = timers.after(delayMs, this.#checkDeadlines);
   }
 
-  readonly #sweep = (): void => {
+  readonly #checkDeadlines = (): void => {
     const { endpoint, clock } = this.options;
     const nowMs = clock.monotonicMs();
     let earliestMs = Infinity;
@@ -156,6 +159,6 @@ export class CallTable {
         this.fail(call, 'TIMED_OUT', `${what} ${endpoint} by the deadline`);
       } else if (call.deadlineMs < earliestMs) earliestMs = call.deadlineMs;
     }
-    this.#sweepAt(earliestMs);
+    this.#scheduleDeadlineCheck(earliestMs);
   };
 }

@@ -1,4 +1,4 @@
-const FIRST_SLOTS = 64;
+const INITIAL_SLOTS = 64;
 const MAX_SLOTS = 65_536;
 
 /**
@@ -12,15 +12,15 @@ const MAX_SLOTS = 65_536;
  * full garbage collection.
  */
 export class CallsById<Call extends { readonly id: number }> {
-  #slots = emptySlots<Call>(FIRST_SLOTS);
-  readonly #displaced = new Map<number, Call>();
+  #slots = emptySlots<Call>(INITIAL_SLOTS);
+  readonly #overflow = new Map<number, Call>();
   size = 0;
   #lastId = 0;
 
   get(id: number): Call | undefined {
     const call = this.#slots[this.#slotOf(id)];
     if (call?.id === id) return call;
-    return this.#displaced.size === 0 ? undefined : this.#displaced.get(id);
+    return this.#overflow.size === 0 ? undefined : this.#overflow.get(id);
   }
 
   has(id: number): boolean {
@@ -34,19 +34,19 @@ export class CallsById<Call extends { readonly id: number }> {
     this.#lastId = call.id;
     const slot = this.#slotOf(call.id);
     if (this.#slots[slot] === undefined) this.#slots[slot] = call;
-    else this.#displaced.set(call.id, call);
+    else this.#overflow.set(call.id, call);
   }
 
   delete(id: number): void {
     const slot = this.#slotOf(id);
     if (this.#slots[slot]?.id === id) this.#slots[slot] = undefined;
-    else if (!this.#displaced.delete(id)) return;
+    else if (!this.#overflow.delete(id)) return;
     this.size -= 1;
   }
 
   clear(): void {
-    this.#slots = emptySlots(FIRST_SLOTS);
-    this.#displaced.clear();
+    this.#slots = emptySlots(INITIAL_SLOTS);
+    this.#overflow.clear();
     this.size = 0;
   }
 
@@ -57,7 +57,7 @@ export class CallsById<Call extends { readonly id: number }> {
       const call = this.#slots[this.#slotOf(this.#lastId + i)];
       if (call !== undefined) calls.push(call);
     }
-    for (const call of this.#displaced.values()) calls.push(call);
+    for (const call of this.#overflow.values()) calls.push(call);
     return calls;
   }
 
@@ -66,9 +66,9 @@ export class CallsById<Call extends { readonly id: number }> {
   }
 
   #grow(): void {
-    const before = this.#slots;
-    this.#slots = emptySlots(2 * before.length);
-    for (const call of before) if (call !== undefined) this.#slots[this.#slotOf(call.id)] = call;
+    const oldSlots = this.#slots;
+    this.#slots = emptySlots(2 * oldSlots.length);
+    for (const call of oldSlots) if (call !== undefined) this.#slots[this.#slotOf(call.id)] = call;
   }
 }
 

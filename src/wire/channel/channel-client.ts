@@ -3,7 +3,7 @@
 // call each other. Each stream starts with a handshake: the client sends a hello, and the server
 // returns a welcome.
 
-import { KvError, refusesLink, type ErrorCode } from '../../core/errors.js';
+import { KvError, isConnectionRejected, type ErrorCode } from '../../core/errors.js';
 import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
 import { FRAME_CUT_BYTES, type Limits } from '../../core/limits.js';
 import type { ConnectStep, LinkState, Welcome } from '../../io/messages/link.js';
@@ -14,32 +14,32 @@ import { CallTable, DEFAULT_CHANNEL_BOUNDS, type ChannelBounds } from './call-ta
 import { ClientStream, type ClientStreamListener } from './client-stream.js';
 import {
   isForeign,
-  LinkLife,
-  type LinkLifeOptions,
-  type LinkUser,
-} from '../connection/link-life.js';
+  ConnectionManager,
+  type ConnectionManagerOptions,
+  type ConnectionUser,
+} from '../connection/connection-manager.js';
 import type { NodeConnection } from '../connection/node-connection.js';
 import { welcomeFromWire } from '../messages/codec.js';
 import { FrameWriter, LARGE_RECORD_BYTES, type OutgoingMessage } from './frame-writer.js';
-import { checkWelcome } from '../messages/greeting.js';
+import { checkWelcome } from '../messages/handshake.js';
 import type { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
-import { MAX_BATCH_CALLS, takeRest } from './batch-frame.js';
+import { MAX_BATCH_CALLS, collectBatchTail } from './batch-frame.js';
 import { toKvError } from '../messages/status.js';
 
 /**
  * The timeout that is sent with a call is shorter than the caller's by up to this much, so that the
  * server's own, more informative timeout error arrives in time.
  */
-const MAX_HEAD_START_MS = 20;
+const MAX_TIMEOUT_MARGIN_MS = 20;
 /**
  * No valid frame responds to more calls than this, because a channel never has that many in flight.
  */
-const MAX_ANSWERED_CALLS = 65_536;
+const MAX_RESPONSES_PER_FRAME = 65_536;
 /** The queue is compacted when its finished calls outnumber the calls in flight by this many. */
-const MAX_ENDED_QUEUED = 1_024;
+const MAX_FINISHED_IN_QUEUE = 1_024;
 
-export interface ChannelClientOptions extends Omit<LinkLifeOptions, 'redials'> {
+export interface ChannelClientOptions extends Omit<ConnectionManagerOptions, 'redials'> {
   /** The gRPC path of the channel. */
   readonly path: string;
   readonly hello: v1.Hello.$Properties;
@@ -53,7 +53,7 @@ export interface ChannelClientOptions extends Omit<LinkLifeOptions, 'redials'> {
    * An incarnation is an id that a node changes when it loses writes. `incarnations` is undefined
    * if they have not changed. `commitCounter` is the number of the sender's last group commit.
    */
-  readonly onSender?: (incarnations: Incarnations | undefined, commitCounter: number) => void;
+  readonly onSenderState?: (incarnations: Incarnations | undefined, commitCounter: number) => void;
   /** Whether to keep reconnecting to a node of another cluster or with an incompatible protocol. */
   readonly retryRefused: boolean;
   readonly limits: Limits;
@@ -65,9 +65,9 @@ export interface ChannelClientOptions extends Omit<LinkLifeOptions, 'redials'> {
  * call is written at most once. If the stream breaks before the response arrives, the call fails,
  * because only the caller knows whether it is safe to retry.
  */
-export class ChannelClient implements ClientStreamListener, LinkUser {
+export class ChannelClient implements ClientStreamListener, ConnectionUser {
   readonly #calls: CallTable;
-  readonly #life: LinkLife;
+  readonly #connections: ConnectionManager;
   /** The active stream. A new stream becomes active when its handshake completes. */
   #stream: ClientStream | undefined;
   #state: LinkState | undefined;
@@ -77,23 +77,23 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
    * When the latest hello was sent. The handshake's round trip is used to estimate the server's
    * clock.
    */
-  #greetedAtMs = 0;
+  #helloSentAtMs = 0;
   /** When a partially transferred frame last made progress, in either direction. */
-  #movedAtMs = -Infinity;
+  #lastProgressAtMs = -Infinity;
 
   /**
    * Calls that have not been written yet. A call that finishes while queued stays here with id 0.
    */
   #queue: OutgoingCall[] = [];
   #cancelledIds: number[] = [];
-  #flushing = false;
+  #isFlushScheduled = false;
 
   constructor(private readonly options: ChannelClientOptions) {
     const { endpoint, bounds = DEFAULT_CHANNEL_BOUNDS, clock, timers } = options;
     this.#calls = new CallTable({ endpoint, bounds, clock, timers });
     const redials = options.retryRefused ? 'always' : 'unless-foreign';
-    this.#life = new LinkLife({ ...options, redials }, this);
-    this.#life.connect();
+    this.#connections = new ConnectionManager({ ...options, redials }, this);
+    this.#connections.connect();
   }
 
   /** Undefined until the first connection attempt has finished. */
@@ -111,22 +111,22 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
    */
   get isTransferring(): boolean {
     return (
-      this.#movedAtMs > -Infinity &&
-      this.options.clock.monotonicMs() - this.#movedAtMs < TRANSFER_GAP_MS
+      this.#lastProgressAtMs > -Infinity &&
+      this.options.clock.monotonicMs() - this.#lastProgressAtMs < TRANSFER_GAP_MS
     );
   }
 
   get step(): ConnectStep {
-    return this.#life.step;
+    return this.#connections.step;
   }
 
   get resolvedAddress(): string | undefined {
-    return this.#life.resolvedAddress;
+    return this.#connections.resolvedAddress;
   }
 
   /** Skips the reconnect backoff, because the node is known to be running again. */
-  hurry(): void {
-    this.#life.hurry();
+  reconnectNow(): void {
+    this.#connections.reconnectNow();
   }
 
   get inFlight(): number {
@@ -141,7 +141,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     if (!this.#admit(call)) return;
     this.#queue.push(call);
     // If the server is not reading, timed-out calls accumulate in the queue.
-    if (this.#queue.length > 2 * this.#calls.size + MAX_ENDED_QUEUED) {
+    if (this.#queue.length > 2 * this.#calls.size + MAX_FINISHED_IN_QUEUE) {
       this.#queue = this.#queue.filter(({ id }) => id !== 0);
     }
     this.#scheduleFlush();
@@ -151,7 +151,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
    * For fault injection: tracks the call as sent but never writes it, so it fails at its deadline
    * as if the network had lost it. Also used to drop the response to a call.
    */
-  swallow(call: OutgoingCall): void {
+  simulateLoss(call: OutgoingCall): void {
     if (this.#admit(call)) call.written = true;
   }
 
@@ -180,54 +180,62 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
     this.#closed = true;
     const message = `the channel to ${this.options.endpoint} was closed`;
     this.#state = closedState('UNAVAILABLE', message, true);
-    this.#life.stop();
-    await this.#calls.idle(graceMs);
-    this.#life.close(new KvError('UNAVAILABLE', message));
+    this.#connections.stop();
+    await this.#calls.waitUntilIdle(graceMs);
+    this.#connections.close(new KvError('UNAVAILABLE', message));
   }
 
-  isWaiting(): boolean {
+  hasCallsInFlight(): boolean {
     return this.#calls.size > 0;
   }
 
   onConnected(connection: NodeConnection): void {
-    this.#greetedAtMs = this.options.clock.monotonicMs();
+    this.#helloSentAtMs = this.options.clock.monotonicMs();
     new ClientStream(connection, this.options, this).write(
       new FrameWriter().hello(this.options.hello),
     );
   }
 
-  onDown(why: KvError): void {
+  onDown(reason: KvError): void {
     this.#stream = undefined;
     this.#queue = [];
     this.#cancelledIds = [];
-    this.#calls.failAll('UNAVAILABLE', why.message);
-    const code = isForeign(why) || refusesLink(why.code) ? why.code : 'UNAVAILABLE';
-    this.#setState(closedState(code, why.message, isForeign(why) && !this.options.retryRefused));
+    this.#calls.failAll('UNAVAILABLE', reason.message);
+    const code =
+      isForeign(reason) || isConnectionRejected(reason.code) ? reason.code : 'UNAVAILABLE';
+    this.#setState(
+      closedState(code, reason.message, isForeign(reason) && !this.options.retryRefused),
+    );
   }
 
-  onPart(): void {
-    this.#movedAtMs = this.options.clock.monotonicMs();
+  onPartialFrame(): void {
+    this.#lastProgressAtMs = this.options.clock.monotonicMs();
   }
 
   onFrame(frame: v1.AnswerFrame, from: ClientStream): void {
-    if (!(from === this.#stream ? this.#readSender(frame, from) : this.#greet(frame, from))) return;
-    const { answers } = frame;
+    if (
+      !(from === this.#stream
+        ? this.#readSenderState(frame, from)
+        : this.#handleWelcome(frame, from))
+    )
+      return;
+    const { answers: responses } = frame;
     // The server sends an empty frame to report that it is still receiving a large frame.
-    if (answers.length === 0 && !frame.welcome) this.onPart();
-    else this.#movedAtMs = -Infinity;
-    let answered = 0;
-    for (let i = 0; i < answers.length; i++) {
-      const answer = answers[i] as v1.Answer;
+    if (responses.length === 0 && !frame.welcome) this.onPartialFrame();
+    else this.#lastProgressAtMs = -Infinity;
+    let responseCount = 0;
+    for (let i = 0; i < responses.length; i++) {
+      const response = responses[i] as v1.Answer;
       // A response also covers the `more` consecutive ids that follow its own.
-      answered += 1 + answer.more;
-      if (answer.more >= MAX_BATCH_CALLS || answered > MAX_ANSWERED_CALLS)
-        return from.connection.end(`answered ${answered} calls in a frame`);
-      for (let id = answer.id; id <= answer.id + answer.more; id++) {
+      responseCount += 1 + response.more;
+      if (response.more >= MAX_BATCH_CALLS || responseCount > MAX_RESPONSES_PER_FRAME)
+        return from.connection.end(`answered ${responseCount} calls in a frame`);
+      for (let id = response.id; id <= response.id + response.more; id++) {
         const call = this.#calls.get(id);
         // The call was cancelled or timed out, and its caller has already received an error.
         if (call === undefined) continue;
-        this.#calls.forget(call);
-        call.answered(answer);
+        this.#calls.remove(call);
+        call.onResponse(response);
       }
     }
     if (frame.closing && this.open) this.#onClosing();
@@ -241,19 +249,19 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
    * Handles the first frame of a stream, which must hold the welcome. Returns false if the stream
    * was closed as a result.
    */
-  #greet(frame: v1.AnswerFrame, stream: ClientStream): boolean {
+  #handleWelcome(frame: v1.AnswerFrame, stream: ClientStream): boolean {
     const { endpoint, checkPeer, clock } = this.options;
     const { connection } = stream;
     if (!frame.welcome) {
       connection.end('sent no greeting in its first frame');
       return false;
     }
-    const roundTripMs = clock.monotonicMs() - this.#greetedAtMs;
+    const roundTripMs = clock.monotonicMs() - this.#helloSentAtMs;
     const welcome = welcomeFromWire(frame.welcome);
     const refusal = checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcome);
     if (refusal !== undefined) connection.end(refusal);
-    if (refusal !== undefined || !this.#life.accept(connection, roundTripMs)) return false;
-    if (!this.#readSender(frame, stream)) return false;
+    if (refusal !== undefined || !this.#connections.accept(connection, roundTripMs)) return false;
+    if (!this.#readSenderState(frame, stream)) return false;
     this.#stream = stream;
     this.#setState({ kind: 'open', welcome, roundTripMs });
     return true;
@@ -263,9 +271,9 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
    * Passes the sender's state to `onSenderState`. Returns false if the frame was malformed, which
    * closes the channel.
    */
-  #readSender(frame: v1.AnswerFrame, from: ClientStream): boolean {
-    const { onSender } = this.options;
-    if (onSender === undefined) return true;
+  #readSenderState(frame: v1.AnswerFrame, from: ClientStream): boolean {
+    const { onSenderState } = this.options;
+    if (onSenderState === undefined) return true;
     let incarnations: Incarnations | undefined;
     try {
       incarnations = incarnationsFromWire(frame);
@@ -273,7 +281,7 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
       from.connection.end(`sent a malformed frame (${toKvError(error).message})`);
       return false;
     }
-    onSender(incarnations, frame.commitCounter);
+    onSenderState(incarnations, frame.commitCounter);
     return true;
   }
 
@@ -299,15 +307,16 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
   #admit(call: OutgoingCall): boolean {
     if (this.open) return this.#calls.admit(call);
     const state = this.#state;
-    const why =
+    const reason =
       state?.kind === 'closed' ? state.message : `${this.options.endpoint} has not greeted yet`;
-    this.#calls.failLater(call, 'UNAVAILABLE', `not connected: ${why}`);
+    this.#calls.failLater(call, 'UNAVAILABLE', `not connected: ${reason}`);
     return false;
   }
 
   #scheduleFlush(): void {
-    if (this.#flushing || this.#stream === undefined || this.#stream.pushedBack) return;
-    this.#flushing = true;
+    if (this.#isFlushScheduled || this.#stream === undefined || this.#stream.isBackpressured)
+      return;
+    this.#isFlushScheduled = true;
     // As in Nagle's algorithm (RFC 896), wait for more calls only if another call is in flight.
     if (this.#calls.size <= 1) afterCallback(this.#flush);
     else this.options.timers.turn(this.#flush);
@@ -315,15 +324,15 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
 
   /** Writes the queued calls as frames, until the stream applies backpressure. */
   readonly #flush = (): void => {
-    this.#flushing = false;
+    this.#isFlushScheduled = false;
     const stream = this.#stream;
-    if (stream === undefined || stream.pushedBack) return;
+    if (stream === undefined || stream.isBackpressured) return;
     const nowMs = this.options.clock.monotonicMs();
     const queue = this.#queue;
-    let frame = new FrameWriter(roomFor(queue, 0));
+    let frame = new FrameWriter(estimateBufferBytes(queue, 0));
     let frameBytes = 0;
     if (this.#cancelledIds.length > 0) {
-      frame.cancelled(this.#cancelledIds);
+      frame.addCancelledIds(this.#cancelledIds);
       this.#cancelledIds = [];
     }
     let next = 0;
@@ -337,25 +346,25 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
       }
       if (frameBytes > 0 && frameBytes + call.frameBytes > FRAME_CUT_BYTES) {
         stream.write(frame);
-        frame = new FrameWriter(roomFor(queue, next));
+        frame = new FrameWriter(estimateBufferBytes(queue, next));
         frameBytes = 0;
-        if (stream.pushedBack) break;
+        if (stream.isBackpressured) break;
       }
       frameBytes += call.frameBytes;
       call.written = true;
-      const leftMs = call.deadlineMs - nowMs;
-      const message: OutgoingMessage = call.message(call.id, timeoutToSend(leftMs));
-      const rest = takeRest(queue, next, leftMs, FRAME_CUT_BYTES - frameBytes);
-      if (rest !== undefined) {
-        message.body = rest;
-        frameBytes += rest.frameBytes;
-        const last = next + rest.calls;
+      const remainingMs = call.deadlineMs - nowMs;
+      const message: OutgoingMessage = call.message(call.id, timeoutToSend(remainingMs));
+      const tail = collectBatchTail(queue, next, remainingMs, FRAME_CUT_BYTES - frameBytes);
+      if (tail !== undefined) {
+        message.body = tail;
+        frameBytes += tail.frameBytes;
+        const last = next + tail.callCount;
         while (next < last) (queue[++next] as OutgoingCall).written = true;
       }
-      frame.call(message);
+      frame.addCall(message);
     }
     if (!frame.empty) stream.write(frame);
-    this.#life.expectAnswer();
+    this.#connections.expectResponse();
     this.#queue = next === queue.length ? [] : queue.slice(next);
   };
 }
@@ -364,19 +373,19 @@ export class ChannelClient implements ClientStreamListener, LinkUser {
  * Estimates the buffer size for the frame that starts at `queue[from]`. Large calls are not
  * counted, because their records are not copied into the buffer.
  */
-function roomFor(queue: readonly OutgoingCall[], from: number): number {
+function estimateBufferBytes(queue: readonly OutgoingCall[], from: number): number {
   let bytes = 0;
-  let room = 0;
+  let bufferBytes = 0;
   for (let i = from; i < queue.length && bytes < FRAME_CUT_BYTES; i++) {
     const { frameBytes } = queue[i] as OutgoingCall;
     bytes += frameBytes;
-    if (frameBytes < LARGE_RECORD_BYTES) room += frameBytes;
+    if (frameBytes < LARGE_RECORD_BYTES) bufferBytes += frameBytes;
   }
-  return room;
+  return bufferBytes;
 }
 
-function timeoutToSend(leftMs: number): number {
-  return Math.max(1, Math.floor(leftMs - Math.min(leftMs / 10, MAX_HEAD_START_MS)));
+function timeoutToSend(remainingMs: number): number {
+  return Math.max(1, Math.floor(remainingMs - Math.min(remainingMs / 10, MAX_TIMEOUT_MARGIN_MS)));
 }
 
 function closedState(code: ErrorCode, message: string, fatal: boolean): LinkState {

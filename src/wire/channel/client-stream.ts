@@ -17,7 +17,7 @@ const MAX_UNWRITTEN_BYTES = 1024 * 1024;
 export interface ClientStreamListener {
   onFrame(frame: v1.AnswerFrame, from: ClientStream): void;
   /** Called when part of a frame has arrived and the rest is still missing. */
-  onPart(): void;
+  onPartialFrame(): void;
   /** Called when the stream accepts frames again after applying backpressure. */
   onWritable(): void;
 }
@@ -31,7 +31,7 @@ export class ClientStream {
   #sentBytes = 0;
   #unwrittenBytes = 0;
   /** Whether the write buffer is full, so that further frames would only wait in it. */
-  pushedBack = false;
+  isBackpressured = false;
 
   constructor(
     readonly connection: NodeConnection,
@@ -46,7 +46,7 @@ export class ClientStream {
     });
     this.#frames = new FrameStream(http2, maxMessageBytes(limits), {
       onFrame: (bytes) => this.#onData(bytes),
-      onPart: () => listener.onPart(),
+      onPartialFrame: () => listener.onPartialFrame(),
       onTooLarge: (problem) => connection.end(`sent ${problem}`),
     });
     this.#frames.bypass(http2);
@@ -58,11 +58,11 @@ export class ClientStream {
     this.#unwrittenBytes += size;
     this.#frames.write(frame, () => {
       this.#unwrittenBytes -= size;
-      if (!this.pushedBack || this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
-      this.pushedBack = false;
+      if (!this.isBackpressured || this.#unwrittenBytes > MAX_UNWRITTEN_BYTES / 2) return;
+      this.isBackpressured = false;
       this.listener.onWritable();
     });
-    this.pushedBack = this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
+    this.isBackpressured = this.#unwrittenBytes > MAX_UNWRITTEN_BYTES;
   }
 
   #onData(bytes: Uint8Array): void {

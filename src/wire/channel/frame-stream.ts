@@ -14,7 +14,7 @@ interface GrpcCall {
 export interface FrameListener {
   onFrame(bytes: Uint8Array): void;
   /** Called when `bytes` of a frame have arrived and the rest is still missing. */
-  onPart?(bytes: number): void;
+  onPartialFrame?(bytes: number): void;
   /** Called when a frame exceeds the size limit. No further frames are delivered. */
   onTooLarge(problem: string): void;
 }
@@ -30,8 +30,8 @@ export interface FrameListener {
 export class FrameStream {
   #http2: Http2Stream | undefined;
   /** The chunks received so far of an incomplete message. */
-  #parts: Uint8Array[] = [];
-  #partsBytes = 0;
+  #chunks: Uint8Array[] = [];
+  #bufferedBytes = 0;
   /**
    * The number of bytes needed for the next step: first the gRPC prefix, then the whole message.
    */
@@ -65,7 +65,7 @@ export class FrameStream {
     if (http2?.sentHeaders === undefined) {
       this.call.write(frame.finish(), onWritten);
     } else if (http2.writable) {
-      const pieces = frame.asMessage();
+      const pieces = frame.toGrpcChunks();
       const last = pieces.pop();
       if (pieces.length > 0) http2.cork();
       for (const piece of pieces) http2.write(piece);
@@ -85,37 +85,37 @@ export class FrameStream {
 
   readonly #onChunk = (chunk: Uint8Array): void => {
     let rest = chunk;
-    while (this.#partsBytes + rest.length >= this.#neededBytes) {
-      const taken = this.#neededBytes - this.#partsBytes;
+    while (this.#bufferedBytes + rest.length >= this.#neededBytes) {
+      const taken = this.#neededBytes - this.#bufferedBytes;
       if (this.#neededBytes === MESSAGE_PREFIX_BYTES) {
         // The prefix is a compression flag byte followed by the message's length.
-        const length = readU32(this.#joined(rest, taken), 1);
-        if (length > this.maxBytes) return this.#refuse(length);
+        const length = readU32(this.#joinChunks(rest, taken), 1);
+        if (length > this.maxBytes) return this.#rejectOversizedFrame(length);
         this.#neededBytes += length;
         if (length > 0) continue;
       }
-      const message = this.#joined(rest, taken);
+      const message = this.#joinChunks(rest, taken);
       rest = taken === rest.length ? NO_BYTES : rest.subarray(taken);
-      if (this.#partsBytes > 0) [this.#parts, this.#partsBytes] = [[], 0];
+      if (this.#bufferedBytes > 0) [this.#chunks, this.#bufferedBytes] = [[], 0];
       this.#neededBytes = MESSAGE_PREFIX_BYTES;
       this.listener.onFrame(message.subarray(MESSAGE_PREFIX_BYTES));
     }
     if (rest.length === 0) return;
-    this.#parts.push(rest);
-    this.#partsBytes += rest.length;
-    this.listener.onPart?.(this.#partsBytes);
+    this.#chunks.push(rest);
+    this.#bufferedBytes += rest.length;
+    this.listener.onPartialFrame?.(this.#bufferedBytes);
   };
 
   /**
    * Returns the buffered chunks followed by the first `bytes` of `rest`. Copies only if chunks are
    * buffered.
    */
-  #joined(rest: Uint8Array, bytes: number): Uint8Array {
+  #joinChunks(rest: Uint8Array, bytes: number): Uint8Array {
     const last = bytes === rest.length ? rest : rest.subarray(0, bytes);
-    return this.#partsBytes === 0 ? last : Buffer.concat([...this.#parts, last]);
+    return this.#bufferedBytes === 0 ? last : Buffer.concat([...this.#chunks, last]);
   }
 
-  #refuse(length: number): void {
+  #rejectOversizedFrame(length: number): void {
     // Keep reading and discard the data, because unread data would block the connection.
     this.#http2?.off('data', this.#onChunk).on('data', () => {});
     this.listener.onTooLarge(`a frame of ${length} bytes, the limit is ${this.maxBytes}`);

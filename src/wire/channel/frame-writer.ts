@@ -6,7 +6,7 @@ import { NO_BYTES } from '../../core/bytes.js';
 import { writeU32 } from '../../core/records/version.js';
 import type { RareOptions } from '../../io/messages/link.js';
 import type { Incarnations } from '../../io/messages/peer.js';
-import { rareOptionsOf, type Exhaustive } from '../messages/call-options.js';
+import { pickRareOptions, type Exhaustive } from '../messages/call-options.js';
 import { v1 } from '../messages/messages.js';
 import {
   bytesSize,
@@ -19,10 +19,10 @@ import {
 } from '../messages/protobuf-fields.js';
 
 /** A message body that writes itself directly into the frame, which saves a copy of a large one. */
-export interface Body {
+export interface FrameBody {
   readonly length: number;
   /** Writes `length` bytes, starting at `offset`. */
-  writeTo(out: Uint8Array, at: number): void;
+  writeTo(out: Uint8Array, offset: number): void;
 }
 
 /** A call to be written into a frame. */
@@ -31,7 +31,7 @@ export interface OutgoingMessage extends Omit<v1.Call.$Properties, 'body' | keyo
    * Rarely used options, present only if one of them is set. The generated encoder encodes them.
    */
   rare?: RareOptions | undefined;
-  body?: Uint8Array | Body | null;
+  body?: Uint8Array | FrameBody | null;
 }
 
 // The fields that `FrameWriter.addCall` encodes. A field that is missing here causes a compile
@@ -42,8 +42,8 @@ type ClientOption = 'consistency' | 'zone' | 'receipt' | 'fresh' | 'rare';
 type ReplicaOption = 'placementVersion' | 'fence' | 'above' | 'seenCommit';
 
 /** A response to be written into a frame. Its data must not change until it has been written. */
-export interface OutgoingAnswer extends Omit<v1.Answer.$Properties, 'body'> {
-  body?: Uint8Array | Body | null;
+export interface OutgoingResponse extends Omit<v1.Answer.$Properties, 'body'> {
+  body?: Uint8Array | FrameBody | null;
 }
 
 /**
@@ -52,7 +52,7 @@ export interface OutgoingAnswer extends Omit<v1.Answer.$Properties, 'body'> {
  */
 export const MESSAGE_PREFIX_BYTES = 5;
 /** Enough for a few responses, or for an SDK's handshake. */
-const FIRST_ROOM_BYTES = 512;
+const INITIAL_CAPACITY_BYTES = 512;
 /**
  * A record of at least this size is not copied into its frame, but is sent from its own buffer.
  * Large buffers count against the heap limit, so each copy brings the next full garbage collection
@@ -60,20 +60,20 @@ const FIRST_ROOM_BYTES = 512;
  */
 export const LARGE_RECORD_BYTES = 8 * 1024;
 /** The maximum size of a field's tag and length. */
-const PREFIX_BYTES = 6;
+const FIELD_PREFIX_BYTES = 6;
 /** The maximum size of the commit counter field: a tag and a 64-bit varint. */
 const COUNTER_BYTES = 11;
 
 // Protobuf tags of the frame's fields: field number × 8 + wire type. The numeric literals in
 // `addCall` and `addResponse` are the tags of the fields of `Call` and `Answer`.
 const CALLS_TAG = 18;
-const ANSWERS_TAG = 18;
+const RESPONSES_TAG = 18;
 const COMMIT_COUNTER_TAG = 24;
 /**
  * The encoding of `Call.fresh = true`: no earlier attempt of the write can take effect. Most puts
  * set it.
  */
-const FRESH = Uint8Array.of(0x98, 1, 1);
+const ENCODED_FRESH_FIELD = Uint8Array.of(0x98, 1, 1);
 
 /**
  * Builds one frame incrementally. The result is identical to the generated encoder's output for the
@@ -87,12 +87,12 @@ export class FrameWriter {
   #bytes: Buffer;
   #length = MESSAGE_PREFIX_BYTES;
   /** The large records, each with the offset in `#bytes` at which it belongs. */
-  #large: { readonly at: number; readonly record: Uint8Array }[] | undefined;
+  #largeRecords: { readonly offset: number; readonly record: Uint8Array }[] | undefined;
   #largeBytes = 0;
 
   /** `capacityBytes` is the expected size of the frame, excluding its large records. */
-  constructor(roomBytes = FIRST_ROOM_BYTES) {
-    this.#bytes = Buffer.allocUnsafe(MESSAGE_PREFIX_BYTES + roomBytes);
+  constructor(capacityBytes = INITIAL_CAPACITY_BYTES) {
+    this.#bytes = Buffer.allocUnsafe(MESSAGE_PREFIX_BYTES + capacityBytes);
   }
 
   get empty(): boolean {
@@ -107,7 +107,7 @@ export class FrameWriter {
    * Reserves space for this many more bytes. Growing step by step would copy the frame repeatedly.
    */
   reserve(bytes: number): void {
-    this.#roomFor(bytes);
+    this.#ensureCapacity(bytes);
   }
 
   hello(hello: v1.Hello.$Properties): this {
@@ -118,103 +118,105 @@ export class FrameWriter {
     return this.#append(v1.AnswerFrame.encode({ welcome }).finish());
   }
 
-  call(call: Exhaustive<OutgoingMessage, Envelope | Payload | ClientOption | ReplicaOption>): void {
-    const zone = call.zone ? Buffer.from(call.zone) : undefined;
-    const { rare, fresh = false } = call;
-    let rest: ArrayLike<number> = fresh ? FRESH : NO_BYTES;
-    if (rare) rest = v1.Call.encode({ ...rareOptionsOf(rare), fresh }).finish();
+  addCall(
+    message: Exhaustive<OutgoingMessage, Envelope | Payload | ClientOption | ReplicaOption>,
+  ): void {
+    const zone = message.zone ? Buffer.from(message.zone) : undefined;
+    const { rare, fresh = false } = message;
+    let extraFields: ArrayLike<number> = fresh ? ENCODED_FRESH_FIELD : NO_BYTES;
+    if (rare) extraFields = v1.Call.encode({ ...pickRareOptions(rare), fresh }).finish();
     const size =
-      numberSize(call.id) +
-      numberSize(call.kind) +
-      numberSize(call.timeoutMs) +
-      bytesSize(call.key) +
-      bytesSize(call.record) +
-      bytesSize(call.version) +
-      numberSize(call.consistency) +
-      (call.receipt === true ? 2 : 0) +
+      numberSize(message.id) +
+      numberSize(message.kind) +
+      numberSize(message.timeoutMs) +
+      bytesSize(message.key) +
+      bytesSize(message.record) +
+      bytesSize(message.version) +
+      numberSize(message.consistency) +
+      (message.receipt === true ? 2 : 0) +
       bytesSize(zone) +
-      bytesSize(call.traceparent) +
-      bytesSize(call.body) +
-      numberSize(call.placementVersion) +
-      bytesSize(call.fence) +
-      bytesSize(call.expect) +
-      bytesSize(call.above) +
-      (call.seenCommit ? 1 + numberSize(call.seenCommit) : 0) +
-      rest.length;
-    const out = this.#roomFor(PREFIX_BYTES + size - largeBytesOf(call.record));
-    let at = this.#length;
-    out[at++] = CALLS_TAG;
-    at = putVarint(out, at, size);
-    at = putNumber(out, at, 8, call.id);
-    at = putNumber(out, at, 16, call.kind);
-    at = putNumber(out, at, 24, call.timeoutMs);
-    at = putBytes(out, at, 34, call.key);
-    at = this.#putRecord(out, at, 42, call.record);
-    at = putBytes(out, at, 50, call.version);
-    at = putNumber(out, at, 56, call.consistency);
-    at = putNumber(out, at, 64, call.receipt === true ? 1 : 0);
-    at = putBytes(out, at, 74, zone);
-    at = putBytes(out, at, 82, call.traceparent);
-    at = putBody(out, at, 90, call.body);
-    at = putNumber(out, at, 96, call.placementVersion);
-    at = putBytes(out, at, 106, call.fence);
-    at = putBytes(out, at, 114, call.expect);
-    at = putBytes(out, at, 122, call.above);
-    out.set(rest, at);
-    at += rest.length;
-    if (call.seenCommit) {
+      bytesSize(message.traceparent) +
+      bytesSize(message.body) +
+      numberSize(message.placementVersion) +
+      bytesSize(message.fence) +
+      bytesSize(message.expect) +
+      bytesSize(message.above) +
+      (message.seenCommit ? 1 + numberSize(message.seenCommit) : 0) +
+      extraFields.length;
+    const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(message.record));
+    let offset = this.#length;
+    out[offset++] = CALLS_TAG;
+    offset = putVarint(out, offset, size);
+    offset = putNumber(out, offset, 8, message.id);
+    offset = putNumber(out, offset, 16, message.kind);
+    offset = putNumber(out, offset, 24, message.timeoutMs);
+    offset = putBytes(out, offset, 34, message.key);
+    offset = this.#putRecord(out, offset, 42, message.record);
+    offset = putBytes(out, offset, 50, message.version);
+    offset = putNumber(out, offset, 56, message.consistency);
+    offset = putNumber(out, offset, 64, message.receipt === true ? 1 : 0);
+    offset = putBytes(out, offset, 74, zone);
+    offset = putBytes(out, offset, 82, message.traceparent);
+    offset = putBody(out, offset, 90, message.body);
+    offset = putNumber(out, offset, 96, message.placementVersion);
+    offset = putBytes(out, offset, 106, message.fence);
+    offset = putBytes(out, offset, 114, message.expect);
+    offset = putBytes(out, offset, 122, message.above);
+    out.set(extraFields, offset);
+    offset += extraFields.length;
+    if (message.seenCommit) {
       // The tag of field 25 takes two bytes, 200 and 1. `putNumber` writes the second.
-      out[at++] = 200;
-      at = putNumber(out, at, 1, call.seenCommit);
+      out[offset++] = 200;
+      offset = putNumber(out, offset, 1, message.seenCommit);
     }
-    this.#length = at;
+    this.#length = offset;
   }
 
-  cancelled(ids: number[]): void {
+  addCancelledIds(ids: number[]): void {
     this.#append(v1.CallFrame.encode({ cancelled: ids }).finish());
   }
 
-  answer(answer: OutgoingAnswer): void {
-    const message = answer.message ? Buffer.from(answer.message) : undefined;
-    const receipt = answer.receipt ? v1.Receipt.encode(answer.receipt).finish() : undefined;
+  addResponse(response: OutgoingResponse): void {
+    const message = response.message ? Buffer.from(response.message) : undefined;
+    const receipt = response.receipt ? v1.Receipt.encode(response.receipt).finish() : undefined;
     const receiptSize = receipt === undefined ? 0 : elementSize(receipt);
     const size =
-      numberSize(answer.id) +
-      numberSize(answer.code) +
-      numberSize(answer.outcome) +
-      bytesSize(answer.record) +
-      bytesSize(answer.header) +
+      numberSize(response.id) +
+      numberSize(response.code) +
+      numberSize(response.outcome) +
+      bytesSize(response.record) +
+      bytesSize(response.header) +
       bytesSize(message) +
-      bytesSize(answer.body) +
+      bytesSize(response.body) +
       receiptSize +
-      bytesSize(answer.fence) +
-      bytesSize(answer.version) +
-      numberSize(answer.result) +
-      numberSize(answer.more) +
-      numberSize(answer.lockAgeMs);
-    const out = this.#roomFor(PREFIX_BYTES + size - largeBytesOf(answer.record));
-    let at = this.#length;
-    out[at++] = ANSWERS_TAG;
-    at = putVarint(out, at, size);
-    at = putNumber(out, at, 8, answer.id);
-    at = putNumber(out, at, 16, answer.code);
-    at = putNumber(out, at, 24, answer.outcome);
-    at = this.#putRecord(out, at, 34, answer.record);
-    at = putBytes(out, at, 42, answer.header);
-    at = putBytes(out, at, 50, message);
-    at = putBody(out, at, 58, answer.body);
+      bytesSize(response.fence) +
+      bytesSize(response.version) +
+      numberSize(response.result) +
+      numberSize(response.more) +
+      numberSize(response.lockAgeMs);
+    const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(response.record));
+    let offset = this.#length;
+    out[offset++] = RESPONSES_TAG;
+    offset = putVarint(out, offset, size);
+    offset = putNumber(out, offset, 8, response.id);
+    offset = putNumber(out, offset, 16, response.code);
+    offset = putNumber(out, offset, 24, response.outcome);
+    offset = this.#putRecord(out, offset, 34, response.record);
+    offset = putBytes(out, offset, 42, response.header);
+    offset = putBytes(out, offset, 50, message);
+    offset = putBody(out, offset, 58, response.body);
     // An empty receipt is written too, because its presence is significant.
-    if (receipt !== undefined) at = putElement(out, at, 66, receipt);
-    at = putBytes(out, at, 74, answer.fence);
-    at = putBytes(out, at, 82, answer.version);
-    at = putNumber(out, at, 88, answer.result);
-    at = putNumber(out, at, 96, answer.more);
-    this.#length = putNumber(out, at, 112, answer.lockAgeMs);
+    if (receipt !== undefined) offset = putElement(out, offset, 66, receipt);
+    offset = putBytes(out, offset, 74, response.fence);
+    offset = putBytes(out, offset, 82, response.version);
+    offset = putNumber(out, offset, 88, response.result);
+    offset = putNumber(out, offset, 96, response.more);
+    this.#length = putNumber(out, offset, 112, response.lockAgeMs);
   }
 
   /** Adds the number of the sender's last group commit. */
-  commitCounter(count: number): void {
-    const out = this.#roomFor(COUNTER_BYTES);
+  addCommitCounter(count: number): void {
+    const out = this.#ensureCapacity(COUNTER_BYTES);
     out[this.#length++] = COMMIT_COUNTER_TAG;
     this.#length = putVarint(out, this.#length, count);
   }
@@ -223,56 +225,56 @@ export class FrameWriter {
    * Adds the sender's incarnation (an id that changes when a node loses writes), and those that it
    * knows of other nodes.
    */
-  incarnations({ incarnation, known }: Incarnations): void {
+  addIncarnations({ incarnation, known }: Incarnations): void {
     const wire = { incarnation, known: known.map((one) => ({ ...one })) };
     this.#append(v1.AnswerFrame.encode(wire).finish());
   }
 
   /** Tells the client that the server is shutting down. */
-  closing(): void {
+  addClosing(): void {
     this.#append(v1.AnswerFrame.encode({ closing: true }).finish());
   }
 
   /** Returns the finished frame. Nothing may be added afterwards. */
   finish(): Buffer {
-    return Buffer.concat(this.asMessage()).subarray(MESSAGE_PREFIX_BYTES);
+    return Buffer.concat(this.toGrpcChunks()).subarray(MESSAGE_PREFIX_BYTES);
   }
 
   /**
    * Like {@link finish}, but includes the gRPC message prefix, and returns chunks without copying
    * them.
    */
-  asMessage(): Uint8Array[] {
+  toGrpcChunks(): Uint8Array[] {
     this.#bytes[0] = 0;
     writeU32(this.#bytes, 1, this.size);
-    if (this.#large === undefined) return [this.#bytes.subarray(0, this.#length)];
+    if (this.#largeRecords === undefined) return [this.#bytes.subarray(0, this.#length)];
     const pieces: Uint8Array[] = [];
     let from = 0;
-    for (const { at, record } of this.#large) {
-      pieces.push(this.#bytes.subarray(from, at), record);
-      from = at;
+    for (const { offset, record } of this.#largeRecords) {
+      pieces.push(this.#bytes.subarray(from, offset), record);
+      from = offset;
     }
     if (from < this.#length) pieces.push(this.#bytes.subarray(from, this.#length));
     return pieces;
   }
 
-  #putRecord(out: Uint8Array, at: number, tag: number, record?: Uint8Array | null): number {
-    if (!record || record.length < LARGE_RECORD_BYTES) return putBytes(out, at, tag, record);
-    out[at] = tag;
-    const end = putVarint(out, at + 1, record.length);
-    (this.#large ??= []).push({ at: end, record });
+  #putRecord(out: Uint8Array, offset: number, tag: number, record?: Uint8Array | null): number {
+    if (!record || record.length < LARGE_RECORD_BYTES) return putBytes(out, offset, tag, record);
+    out[offset] = tag;
+    const end = putVarint(out, offset + 1, record.length);
+    (this.#largeRecords ??= []).push({ offset: end, record });
     this.#largeBytes += record.length;
     return end;
   }
 
   #append(bytes: Uint8Array): this {
-    this.#roomFor(bytes.length).set(bytes, this.#length);
+    this.#ensureCapacity(bytes.length).set(bytes, this.#length);
     this.#length += bytes.length;
     return this;
   }
 
   /** Returns the buffer, grown if necessary to hold this many bytes after `#length`. */
-  #roomFor(bytes: number): Buffer {
+  #ensureCapacity(bytes: number): Buffer {
     const needed = this.#length + bytes;
     if (needed > this.#bytes.length) {
       const grown = Buffer.allocUnsafe(Math.max(needed, 2 * this.#bytes.length));
@@ -287,15 +289,20 @@ export class FrameWriter {
  * Returns how many bytes of the record are not copied into the writer: all of a large record,
  * otherwise 0.
  */
-export function largeBytesOf(record: Uint8Array | null | undefined): number {
+export function uncopiedBytesOf(record: Uint8Array | null | undefined): number {
   return record && record.length >= LARGE_RECORD_BYTES ? record.length : 0;
 }
 
-function putBody(out: Uint8Array, at: number, tag: number, body: OutgoingAnswer['body']): number {
-  if (!body || body.length === 0) return at;
-  if (ArrayBuffer.isView(body)) return putBytes(out, at, tag, body);
-  out[at] = tag;
-  const start = putVarint(out, at + 1, body.length);
+function putBody(
+  out: Uint8Array,
+  offset: number,
+  tag: number,
+  body: OutgoingResponse['body'],
+): number {
+  if (!body || body.length === 0) return offset;
+  if (ArrayBuffer.isView(body)) return putBytes(out, offset, tag, body);
+  out[offset] = tag;
+  const start = putVarint(out, offset + 1, body.length);
   body.writeTo(out, start);
   return start + body.length;
 }

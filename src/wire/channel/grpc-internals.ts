@@ -1,7 +1,7 @@
 import type { ServerHttp2Stream } from 'node:http2';
 import { PassThrough } from 'node:stream';
 import { Metadata, ServerInterceptingCall } from '@grpc/grpc-js';
-import { http2OfServer } from './http2-streams.js';
+import { findUncompressedStream } from './http2-streams.js';
 
 /**
  * A startup check that throws if grpc-js no longer has the private fields through which
@@ -18,10 +18,10 @@ export async function checkGrpcInternals(): Promise<void> {
   const call = new ServerInterceptingCall(
     interceptors.getServerInterceptingCall([], stream, {}, null, handler, {}),
   );
-  const givenToHandlers = [
+  const handlerCalls = [
     new calls.ServerUnaryCallImpl('/check', call, new Metadata(), {}),
     new calls.ServerDuplexStreamImpl('/check', call, new Metadata()),
   ];
-  if (givenToHandlers.some((given) => http2OfServer(given) !== stream))
+  if (handlerCalls.some((handlerCall) => findUncompressedStream(handlerCall) !== stream))
     throw new Error('a call keeps its HTTP/2 stream or its encoding in other fields');
 }

@@ -8,26 +8,26 @@ import { MAX_WINDOW_BYTES, SERVER_WINDOW_BYTES } from '../client/grpc-options.js
 /** The call object that grpc-js passes to a handler. */
 export type ServerCall = object;
 
-interface Intercepted {
+interface GrpcCallInternals {
   readonly call: {
     readonly nextCall: { readonly stream: Http2Stream; readonly incomingEncoding: string };
   };
 }
 
 export function streamOf(call: ServerCall): Http2Stream {
-  return (call as Intercepted).call.nextCall.stream;
+  return (call as GrpcCallInternals).call.nextCall.stream;
 }
 
 /**
  * Returns the call's HTTP/2 stream for direct use, or undefined if the client compresses its
  * messages, which grpc-js must then decode.
  */
-export function http2OfServer(call: ServerCall): Http2Stream | undefined {
-  const below = (call as Partial<Intercepted>).call?.nextCall;
-  return below?.incomingEncoding === 'identity' ? below.stream : undefined;
+export function findUncompressedStream(call: ServerCall): Http2Stream | undefined {
+  const innerCall = (call as Partial<GrpcCallInternals>).call?.nextCall;
+  return innerCall?.incomingEncoding === 'identity' ? innerCall.stream : undefined;
 }
 
-const widened = new WeakSet<Http2Session>();
+const widenedSessions = new WeakSet<Http2Session>();
 
 /**
  * Enlarges the flow-control windows of the call's connection, once. With HTTP/2's default of 64
@@ -38,8 +38,8 @@ export function widenReceiveWindow(call: ServerCall): void {
   if ('bun' in process.versions) return;
   const { session } = streamOf(call);
   // The client may have disconnected already.
-  if (session === undefined || session.destroyed || widened.has(session)) return;
-  widened.add(session);
+  if (session === undefined || session.destroyed || widenedSessions.has(session)) return;
+  widenedSessions.add(session);
   session.setLocalWindowSize(MAX_WINDOW_BYTES);
   // A new setting also changes the windows of open streams (RFC 9113, 6.9.2).
   session.settings({ initialWindowSize: SERVER_WINDOW_BYTES });

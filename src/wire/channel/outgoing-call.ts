@@ -39,16 +39,16 @@ export abstract class OutgoingCall {
    * Returns the key and record of `next` if all its other fields match this call's, so that both
    * can share one message. Otherwise returns undefined.
    */
-  batchedWith(_next: OutgoingCall): KeyRecord | undefined {
+  tryBatch(_next: OutgoingCall): KeyRecord | undefined {
     return undefined;
   }
   /**
    * Receives the response. Its byte fields are views into the frame, so copy any that are retained.
    */
-  abstract answered(answer: v1.Answer): void;
+  abstract onResponse(response: v1.Answer): void;
   /**
    * Receives a failure. If `sent` is true, the server may have received the call, and may still
    * execute it.
    */
-  abstract failed(code: ErrorCode, message: string, sent: boolean): void;
+  abstract onFailure(code: ErrorCode, message: string, sent: boolean): void;
 }

@@ -14,7 +14,7 @@ export const SERVER_WINDOW_BYTES = 1024 * 1024;
 /**
  * A client that hangs without closing its connection is detected within the sum of these two times.
  */
-const KEEPALIVE_EVERY_MS = 5_000;
+const KEEPALIVE_INTERVAL_MS = 5_000;
 const KEEPALIVE_TIMEOUT_MS = 4_000;
 
 /**
@@ -33,12 +33,12 @@ export function maxMessageBytes(limits: Limits): number {
  * channels that are in use. Channelz stays enabled, because `forceShutdown` in grpc-js finds only
  * the connections that channelz tracks.
  */
-export function serverOptions(limits: Limits): ChannelOptions {
+export function buildServerOptions(limits: Limits): ChannelOptions {
   const bytes = maxMessageBytes(limits);
   return {
     'grpc.max_receive_message_length': bytes,
     'grpc.max_send_message_length': bytes,
-    'grpc.keepalive_time_ms': KEEPALIVE_EVERY_MS,
+    'grpc.keepalive_time_ms': KEEPALIVE_INTERVAL_MS,
     'grpc.keepalive_timeout_ms': KEEPALIVE_TIMEOUT_MS,
     'grpc-node.max_session_memory': SESSION_MEMORY_MB,
     'grpc.max_concurrent_streams': MAX_CONCURRENT_STREAMS,

@@ -7,7 +7,11 @@ import { DEFAULT_LIMITS } from '../../core/limits.js';
 import { FrameStream } from '../channel/frame-stream.js';
 import { MESSAGE_PREFIX_BYTES } from '../channel/frame-writer.js';
 import { beginCall } from '../connection/grpc-call.js';
-import { LinkLife, type LinkLifeOptions, type LinkUser } from '../connection/link-life.js';
+import {
+  ConnectionManager,
+  type ConnectionManagerOptions,
+  type ConnectionUser,
+} from '../connection/connection-manager.js';
 import type { NodeConnection } from '../connection/node-connection.js';
 import { v1 } from '../messages/messages.js';
 import protobuf from '../messages/protobuf.js';
@@ -21,7 +25,7 @@ import {
 import { toKvError } from '../messages/status.js';
 import { maxMessageBytes } from './grpc-options.js';
 
-type HealthAnswer = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
+type HealthStatus = 'SERVING' | 'NOT_SERVING' | 'UNKNOWN';
 
 /** The header `grpc-timeout` has at most eight digits. */
 const MAX_SENT_TIMEOUT_MS = 99_999_999;
@@ -55,47 +59,54 @@ interface RunningCall {
   /** Does nothing if the call has already been sent. */
   send(connection: NodeConnection): void;
   /** Fails the call, unless it is in flight on a connection that is still open. */
-  lose(why: KvError): void;
+  onConnectionLost(reason: KvError): void;
 }
 
 /** Makes calls to one node. It connects on demand, and does not keep an idle process alive. */
-export class UnaryCaller implements LinkUser {
-  readonly #life: LinkLife;
+export class UnaryCaller implements ConnectionUser {
+  readonly #connections: ConnectionManager;
   readonly #calls = new Set<RunningCall>();
-  #closed: KvError | undefined;
+  #closedError: KvError | undefined;
 
   constructor(
-    readonly target: Omit<LinkLifeOptions, 'redials'>,
+    readonly target: Omit<ConnectionManagerOptions, 'redials'>,
     private readonly timeoutMs: number,
     private readonly traceparent?: string,
     /** If set, the node forwards every call to the member with this id. */
     private readonly member?: string,
   ) {
-    this.#life = new LinkLife({ ...target, redials: 'on-demand', patienceMs: timeoutMs }, this);
+    this.#connections = new ConnectionManager(
+      { ...target, redials: 'on-demand', minStepTimeoutMs: timeoutMs },
+      this,
+    );
   }
 
-  isWaiting(): boolean {
+  hasCallsInFlight(): boolean {
     return this.#calls.size > 0;
   }
 
-  isCommitted(): boolean {
+  hasNonRetryableCall(): boolean {
     return [...this.#calls].some(({ outcome }) => outcome === 'unknown');
   }
 
   onConnected(connection: NodeConnection): void {
     // While calls are in flight, their timers keep the process alive.
     connection.session.unref();
-    if (this.#life.accept(connection, 0)) for (const one of this.#calls) one.send(connection);
+    if (this.#connections.accept(connection, 0))
+      for (const pending of this.#calls) pending.send(connection);
   }
 
-  onDown(why: KvError): void {
-    for (const one of this.#calls) one.lose(why);
+  onDown(reason: KvError): void {
+    for (const pending of this.#calls) pending.onConnectionLost(reason);
   }
 
   close(): void {
-    this.#closed = new KvError('CANCELLED', `the connection to ${this.target.endpoint} was closed`);
-    this.#life.close(this.#closed);
-    this.onDown(this.#closed);
+    this.#closedError = new KvError(
+      'CANCELLED',
+      `the connection to ${this.target.endpoint} was closed`,
+    );
+    this.#connections.close(this.#closedError);
+    this.onDown(this.#closedError);
   }
 
   /** Makes one call, and resolves when it has ended without an error. */
@@ -107,7 +118,7 @@ export class UnaryCaller implements LinkUser {
       timeoutMs = this.timeoutMs,
       traceparent = this.traceparent,
     } = request;
-    const { path, bytes: body } = this.#routed(request);
+    const { path, bytes: body } = this.#route(request);
     const deadlineMs = clock.monotonicMs() + timeoutMs;
     return new Promise((resolve, reject) => {
       let stream: ClientHttp2Stream | undefined;
@@ -121,15 +132,15 @@ export class UnaryCaller implements LinkUser {
       };
       const fail = (code: ErrorCode, message: string, socketError?: string): void =>
         end(new KvError(code, message, { outcome, node, socketError }));
-      const wait = () =>
+      const startTimer = () =>
         timers.after(timeoutMs, () =>
-          fail('TIMED_OUT', this.#silence(stream !== undefined, timeoutMs)),
+          fail('TIMED_OUT', this.#formatTimeoutMessage(stream !== undefined, timeoutMs)),
         );
-      let cancelTimer = wait();
+      let cancelTimer = startTimer();
       const onFrame = (bytes: Uint8Array): void => {
         if (!this.#calls.has(running)) return;
         if (isStream) cancelTimer();
-        if (isStream) cancelTimer = wait();
+        if (isStream) cancelTimer = startTimer();
         try {
           request.onMessage(bytes);
         } catch (error) {
@@ -141,28 +152,30 @@ export class UnaryCaller implements LinkUser {
         send: (connection) => {
           if (sentOn !== undefined) return;
           sentOn = connection;
-          const headers = isStream ? {} : headersOf(deadlineMs - clock.monotonicMs(), traceparent);
+          const headers = isStream
+            ? {}
+            : buildHeaders(deadlineMs - clock.monotonicMs(), traceparent);
           const sentBytes = () => body.length;
           stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: end });
           new FrameStream(stream, maxMessageBytes(DEFAULT_LIMITS), {
             onFrame,
             onTooLarge: (problem) => fail('OVERLOADED', `${node} sent ${problem}`),
           }).bypass(stream);
-          stream.end(asMessage(body));
-          this.#life.expectAnswer();
+          stream.end(addGrpcPrefix(body));
+          this.#connections.expectResponse();
         },
-        lose: (why) => {
+        onConnectionLost: (reason) => {
           if (sentOn !== undefined && sentOn.failure === undefined) return;
           // A node that refuses the connection has received no call, so the outcome is not in
           // doubt.
-          if (why.code === 'UNAUTHENTICATED' || why.code === 'OVERLOADED') end(why);
-          else fail(why.code, why.message, why.socketError);
+          if (reason.code === 'UNAUTHENTICATED' || reason.code === 'OVERLOADED') end(reason);
+          else fail(reason.code, reason.message, reason.socketError);
         },
       };
       this.#calls.add(running);
       request.signal?.addEventListener('abort', () => fail('CANCELLED', 'the caller has gone'));
-      if (this.#closed !== undefined) return running.lose(this.#closed);
-      const connection = this.#life.connect();
+      if (this.#closedError !== undefined) return running.onConnectionLost(this.#closedError);
+      const connection = this.#connections.connect();
       if (connection !== undefined) running.send(connection);
     });
   }
@@ -171,25 +184,25 @@ export class UnaryCaller implements LinkUser {
    * Wraps the request in `Cluster.Forward` if it is for another member. `Forward` responds with a
    * stream, but on the wire a stream of one message is the same as a unary response.
    */
-  #routed({ path, bytes }: Request): Pick<Request, 'path' | 'bytes'> {
+  #route({ path, bytes }: Request): Pick<Request, 'path' | 'bytes'> {
     if (this.member === undefined) return { path, bytes };
     const forward = v1.ForwardRequest.encode({ node: this.member, method: path, request: bytes });
     return { path: CLUSTER_SERVICE.forward.path, bytes: forward.finish() };
   }
 
-  #silence(wasSent: boolean, timeoutMs: number): string {
-    const { step } = this.#life;
-    const to = wasSent || step === 'greeting' ? '' : ` to the ${step}`;
-    return `${this.target.endpoint}: no answer${to} within ${Math.round(timeoutMs) / 1_000} s`;
+  #formatTimeoutMessage(wasSent: boolean, timeoutMs: number): string {
+    const { step } = this.#connections;
+    const stepSuffix = wasSent || step === 'greeting' ? '' : ` to the ${step}`;
+    return `${this.target.endpoint}: no answer${stepSuffix} within ${Math.round(timeoutMs) / 1_000} s`;
   }
 }
 
-function headersOf(leftMs: number, traceparent: string | undefined): OutgoingHttpHeaders {
+function buildHeaders(leftMs: number, traceparent: string | undefined): OutgoingHttpHeaders {
   const timeout = `${Math.min(Math.max(Math.ceil(leftMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
   return { 'grpc-timeout': timeout, ...(traceparent === undefined ? {} : { traceparent }) };
 }
 
-function asMessage(bytes: Uint8Array): Buffer {
+function addGrpcPrefix(bytes: Uint8Array): Buffer {
   const prefix = Buffer.alloc(MESSAGE_PREFIX_BYTES);
   prefix.writeUInt32BE(bytes.length, 1);
   return Buffer.concat([prefix, bytes]);
@@ -202,18 +215,18 @@ export async function call<M extends Method>(
   fields: Fields<M['request']>,
   outcome: Outcome = 'none',
 ): Promise<Decoded<M['response']>> {
-  let answer: Uint8Array | undefined;
-  const onMessage = (bytes: Uint8Array) => (answer = bytes);
+  let response: Uint8Array | undefined;
+  const onMessage = (bytes: Uint8Array) => (response = bytes);
   const bytes = method.request.encode(fields).finish();
   await caller.run({ path: method.path, bytes, outcome, isStream: false, onMessage });
-  return decodeAnswer(caller, method, answer, outcome) as Decoded<M['response']>;
+  return decodeResponse(caller, method, response, outcome) as Decoded<M['response']>;
 }
 
 /**
  * Makes a server-streaming call, and resolves when the stream has ended. If `onMessage` throws, the
  * stream is cancelled.
  */
-export function eachMessage<M extends Method>(
+export function callStreaming<M extends Method>(
   caller: UnaryCaller,
   method: M,
   fields: Fields<M['request']>,
@@ -224,11 +237,11 @@ export function eachMessage<M extends Method>(
     bytes: method.request.encode(fields).finish(),
     outcome: 'unknown',
     isStream: true,
-    onMessage: (bytes) => onMessage(decodeAnswer(caller, method, bytes, 'unknown')),
+    onMessage: (bytes) => onMessage(decodeResponse(caller, method, bytes, 'unknown')),
   });
 }
 
-function decodeAnswer(
+function decodeResponse(
   caller: UnaryCaller,
   { response }: Method,
   bytes: Uint8Array | undefined,
@@ -244,7 +257,7 @@ function decodeAnswer(
   }
 }
 
-const HEALTH_ANSWERS: readonly HealthAnswer[] = ['UNKNOWN', 'SERVING', 'NOT_SERVING'];
+const HEALTH_STATUSES: readonly HealthStatus[] = ['UNKNOWN', 'SERVING', 'NOT_SERVING'];
 
 /**
  * The standard gRPC health check. Its two messages have one field each, so they are encoded by
@@ -256,7 +269,7 @@ export const HEALTH_CHECK = {
   response: { decode: decodeHealth },
 };
 
-function decodeHealth(bytes: Uint8Array): HealthAnswer {
+function decodeHealth(bytes: Uint8Array): HealthStatus {
   const reader = protobuf.Reader.create(bytes);
   let status = 0;
   while (reader.pos < reader.len) {
@@ -264,5 +277,5 @@ function decodeHealth(bytes: Uint8Array): HealthAnswer {
     if (tag === 8) status = reader.int32();
     else reader.skipType(tag & 7);
   }
-  return HEALTH_ANSWERS[status] ?? 'UNKNOWN';
+  return HEALTH_STATUSES[status] ?? 'UNKNOWN';
 }

@@ -2,7 +2,7 @@ import { KvError } from '../../core/errors.js';
 import type { MemberChange } from '../../core/members/member-change.js';
 import type { Version } from '../../core/records/version.js';
 import type { Welcome } from '../../io/messages/link.js';
-import type { ChangeBegun, ChangeProgress } from '../../io/messages/member-rpcs.js';
+import type { MemberChangeStarted, ChangeProgress } from '../../io/messages/member-rpcs.js';
 import { systemPorts, type SystemPorts } from '../../io/ports/system-ports.js';
 import { membersFromWire, versionToWire, welcomeFromWire } from '../messages/codec.js';
 import { v1 } from '../messages/messages.js';
@@ -20,7 +20,7 @@ import {
   type RepairProgressReport,
   type SlowResponse,
   type Span,
-  type StatusAsked,
+  type StatusRequestOptions,
   type StopIntent,
   type VerifyEvent,
   type VerifyProgressReport,
@@ -34,14 +34,14 @@ import {
   type HealthService,
 } from '../messages/services.js';
 import {
-  batchItem,
-  batchResult,
+  batchItemToWire,
+  batchResultFromWire,
   optionsToWire,
-  outcomeOf,
-  writtenOf,
+  outcomeResponseFromWire,
+  writeResultFromWire,
   type UnaryBatchItem,
   type UnaryEntry,
-  type UnaryLevel,
+  type UnaryConsistencyOptions,
   type UnaryPage,
   type UnaryPutOptions,
   type UnaryReadOptions,
@@ -51,7 +51,7 @@ import {
 import type { IdentitySource } from '../tls/identity-source.js';
 import type { GivenUpRecord } from '../../io/observations.js';
 import { plainMessage } from '../messages/plain-message.js';
-import { call, UnaryCaller, eachMessage, HEALTH_CHECK, type Method } from './unary-calls.js';
+import { call, UnaryCaller, callStreaming, HEALTH_CHECK, type Method } from './unary-calls.js';
 
 /**
  * A client for the unary and server-streaming gRPC methods of one node, used by `kvctl` and tests.
@@ -59,14 +59,14 @@ import { call, UnaryCaller, eachMessage, HEALTH_CHECK, type Method } from './una
  */
 export type UnaryClient = ReturnType<typeof openUnaryClient>;
 
-export interface VerifyWatch {
+export interface VerifyCallOptions {
   /** The maximum number of differing keys to report, up to 10,000. Default: 100. */
   readonly limit?: number;
   readonly onProgress: (progress: VerifyProgressReport) => void;
   readonly onDifference: (difference: DifferenceReport) => void;
 }
 
-export interface RepairWatch {
+export interface RepairCallbacks {
   readonly onProgress: (progress: RepairProgressReport) => void;
   readonly onPeer: (repair: PeerRepairReport) => void;
 }
@@ -93,81 +93,82 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const caller = new UnaryCaller(target, timeoutMs, traceparent, member);
   return {
     endpoint,
-    ...inspectionCalls(caller, timeoutMs),
-    ...maintenanceCalls(caller, endpoint, timeoutMs),
-    ...keyCalls(caller),
+    ...buildInspectionCalls(caller, timeoutMs),
+    ...buildMaintenanceCalls(caller, endpoint, timeoutMs),
+    ...buildKeyCalls(caller),
     /** The standard gRPC health check. */
     health: (service: HealthService) => call(caller, HEALTH_CHECK, service),
     close: (): void => caller.close(),
   };
 }
 
-function inspectionCalls(caller: UnaryCaller, timeoutMs: number) {
+function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
   const { describe, status, explain, trace, slow, events } = CLUSTER_SERVICE;
   return {
     describe: async (): Promise<Welcome> => welcomeFromWire(await call(caller, describe, {})),
-    status: async (asked: StatusAsked = {}) => statusFromWire(await call(caller, status, asked)),
+    status: async (request: StatusRequestOptions = {}) =>
+      statusFromWire(await call(caller, status, request)),
     /**
      * Reports the state of a key on all its replicas. The node waits for them for four fifths of
      * the timeout, or for `maxWaitMs` if that is less, so that an unresponsive replica cannot make
      * the response miss the deadline.
      */
-    explain(key: Uint8Array, mostWaitMs = Infinity): Promise<ExplainReport> {
-      const waitMs = Math.ceil(Math.min(mostWaitMs, 0.8 * timeoutMs));
-      return plain(call(caller, explain, { key, waitMs }));
+    explain(key: Uint8Array, maxWaitMs = Infinity): Promise<ExplainReport> {
+      const waitMs = Math.ceil(Math.min(maxWaitMs, 0.8 * timeoutMs));
+      return awaitPlain(call(caller, explain, { key, waitMs }));
     },
     /** Reports this node's own state of the key, without querying other nodes. */
     async explainLocal(key: Uint8Array): Promise<LocalKeyReport> {
       const { local } = await call(caller, explain, { key, local: true });
       return plainMessage(local ?? new v1.LocalKey()) as LocalKeyReport;
     },
-    trace: (traceId: string) => plain<{ spans: Span[] }>(call(caller, trace, { traceId })),
-    slow: () => plain<SlowResponse>(call(caller, slow, {})),
-    events: (after = 0) => plain<{ events: LoggedEvent[] }>(call(caller, events, { after })),
+    trace: (traceId: string) => awaitPlain<{ spans: Span[] }>(call(caller, trace, { traceId })),
+    slow: () => awaitPlain<SlowResponse>(call(caller, slow, {})),
+    events: (after = 0) => awaitPlain<{ events: LoggedEvent[] }>(call(caller, events, { after })),
   };
 }
 
-function maintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: number) {
+function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: number) {
   const { verify, checkDisk, repair, finalize, changeMembers, followChange } = CLUSTER_SERVICE;
-  const each = <M extends Method>(rpc: M, fields: Fields<M['request']>, on: (_: never) => void) =>
-    eachMessage(caller, rpc, fields, (message) => on(plainMessage(message) as never));
+  const stream = <M extends Method>(rpc: M, fields: Fields<M['request']>, on: (_: never) => void) =>
+    callStreaming(caller, rpc, fields, (message) => on(plainMessage(message) as never));
   return {
     /**
      * Compares all replicas of all keys. It does not time out as long as the node reports progress.
      */
-    async verify({ limit = 0, ...watch }: VerifyWatch): Promise<VerifySummaryReport> {
-      let found: VerifySummaryReport | undefined;
-      await each(verify, { limit, timeoutMs: Math.ceil(timeoutMs) }, (event: VerifyEvent) => {
-        if (event.progress) watch.onProgress(event.progress);
-        if (event.difference) watch.onDifference(event.difference);
-        found = event.summary ?? found;
+    async verify({ limit = 0, ...callbacks }: VerifyCallOptions): Promise<VerifySummaryReport> {
+      let summary: VerifySummaryReport | undefined;
+      await stream(verify, { limit, timeoutMs: Math.ceil(timeoutMs) }, (event: VerifyEvent) => {
+        if (event.progress) callbacks.onProgress(event.progress);
+        if (event.difference) callbacks.onDifference(event.difference);
+        summary = event.summary ?? summary;
       });
-      if (found !== undefined) return found;
+      if (summary !== undefined) return summary;
       throw new KvError('INCOMPATIBLE', `${endpoint} ended without a summary`, { node: endpoint });
     },
     /** Makes the node read all its records twice. The last report is the result. */
-    checkDisk: (onReport: (report: DiskCheckReport) => void) => each(checkDisk, {}, onReport),
+    checkDisk: (onReport: (report: DiskCheckReport) => void) => stream(checkDisk, {}, onReport),
     /**
      * Compares this node's data with that of every other node, and repairs both sides. It does not
      * time out as long as the node reports progress.
      */
-    repair: ({ onProgress, onPeer }: RepairWatch) =>
-      each(repair, {}, ({ progress, peer }: RepairEvent) => {
+    repair: ({ onProgress, onPeer }: RepairCallbacks) =>
+      stream(repair, {}, ({ progress, peer }: RepairEvent) => {
         if (progress) onProgress(progress);
         if (peer) onPeer(peer);
       }),
     /** Makes the node abandon its damaged records, and reports each one. */
     acceptLoss: (onGivenUp: (record: GivenUpRecord) => void) =>
-      each(repair, { acceptLoss: true }, ({ givenUp }: RepairEvent) => {
+      stream(repair, { acceptLoss: true }, ({ givenUp }: RepairEvent) => {
         if (givenUp) onGivenUp(givenUp);
       }),
     /** Finalizes an upgrade. Resolves with the features that this call has finalized. */
     finalize: async (dead: readonly string[]): Promise<readonly string[]> =>
       (await call(caller, finalize, { dead }, 'unknown')).finalized,
     /** Starts a membership change, or joins it if it is in progress. `dryRun` only validates it. */
-    async changeMembers(change: MemberChange, dryRun = false): Promise<ChangeBegun> {
+    async changeMembers(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
-      const { planned, ...begun } = await plain<ChangeBegun>(
+      const { planned, ...begun } = await awaitPlain<MemberChangeStarted>(
         call(caller, changeMembers, fields, 'unknown'),
       );
       if (planned === undefined) return begun;
@@ -178,45 +179,49 @@ function maintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: numb
      * set.
      */
     followChange: (onProgress: (progress: ChangeProgress) => void, once = false) =>
-      each(followChange, { once }, onProgress),
+      stream(followChange, { once }, onProgress),
     /** Sets the stop intent in the node's status, and resolves with the previous one. */
     announceStop: async (intent: StopIntent) =>
       (await call(caller, CLUSTER_SERVICE.announceStop, { intent })).previous as StopIntent,
     /** Notifies the node that another member has been allowed to stop. */
     announcePeerStop: async (peer: string) =>
       void (await call(caller, CLUSTER_SERVICE.announceStop, { intent: PEER_STOPPING, peer })),
-    getFaults: () => plain<FaultSettings>(call(caller, ADMIN_SERVICE.getFaults, {})),
+    getFaults: () => awaitPlain<FaultSettings>(call(caller, ADMIN_SERVICE.getFaults, {})),
     /**
      * Replaces all injected faults, and resolves with the new ones. Fails with REFUSED unless the
      * node allows fault injection.
      */
     setFaults: (faults: FaultSettings) =>
-      plain<FaultSettings>(call(caller, ADMIN_SERVICE.setFaults, faults, 'unknown')),
+      awaitPlain<FaultSettings>(call(caller, ADMIN_SERVICE.setFaults, faults, 'unknown')),
   };
 }
 
-function keyCalls(caller: UnaryCaller) {
+function buildKeyCalls(caller: UnaryCaller) {
   const { get, put, delete: remove, outcome, batch, scan } = KV_SERVICE;
   return {
     get: (key: Uint8Array, read: UnaryReadOptions = {}) =>
-      plain<UnaryEntry>(call(caller, get, { ...optionsToWire(read), key })),
+      awaitPlain<UnaryEntry>(call(caller, get, { ...optionsToWire(read), key })),
     put: (key: Uint8Array, value: Uint8Array, write: UnaryPutOptions = {}) =>
-      call(caller, put, { ...optionsToWire(write), key, value }, 'unknown').then(writtenOf),
+      call(caller, put, { ...optionsToWire(write), key, value }, 'unknown').then(
+        writeResultFromWire,
+      ),
     delete: (key: Uint8Array, write: UnaryWriteOptions = {}) =>
-      call(caller, remove, { ...optionsToWire(write), key }, 'unknown').then(writtenOf),
+      call(caller, remove, { ...optionsToWire(write), key }, 'unknown').then(writeResultFromWire),
     /** Returns the outcome of an earlier LINEARIZABLE write. */
     outcome: (key: Uint8Array, id: Version) =>
-      call(caller, outcome, { key, requestId: versionToWire(id) }, 'unknown').then(outcomeOf),
-    async batch(items: readonly UnaryBatchItem[], at: UnaryLevel = {}) {
-      const fields = { ...optionsToWire(at), items: items.map(batchItem) };
-      return (await call(caller, batch, fields, 'unknown')).results.map(batchResult);
+      call(caller, outcome, { key, requestId: versionToWire(id) }, 'unknown').then(
+        outcomeResponseFromWire,
+      ),
+    async batch(items: readonly UnaryBatchItem[], levelOptions: UnaryConsistencyOptions = {}) {
+      const fields = { ...optionsToWire(levelOptions), items: items.map(batchItemToWire) };
+      return (await call(caller, batch, fields, 'unknown')).results.map(batchResultFromWire);
     },
     scan: (range: UnaryScanOptions = {}) =>
-      plain<UnaryPage>(call(caller, scan, optionsToWire(range))),
+      awaitPlain<UnaryPage>(call(caller, scan, optionsToWire(range))),
   };
 }
 
 /** Awaits a decoded protobuf message, and converts it to a plain object. */
-async function plain<T>(answer: Promise<object>): Promise<T> {
-  return plainMessage(await answer) as T;
+async function awaitPlain<T>(response: Promise<object>): Promise<T> {
+  return plainMessage(await response) as T;
 }

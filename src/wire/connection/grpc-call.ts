@@ -6,20 +6,21 @@ import { STATUS_CODES } from 'node:http';
 import type { ClientHttp2Stream, IncomingHttpHeaders, OutgoingHttpHeaders } from 'node:http2';
 import { unescape } from 'node:querystring';
 import { KvError, PROXY_ADVICE, type ErrorCode, type Outcome } from '../../core/errors.js';
-import { errorOf } from '../messages/status.js';
+import { errorFromStatus } from '../messages/status.js';
 import type { NodeConnection } from './node-connection.js';
 
 /**
  * A proxy treats a whole long-lived stream as one request body, so the stream can hit its size
  * limit.
  */
-const BODY_LIMIT = 'it limits the size of a body (HTTP 413; nginx needs client_max_body_size 0)';
+const BODY_LIMIT_HINT =
+  'it limits the size of a body (HTTP 413; nginx needs client_max_body_size 0)';
 
 /**
  * A proxy's HTTP statuses that a retry would receive again (grpc/doc/http-grpc-status-mapping.md).
  * All others map to UNAVAILABLE.
  */
-const REFUSALS: Readonly<Record<number, ErrorCode>> = {
+const NON_RETRYABLE_STATUSES: Readonly<Record<number, ErrorCode>> = {
   401: 'UNAUTHENTICATED',
   403: 'FORBIDDEN',
   404: 'NOT_SUPPORTED',
@@ -77,33 +78,37 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (server !== undefined) proxy = `the proxy ${String(server)}`;
     if (headers['grpc-status'] !== undefined) trailers = headers;
     else if (status !== 200 || !headers['content-type']?.startsWith('application/grpc')) {
-      const answer = `${proxy ?? 'a proxy'} answered HTTP ${status} ${STATUS_CODES[status] ?? ''}`;
-      const code = REFUSALS[status];
+      const response = `${proxy ?? 'a proxy'} answered HTTP ${status} ${STATUS_CODES[status] ?? ''}`;
+      const code = NON_RETRYABLE_STATUSES[status];
       const details = { outcome, node, advice: PROXY_ADVICE };
-      if (code !== undefined) end(new KvError(code, `${node}: ${answer}`, details));
+      if (code !== undefined) end(new KvError(code, `${node}: ${response}`, details));
       else
-        fail(`${answer}; ${status === 413 ? BODY_LIMIT : 'it has passed on no answer of a node'}`);
+        fail(
+          `${response}; ${status === 413 ? BODY_LIMIT_HINT : 'it has passed on no answer of a node'}`,
+        );
     }
   });
   stream.on('trailers', (headers: IncomingHttpHeaders) => (trailers = headers));
-  const onOver = (): void => {
-    if (trailers !== undefined) return end(failureIn(trailers, node, proxy, outcome));
+  const onStreamEnd = (): void => {
+    if (trailers !== undefined) return end(parseTrailers(trailers, node, proxy, outcome));
     if (connection.session.destroyed || connection.failure !== undefined)
       return fail('the connection broke');
     const cut = `cut the call after ${call.sentBytes()} bytes`;
     // A proxy that has started its response can only reset the stream, whatever the reason.
     fail(
-      proxy === undefined ? `it ${cut}` : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT}`,
+      proxy === undefined
+        ? `it ${cut}`
+        : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT_HINT}`,
     );
   };
   // Errors can be ignored, because `close` always follows.
   return stream
     .on('error', () => {})
-    .on('end', onOver)
-    .on('close', onOver);
+    .on('end', onStreamEnd)
+    .on('close', onStreamEnd);
 }
 
-function failureIn(
+function parseTrailers(
   trailers: IncomingHttpHeaders,
   endpoint: string,
   proxy: string | undefined,
@@ -112,5 +117,5 @@ function failureIn(
   const code = Number(trailers['grpc-status']);
   if (code === 0) return undefined;
   const details = unescape(String(trailers['grpc-message'] ?? `gRPC status ${code}`));
-  return errorOf({ code, details, trailers }, endpoint, outcome, proxy);
+  return errorFromStatus({ code, details, trailers }, endpoint, outcome, proxy);
 }

@@ -7,14 +7,14 @@ import type { ConnectStep } from '../../io/messages/link.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import type { CancelTimer } from '../../io/ports/timers.js';
 import { MAX_WINDOW_BYTES } from '../client/grpc-options.js';
-import { dial, type DialOptions, type OwnSocket } from '../tls/dial.js';
-import { peek, refusalIn } from '../tls/refusal.js';
+import { dial, type DialOptions, type TrackSocket } from '../tls/dial.js';
+import { peek, parseRefusal } from '../tls/refusal.js';
 
 /**
  * If a name has several addresses, the next one is dialed in parallel after this delay (Happy
  * Eyeballs, RFC 8305).
  */
-const NEXT_ADDRESS_MS = 250;
+const NEXT_ADDRESS_DELAY_MS = 250;
 const HTTP2_PREFACE = 'PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n';
 
 const SOCKET_ERRORS: Readonly<Record<string, string>> = {
@@ -37,7 +37,7 @@ export interface ConnectionEvents {
   /** Called when both sides have started HTTP/2. */
   onConnected(): void;
   /** Called when the connection has ended or failed to open. No event follows it. */
-  onEnd(why: KvError): void;
+  onEnd(reason: KvError): void;
 }
 
 /**
@@ -58,13 +58,13 @@ export class NodeConnection {
   #tcp: Socket | undefined;
   #cancelNextAddress: CancelTimer | undefined;
   /** Whether any address has accepted a TCP connection. */
-  #hasReached = false;
+  #hasTcpConnected = false;
 
   constructor(
     readonly target: DialTarget,
     private readonly events: ConnectionEvents,
   ) {
-    this.#connect().catch((error: unknown) => this.end(this.#explain(error)));
+    this.#connect().catch((error: unknown) => this.end(this.#toConnectionError(error)));
   }
 
   /** The `ip:port` that the endpoint resolved to. Undefined until connected. */
@@ -91,17 +91,17 @@ export class NodeConnection {
    * Closes the connection. A string `reason` is appended to the endpoint to form the error message.
    * The sockets are destroyed, because a frozen node would never complete a graceful close.
    */
-  end(why: KvError | string): void {
+  end(reason: KvError | string): void {
     if (this.failure !== undefined) return;
-    this.failure = typeof why === 'string' ? this.#unavailable(` ${why}`) : why;
+    this.failure = typeof reason === 'string' ? this.#unavailableError(` ${reason}`) : reason;
     this.#endDials();
     this.events.onEnd(this.failure);
   }
 
   async #connect(): Promise<void> {
     const [, host = '', port] = /^\[?(.*?)\]?:(\d+)$/.exec(this.target.endpoint) ?? [];
-    if (host === '') throw this.#unavailable(' is not host:port');
-    const addresses = rotated(await lookUp(host), this.target.random.fraction());
+    if (host === '') throw this.#unavailableError(' is not host:port');
+    const addresses = rotateAddresses(await resolveHost(host), this.target.random.fraction());
     if (this.failure !== undefined) return;
     this.events.onStep('dial');
     let refusal: KvError | undefined;
@@ -110,18 +110,18 @@ export class NodeConnection {
       if (address === undefined) return;
       this.#cancelNextAddress?.();
       if (addresses.length > 0)
-        this.#cancelNextAddress = this.target.timers.after(NEXT_ADDRESS_MS, dialNext);
+        this.#cancelNextAddress = this.target.timers.after(NEXT_ADDRESS_DELAY_MS, dialNext);
       const sockets: Socket[] = [];
       this.#dials.add(sockets);
       this.#dial(address, Number(port), sockets)
-        .then((session) => this.#dials.has(sockets) && this.#use(session, sockets))
+        .then((session) => this.#dials.has(sockets) && this.#adoptSession(session, sockets))
         .catch((error: unknown) => {
           if (!this.#dials.delete(sockets)) return;
           destroy(sockets);
           // A refusal by a node is more informative than the socket error of another address.
           if (error instanceof KvError) refusal = error;
           if (addresses.length + this.#dials.size > 0) dialNext();
-          else this.end(this.#explain(refusal ?? error));
+          else this.end(this.#toConnectionError(refusal ?? error));
         });
     };
     dialNext();
@@ -133,32 +133,32 @@ export class NodeConnection {
    */
   async #dial(host: string, port: number, sockets: Socket[]): Promise<ClientHttp2Session> {
     const { endpoint, tls } = this.target;
-    const own: OwnSocket = (socket) => {
+    const trackSocket: TrackSocket = (socket) => {
       sockets.push(socket.on('error', () => socket.destroy()));
       return this.#dials.has(sockets) ? socket : socket.destroy();
     };
     const openTcp = async (): Promise<Socket> => {
-      const socket = own(connectTcp({ host, port, noDelay: true }));
+      const socket = trackSocket(connectTcp({ host, port, noDelay: true }));
       await once(socket, 'connect');
       return socket;
     };
     const tcp = await openTcp();
-    if (!this.#hasReached && this.failure === undefined) this.events.onStep('greeting');
-    this.#hasReached = true;
-    const socket = tls === undefined ? tcp : await dial(tcp, endpoint, tls, own, openTcp);
+    if (!this.#hasTcpConnected && this.failure === undefined) this.events.onStep('greeting');
+    this.#hasTcpConnected = true;
+    const socket = tls === undefined ? tcp : await dial(tcp, endpoint, tls, trackSocket, openTcp);
     try {
       return await beginHttp2(socket);
     } catch (error) {
       if (tls !== undefined || tcp.bytesRead === 0 || !this.#dials.has(sockets)) throw error;
       // The node may have sent a refusal, which the HTTP/2 client has discarded. Without TLS the
       // client speaks first, so connect again, send the preface and read the raw response.
-      const again = await openTcp();
-      again.write(HTTP2_PREFACE);
-      throw refusalIn(await peek(again), endpoint) ?? error;
+      const probeSocket = await openTcp();
+      probeSocket.write(HTTP2_PREFACE);
+      throw parseRefusal(await peek(probeSocket), endpoint) ?? error;
     }
   }
 
-  #use(session: ClientHttp2Session, sockets: Socket[]): void {
+  #adoptSession(session: ClientHttp2Session, sockets: Socket[]): void {
     this.#dials.delete(sockets);
     this.#endDials();
     this.#dials.add(sockets);
@@ -166,7 +166,7 @@ export class NodeConnection {
     this.#tcp = sockets.findLast((socket) => !('encrypted' in socket));
     if (session.closed || session.destroyed) return this.end('closed the connection');
     session.setLocalWindowSize(MAX_WINDOW_BYTES);
-    session.on('error', (error) => this.end(this.#explain(error)));
+    session.on('error', (error) => this.end(this.#toConnectionError(error)));
     session.on('close', () => this.end('closed the connection'));
     this.events.onConnected();
   }
@@ -177,14 +177,14 @@ export class NodeConnection {
     this.#dials.clear();
   }
 
-  #explain(error: unknown): KvError {
+  #toConnectionError(error: unknown): KvError {
     if (error instanceof KvError) return error;
     const { code = '', syscall } = error as NodeJS.ErrnoException;
-    if (syscall === 'getaddrinfo') return this.#unavailable(': its name cannot be resolved');
-    return this.#unavailable(`: ${SOCKET_ERRORS[code] ?? messageOf(error)}`, syscall && code);
+    if (syscall === 'getaddrinfo') return this.#unavailableError(': its name cannot be resolved');
+    return this.#unavailableError(`: ${SOCKET_ERRORS[code] ?? messageOf(error)}`, syscall && code);
   }
 
-  #unavailable(what: string, socketError?: string): KvError {
+  #unavailableError(what: string, socketError?: string): KvError {
     const node = this.target.endpoint;
     return new KvError('UNAVAILABLE', node + what, { node, socketError });
   }
@@ -222,7 +222,7 @@ const lookups = new Map<string, Promise<readonly string[]>>();
  * process alive, until the name server responds or the system gives up. So concurrent lookups of a
  * name are shared.
  */
-function lookUp(host: string): Promise<readonly string[]> {
+function resolveHost(host: string): Promise<readonly string[]> {
   if (isIP(host) !== 0) return Promise.resolve([host]);
   const lookup =
     lookups.get(host) ??
@@ -238,7 +238,7 @@ function lookUp(host: string): Promise<readonly string[]> {
  * Reorders the addresses to start at a random one of the preferred IP family, so that a reconnect
  * may reach another node.
  */
-function rotated(addresses: readonly string[], fraction: number): string[] {
+function rotateAddresses(addresses: readonly string[], fraction: number): string[] {
   const preferred = addresses.filter((address) => isIP(address) === isIP(addresses[0] ?? ''));
   return [...new Set([...preferred.slice(Math.floor(fraction * preferred.length)), ...addresses])];
 }

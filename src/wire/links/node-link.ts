@@ -4,34 +4,34 @@
 
 import type { CallSignal } from '../../core/cancellation.js';
 import type { ErrorCode, Outcome } from '../../core/errors.js';
-import { SERIAL, isAnsweredCode } from '../../core/paxos/dedup-table.js';
+import { SERIAL_FLAG, isResultCode } from '../../core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS } from '../../core/limits.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { VERSION_BYTES } from '../../core/records/version.js';
 import {
-  SUCCEEDED,
+  SUCCESS_RESPONSE,
   type CallKind,
   type ConnectStep,
   type Link,
   type Linker,
-  type NodeAnswer,
+  type NodeResponse,
   type NodeCall,
   type NodeFailure,
   type NodePong,
-  type PageAnswer,
+  type PageResponse,
   type PageRequest,
   type Welcome,
 } from '../../io/messages/link.js';
 import type { Clock } from '../../io/ports/clock.js';
-import { deadlineTimers } from '../../io/ports/timers.js';
+import { createDeadlineTimers } from '../../io/ports/timers.js';
 import { ChannelClient, type ChannelClientOptions } from '../channel/channel-client.js';
 import type { OutgoingMessage } from '../channel/frame-writer.js';
 import { OutgoingCall } from '../channel/outgoing-call.js';
 import { hasRareOptions, isPlainPut } from '../messages/call-options.js';
 import { consistencyToWire, receiptFromWire } from '../messages/codec.js';
-import { helloOfClient } from '../messages/greeting.js';
+import { buildClientHello } from '../messages/handshake.js';
 import { v1 } from '../messages/messages.js';
-import { decodeNodePage, encodePageRequest, PAGE_CALLS } from '../messages/range-codec.js';
+import { decodeNodePage, encodePageRequest, PAGE_CALL_KINDS } from '../messages/range-codec.js';
 import { KV_SERVICE } from '../messages/services.js';
 import { codeFromWire, outcomeFromWire } from '../messages/status.js';
 
@@ -40,12 +40,12 @@ type LinkerOptions = Pick<ChannelClientOptions, 'clock' | 'timers' | 'random' | 
 /** Creates the factory with which the SDK opens a link to each node. */
 export function createGrpcLinker(options: LinkerOptions): Linker {
   const { clock } = options;
-  const timers = deadlineTimers(options.timers, clock);
+  const timers = createDeadlineTimers(options.timers, clock);
   const { path } = KV_SERVICE.channel;
   const shared = { ...options, timers, limits: DEFAULT_LIMITS, path, retryRefused: false };
   return {
     open(endpoint, onState, clusterIdentity) {
-      const hello = helloOfClient(clusterIdentity);
+      const hello = buildClientHello(clusterIdentity);
       const channel = new ChannelClient({ ...shared, endpoint, hello, onState });
       return new ChannelLink(endpoint, channel, clock);
     },
@@ -73,26 +73,26 @@ class ChannelLink implements Link {
   }
 
   send(call: NodeCall): void {
-    this.channel.send(new OutgoingOperation(call, this.#deadlineIn(call.timeoutMs)));
+    this.channel.send(new OutgoingOperation(call, this.#deadlineAfter(call.timeoutMs)));
   }
 
   cancel(call: NodeCall): void {
     const outgoing = this.channel.find(
-      (one) => one instanceof OutgoingOperation && one.call === call,
+      (candidate) => candidate instanceof OutgoingOperation && candidate.call === call,
     );
     if (outgoing !== undefined) this.channel.cancel(outgoing);
   }
 
-  page(request: PageRequest, signal?: CallSignal): Promise<PageAnswer> {
+  fetchPage(request: PageRequest, signal?: CallSignal): Promise<PageResponse> {
     const { kind, level, zone, traceparent, timeoutMs } = request;
     const body = encodePageRequest(request);
     const consistency = consistencyToWire(level);
-    const fields = { kind: PAGE_CALLS[kind], consistency, zone, traceparent, body };
+    const fields = { kind: PAGE_CALL_KINDS[kind], consistency, zone, traceparent, body };
     return new Promise((resolve) => {
-      const deadlineMs = this.#deadlineIn(timeoutMs);
-      const call = new OutgoingQuestion(fields, decodeNodePage, deadlineMs, (answer) => {
+      const deadlineMs = this.#deadlineAfter(timeoutMs);
+      const call = new OutgoingQuery(fields, decodeNodePage, deadlineMs, (response) => {
         signal?.removeEventListener('abort', onAbort);
-        resolve(answer);
+        resolve(response);
       });
       const onAbort = (): void => this.channel.cancel(call);
       signal?.addEventListener('abort', onAbort);
@@ -104,7 +104,7 @@ class ChannelLink implements Link {
   ping(timeoutMs: number): Promise<NodePong | NodeFailure> {
     return new Promise((resolve) => {
       this.channel.send(
-        new OutgoingQuestion(PING, decodePong, this.#deadlineIn(timeoutMs), resolve),
+        new OutgoingQuery(PING, decodePong, this.#deadlineAfter(timeoutMs), resolve),
       );
     });
   }
@@ -113,7 +113,7 @@ class ChannelLink implements Link {
     return this.channel.close(graceMs);
   }
 
-  #deadlineIn(timeoutMs: number): number {
+  #deadlineAfter(timeoutMs: number): number {
     return this.clock.monotonicMs() + timeoutMs;
   }
 }
@@ -158,33 +158,33 @@ class OutgoingOperation extends OutgoingCall {
     };
   }
 
-  override batchedWith(next: OutgoingCall): NodeCall | undefined {
+  override tryBatch(next: OutgoingCall): NodeCall | undefined {
     if (!(next instanceof OutgoingOperation)) return undefined;
     const { call } = this;
     const other = next.call;
-    const isAlike =
-      isOrdinaryPut(call) &&
-      isOrdinaryPut(other) &&
+    const canShareMessage =
+      isBatchablePut(call) &&
+      isBatchablePut(other) &&
       call.fresh === other.fresh &&
       call.options.maxLagMs === other.options.maxLagMs &&
       call.options.level === other.options.level &&
       call.options.zone === other.options.zone;
-    return isAlike ? other : undefined;
+    return canShareMessage ? other : undefined;
   }
 
-  answered(answer: v1.Answer): void {
-    this.call.onAnswer(nodeAnswerOf(answer));
+  onResponse(response: v1.Answer): void {
+    this.call.onResponse(decodeNodeResponse(response));
   }
 
-  failed(code: ErrorCode, message: string, sent: boolean): void {
+  onFailure(code: ErrorCode, message: string, sent: boolean): void {
     // A get changes nothing, even if it was sent.
     const outcome = sent && this.call.kind !== 'get' ? 'unknown' : 'none';
-    const answer = failedAnswer(code, outcome, message);
-    this.call.onAnswer(sent ? answer : { ...answer, isUnsent: true });
+    const response = buildFailureResponse(code, outcome, message);
+    this.call.onResponse(sent ? response : { ...response, isUnsent: true });
   }
 }
 
-function isOrdinaryPut({ kind, options }: NodeCall): boolean {
+function isBatchablePut({ kind, options }: NodeCall): boolean {
   return kind === 'put' && isPlainPut(options);
 }
 
@@ -196,29 +196,29 @@ const KIND_ON_WIRE: Readonly<Record<CallKind, v1.CallKind>> = {
   'commit-outcome': v1.CallKind.CALL_COMMIT,
 };
 
-function nodeAnswerOf(answer: v1.Answer): NodeAnswer {
-  const { code, record, header, version, lockAgeMs } = answer;
-  // `SERIAL` is a flag in the stored result code. A node that does not know the flag returns it
+function decodeNodeResponse(response: v1.Answer): NodeResponse {
+  const { code, record, header, version, lockAgeMs } = response;
+  // `SERIAL_FLAG` is a flag in the stored result code. A node that does not know the flag returns it
   // unchanged, so clear it here.
-  const result = answer.result & ~SERIAL;
-  const isBare = record.length + header.length + version.length + result === 0;
-  if (isBare && code === v1.ErrorCode.ERROR_NONE && !answer.receipt) return SUCCEEDED;
+  const result = response.result & ~SERIAL_FLAG;
+  const isEmpty = record.length + header.length + version.length + result === 0;
+  if (isEmpty && code === v1.ErrorCode.ERROR_NONE && !response.receipt) return SUCCESS_RESPONSE;
   if (
     (record.length > 0 && record.length < HEADER_BYTES) ||
     (header.length > 0 && header.length !== HEADER_BYTES) ||
     (version.length > 0 && version.length !== VERSION_BYTES) ||
-    (result !== 0 && !isAnsweredCode(result))
+    (result !== 0 && !isResultCode(result))
   ) {
-    return failedAnswer('INTERNAL', 'unknown', 'the node sent a malformed answer');
+    return buildFailureResponse('INTERNAL', 'unknown', 'the node sent a malformed answer');
   }
   return {
     code: codeFromWire(code),
-    outcome: outcomeFromWire(answer.outcome),
-    message: answer.message,
+    outcome: outcomeFromWire(response.outcome),
+    message: response.message,
     record: record.length === 0 ? undefined : Buffer.from(record),
     // If a newer record superseded a put, the response carries that record's header.
     shadow: header.length === 0 ? undefined : header,
-    receipt: answer.receipt ? receiptOf(answer.receipt) : undefined,
+    receipt: response.receipt ? tryDecodeReceipt(response.receipt) : undefined,
     ...(result === 0 ? {} : { result }),
     ...(version.length === 0 ? {} : { version: Buffer.from(version) }),
     ...(lockAgeMs === 0 ? {} : { lockAgeMs }),
@@ -229,7 +229,7 @@ function nodeAnswerOf(answer: v1.Answer): NodeAnswer {
  * Decodes the receipt (a report of how the request was executed). A malformed receipt is dropped,
  * so that it does not hide the response.
  */
-function receiptOf(receipt: v1.Receipt.$Properties): NodeAnswer['receipt'] {
+function tryDecodeReceipt(receipt: v1.Receipt.$Properties): NodeResponse['receipt'] {
   try {
     return receiptFromWire(receipt);
   } catch {
@@ -237,7 +237,7 @@ function receiptOf(receipt: v1.Receipt.$Properties): NodeAnswer['receipt'] {
   }
 }
 
-function failedAnswer(code: ErrorCode, outcome: Outcome, message: string): NodeAnswer {
+function buildFailureResponse(code: ErrorCode, outcome: Outcome, message: string): NodeResponse {
   return { code, outcome, message, record: undefined, shadow: undefined, receipt: undefined };
 }
 
@@ -245,12 +245,12 @@ function failedAnswer(code: ErrorCode, outcome: Outcome, message: string): NodeA
  * A read-only call, such as a scan or a ping. Its failures always have the outcome `none` (no
  * effect).
  */
-class OutgoingQuestion<T> extends OutgoingCall {
+class OutgoingQuery<T> extends OutgoingCall {
   constructor(
     private readonly fields: v1.Call.$Properties,
     private readonly decode: (body: Uint8Array) => T,
     deadlineMs: number,
-    private readonly resolve: (answer: T | NodeFailure) => void,
+    private readonly resolve: (response: T | NodeFailure) => void,
   ) {
     super(deadlineMs, (fields.body?.length ?? 0) + (fields.zone?.length ?? 0) * 3);
   }
@@ -259,17 +259,20 @@ class OutgoingQuestion<T> extends OutgoingCall {
     return { id, timeoutMs, ...this.fields };
   }
 
-  answered(answer: v1.Answer): void {
-    const code = codeFromWire(answer.code);
-    if (code !== undefined) return this.failed(code, answer.message);
+  onResponse(response: v1.Answer): void {
+    const code = codeFromWire(response.code);
+    if (code !== undefined) return this.onFailure(code, response.message);
     try {
-      this.resolve(this.decode(answer.body));
+      this.resolve(this.decode(response.body));
     } catch (error) {
-      this.failed('INTERNAL', `the node sent an answer that cannot be decoded (${String(error)})`);
+      this.onFailure(
+        'INTERNAL',
+        `the node sent an answer that cannot be decoded (${String(error)})`,
+      );
     }
   }
 
-  failed(code: ErrorCode, message: string): void {
+  onFailure(code: ErrorCode, message: string): void {
     this.resolve({ kind: 'failure', code, outcome: 'none', message });
   }
 }

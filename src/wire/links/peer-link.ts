@@ -9,19 +9,19 @@ import type {
   Incarnations,
   Peer,
   PeerEvents,
-  PingAnswer,
+  PingResponse,
   PingRequest,
   PrepareCall,
   ReadCall,
   ReplicaFailure,
   ReplicaScan,
-  ScanAnswer,
+  ScanResponse,
 } from '../../io/messages/peer.js';
-import type { RpcKind, RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
+import type { RpcKind, RpcResponse, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { ChannelClient, type ChannelClientOptions } from '../channel/channel-client.js';
-import { rumoursToWire } from '../messages/rpc-fields.js';
-import { decodeRpcReply, encodeRpc } from '../messages/rpc-codecs.js';
-import { helloOfNode } from '../messages/greeting.js';
+import { gossipUpdatesToWire } from '../messages/rpc-fields.js';
+import { decodeRpcResponse, encodeRpc } from '../messages/rpc-codecs.js';
+import { buildNodeHello } from '../messages/handshake.js';
 import { v1 } from '../messages/messages.js';
 import { encodeReplicaScan, decodeReplicaPage } from '../messages/range-codec.js';
 import { NO_FAULTS, type LinkFaults } from './link-faults.js';
@@ -30,19 +30,20 @@ import {
   OutgoingApply,
   OutgoingPrepare,
   OutgoingRead,
-  OutgoingQuestion,
+  OutgoingPeerQuery,
   pongFromWire,
-  type AnsweringPeer,
-  type Question,
+  type CallCarrier,
+  type PeerQuery,
 } from './replica-calls.js';
 import { PEER_SERVICE } from '../messages/services.js';
 
-type Passed = Pick<
+type InheritedOptions = Pick<
   ChannelClientOptions,
   'clock' | 'timers' | 'random' | 'limits' | 'tls' | 'bounds'
 >;
 
-export interface PeerLinkOptions extends Passed, Partial<Omit<PeerEvents, 'onConnected'>> {
+export interface PeerLinkOptions
+  extends InheritedOptions, Partial<Omit<PeerEvents, 'onConnected'>> {
   /** The id of the other node in the member list, or {@link ANY_NODE} to accept any node. */
   readonly nodeId: string;
   /** `host:port`. */
@@ -77,7 +78,7 @@ const CONNECTED: PeerLinkState = { kind: 'connected', reason: '' };
  * Headers and records in responses are views into their frame, so copy any that are retained. The
  * `slot` of a call is a number that the caller uses to match it with its response.
  */
-export class PeerLink implements Peer, AnsweringPeer {
+export class PeerLink implements Peer, CallCarrier {
   readonly nodeId: string;
   /** The node's current `host:port`. */
   address: string;
@@ -91,7 +92,7 @@ export class PeerLink implements Peer, AnsweringPeer {
    * Incarnations (ids that change when a node loses writes) that were received but not yet
    * reported.
    */
-  #unheardIncarnations: Incarnations | undefined;
+  #pendingIncarnations: Incarnations | undefined;
 
   constructor(private readonly options: PeerLinkOptions) {
     this.nodeId = options.nodeId;
@@ -125,46 +126,49 @@ export class PeerLink implements Peer, AnsweringPeer {
     this.#send(new OutgoingPrepare(this, call, slot));
   }
 
-  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanAnswer> {
+  scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const { placementVersion, traceparent = null } = request;
     const body = encodeReplicaScan(request);
     return this.#request(deadlineMs, {
       fields: { kind: v1.CallKind.CALL_REPLICA_SCAN, body, placementVersion, traceparent },
       decode: decodeReplicaPage,
-      unreadable: 'a scan that cannot be read',
+      malformedDescription: 'a scan that cannot be read',
     });
   }
 
-  async ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
+  async ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
     const { clock } = this.options;
     const startedMs = clock.monotonicMs();
-    const body = v1.Ping.encode({ ...request, rumours: rumoursToWire(request.rumours) }).finish();
-    const answer = await this.#request(deadlineMs, {
+    const body = v1.Ping.encode({
+      ...request,
+      rumours: gossipUpdatesToWire(request.rumours),
+    }).finish();
+    const response = await this.#request(deadlineMs, {
       fields: { kind: v1.CallKind.CALL_PING, body },
       decode: (pong) => pongFromWire(v1.Pong.decode(pong)),
-      unreadable: 'a ping that cannot be read',
+      malformedDescription: 'a ping that cannot be read',
     });
-    if (answer.kind === 'pong') this.roundTripMs = clock.monotonicMs() - startedMs;
-    return answer;
+    if (response.kind === 'pong') this.roundTripMs = clock.monotonicMs() - startedMs;
+    return response;
   }
 
-  ask<K extends RpcKind>(
+  callRpc<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
-  ): Promise<RpcReply<K> | ReplicaFailure> {
+  ): Promise<RpcResponse<K> | ReplicaFailure> {
     return this.#request(deadlineMs, {
       fields: { kind: v1.CallKind.CALL_ASK, body: encodeRpc(kind, request) },
-      decode: (reply) => decodeRpcReply(kind, request, reply),
-      unreadable: `"${kind}" with what cannot be read`,
+      decode: (response) => decodeRpcResponse(kind, request, response),
+      malformedDescription: `"${kind}" with what cannot be read`,
     });
   }
 
   /**
    * Called when the other node has connected to this one. If it was down, it is dialed immediately.
    */
-  hurry(): void {
-    this.#channel.hurry();
+  reconnectNow(): void {
+    this.#channel.reconnectNow();
   }
 
   /** Connects to the node's new address. Calls in flight fail as if the channel had broken. */
@@ -187,9 +191,9 @@ export class PeerLink implements Peer, AnsweringPeer {
    * Returns false if an injected fault drops the call's response. The call then waits until its
    * deadline.
    */
-  hears(call: OutgoingCall): boolean {
+  acceptsResponse(call: OutgoingCall): boolean {
     if (!this.#faults.dropsFrom(this.nodeId)) return true;
-    this.#channel.swallow(call);
+    this.#channel.simulateLoss(call);
     return false;
   }
 
@@ -200,7 +204,7 @@ export class PeerLink implements Peer, AnsweringPeer {
       ...this.options,
       endpoint: address,
       path: PEER_SERVICE.channel.path,
-      hello: helloOfNode(selfId, facts, clusterIdentity),
+      hello: buildNodeHello(selfId, facts, clusterIdentity),
       checkPeer: (welcome) =>
         nodeId === ANY_NODE || welcome.nodeId === nodeId
           ? onGreeted?.(welcome.clusterIdentity ?? '')
@@ -209,27 +213,28 @@ export class PeerLink implements Peer, AnsweringPeer {
               `${address} is the address of node ${welcome.nodeId}, not ${nodeId}`,
             ),
       onState: (state) => this.#onState(state),
-      onSender: (incarnations, commitCounter) => this.#onSender(incarnations, commitCounter),
+      onSenderState: (incarnations, commitCounter) =>
+        this.#onSenderState(incarnations, commitCounter),
       retryRefused: true,
     });
   }
 
-  #onSender(incarnations: Incarnations | undefined, commitCounter: number): void {
-    if (incarnations !== undefined) this.#unheardIncarnations = incarnations;
+  #onSenderState(incarnations: Incarnations | undefined, commitCounter: number): void {
+    if (incarnations !== undefined) this.#pendingIncarnations = incarnations;
     // While an injected fault drops everything from the other node, report nothing. Its
     // incarnations are reported with the first frame after the fault ends.
     if (this.#faults.dropsFrom(this.nodeId)) return;
     const { onIncarnations, onCommitCounter } = this.options;
-    if (this.#unheardIncarnations !== undefined) {
-      onIncarnations?.(this.#unheardIncarnations);
-      this.#unheardIncarnations = undefined;
+    if (this.#pendingIncarnations !== undefined) {
+      onIncarnations?.(this.#pendingIncarnations);
+      this.#pendingIncarnations = undefined;
     }
     onCommitCounter?.(commitCounter);
   }
 
-  #request<T>(deadlineMs: number, question: Question<T>): Promise<T | ReplicaFailure> {
+  #request<T>(deadlineMs: number, query: PeerQuery<T>): Promise<T | ReplicaFailure> {
     return new Promise((resolve) => {
-      this.#send(new OutgoingQuestion(this, question, deadlineMs, resolve));
+      this.#send(new OutgoingPeerQuery(this, query, deadlineMs, resolve));
     });
   }
 
@@ -243,7 +248,7 @@ export class PeerLink implements Peer, AnsweringPeer {
   }
 
   #sendNow(call: OutgoingCall): void {
-    if (this.#faults.dropsTo(this.nodeId)) this.#channel.swallow(call);
+    if (this.#faults.dropsTo(this.nodeId)) this.#channel.simulateLoss(call);
     else this.#channel.send(call);
   }
 

@@ -9,12 +9,12 @@ import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import { HEADER_BYTES, headerOf } from '../../core/records/record.js';
 import { readVersion, VERSION_BYTES } from '../../core/records/version.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
-  PingAnswer,
-  PrepareAnswer,
+  PingResponse,
+  PrepareResponse,
   PrepareCall,
-  ReadAnswer,
+  ReadResponse,
   ReadCall,
   ReplicaFailure,
 } from '../../io/messages/peer.js';
@@ -22,8 +22,8 @@ import {
   hexFromWire,
   requireBytes,
   requireCount,
-  requireSmall,
-  rumoursFromWire,
+  requireBytesCopy,
+  gossipUpdatesFromWire,
   START_BYTES,
 } from '../messages/rpc-fields.js';
 import type { Exhaustive } from '../messages/call-options.js';
@@ -32,10 +32,10 @@ import { OutgoingCall } from '../channel/outgoing-call.js';
 import { codeFromWire } from '../messages/status.js';
 
 /** The link that carries a call. */
-export interface AnsweringPeer {
+export interface CallCarrier {
   readonly nodeId: string;
   /** Returns false if an injected fault drops the response. The call then keeps waiting. */
-  hears(call: OutgoingCall): boolean;
+  acceptsResponse(call: OutgoingCall): boolean;
 }
 
 /**
@@ -43,9 +43,9 @@ export interface AnsweringPeer {
  * effect: `unreachable` was never sent, `refused` was rejected without effect, and `failed` may
  * have been applied.
  */
-abstract class ReplicaOutgoing extends OutgoingCall {
+abstract class OutgoingReplicaCall extends OutgoingCall {
   constructor(
-    protected readonly peer: AnsweringPeer,
+    protected readonly peer: CallCarrier,
     deadlineMs: number,
     payloadBytes: number,
   ) {
@@ -53,27 +53,27 @@ abstract class ReplicaOutgoing extends OutgoingCall {
   }
 
   protected abstract deliverFailure(failure: ReplicaFailure): void;
-  protected abstract succeeded(answer: v1.Answer): void;
+  protected abstract onSuccess(response: v1.Answer): void;
 
-  answered(answer: v1.Answer): void {
-    if (!this.peer.hears(this)) return;
-    const code = codeFromWire(answer.code);
-    if (code === undefined) this.succeeded(answer);
+  onResponse(response: v1.Answer): void {
+    if (!this.peer.acceptsResponse(this)) return;
+    const code = codeFromWire(response.code);
+    if (code === undefined) this.onSuccess(response);
     else {
       this.deliverFailure({
-        kind: answer.outcome === v1.Outcome.NONE ? 'refused' : 'failed',
+        kind: response.outcome === v1.Outcome.NONE ? 'refused' : 'failed',
         code,
-        message: answer.message,
-        ...(answer.version.length === VERSION_BYTES ? { promised: answer.version } : {}),
+        message: response.message,
+        ...(response.version.length === VERSION_BYTES ? { promised: response.version } : {}),
       });
     }
   }
 
-  failed(code: ErrorCode, message: string, sent: boolean): void {
+  onFailure(code: ErrorCode, message: string, sent: boolean): void {
     this.deliverFailure({ kind: sent ? 'failed' : 'unreachable', code, message });
   }
 
-  protected malformed(what: string): void {
+  protected failMalformed(what: string): void {
     const message = `${this.peer.nodeId} answered ${what}`;
     this.deliverFailure({ kind: 'failed', code: 'INTERNAL', message });
   }
@@ -91,13 +91,13 @@ const APPLY_KINDS = {
   accept: v1.CallKind.CALL_ACCEPT,
   copy: v1.CallKind.CALL_COPY,
 } as const;
-const APPLIED: ApplyAnswer = { kind: 'applied' };
+const APPLIED: ApplyResponse = { kind: 'applied' };
 const ABSENT = { kind: 'absent' } as const;
 
 /** Stores a record on the replica: a plain write, a Paxos accept, or a copy made by repair. */
-export class OutgoingApply extends ReplicaOutgoing {
+export class OutgoingApply extends OutgoingReplicaCall {
   constructor(
-    peer: AnsweringPeer,
+    peer: CallCarrier,
     readonly call: Exhaustive<
       ApplyCall,
       CommonField | 'record' | 'source' | 'horizon' | 'guard' | 'onApplied'
@@ -130,26 +130,26 @@ export class OutgoingApply extends ReplicaOutgoing {
   }
 
   /** Only plain writes are batched. Copies and accepts are rare, and some carry a horizon. */
-  override batchedWith(next: OutgoingCall): ApplyCall | undefined {
+  override tryBatch(next: OutgoingCall): ApplyCall | undefined {
     if (!(next instanceof OutgoingApply)) return undefined;
     const { call } = this;
     const other = next.call;
-    const isAlike =
+    const canShareMessage =
       call.source === 'write' &&
       other.source === 'write' &&
       call.placementVersion === other.placementVersion &&
       call.traceparent.length + other.traceparent.length === 0;
-    return isAlike ? other : undefined;
+    return canShareMessage ? other : undefined;
   }
 
-  protected succeeded({ header, lockAgeMs }: v1.Answer): void {
+  protected onSuccess({ header, lockAgeMs }: v1.Answer): void {
     // A header in the response means that the replica kept its existing record, which has that
     // header.
     if (header.length === 0) {
       this.call.onApplied(this.slot, lockAgeMs === 0 ? APPLIED : { kind: 'applied', lockAgeMs });
     } else if (header.length === HEADER_BYTES) {
       this.call.onApplied(this.slot, { kind: 'kept', header });
-    } else this.malformed(`an apply with a header of ${header.length} bytes`);
+    } else this.failMalformed(`an apply with a header of ${header.length} bytes`);
   }
 
   protected deliverFailure(failure: ReplicaFailure): void {
@@ -158,9 +158,9 @@ export class OutgoingApply extends ReplicaOutgoing {
 }
 
 /** Reads a key's record, or only its header, from the replica. */
-export class OutgoingRead extends ReplicaOutgoing {
+export class OutgoingRead extends OutgoingReplicaCall {
   constructor(
-    peer: AnsweringPeer,
+    peer: CallCarrier,
     readonly call: Exhaustive<ReadCall, CommonField | 'isHedging' | 'onRead'>,
     readonly slot: number,
     readonly part: 'record' | 'header',
@@ -174,25 +174,25 @@ export class OutgoingRead extends ReplicaOutgoing {
     return { id, kind, timeoutMs, key, placementVersion, traceparent };
   }
 
-  protected succeeded({ header, record, fence: horizon }: v1.Answer): void {
+  protected onSuccess({ header, record, fence: horizon }: v1.Answer): void {
     if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) {
-      this.malformed(`a read with a horizon of ${horizon.length} bytes`);
+      this.failMalformed(`a read with a horizon of ${horizon.length} bytes`);
     } else if (record.length >= HEADER_BYTES) {
-      this.#give({ kind: 'found', header: headerOf(record), record }, horizon);
+      this.#deliver({ kind: 'found', header: headerOf(record), record }, horizon);
     } else if (record.length > 0) {
-      this.malformed(`a read with a record of ${record.length} bytes`);
+      this.failMalformed(`a read with a record of ${record.length} bytes`);
     } else if (header.length === HEADER_BYTES) {
-      this.#give({ kind: 'found', header }, horizon);
+      this.#deliver({ kind: 'found', header }, horizon);
     } else if (header.length > 0) {
-      this.malformed(`a read with a header of ${header.length} bytes`);
-    } else this.#give(ABSENT, horizon);
+      this.failMalformed(`a read with a header of ${header.length} bytes`);
+    } else this.#deliver(ABSENT, horizon);
   }
 
   /**
    * Delivers the response. It adds the horizon only if there is one, and most partitions have none.
    */
-  #give(answer: ReadAnswer & { kind: 'found' | 'absent' }, horizon: Uint8Array): void {
-    this.call.onRead(this.slot, horizon.length === 0 ? answer : { ...answer, horizon });
+  #deliver(response: ReadResponse & { kind: 'found' | 'absent' }, horizon: Uint8Array): void {
+    this.call.onRead(this.slot, horizon.length === 0 ? response : { ...response, horizon });
   }
 
   protected deliverFailure(failure: ReplicaFailure): void {
@@ -201,9 +201,9 @@ export class OutgoingRead extends ReplicaOutgoing {
 }
 
 /** The prepare phase of Paxos: requests the replica's promise for a ballot. */
-export class OutgoingPrepare extends ReplicaOutgoing {
+export class OutgoingPrepare extends OutgoingReplicaCall {
   constructor(
-    peer: AnsweringPeer,
+    peer: CallCarrier,
     readonly call: Exhaustive<
       PrepareCall,
       CommonField | 'ballot' | 'above' | 'known' | 'onPrepared'
@@ -219,21 +219,21 @@ export class OutgoingPrepare extends ReplicaOutgoing {
     return { id, kind, timeoutMs, key, record, version, above, placementVersion, traceparent };
   }
 
-  protected succeeded({ record, header, fence: horizon }: v1.Answer): void {
+  protected onSuccess({ record, header, fence: horizon }: v1.Answer): void {
     if (horizon.length !== 0 && horizon.length !== HORIZON_BYTES) {
-      this.malformed(`a prepare with a horizon of ${horizon.length} bytes`);
+      this.failMalformed(`a prepare with a horizon of ${horizon.length} bytes`);
     } else if (record.length > 0 && record.length < HEADER_BYTES) {
-      this.malformed(`a prepare with a record of ${record.length} bytes`);
+      this.failMalformed(`a prepare with a record of ${record.length} bytes`);
     } else if (header.length !== 0 && header.length !== HEADER_BYTES) {
-      this.malformed(`a prepare with a header of ${header.length} bytes`);
+      this.failMalformed(`a prepare with a header of ${header.length} bytes`);
     } else {
-      const answer: PrepareAnswer = {
+      const response: PrepareResponse = {
         kind: 'promised',
         record: record.length === 0 ? undefined : record,
         header: header.length === 0 ? undefined : header,
         horizon: horizon.length === 0 ? undefined : horizon,
       };
-      this.call.onPrepared(this.slot, answer);
+      this.call.onPrepared(this.slot, response);
     }
   }
 
@@ -246,32 +246,32 @@ export class OutgoingPrepare extends ReplicaOutgoing {
  * A scan, a ping or a background RPC. Both its request and its response are encoded in the `body`
  * field.
  */
-export interface Question<T> {
+export interface PeerQuery<T> {
   readonly fields: v1.Call.$Properties & { readonly body: Uint8Array };
   readonly decode: (body: Uint8Array) => T;
   /** Describes the response in the error message if it cannot be decoded. */
-  readonly unreadable: string;
+  readonly malformedDescription: string;
 }
 
-export class OutgoingQuestion<T> extends ReplicaOutgoing {
+export class OutgoingPeerQuery<T> extends OutgoingReplicaCall {
   constructor(
-    peer: AnsweringPeer,
-    private readonly question: Question<T>,
+    peer: CallCarrier,
+    private readonly query: PeerQuery<T>,
     deadlineMs: number,
-    private readonly resolve: (answer: T | ReplicaFailure) => void,
+    private readonly resolve: (response: T | ReplicaFailure) => void,
   ) {
-    super(peer, deadlineMs, question.fields.body.length);
+    super(peer, deadlineMs, query.fields.body.length);
   }
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
-    return { id, timeoutMs, ...this.question.fields };
+    return { id, timeoutMs, ...this.query.fields };
   }
 
-  protected succeeded({ body }: v1.Answer): void {
+  protected onSuccess({ body }: v1.Answer): void {
     try {
-      this.resolve(this.question.decode(body));
+      this.resolve(this.query.decode(body));
     } catch (error) {
-      this.malformed(`${this.question.unreadable} (${String(error)})`);
+      this.failMalformed(`${this.query.malformedDescription} (${String(error)})`);
     }
   }
 
@@ -280,7 +280,7 @@ export class OutgoingQuestion<T> extends ReplicaOutgoing {
   }
 }
 
-export function pongFromWire(pong: v1.Pong): PingAnswer {
+export function pongFromWire(pong: v1.Pong): PingResponse {
   return {
     kind: 'pong',
     nodeId: pong.nodeId,
@@ -289,9 +289,9 @@ export function pongFromWire(pong: v1.Pong): PingAnswer {
     quarantined: pong.quarantined,
     ...(pong.diskFull && { diskFull: true }),
     commitCounter: requireCount(pong.commitCounter, 'commit_counter'),
-    incarnation: requireSmall(pong.incarnation, INCARNATION_BYTES, 'incarnation'),
+    incarnation: requireBytesCopy(pong.incarnation, INCARNATION_BYTES, 'incarnation'),
     placementVersion: pong.placementVersion,
-    rumours: rumoursFromWire(pong.rumours, 'rumours'),
+    rumours: gossipUpdatesFromWire(pong.rumours, 'rumours'),
     ...(pong.start.length === 0 ? {} : { start: hexFromWire(pong.start, START_BYTES, 'start') }),
   };
 }

@@ -23,10 +23,11 @@ export const TRACEPARENT_BYTES = 25;
 export type Exhaustive<T, Handled extends keyof T> = keyof T extends Handled ? T : never;
 
 /** The options that are encoded individually. All others belong to `RareOptions`. */
-type Common = 'level' | 'zone' | 'receipt' | 'minVersion' | 'requestId' | 'expect' | 'traceparent';
+type CommonOption =
+  'level' | 'zone' | 'receipt' | 'minVersion' | 'requestId' | 'expect' | 'traceparent';
 
 /** `CallOptions`, with a compile-time check that every option is either common or rare. */
-type WireOptions = Exhaustive<CallOptions, Common | keyof RareOptions>;
+type WireOptions = Exhaustive<CallOptions, CommonOption | keyof RareOptions>;
 
 /**
  * Returns whether any rare option is set. It lists them by hand, because a loop would add about 60
@@ -45,7 +46,7 @@ export function hasRareOptions(
 }
 
 /** Copies only the rare options of a request. */
-export function rareOptionsOf(from: RareOptions): RareOptions {
+export function pickRareOptions(from: RareOptions): RareOptions {
   return Object.fromEntries(RARE_OPTIONS.map((name) => [name, from[name]])) as RareOptions;
 }
 
@@ -75,14 +76,14 @@ export function optionsFromWire(call: v1.Call, kind: CallKind): CallOptions {
   const version = requireLength(call.version, VERSION_BYTES, 'version');
   // The `version` field holds the request id in an outcome query, and otherwise the minimum
   // version.
-  const isQuestion = kind === 'outcome' || kind === 'commit-outcome';
+  const isOutcomeQuery = kind === 'outcome' || kind === 'commit-outcome';
   // Use one object literal, because a spread or a loop would take several times as long.
   return {
     level,
     zone: call.zone,
     receipt: call.receipt,
-    minVersion: isQuestion ? NO_BYTES : version,
-    requestId: isQuestion ? version : NO_BYTES,
+    minVersion: isOutcomeQuery ? NO_BYTES : version,
+    requestId: isOutcomeQuery ? version : NO_BYTES,
     expect: call.expect,
     traceparent: requireLength(call.traceparent, TRACEPARENT_BYTES, 'traceparent'),
     add: call.add,

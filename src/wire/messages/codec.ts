@@ -3,7 +3,7 @@
 // node's handshake response). The `require*` functions throw INVALID_ARGUMENT with the name of the
 // invalid field.
 
-import { hexOf, NO_BYTES } from '../../core/bytes.js';
+import { toHex, NO_BYTES } from '../../core/bytes.js';
 import {
   CONSISTENCY_LEVELS,
   DEFAULT_CONSISTENCY,
@@ -28,17 +28,17 @@ const WRITER_BYTES = 8;
  * Consistency levels, indexed by their number on the wire. 0 means unset, which is the default
  * level.
  */
-const LEVEL_OF_NUMBER: readonly Consistency[] = [DEFAULT_CONSISTENCY, ...CONSISTENCY_LEVELS];
+const LEVEL_BY_NUMBER: readonly Consistency[] = [DEFAULT_CONSISTENCY, ...CONSISTENCY_LEVELS];
 
-const NUMBER_OF_LEVEL: Readonly<Record<Consistency, v1.Consistency>> = { ...v1.Consistency };
+const NUMBER_BY_LEVEL: Readonly<Record<Consistency, v1.Consistency>> = { ...v1.Consistency };
 
 export function consistencyToWire(level: Consistency): v1.Consistency {
-  return NUMBER_OF_LEVEL[level];
+  return NUMBER_BY_LEVEL[level];
 }
 
 /** Throws INVALID_ARGUMENT if the number is not a level. */
 export function requireConsistency(number: number): Consistency {
-  const level = LEVEL_OF_NUMBER[number];
+  const level = LEVEL_BY_NUMBER[number];
   if (level !== undefined) return level;
   throw invalidArgument(
     'consistency',
@@ -51,9 +51,8 @@ export function requireAtMost(number: number, limit: number, field: string): voi
 }
 
 /** Requires a number from 1 to `max`, inclusive. */
-export function requireFromOne(number: number, most: number, field: string): void {
-  if (number < 1 || number > most)
-    throw invalidArgument(field, `${number}, it must be 1 to ${most}`);
+export function requireOneToMax(number: number, max: number, field: string): void {
+  if (number < 1 || number > max) throw invalidArgument(field, `${number}, it must be 1 to ${max}`);
 }
 
 /** Requires the field to be empty or exactly `length` bytes long. */
@@ -86,7 +85,10 @@ export function versionFromWire(version: v1.Version.$Properties, field: string):
 }
 
 export function receiptToWire(receipt: Receipt): v1.Receipt.$Properties {
-  const replicas = receipt.replicas.map((one) => ({ ...one, version: versionOrNull(one.version) }));
+  const replicas = receipt.replicas.map((replica) => ({
+    ...replica,
+    version: versionOrNull(replica.version),
+  }));
   return { ...receipt, replicas, shadowedBy: versionOrNull(receipt.shadowedBy) };
 }
 
@@ -142,7 +144,7 @@ export function welcomeFromWire(welcome: v1.Welcome.$Properties): Welcome {
  * Returns an object to spread: it has the cluster's random id in hex, or is empty if none was sent.
  */
 export function clusterIdentityFromWire(bytes: Uint8Array): { readonly clusterIdentity?: string } {
-  return bytes.length === 0 ? {} : { clusterIdentity: hexOf(bytes) };
+  return bytes.length === 0 ? {} : { clusterIdentity: toHex(bytes) };
 }
 
 export function membersFromWire(members: readonly v1.Member.$Properties[]): Welcome['members'] {

@@ -3,17 +3,22 @@
 // round may rewrite a record without changing its value.
 
 import { KvError } from '../../core/errors.js';
-import { changedOf, decodeRecord, expiryOf, type RecordFields } from '../../core/records/record.js';
+import {
+  changedVersionOf,
+  decodeRecord,
+  expiryOf,
+  type RecordFields,
+} from '../../core/records/record.js';
 import { versionToWire } from './codec.js';
 import type { v1 } from './messages.js';
 
 /** Builds the response to a get. `record` is undefined if the key has no record. */
 export function entryToWire(record: Uint8Array | undefined): v1.GetResponse.$Properties {
   if (record === undefined) return { found: false };
-  const fields = fieldsOf(record);
+  const fields = decodeRecordOrThrow(record);
   return fields.tombstone
     ? { found: false, version: versionToWire(fields.changed ?? fields.version) }
-    : { found: true, ...valueFields(fields) };
+    : { found: true, ...valueFieldsToWire(fields) };
 }
 
 /**
@@ -25,15 +30,19 @@ export function scanEntryToWire(
   record: Uint8Array,
   keysOnly: boolean,
 ): v1.ScanEntry.$Properties {
-  if (!keysOnly) return { key, ...valueFields(fieldsOf(record)) };
-  return { key, version: versionToWire(changedOf(record)), expiresAtMs: expiryOf(record) ?? null };
+  if (!keysOnly) return { key, ...valueFieldsToWire(decodeRecordOrThrow(record)) };
+  return {
+    key,
+    version: versionToWire(changedVersionOf(record)),
+    expiresAtMs: expiryOf(record) ?? null,
+  };
 }
 
-function valueFields({ value, changed, version, expiresAtMs }: RecordFields) {
+function valueFieldsToWire({ value, changed, version, expiresAtMs }: RecordFields) {
   return { value, version: versionToWire(changed ?? version), expiresAtMs: expiresAtMs ?? null };
 }
 
-function fieldsOf(record: Uint8Array): RecordFields {
+function decodeRecordOrThrow(record: Uint8Array): RecordFields {
   const fields = decodeRecord(record);
   if (fields === undefined) throw new KvError('RECORD_CORRUPT', 'the record cannot be decoded');
   return fields;

@@ -27,34 +27,37 @@ export function explain(
   copies: readonly ReplicaCopy[],
   nowMs: number,
 ): ExplainReport {
-  const horizons = copies.flatMap(({ answer }) =>
-    answer.kind === 'absent' ? [answer.horizon ?? NO_HORIZON] : [],
+  const horizons = copies.flatMap(({ response }) =>
+    response.kind === 'absent' ? [response.horizon ?? NO_HORIZON] : [],
   );
   const replicas = copies.map((copy) => explainCopy(copy, horizons, nowMs));
   const recordAt = ({ node }: ExplainedReplica): Uint8Array => {
-    const answer = copies.find((copy) => copy.node === node)?.answer;
-    return answer?.kind === 'found' ? (answer.record ?? answer.header) : NO_BYTES;
+    const response = copies.find((copy) => copy.node === node)?.response;
+    return response?.kind === 'found' ? (response.record ?? response.header) : NO_BYTES;
   };
-  const compare: Order = (a, b) => compareRecords(recordAt(a), recordAt(b));
-  return { partition: partitionOf(keyHash), replicas, ...winnerOf(replicas, compare) };
+  const compare: ReplicaComparator = (a, b) => compareRecords(recordAt(a), recordAt(b));
+  return { partition: partitionOf(keyHash), replicas, ...findWinner(replicas, compare) };
 }
 
-type Order = (a: ExplainedReplica, b: ExplainedReplica) => number;
+type ReplicaComparator = (a: ExplainedReplica, b: ExplainedReplica) => number;
 
 /**
  * Determines which replicas have the winning record, and why. The entries may come from the reports
  * of several nodes.
  */
-export function winnerOf(
+export function findWinner(
   replicas: readonly ExplainedReplica[],
-  compare: Order = (a, b) => Number(orderOf(a) > orderOf(b)) - Number(orderOf(a) < orderOf(b)),
+  compare: ReplicaComparator = (a, b) =>
+    Number(toSortKey(a) > toSortKey(b)) - Number(toSortKey(a) < toSortKey(b)),
 ): Pick<ExplainReport, 'winner' | 'why'> {
-  const held = replicas.filter(({ version }) => version !== undefined);
-  const winners = held.filter((copy) => held.every((other) => compare(copy, other) >= 0));
-  const losers = held.filter((copy) => !winners.includes(copy));
+  const withRecord = replicas.filter(({ version }) => version !== undefined);
+  const winners = withRecord.filter((copy) =>
+    withRecord.every((other) => compare(copy, other) >= 0),
+  );
+  const losers = withRecord.filter((copy) => !winners.includes(copy));
   return {
     winner: winners.map(({ node }) => node).join(','),
-    why: why(winners, losers, replicas.length),
+    why: describeWinner(winners, losers, replicas.length),
   };
 }
 
@@ -62,7 +65,7 @@ export function winnerOf(
  * Returns a string that sorts in record order: by version, then tombstones after values, then by
  * digest.
  */
-export function orderOf({ version, tombstone, digest }: ExplainedReplica): string {
+export function toSortKey({ version, tombstone, digest }: ExplainedReplica): string {
   return version ? `${formatVersion(version)} ${tombstone ? 1 : 0} ${digest}` : '';
 }
 
@@ -72,15 +75,15 @@ export function orderOf({ version, tombstone, digest }: ExplainedReplica): strin
  */
 export async function explainIntent(
   copies: readonly ReplicaCopy[],
-  copiesOf: (key: Uint8Array) => Promise<readonly ReplicaCopy[]>,
+  readCopies: (key: Uint8Array) => Promise<readonly ReplicaCopy[]>,
   nowMs: number,
 ): Promise<string> {
   const intent = copies.map((copy) => decodeIntent(recordOf(copy))).find(Boolean);
   if (intent === undefined) return '';
   const { decisionKey, attempt, placedAt } = intent;
-  const views = (await copiesOf(decisionKey)).map((copy) => {
-    const { node, answer } = copy;
-    if (answer.kind !== 'found' && answer.kind !== 'absent') return `${node} ${answer.kind}`;
+  const views = (await readCopies(decisionKey)).map((copy) => {
+    const { node, response } = copy;
+    if (response.kind !== 'found' && response.kind !== 'absent') return `${node} ${response.kind}`;
     const decision = decodeDecision(decisionKey, recordOf(copy));
     if (decision === undefined) return `${node} not decided`;
     return `${node} ${deriveOutcome(attempt, decision).kind === 'committed' ? 'applied' : 'not to be applied'}`;
@@ -89,8 +92,8 @@ export async function explainIntent(
   return ` The key has an intent of the transaction ${formatVersion(readTransactionId(decisionKey))}, ${ageMs} ms old. Its decision: ${views.join(', ')}.`;
 }
 
-function recordOf({ answer }: ReplicaCopy): Uint8Array | undefined {
-  return answer.kind === 'found' ? answer.record : undefined;
+function recordOf({ response }: ReplicaCopy): Uint8Array | undefined {
+  return response.kind === 'found' ? response.record : undefined;
 }
 
 /**
@@ -98,11 +101,11 @@ function recordOf({ answer }: ReplicaCopy): Uint8Array | undefined {
  * as `hidden` if all of them hide it.
  */
 function explainCopy(
-  { node, answer }: ReplicaCopy,
+  { node, response }: ReplicaCopy,
   horizons: readonly Uint8Array[],
   nowMs: number,
 ): ExplainedReplica {
-  const nothing = {
+  const defaults = {
     node,
     digest: '',
     recordBytes: 0,
@@ -112,20 +115,24 @@ function explainCopy(
     hidden: false,
     reason: '',
   };
-  if (answer.kind === 'absent') return { ...nothing, result: 'absent' };
-  if (answer.kind !== 'found') {
-    return { ...nothing, result: answer.kind, reason: `${answer.code}: ${answer.message}` };
+  if (response.kind === 'absent') return { ...defaults, result: 'absent' };
+  if (response.kind !== 'found') {
+    return { ...defaults, result: response.kind, reason: `${response.code}: ${response.message}` };
   }
-  const { record, header } = answer;
+  const { record, header } = response;
   // Only the header is known, and it contains neither the sizes nor the expiry.
   if (record === undefined) {
     const version = versionOf(header);
     const digest = formatDigest(header);
-    return { ...nothing, result: 'found', version, digest, tombstone: isTombstone(header) };
+    return { ...defaults, result: 'found', version, digest, tombstone: isTombstone(header) };
   }
   const fields = decodeRecord(record);
   if (fields === undefined) {
-    return { ...nothing, result: 'failed', reason: 'RECORD_CORRUPT: the record cannot be decoded' };
+    return {
+      ...defaults,
+      result: 'failed',
+      reason: 'RECORD_CORRUPT: the record cannot be decoded',
+    };
   }
   return {
     node,
@@ -142,14 +149,14 @@ function explainCopy(
   };
 }
 
-function why(
+function describeWinner(
   winners: readonly ExplainedReplica[],
   losers: readonly ExplainedReplica[],
   replicas: number,
 ): string {
   const [winning] = winners;
   if (winning === undefined) return 'No replica that answered holds a record of this key.';
-  const what = (where = '') =>
+  const describeRecord = (where = '') =>
     winning.tombstone
       ? `a tombstone${where}, so the key is deleted`
       : winning.expired
@@ -157,15 +164,15 @@ function why(
         : `the value${where}`;
   if (losers.length === 0) {
     return winners.length === replicas
-      ? `All replicas hold the same record: ${what()}.`
-      : `${winners.length} of ${replicas} replicas hold ${what()}, and none that answered holds another record.`;
+      ? `All replicas hold the same record: ${describeRecord()}.`
+      : `${winners.length} of ${replicas} replicas hold ${describeRecord()}, and none that answered holds another record.`;
   }
   const tied = losers.some(
     ({ version }) => version && winning.version && compareVersions(version, winning.version) === 0,
   );
-  const on = ` on ${winners.map(({ node }) => node).join(' and ')}`;
-  if (!tied) return `The highest version wins: ${what(on)}.`;
+  const location = ` on ${winners.map(({ node }) => node).join(' and ')}`;
+  if (!tied) return `The highest version wins: ${describeRecord(location)}.`;
   return winning.tombstone
-    ? `Of equal versions with different bytes the tombstone${on} wins, so the key is deleted.`
-    : `Of equal versions with different bytes the greater digest wins: ${what(on)}.`;
+    ? `Of equal versions with different bytes the tombstone${location} wins, so the key is deleted.`
+    : `Of equal versions with different bytes the greater digest wins: ${describeRecord(location)}.`;
 }

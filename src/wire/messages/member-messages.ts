@@ -7,7 +7,7 @@ import { PARTITIONS } from '../../core/cluster/placement.js';
 import { invalidArgument } from '../../core/errors.js';
 import { MAX_MEMBERS, MAX_REPLICATION } from '../../core/members/member-list.js';
 import { PARTITION_STATES } from '../../core/members/partition-states.js';
-import type { RpcReply, RpcRequest } from '../../io/messages/peer-rpcs.js';
+import type { RpcResponse, RpcRequest } from '../../io/messages/peer-rpcs.js';
 import { decodeBody } from './range-codec.js';
 
 const count = v.pipe(v.number(), v.safeInteger(), v.minValue(0));
@@ -45,7 +45,7 @@ const list = v.optional(
   }),
 );
 /** The fields that every request and response has. */
-const news = { clusterIdentity: text, version: count, list };
+const commonFields = { clusterIdentity: text, version: count, list };
 const kind = v.literal('reply');
 /**
  * A node's progress in a membership change. `places` is the state of each partition, and `obstacle`
@@ -65,7 +65,10 @@ const report = v.object({
 
 const votes = v.optional(v.object({ promised: text, accepted: text, proposal: list }));
 /** `knock` is the address of a sender that is not a member, and is waiting to be added. */
-const listRequest = jsonReader<RpcRequest<'member-list'>>({ ...news, knock: v.optional(text) });
+const decodeListRequest = createJsonReader<RpcRequest<'member-list'>>({
+  ...commonFields,
+  knock: v.optional(text),
+});
 const toWire = (message: object) => ({ json: JSON.stringify(message) });
 
 /** The entries for these RPCs in the codec table of rpc-codecs.ts. Both are sent as JSON. */
@@ -73,16 +76,27 @@ export const MEMBER_CODECS = {
   'member-list': {
     field: 'memberList',
     toWire,
-    fromWire: (message: { json: string }, from: string) => ({ ...listRequest(message), from }),
-    replyToWire: toWire,
-    replyFromWire: jsonReader<RpcReply<'member-list'>>({ ...news, kind, report }),
+    fromWire: (message: { json: string }, from: string) => ({
+      ...decodeListRequest(message),
+      from,
+    }),
+    responseToWire: toWire,
+    responseFromWire: createJsonReader<RpcResponse<'member-list'>>({
+      ...commonFields,
+      kind,
+      report,
+    }),
   },
   'list-vote': {
     field: 'listVote',
     toWire,
-    fromWire: jsonReader<RpcRequest<'list-vote'>>({ ...news, ballot: text, proposal: list }),
-    replyToWire: toWire,
-    replyFromWire: jsonReader<RpcReply<'list-vote'>>({ ...news, kind, votes }),
+    fromWire: createJsonReader<RpcRequest<'list-vote'>>({
+      ...commonFields,
+      ballot: text,
+      proposal: list,
+    }),
+    responseToWire: toWire,
+    responseFromWire: createJsonReader<RpcResponse<'list-vote'>>({ ...commonFields, kind, votes }),
   },
 } as const;
 
@@ -91,7 +105,7 @@ type JsonReader<T> = (message: { json: string }) => T;
 /**
  * Returns a decoder that validates the known fields, and preserves any that a later release adds.
  */
-function jsonReader<T>(fields: v.ObjectEntries): JsonReader<T> {
+function createJsonReader<T>(fields: v.ObjectEntries): JsonReader<T> {
   const schema = v.object(fields);
   return ({ json }) => {
     const message = decodeBody(() => JSON.parse(json) as T, 'JsonMessage');

@@ -8,7 +8,7 @@
  */
 
 /** Shorter data is copied byte by byte, which is faster than calling `set`. */
-const SET_FROM_BYTES = 24;
+const MIN_BULK_COPY_BYTES = 24;
 
 type Bytes = Uint8Array | null | undefined;
 
@@ -35,23 +35,28 @@ function varintSize(value: number): number {
 
 export function putNumber(
   out: Uint8Array,
-  at: number,
+  offset: number,
   tag: number,
   value: number | null | undefined,
 ): number {
-  if (!value) return at;
-  out[at] = tag;
-  return putVarint(out, at + 1, value);
+  if (!value) return offset;
+  out[offset] = tag;
+  return putVarint(out, offset + 1, value);
 }
 
-export function putBytes(out: Uint8Array, at: number, tag: number, bytes: Bytes): number {
-  return bytes && bytes.length > 0 ? putElement(out, at, tag, bytes) : at;
+export function putBytes(out: Uint8Array, offset: number, tag: number, bytes: Bytes): number {
+  return bytes && bytes.length > 0 ? putElement(out, offset, tag, bytes) : offset;
 }
 
-export function putElement(out: Uint8Array, at: number, tag: number, bytes: Uint8Array): number {
-  out[at] = tag;
-  const start = putVarint(out, at + 1, bytes.length);
-  if (bytes.length < SET_FROM_BYTES) {
+export function putElement(
+  out: Uint8Array,
+  offset: number,
+  tag: number,
+  bytes: Uint8Array,
+): number {
+  out[offset] = tag;
+  const start = putVarint(out, offset + 1, bytes.length);
+  if (bytes.length < MIN_BULK_COPY_BYTES) {
     for (let i = 0; i < bytes.length; i++) out[start + i] = bytes[i] as number;
   } else out.set(bytes, start);
   return start + bytes.length;
@@ -59,10 +64,10 @@ export function putElement(out: Uint8Array, at: number, tag: number, bytes: Uint
 
 /** Writes a number of up to 2^53 as a varint: seven bits per byte, least significant first. */
 export function putVarint(out: Uint8Array, start: number, value: number): number {
-  let at = start;
+  let offset = start;
   let rest = value;
-  for (; rest > 0x7fff_ffff; rest = Math.floor(rest / 128)) out[at++] = (rest & 127) | 128;
-  for (; rest > 127; rest >>>= 7) out[at++] = (rest & 127) | 128;
-  out[at] = rest;
-  return at + 1;
+  for (; rest > 0x7fff_ffff; rest = Math.floor(rest / 128)) out[offset++] = (rest & 127) | 128;
+  for (; rest > 127; rest >>>= 7) out[offset++] = (rest & 127) | 128;
+  out[offset] = rest;
+  return offset + 1;
 }

@@ -7,7 +7,7 @@ import protobuf from 'protobufjs-8/minimal.js';
  * The return type that protobufjs declares for 64-bit fields. The reader below returns numbers,
  * which protobufjs allows only for generated code, so it casts them to this type.
  */
-type Declared = ReturnType<protobuf.Reader['uint64']>;
+type DeclaredInt64 = ReturnType<protobuf.Reader['uint64']>;
 
 const MAX_VARINT_BYTES = 10;
 
@@ -24,25 +24,25 @@ class NumberReader extends protobuf.Reader {
     return new NumberReader(bytes);
   }
 
-  override uint64(): Declared {
-    return this.#varint() as unknown as Declared;
+  override uint64(): DeclaredInt64 {
+    return this.#readVarint() as unknown as DeclaredInt64;
   }
 
-  override sint64(): Declared {
-    const value = this.#varint();
+  override sint64(): DeclaredInt64 {
+    const value = this.#readVarint();
     // ZigZag decoding: even values are non-negative, and odd values are negative.
-    return (value % 2 === 0 ? value / 2 : -(value + 1) / 2) as unknown as Declared;
+    return (value % 2 === 0 ? value / 2 : -(value + 1) / 2) as unknown as DeclaredInt64;
   }
 
-  #varint(): number {
+  #readVarint(): number {
     let value = 0;
-    let unit = 1;
+    let multiplier = 1;
     for (let i = 0; i < MAX_VARINT_BYTES; i++) {
       if (this.pos >= this.len) throw new RangeError(`index out of range: ${this.pos}`);
       const byte = this.buf[this.pos++] as number;
-      value += (byte & 0x7f) * unit;
+      value += (byte & 0x7f) * multiplier;
       if (byte < 0x80) return value;
-      unit *= 0x80;
+      multiplier *= 0x80;
     }
     throw new Error('invalid varint encoding');
   }

@@ -19,9 +19,9 @@ import type {
 } from '../../io/messages/link.js';
 import type { ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
 import { FrameReader } from '../channel/frame-reader.js';
-import type { Body } from '../channel/frame-writer.js';
+import type { FrameBody } from '../channel/frame-writer.js';
 import { TRACEPARENT_BYTES } from './call-options.js';
-import { requireConsistency, requireLength, requireFromOne } from './codec.js';
+import { requireConsistency, requireLength, requireOneToMax } from './codec.js';
 import { v1 } from './messages.js';
 import { bytesSize, elementSize, putBytes, putElement } from './protobuf-fields.js';
 import { requirePartitions } from './rpc-fields.js';
@@ -38,11 +38,11 @@ const DIGEST_TAG = 50;
  * The snapshot operations, indexed by their number on the wire: read a page, hold the snapshot, or
  * release it.
  */
-const STEPS = ['page', 'hold', 'let-go'] as const;
+const SNAPSHOT_STEPS = ['page', 'hold', 'let-go'] as const;
 
 const NO_KEYS: readonly Uint8Array[] = [];
 
-export const PAGE_CALLS: Readonly<Record<PageRequest['kind'], v1.CallKind>> = {
+export const PAGE_CALL_KINDS: Readonly<Record<PageRequest['kind'], v1.CallKind>> = {
   scan: v1.CallKind.CALL_SCAN,
   snapshot: v1.CallKind.CALL_HOLD,
   watch: v1.CallKind.CALL_CHANGES,
@@ -56,7 +56,9 @@ export const PAGE_CALLS: Readonly<Record<PageRequest['kind'], v1.CallKind>> = {
  */
 export function encodePageRequest(request: PageRequest): Uint8Array {
   const fields =
-    request.kind === 'snapshot' ? { ...request, step: STEPS.indexOf(request.step) } : request;
+    request.kind === 'snapshot'
+      ? { ...request, step: SNAPSHOT_STEPS.indexOf(request.step) }
+      : request;
   return v1.RangeRequest.encode(fields).finish();
 }
 
@@ -66,13 +68,13 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   const traceparent = requireLength(call.traceparent, TRACEPARENT_BYTES, 'traceparent');
   const request = decodeBody(() => v1.RangeRequest.decode(call.body), 'RangeRequest');
   const { gte, lt, reverse, limit, keysOnly, token, momentMs, valuesAfterMs } = request;
-  const step = STEPS[request.step];
+  const step = SNAPSHOT_STEPS[request.step];
   if (step === undefined) throw invalidArgument('step', `${request.step}, it must be 0 to 2`);
   const { kind, zone, timeoutMs } = call;
-  requireFromOne(limit, MAX_SCAN_LIMIT, 'limit');
+  requireOneToMax(limit, MAX_SCAN_LIMIT, 'limit');
   const range = { gte, lt, reverse, limit, keysOnly, token };
   const scan: NodeScan = { kind: 'scan', level, zone, timeoutMs, traceparent, ...range };
-  if (kind === PAGE_CALLS.snapshot)
+  if (kind === PAGE_CALL_KINDS.snapshot)
     return {
       ...scan,
       kind: 'snapshot',
@@ -83,9 +85,9 @@ export function decodePageRequest(call: v1.Call): PageRequest {
       lacksRoles: request.lacksRoles,
     };
   const { group, waitMs } = request;
-  if (kind === PAGE_CALLS.watch && group)
-    return { ...scan, kind: 'group-poll', group: plainUpdateOf(group as GroupUpdate), waitMs };
-  if (kind === PAGE_CALLS.watch) return changesFromWire(scan, request);
+  if (kind === PAGE_CALL_KINDS.watch && group)
+    return { ...scan, kind: 'group-poll', group: toPlainGroupUpdate(group as GroupUpdate), waitMs };
+  if (kind === PAGE_CALL_KINDS.watch) return changesFromWire(scan, request);
   return request.countOnly ? { ...scan, countOnly: true } : scan;
 }
 
@@ -93,7 +95,7 @@ export function decodePageRequest(call: v1.Call): PageRequest {
  * Copies the fields explicitly. A decoded message inherits its default values, so a spread would
  * lose them.
  */
-function plainUpdateOf({
+function toPlainGroupUpdate({
   id,
   sequence,
   position,
@@ -132,13 +134,13 @@ export function decodeReplicaScan(body: Uint8Array, placementVersion: number): R
   return momentMs > 0 ? { ...scan, momentMs } : scan;
 }
 
-export function nodePageBody(page: NodePage): Body {
+export function buildNodePageBody(page: NodePage): FrameBody {
   const { entries, token, reset = false, resolvedMs = 0, omitted = 0, group = null } = page;
-  const rest =
+  const extraFields =
     reset || resolvedMs > 0 || omitted > 0 || group
       ? v1.RangePage.encode({ reset, resolvedMs, omitted, group }).finish()
-      : snapshotFields(page);
-  return new PageBody(entries, NO_BYTES, NO_KEYS, token, NO_BYTES, rest);
+      : encodeSnapshotFields(page);
+  return new PageBody(entries, NO_BYTES, NO_KEYS, token, NO_BYTES, extraFields);
 }
 
 /** Throws INVALID_ARGUMENT if the page is malformed. The returned bytes are views into `body`. */
@@ -147,7 +149,7 @@ export function decodeNodePage(body: Uint8Array): NodePage {
   const { token, reset, resolvedMs } = page;
   return {
     kind: 'page',
-    entries: rows(page),
+    entries: decodeEntries(page),
     token,
     ...(page.omitted > 0 && { omitted: page.omitted }),
     ...((reset || resolvedMs > 0) && { reset, resolvedMs }),
@@ -156,12 +158,12 @@ export function decodeNodePage(body: Uint8Array): NodePage {
   };
 }
 
-export function replicaPageBody(page: ReplicaPage): Body {
+export function buildReplicaPageBody(page: ReplicaPage): FrameBody {
   const { entries, scannedTo = NO_BYTES, corrupt, digest = NO_BYTES } = page;
-  return new PageBody(entries, scannedTo, corrupt, NO_BYTES, digest, snapshotFields(page));
+  return new PageBody(entries, scannedTo, corrupt, NO_BYTES, digest, encodeSnapshotFields(page));
 }
 
-function snapshotFields({
+function encodeSnapshotFields({
   momentMs,
   holders = [],
 }: Pick<NodePage, 'momentMs' | 'holders'>): Uint8Array {
@@ -176,7 +178,7 @@ export function decodeReplicaPage(body: Uint8Array): ReplicaPage {
   const digest = requireLength(page.digest, DIGEST_BYTES, 'page.digest');
   return {
     kind: 'page',
-    entries: rows(page),
+    entries: decodeEntries(page),
     corrupt: page.corrupt,
     ...(page.momentMs > 0 && { momentMs: page.momentMs }),
     ...(digest.length === 0 ? {} : { digest }),
@@ -203,7 +205,7 @@ export function decodeBody<T>(decode: () => T, message: string): T {
  * Encodes a `RangePage` by hand. The output equals the generated encoder's, but is produced faster,
  * which matters because a page has thousands of fields.
  */
-class PageBody implements Body {
+class PageBody implements FrameBody {
   readonly length: number;
 
   constructor(
@@ -213,26 +215,26 @@ class PageBody implements Body {
     private readonly token: Uint8Array,
     private readonly digest: Uint8Array,
     /** The remaining fields, already encoded. */
-    private readonly rest: Uint8Array,
+    private readonly extraFields: Uint8Array,
   ) {
-    let length = bytesSize(scannedTo) + bytesSize(token) + bytesSize(digest) + rest.length;
+    let length = bytesSize(scannedTo) + bytesSize(token) + bytesSize(digest) + extraFields.length;
     for (const { key, record } of entries) length += elementSize(key) + elementSize(record);
     for (const key of corrupt) length += elementSize(key);
     this.length = length;
   }
 
   writeTo(out: Uint8Array, start: number): void {
-    let at = start;
-    for (const { key } of this.entries) at = putElement(out, at, KEYS_TAG, key);
-    for (const { record } of this.entries) at = putElement(out, at, RECORDS_TAG, record);
-    at = putBytes(out, at, SCANNED_TO_TAG, this.scannedTo);
-    for (const key of this.corrupt) at = putElement(out, at, CORRUPT_TAG, key);
-    at = putBytes(out, at, TOKEN_TAG, this.token);
-    out.set(this.rest, putBytes(out, at, DIGEST_TAG, this.digest));
+    let offset = start;
+    for (const { key } of this.entries) offset = putElement(out, offset, KEYS_TAG, key);
+    for (const { record } of this.entries) offset = putElement(out, offset, RECORDS_TAG, record);
+    offset = putBytes(out, offset, SCANNED_TO_TAG, this.scannedTo);
+    for (const key of this.corrupt) offset = putElement(out, offset, CORRUPT_TAG, key);
+    offset = putBytes(out, offset, TOKEN_TAG, this.token);
+    out.set(this.extraFields, putBytes(out, offset, DIGEST_TAG, this.digest));
   }
 }
 
-function rows(page: v1.RangePage): readonly KeyRecord[] {
+function decodeEntries(page: v1.RangePage): readonly KeyRecord[] {
   const { keys, records } = page;
   if (keys.length !== records.length) {
     throw invalidArgument('page', `${keys.length} keys and ${records.length} records`);

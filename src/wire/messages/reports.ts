@@ -41,7 +41,7 @@ export type NodeStatusReport = Plain<
     hlc: Version;
     peers: readonly PeerStatusReport[];
     repair: RepairStatusReport;
-    members: readonly BeliefReport[];
+    members: readonly GossipStatusReport[];
     /** Undefined while the node does not know what its store contains. */
     contents: ContentsReport | undefined;
     /** `pending` lists the features that are waiting for `kvctl cluster finalize`. */
@@ -62,7 +62,7 @@ export type PeerStatusReport = Plain<
   { state: 'connected' | 'connecting' | 'tripped' | 'refused' }
 >;
 /** A member's status according to gossip. */
-export type BeliefReport = Plain<v1.MemberBelief, { status: 'alive' | 'suspect' | 'dead' }>;
+export type GossipStatusReport = Plain<v1.MemberBelief, { status: 'alive' | 'suspect' | 'dead' }>;
 export type ContentsReport = Plain<v1.StoreContents, { liveBytes?: number; deadBytes?: number }>;
 export type HintsReport = Plain<v1.HintsStatus>;
 export type IdentityReport = Plain<v1.IdentityStatus>;
@@ -72,13 +72,13 @@ export type Conditions = Plain<
   { injected: FaultSettings; stopIntent: StopIntent | '' }
 >;
 export type IgnoredSetting = Plain<v1.IgnoredSetting>;
-export type StatusAsked = Partial<Plain<v1.StatusRequest>>;
+export type StatusRequestOptions = Partial<Plain<v1.StatusRequest>>;
 
-export type RepairStatusReport = Plain<v1.RepairStatus, { rounds: readonly RoundReport[] }>;
+export type RepairStatusReport = Plain<v1.RepairStatus, { rounds: readonly RepairRoundReport[] }>;
 /**
  * The last anti-entropy comparison with one peer. `mended` means that differences were repaired.
  */
-export type RoundReport = Plain<
+export type RepairRoundReport = Plain<
   v1.RepairRound,
   { result: 'never' | 'equal' | 'mended' | 'incomplete' }
 >;
@@ -123,7 +123,7 @@ export type ExplainedReplica = Plain<
 >;
 export type LocalKeyReport = Plain<
   v1.LocalKey,
-  { promised?: Version; committed?: Version; rounds: readonly RoundReport[] }
+  { promised?: Version; committed?: Version; rounds: readonly RepairRoundReport[] }
 >;
 
 /** Faults that can be injected into a node started with --unsafe-faults. */

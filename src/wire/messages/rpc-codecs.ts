@@ -5,7 +5,7 @@
 // The proto file uses older names: `fence` is the tombstone GC horizon, `life` is an incarnation
 // (an id that changes when a node loses writes), and `owe` stores hints.
 
-import { hexOf } from '../../core/bytes.js';
+import { toHex } from '../../core/bytes.js';
 import { CLUSTER_IDENTITY_BYTES, IDENTITY_BALLOT_BYTES } from '../../core/cluster/votes.js';
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import { countPartitions } from '../../core/cluster/partition-set.js';
@@ -27,13 +27,13 @@ import {
   DONE,
   type RpcBody,
   type RpcKind,
-  type RpcReply,
+  type RpcResponse,
   type RpcRequest,
-  type KeysReply,
-  type PlacedRpc,
+  type KeysResponse,
+  type PartitionRpc,
   type ReplicaState,
-  type Introduced,
-  type Start,
+  type IntroductionInfo,
+  type NodeStartRecord,
 } from '../../io/messages/peer-rpcs.js';
 import {
   hexFromWire,
@@ -45,22 +45,22 @@ import {
   requireName,
   requirePartition,
   requirePartitions,
-  requireSmall,
-  rumoursFromWire,
-  rumoursToWire,
+  requireBytesCopy,
+  gossipUpdatesFromWire,
+  gossipUpdatesToWire,
   START_BYTES,
   featuresFromWire,
 } from './rpc-fields.js';
-import { clusterIdentityFromWire, requireFromOne, requireAtMost } from './codec.js';
+import { clusterIdentityFromWire, requireOneToMax, requireAtMost } from './codec.js';
 import { MEMBER_CODECS } from './member-messages.js';
 import { hexToWire, v1 } from './messages.js';
 import { decodeBody } from './range-codec.js';
 
 /** The maximum number of keys in one `store-hints` request. */
-const MAX_HINTED = 16_384;
+const MAX_HINT_KEYS = 16_384;
 
 /** Replica states, indexed by their number on the wire. */
-const STATES: readonly ReplicaState[] = ['serving', 'waiting', 'refilling'];
+const REPLICA_STATES: readonly ReplicaState[] = ['serving', 'waiting', 'refilling'];
 
 export type DecodedRpc = { readonly [K in RpcKind]: { kind: K; request: RpcRequest<K> } }[RpcKind];
 
@@ -77,12 +77,12 @@ interface Codec<K extends RpcKind> {
    */
   readonly toWire?: (request: RpcRequest<K>) => object;
   readonly fromWire: (message: never, from: string) => RpcBody<K>;
-  readonly replyToWire?: (reply: RpcReply<K>) => object;
-  readonly replyFromWire: (message: never, request: RpcRequest<K>) => RpcReply<K>;
+  readonly responseToWire?: (response: RpcResponse<K>) => object;
+  readonly responseFromWire: (message: never, request: RpcRequest<K>) => RpcResponse<K>;
 }
 
 /** The decoder for RPCs whose response carries no data. */
-const NO_REPLY = { replyFromWire: () => DONE };
+const EMPTY_RESPONSE = { responseFromWire: () => DONE };
 
 const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   ...MEMBER_CODECS,
@@ -101,32 +101,32 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       ...(request.address !== '' && { address: requireName(request.address, 'address') }),
       ...(request.starts.length > 0 && { starts: request.starts.map(startFromWire) }),
     }),
-    replyToWire: (reply): v1.Introduced.$Properties => ({
-      ...introducedToWire(reply),
-      state: STATES.indexOf(reply.state),
-      listVersion: reply.listVersion ?? null,
+    responseToWire: (response): v1.Introduced.$Properties => ({
+      ...introducedToWire(response),
+      state: REPLICA_STATES.indexOf(response.state),
+      listVersion: response.listVersion ?? null,
     }),
-    replyFromWire: (reply: v1.Introduced) => ({
+    responseFromWire: (response: v1.Introduced) => ({
       kind: 'reply',
-      ...introducedFromWire(reply),
-      ...(reply.listVersion > 0 && { listVersion: reply.listVersion }),
+      ...introducedFromWire(response),
+      ...(response.listVersion > 0 && { listVersion: response.listVersion }),
       // An unknown state from a later release is treated as the least trusted one.
-      state: STATES[reply.state] ?? 'refilling',
+      state: REPLICA_STATES[response.state] ?? 'refilling',
     }),
   },
   'record-incarnation': {
     field: 'recordLife',
     fromWire: ({ nodeId, incarnation }: v1.RecordLife) => ({
       nodeId: requireName(nodeId, 'node_id'),
-      incarnation: requireSmall(incarnation, INCARNATION_BYTES, 'incarnation'),
+      incarnation: requireBytesCopy(incarnation, INCARNATION_BYTES, 'incarnation'),
     }),
-    ...NO_REPLY,
+    ...EMPTY_RESPONSE,
   },
   horizons: {
     field: 'fences',
     fromWire: ({ partitions }: v1.FencesRequest) => ({ partitions: requirePartitions(partitions) }),
-    replyToWire: ({ horizons }): v1.FencesReply.$Properties => ({ fences: horizons }),
-    replyFromWire: ({ fences }: v1.FencesReply, { partitions }) => ({
+    responseToWire: ({ horizons }): v1.FencesReply.$Properties => ({ fences: horizons }),
+    responseFromWire: ({ fences }: v1.FencesReply, { partitions }) => ({
       kind: 'reply',
       // Each partition has three horizons: promised, sealed and committed.
       horizons: requireBytes(fences, 3 * HORIZON_BYTES * countPartitions(partitions), 'fences'),
@@ -136,9 +136,9 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     field: 'promiseFence',
     toWire: horizonToWire,
     fromWire: horizonFromWire,
-    replyFromWire: ({ promised, sealed, committed, mark }: v1.PromisedFence) => ({
+    responseFromWire: ({ promised, sealed, committed, mark }: v1.PromisedFence) => ({
       kind: 'reply',
-      promised: requireSmall(promised, HORIZON_BYTES, 'promised'),
+      promised: requireBytesCopy(promised, HORIZON_BYTES, 'promised'),
       sealed: requireHorizon(sealed, 'sealed'),
       committed: requireHorizon(committed, 'committed'),
       mark: requireCount(mark, 'mark'),
@@ -151,19 +151,19 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       ...horizonFromWire(request),
       mark: requireCount(request.mark, 'mark'),
     }),
-    ...NO_REPLY,
+    ...EMPTY_RESPONSE,
   },
   'commit-horizon': {
     field: 'commitFence',
     toWire: horizonToWire,
-    fromWire: endOfPromiseFromWire,
-    ...NO_REPLY,
+    fromWire: settleHorizonFromWire,
+    ...EMPTY_RESPONSE,
   },
   'release-horizon': {
     field: 'releaseFence',
     toWire: horizonToWire,
-    fromWire: endOfPromiseFromWire,
-    ...NO_REPLY,
+    fromWire: settleHorizonFromWire,
+    ...EMPTY_RESPONSE,
   },
   digests: {
     field: 'digests',
@@ -174,13 +174,13 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       takes,
       ...(watched && { watched }),
     }),
-    replyToWire: ({ changes, ...reply }): v1.DigestsReply.$Properties => ({
-      ...reply,
+    responseToWire: ({ changes, ...response }): v1.DigestsReply.$Properties => ({
+      ...response,
       ...(changes && { epoch: Buffer.from(changes.epoch, 'hex'), position: changes.position }),
     }),
-    replyFromWire: (reply: v1.DigestsReply, { partitions }) => {
-      const { ready, equal, busy, digests, epoch, position } = reply;
-      const isTold = epoch.length === EPOCH_BYTES && position <= MAX_POSITION;
+    responseFromWire: (response: v1.DigestsReply, { partitions }) => {
+      const { ready, equal, busy, digests, epoch, position } = response;
+      const hasChangePosition = epoch.length === EPOCH_BYTES && position <= MAX_POSITION;
       const isCompared = ready && !equal && !busy;
       const bytes = isCompared ? TREE_DIGEST_BYTES * countPartitions(partitions) : 0;
       return {
@@ -189,7 +189,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
         equal,
         busy,
         digests: requireBytes(digests, bytes, 'digests'),
-        ...(isTold && { changes: { epoch: hexOf(epoch), position } }),
+        ...(hasChangePosition && { changes: { epoch: toHex(epoch), position } }),
       };
     },
   },
@@ -201,7 +201,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       groups: requireGroups(groups),
       wide,
     }),
-    replyFromWire: ({ digests, promised, committed }: v1.SegmentsReply, { groups, wide }) => {
+    responseFromWire: ({ digests, promised, committed }: v1.SegmentsReply, { groups, wide }) => {
       // A request without groups returns a digest per group, and otherwise one per segment (hash
       // tree leaf).
       const count = groups.length === 0 ? GROUPS : groups.length * SEGMENTS_PER_GROUP;
@@ -221,11 +221,11 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       partition: requirePartition(partition),
       segments: requireSegments(segments),
     }),
-    replyToWire: (reply): v1.KeysReply.$Properties => ({
-      ...reply,
-      headers: Buffer.concat(reply.headers),
+    responseToWire: (response): v1.KeysReply.$Properties => ({
+      ...response,
+      headers: Buffer.concat(response.headers),
     }),
-    replyFromWire: keysFromWire,
+    responseFromWire: keysFromWire,
   },
   'store-hints': {
     field: 'owe',
@@ -233,12 +233,12 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       target: requireName(target, 'target'),
       keys: requireKeys(keys),
     }),
-    ...NO_REPLY,
+    ...EMPTY_RESPONSE,
   },
   'hold-snapshot': {
     field: 'hold',
     fromWire: ({ momentMs, isNew }: v1.HoldAsk) => ({ momentMs, isNew }),
-    ...NO_REPLY,
+    ...EMPTY_RESPONSE,
   },
   'release-snapshot': {
     field: 'letGo',
@@ -247,27 +247,27 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       isBackedUp,
       lacksRoles,
     }),
-    ...NO_REPLY,
+    ...EMPTY_RESPONSE,
   },
   'running-commits': {
     field: 'runningCommits',
     fromWire: () => ({}),
-    replyFromWire: ({ keyHashes }: v1.RunningCommitsReply) => ({ kind: 'reply', keyHashes }),
+    responseFromWire: ({ keyHashes }: v1.RunningCommitsReply) => ({ kind: 'reply', keyHashes }),
   },
   probe: {
     field: 'probe',
     fromWire: ({ target }: v1.ProbeRequest) => ({ target: requireName(target, 'target') }),
-    replyFromWire: ({ reached }: v1.ProbeReply) => ({ kind: 'reply', reached }),
+    responseFromWire: ({ reached }: v1.ProbeReply) => ({ kind: 'reply', reached }),
   },
   members: {
     field: 'members',
     fromWire: (_: v1.MembersRequest, from) => ({ from }),
-    replyToWire: ({ members }): v1.MembersReply.$Properties => ({
-      members: rumoursToWire(members),
+    responseToWire: ({ members }): v1.MembersReply.$Properties => ({
+      members: gossipUpdatesToWire(members),
     }),
-    replyFromWire: ({ members }: v1.MembersReply) => ({
+    responseFromWire: ({ members }: v1.MembersReply) => ({
       kind: 'reply',
-      members: rumoursFromWire(members, 'members'),
+      members: gossipUpdatesFromWire(members, 'members'),
     }),
   },
   'vote-identity': {
@@ -280,13 +280,13 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       ballot: hexFromWire(ballot, IDENTITY_BALLOT_BYTES, 'ballot'),
       identity: hexFromWire(identity, CLUSTER_IDENTITY_BYTES, 'identity'),
     }),
-    replyToWire: ({ promised, accepted, identity, decided }): v1.IdentityVotes.$Properties => ({
+    responseToWire: ({ promised, accepted, identity, decided }): v1.IdentityVotes.$Properties => ({
       promised: hexToWire(promised),
       accepted: hexToWire(accepted),
       identity: hexToWire(identity),
       decided: hexToWire(decided),
     }),
-    replyFromWire: ({ promised, accepted, identity, decided }: v1.IdentityVotes) => ({
+    responseFromWire: ({ promised, accepted, identity, decided }: v1.IdentityVotes) => ({
       kind: 'reply',
       promised: hexFromWire(promised, IDENTITY_BALLOT_BYTES, 'promised'),
       accepted: hexFromWire(accepted, IDENTITY_BALLOT_BYTES, 'accepted'),
@@ -300,7 +300,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       const { needs, final } = featuresFromWire(step);
       return { needs, final };
     },
-    replyFromWire: ({ features, isNew }: v1.FinalizeReply) => ({
+    responseFromWire: ({ features, isNew }: v1.FinalizeReply) => ({
       kind: 'reply',
       features: featuresFromWire(features ?? {}),
       isNew,
@@ -312,25 +312,25 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       partitions: requirePartitions(partitions),
       after,
     }),
-    replyToWire: (reply): v1.PromisesReply.$Properties => ({
-      ...reply,
-      ballots: Buffer.concat(reply.ballots),
+    responseToWire: (response): v1.PromisesReply.$Properties => ({
+      ...response,
+      ballots: Buffer.concat(response.ballots),
     }),
-    replyFromWire: ({ keys, ballots, more }: v1.PromisesReply) => {
+    responseFromWire: ({ keys, ballots, more }: v1.PromisesReply) => {
       const each = requireRows(ballots, keys.length, VERSION_BYTES, 'ballots');
       return { kind: 'reply', keys, ballots: each, more };
     },
   },
 };
 
-const KIND_OF_FIELD = new Map<string | undefined, RpcKind>(
+const KIND_BY_FIELD = new Map<string | undefined, RpcKind>(
   Object.entries(CODECS).map(([kind, { field }]) => [field, kind as RpcKind]),
 );
 
 /** Encodes a request. It omits the sender, which the receiver knows from the handshake. */
 export function encodeRpc<K extends RpcKind>(kind: K, request: RpcRequest<K>): Uint8Array {
   const { field, toWire } = CODECS[kind];
-  const { placementVersion = 1 } = request as Partial<PlacedRpc>;
+  const { placementVersion = 1 } = request as Partial<PartitionRpc>;
   // Placement version 1 is omitted, as in release 0.1.0, which has no other version and never sends
   // the field.
   const version = placementVersion !== 1 && { placementVersion };
@@ -343,7 +343,7 @@ export function encodeRpc<K extends RpcKind>(kind: K, request: RpcRequest<K>): U
  */
 export function decodeRpc(body: Uint8Array, from: string): DecodedRpc {
   const ask = decodeBody(() => v1.Ask.decode(body), 'Ask');
-  const kind = KIND_OF_FIELD.get(ask.ask);
+  const kind = KIND_BY_FIELD.get(ask.ask);
   if (kind === undefined) {
     throw new KvError('NOT_SUPPORTED', 'ask: this release does not know this request');
   }
@@ -352,28 +352,31 @@ export function decodeRpc(body: Uint8Array, from: string): DecodedRpc {
   return { kind, request: { ...fromWire(ask[field] as never, from), ...version } } as DecodedRpc;
 }
 
-export function encodeRpcReply<K extends RpcKind>(kind: K, reply: RpcReply<K>): Uint8Array {
-  const { field, replyToWire } = CODECS[kind];
-  return v1.AskReply.encode({ [field]: replyToWire?.(reply) ?? reply }).finish();
+export function encodeRpcResponse<K extends RpcKind>(
+  kind: K,
+  response: RpcResponse<K>,
+): Uint8Array {
+  const { field, responseToWire } = CODECS[kind];
+  return v1.AskReply.encode({ [field]: responseToWire?.(response) ?? response }).finish();
 }
 
 /** Decodes the response to a request. It copies the same fields as {@link decodeRpc}. */
-export function decodeRpcReply<K extends RpcKind>(
+export function decodeRpcResponse<K extends RpcKind>(
   kind: K,
   request: RpcRequest<K>,
   body: Uint8Array,
-): RpcReply<K> {
-  const { field, replyFromWire } = CODECS[kind];
+): RpcResponse<K> {
+  const { field, responseFromWire } = CODECS[kind];
   const message = decodeBody(() => v1.AskReply.decode(body), 'AskReply')[field];
   if (!message) throw invalidArgument('reply', `it does not answer "${kind}"`);
-  return replyFromWire(message as never, request);
+  return responseFromWire(message as never, request);
 }
 
 /**
  * Encodes the fields that the `introduce` request and its response share. `remembers` is what the
  * sender last knew of the receiver.
  */
-function introducedToWire(node: Introduced) {
+function introducedToWire(node: IntroductionInfo) {
   return {
     self: { incarnation: node.incarnation, commitCounter: node.commitCounter },
     remembers: node.remembers ?? null,
@@ -382,14 +385,14 @@ function introducedToWire(node: Introduced) {
   };
 }
 
-function startFromWire({ found, commitCounter }: v1.FolderStart.$Properties): Start {
+function startFromWire({ found, commitCounter }: v1.FolderStart.$Properties): NodeStartRecord {
   return {
     found: requireCount(found ?? 0, 'starts.found'),
     commitCounter: requireCount(commitCounter ?? 0, 'starts.commit_counter'),
   };
 }
 
-function introducedFromWire(node: v1.Introduce | v1.Introduced): Introduced {
+function introducedFromWire(node: v1.Introduce | v1.Introduced): IntroductionInfo {
   return {
     ...progressFromWire(node.self, 'self'),
     ...clusterIdentityFromWire(node.clusterIdentity),
@@ -398,18 +401,23 @@ function introducedFromWire(node: v1.Introduce | v1.Introduced): Introduced {
   };
 }
 
-function keysFromWire(reply: v1.KeysReply, { segments }: RpcRequest<'keys'>): KeysReply {
-  const { keys, corrupt, listed } = reply;
-  const headers = requireRows(reply.headers, keys.length, HEADER_BYTES, 'headers');
-  requireFromOne(listed, segments.length, 'listed');
-  const committed = requireHorizon(reply.committed, 'committed');
+function keysFromWire(response: v1.KeysReply, { segments }: RpcRequest<'keys'>): KeysResponse {
+  const { keys, corrupt, listed } = response;
+  const headers = requireRows(response.headers, keys.length, HEADER_BYTES, 'headers');
+  requireOneToMax(listed, segments.length, 'listed');
+  const committed = requireHorizon(response.committed, 'committed');
   return { kind: 'reply', keys, headers, corrupt, listed, committed };
 }
 
 /** Splits the bytes into `count` views of `rowBytes` each. Throws if the length does not match. */
-function requireRows(bytes: Uint8Array, count: number, each: number, field: string): Uint8Array[] {
-  requireBytes(bytes, count * each, field);
-  return Array.from({ length: count }, (_, i) => bytes.subarray(i * each, (i + 1) * each));
+function requireRows(
+  bytes: Uint8Array,
+  count: number,
+  rowBytes: number,
+  field: string,
+): Uint8Array[] {
+  requireBytes(bytes, count * rowBytes, field);
+  return Array.from({ length: count }, (_, i) => bytes.subarray(i * rowBytes, (i + 1) * rowBytes));
 }
 
 /** Copies `horizon` to `fence`, which is its name in the proto file. */
@@ -422,14 +430,14 @@ function horizonToWire<T extends RpcBody<'promise-horizon'>>(
 function horizonFromWire({ partition, fence }: Pick<v1.FenceRequest, 'partition' | 'fence'>) {
   return {
     partition: requirePartition(partition),
-    horizon: requireSmall(fence, HORIZON_BYTES, 'fence'),
+    horizon: requireBytesCopy(fence, HORIZON_BYTES, 'fence'),
   };
 }
 
 /** Decodes a request that commits or releases a promised horizon. */
-function endOfPromiseFromWire(request: v1.SettleFence): RpcBody<'commit-horizon'> {
+function settleHorizonFromWire(request: v1.SettleFence): RpcBody<'commit-horizon'> {
   const horizon = horizonFromWire(request);
-  return { ...horizon, promised: requireSmall(request.promised, HORIZON_BYTES, 'promised') };
+  return { ...horizon, promised: requireBytesCopy(request.promised, HORIZON_BYTES, 'promised') };
 }
 
 /** Requires valid indexes of segment groups in the hash tree, in strictly ascending order. */
@@ -444,13 +452,13 @@ function requireGroups(groups: Uint8Array): Uint8Array {
 }
 
 function requireSegments(segments: readonly number[]): readonly number[] {
-  requireFromOne(segments.length, SEGMENTS, 'segments');
+  requireOneToMax(segments.length, SEGMENTS, 'segments');
   segments.forEach((segment, i) => requireBelow(segment, SEGMENTS, `segments[${i}]`));
   return segments;
 }
 
 function requireKeys(keys: readonly Uint8Array[]): readonly Uint8Array[] {
-  requireAtMost(keys.length, MAX_HINTED, 'keys');
+  requireAtMost(keys.length, MAX_HINT_KEYS, 'keys');
   for (const key of keys) {
     const problem = checkKey(key, DEFAULT_LIMITS);
     if (problem !== undefined) throw problem;

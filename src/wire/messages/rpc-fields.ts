@@ -3,10 +3,10 @@
 // node changes when it loses writes. A horizon is the version up to which tombstones may be
 // dropped.
 
-import { hexOf, NO_BYTES } from '../../core/bytes.js';
+import { toHex, NO_BYTES } from '../../core/bytes.js';
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import { invalidArgument } from '../../core/errors.js';
-import type { MemberStatus, Rumour } from '../../core/cluster/membership.js';
+import type { MemberStatus, GossipUpdate } from '../../core/cluster/membership.js';
 import { PARTITION_SET_BYTES, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
 import { HORIZON_BYTES } from '../../core/records/horizon.js';
@@ -23,7 +23,7 @@ export const START_BYTES = 8;
  * The limit on gossip updates per message: more than any cluster needs, and few enough for one
  * frame.
  */
-const MAX_RUMOURS = 4_096;
+const MAX_GOSSIP_UPDATES = 4_096;
 /** Longer than any node id or `host:port`. */
 const MAX_NAME_CHARACTERS = 300;
 
@@ -37,7 +37,7 @@ export function requireBytes(bytes: Uint8Array, length: number, field: string): 
  * Like {@link requireBytes}, but returns a copy. Horizons and incarnations are retained for a long
  * time, and a view would keep the whole network frame in memory.
  */
-export function requireSmall(bytes: Uint8Array, length: number, field: string): Uint8Array {
+export function requireBytesCopy(bytes: Uint8Array, length: number, field: string): Uint8Array {
   return new Uint8Array(requireBytes(bytes, length, field));
 }
 
@@ -50,7 +50,7 @@ export function requireHorizon(bytes: Uint8Array, field: string): Uint8Array {
 /** Returns the bytes in hexadecimal, or an empty string if there are none. */
 export function hexFromWire(bytes: Uint8Array, length: number, field: string): string {
   if (bytes.length !== 0) requireBytes(bytes, length, field);
-  return hexOf(bytes);
+  return toHex(bytes);
 }
 
 export function requirePartition(partition: number): number {
@@ -86,7 +86,7 @@ export function progressFromWire(
   field: string,
 ): CommitProgress {
   return {
-    incarnation: requireSmall(
+    incarnation: requireBytesCopy(
       progress?.incarnation ?? NO_BYTES,
       INCARNATION_BYTES,
       `${field}.incarnation`,
@@ -105,10 +105,10 @@ export function incarnationsFromWire({
 }: v1.AnswerFrame): Incarnations | undefined {
   if (incarnation.length === 0) return undefined;
   return {
-    incarnation: requireSmall(incarnation, INCARNATION_BYTES, 'incarnation'),
+    incarnation: requireBytesCopy(incarnation, INCARNATION_BYTES, 'incarnation'),
     known: known.map((member, index) => ({
       nodeId: requireName(member.nodeId ?? '', `known[${index}].node_id`),
-      incarnation: requireSmall(
+      incarnation: requireBytesCopy(
         member.incarnation ?? NO_BYTES,
         INCARNATION_BYTES,
         `known[${index}].incarnation`,
@@ -120,27 +120,27 @@ export function incarnationsFromWire({
 /** Gossip statuses, indexed by their number on the wire. */
 const STATUSES: readonly MemberStatus[] = ['alive', 'suspect', 'dead'];
 
-export function rumoursToWire(rumours: readonly Rumour[]): v1.Rumour.$Properties[] {
-  return rumours.map((rumour) => ({ ...rumour, status: STATUSES.indexOf(rumour.status) }));
+export function gossipUpdatesToWire(updates: readonly GossipUpdate[]): v1.Rumour.$Properties[] {
+  return updates.map((update) => ({ ...update, status: STATUSES.indexOf(update.status) }));
 }
 
 /**
  * Decodes gossip updates. Throws INVALID_ARGUMENT, naming the part of `field` that is out of range.
  */
-export function rumoursFromWire(
-  rumours: readonly v1.Rumour.$Properties[],
+export function gossipUpdatesFromWire(
+  updates: readonly v1.Rumour.$Properties[],
   field: string,
-): Rumour[] {
-  requireAtMost(rumours.length, MAX_RUMOURS, field);
-  return rumours.flatMap((rumour, index) => {
-    const at = `${field}[${index}]`;
-    const status = STATUSES[rumour.status ?? 0];
+): GossipUpdate[] {
+  requireAtMost(updates.length, MAX_GOSSIP_UPDATES, field);
+  return updates.flatMap((update, index) => {
+    const path = `${field}[${index}]`;
+    const status = STATUSES[update.status ?? 0];
     // Skip a status from a later release. Failing the ping would make its sender appear dead.
     if (status === undefined) return [];
     return {
-      nodeId: requireName(rumour.nodeId ?? '', `${at}.node_id`),
-      address: requireName(rumour.address ?? '', `${at}.address`),
-      generation: requireCount(rumour.generation ?? 0, `${at}.generation`),
+      nodeId: requireName(update.nodeId ?? '', `${path}.node_id`),
+      address: requireName(update.address ?? '', `${path}.address`),
+      generation: requireCount(update.generation ?? 0, `${path}.generation`),
       status,
     };
   });
@@ -162,5 +162,5 @@ export function featuresFromWire({ knows, needs, final }: v1.Features.$Propertie
 
 function requireNames(names: readonly string[], field: string): string[] {
   requireAtMost(names.length, MAX_FEATURES, field);
-  return names.map((name, at) => requireName(name, `${field}[${at}]`));
+  return names.map((name, index) => requireName(name, `${field}[${index}]`));
 }

@@ -25,68 +25,80 @@ export interface Rpc extends RawMethod {
 export type Fields<Type extends Pick<MessageType, 'encode'>> = Parameters<Type['encode']>[0];
 export type Decoded<Type extends Pick<MessageType, 'decode'>> = ReturnType<Type['decode']>;
 
-function unary<Request, Response>(name: string, request: Request, response: Response) {
-  return { ...method(`/quorate.v1.${name}`), request, response };
+function defineUnary<Request, Response>(name: string, request: Request, response: Response) {
+  return { ...defineRawMethod(`/quorate.v1.${name}`), request, response };
 }
 
-function stream<Request, Response>(name: string, request: Request, response: Response) {
-  return { ...unary(name, request, response), responseStream: true as const };
+function defineServerStream<Request, Response>(name: string, request: Request, response: Response) {
+  return { ...defineUnary(name, request, response), responseStream: true as const };
 }
 
-export function method(path: string, streams: 'no' | 'both' = 'no'): RawMethod {
+export function defineRawMethod(path: string, streams: 'no' | 'both' = 'no'): RawMethod {
   return {
     path,
     requestStream: streams === 'both',
     responseStream: streams === 'both',
-    requestSerialize: asIs,
-    requestDeserialize: asIs,
-    responseSerialize: asIs,
-    responseDeserialize: asIs,
+    requestSerialize: passThrough,
+    requestDeserialize: passThrough,
+    responseSerialize: passThrough,
+    responseDeserialize: passThrough,
   };
 }
 
 /** The identity serializer, for messages that are already encoded. */
-export function asIs(bytes: Buffer): Buffer {
+export function passThrough(bytes: Buffer): Buffer {
   return bytes;
 }
 
 export const KV_SERVICE = {
-  get: unary('Kv/Get', v1.GetRequest, v1.GetResponse),
-  put: unary('Kv/Put', v1.PutRequest, v1.PutResponse),
-  delete: unary('Kv/Delete', v1.DeleteRequest, v1.PutResponse),
-  batch: unary('Kv/Batch', v1.BatchRequest, v1.BatchResponse),
-  outcome: unary('Kv/Outcome', v1.OutcomeRequest, v1.OutcomeResponse),
-  commit: unary('Kv/Commit', v1.CommitRequest, v1.CommitResponse),
-  scan: unary('Kv/Scan', v1.ScanRequest, v1.ScanResponse),
-  hold: unary('Kv/Hold', v1.HoldRequest, v1.HoldResponse),
-  changes: unary('Kv/Changes', v1.ChangesRequest, v1.ChangesResponse),
-  channel: method('/quorate.v1.Kv/Channel', 'both'),
+  get: defineUnary('Kv/Get', v1.GetRequest, v1.GetResponse),
+  put: defineUnary('Kv/Put', v1.PutRequest, v1.PutResponse),
+  delete: defineUnary('Kv/Delete', v1.DeleteRequest, v1.PutResponse),
+  batch: defineUnary('Kv/Batch', v1.BatchRequest, v1.BatchResponse),
+  outcome: defineUnary('Kv/Outcome', v1.OutcomeRequest, v1.OutcomeResponse),
+  commit: defineUnary('Kv/Commit', v1.CommitRequest, v1.CommitResponse),
+  scan: defineUnary('Kv/Scan', v1.ScanRequest, v1.ScanResponse),
+  hold: defineUnary('Kv/Hold', v1.HoldRequest, v1.HoldResponse),
+  changes: defineUnary('Kv/Changes', v1.ChangesRequest, v1.ChangesResponse),
+  channel: defineRawMethod('/quorate.v1.Kv/Channel', 'both'),
 };
 
 export const PEER_SERVICE = {
-  channel: method('/quorate.v1.Peer/Channel', 'both'),
+  channel: defineRawMethod('/quorate.v1.Peer/Channel', 'both'),
 };
 
 export const CLUSTER_SERVICE = {
-  describe: unary('Cluster/Describe', v1.DescribeRequest, v1.Welcome),
-  status: unary('Cluster/Status', v1.StatusRequest, v1.NodeStatus),
-  explain: unary('Cluster/Explain', v1.ExplainRequest, v1.ExplainResponse),
-  verify: stream('Cluster/Verify', v1.VerifyRequest, v1.VerifyEvent),
-  checkDisk: stream('Cluster/CheckDisk', v1.CheckDiskRequest, v1.DiskCheck),
-  repair: stream('Cluster/Repair', v1.RepairRequest, v1.RepairEvent),
-  finalize: unary('Cluster/Finalize', v1.FinalizeRequest, v1.FinalizeResponse),
-  changeMembers: unary('Cluster/ChangeMembers', v1.ChangeMembersRequest, v1.ChangeMembersResponse),
-  followChange: stream('Cluster/FollowChange', v1.FollowChangeRequest, v1.ChangeProgress),
-  announceStop: unary('Cluster/AnnounceStop', v1.AnnounceStopRequest, v1.AnnounceStopResponse),
-  trace: unary('Cluster/Trace', v1.TraceRequest, v1.TraceResponse),
-  slow: unary('Cluster/Slow', v1.SlowRequest, v1.SlowResponse),
-  events: unary('Cluster/Events', v1.EventsRequest, v1.EventsResponse),
-  forward: stream('Cluster/Forward', v1.ForwardRequest, v1.ForwardedAnswer),
+  describe: defineUnary('Cluster/Describe', v1.DescribeRequest, v1.Welcome),
+  status: defineUnary('Cluster/Status', v1.StatusRequest, v1.NodeStatus),
+  explain: defineUnary('Cluster/Explain', v1.ExplainRequest, v1.ExplainResponse),
+  verify: defineServerStream('Cluster/Verify', v1.VerifyRequest, v1.VerifyEvent),
+  checkDisk: defineServerStream('Cluster/CheckDisk', v1.CheckDiskRequest, v1.DiskCheck),
+  repair: defineServerStream('Cluster/Repair', v1.RepairRequest, v1.RepairEvent),
+  finalize: defineUnary('Cluster/Finalize', v1.FinalizeRequest, v1.FinalizeResponse),
+  changeMembers: defineUnary(
+    'Cluster/ChangeMembers',
+    v1.ChangeMembersRequest,
+    v1.ChangeMembersResponse,
+  ),
+  followChange: defineServerStream(
+    'Cluster/FollowChange',
+    v1.FollowChangeRequest,
+    v1.ChangeProgress,
+  ),
+  announceStop: defineUnary(
+    'Cluster/AnnounceStop',
+    v1.AnnounceStopRequest,
+    v1.AnnounceStopResponse,
+  ),
+  trace: defineUnary('Cluster/Trace', v1.TraceRequest, v1.TraceResponse),
+  slow: defineUnary('Cluster/Slow', v1.SlowRequest, v1.SlowResponse),
+  events: defineUnary('Cluster/Events', v1.EventsRequest, v1.EventsResponse),
+  forward: defineServerStream('Cluster/Forward', v1.ForwardRequest, v1.ForwardedAnswer),
 };
 
 export const ADMIN_SERVICE = {
-  setFaults: unary('Admin/SetFaults', v1.Faults, v1.Faults),
-  getFaults: unary('Admin/GetFaults', v1.GetFaultsRequest, v1.Faults),
+  setFaults: defineUnary('Admin/SetFaults', v1.Faults, v1.Faults),
+  getFaults: defineUnary('Admin/GetFaults', v1.GetFaultsRequest, v1.Faults),
 };
 
 /**

@@ -3,7 +3,7 @@
 // and `unknown` if it may have had one.
 
 import type { IncomingHttpHeaders } from 'node:http2';
-import { bufferOf } from '../../core/bytes.js';
+import { asBuffer } from '../../core/bytes.js';
 import {
   ERROR_CODES,
   KvError,
@@ -66,7 +66,7 @@ const GRPC_STATUS: Readonly<Record<ErrorCode, number>> = {
   DISK_FULL: grpc.RESOURCE_EXHAUSTED,
 };
 
-const CODE_OF_NUMBER = new Map(
+const CODE_BY_NUMBER = new Map(
   (Object.keys(GRPC_STATUS) as ErrorCode[]).map((code) => [codeToWire(code), code]),
 );
 
@@ -74,7 +74,7 @@ const CODE_OF_NUMBER = new Map(
  * The error code for a status without Quorate's trailers, which comes from gRPC itself or from a
  * proxy.
  */
-const CODE_OF_GRPC: Readonly<Partial<Record<number, ErrorCode>>> = {
+const CODE_BY_GRPC_STATUS: Readonly<Partial<Record<number, ErrorCode>>> = {
   [grpc.CANCELLED]: 'CANCELLED',
   [grpc.INVALID_ARGUMENT]: 'INVALID_ARGUMENT',
   [grpc.DEADLINE_EXCEEDED]: 'TIMED_OUT',
@@ -104,7 +104,7 @@ export function codeToWire(code: ErrorCode): v1.ErrorCode {
 
 /** Returns undefined for success. Unknown codes from newer releases become INTERNAL. */
 export function codeFromWire(code: v1.ErrorCode): ErrorCode | undefined {
-  return code === v1.ErrorCode.ERROR_NONE ? undefined : (CODE_OF_NUMBER.get(code) ?? 'INTERNAL');
+  return code === v1.ErrorCode.ERROR_NONE ? undefined : (CODE_BY_NUMBER.get(code) ?? 'INTERNAL');
 }
 
 export function outcomeToWire(outcome: Outcome): v1.Outcome {
@@ -127,7 +127,7 @@ export function toKvError(thrown: unknown): KvError {
  * Builds the gRPC status and trailers for an error. `node` is this node's id, for errors that name
  * no node.
  */
-export function statusOf(error: KvError, node: string): Status {
+export function errorToStatus(error: KvError, node: string): Status {
   const { code, receipt, advice, requestId } = error;
   const trailers: IncomingHttpHeaders = {
     [TRAILER_CODE]: code,
@@ -137,12 +137,12 @@ export function statusOf(error: KvError, node: string): Status {
   };
   const bytes = receipt && v1.Receipt.encode(receiptToWire(receipt)).finish();
   if (bytes !== undefined && bytes.length <= MAX_RECEIPT_BYTES)
-    trailers[TRAILER_RECEIPT] = bufferOf(bytes).toString('base64');
+    trailers[TRAILER_RECEIPT] = asBuffer(bytes).toString('base64');
   if (advice !== ERROR_CODES[code].advice)
-    trailers[TRAILER_ADVICE] = Buffer.from(shortened(advice)).toString('base64');
+    trailers[TRAILER_ADVICE] = Buffer.from(truncate(advice)).toString('base64');
   if (requestId !== undefined && requestId.length <= MAX_REQUEST_ID_CHARACTERS)
     trailers[TRAILER_REQUEST_ID] = requestId;
-  return { code: GRPC_STATUS[code], details: shortened(error.message), trailers };
+  return { code: GRPC_STATUS[code], details: truncate(error.message), trailers };
 }
 
 /**
@@ -150,7 +150,7 @@ export function statusOf(error: KvError, node: string): Status {
  * `unknown` for calls that modify data, because a broken connection does not reveal whether they
  * took effect.
  */
-export function errorOf(
+export function errorFromStatus(
   status: Status,
   endpoint: string,
   outcome: Outcome,
@@ -161,14 +161,15 @@ export function errorOf(
   if (code === undefined || !Object.hasOwn(GRPC_STATUS, code)) {
     const message = `${endpoint}: ${status.details}${proxy ? ` (through ${proxy})` : ''}`;
     const details = { outcome, node: endpoint };
-    return new KvError(CODE_OF_GRPC[status.code] ?? 'INTERNAL', message, details);
+    return new KvError(CODE_BY_GRPC_STATUS[status.code] ?? 'INTERNAL', message, details);
   }
-  const told = trailer(TRAILER_OUTCOME);
-  const receipt = receiptIn(trailer(TRAILER_RECEIPT));
+  const reportedOutcome = trailer(TRAILER_OUTCOME);
+  const receipt = parseReceiptTrailer(trailer(TRAILER_RECEIPT));
   const advice = trailer(TRAILER_ADVICE);
   const requestId = trailer(TRAILER_REQUEST_ID);
   return new KvError(code as ErrorCode, status.details, {
-    outcome: told === 'none' || told === 'unknown' ? told : outcome,
+    outcome:
+      reportedOutcome === 'none' || reportedOutcome === 'unknown' ? reportedOutcome : outcome,
     node: trailer(TRAILER_NODE) ?? endpoint,
     ...(receipt === undefined ? {} : { receipt }),
     ...(advice === undefined ? {} : { advice: Buffer.from(advice, 'base64').toString() }),
@@ -180,11 +181,11 @@ export function errorOf(
  * Truncating can split a surrogate pair, which makes gRPC throw. The round trip through UTF-8
  * replaces the broken half.
  */
-function shortened(text: string): string {
+function truncate(text: string): string {
   return Buffer.from(text.slice(0, MAX_MESSAGE_CHARACTERS)).toString();
 }
 
-function receiptIn(trailer: string | undefined): Receipt | undefined {
+function parseReceiptTrailer(trailer: string | undefined): Receipt | undefined {
   if (trailer === undefined) return undefined;
   try {
     return receiptFromWire(v1.Receipt.decode(Buffer.from(trailer, 'base64')));

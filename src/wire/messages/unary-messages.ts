@@ -12,18 +12,18 @@ import { codeFromWire, outcomeFromWire } from './status.js';
 // `Plain<Message, Overrides>` is a protobuf message as a plain object. proto/quorate.proto
 // documents the fields.
 
-export interface UnaryLevel {
+export interface UnaryConsistencyOptions {
   readonly consistency?: Consistency;
   /** The client's zone, for the zone-local consistency levels. */
   readonly zone?: string;
 }
 
-export interface UnaryReadOptions extends UnaryLevel {
+export interface UnaryReadOptions extends UnaryConsistencyOptions {
   readonly minVersion?: Version;
   readonly receipt?: boolean;
 }
 
-export interface UnaryWriteOptions extends UnaryLevel {
+export interface UnaryWriteOptions extends UnaryConsistencyOptions {
   /** A version chosen by the caller. A retry with the same version takes effect only once. */
   readonly version?: Version;
   readonly receipt?: boolean;
@@ -36,7 +36,8 @@ export interface UnaryPutOptions extends UnaryWriteOptions {
   readonly ttlMs?: number;
 }
 
-export type UnaryScanOptions = Partial<Plain<Omit<v1.ScanRequest, 'consistency'>>> & UnaryLevel;
+export type UnaryScanOptions = Partial<Plain<Omit<v1.ScanRequest, 'consistency'>>> &
+  UnaryConsistencyOptions;
 
 export interface UnaryBatchItem extends Pick<UnaryPutOptions, 'version' | 'ttlMs'> {
   readonly kind: 'get' | 'put' | 'delete';
@@ -45,10 +46,10 @@ export interface UnaryBatchItem extends Pick<UnaryPutOptions, 'version' | 'ttlMs
 }
 
 /** A key that was never written has no version, and a value that never expires has no expiry. */
-type Held = { version?: Version; expiresAtMs?: number };
+type EntryMetadata = { version?: Version; expiresAtMs?: number };
 
-export type UnaryEntry = Plain<v1.GetResponse, Held & { receipt?: Receipt }>;
-export type UnaryWritten = Plain<
+export type UnaryEntry = Plain<v1.GetResponse, EntryMetadata & { receipt?: Receipt }>;
+export type UnaryWriteResult = Plain<
   Omit<v1.PutResponse, 'lost'>,
   {
     version?: Version;
@@ -60,12 +61,12 @@ export type UnaryWritten = Plain<
 >;
 export type UnaryPage = Plain<
   v1.ScanResponse,
-  { entries: readonly Plain<v1.ScanEntry, Held & { version: Version }>[] }
+  { entries: readonly Plain<v1.ScanEntry, EntryMetadata & { version: Version }>[] }
 >;
 /** `code` is undefined if the item succeeded. */
 type UnaryBatchResult = Plain<
   v1.BatchResult,
-  Held & { code: ErrorCode | undefined; outcome: Outcome; shadowedBy?: Version }
+  EntryMetadata & { code: ErrorCode | undefined; outcome: Outcome; shadowedBy?: Version }
 >;
 
 export function optionsToWire(options: UnaryReadOptions & UnaryPutOptions) {
@@ -84,8 +85,8 @@ function expectationToWire(expect: Expectation): v1.Expectation.$Properties {
   return expect.kind === 'value' ? { value: expect.value } : { absent: true };
 }
 
-export function writtenOf(response: v1.PutResponse): UnaryWritten {
-  const { lost: _, ...written } = plainMessage(response) as UnaryWritten & { lost: boolean };
+export function writeResultFromWire(response: v1.PutResponse): UnaryWriteResult {
+  const { lost: _, ...written } = plainMessage(response) as UnaryWriteResult & { lost: boolean };
   return written;
 }
 
@@ -96,19 +97,19 @@ export function writtenOf(response: v1.PutResponse): UnaryWritten {
  */
 const RESULTS = [undefined, 'applied', 'lost', 'never', 'forgotten'] as const;
 
-export function outcomeOf(response: v1.OutcomeResponse) {
+export function outcomeResponseFromWire(response: v1.OutcomeResponse) {
   const result = RESULTS[response.result];
-  if (result !== undefined) return { ...(plainMessage(response) as Held), result };
+  if (result !== undefined) return { ...(plainMessage(response) as EntryMetadata), result };
   throw new KvError('INCOMPATIBLE', `${response.result} is no known result`);
 }
 
-export function batchItem(item: UnaryBatchItem): v1.BatchItem.$Properties {
+export function batchItemToWire(item: UnaryBatchItem): v1.BatchItem.$Properties {
   const { GET: get, PUT: put, DELETE } = v1.BatchItem.Kind;
   const kind = { get, put, delete: DELETE }[item.kind];
   return { ...item, kind, version: versionOrNull(item.version) };
 }
 
-export function batchResult(result: v1.BatchResult.$Properties): UnaryBatchResult {
+export function batchResultFromWire(result: v1.BatchResult.$Properties): UnaryBatchResult {
   return {
     ...(plainMessage(result) as UnaryBatchResult),
     code: codeFromWire(result.code ?? v1.ErrorCode.ERROR_NONE),

@@ -32,7 +32,7 @@ import {
   type RepairProgressReport,
   type SlowResponse,
   type Span,
-  type StatusAsked,
+  type StatusRequestOptions,
   type StopIntent,
   type VerifyProgressReport,
   type VerifySummaryReport,
@@ -40,18 +40,18 @@ import {
 import type { GivenUpRecord } from '../../io/observations.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 import { ADMIN_SERVICE, CLUSTER_SERVICE } from '../messages/services.js';
-import { handlersOf, type Answers } from './handlers.js';
-import { memberCalls, type MemberChanges } from './member-calls.js';
+import { toGrpcHandlers, type MethodHandlers } from './handlers.js';
+import { createMembershipHandlers, type MemberChanges } from './member-calls.js';
 
 /**
  * The limit on an injected delay, which exceeds every deadline. To partition the network, use
  * `drop_to` and `drop_from`.
  */
 const MAX_DELAY_MS = 60_000;
-const PROGRESS_EVERY_MS = 250;
+const PROGRESS_INTERVAL_MS = 250;
 /** The default and maximum number of differing keys that a verification lists. */
-const DEFAULT_LISTED = 100;
-const MAX_LISTED = 10_000;
+const DEFAULT_LISTED_KEYS = 100;
+const MAX_LISTED_KEYS = 10_000;
 /** The limit on injected clock skew: one day in either direction. */
 const MAX_SKEW_MS = 86_400_000;
 
@@ -64,14 +64,14 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   readonly release: string;
   /** Absent if the membership cannot change. */
   readonly members?: MemberChanges;
-  readonly observer?: Observations;
-  readonly announcement?: StopRecord;
+  readonly observer?: NodeDiagnostics;
+  readonly announcement?: StopAnnouncements;
   /**
    * Absent unless the node was started with --unsafe-faults. Without it, `Admin` rejects all calls.
    */
   readonly faults?: InjectedFaults | undefined;
   readonly limits: Limits;
-  readonly status: (asked: StatusAsked) => NodeStatusReport | Promise<NodeStatusReport>;
+  readonly status: (request: StatusRequestOptions) => NodeStatusReport | Promise<NodeStatusReport>;
   /** Reads a key from each of its replicas. */
   readonly copies: (key: Uint8Array, deadlineMs: number) => Promise<readonly ReplicaCopy[]>;
   readonly repairs: NodeRepairs;
@@ -107,7 +107,7 @@ export interface NodeRepairs {
 }
 
 /** A node's in-memory history of recent traces, slow operations and log events. */
-export interface Observations {
+export interface NodeDiagnostics {
   trace(traceId: string): Span[];
   slow(): SlowResponse;
   events(): LoggedEvent[];
@@ -116,34 +116,40 @@ export interface Observations {
 /** Creates the handlers of the `Cluster` service. */
 export function createClusterService(options: ClusterServiceOptions): UntypedServiceImplementation {
   const { guard, welcome, release, limits, status, copies, repairs, clock, timers } = options;
-  return handlersOf(options, CLUSTER_SERVICE, {
-    ...(options.members && memberCalls(timers, options.members)),
-    ...(options.observer && observationCalls(options.observer)),
-    ...(options.announcement && stopCalls(options.announcement, welcome)),
+  return toGrpcHandlers(options, CLUSTER_SERVICE, {
+    ...(options.members && createMembershipHandlers(timers, options.members)),
+    ...(options.observer && createDiagnosticHandlers(options.observer)),
+    ...(options.announcement && createStopHandlers(options.announcement, welcome)),
     describe: () => welcomeToWire(welcome(), release),
-    status: async (asked) => statusToWire(await status(asked)),
-    async explain({ key, local, waitMs }, at) {
+    status: async (request) => statusToWire(await status(request)),
+    async explain({ key, local, waitMs }, context) {
       const problem =
         checkKey(key, limits) ?? guard.checkKey('explain', key, 'read') ?? guard.checkRate();
       if (problem !== undefined) throw problem;
       if (local) return { local: localKeyToWire(repairs.local(key)) };
-      const copiesOf = (of: Uint8Array) =>
-        copies(of, Math.min(at.deadlineMs, clock.monotonicMs() + (waitMs || Infinity)));
-      const held = await copiesOf(key);
-      const report = explain(hash32(key), held, clock.wallMs());
-      const more = await explainIntent(held, copiesOf, clock.wallMs()).catch(
+      const readCopies = (targetKey: Uint8Array) =>
+        copies(targetKey, Math.min(context.deadlineMs, clock.monotonicMs() + (waitMs || Infinity)));
+      const replicaCopies = await readCopies(key);
+      const report = explain(hash32(key), replicaCopies, clock.wallMs());
+      const intentText = await explainIntent(replicaCopies, readCopies, clock.wallMs()).catch(
         () => ' The key has an intent of a transaction.',
       );
-      return { ...report, why: report.why + more, replicas: replicasToWire(report) };
+      return { ...report, why: report.why + intentText, replicas: replicasToWire(report) };
     },
-    finalize: async ({ dead }, at) => ({ finalized: await options.finalize(dead, at.deadlineMs) }),
+    finalize: async ({ dead }, context) => ({
+      finalized: await options.finalize(dead, context.deadlineMs),
+    }),
     async verify(request, { send, signal }) {
-      requireAtMost(request.limit, MAX_LISTED, 'limit');
-      const nothing: VerifyProgressReport = { partitions: PARTITIONS, done: 0, differing: 0 };
-      const tell = (progress: VerifyProgressReport) => send({ progress });
-      await withProgress(timers, nothing, tell, async (onProgress) => {
+      requireAtMost(request.limit, MAX_LISTED_KEYS, 'limit');
+      const initialProgress: VerifyProgressReport = {
+        partitions: PARTITIONS,
+        done: 0,
+        differing: 0,
+      };
+      const sendProgress = (progress: VerifyProgressReport) => send({ progress });
+      await withProgress(timers, initialProgress, sendProgress, async (onProgress) => {
         const summary = await repairs.verify({
-          limit: request.limit || DEFAULT_LISTED,
+          limit: request.limit || DEFAULT_LISTED_KEYS,
           timeoutMs: request.timeoutMs || DEFAULT_TIMEOUT_MS,
           signal,
           onProgress,
@@ -153,15 +159,15 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
       });
     },
     checkDisk(_, { send, signal }) {
-      const nothing: DiskCheckReport = { records: 0, misread: 0, misreadKeys: [] };
-      return withProgress(timers, nothing, send, async (onProgress) =>
+      const initialProgress: DiskCheckReport = { records: 0, misread: 0, misreadKeys: [] };
+      return withProgress(timers, initialProgress, send, async (onProgress) =>
         send(await repairs.checkDisk(signal, onProgress)),
       );
     },
     repair(request, { send, signal }) {
-      const nothing = { peer: '', partitions: 0, done: 0, copied: 0, bytes: 0 };
-      const tell = (progress: RepairProgressReport) => send({ progress });
-      return withProgress(timers, nothing, tell, async (onProgress) =>
+      const initialProgress = { peer: '', partitions: 0, done: 0, copied: 0, bytes: 0 };
+      const sendProgress = (progress: RepairProgressReport) => send({ progress });
+      return withProgress(timers, initialProgress, sendProgress, async (onProgress) =>
         request.acceptLoss
           ? repairs.acceptLoss((givenUp) => send({ givenUp }), signal)
           : repairs.repair({ signal, onProgress, onPeer: (peer) => send({ peer }) }),
@@ -181,7 +187,7 @@ function withProgress<Progress>(
   work: (onProgress: (progress: Progress) => void) => Promise<void>,
 ): Promise<void> {
   let latest = first;
-  const stop = timers.every(PROGRESS_EVERY_MS, () => send(latest));
+  const stop = timers.every(PROGRESS_INTERVAL_MS, () => send(latest));
   return work((progress) => (latest = progress)).finally(stop);
 }
 
@@ -196,7 +202,7 @@ export function createAdminService(options: ClusterServiceOptions): UntypedServi
       node: nodeId,
     });
   };
-  return handlersOf(options, ADMIN_SERVICE, {
+  return toGrpcHandlers(options, ADMIN_SERVICE, {
     getFaults: () => faults().settings,
     setFaults(request) {
       const injected = faults();
@@ -212,9 +218,9 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
   const others = members.map(({ id }) => id).filter((id) => id !== nodeId);
   const dropped = { drop_to: faults.dropTo, drop_from: faults.dropFrom };
   for (const [field, nodes] of Object.entries(dropped)) {
-    const stranger = nodes.find((node) => !others.includes(node));
-    if (stranger === undefined) continue;
-    const problem = `"${stranger}" is not one of the other nodes (${others.join(', ')})`;
+    const unknownNode = nodes.find((node) => !others.includes(node));
+    if (unknownNode === undefined) continue;
+    const problem = `"${unknownNode}" is not one of the other nodes (${others.join(', ')})`;
     throw invalidArgument(field, problem);
   }
   requireAtMost(faults.delayMs, MAX_DELAY_MS, 'delay_ms');
@@ -224,21 +230,24 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
 }
 
 /** The planned stops that `kvctl prepare-stop` has announced to this node. */
-interface StopRecord {
+interface StopAnnouncements {
   readonly intent: StopIntent;
   /** Sets this node's stop intent, and returns the previous one. */
-  replace(intent: StopIntent): StopIntent;
+  setIntent(intent: StopIntent): StopIntent;
   /** Records that another member has been allowed to stop. */
-  recordTurn(peerId: string): void;
+  recordStoppingPeer(peerId: string): void;
 }
 
-function stopCalls(record: StopRecord, welcome: () => Welcome): Answers<typeof CLUSTER_SERVICE> {
+function createStopHandlers(
+  record: StopAnnouncements,
+  welcome: () => Welcome,
+): MethodHandlers<typeof CLUSTER_SERVICE> {
   return {
     announceStop(request) {
       const intent = STOP_INTENTS.find((known) => known === request.intent);
       if (intent !== undefined) {
         if (request.peer !== '') throw invalidArgument('peer', `needs the intent ${PEER_STOPPING}`);
-        return { previous: record.replace(intent) };
+        return { previous: record.setIntent(intent) };
       }
       if (request.intent !== PEER_STOPPING)
         throw invalidArgument(
@@ -247,14 +256,14 @@ function stopCalls(record: StopRecord, welcome: () => Welcome): Answers<typeof C
         );
       if (!welcome().members.some(({ id }) => id === request.peer))
         throw invalidArgument('peer', 'must be the id of a member');
-      record.recordTurn(request.peer);
+      record.recordStoppingPeer(request.peer);
       return { previous: record.intent };
     },
   };
 }
 
 /** Creates the `Cluster` handlers that report the node's recent history. */
-function observationCalls(node: Observations): Answers<typeof CLUSTER_SERVICE> {
+function createDiagnosticHandlers(node: NodeDiagnostics): MethodHandlers<typeof CLUSTER_SERVICE> {
   return {
     trace({ traceId }) {
       if (/^[\da-f]{32}$/.test(traceId)) return { spans: node.trace(traceId) };

@@ -1,6 +1,6 @@
 import { Client, credentials, Server, ServerCredentials } from '@grpc/grpc-js';
 import { KvError } from '../../core/errors.js';
-import { asIs, method } from '../messages/services.js';
+import { passThrough, defineRawMethod } from '../messages/services.js';
 
 const PATH = '/quorate.bench.Echo/Echo';
 
@@ -11,10 +11,10 @@ const PATH = '/quorate.bench.Echo/Echo';
 export function startEchoServer(): Promise<{ readonly endpoint: string; close(): void }> {
   const server = new Server();
   server.addService(
-    { echo: method(PATH) },
+    { echo: defineRawMethod(PATH) },
     {
-      echo(call: { request: Buffer }, answer: (error: null, bytes: Buffer) => void) {
-        answer(null, call.request);
+      echo(call: { request: Buffer }, callback: (error: null, bytes: Buffer) => void) {
+        callback(null, call.request);
       },
     },
   );
@@ -44,7 +44,7 @@ export function openEchoClient(endpoint: string): EchoClient {
   return {
     echo: (bytes) =>
       new Promise((resolve, reject) => {
-        client.makeUnaryRequest(PATH, asIs, asIs, bytes, (error) => {
+        client.makeUnaryRequest(PATH, passThrough, passThrough, bytes, (error) => {
           if (error === null) resolve();
           else reject(new KvError('UNAVAILABLE', `${endpoint}: ${error.message}`));
         });

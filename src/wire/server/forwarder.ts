@@ -1,7 +1,7 @@
 import { status as grpcStatus, type ServerWritableStream } from '@grpc/grpc-js';
 import type { Caller } from '../../core/access/caller.js';
 import { SMALL_BYTES, type ByteAccount } from '../../core/byte-budget.js';
-import { bufferOf } from '../../core/bytes.js';
+import { asBuffer } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { systemClock } from '../../io/ports/clock.js';
@@ -27,7 +27,7 @@ export interface ForwarderOptions {
   /** The current links to the other members. */
   readonly links?: readonly Pick<
     PeerLink,
-    'nodeId' | 'address' | 'resolvedAddress' | 'state' | 'hurry'
+    'nodeId' | 'address' | 'resolvedAddress' | 'state' | 'reconnectNow'
   >[];
   /**
    * Returns false for a member that has not accepted this node, since this node may be a duplicate
@@ -64,48 +64,51 @@ export class Forwarder {
     isStream: boolean,
   ): void {
     const { node, method } = request;
-    const connection = this.#connectionTo(node, principal !== undefined);
+    const connection = this.#getConnection(node, principal !== undefined);
     const account = accountOf(call);
     const large = this.#largeCalls.get(account) ?? new Set();
     if (method.startsWith('/quorate.v1.Kv/') || request.request.length > SMALL_BYTES) {
       if (large.size >= MAX_LARGE_CALLS) {
-        const why = `a node forwards at most ${MAX_LARGE_CALLS} requests of a connection at once`;
-        throw new KvError('OVERLOADED', why);
+        const reason = `a node forwards at most ${MAX_LARGE_CALLS} requests of a connection at once`;
+        throw new KvError('OVERLOADED', reason);
       }
       this.#largeCalls.set(account, large.add(call));
     }
     const forwarded = { node, method, request: request.request, caller: { from, ...principal } };
-    const leftMs = Number(call.getDeadline()) - systemClock.wallMs();
+    const remainingMs = Number(call.getDeadline()) - systemClock.wallMs();
     let unreadBytes = 0;
-    const gone = new AbortController();
-    const count = (bytes: number): void => {
-      if (gone.signal.aborted) return;
+    const callerAbort = new AbortController();
+    const chargeBuffer = (bytes: number): void => {
+      if (callerAbort.signal.aborted) return;
       unreadBytes += bytes;
-      account.buffer(bytes);
+      account.chargeBuffer(bytes);
     };
     call.once('cancelled', () => {
       large.delete(call);
-      count(-unreadBytes);
-      gone.abort();
+      chargeBuffer(-unreadBytes);
+      callerAbort.abort();
     });
-    const answered = connection.run({
+    const completion = connection.run({
       path: CLUSTER_SERVICE.forward.path,
       bytes: v1.ForwardRequest.encode(forwarded).finish(),
       outcome: 'unknown',
-      isStream: isStream || leftMs === Infinity,
-      timeoutMs: Math.min(leftMs, MAX_TIMEOUT_MS),
+      isStream: isStream || remainingMs === Infinity,
+      timeoutMs: Math.min(remainingMs, MAX_TIMEOUT_MS),
       traceparent: call.metadata.get('traceparent')[0]?.toString(),
-      signal: gone.signal,
-      onMessage(answer) {
-        count(answer.length);
-        call.write(bufferOf(answer), () => count(-answer.length));
+      signal: callerAbort.signal,
+      onMessage(response) {
+        chargeBuffer(response.length);
+        call.write(asBuffer(response), () => chargeBuffer(-response.length));
       },
     });
-    answered.then(
+    completion.then(
       () => call.end(),
       (error: KvError) => {
-        const isOnTheWay = error.node === connection.target.endpoint;
-        call.emit('error', isOnTheWay ? this.#statusOnTheWay(error) : toGrpcStatus(error, node));
+        const isTransportFailure = error.node === connection.target.endpoint;
+        call.emit(
+          'error',
+          isTransportFailure ? this.#transportFailureStatus(error) : toGrpcStatus(error, node),
+        );
       },
     );
   }
@@ -118,7 +121,7 @@ export class Forwarder {
    * Builds the status for a failure between this node and the member. It states no outcome, because
    * only the caller knows whether its call modifies anything.
    */
-  #statusOnTheWay({ code, message }: KvError) {
+  #transportFailureStatus({ code, message }: KvError) {
     return {
       code: code === 'INCOMPATIBLE' ? grpcStatus.UNIMPLEMENTED : grpcStatus.UNAVAILABLE,
       details: `from ${this.options.nodeId} to ${message}`,
@@ -129,24 +132,26 @@ export class Forwarder {
    * A caller without a TLS identity must not borrow this node's, so its calls are relayed without
    * TLS.
    */
-  #connectionTo(member: string, hasIdentity: boolean): UnaryCaller {
+  #getConnection(member: string, hasIdentity: boolean): UnaryCaller {
     const { nodeId, links, mayForwardTo, security } = this.options;
     const link = links?.find((each) => each.nodeId === member);
     if (link?.state.kind !== 'connected' || mayForwardTo?.(member) === false) {
-      const why = link ? link.state.reason || `it has not accepted ${nodeId}` : 'it is no member';
-      throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${why}`);
+      const reason = link
+        ? link.state.reason || `it has not accepted ${nodeId}`
+        : 'it is no member';
+      throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${reason}`);
     }
     const name = `${member} ${hasIdentity}`;
-    const known = this.#connections.get(name);
+    const existing = this.#connections.get(name);
     // A link can outlive its DNS name, for example while a Kubernetes namespace is being deleted.
     const endpoint = link.resolvedAddress ?? link.address;
-    if (known?.target.endpoint === endpoint) return known;
-    known?.close();
+    if (existing?.target.endpoint === endpoint) return existing;
+    existing?.close();
     const tls =
       hasIdentity && security ? { ...security.dialOptions(member), allowPlain: false } : undefined;
     const target = { ...systemPorts, endpoint, tls };
-    const made = new UnaryCaller(target, DEFAULT_TIMEOUT_MS);
-    this.#connections.set(name, made);
-    return made;
+    const created = new UnaryCaller(target, DEFAULT_TIMEOUT_MS);
+    this.#connections.set(name, created);
+    return created;
   }
 }

@@ -21,18 +21,18 @@ import type { Log } from '../../io/ports/log.js';
 import type { Timers } from '../../io/ports/timers.js';
 import { Gate, type GateOptions } from '../access/gate.js';
 import {
-  ADMIN_RIGHTS,
-  CLUSTER_RIGHTS,
-  KV_RIGHTS,
-  PEER_RIGHTS,
-  type Rights,
+  ADMIN_PERMISSIONS,
+  CLUSTER_PERMISSIONS,
+  KV_PERMISSIONS,
+  PEER_PERMISSIONS,
+  type ServicePermissions,
 } from '../access/method-rules.js';
 import { ServerChannel, type ChannelHost, type ChannelStream } from '../channel/channel-server.js';
-import { maxMessageBytes, serverOptions } from '../client/grpc-options.js';
+import { maxMessageBytes, buildServerOptions } from '../client/grpc-options.js';
 import { Forwarder, type ForwarderOptions } from './forwarder.js';
 import { listenOn, openPort } from './listen.js';
 import { addReflection } from './reflection.js';
-import { unaryAccounts } from './unary-accounts.js';
+import { createAccountingInterceptor } from './unary-accounts.js';
 import { widenReceiveWindow } from '../channel/http2-streams.js';
 import { RefusalLog } from '../channel/refusal-log.js';
 import {
@@ -44,10 +44,10 @@ import {
   PEER_SERVICE,
   type HealthService,
 } from '../messages/services.js';
-import { Listener } from '../tls/listener.js';
+import { TlsListener } from '../tls/listener.js';
 
 /** The caller of every connection on a node that has no TLS identity. */
-const ANYBODY: Caller = { from: '', principal: undefined };
+const ANONYMOUS_CALLER: Caller = { from: '', principal: undefined };
 
 /** The handlers that serve one connection, with that caller's permissions. */
 export interface Services {
@@ -77,60 +77,67 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   const { listen, security, limits, clock, timers, log, sizes, memory = SMALL_MEMORY } = options;
   const refusals = new RefusalLog(log, timers);
   const ports = { clock, timers, log, refusals, sizes, maxMessageBytes: maxMessageBytes(limits) };
-  const ofClients = new ByteBudget(memory);
+  const clientBudget = new ByteBudget(memory);
   // Client calls wait for calls between nodes, so the latter need their own budget to avoid
   // deadlock. A peer acts for many clients, so its connection is never evicted.
   const { callBytes } = memory;
-  const ofPeers = new ByteBudget({ callBytes, connectionBytes: callBytes, bufferBytes: Infinity });
+  const peerBudget = new ByteBudget({
+    callBytes,
+    connectionBytes: callBytes,
+    bufferBytes: Infinity,
+  });
   // Stop grpc-js from printing to stderr. Its callers receive the same errors, and log them.
   setLogVerbosity(logVerbosity.NONE);
   const server = new Server({
-    ...serverOptions(limits),
-    interceptors: [unaryAccounts(ofClients, ports, options.nodeId)],
+    ...buildServerOptions(limits),
+    interceptors: [createAccountingInterceptor(clientBudget, ports, options.nodeId)],
     ...(security && { 'grpc.max_connection_idle_ms': security.ports.limits.idleMs }),
   });
   /** The open channels, each with the remote `ADDRESS:PORT` of its connection. */
   const channels = new Map<ServerChannel, string>();
   const listener =
     security &&
-    new Listener(security, server, (drained) => {
+    new TlsListener(security, server, (drained) => {
       for (const [channel, from] of channels) if (from === drained) channel.drain();
     });
-  const forget = (channel: ServerChannel): void => void channels.delete(channel);
-  const serve =
+  const removeChannel = (channel: ServerChannel): void => void channels.delete(channel);
+  const createChannelHandler =
     (host: ChannelHost, budget: ByteBudget): handleBidiStreamingCall<Buffer, Buffer> =>
     (stream: ChannelStream) => {
       widenReceiveWindow(stream);
-      channels.set(new ServerChannel(stream, host, { ...ports, budget }, forget), stream.getPeer());
+      channels.set(
+        new ServerChannel(stream, host, { ...ports, budget }, removeChannel),
+        stream.getPeer(),
+      );
     };
   const forwarder = new Forwarder(options);
-  const callerOf = (from: string) => (listener ? listener.callerOf(from) : ANYBODY);
+  const callerOf = (from: string) => (listener ? listener.callerOf(from) : ANONYMOUS_CALLER);
   const gate = new Gate({ ...options, callerOf }, forwarder);
-  const add = <S extends ServiceDefinition>(
+  const addService = <S extends ServiceDefinition>(
     service: S,
-    rights: Rights<S>,
-    handlersOf: (services: Services) => UntypedServiceImplementation,
-  ): void => server.addService(service, gate.before(service, rights, handlersOf));
-  add(KV_SERVICE, KV_RIGHTS, ({ kv, kvChannel }) => ({
+    permissions: ServicePermissions<S>,
+    getHandlers: (services: Services) => UntypedServiceImplementation,
+  ): void => server.addService(service, gate.wrapService(service, permissions, getHandlers));
+  addService(KV_SERVICE, KV_PERMISSIONS, ({ kv, kvChannel }) => ({
     ...kv,
-    channel: serve(kvChannel, ofClients),
+    channel: createChannelHandler(kvChannel, clientBudget),
   }));
-  add(PEER_SERVICE, PEER_RIGHTS, ({ peerChannel }) => ({
-    channel: serve(peerChannel, ofPeers),
+  addService(PEER_SERVICE, PEER_PERMISSIONS, ({ peerChannel }) => ({
+    channel: createChannelHandler(peerChannel, peerBudget),
   }));
-  add(CLUSTER_SERVICE, CLUSTER_RIGHTS, ({ cluster }) => cluster);
-  add(ADMIN_SERVICE, ADMIN_RIGHTS, ({ admin }) => admin);
+  addService(CLUSTER_SERVICE, CLUSTER_PERMISSIONS, ({ cluster }) => cluster);
+  addService(ADMIN_SERVICE, ADMIN_PERMISSIONS, ({ admin }) => admin);
   const health = new HealthImplementation(
     Object.fromEntries(
       [...HEALTH_SERVICES, IDENTITY_HEALTH].map((service) => [service, 'NOT_SERVING' as const]),
     ),
   );
-  const served = new Set<HealthService>();
+  const servingServices = new Set<HealthService>();
   const setServing = (service: HealthService, serving: boolean): void => {
     // The library notifies watchers even if nothing has changed.
-    if (served.has(service) === serving) return;
-    if (serving) served.add(service);
-    else served.delete(service);
+    if (servingServices.has(service) === serving) return;
+    if (serving) servingServices.add(service);
+    else servingServices.delete(service);
     health.setStatus(service, serving ? 'SERVING' : 'NOT_SERVING');
   };
   // Health checks and reflection need no permission. Any accepted connection may use them.
@@ -138,7 +145,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   addReflection(server);
   const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
   const tcp = openPort((socket) =>
-    listener ? listener.onArrival(socket) : injector.injectConnection(socket),
+    listener ? listener.onConnection(socket) : injector.injectConnection(socket),
   );
   let port: number;
   try {
@@ -163,12 +170,12 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     clients: () =>
       [...channels]
         .filter(([{ peerNodeId }]) => peerNodeId === '')
-        .map(([{ inFlight, waits }, address]) => ({ address, inFlight, waits })),
+        .map(([{ inFlight, memoryWaits }, address]) => ({ address, inFlight, waits: memoryWaits })),
     /** Reports the memory that calls currently hold, and how many calls have waited for memory. */
     budgets: () => ({
-      callBytes: ofClients.workBytes + ofPeers.workBytes,
-      bufferBytes: ofClients.bufferBytes + ofPeers.bufferBytes,
-      memoryWaits: ofClients.waits + ofPeers.waits,
+      callBytes: clientBudget.workBytes + peerBudget.workBytes,
+      bufferBytes: clientBudget.bufferBytes + peerBudget.bufferBytes,
+      memoryWaits: clientBudget.waits + peerBudget.waits,
     }),
     /**
      * Ends the channels of SDK clients once their calls have completed. The clients may reconnect.

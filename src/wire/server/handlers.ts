@@ -10,7 +10,7 @@ import type {
   ServerUnaryCall,
 } from '@grpc/grpc-js';
 import type { ByteAccount } from '../../core/byte-budget.js';
-import { bufferOf } from '../../core/bytes.js';
+import { asBuffer } from '../../core/bytes.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import { allowManyListeners } from '../../io/abort-listeners.js';
 import { systemClock, type Clock } from '../../io/ports/clock.js';
@@ -21,7 +21,7 @@ import { parseTraceParent } from '../../core/traceparent.js';
 import { accountOf } from './unary-accounts.js';
 
 /** A handler's deadline is earlier than the caller's by up to this much. */
-const MAX_HEAD_START_MS = 50;
+const MAX_TIMEOUT_MARGIN_MS = 50;
 
 /** The context of a unary request. */
 export interface UnaryContext {
@@ -45,22 +45,26 @@ interface StreamContext<Event> {
   readonly signal: AbortSignal;
 }
 
-type UnaryAnswer<M extends Rpc> = (
+type UnaryMethodHandler<M extends Rpc> = (
   request: Decoded<M['request']>,
   context: UnaryContext,
 ) => Promise<Fields<M['response']>> | Fields<M['response']>;
 
 /** The stream ends when this function resolves. A slow client does not apply backpressure to it. */
-type StreamAnswer<M extends Rpc> = (
+type StreamMethodHandler<M extends Rpc> = (
   request: Decoded<M['request']>,
   context: StreamContext<Fields<M['response']>>,
 ) => Promise<void>;
 
-type Answer<M extends Rpc> = M['responseStream'] extends true ? StreamAnswer<M> : UnaryAnswer<M>;
+type MethodHandler<M extends Rpc> = M['responseStream'] extends true
+  ? StreamMethodHandler<M>
+  : UnaryMethodHandler<M>;
 
 /** The functions that implement a service's methods, by method name. */
-export type Answers<Service> = {
-  readonly [Name in keyof Service]?: Service[Name] extends Rpc ? Answer<Service[Name]> : never;
+export type MethodHandlers<Service> = {
+  readonly [Name in keyof Service]?: Service[Name] extends Rpc
+    ? MethodHandler<Service[Name]>
+    : never;
 };
 
 interface HandlerPorts {
@@ -73,21 +77,25 @@ interface HandlerPorts {
  * Wraps the functions as grpc-js handlers. A thrown error becomes a status with Quorate's trailers.
  * A malformed request fails with INVALID_ARGUMENT.
  */
-export function handlersOf<Service extends ServiceDefinition>(
+export function toGrpcHandlers<Service extends ServiceDefinition>(
   ports: HandlerPorts,
   service: Service,
-  answers: Answers<NoInfer<Service>>,
+  methods: MethodHandlers<NoInfer<Service>>,
 ): UntypedServiceImplementation {
   const handlers: UntypedServiceImplementation = {};
-  for (const [name, answer] of Object.entries(answers)) {
+  for (const [name, implementation] of Object.entries(methods)) {
     const rpc = service[name] as Rpc;
-    const handlerOf = rpc.responseStream ? streamHandler : unaryHandler;
-    handlers[name] = handlerOf(ports, rpc, answer as never);
+    const wrap = rpc.responseStream ? wrapStream : wrapUnary;
+    handlers[name] = wrap(ports, rpc, implementation as never);
   }
   return handlers;
 }
 
-function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: UnaryAnswer<Rpc>) {
+function wrapUnary(
+  ports: HandlerPorts,
+  { request, response }: Rpc,
+  handle: UnaryMethodHandler<Rpc>,
+) {
   const respond = async (
     call: ServerUnaryCall<Buffer, Buffer>,
     callback: sendUnaryData<Buffer>,
@@ -105,7 +113,7 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
       const deadlineMs = ports.clock.monotonicMs() + remainingMs(call);
       const traceparent = parseTraceParent(String(call.metadata.get('traceparent')[0] ?? ''));
       const result = await handle(message, { deadlineMs, signal, traceparent, account });
-      bytes = bufferOf(response.encode(result).finish());
+      bytes = asBuffer(response.encode(result).finish());
     } catch (error) {
       return callback(toGrpcStatus(error, ports.nodeId));
     } finally {
@@ -114,21 +122,25 @@ function unaryHandler(ports: HandlerPorts, { request, response }: Rpc, handle: U
     }
     if (call.cancelled) return;
     // Charge the response to the connection until the call ends, which `cancelled` signals.
-    account.buffer(bytes.length);
-    call.once('cancelled', () => account.buffer(-bytes.length));
+    account.chargeBuffer(bytes.length);
+    call.once('cancelled', () => account.chargeBuffer(-bytes.length));
     callback(null, bytes);
   };
-  return (...given: Parameters<typeof respond>) => void respond(...given);
+  return (...args: Parameters<typeof respond>) => void respond(...args);
 }
 
 /** Suitable only for a few small messages, because nothing limits how many wait to be read. */
-function streamHandler(ports: HandlerPorts, { request, response }: Rpc, handle: StreamAnswer<Rpc>) {
+function wrapStream(
+  ports: HandlerPorts,
+  { request, response }: Rpc,
+  handle: StreamMethodHandler<Rpc>,
+) {
   const respond = async (call: ServerWritableStream<Buffer, Buffer>): Promise<void> => {
     const abort = new AbortController();
     call.on('cancelled', () => abort.abort());
     call.on('error', () => abort.abort());
     const send = (event: never): void => {
-      if (!abort.signal.aborted) call.write(bufferOf(response.encode(event).finish()));
+      if (!abort.signal.aborted) call.write(asBuffer(response.encode(event).finish()));
     };
     try {
       const message = decodeBody(() => request.decode(call.request), request.name);
@@ -147,8 +159,8 @@ function streamHandler(ports: HandlerPorts, { request, response }: Rpc, handle: 
  * so this must use that clock too, even if the node's clock is skewed.
  */
 function remainingMs(call: ServerUnaryCall<Buffer, Buffer>): number {
-  const atMs = Number(call.getDeadline());
-  if (!Number.isFinite(atMs)) return DEFAULT_TIMEOUT_MS;
-  const leftMs = atMs - systemClock.wallMs();
-  return Math.min(leftMs - Math.min(leftMs * 0.1, MAX_HEAD_START_MS), MAX_TIMEOUT_MS);
+  const deadlineWallMs = Number(call.getDeadline());
+  if (!Number.isFinite(deadlineWallMs)) return DEFAULT_TIMEOUT_MS;
+  const leftMs = deadlineWallMs - systemClock.wallMs();
+  return Math.min(leftMs - Math.min(leftMs * 0.1, MAX_TIMEOUT_MARGIN_MS), MAX_TIMEOUT_MS);
 }

@@ -2,7 +2,7 @@
 // requests. Backends can wrap each other, for example to check permissions or to record metrics.
 
 import type { CallSignal } from '../../core/cancellation.js';
-import type { NodeAnswer, NodeCall, PageAnswer, PageRequest } from '../../io/messages/link.js';
+import type { NodeResponse, NodeCall, PageResponse, PageRequest } from '../../io/messages/link.js';
 import type { Version } from '../../core/records/version.js';
 
 /**
@@ -13,16 +13,16 @@ export interface KvOperation extends Omit<NodeCall, 'timeoutMs'> {
   /**
    * Set by a backend that delegates a different operation object, so that it can cancel that one.
    */
-  passedOnAs?: KvOperation | undefined;
+  delegate?: KvOperation | undefined;
   /**
    * Set by a backend that records metrics. The operation must report its response to the meter,
    * which saves wrapping the callback.
    */
-  meter?: AnswerMeter | undefined;
+  meter?: ResponseMeter | undefined;
 }
 
-export interface AnswerMeter {
-  answered(operation: KvOperation, answer: NodeAnswer): void;
+export interface ResponseMeter {
+  recordResponse(operation: KvOperation, response: NodeResponse): void;
 }
 
 /** The part of the coordinator that the gRPC services use. */
@@ -31,7 +31,7 @@ export interface KvBackend {
   execute(operation: KvOperation): void;
   cancel(operation: KvOperation): void;
   /** Reads one page of a scan, snapshot or watch. */
-  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageAnswer>;
+  page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse>;
   /** Generates a version for a write whose client did not supply one. */
   stamp(): Promise<Version>;
 }

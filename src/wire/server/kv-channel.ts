@@ -2,24 +2,24 @@ import { Cancellation } from '../../core/cancellation.js';
 import type { KvError } from '../../core/errors.js';
 import { DEFAULT_TIMEOUT_MS, MAX_TIMEOUT_MS } from '../../core/limits.js';
 import {
-  SUCCEEDED,
+  SUCCESS_RESPONSE,
   type CallKind,
   type CallOptions,
-  type NodeAnswer,
+  type NodeResponse,
   type Welcome,
 } from '../../io/messages/link.js';
 import type { CancellableCall, ChannelHost, ServerChannel } from '../channel/channel-server.js';
 import { kindFromWire, optionsFromWire } from '../messages/call-options.js';
 import { receiptToWire, requireAtMost, welcomeToWire } from '../messages/codec.js';
-import type { OutgoingAnswer } from '../channel/frame-writer.js';
-import { checkHello } from '../messages/greeting.js';
-import type { AnswerMeter, KvBackend, KvOperation } from './kv-backend.js';
+import type { OutgoingResponse } from '../channel/frame-writer.js';
+import { checkHello } from '../messages/handshake.js';
+import type { ResponseMeter, KvBackend, KvOperation } from './kv-backend.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
-import { decodePageRequest, nodePageBody } from '../messages/range-codec.js';
+import { decodePageRequest, buildNodePageBody } from '../messages/range-codec.js';
 import { codeToWire, outcomeToWire } from '../messages/status.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
-import { failedAnswer, Replier } from './replies.js';
+import { buildErrorResponse, ChannelResponder } from './channel-responder.js';
 
 export interface KvChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly backend: KvBackend;
@@ -33,7 +33,7 @@ export interface KvChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
  * Executes the calls that SDK clients send over their channels (gRPC streams that multiplex calls).
  * It decodes each call, passes it to the coordinator, and encodes the response.
  */
-export class KvChannelHost extends Replier implements ChannelHost {
+export class KvChannelHost extends ChannelResponder implements ChannelHost {
   readonly nodeId: string;
 
   constructor(readonly options: KvChannelOptions) {
@@ -58,7 +58,7 @@ export class KvChannelHost extends Replier implements ChannelHost {
       case v1.CallKind.CALL_HOLD:
         return this.#startPage(call, channel);
       case v1.CallKind.CALL_PING:
-        this.reply(channel, { id: call.id, body: this.#pong() });
+        this.respond(channel, { id: call.id, body: this.#encodePong() });
         return undefined;
       default:
         this.refuseKind(channel, call);
@@ -69,7 +69,7 @@ export class KvChannelHost extends Replier implements ChannelHost {
   #startOperation(call: v1.Call, channel: ServerChannel): CancellableCall | undefined {
     let operation: ChannelOperation;
     try {
-      operation = new ChannelOperation(this, call, channel, this.#deadlineOf(call));
+      operation = new ChannelOperation(this, call, channel, this.#computeDeadline(call));
     } catch (error) {
       this.refuse(channel, call, error);
       return undefined;
@@ -80,24 +80,24 @@ export class KvChannelHost extends Replier implements ChannelHost {
 
   #startPage(call: v1.Call, channel: ServerChannel): CancellableCall {
     const signal = new Cancellation();
-    this.replyLater(channel, call, this.#page(call, signal));
+    this.respondAsync(channel, call, this.#readPage(call, signal));
     return { cancel: () => signal.abort() };
   }
 
-  async #page(call: v1.Call, signal: Cancellation): Promise<OutgoingAnswer> {
-    const deadlineMs = this.#deadlineOf(call);
+  async #readPage(call: v1.Call, signal: Cancellation): Promise<OutgoingResponse> {
+    const deadlineMs = this.#computeDeadline(call);
     const page = await this.options.backend.page(decodePageRequest(call), deadlineMs, signal);
     return page.kind === 'page'
-      ? { id: call.id, body: nodePageBody(page) }
-      : failedAnswer(call.id, page);
+      ? { id: call.id, body: buildNodePageBody(page) }
+      : buildErrorResponse(call.id, page);
   }
 
-  #pong(): Uint8Array {
+  #encodePong(): Uint8Array {
     const { nodeId, wallMs, quarantined, placementVersion } = this.options.welcome();
     return v1.Pong.encode({ nodeId, wallMs, quarantined, placementVersion }).finish();
   }
 
-  #deadlineOf(call: v1.Call): number {
+  #computeDeadline(call: v1.Call): number {
     const timeoutMs = call.timeoutMs || DEFAULT_TIMEOUT_MS;
     requireAtMost(timeoutMs, MAX_TIMEOUT_MS, 'timeout_ms');
     return this.options.clock.monotonicMs() + timeoutMs;
@@ -114,8 +114,8 @@ class ChannelOperation implements KvOperation, CancellableCall {
   readonly record: Uint8Array;
   readonly options: CallOptions;
   readonly fresh: boolean;
-  passedOnAs: KvOperation | undefined;
-  meter: AnswerMeter | undefined;
+  delegate: KvOperation | undefined;
+  meter: ResponseMeter | undefined;
   readonly #id: number;
 
   constructor(
@@ -132,23 +132,23 @@ class ChannelOperation implements KvOperation, CancellableCall {
     this.fresh = call.fresh;
   }
 
-  onAnswer(answer: NodeAnswer): void {
-    this.meter?.answered(this, answer);
-    if (answer === SUCCEEDED) return this.host.succeeded(this.channel, this.#id);
-    const wire: OutgoingAnswer = { id: this.#id };
-    if (answer.code !== undefined) {
-      wire.code = codeToWire(answer.code);
-      wire.outcome = outcomeToWire(answer.outcome);
-      wire.message = answer.message;
+  onResponse(response: NodeResponse): void {
+    this.meter?.recordResponse(this, response);
+    if (response === SUCCESS_RESPONSE) return this.host.respondSuccess(this.channel, this.#id);
+    const wire: OutgoingResponse = { id: this.#id };
+    if (response.code !== undefined) {
+      wire.code = codeToWire(response.code);
+      wire.outcome = outcomeToWire(response.outcome);
+      wire.message = response.message;
     }
-    if (answer.record !== undefined) wire.record = answer.record;
+    if (response.record !== undefined) wire.record = response.record;
     // `shadow` is the header of the newer record that superseded a put.
-    if (answer.shadow !== undefined) wire.header = answer.shadow;
-    if (answer.receipt !== undefined) wire.receipt = receiptToWire(answer.receipt);
-    if (answer.result !== undefined) wire.result = answer.result;
-    if (answer.version !== undefined) wire.version = answer.version;
-    if (answer.lockAgeMs !== undefined) wire.lockAgeMs = answer.lockAgeMs;
-    this.host.reply(this.channel, wire);
+    if (response.shadow !== undefined) wire.header = response.shadow;
+    if (response.receipt !== undefined) wire.receipt = receiptToWire(response.receipt);
+    if (response.result !== undefined) wire.result = response.result;
+    if (response.version !== undefined) wire.version = response.version;
+    if (response.lockAgeMs !== undefined) wire.lockAgeMs = response.lockAgeMs;
+    this.host.respond(this.channel, wire);
   }
 
   cancel(): void {

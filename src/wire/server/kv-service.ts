@@ -5,7 +5,11 @@ import { expiryAfter } from '../../core/records/expiry.js';
 import { checkKey, checkValue, MAX_TTL_MS, type Limits } from '../../core/limits.js';
 import { encodeRecord, versionOf } from '../../core/records/record.js';
 import { encodeVersion, readVersion, type Version } from '../../core/records/version.js';
-import { PLAIN, type CallOptions, type NodeAnswer } from '../../io/messages/link.js';
+import {
+  DEFAULT_CALL_OPTIONS,
+  type CallOptions,
+  type NodeResponse,
+} from '../../io/messages/link.js';
 import { sleep } from '../../io/ports/timers.js';
 import {
   receiptOrNull,
@@ -18,15 +22,19 @@ import {
 import { entryToWire } from '../messages/entry-codec.js';
 import { KV_SERVICE } from '../messages/services.js';
 import type { KvBackend, KvOperation } from './kv-backend.js';
-import { expectationFromWire, linearToReply, outcomeToReply } from '../messages/linear-replies.js';
+import {
+  expectationFromWire,
+  linearizableWriteToWire,
+  outcomeResponseToWire,
+} from '../messages/linearizable-responses.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { v1 } from '../messages/messages.js';
 import { toKvError, codeToWire, outcomeToWire } from '../messages/status.js';
-import { handlersOf, type UnaryContext } from './handlers.js';
-import { answerChanges, answerHold, answerScan } from './range-calls.js';
-import { answerCommit } from './commit-call.js';
+import { toGrpcHandlers, type UnaryContext } from './handlers.js';
+import { handleChanges, handleHold, handleScan } from './range-calls.js';
+import { handleCommit } from './commit-call.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
-import { bytesOfCommit } from '../channel/call-budgets.js';
+import { estimateCommitReadBytes } from '../channel/call-budgets.js';
 import type { RecordSizes } from '../../core/record-sizes.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 
@@ -37,7 +45,7 @@ const BATCH_PARALLELISM = 256;
  * The fraction of a batch response that values may occupy. The rest is for keys, versions and error
  * messages.
  */
-const BATCH_VALUE_SHARE = 0.5;
+const BATCH_VALUE_FRACTION = 0.5;
 
 export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
@@ -55,16 +63,19 @@ export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
 export function createKvService(options: KvServiceOptions): UntypedServiceImplementation {
   const { backend } = options;
   const service = new KvService(options);
-  return handlersOf(options, KV_SERVICE, {
-    get: (request, at) => service.get(request, at),
-    put: (request, at) => service.write(request, at),
-    delete: (request, at) => service.write(request, at),
-    batch: (request, at) => service.batch(request, at),
-    outcome: (request, at) => service.outcome(request, at),
-    commit: (request, at) => service.commit(request, at),
-    scan: (request, at) => service.delayed(answerScan(backend, request, at)),
-    hold: (request, at) => service.delayed(answerHold(backend, request, at)),
-    changes: (request, at) => service.delayed(answerChanges(backend, request, at)),
+  return toGrpcHandlers(options, KV_SERVICE, {
+    get: (request, callContext) => service.get(request, callContext),
+    put: (request, callContext) => service.write(request, callContext),
+    delete: (request, callContext) => service.write(request, callContext),
+    batch: (request, callContext) => service.batch(request, callContext),
+    outcome: (request, callContext) => service.outcome(request, callContext),
+    commit: (request, callContext) => service.commit(request, callContext),
+    scan: (request, callContext) =>
+      service.withInjectedDelay(handleScan(backend, request, callContext)),
+    hold: (request, callContext) =>
+      service.withInjectedDelay(handleHold(backend, request, callContext)),
+    changes: (request, callContext) =>
+      service.withInjectedDelay(handleChanges(backend, request, callContext)),
   });
 }
 
@@ -81,35 +92,37 @@ interface Write extends Omit<Read, 'minVersion'> {
   readonly expect?: v1.Expectation.$Properties | null | undefined;
 }
 
-interface Target extends Pick<KvOperation, 'kind' | 'key'> {
+interface OperationSpec extends Pick<KvOperation, 'kind' | 'key'> {
   /** Only for a put or commit. */
   readonly record?: Uint8Array;
-  /** The options that the request sets. The others take their defaults from {@link PLAIN}. */
+  /** The options that the request sets. The others take their defaults from {@link DEFAULT_CALL_OPTIONS}. */
   readonly options: Pick<CallOptions, 'level'> & Partial<CallOptions>;
   /**
    * Whether the caller supplied the version. The write may then be a retry of one that took effect,
    * so every failure has the outcome `unknown`.
    */
-  readonly wasSentBefore?: boolean;
+  readonly mayBeRetry?: boolean;
 }
 
 class KvService {
   constructor(private readonly options: KvServiceOptions) {}
 
   async get(request: Read, context: UnaryContext): Promise<v1.GetResponse.$Properties> {
-    const { zone, receipt, minVersion: least } = request;
-    const key = this.#checkedKey(request.key);
-    const minVersion = least ? encodeVersion(versionFromWire(least, 'min_version')) : NO_BYTES;
+    const { zone, receipt, minVersion: requestedMinVersion } = request;
+    const key = this.#requireValidKey(request.key);
+    const minVersion = requestedMinVersion
+      ? encodeVersion(versionFromWire(requestedMinVersion, 'min_version'))
+      : NO_BYTES;
     const options = { level: requireConsistency(request.consistency), zone, receipt, minVersion };
-    const answer = await this.#execute({ kind: 'get', key, options }, context);
-    return { ...entryToWire(answer.record), receipt: receiptOrNull(answer.receipt) };
+    const response = await this.#execute({ kind: 'get', key, options }, context);
+    return { ...entryToWire(response.record), receipt: receiptOrNull(response.receipt) };
   }
 
   commit(request: v1.CommitRequest, context: UnaryContext): Promise<v1.CommitResponse.$Properties> {
     const options = { level: 'LINEARIZABLE' } as const;
-    const wasSentBefore = Boolean(request.requestId);
-    return answerCommit(request, this.options, (key, record) =>
-      this.#execute({ kind: 'commit', key, record, options, wasSentBefore }, context),
+    const mayBeRetry = Boolean(request.requestId);
+    return handleCommit(request, this.options, (key, record) =>
+      this.#execute({ kind: 'commit', key, record, options, mayBeRetry }, context),
     );
   }
 
@@ -118,13 +131,13 @@ class KvService {
     context: UnaryContext,
   ): Promise<v1.OutcomeResponse.$Properties> {
     const id = versionFromWire(request.requestId ?? {}, 'request_id');
-    const target: Target = {
+    const spec: OperationSpec = {
       kind: request.ofCommit ? 'commit-outcome' : 'outcome',
-      key: this.#checkedKey(request.key),
+      key: this.#requireValidKey(request.key),
       options: { level: 'LINEARIZABLE', requestId: encodeVersion(id) },
     };
     try {
-      return outcomeToReply(await this.#execute(target, context));
+      return outcomeResponseToWire(await this.#execute(spec, context));
     } catch (error) {
       // The coordinator reports REFUSED if the key no longer records this request.
       if (!(error instanceof KvError && error.code === 'REFUSED')) throw error;
@@ -147,36 +160,38 @@ class KvService {
     const results = Array.from<v1.BatchResult.$Properties>({ length: items.length });
     let next = 0;
     let valueBytes = 0;
-    const maxValueBytes = this.options.limits.maxFrameBytes * BATCH_VALUE_SHARE;
+    const maxValueBytes = this.options.limits.maxFrameBytes * BATCH_VALUE_FRACTION;
     const untraced = { ...context, traceparent: NO_BYTES };
     const work = async (): Promise<void> => {
       while (next < items.length && !signal.aborted) {
         const index = next++;
         const item = items[index] as v1.BatchItem;
-        const at = index === 0 ? context : untraced;
-        let result = await this.#item(item, { consistency, zone }, at).catch(failedResult);
+        const callContext = index === 0 ? context : untraced;
+        let result = await this.#executeBatchItem(item, { consistency, zone }, callContext).catch(
+          toFailedBatchResult,
+        );
         valueBytes += result.value?.length ?? 0;
         if (valueBytes > maxValueBytes && result.value !== undefined) {
           const problem = `the values of this batch exceed ${maxValueBytes} bytes; ask for fewer`;
-          result = failedResult(invalidArgument('items', problem));
+          result = toFailedBatchResult(invalidArgument('items', problem));
         }
         results[index] = result;
       }
     };
     await Promise.all(Array.from({ length: Math.min(BATCH_PARALLELISM, items.length) }, work));
-    if (signal.aborted) throw callerGone('unknown');
+    if (signal.aborted) throw disconnectedError('unknown');
     return { results };
   }
 
   /** Resolves with the response after any delay that fault injection has configured. */
-  async delayed<T>(answering: Promise<T>): Promise<T> {
-    const answer = await answering;
+  async withInjectedDelay<T>(pendingResponse: Promise<T>): Promise<T> {
+    const response = await pendingResponse;
     const { faults, timers } = this.options;
     if (faults.delayMs > 0) await sleep(timers, faults.delayMs);
-    return answer;
+    return response;
   }
 
-  async #item(
+  async #executeBatchItem(
     item: v1.BatchItem,
     level: Pick<Read, 'consistency' | 'zone'>,
     context: UnaryContext,
@@ -197,7 +212,7 @@ class KvService {
 
   async write(write: Write, context: UnaryContext): Promise<v1.PutResponse.$Properties> {
     const { value, ttlMs = 0, zone, receipt } = write;
-    const key = this.#checkedKey(write.key);
+    const key = this.#requireValidKey(write.key);
     const level = requireConsistency(write.consistency);
     const expect = expectationFromWire(write.expect);
     const tooLarge = checkValue(value?.length ?? 0, this.options.limits);
@@ -213,17 +228,17 @@ class KvService {
       ...(ttlMs === 0 ? {} : { expiresAtMs: expiryAfter(version, ttlMs) }),
       value: value ?? NO_BYTES,
     });
-    const wasSentBefore = Boolean(write.version);
+    const mayBeRetry = Boolean(write.version);
     const options = { level, zone, receipt, expect };
-    const target: Target = { kind: 'put', key, record, options, wasSentBefore };
-    const answer = await this.#execute(target, context);
+    const spec: OperationSpec = { kind: 'put', key, record, options, mayBeRetry };
+    const response = await this.#execute(spec, context);
     // Only LINEARIZABLE writes have a result code.
-    if (answer.result !== undefined) return linearToReply(version, answer);
+    if (response.result !== undefined) return linearizableWriteToWire(version, response);
     return {
-      version: versionToWire(answer.version ? readVersion(answer.version, 0) : version),
+      version: versionToWire(response.version ? readVersion(response.version, 0) : version),
       // `shadow` is the header of the newer record that superseded this write, if any.
-      shadowedBy: versionOrNull(answer.shadow && versionOf(answer.shadow)),
-      receipt: receiptOrNull(answer.receipt),
+      shadowedBy: versionOrNull(response.shadow && versionOf(response.shadow)),
+      receipt: receiptOrNull(response.receipt),
     };
   }
 
@@ -231,10 +246,10 @@ class KvService {
    * Checks the TTL's limit. Also rejects a TTL that has already elapsed, counted from a version
    * that the caller supplied.
    */
-  #checkTtl(ttlMs: number, version: Version, isCallersStamp: boolean): void {
+  #checkTtl(ttlMs: number, version: Version, isCallerVersion: boolean): void {
     requireAtMost(ttlMs, MAX_TTL_MS, 'ttl_ms');
     const agoMs = this.options.clock.wallMs() - expiryAfter(version, ttlMs);
-    if (isCallersStamp && agoMs >= 0) {
+    if (isCallerVersion && agoMs >= 0) {
       const problem = `ttl_ms: ${ttlMs}, counted from its version the value expired ${agoMs} ms ago`;
       throw new KvError('INVALID_ARGUMENT', problem, { outcome: 'unknown' });
     }
@@ -244,69 +259,70 @@ class KvService {
    * Executes the operation once the memory budget allows it. Resolves with a successful response,
    * and throws for a failure.
    */
-  #execute(target: Target, context: UnaryContext): Promise<NodeAnswer> {
+  #execute(spec: OperationSpec, context: UnaryContext): Promise<NodeResponse> {
     const { sizes } = this.options;
-    const { kind, key, record = NO_BYTES, options } = target;
-    const execute = () => this.#executeNow(target, context);
+    const { kind, key, record = NO_BYTES, options } = spec;
+    const execute = () => this.#executeNow(spec, context);
     const { account, signal } = context;
-    const stored = kind === 'commit' ? bytesOfCommit(key, record, sizes) : sizes.sizeOf(key);
-    if (kind === 'get' && stored === 0)
-      return account.read(signal, execute, (answer) => answer.record?.length ?? 0);
+    const storedBytes =
+      kind === 'commit' ? estimateCommitReadBytes(key, record, sizes) : sizes.sizeOf(key);
+    if (kind === 'get' && storedBytes === 0)
+      return account.read(signal, execute, (response) => response.record?.length ?? 0);
     const isPlainWrite = kind === 'put' && options.level !== 'LINEARIZABLE';
-    return account.during(record.length + (isPlainWrite ? 0 : stored), signal, execute);
+    return account.runWithBytes(record.length + (isPlainWrite ? 0 : storedBytes), signal, execute);
   }
 
-  async #executeNow(target: Target, context: UnaryContext): Promise<NodeAnswer> {
+  async #executeNow(spec: OperationSpec, context: UnaryContext): Promise<NodeResponse> {
     const { backend } = this.options;
     const { signal, deadlineMs } = context;
-    const { kind, key, record = NO_BYTES, wasSentBefore = false } = target;
-    const options = { ...PLAIN, ...target.options, traceparent: context.traceparent };
-    if (signal.aborted) throw callerGone(wasSentBefore ? 'unknown' : 'none');
-    const answering = new Promise<NodeAnswer>((resolve) => {
+    const { kind, key, record = NO_BYTES, mayBeRetry = false } = spec;
+    const options = { ...DEFAULT_CALL_OPTIONS, ...spec.options, traceparent: context.traceparent };
+    if (signal.aborted) throw disconnectedError(mayBeRetry ? 'unknown' : 'none');
+    const pendingResponse = new Promise<NodeResponse>((resolve) => {
       const operation: KvOperation = {
         kind,
         key,
         record,
         options,
-        fresh: record.length > 0 && !wasSentBefore,
+        fresh: record.length > 0 && !mayBeRetry,
         deadlineMs,
-        onAnswer(given) {
-          operation.meter?.answered(operation, given);
+        onResponse(result) {
+          operation.meter?.recordResponse(operation, result);
           signal.removeEventListener('abort', onAbort);
-          resolve(given);
+          resolve(result);
         },
       };
       const onAbort = (): void => backend.cancel(operation);
       signal.addEventListener('abort', onAbort);
       backend.execute(operation);
     });
-    const answer = await this.delayed(answering);
-    if (answer.code === undefined) return answer;
-    const outcome = wasSentBefore ? 'unknown' : answer.outcome;
+    const response = await this.withInjectedDelay(pendingResponse);
+    if (response.code === undefined) return response;
+    const outcome = mayBeRetry ? 'unknown' : response.outcome;
     // If a LINEARIZABLE write's outcome is unknown, include the id with which the caller can query
     // it.
     const hasId = outcome === 'unknown' && record.length > 0 && options.level === 'LINEARIZABLE';
     const request = hasId && { key, version: versionOf(record), isCommit: kind === 'commit' };
-    throw new KvError(answer.code, answer.message, {
+    throw new KvError(response.code, response.message, {
       outcome,
       node: this.options.nodeId,
       ...(request && { requestId: formatRequestId(request) }),
-      ...(answer.receipt === undefined ? {} : { receipt: answer.receipt }),
+      ...(response.receipt === undefined ? {} : { receipt: response.receipt }),
     });
   }
 
-  #checkedKey(key: Uint8Array): Uint8Array {
+  #requireValidKey(key: Uint8Array): Uint8Array {
     const problem = checkKey(key, this.options.limits);
     if (problem !== undefined) throw problem;
     return key;
   }
 }
 
-function callerGone(outcome: Outcome): KvError {
+function disconnectedError(outcome: Outcome): KvError {
   return new KvError('CANCELLED', 'the caller disconnected', { outcome });
 }
 
-function failedResult(thrown: unknown): v1.BatchResult.$Properties {
+function toFailedBatchResult(thrown: unknown): v1.BatchResult.$Properties {
   const { code, outcome, message } = toKvError(thrown);
   return { code: codeToWire(code), outcome: outcomeToWire(outcome), message };
 }

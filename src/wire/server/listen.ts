@@ -17,7 +17,7 @@ import { KvError } from '../../core/errors.js';
  */
 export const LOOPBACK = /^(?:127\.|::1$)/;
 /** Matches the errors for an address that this machine does not have. */
-const NOT_HERE = /EADDRNOTAVAIL|EAFNOSUPPORT/;
+const ADDRESS_UNAVAILABLE = /EADDRNOTAVAIL|EAFNOSUPPORT/;
 
 /** Listens on one IP address, and returns the port. */
 type Bind = (address: string, port: number) => Promise<number>;
@@ -30,7 +30,7 @@ type Bind = (address: string, port: number) => Promise<number>;
 export async function listenOn(bind: Bind, listen: string): Promise<number> {
   const colon = listen.lastIndexOf(':');
   const host = listen.slice(0, colon).replace(/^\[|\]$/g, '');
-  const addresses = await addressesOf(host, listen);
+  const addresses = await resolveAddresses(host, listen);
   let port = Number(listen.slice(colon + 1));
   let bound = 0;
   let missing: KvError | undefined;
@@ -42,7 +42,7 @@ export async function listenOn(bind: Bind, listen: string): Promise<number> {
     } catch (error) {
       const message = (error as Error).message;
       const problem = bindError(listen, addresses.length > 1 ? address : undefined, message);
-      if (!LOOPBACK.test(address) || !NOT_HERE.test(message)) throw problem;
+      if (!LOOPBACK.test(address) || !ADDRESS_UNAVAILABLE.test(message)) throw problem;
       missing = problem;
     }
   }
@@ -50,7 +50,7 @@ export async function listenOn(bind: Bind, listen: string): Promise<number> {
   return port;
 }
 
-async function addressesOf(host: string, listen: string): Promise<readonly string[]> {
+async function resolveAddresses(host: string, listen: string): Promise<readonly string[]> {
   try {
     const found = await lookup(host, { all: true });
     return [...new Set(found.map(({ address }) => address))];
@@ -95,16 +95,19 @@ export function openPort(onConnection: (socket: Socket) => void) {
 /** `address` is set if the host name resolves to several addresses. */
 function bindError(listen: string, address: string | undefined, message: string): KvError {
   const which = address === undefined ? 'the address' : `${address}, one of its addresses,`;
-  const isElsewhere = NOT_HERE.test(message);
-  const why = message.includes('EADDRINUSE')
+  const isNotLocal = ADDRESS_UNAVAILABLE.test(message);
+  const reason = message.includes('EADDRINUSE')
     ? `${which} is in use by another process`
-    : isElsewhere
+    : isNotLocal
       ? `${which} does not belong to this machine`
       : address === undefined
         ? message
         : `${address}, one of its addresses: ${message}`;
-  const advice = isElsewhere
+  const advice = isNotLocal
     ? 'Give an address of this machine with --listen, or [::]:PORT for all of them. Other nodes use the address in the member list.'
     : 'Stop the process that listens there (see `ss -ltnp`), or give another address with --listen.';
-  return new KvError('UNAVAILABLE', `cannot listen on ${listen}: ${why}`, { node: listen, advice });
+  return new KvError('UNAVAILABLE', `cannot listen on ${listen}: ${reason}`, {
+    node: listen,
+    advice,
+  });
 }

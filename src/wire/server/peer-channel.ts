@@ -10,42 +10,42 @@ import {
   MAX_TIMEOUT_MS,
   type Limits,
 } from '../../core/limits.js';
-import type { AcceptGuard } from '../../core/paxos/guard.js';
+import type { AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { HORIZON_BYTES } from '../../core/records/horizon.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { encodeVersion, VERSION_BYTES } from '../../core/records/version.js';
 import type { Welcome } from '../../io/messages/link.js';
 import {
   isReplicaFailure,
-  type ApplyAnswer,
+  type ApplyResponse,
   type ApplyCall,
   type ApplySource,
   type Peer,
-  type PrepareAnswer,
+  type PrepareResponse,
   type PrepareCall,
-  type ReadAnswer,
+  type ReadResponse,
   type ReadCall,
   type ReplicaFailure,
 } from '../../io/messages/peer.js';
 import type { Guard } from '../access/guard.js';
-import { rumoursFromWire, rumoursToWire } from '../messages/rpc-fields.js';
-import { decodeRpc, encodeRpcReply } from '../messages/rpc-codecs.js';
+import { gossipUpdatesFromWire, gossipUpdatesToWire } from '../messages/rpc-fields.js';
+import { decodeRpc, encodeRpcResponse } from '../messages/rpc-codecs.js';
 import { RPC_RULES } from '../../io/messages/peer-rpcs.js';
-import type { ChannelHost, FrameSender, ServerChannel } from '../channel/channel-server.js';
+import type { ChannelHost, SenderState, ServerChannel } from '../channel/channel-server.js';
 import { welcomeToWire } from '../messages/codec.js';
-import type { OutgoingAnswer } from '../channel/frame-writer.js';
-import { checkHello } from '../messages/greeting.js';
+import type { OutgoingResponse } from '../channel/frame-writer.js';
+import { checkHello } from '../messages/handshake.js';
 import type { ForwarderOptions } from './forwarder.js';
-import { Replier } from './replies.js';
+import { ChannelResponder } from './channel-responder.js';
 import type { LinkFaults } from '../links/link-faults.js';
 import { hexToWire, v1 } from '../messages/messages.js';
-import { decodeBody, decodeReplicaScan, replicaPageBody } from '../messages/range-codec.js';
+import { decodeBody, decodeReplicaScan, buildReplicaPageBody } from '../messages/range-codec.js';
 import { codeToWire } from '../messages/status.js';
-import { missingFrom, whyTooOld } from '../../core/cluster/features.js';
-import { idsOf, MEMBER_LIST } from '../../core/members/member-list.js';
+import { listMissing, explainTooOld } from '../../core/cluster/features.js';
+import { idsOf, MEMBER_LIST_FEATURE } from '../../core/members/member-list.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
-const UNLISTED: ReplicaFailure = {
+const NOT_A_MEMBER: ReplicaFailure = {
   kind: 'refused',
   code: 'PLACEMENT_CHANGED',
   message: 'the sender is not in the member list of the replica',
@@ -66,18 +66,18 @@ export interface PeerChannelOptions
    */
   readonly isListed?: ((nodeId: string) => boolean) | undefined;
   /** The state of this node that response frames report. */
-  readonly sender: FrameSender;
+  readonly sender: SenderState;
   readonly limits: Limits;
   readonly faults: LinkFaults;
 }
 
 /** Serves the calls of other nodes to this node's replica. */
-export class PeerChannelHost extends Replier implements ChannelHost {
+export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   readonly nodeId: string;
-  readonly sender: FrameSender;
+  readonly sender: SenderState;
   readonly #replica: Peer;
   /** The features of each peer that supports fewer than this node does. Usually empty. */
-  readonly #older = new Map<string, readonly string[]>();
+  readonly #olderPeerFeatures = new Map<string, readonly string[]>();
 
   constructor(readonly options: PeerChannelOptions) {
     super(options);
@@ -93,18 +93,19 @@ export class PeerChannelHost extends Replier implements ChannelHost {
       checkHello(hello, this.nodeId, welcome) ??
       this.#checkNode(hello, welcome);
     if (refusal !== undefined) return refusal;
-    this.options.links?.find(({ nodeId }) => nodeId === hello.nodeId)?.hurry();
+    this.options.links?.find(({ nodeId }) => nodeId === hello.nodeId)?.reconnectNow();
     return welcomeToWire(welcome, this.options.release);
   }
 
   /** Returns no handle, because replica calls cannot be cancelled. */
   start(call: v1.Call, channel: ServerChannel): undefined {
-    const isForAnybody = call.kind === v1.CallKind.CALL_PING || call.kind === v1.CallKind.CALL_ASK;
-    const tooOld = this.#older.size > 0 ? this.#whyTooOld(channel) : undefined;
-    if (this.options.faults.dropsFrom(channel.peerNodeId)) channel.swallow(call.id);
+    const isOpenToNonMembers =
+      call.kind === v1.CallKind.CALL_PING || call.kind === v1.CallKind.CALL_ASK;
+    const tooOld = this.#olderPeerFeatures.size > 0 ? this.#tooOldReason(channel) : undefined;
+    if (this.options.faults.dropsFrom(channel.peerNodeId)) channel.simulateLoss(call.id);
     else if (tooOld !== undefined) this.refuse(channel, call, new KvError('INCOMPATIBLE', tooOld));
-    else if (!isForAnybody && this.#isUnlisted(channel))
-      this.reply(channel, failedReply(call.id, UNLISTED));
+    else if (!isOpenToNonMembers && this.#isUnlisted(channel))
+      this.respond(channel, buildReplicaFailureResponse(call.id, NOT_A_MEMBER));
     else this.#serve(call, channel);
   }
 
@@ -127,17 +128,17 @@ export class PeerChannelHost extends Replier implements ChannelHost {
       case v1.CallKind.CALL_READ_HEADER:
         return this.#replica.read(new IncomingRead(this, call, channel), 0, 'header');
       case v1.CallKind.CALL_REPLICA_SCAN:
-        return this.replyLater(channel, call, this.#scan(call));
+        return this.respondAsync(channel, call, this.#scan(call));
       case v1.CallKind.CALL_PING:
-        return this.replyLater(channel, call, this.#ping(call, channel));
+        return this.respondAsync(channel, call, this.#ping(call, channel));
       case v1.CallKind.CALL_ASK:
-        return this.replyLater(channel, call, this.#ask(call, channel));
+        return this.respondAsync(channel, call, this.#handleRpc(call, channel));
       default:
         return this.refuseKind(channel, call);
     }
   }
 
-  deadlineOf(call: v1.Call): number {
+  computeDeadline(call: v1.Call): number {
     const timeoutMs = call.timeoutMs || DEFAULT_TIMEOUT_MS;
     return this.options.clock.monotonicMs() + Math.min(timeoutMs, MAX_TIMEOUT_MS);
   }
@@ -153,10 +154,13 @@ export class PeerChannelHost extends Replier implements ChannelHost {
       return new KvError('WRONG_CLUSTER', clash, { node: this.nodeId });
     }
     const mayJoin =
-      this.options.isListed !== undefined && nodeId !== '' && hello.knows.includes(MEMBER_LIST);
+      this.options.isListed !== undefined &&
+      nodeId !== '' &&
+      hello.knows.includes(MEMBER_LIST_FEATURE);
     if (hello.clusterId !== '' && (mayJoin || idsOf(welcome.members).includes(nodeId))) {
-      if (missingFrom(hello.knows, welcome.knows ?? []).length === 0) this.#older.delete(nodeId);
-      else this.#older.set(nodeId, hello.knows);
+      if (listMissing(hello.knows, welcome.knows ?? []).length === 0)
+        this.#olderPeerFeatures.delete(nodeId);
+      else this.#olderPeerFeatures.set(nodeId, hello.knows);
       return undefined;
     }
     const who = nodeId === '' ? 'a client' : `node ${nodeId}`;
@@ -168,9 +172,9 @@ export class PeerChannelHost extends Replier implements ChannelHost {
    * Explains why the peer's release is too old, or returns undefined. A member that was declared
    * dead may still have a channel from before an upgrade was finalized.
    */
-  #whyTooOld({ peerNodeId }: ServerChannel): string | undefined {
-    const knows = this.#older.get(peerNodeId);
-    return knows && whyTooOld(peerNodeId, knows, this.options.needs());
+  #tooOldReason({ peerNodeId }: ServerChannel): string | undefined {
+    const knows = this.#olderPeerFeatures.get(peerNodeId);
+    return knows && explainTooOld(peerNodeId, knows, this.options.needs());
   }
 
   #copy(call: v1.Call, channel: ServerChannel): void {
@@ -203,59 +207,59 @@ export class PeerChannelHost extends Replier implements ChannelHost {
     this.#replica.prepare(new IncomingPrepare(this, call, channel), 0);
   }
 
-  async #scan(call: v1.Call): Promise<OutgoingAnswer> {
+  async #scan(call: v1.Call): Promise<OutgoingResponse> {
     const request = decodeReplicaScan(call.body, call.placementVersion);
     const page = await this.#replica.scan(
       call.traceparent.length === 0 ? request : { ...request, traceparent: call.traceparent },
-      this.deadlineOf(call),
+      this.computeDeadline(call),
     );
     return page.kind === 'page'
-      ? { id: call.id, body: replicaPageBody(page) }
-      : failedReply(call.id, page);
+      ? { id: call.id, body: buildReplicaPageBody(page) }
+      : buildReplicaFailureResponse(call.id, page);
   }
 
-  async #ping(call: v1.Call, channel: ServerChannel): Promise<OutgoingAnswer> {
+  async #ping(call: v1.Call, channel: ServerChannel): Promise<OutgoingResponse> {
     const ping = decodeBody(() => v1.Ping.decode(call.body), 'Ping');
     const pong = await this.#replica.ping(
       {
         from: channel.peerNodeId,
-        rumours: rumoursFromWire(ping.rumours, 'rumours'),
+        rumours: gossipUpdatesFromWire(ping.rumours, 'rumours'),
         ...(ping.diskFull && { diskFull: true }),
       },
-      this.deadlineOf(call),
+      this.computeDeadline(call),
     );
-    if (pong.kind !== 'pong') return failedReply(call.id, pong);
+    if (pong.kind !== 'pong') return buildReplicaFailureResponse(call.id, pong);
     const { kind: _, hlc, rumours, start, ...rest } = pong;
     const wire = {
       ...rest,
       hlc: encodeVersion(hlc),
-      rumours: rumoursToWire(rumours),
+      rumours: gossipUpdatesToWire(rumours),
       start: hexToWire(start),
     };
     return { id: call.id, body: v1.Pong.encode(wire).finish() };
   }
 
-  async #ask(call: v1.Call, channel: ServerChannel): Promise<OutgoingAnswer> {
+  async #handleRpc(call: v1.Call, channel: ServerChannel): Promise<OutgoingResponse> {
     const { kind, request } = decodeRpc(call.body, channel.peerNodeId);
     if (!RPC_RULES[kind].toNonMembers && this.#isUnlisted(channel))
-      return failedReply(call.id, UNLISTED);
-    const reply = await this.#replica.ask(kind, request, this.deadlineOf(call));
-    if (isReplicaFailure(reply)) {
+      return buildReplicaFailureResponse(call.id, NOT_A_MEMBER);
+    const response = await this.#replica.callRpc(kind, request, this.computeDeadline(call));
+    if (isReplicaFailure(response)) {
       // Another process already uses the sender's node id. Log the address, so that the operator
       // can find the duplicate.
-      if (reply.code === 'LOCKED') {
+      if (response.code === 'LOCKED') {
         const who = `a second process says that it is ${channel.peerNodeId}`;
-        channel.logRefusal(reply.code, `${who}, and is refused: ${reply.message}`);
+        channel.logRefusal(response.code, `${who}, and is refused: ${response.message}`);
       }
-      return failedReply(call.id, reply);
+      return buildReplicaFailureResponse(call.id, response);
     }
-    const body = encodeRpcReply(kind, reply);
-    const bound = this.options.limits.maxFrameBytes - FRAME_CUT_BYTES;
-    if (body.length <= bound) return { id: call.id, body };
+    const body = encodeRpcResponse(kind, response);
+    const maxBytes = this.options.limits.maxFrameBytes - FRAME_CUT_BYTES;
+    if (body.length <= maxBytes) return { id: call.id, body };
     // A frame that exceeds the limit would close the whole channel, so fail only this call.
     throw new KvError(
       'INTERNAL',
-      `the reply to "${kind}" has ${body.length} bytes, the limit is ${bound}`,
+      `the reply to "${kind}" has ${body.length} bytes, the limit is ${maxBytes}`,
     );
   }
 }
@@ -283,7 +287,7 @@ abstract class IncomingCall {
     this.id = call.id;
     this.key = call.key;
     this.keyHash = hash32(call.key);
-    this.deadlineMs = host.deadlineOf(call);
+    this.deadlineMs = host.computeDeadline(call);
     this.placementVersion = call.placementVersion;
     this.traceparent = call.traceparent;
   }
@@ -305,14 +309,14 @@ class IncomingApply extends IncomingCall implements ApplyCall {
     this.horizon = call.fence;
   }
 
-  onApplied(_slot: number, answer: ApplyAnswer): void {
+  onApplied(_slot: number, response: ApplyResponse): void {
     const { host, channel, id } = this;
-    if (answer.kind === 'applied') {
-      const { lockAgeMs } = answer;
-      if (lockAgeMs === undefined) host.succeeded(channel, id);
-      else host.reply(channel, { id, lockAgeMs });
-    } else if (answer.kind === 'kept') host.reply(channel, { id, header: answer.header });
-    else host.reply(channel, failedReply(id, answer));
+    if (response.kind === 'applied') {
+      const { lockAgeMs } = response;
+      if (lockAgeMs === undefined) host.respondSuccess(channel, id);
+      else host.respond(channel, { id, lockAgeMs });
+    } else if (response.kind === 'kept') host.respond(channel, { id, header: response.header });
+    else host.respond(channel, buildReplicaFailureResponse(id, response));
   }
 }
 
@@ -328,18 +332,23 @@ class IncomingPrepare extends IncomingCall implements PrepareCall {
     this.known = call.record;
   }
 
-  onPrepared(_slot: number, answer: PrepareAnswer): void {
+  onPrepared(_slot: number, response: PrepareResponse): void {
     const { id } = this;
-    const reply = answer.kind === 'promised' ? heldReply(id, answer) : failedReply(id, answer);
-    this.host.reply(this.channel, reply);
+    const reply =
+      response.kind === 'promised'
+        ? buildRecordResponse(id, response)
+        : buildReplicaFailureResponse(id, response);
+    this.host.respond(this.channel, reply);
   }
 }
 
 class IncomingRead extends IncomingCall implements ReadCall {
-  onRead(_slot: number, answer: ReadAnswer): void {
+  onRead(_slot: number, response: ReadResponse): void {
     const { id } = this;
-    const reply = isReplicaFailure(answer) ? failedReply(id, answer) : heldReply(id, answer);
-    this.host.reply(this.channel, reply);
+    const reply = isReplicaFailure(response)
+      ? buildReplicaFailureResponse(id, response)
+      : buildRecordResponse(id, response);
+    this.host.respond(this.channel, reply);
   }
 }
 
@@ -347,24 +356,24 @@ class IncomingRead extends IncomingCall implements ReadCall {
  * Builds a response with what the replica stores: a record, only its header if that is enough, or
  * neither.
  */
-function heldReply(
+function buildRecordResponse(
   id: number,
-  held: Pick<PrepareAnswer & { kind: 'promised' }, 'record' | 'header' | 'horizon'>,
-): OutgoingAnswer {
-  const reply: OutgoingAnswer = { id };
-  if (held.record !== undefined) reply.record = held.record;
-  else if (held.header !== undefined) reply.header = held.header;
-  if (held.horizon !== undefined) reply.fence = held.horizon;
-  return reply;
+  stored: Pick<PrepareResponse & { kind: 'promised' }, 'record' | 'header' | 'horizon'>,
+): OutgoingResponse {
+  const response: OutgoingResponse = { id };
+  if (stored.record !== undefined) response.record = stored.record;
+  else if (stored.header !== undefined) response.header = stored.header;
+  if (stored.horizon !== undefined) response.fence = stored.horizon;
+  return response;
 }
 
 /**
  * Only `failed` has an unknown outcome. `refused` and `unreachable` mean that nothing was applied.
  */
-function failedReply(
+function buildReplicaFailureResponse(
   id: number,
   { kind, code, message, promised }: ReplicaFailure,
-): OutgoingAnswer {
+): OutgoingResponse {
   const outcome = kind === 'failed' ? v1.Outcome.UNKNOWN : v1.Outcome.NONE;
   const version = promised === undefined ? {} : { version: promised };
   return { id, code: codeToWire(code), outcome, message, ...version };

@@ -6,7 +6,7 @@ import { invalidArgument, KvError } from '../../core/errors.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { isTombstone } from '../../core/records/record.js';
 import { prefixEnd } from '../../core/scans/key-range.js';
-import type { NodePage, PageAnswer, PageRequest, RangeCall } from '../../io/messages/link.js';
+import type { NodePage, PageResponse, PageRequest, RangeCall } from '../../io/messages/link.js';
 import { requireConsistency, requireAtMost } from '../messages/codec.js';
 import { scanEntryToWire } from '../messages/entry-codec.js';
 import { v1 } from '../messages/messages.js';
@@ -17,18 +17,18 @@ import type { UnaryContext } from './handlers.js';
 const DEFAULT_LIMIT = 1_000;
 
 /** Handles `Kv.Scan`. A nonzero `momentMs` reads from the snapshot of that time. */
-export async function answerScan(
+export async function handleScan(
   backend: KvBackend,
   request: v1.ScanRequest,
   context: UnaryContext,
 ): Promise<v1.ScanResponse.$Properties> {
   const { reverse, zone, keysOnly, momentMs } = request;
-  const range = { ...rangeOf(request, context), reverse, zone };
+  const range = { ...parseRange(request, context), reverse, zone };
   const scan: PageRequest =
     momentMs > 0
       ? { ...range, kind: 'snapshot', step: 'page', momentMs, valuesAfterMs: 0 }
       : { ...range, kind: 'scan' };
-  const { token, entries } = await pageOf(backend, scan, context);
+  const { token, entries } = await readPage(backend, scan, context);
   return {
     token,
     entries: entries.map(({ key, record }) => scanEntryToWire(key, record, keysOnly)),
@@ -36,13 +36,13 @@ export async function answerScan(
 }
 
 /** Handles `Kv.Changes`, one long poll of a watch. */
-export async function answerChanges(
+export async function handleChanges(
   backend: KvBackend,
   request: v1.ChangesRequest,
   context: UnaryContext,
 ): Promise<v1.ChangesResponse.$Properties> {
-  const watch = changesFromWire(rangeOf(request, context), request);
-  const { token, entries, reset = false, resolvedMs = 0 } = await pageOf(backend, watch, context);
+  const watch = changesFromWire(parseRange(request, context), request);
+  const { token, entries, reset = false, resolvedMs = 0 } = await readPage(backend, watch, context);
   const changes = entries.map(({ key, record }) => ({
     ...scanEntryToWire(key, record, request.keysOnly),
     deleted: isTombstone(record),
@@ -54,20 +54,20 @@ export async function answerChanges(
  * Handles `Kv.Hold`, which creates or retains a cluster-wide snapshot, or releases it if `letGo` is
  * set.
  */
-export async function answerHold(
+export async function handleHold(
   backend: KvBackend,
   { momentMs, letGo }: v1.HoldRequest,
   context: UnaryContext,
 ): Promise<v1.HoldResponse.$Properties> {
   // An empty request has the default range, which covers all keys.
-  const allKeys = rangeOf(v1.ScanRequest.decode(NO_BYTES), context);
+  const allKeys = parseRange(v1.ScanRequest.decode(NO_BYTES), context);
   const step = letGo ? 'let-go' : 'hold';
   const hold = { ...allKeys, kind: 'snapshot', step, momentMs, valuesAfterMs: 0 } as const;
-  const page = await pageOf(backend, hold, context);
+  const page = await readPage(backend, hold, context);
   return { momentMs: page.momentMs ?? 0, nodes: [...(page.holders ?? [])] };
 }
 
-function rangeOf(request: v1.ScanRequest | v1.ChangesRequest, context: UnaryContext): RangeCall {
+function parseRange(request: v1.ScanRequest | v1.ChangesRequest, context: UnaryContext): RangeCall {
   const { gte, lt, prefix, limit, keysOnly, token } = request;
   requireAtMost(limit, MAX_SCAN_LIMIT, 'limit');
   if (prefix.length > 0 && gte.length + lt.length > 0)
@@ -86,19 +86,19 @@ function rangeOf(request: v1.ScanRequest | v1.ChangesRequest, context: UnaryCont
 }
 
 /** Reads one page within the connection's memory budget. Throws if the request fails. */
-async function pageOf(
+async function readPage(
   backend: KvBackend,
   request: PageRequest,
   context: UnaryContext,
 ): Promise<NodePage> {
   const read = () => backend.page(request, context.deadlineMs, context.signal);
-  const page = await context.account.read(context.signal, read, bytesOf);
+  const page = await context.account.read(context.signal, read, countPageBytes);
   if (page.kind === 'failure')
     throw new KvError(page.code, page.message, { outcome: page.outcome });
   return page;
 }
 
-function bytesOf(page: PageAnswer): number {
+function countPageBytes(page: PageResponse): number {
   const entries = page.kind === 'page' ? page.entries : [];
   return entries.reduce((sum, { key, record }) => sum + key.length + record.length, 0);
 }

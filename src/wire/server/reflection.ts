@@ -32,12 +32,12 @@ export function addReflection(server: Pick<Server, 'addService'>): void {
       path,
       requestStream: true,
       responseStream: true,
-      requestSerialize: (request) => methodAt(path).requestSerialize(request),
-      requestDeserialize: (bytes) => methodAt(path).requestDeserialize(bytes),
-      responseSerialize: (response) => methodAt(path).responseSerialize(response),
-      responseDeserialize: (bytes) => methodAt(path).responseDeserialize(bytes),
+      requestSerialize: (request) => loadMethod(path).requestSerialize(request),
+      requestDeserialize: (bytes) => loadMethod(path).requestDeserialize(bytes),
+      responseSerialize: (response) => loadMethod(path).responseSerialize(response),
+      responseDeserialize: (bytes) => loadMethod(path).responseDeserialize(bytes),
     };
-    const handle: Handler = (stream) => methodAt(path).handle(stream);
+    const handle: Handler = (stream) => loadMethod(path).handle(stream);
     server.addService({ info }, { info: handle });
   }
 }
@@ -45,7 +45,7 @@ export function addReflection(server: Pick<Server, 'addService'>): void {
 /**
  * Returns the library's implementation of a reflection method, and loads the library if necessary.
  */
-function methodAt(path: string): Method {
+function loadMethod(path: string): Method {
   if (methods.size === 0) {
     const { ReflectionService } = require('@grpc/reflection') as typeof Reflection;
     const fileDescriptorProtos = Object.entries(PROTO_FILES).map(describeFile);

@@ -26,13 +26,13 @@ interface Accounts {
   readonly uploads: ByteAccount;
 }
 
-const accountsOf = new WeakMap<object, Accounts>();
+const accountsByStream = new WeakMap<object, Accounts>();
 
 /**
  * Returns the `calls` account of the connection on which a unary or server-streaming call arrived.
  */
 export function accountOf(call: ServerCall): ByteAccount {
-  return (accountsOf.get(streamOf(call)) as Accounts).calls;
+  return (accountsByStream.get(streamOf(call)) as Accounts).calls;
 }
 
 /**
@@ -44,30 +44,30 @@ export function accountOf(call: ServerCall): ByteAccount {
  * and never emit `cancelled` for it. Wrapping it in a ServerInterceptingCall drops such a call. So
  * every handler receives that event when its call ends, and can release its memory then.
  */
-export function unaryAccounts(
+export function createAccountingInterceptor(
   budget: ByteBudget,
   { refusals, maxMessageBytes }: Pick<ChannelPorts, 'refusals' | 'maxMessageBytes'>,
   nodeId: string,
 ): ServerInterceptor {
-  const ofSession = new WeakMap<Http2Session, Accounts>();
-  const open = (session: Http2Session, from: string): Accounts => {
-    const evict = (why: string): void => {
-      refusals.refused('OVERLOADED', from, why);
+  const accountsBySession = new WeakMap<Http2Session, Accounts>();
+  const openAccounts = (session: Http2Session, from: string): Accounts => {
+    const evict = (reason: string): void => {
+      refusals.record('OVERLOADED', from, reason);
       session.destroy();
     };
-    const another = () => new ByteAccount(budget, evict);
-    const accounts = { calls: another(), windows: another(), uploads: another() };
+    const newAccount = () => new ByteAccount(budget, evict);
+    const accounts = { calls: newAccount(), windows: newAccount(), uploads: newAccount() };
     session.once('close', () => Object.values(accounts).forEach((account) => account.close()));
-    ofSession.set(session, accounts);
+    accountsBySession.set(session, accounts);
     return accounts;
   };
-  return ({ requestStream }, below) => {
-    const call = new ServerInterceptingCall(below);
+  return ({ requestStream }, nextCall) => {
+    const call = new ServerInterceptingCall(nextCall);
     const stream = streamOf({ call });
     const { session } = stream;
     if (requestStream || session === undefined) return call;
-    const accounts = ofSession.get(session) ?? open(session, call.getPeer());
-    accountsOf.set(stream, accounts);
+    const accounts = accountsBySession.get(session) ?? openAccounts(session, call.getPeer());
+    accountsByStream.set(stream, accounts);
     const { windows, uploads } = accounts;
     stream.prependOnceListener('data', (chunk: Buffer) => {
       // Read the request's length from the gRPC message prefix.
@@ -78,26 +78,26 @@ export function unaryAccounts(
       stream.once('finish', () => stream.removeAllListeners('data').resume());
       // Limit this connection's share, so that it cannot fill the buffers by itself.
       const { connectionBytes, bufferBytes } = budget.limits;
-      if (windows.bufferBytes > (budget.isCrowded ? connectionBytes : bufferBytes / 4)) {
-        const why = 'this connection has too many large requests in progress';
-        return call.sendStatus(toGrpcStatus(new KvError('OVERLOADED', why), nodeId));
+      if (windows.bufferBytes > (budget.isUnderPressure ? connectionBytes : bufferBytes / 4)) {
+        const reason = 'this connection has too many large requests in progress';
+        return call.sendStatus(toGrpcStatus(new KvError('OVERLOADED', reason), nodeId));
       }
       const windowBytes = Math.min(bytes, session.localSettings.initialWindowSize ?? bytes);
-      holdUntilClosed(stream, windows, windowBytes);
-      if (bytes > windowBytes) readInTurn(stream, uploads, bytes - windowBytes);
+      chargeUntilClosed(stream, windows, windowBytes);
+      if (bytes > windowBytes) readWhenMemoryFree(stream, uploads, bytes - windowBytes);
     });
     return call;
   };
 }
 
-function holdUntilClosed(stream: Http2Stream, account: ByteAccount, bytes: number): void {
-  stream.once('close', () => account.buffer(-bytes));
-  account.buffer(bytes);
+function chargeUntilClosed(stream: Http2Stream, account: ByteAccount, bytes: number): void {
+  stream.once('close', () => account.chargeBuffer(-bytes));
+  account.chargeBuffer(bytes);
 }
 
-function readInTurn(stream: Http2Stream, account: ByteAccount, bytes: number): void {
-  const claim = (): void => holdUntilClosed(stream.resume(), account, bytes);
-  if (account.hasRoomFor(bytes)) return claim();
+function readWhenMemoryFree(stream: Http2Stream, account: ByteAccount, bytes: number): void {
+  const claim = (): void => chargeUntilClosed(stream.resume(), account, bytes);
+  if (account.hasCapacityFor(bytes)) return claim();
   stream.pause().once('close', () => account.withdraw(claim));
   account.wait(claim);
 }

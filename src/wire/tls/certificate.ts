@@ -16,7 +16,7 @@ export interface Validity {
  * The identity that a certificate states. It proves nothing until OpenSSL has verified the
  * certificate.
  */
-export interface Holder extends Principal, Validity {
+export interface CertificateHolder extends Principal, Validity {
   readonly cluster: string;
 }
 
@@ -27,7 +27,7 @@ export const URI_RULE = 'exactly one URI quorate://CLUSTER/ROLE/NAME';
  * Returns undefined unless the certificate has exactly one Quorate URI, and that URI is
  * well-formed.
  */
-export function holderOf(certificate: X509Certificate): Holder | undefined {
+export function parseHolder(certificate: X509Certificate): CertificateHolder | undefined {
   // Node.js quotes a name that contains a comma, and escapes the comma, so this never splits a
   // name.
   const names = (certificate.subjectAltName ?? '').split(', ');
@@ -35,17 +35,17 @@ export function holderOf(certificate: X509Certificate): Holder | undefined {
   const match = URI.exec(uri);
   if (match === null || second !== undefined) return undefined;
   const [, cluster = '', role = '', name = ''] = match;
-  return { cluster, role, name, serial: certificate.serialNumber, ...validityOf(certificate) };
+  return { cluster, role, name, serial: certificate.serialNumber, ...parseValidity(certificate) };
 }
 
-export function validityOf({ validFrom, validTo }: X509Certificate): Validity {
+export function parseValidity({ validFrom, validTo }: X509Certificate): Validity {
   return { notBeforeMs: Date.parse(validFrom), notAfterMs: Date.parse(validTo) };
 }
 
 /**
  * Returns whether the last fifth of the validity period has begun, which is when warnings start.
  */
-export function endsSoon({ notBeforeMs, notAfterMs }: Validity, nowMs: number): boolean {
+export function expiresSoon({ notBeforeMs, notAfterMs }: Validity, nowMs: number): boolean {
   return notAfterMs - nowMs <= (notAfterMs - notBeforeMs) / 5;
 }
 
@@ -53,18 +53,22 @@ export function endsSoon({ notBeforeMs, notAfterMs }: Validity, nowMs: number): 
  * Explains why the certificate is not valid at `nowMs`, or returns undefined. The message includes
  * both times, because either clock may be wrong.
  */
-export function dateProblem(whose: string, validity: Validity, nowMs: number): string | undefined {
+export function checkValidityPeriod(
+  holderName: string,
+  validity: Validity,
+  nowMs: number,
+): string | undefined {
   const { notBeforeMs, notAfterMs } = validity;
   if (notBeforeMs <= nowMs && nowMs < notAfterMs) return undefined;
   const what =
     nowMs < notBeforeMs
-      ? `is not valid before ${toSecond(notBeforeMs)}`
-      : `ended at ${toSecond(notAfterMs)}`;
-  return `the certificate of ${whose} ${what}, and it is ${toSecond(nowMs)} now`;
+      ? `is not valid before ${formatCertificateTime(notBeforeMs)}`
+      : `ended at ${formatCertificateTime(notAfterMs)}`;
+  return `the certificate of ${holderName} ${what}, and it is ${formatCertificateTime(nowMs)} now`;
 }
 
 /** Formats a time as `2026-12-17T09:30:00Z`. Certificate times have a resolution of one second. */
-export function toSecond(ms: number): string {
+export function formatCertificateTime(ms: number): string {
   return Number.isNaN(ms) ? 'an unreadable time' : `${new Date(ms).toISOString().slice(0, -5)}Z`;
 }
 
@@ -76,6 +80,6 @@ export function isSignedBy(certificate: X509Certificate, issuer: X509Certificate
  * Returns the public key in base64. It identifies a CA, because it stays the same when the CA's
  * certificate is renewed.
  */
-export function publicKeyOf({ publicKey }: X509Certificate): string {
+export function exportPublicKey({ publicKey }: X509Certificate): string {
   return publicKey.export({ type: 'spki', format: 'der' }).toString('base64');
 }

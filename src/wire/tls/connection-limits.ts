@@ -6,10 +6,10 @@ export const CONNECTION_LIMITS = {
   /**
    * The maximum number of connections that have not authenticated yet, in total and per IP address.
    */
-  strangers: 256,
-  strangersPerAddress: 64,
+  unauthenticated: 256,
+  unauthenticatedPerAddress: 64,
   /** A connection that has not authenticated within this time is closed. */
-  proveWithinMs: 5_000,
+  authenticateWithinMs: 5_000,
   /** A TLS handshake takes about 1 ms of CPU. */
   handshakesPerSecond: 100,
   /**
@@ -22,7 +22,7 @@ export const CONNECTION_LIMITS = {
    */
   idleMs: 300_000,
   /** How often the node checks its identity file, and the expiry of the certificates in use. */
-  lookMs: 5_000,
+  checkIntervalMs: 5_000,
   /** Connections are retired at a random moment within this time, so that few reconnect at once. */
   retireWithinMs: 45_000,
   /** How long the calls in flight on a retired connection may take to finish. */

@@ -3,10 +3,10 @@ import type { Socket } from 'node:net';
 import { connect as connectTls, type TLSSocket } from 'node:tls';
 import { KvError } from '../../core/errors.js';
 import { systemClock } from '../../io/ports/clock.js';
-import { NODE_ROLE, type Holder } from './certificate.js';
+import { NODE_ROLE, type CertificateHolder } from './certificate.js';
 import type { IdentitySource } from './identity-source.js';
-import { provenHolder } from './proven-holder.js';
-import { NO_ROOM, peek, refusalIn } from './refusal.js';
+import { verifyPeerCertificate } from './verify-peer-certificate.js';
+import { OVERLOAD_ALERT, peek, parseRefusal } from './refusal.js';
 
 /** The identity with which the connecting side authenticates, and what it requires of the node. */
 export interface DialOptions {
@@ -15,7 +15,7 @@ export interface DialOptions {
    * Further checks on a verified node of this cluster. Returns the reason to refuse it, or
    * undefined.
    */
-  readonly admit?: (holder: Holder, socket: TLSSocket) => string | undefined;
+  readonly admit?: (holder: CertificateHolder, socket: TLSSocket) => string | undefined;
   /**
    * Whether to continue without TLS if the node does not use it. Only for connections between
    * nodes, during a migration to TLS.
@@ -24,7 +24,7 @@ export interface DialOptions {
 }
 
 /** Hands each new socket to the caller, so that the caller can destroy it at any time. */
-export type OwnSocket = <S extends Socket>(socket: S) => S;
+export type TrackSocket = <S extends Socket>(socket: S) => S;
 
 /** OpenSSL's error codes for a response that is not TLS. */
 const NOT_TLS = /^ERR_SSL_(?:WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/;
@@ -42,13 +42,13 @@ export async function dial(
   tcp: Socket,
   endpoint: string,
   options: DialOptions,
-  own: OwnSocket,
+  trackSocket: TrackSocket,
   dialAgain: () => Promise<Socket>,
 ): Promise<Socket> {
   const { context, holder: self } = options.identity.refresh();
-  const refuse = (why: string): KvError =>
-    new KvError('UNAUTHENTICATED', `${endpoint} is not trusted: ${why}`, { node: endpoint });
-  const socket = own(
+  const refuse = (reason: string): KvError =>
+    new KvError('UNAUTHENTICATED', `${endpoint} is not trusted: ${reason}`, { node: endpoint });
+  const socket = trackSocket(
     connectTls({
       socket: tcp,
       secureContext: context,
@@ -66,21 +66,21 @@ export async function dial(
     // trusted.
     if (options.identity.identity.context !== context)
       throw new Error('the identity file was replaced during the handshake');
-    const holder = provenHolder(socket, self.cluster, systemClock.wallMs());
+    const holder = verifyPeerCertificate(socket, self.cluster, systemClock.wallMs());
     if (typeof holder === 'string') throw refuse(holder);
     if (holder.role !== NODE_ROLE)
       throw refuse(`${holder.name} has the role ${holder.role}, not node`);
-    const why = options.admit?.(holder, socket);
-    if (why !== undefined) throw refuse(why);
+    const reason = options.admit?.(holder, socket);
+    if (reason !== undefined) throw refuse(reason);
     // In TLS 1.3, the node verifies the client only after the client's handshake has completed. It
     // then either starts HTTP/2 or sends a refusal.
-    const refusal = refusalIn(await peek(socket), endpoint);
+    const refusal = parseRefusal(await peek(socket), endpoint);
     if (refusal !== undefined) throw refusal;
     return socket;
   } catch (error) {
     socket.destroy();
     const { code = '' } = error as NodeJS.ErrnoException;
-    if (code === NO_ROOM.code)
+    if (code === OVERLOAD_ALERT.code)
       throw new KvError('OVERLOADED', `${endpoint} has too many new connections`, {
         node: endpoint,
       });

@@ -3,8 +3,8 @@ import { join, resolve } from 'node:path';
 import * as util from 'node:util';
 import { invalidArgument } from '../../core/errors.js';
 import { systemClock } from '../../io/ports/clock.js';
-import { NODE_ROLE, type Holder } from './certificate.js';
-import { parseIdentity, problemOf, type Identity } from './identity.js';
+import { NODE_ROLE, type CertificateHolder } from './certificate.js';
+import { parseIdentity, findIdentityProblem, type Identity } from './identity.js';
 
 const MAX_FILE_BYTES = 256 * 1024;
 /** The files that cert-manager and Vault write to a folder. */
@@ -33,12 +33,13 @@ export class IdentitySource {
    * Throws INVALID_ARGUMENT if the identity cannot be loaded. Dates are not checked, because the
    * other side's clock determines whether they are valid.
    */
-  constructor(given: string) {
-    const isText = given.includes('-----');
-    this.label = isText || ENCODED.test(given) ? 'the given text' : given;
-    this.#path = isText ? undefined : resolve(given);
+  constructor(pathOrPem: string) {
+    const isText = pathOrPem.includes('-----');
+    this.label = isText || ENCODED.test(pathOrPem) ? 'the given text' : pathOrPem;
+    this.#path = isText ? undefined : resolve(pathOrPem);
     try {
-      this.#text = this.#path === undefined ? given.replaceAll('\\n', '\n') : readPem(this.#path);
+      this.#text =
+        this.#path === undefined ? pathOrPem.replaceAll('\\n', '\n') : readPem(this.#path);
       this.#identity = parseIdentity(this.#text);
     } catch (error) {
       throw invalidArgument('identity', `${this.label}: ${(error as Error).message}`);
@@ -50,7 +51,7 @@ export class IdentitySource {
   }
 
   /** The path or PEM text, from which an equivalent source can be created. */
-  get given(): string {
+  get pathOrPem(): string {
     return this.#path ?? this.#text;
   }
 
@@ -63,7 +64,7 @@ export class IdentitySource {
   refresh(): Identity {
     try {
       const text = this.#path === undefined ? this.#text : readPem(this.#path);
-      if (text !== this.#text) this.#take(text);
+      if (text !== this.#text) this.#load(text);
       this.#problem = undefined;
     } catch (error) {
       this.#problem = (error as Error).message;
@@ -72,7 +73,7 @@ export class IdentitySource {
   }
 
   /** Returns the path of the private key's file if other users of this machine can read it. */
-  exposedFile(): string | undefined {
+  findExposedKeyFile(): string | undefined {
     if (this.#path === undefined || process.platform === 'win32') return undefined;
     const file = statSync(this.#path).isDirectory()
       ? join(this.#path, FOLDER_FILES[0])
@@ -84,11 +85,16 @@ export class IdentitySource {
     return (mode & (needsGroup ? 0o004 : 0o044)) === 0 ? undefined : file;
   }
 
-  #take(text: string): void {
+  #load(text: string): void {
     const next = parseIdentity(text);
-    const [was, is] = [whoIs(this.#identity.holder), whoIs(next.holder)];
+    const [previousHolder, nextHolder] = [
+      describeHolder(this.#identity.holder),
+      describeHolder(next.holder),
+    ];
     const problem =
-      was === is ? problemOf(next, systemClock.wallMs()) : `it belongs to ${is}, not to ${was}`;
+      previousHolder === nextHolder
+        ? findIdentityProblem(next, systemClock.wallMs())
+        : `it belongs to ${nextHolder}, not to ${previousHolder}`;
     if (problem !== undefined) throw new Error(problem);
     this.#text = text;
     this.#identity = next;
@@ -99,7 +105,7 @@ export class IdentitySource {
  * Describes the parts of an identity that must not change when its file is replaced. A client's
  * role may change.
  */
-function whoIs({ role, name, cluster }: Holder): string {
+function describeHolder({ role, name, cluster }: CertificateHolder): string {
   return `${role === NODE_ROLE ? 'node' : 'client'} ${name} of cluster ${cluster}`;
 }
 
@@ -118,8 +124,8 @@ export function readPem(path: string): string {
   } catch (cause) {
     const { errno = 0, code, message } = cause as NodeJS.ErrnoException;
     // Bun and Deno lack this function, and could not load a module that imported it by name.
-    const why = util.getSystemErrorMap?.().get(errno)?.[1] ?? code ?? message;
-    throw new Error(`${what} cannot be read: ${why}`, { cause });
+    const reason = util.getSystemErrorMap?.().get(errno)?.[1] ?? code ?? message;
+    throw new Error(`${what} cannot be read: ${reason}`, { cause });
   }
 }
 

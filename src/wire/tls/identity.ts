@@ -4,18 +4,18 @@
 import { createPrivateKey, X509Certificate, type KeyObject } from 'node:crypto';
 import { createSecureContext, type SecureContext, type SecureContextOptions } from 'node:tls';
 import {
-  dateProblem,
-  holderOf,
+  checkValidityPeriod,
+  parseHolder,
   isSignedBy,
   NODE_ROLE,
   URI_RULE,
-  validityOf,
-  type Holder,
+  parseValidity,
+  type CertificateHolder,
 } from './certificate.js';
 
 /** The TLS credentials of a node or client, the CAs that it trusts, and its cluster's addresses. */
 export interface Identity extends Pick<PemContents, 'members' | 'founders'> {
-  readonly holder: Holder;
+  readonly holder: CertificateHolder;
   readonly certificate: X509Certificate;
   /** The certificate's chain of CAs, from its issuer up to the root. */
   readonly issuers: readonly X509Certificate[];
@@ -38,7 +38,7 @@ export interface PemContents {
   readonly founders?: string | undefined;
 }
 
-const BLOCK = /-----BEGIN ([A-Z\d ]+)-----([^-]*)-----END \1-----/g;
+const PEM_BLOCK = /-----BEGIN ([A-Z\d ]+)-----([^-]*)-----END \1-----/g;
 /** The OIDs of the extended key usages serverAuth and clientAuth. */
 const SERVER_AND_CLIENT_AUTH = ['1.3.6.1.5.5.7.3.1', '1.3.6.1.5.5.7.3.2'];
 
@@ -51,12 +51,12 @@ export function parsePem(text: string): PemContents {
   if (/(?:BEGIN |4,)ENCRYPTED/.test(text)) {
     throw new Error('its private key is encrypted; decrypt it with `openssl pkey`');
   }
-  if (/-----(?:BEGIN|END)/.test(text.replaceAll(BLOCK, ''))) {
+  if (/-----(?:BEGIN|END)/.test(text.replaceAll(PEM_BLOCK, ''))) {
     throw new Error('it is incomplete: a PEM block is cut off');
   }
   const keys: KeyObject[] = [];
   const certificates: X509Certificate[] = [];
-  for (const [, label = '', body = ''] of text.matchAll(BLOCK)) {
+  for (const [, label = '', body = ''] of text.matchAll(PEM_BLOCK)) {
     // Text that has passed through YAML or a shell may be indented, or have lost its line breaks.
     const pem = `-----BEGIN ${label}-----\n${body.trim().replaceAll(/\s+/g, '\n')}\n-----END ${label}-----\n`;
     try {
@@ -89,15 +89,15 @@ export function parseIdentity(text: string): Identity {
     throw new Error('it is the file of a CA, not an identity; `kvctl cert add` makes one');
   }
   if (keys.length > 1) throw new Error('it has more than one private key');
-  const holder = holderOf(certificate);
+  const holder = parseHolder(certificate);
   if (holder === undefined) throw new Error(`its certificate must have ${URI_RULE}`);
   // A bundle may still contain the old certificate of a renewed CA. Prefer the one that expires
   // last.
   const authorities = certificates
     .filter(({ ca }) => ca)
-    .sort((a, b) => validityOf(b).notAfterMs - validityOf(a).notAfterMs);
+    .sort((a, b) => parseValidity(b).notAfterMs - parseValidity(a).notAfterMs);
   const roots = authorities.filter((each) => isSignedBy(each, each));
-  const issuers = issuersOf(certificate, authorities, roots);
+  const issuers = buildIssuerChain(certificate, authorities, roots);
   const tlsOptions = (): SecureContextOptions => ({
     key: key.export({ type: 'pkcs8', format: 'pem' }),
     cert: [certificate, ...issuers.slice(0, -1)].map(String).join(''),
@@ -108,7 +108,7 @@ export function parseIdentity(text: string): Identity {
   return { holder, members, founders, certificate, issuers, roots, context, tlsOptions };
 }
 
-function issuersOf(
+function buildIssuerChain(
   certificate: X509Certificate,
   authorities: readonly X509Certificate[],
   roots: readonly X509Certificate[],
@@ -117,13 +117,13 @@ function issuersOf(
   if (issuer === undefined) throw new Error('its certificate does not lead to a root CA in it');
   if (roots.includes(issuer)) return [issuer];
   const others = authorities.filter((each) => each !== issuer);
-  return [issuer, ...issuersOf(issuer, others, roots)];
+  return [issuer, ...buildIssuerChain(issuer, others, roots)];
 }
 
 /**
  * Returns why others would refuse this identity at `nowMs`, or undefined if they would accept it.
  */
-export function problemOf(
+export function findIdentityProblem(
   { holder, certificate, issuers }: Identity,
   nowMs: number,
 ): string | undefined {
@@ -133,12 +133,12 @@ export function problemOf(
     return 'the certificate of a node must allow both server and client authentication';
   }
   return [
-    dateProblem(holder.name, holder, nowMs),
-    ...issuers.map((issuer) => dateProblem('its CA', validityOf(issuer), nowMs)),
+    checkValidityPeriod(holder.name, holder, nowMs),
+    ...issuers.map((issuer) => checkValidityPeriod('its CA', parseValidity(issuer), nowMs)),
   ].find((problem) => problem !== undefined);
 }
 
 /** Returns the addresses in the member list, as `HOST:PORT,...`. */
-export function endpointsOf({ members }: Identity): string | undefined {
+export function parseMemberEndpoints({ members }: Identity): string | undefined {
   return members?.replaceAll(/[^,=]*=|\/[^,]*/g, '');
 }

@@ -7,13 +7,16 @@ import {
 } from 'node:tls';
 import { ServerCredentials, type Server } from '@grpc/grpc-js';
 import type { Caller } from '../../core/access/caller.js';
-import type { Holder } from './certificate.js';
-import { addressOf, fromOf, type OpenConnection } from './connections.js';
+import type { CertificateHolder } from './certificate.js';
+import { ipAddressOf, remoteEndpointOf, type OpenConnection } from './connection-registry.js';
 import type { Identity } from './identity.js';
 import type { NodeSecurity } from './node-security.js';
-import { provenHolder } from './proven-holder.js';
-import { NO_ROOM, peek, refusalLine, type Refusal } from './refusal.js';
-import { Strangers, type Stranger } from './strangers.js';
+import { verifyPeerCertificate } from './verify-peer-certificate.js';
+import { OVERLOAD_ALERT, peek, formatRefusal, type Refusal } from './refusal.js';
+import {
+  UnauthenticatedConnections,
+  type UnauthenticatedConnection,
+} from './unauthenticated-connections.js';
 
 /** The first byte of every TLS connection. */
 const TLS_HANDSHAKE = 0x16;
@@ -26,7 +29,7 @@ const NEEDS_IDENTITY =
   'it accepts only TLS. Give an identity file with QUORATE_IDENTITY or --identity';
 
 /** An incoming TCP connection, from its arrival until it closes. */
-interface Arrival extends Stranger {
+interface IncomingConnection extends UnauthenticatedConnection {
   /** The remote `ADDRESS:PORT`. */
   readonly from: string;
   readonly tcp: Socket;
@@ -34,7 +37,7 @@ interface Arrival extends Stranger {
    * The socket to destroy. Once TLS is established, this is the TLS socket: destroying `tcp` first
    * can crash Node.js 20.
    */
-  top: Socket;
+  outerSocket: Socket;
   /** Set when the handshake begins. From then on, only TLS may write to the socket. */
   inHandshake?: true;
   /** Set once the connection is accepted. */
@@ -46,12 +49,12 @@ interface Arrival extends Stranger {
  * byte, rate-limits handshakes, and verifies the client's certificate. Only accepted connections
  * are passed to grpc-js.
  */
-export class Listener {
-  readonly #strangers: Strangers;
+export class TlsListener {
+  readonly #unauthenticated: UnauthenticatedConnections;
   /**
    * Keyed by remote `ADDRESS:PORT`, which is all that gRPC tells a handler about its connection.
    */
-  readonly #arrivals = new Map<string, Arrival>();
+  readonly #incoming = new Map<string, IncomingConnection>();
   #tls: { readonly identity: Identity; readonly server: TlsServer } | undefined;
 
   constructor(
@@ -60,65 +63,72 @@ export class Listener {
     private readonly drainChannels: (from: string) => void,
   ) {
     const { limits, timers } = security.ports;
-    this.#strangers = new Strangers(limits, timers, (address) =>
+    this.#unauthenticated = new UnauthenticatedConnections(limits, timers, (address) =>
       security.connections.isNode(address),
     );
   }
 
   callerOf(from: string): Caller | undefined {
-    return this.#arrivals.get(from)?.connection;
+    return this.#incoming.get(from)?.connection;
   }
 
   /** Closes the unauthenticated connections. Call this once the port has stopped accepting. */
   stop(): void {
-    this.#strangers.stop();
+    this.#unauthenticated.stop();
   }
 
   /** Closes all remaining connections. */
   destroy(): void {
-    for (const { top } of this.#arrivals.values()) top.destroy();
+    for (const { outerSocket } of this.#incoming.values()) outerSocket.destroy();
   }
 
-  onArrival(tcp: Socket): void {
-    const from = fromOf(tcp);
+  onConnection(tcp: Socket): void {
+    const from = remoteEndpointOf(tcp);
     // One remote port can connect to two addresses of this machine. Reject the second connection,
     // or its calls would get the permissions of the first.
-    if (tcp.remotePort === undefined || this.#arrivals.has(from)) {
+    if (tcp.remotePort === undefined || this.#incoming.has(from)) {
       tcp.destroy();
       return;
     }
     const close = (message: string): void => {
       this.security.ports.audit.record({ audit: 'refused', from, message });
-      arrival.top.destroy();
+      incoming.outerSocket.destroy();
     };
-    const sayNoRoom = (): void => {
-      if (arrival.inHandshake !== true && tcp.writable) tcp.write(NO_ROOM.alert);
+    const notifyOverloaded = (): void => {
+      if (incoming.inHandshake !== true && tcp.writable) tcp.write(OVERLOAD_ALERT.alert);
     };
-    const address = addressOf({ from });
-    const arrival: Arrival = { sayNoRoom, from, tcp, top: tcp, address, close };
-    this.#arrivals.set(from, arrival);
+    const address = ipAddressOf({ from });
+    const incoming: IncomingConnection = {
+      notifyOverloaded,
+      from,
+      tcp,
+      outerSocket: tcp,
+      address,
+      close,
+    };
+    this.#incoming.set(from, incoming);
     tcp.once('close', () => {
-      this.#arrivals.delete(from);
-      this.#strangers.remove(arrival);
+      this.#incoming.delete(from);
+      this.#unauthenticated.remove(incoming);
     });
     peek(tcp).then(
-      ([first]) => this.#onFirstByte(arrival, first),
+      ([firstByte]) => this.#onFirstByte(incoming, firstByte),
       () => tcp.destroy(),
     );
-    this.#strangers.add(arrival);
+    this.#unauthenticated.add(incoming);
   }
 
-  #onFirstByte(arrival: Arrival, first: number | undefined): void {
-    const { tcp } = arrival;
-    if (first === TLS_HANDSHAKE) {
-      this.#strangers.queue(arrival, () => {
-        arrival.inHandshake = true;
+  #onFirstByte(incoming: IncomingConnection, firstByte: number | undefined): void {
+    const { tcp } = incoming;
+    if (firstByte === TLS_HANDSHAKE) {
+      this.#unauthenticated.queue(incoming, () => {
+        incoming.inHandshake = true;
         if (!tcp.destroyed) this.#tlsServer().emit('connection', tcp);
       });
     } else if (this.security.allowPlain) {
-      this.#accept(arrival, tcp, undefined);
+      this.#accept(incoming, tcp, undefined);
     } else {
-      this.#refuse(arrival, tcp, { kind: 'refused', why: NEEDS_IDENTITY });
+      this.#refuse(incoming, tcp, { kind: 'refused', reason: NEEDS_IDENTITY });
     }
   }
 
@@ -141,51 +151,60 @@ export class Listener {
     });
     server.on('secureConnection', (socket) => this.#onHandshake(socket, identity));
     server.on('tlsClientError', (error: NodeJS.ErrnoException, socket) => {
-      const arrival = this.#arrivals.get(fromOf(socket));
+      const incoming = this.#incoming.get(remoteEndpointOf(socket));
       socket.destroy();
-      arrival?.close(`the TLS handshake failed (${error.code})`);
+      incoming?.close(`the TLS handshake failed (${error.code})`);
     });
     this.#tls = { identity, server };
     return server;
   }
 
-  #onHandshake(socket: TLSSocket, checkedBy: Identity): void {
+  #onHandshake(socket: TLSSocket, handshakeIdentity: Identity): void {
     const { identity, connections, ports } = this.security;
-    const arrival = this.#arrivals.get(fromOf(socket));
+    const incoming = this.#incoming.get(remoteEndpointOf(socket));
     socket.on('error', () => socket.destroy());
     // A handshake that began before a certificate rotation may rely on a CA that is no longer
     // trusted.
-    if (arrival === undefined || checkedBy !== identity) {
+    if (incoming === undefined || handshakeIdentity !== identity) {
       socket.destroy();
       return;
     }
-    arrival.top = socket;
-    const holder = provenHolder(socket, identity.holder.cluster, ports.clock.wallMs());
+    incoming.outerSocket = socket;
+    const holder = verifyPeerCertificate(socket, identity.holder.cluster, ports.clock.wallMs());
     if (typeof holder === 'string') {
-      this.#refuse(arrival, socket, { kind: 'refused', why: holder });
+      this.#refuse(incoming, socket, { kind: 'refused', reason: holder });
       return;
     }
-    const refusal = connections.refusalOf(holder);
-    if (refusal === undefined) this.#accept(arrival, socket, holder);
-    else this.#refuse(arrival, socket, refusal, holder);
+    const refusal = connections.checkAdmission(holder);
+    if (refusal === undefined) this.#accept(incoming, socket, holder);
+    else this.#refuse(incoming, socket, refusal, holder);
   }
 
   /** Sends the reason and closes. Until it has closed, the connection counts as unauthenticated. */
-  #refuse({ from }: Arrival, socket: Socket, refusal: Refusal, principal?: Holder): void {
+  #refuse(
+    { from }: IncomingConnection,
+    socket: Socket,
+    refusal: Refusal,
+    principal?: CertificateHolder,
+  ): void {
     const { identity, ports } = this.security;
-    ports.audit.record({ audit: 'refused', principal, from, message: refusal.why });
-    socket.end(refusalLine(identity.holder.name, refusal));
+    ports.audit.record({ audit: 'refused', principal, from, message: refusal.reason });
+    socket.end(formatRefusal(identity.holder.name, refusal));
     socket.once(
       'close',
       ports.timers.after(LINGER_MS, () => socket.destroy()),
     );
   }
 
-  #accept(arrival: Arrival, socket: Socket, principal: Holder | undefined): void {
+  #accept(
+    incoming: IncomingConnection,
+    socket: Socket,
+    principal: CertificateHolder | undefined,
+  ): void {
     const { connections, ports } = this.security;
-    const { from, tcp } = arrival;
+    const { from, tcp } = incoming;
     if (tcp.destroyed) return;
-    this.#strangers.remove(arrival);
+    this.#unauthenticated.remove(incoming);
     // grpc-js can drain only all the connections of an injector together, so each connection gets
     // its own. "Insecure" means that grpc-js adds no TLS of its own.
     const injector = this.grpc.createConnectionInjector(ServerCredentials.createInsecure());
@@ -199,7 +218,7 @@ export class Listener {
       },
       destroy: () => void socket.destroy(),
     };
-    arrival.connection = connection;
+    incoming.connection = connection;
     connections.add(connection);
     tcp.once('close', () => {
       connections.remove(connection);

@@ -1,21 +1,21 @@
 import { invalidArgument } from '../../core/errors.js';
 import type { CertificateReport, IdentityReport } from '../messages/reports.js';
 import {
-  endsSoon,
+  expiresSoon,
   NODE_ROLE,
-  publicKeyOf,
-  toSecond,
-  validityOf,
+  exportPublicKey,
+  formatCertificateTime,
+  parseValidity,
   type Validity,
 } from './certificate.js';
-import { Connections, fromOf, type SecurityPorts } from './connections.js';
+import { ConnectionRegistry, remoteEndpointOf, type SecurityPorts } from './connection-registry.js';
 import type { DialOptions } from './dial.js';
-import { problemOf, type Identity } from './identity.js';
+import { findIdentityProblem, type Identity } from './identity.js';
 import type { IdentitySource } from './identity-source.js';
 
 /** The limit on certificates and client addresses in a status report, which must stay small. */
 const MAX_REPORTED = 64;
-const WARN_AGAIN_MS = 86_400_000;
+const WARNING_INTERVAL_MS = 86_400_000;
 
 /** Throws INVALID_ARGUMENT unless the identity belongs to this node and is currently valid. */
 export function checkNodeIdentity(
@@ -26,7 +26,7 @@ export function checkNodeIdentity(
   const { cluster, role, name } = identity.holder;
   const problem =
     role === NODE_ROLE && name === self.node && cluster === self.cluster
-      ? problemOf(identity, nowMs)
+      ? findIdentityProblem(identity, nowMs)
       : `it belongs to ${role} ${name} of cluster ${cluster}, not to node ${self.node} of cluster ${self.cluster}`;
   if (problem !== undefined) throw invalidArgument('identity', `${label}: ${problem}`);
 }
@@ -37,7 +37,7 @@ export function checkNodeIdentity(
  * certificates that expire soon.
  */
 export class NodeSecurity {
-  readonly connections: Connections;
+  readonly connections: ConnectionRegistry;
   readonly #source: IdentitySource;
   #identity: Identity;
   #problem: string | undefined;
@@ -52,7 +52,7 @@ export class NodeSecurity {
   ) {
     this.#source = source;
     this.#identity = source.identity;
-    this.connections = new Connections(ports);
+    this.connections = new ConnectionRegistry(ports);
   }
 
   get identity(): Identity {
@@ -73,17 +73,17 @@ export class NodeSecurity {
    */
   watch(): () => void {
     const { timers, limits, revocations } = this.ports;
-    const look = (): void => {
-      this.#followFile();
-      this.connections.retireEnding();
-      this.#warn();
+    const check = (): void => {
+      this.#reloadIdentity();
+      this.connections.retireExpiring();
+      this.#warnAboutExpiry();
     };
-    look();
+    check();
     this.connections.destroyRevoked();
-    const stopLooking = timers.every(limits.lookMs, look);
+    const stopChecking = timers.every(limits.checkIntervalMs, check);
     const stopListening = revocations.onChange(() => this.connections.destroyRevoked());
     return () => {
-      stopLooking();
+      stopChecking();
       stopListening();
     };
   }
@@ -100,9 +100,9 @@ export class NodeSecurity {
         if (nodeId !== undefined && principal.name !== nodeId) {
           return `it is node ${principal.name}, not ${nodeId}`;
         }
-        const refusal = this.connections.refusalOf(principal);
-        if (refusal !== undefined) return refusal.why;
-        const from = fromOf(socket);
+        const refusal = this.connections.checkAdmission(principal);
+        if (refusal !== undefined) return refusal.reason;
+        const from = remoteEndpointOf(socket);
         // Only the server side can drain a connection, so draining closes it. Calls in flight fail,
         // and clients retry them.
         const destroy = (): void => void socket.destroy();
@@ -124,15 +124,15 @@ export class NodeSecurity {
       issuedAtMs: this.#identity.holder.notBeforeMs,
       insecure: this.allowPlain,
       stale: this.#problem ?? '',
-      certificates: this.#certificates(),
+      certificates: this.#listCertificates(),
       plainClients: [...plain]
         .slice(0, MAX_REPORTED)
         .map(([address, connections]) => ({ address, connections })),
     };
   }
 
-  #followFile(): void {
-    const before = this.#identity;
+  #reloadIdentity(): void {
+    const previous = this.#identity;
     this.#identity = this.#source.refresh();
     const { holder: principal, roots } = this.#identity;
     const { problem, label } = this.#source;
@@ -142,47 +142,49 @@ export class NodeSecurity {
       record(`cannot take ${label}: ${problem}. The identity before it stays in use`);
     }
     this.#problem = problem;
-    if (this.#identity === before) return;
-    record(`took a new identity from ${label}, valid until ${toSecond(principal.notAfterMs)}`);
-    const trusted = new Set(roots.map(publicKeyOf));
+    if (this.#identity === previous) return;
+    record(
+      `took a new identity from ${label}, valid until ${formatCertificateTime(principal.notAfterMs)}`,
+    );
+    const trusted = new Set(roots.map(exportPublicKey));
     // If a root CA was removed, every connection must authenticate again. Otherwise only other
     // nodes reconnect, to see the new certificate.
-    if (before.roots.every((root) => trusted.has(publicKeyOf(root))))
+    if (previous.roots.every((root) => trusted.has(exportPublicKey(root))))
       this.connections.retireNodes();
     else this.connections.retireAll();
   }
 
-  #warn(): void {
+  #warnAboutExpiry(): void {
     const nowMs = this.ports.clock.monotonicMs();
-    const before = this.#warnedAtMs;
+    const previous = this.#warnedAtMs;
     this.#warnedAtMs = new Map();
-    for (const { role, name, endsAtMs, soon } of this.#certificates()) {
+    for (const { role, name, endsAtMs, soon } of this.#listCertificates()) {
       if (!soon) continue;
       const who = `${role}/${name}`;
-      const lastMs = before.get(who) ?? -Infinity;
-      const isDue = nowMs - lastMs >= WARN_AGAIN_MS;
+      const lastMs = previous.get(who) ?? -Infinity;
+      const isDue = nowMs - lastMs >= WARNING_INTERVAL_MS;
       this.#warnedAtMs.set(who, isDue ? nowMs : lastMs);
       if (!isDue) continue;
       this.ports.log.warn(
         { event: 'identity.ending', who, endsAtMs },
-        `the certificate of ${name} is valid only until ${toSecond(endsAtMs)}. Renew it: kvctl cert renew`,
+        `the certificate of ${name} is valid only until ${formatCertificateTime(endsAtMs)}. Renew it: kvctl cert renew`,
       );
     }
   }
 
   /** Lists the earliest-expiring certificate of each name. Those that expire soon come first. */
-  #certificates(): CertificateReport[] {
+  #listCertificates(): CertificateReport[] {
     const nowMs = this.ports.clock.wallMs();
     const { holder, issuers } = this.#identity;
-    const first = new Map<string, CertificateReport>();
+    const earliest = new Map<string, CertificateReport>();
     const note = (role: string, name: string, validity: Validity): void => {
       const endsAtMs = validity.notAfterMs;
-      if (endsAtMs >= (first.get(`${role}/${name}`)?.endsAtMs ?? Infinity)) return;
-      first.set(`${role}/${name}`, { role, name, endsAtMs, soon: endsSoon(validity, nowMs) });
+      if (endsAtMs >= (earliest.get(`${role}/${name}`)?.endsAtMs ?? Infinity)) return;
+      earliest.set(`${role}/${name}`, { role, name, endsAtMs, soon: expiresSoon(validity, nowMs) });
     };
     for (const each of [holder, ...this.connections.holders()]) note(each.role, each.name, each);
-    for (const issuer of issuers) note('ca', 'ca', validityOf(issuer));
-    return [...first.values()]
+    for (const issuer of issuers) note('ca', 'ca', parseValidity(issuer));
+    return [...earliest.values()]
       .sort((a, b) => Number(b.soon) - Number(a.soon) || a.endsAtMs - b.endsAtMs)
       .slice(0, MAX_REPORTED);
   }

@@ -12,34 +12,34 @@ export interface Refusal {
    * attempt may succeed.
    */
   readonly kind: 'refused' | 'is full';
-  readonly why: string;
+  readonly reason: string;
 }
 
-const LINE = /^[\w.-]{1,64} (refused|is full): [ -~]{1,400}/;
+const REFUSAL_LINE = /^[\w.-]{1,64} (refused|is full): [ -~]{1,400}/;
 
 /**
  * The signal that the node has no capacity for a handshake: the fatal TLS alert `internal_error`,
  * and the error code that OpenSSL reports for it. Before a handshake, a TLS client understands
  * nothing else.
  */
-export const NO_ROOM = {
+export const OVERLOAD_ALERT = {
   alert: Buffer.from('15030300020250', 'hex'),
   code: 'ERR_SSL_TLSV1_ALERT_INTERNAL_ERROR',
 };
 
 /** A TLS alert cannot carry a reason, so the node sends a line of text. */
-export function refusalLine(nodeId: string, { kind, why }: Refusal): string {
-  return `${nodeId} ${kind}: ${why}\n`;
+export function formatRefusal(nodeId: string, { kind, reason }: Refusal): string {
+  return `${nodeId} ${kind}: ${reason}\n`;
 }
 
 /**
  * Parses the first bytes from a node. Returns the error that they describe, or undefined if they
  * are not a refusal.
  */
-export function refusalIn(bytes: Buffer, endpoint: string): KvError | undefined {
+export function parseRefusal(bytes: Buffer, endpoint: string): KvError | undefined {
   const text = bytes.toString('latin1');
-  const match = LINE.exec(text);
-  if (match === null) return http1In(text, endpoint);
+  const match = REFUSAL_LINE.exec(text);
+  if (match === null) return detectHttp1Response(text, endpoint);
   const code = match[1] === 'refused' ? 'UNAUTHENTICATED' : 'OVERLOADED';
   return new KvError(code, match[0], { node: endpoint });
 }
@@ -48,7 +48,7 @@ export function refusalIn(bytes: Buffer, endpoint: string): KvError | undefined 
  * Returns an error if the text is an HTTP/1 response, from a web server or proxy that does not
  * support HTTP/2 on this port.
  */
-function http1In(text: string, endpoint: string): KvError | undefined {
+function detectHttp1Response(text: string, endpoint: string): KvError | undefined {
   const status = /^HTTP\/1\.[01] ([ -~]{3,60})/.exec(text)?.[1];
   if (status === undefined) return undefined;
   const server = /^server: *([ -~]{1,60})/im.exec(text)?.[1] ?? 'a web server or proxy';

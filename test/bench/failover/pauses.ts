@@ -6,7 +6,7 @@ import { EtcdCluster } from '../speed/etcd.js';
 import type { Processes } from '../speed/processes.js';
 import { tell } from '../speed/turns.js';
 import { kvctlOk } from '../../support/kvctl.js';
-import { NODES, type Fault, type Stage } from './stage.js';
+import { NODES, type Fault, type FaultyCluster } from './faulty-cluster.js';
 
 /** Long, to show that no pause depends on it. */
 const TIMEOUT_MS = 30_000;
@@ -93,12 +93,12 @@ async function timed(row: string, call: () => Promise<unknown>): Promise<Timed> 
  * does, meets each fault there.
  */
 export async function measurePauses(
-  stage: Stage,
+  cluster: FaultyCluster,
   rows: readonly string[],
   faults: readonly Fault[],
   faultMs: number,
 ): Promise<Pause[]> {
-  const { endpoints } = stage.cluster;
+  const { endpoints } = cluster.cluster;
   const open = () =>
     connect({ endpoints, codec: jsonCodec as Codec<number>, timeoutMs: TIMEOUT_MS });
   const filler = await open();
@@ -125,7 +125,7 @@ export async function measurePauses(
       await sleep(REST_MS);
       tell(`${fault}: n${victim + 1}`);
       const fromMs = performance.now();
-      const end = await stage.begin(fault, victim);
+      const end = await cluster.begin(fault, victim);
       await sleep(faultMs);
       // Starting kvctl takes the cores from the steady callers, so their time is over by then.
       const toMs = performance.now();

@@ -1,7 +1,7 @@
 import { randomBytes } from 'node:crypto';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { tell } from '../speed/turns.js';
-import { NODES, SLOWED_BY_MS, type Stage } from './stage.js';
+import { NODES, SLOWED_BY_MS, type FaultyCluster } from './faulty-cluster.js';
 
 const WARM_UP_MS = 1_000;
 const BLOCKED_MS = 300;
@@ -14,7 +14,7 @@ interface Load {
   /** Added to every message of a node, from the start. */
   readonly delayMs?: number;
   /** Happens after the warm-up. */
-  readonly event?: (stage: Stage) => unknown;
+  readonly event?: (cluster: FaultyCluster) => unknown;
 }
 
 /** None of these is a reason to send a request twice. Half of the requests are puts, half gets. */
@@ -31,7 +31,7 @@ const LOADS: Readonly<Record<string, Load>> = {
   'all-slow': {
     callers: 200,
     valueBytes: 256,
-    event: (stage) => stage.inject(NODES, { delayMs: SLOWED_BY_MS }),
+    event: (cluster) => cluster.inject(NODES, { delayMs: SLOWED_BY_MS }),
   },
 };
 
@@ -47,11 +47,15 @@ export interface Storm {
   readonly hedgedByNodes: number;
 }
 
-export async function measureStorm(stage: Stage, row: string, durationMs: number): Promise<Storm> {
+export async function measureStorm(
+  cluster: FaultyCluster,
+  row: string,
+  durationMs: number,
+): Promise<Storm> {
   tell(row);
   const { callers, valueBytes, pageKeys = 0, delayMs = 0, event } = LOADS[row] as Load;
-  const end = await stage.inject(NODES, { delayMs });
-  const kv = await stage.cluster.connect();
+  const end = await cluster.inject(NODES, { delayMs });
+  const kv = await cluster.cluster.connect();
   const value = randomBytes(valueBytes);
   await kv.putMany(Array.from({ length: pageKeys }, (_, i) => [`${row}/${i}`, value]));
   const scan = async (): Promise<void> => {
@@ -68,15 +72,15 @@ export async function measureStorm(stage: Stage, row: string, durationMs: number
     }
   });
   await sleep(WARM_UP_MS);
-  const byNodes = await stage.hedges();
+  const byNodes = await cluster.hedges();
   const bySdk = kv.cluster().hedgedRequests;
   counts.requests = 0;
-  await event?.(stage);
+  await event?.(cluster);
   await sleep(durationMs);
   ending.abort();
   await Promise.all(calling);
   const hedgedBySdk = kv.cluster().hedgedRequests - bySdk;
   await end();
   await kv.close();
-  return { row, ...counts, hedgedBySdk, hedgedByNodes: (await stage.hedges()) - byNodes };
+  return { row, ...counts, hedgedBySdk, hedgedByNodes: (await cluster.hedges()) - byNodes };
 }

@@ -123,7 +123,7 @@ export class EtcdCluster implements Store {
     return this.#ask({ ...task, ...data, durationMs, through });
   }
 
-  /** Begins at once. `longestMs` is the longest time from a first attempt to the next success. */
+  /** Begins at once. `maxDeadlineMs` is the longest time from a first attempt to the next success. */
   steady(caller: Steady): Promise<Seen & { readonly longestMs: number }> {
     const usual = { inFlight: 1, keys: 1, valueBytes: 256, pauseMs: 1, through: NODES };
     return this.#ask({ ...usual, ...caller });

@@ -10,7 +10,7 @@ export interface Row extends Task {
 }
 
 /** Rows that are measured on the same stores. */
-export interface Stage extends Data {
+export interface RowGroup extends Data {
   readonly rows: readonly Row[];
   readonly hasRedis?: true;
 }
@@ -36,13 +36,13 @@ const MANY = { connections: 64, inFlight: 64 };
 const MANY_MIX = row('mix-64', 'QUORUM', 'mix', MANY);
 const ONE_KEY = row('one-key', 'LINEARIZABLE', 'put', { inFlight: 64 });
 
-export function stagesOf(keys: number): Stage[] {
-  const large = (name: string, size: string, valueBytes: number, inFlight: number): Stage => ({
+export function createRowGroups(keys: number): RowGroup[] {
+  const large = (name: string, size: string, valueBytes: number, inFlight: number): RowGroup => ({
     keys: Math.max(inFlight, Math.ceil(Math.min(2 ** 27, keys * VALUE_BYTES) / valueBytes)),
     valueBytes,
     rows: [{ ...PUT, name, work: `${PUT.work}, ${size}`, inFlight, length: 2 }],
   });
-  const documents = (kib: number): Stage => {
+  const documents = (kib: number): RowGroup => {
     const size = `${kib} KiB of JSON`;
     const stage = large(`put-${kib}k`, size, kib * 1024, 64);
     const get = { ...GET, name: `get-${kib}k`, work: `${GET.work}, ${size}`, inFlight: 64 };

@@ -1,11 +1,11 @@
 import { MIN_MEMORY_BYTES, planMemory } from '../../../src/core/memory-plan.js';
 import type { Kv } from '../../../src/index.js';
-import { INDEX_BYTES_A_KEY } from '../../../src/replica/cache/key-index.js';
+import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
 import { below, keyOf, mustExist, someValue } from '../speed/callers.js';
 import type { Data } from '../speed/task.js';
 
 const VALUE_BYTES = 1_000;
-const INDEX_KEYS = Math.floor(planMemory(MIN_MEMORY_BYTES).indexBytes / INDEX_BYTES_A_KEY);
+const INDEX_KEYS = Math.floor(planMemory(MIN_MEMORY_BYTES).indexBytes / INDEX_BYTES_PER_KEY);
 const SESSIONS = 20_000;
 /** The only keys that the workloads add for good. */
 export const REPORTS = 60;

@@ -2,20 +2,20 @@ import { expect, test } from 'vitest';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { Revocations } from '../../../src/core/access/revocations.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
-import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE, type NodeResponse } from '../../../src/io/messages/link.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { AccessWatch } from '../../../src/maintenance/access-watch.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { text, version } from '../../support/fake-node.js';
 
-const NO_QUORUM: NodeAnswer = { ...SUCCEEDED, code: 'NO_QUORUM' };
+const NO_QUORUM: NodeResponse = { ...SUCCESS_RESPONSE, code: 'NO_QUORUM' };
 
-function found(wallMs: number, value: string): NodeAnswer {
+function found(wallMs: number, value: string): NodeResponse {
   const fields = { version: version(wallMs), tombstone: value === '', value: text(value) };
-  return { ...SUCCEEDED, record: encodeRecord(ACCESS_KEY, fields) };
+  return { ...SUCCESS_RESPONSE, record: encodeRecord(ACCESS_KEY, fields) };
 }
 
-function revoking(wallMs: number, name: string): NodeAnswer {
+function revoking(wallMs: number, name: string): NodeResponse {
   return found(wallMs, `{"format":1,"revoked":{"${name}":"2020-01-01T00:00:00Z"}}`);
 }
 
@@ -29,10 +29,12 @@ class Machine {
   watch = this.#start();
 
   get revoked(): string[] {
-    return ['a', 'b'].filter((name) => this.#revocations.refusalOf({ name, notBeforeMs: 0 }));
+    return ['a', 'b'].filter((name) =>
+      this.#revocations.findRejectionReason({ name, notBeforeMs: 0 }),
+    );
   }
 
-  reads(answer: NodeAnswer): Promise<void> {
+  reads(answer: NodeResponse): Promise<void> {
     this.#answer = answer;
     return this.time.advance(1_000);
   }
@@ -65,7 +67,13 @@ class Machine {
 test('a record that is absent, older, deleted or invalid never replaces the rules', async () => {
   const node = new Machine();
   await node.reads(revoking(5, 'a'));
-  for (const answer of [NO_QUORUM, SUCCEEDED, revoking(4, 'b'), found(6, ''), found(7, '{')]) {
+  for (const answer of [
+    NO_QUORUM,
+    SUCCESS_RESPONSE,
+    revoking(4, 'b'),
+    found(6, ''),
+    found(7, '{'),
+  ]) {
     await node.reads(answer);
     await node.restart();
     expect([node.revoked, node.watch.roles?.has('admin')]).toEqual([['a'], true]);
@@ -75,7 +83,7 @@ test('a record that is absent, older, deleted or invalid never replaces the rule
 });
 
 test.each([
-  ['no record', SUCCEEDED],
+  ['no record', SUCCESS_RESPONSE],
   ['an invalid record, which an admin must be able to replace', found(1, '{')],
 ])('a new node has roles once a quorum has shown it %s', async (_, answer) => {
   const node = new Machine();

@@ -1,23 +1,27 @@
 import { status } from '@grpc/grpc-js';
 import { expect, test, vi } from 'vitest';
 import { Revocations } from '../../../src/core/access/revocations.js';
-import { rolesOf, type Roles } from '../../../src/core/access/roles.js';
+import { buildRoles, type Roles } from '../../../src/core/access/roles.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { AuditLog } from '../../../src/io/audit-log.js';
-import { PLAIN, type NodeGroupPoll, type NodeScan } from '../../../src/io/messages/link.js';
+import {
+  DEFAULT_CALL_OPTIONS,
+  type NodeGroupPoll,
+  type NodeScan,
+} from '../../../src/io/messages/link.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { checkAccessChange } from '../../../src/wire/access/access-change.js';
 import { Gate } from '../../../src/wire/access/gate.js';
 import { Guard } from '../../../src/wire/access/guard.js';
 import { GuardedBackend } from '../../../src/wire/access/guarded-backend.js';
-import { KV_RIGHTS } from '../../../src/wire/access/method-rules.js';
+import { KV_PERMISSIONS } from '../../../src/wire/access/method-rules.js';
 import { KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { FakeCoordinator, recordOf, text, welcomeOf } from '../../support/fake-node.js';
 
 const { clock, timers } = createVirtualTime();
 const reading = (prefix: string): Roles =>
-  rolesOf(new Map([['orders', { read: [prefix], write: [] }]]));
+  buildRoles(new Map([['orders', { read: [prefix], write: [] }]]));
 
 function guardOf(role: string, roles: () => Roles | undefined): Guard {
   const principal = { role, name: 'shop', serial: '1', notBeforeMs: 0 };
@@ -33,12 +37,12 @@ test('a call on a connection that the node does not know reaches no handler', ()
       nodeId: 'n1',
       callerOf: () => undefined,
       access: undefined,
-      servicesFor: () => ({ get }),
+      createServices: () => ({ get }),
       clock,
     },
     {} as never,
   );
-  const handlers = gate.before(KV_SERVICE, KV_RIGHTS, (kv) => kv);
+  const handlers = gate.wrapService(KV_SERVICE, KV_PERMISSIONS, (kv) => kv);
   handlers['get']?.({ getPeer: () => 'a:1' } as never, callback);
   expect(callback.mock.calls).toMatchObject([[{ code: status.UNAUTHENTICATED }]]);
   expect(get).not.toHaveBeenCalled();
@@ -99,7 +103,7 @@ test('a revocation that was stored while clocks were ahead blocks no later chang
   const value = text(JSON.stringify({ format: 1, revoked }));
   const after = JSON.stringify({ format: 1, revoked: { ...revoked, till: new Date(0) } });
   const options = {
-    ...PLAIN,
+    ...DEFAULT_CALL_OPTIONS,
     level: 'LINEARIZABLE' as const,
     expect: encodeExpectation({ kind: 'value', value }),
   };
@@ -110,7 +114,10 @@ test('a revocation that was stored while clocks were ahead blocks no later chang
 });
 
 test('the record cannot be changed while a member would ignore it', () => {
-  const put = { record: text(''), options: { ...PLAIN, level: 'LINEARIZABLE' as const } };
+  const put = {
+    record: text(''),
+    options: { ...DEFAULT_CALL_OPTIONS, level: 'LINEARIZABLE' as const },
+  };
   expect(() => checkAccessChange(put, welcomeOf(), ['n2'])).toThrow(
     'the release on n2 would ignore',
   );

@@ -19,7 +19,7 @@ import { askAs } from '../../support/unary-calls.js';
 import { endOf, GET, greet, HELLO, openRaw, send } from '../../unit/wire/raw-client.js';
 import { accessBytes, codeOf, collect, setAccess } from '../../support/set-access.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
-import { QueuePlace } from '../../../src/client/locks/lease-queue.js';
+import { QueuePlace } from '../../../src/client/locks/queue-place.js';
 
 const ROLES = {
   orders: { read: ['config/', 'election/seen'], write: ['orders/', 'lock/own', 'election/own'] },
@@ -234,10 +234,10 @@ test('a lock and an election need the right to their own key', async () => {
 test('a place in the queue of a lock needs the right to write it', async () => {
   await using kv = await sdkAs('orders');
   const turnAt = (key: string) =>
-    new QueuePlace(connectionOf(kv), text(key)).turn(30_000, new AbortController().signal);
+    new QueuePlace(connectionOf(kv), text(key)).waitForTurn(30_000, new AbortController().signal);
   await expect
     .poll(() => turnAt('lock/own/free'), { timeout: 30_000 })
-    .toMatchObject({ isPassed: false });
+    .toMatchObject({ isHandedOver: false });
   expect(await turnAt('election/seen')).toBe('no queue');
 });
 

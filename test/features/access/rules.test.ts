@@ -7,7 +7,7 @@ import {
 } from '../../../src/core/access/access-record.js';
 import { Grant } from '../../../src/core/access/grant.js';
 import { Revocations } from '../../../src/core/access/revocations.js';
-import { rolesOf } from '../../../src/core/access/roles.js';
+import { buildRoles } from '../../../src/core/access/roles.js';
 import { isReserved, reservedKey } from '../../../src/core/reserved-keys.js';
 
 const decode = (fields: object) =>
@@ -114,20 +114,20 @@ test('a replaced rate limit and a shortened revocation are described with their 
 test('a revocation refuses the earlier certificates of its name only', () => {
   const revocations = new Revocations();
   revocations.replace(new Map([['shop', 2_000]]));
-  expect(revocations.refusalOf({ name: 'shop', notBeforeMs: 1_000 })).toMatch(
+  expect(revocations.findRejectionReason({ name: 'shop', notBeforeMs: 1_000 })).toMatch(
     /:02\.000Z.*:01\.000Z/,
   );
-  expect(revocations.refusalOf({ name: 'shop', notBeforeMs: 2_000 })).toBeUndefined();
-  expect(revocations.refusalOf({ name: 'other', notBeforeMs: 1_000 })).toBeUndefined();
+  expect(revocations.findRejectionReason({ name: 'shop', notBeforeMs: 2_000 })).toBeUndefined();
+  expect(revocations.findRejectionReason({ name: 'other', notBeforeMs: 1_000 })).toBeUndefined();
 });
 
 test('at twice its rate for 5 s a role gets its rate and one burst, however often the record changes', () => {
-  let roles = rolesOf(limitedTo(100));
+  let roles = buildRoles(limitedTo(100));
   let allowed = 0;
   for (let nowMs = 0; nowMs <= 5_000; nowMs += 5) {
-    roles = rolesOf(limitedTo(100), roles);
-    if (roles.get('a')?.rate?.take(nowMs) === true) allowed += 1;
+    roles = buildRoles(limitedTo(100), roles);
+    if (roles.get('a')?.rate?.tryAcquire(nowMs) === true) allowed += 1;
   }
   expect(allowed).toBe(600);
-  expect(rolesOf(limitedTo(7), roles).get('a')?.rate?.perSecond).toBe(7);
+  expect(buildRoles(limitedTo(7), roles).get('a')?.rate?.perSecond).toBe(7);
 });

@@ -1,9 +1,9 @@
 import { readFileSync, renameSync, rmSync, truncateSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
-import { verdictOn } from '../../../cli/commands/repair/verify.js';
+import { checkVerification } from '../../../cli/commands/repair/verify.js';
 import type { KvError } from '../../../src/index.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { Scrub } from '../../../src/maintenance/scrub.js';
 import {
@@ -65,7 +65,7 @@ async function collectMessages(): Promise<string[]> {
   walked.walkGate = Promise.reject(new StoreError('failed', 'Input/output error'));
   await openTestReplica(walked, { log });
   const opener = {
-    ...memoryStoreOpener(),
+    ...createMemoryStoreOpener(),
     open: () => Promise.reject(new StoreError('corrupt', 'no manifest')),
     setAside: () => Promise.reject(new StoreError('full', 'no room')),
   };
@@ -183,7 +183,8 @@ test('a node whose volume is late, beside a dead one, is told to mount it before
 test('the file that verify names can be deleted, and the node keeps its keys', async () => {
   await using cluster = await startWithData(1);
   const found = { summary: {}, disks: [{ node: 'n1', misread: 1 }] };
-  const advice = verdictOn(found as unknown as Parameters<typeof verdictOn>[0])?.advice ?? '';
+  const advice =
+    checkVerification(found as unknown as Parameters<typeof checkVerification>[0])?.advice ?? '';
   await cluster.node().stop();
   rmSync(join(folderOf(cluster, 'n1'), adviceIn(advice, /delete the file (\S+) in its data/)));
   await cluster.node().start();

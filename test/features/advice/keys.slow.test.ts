@@ -9,7 +9,7 @@ import {
 } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
-import { deleteUnder } from '../../../cli/commands/keys/del.js';
+import { deleteByPrefix } from '../../../cli/commands/keys/del.js';
 import { bytesCodec } from '../../../src/client/codec.js';
 import { connect, json, type Kv, type KvError } from '../../../src/index.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
@@ -232,7 +232,7 @@ describe('a restore over other data', () => {
 test('a del --prefix that was interrupted deletes the rest when repeated, and no other key', async () => {
   await kv.putMany(Array.from({ length: 1_001 }, (_, i) => [`k/${i}`, 'v'] as const));
   await putAll({ k0: 'stays' });
-  const stopped = deleteUnder(
+  const stopped = deleteByPrefix(
     kv.withCodec(bytesCodec),
     Buffer.from('k/'),
     AbortSignal.abort('SIGINT'),

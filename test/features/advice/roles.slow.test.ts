@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
-import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { eventually } from '../../support/eventually.js';
 import { text as bytes } from '../../support/fake-node.js';
@@ -92,7 +92,7 @@ test.each<[string, () => Promise<string>]>([
       await cluster.node().stop();
       const version = { wallMs: Date.now(), logical: 0, writerHi: 1, writerLo: 1 };
       const record = encodeRecord(ACCESS_KEY, { version, tombstone: false, value: bytes('{') });
-      const store = await levelStoreOpener(join(cluster.folder, 'n1')).open();
+      const store = await createLevelStoreOpener(join(cluster.folder, 'n1')).open();
       await store.batch().put(recordKey(ACCESS_KEY), record).commit({ sync: true });
       await store.close();
       await cluster.node().start({ 'max-drift-ms': 200 });

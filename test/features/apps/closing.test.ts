@@ -5,7 +5,7 @@ import { quorateStore } from '../../../src/adapters/express-session.js';
 import { KeyvQuorate } from '../../../src/adapters/keyv.js';
 import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import type { Kv } from '../../../src/index.js';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 
@@ -63,8 +63,8 @@ const CALLS: Record<string, (kv: Kv<string>) => Promise<unknown>[]> = {
 };
 
 test.each(Object.entries(CALLS))('close drains %s, and refuses the same later', (_, makeCalls) =>
-  onStage(3, {}, async (stage) => {
-    const { kv } = await clientOn(stage, 'closing');
+  withSimCluster(3, {}, async (sim) => {
+    const { kv } = await clientOn(sim, 'closing');
     await kv.transaction().put('old/1', 'v').put('old/2', 'v').put('old/3', 'v').commit();
     const [early, closing, late] = [makeCalls(kv), kv.close(), makeCalls(kv)];
     const refusals = late.map((call) => expect(call).rejects.toThrow('has been closed'));
@@ -73,8 +73,8 @@ test.each(Object.entries(CALLS))('close drains %s, and refuses the same later', 
 );
 
 test('a session that is touched and destroyed just before close is gone', () =>
-  onStage(3, {}, async (stage) => {
-    const [{ kv }, other] = [await clientOn(stage, 'closing'), await clientOn(stage, 'other')];
+  withSimCluster(3, {}, async (sim) => {
+    const [{ kv }, other] = [await clientOn(sim, 'closing'), await clientOn(sim, 'other')];
     const store = sessionsOf(kv);
     await store.set();
     await Promise.allSettled([store.touch(), store.destroy(), kv.close()]);

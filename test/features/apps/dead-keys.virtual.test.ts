@@ -1,22 +1,22 @@
 import { expect, test } from 'vitest';
-import { prefixOf } from '../../../src/client/pattern-context.js';
+import { buildPatternPrefix } from '../../../src/client/pattern-context.js';
 import type { Kv, ScanOptions } from '../../../src/index.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 
 type Pages = (work: () => Promise<unknown>) => Promise<number[]>;
 
 /** `pages` tells how many entries each request of a scan has asked for. */
 function withPages(scene: (kv: Kv<string>, pages: Pages) => Promise<void>): Promise<void> {
-  return onStage(3, { longestRequestMs: 600_000 }, async (stage) => {
+  return withSimCluster(3, { maxRequestMs: 600_000 }, async (sim) => {
     const limits: number[] = [];
-    const kv = await connectTo(stage.world, 'scanner', (link, request, signal) => {
+    const kv = await connectTo(sim.world, 'scanner', (link, request, signal) => {
       if (request.kind === 'scan') limits.push(request.limit);
-      return link.page(request, signal);
+      return link.fetchPage(request, signal);
     });
     await scene(kv, async (work) => {
-      await stage.sleep(100);
+      await sim.sleep(100);
       limits.length = 0;
       await work();
       return [...limits];
@@ -57,7 +57,7 @@ test('behind deleted and expired keys, a limit costs at most one small request m
 
 test('a new worker and stats pass finished jobs in few requests', () =>
   withPages(async (kv, pages) => {
-    const jobs = kv.namespace(`${prefixOf('queue', 'q')}job/`);
+    const jobs = kv.namespace(`${buildPatternPrefix('queue', 'q')}job/`);
     await jobs.batch(upTo(11_000).map((n) => ({ type: 'delete', key: `00000000${nameOf(n)}` })));
     const queue = kv.queue<string>('q');
     await queue.add('last');

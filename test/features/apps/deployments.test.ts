@@ -1,71 +1,71 @@
 import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
 import type { Job, Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn, type Client } from './sim-client.js';
 
-function scene(play: (kv: Kv<string>, stage: Stage) => Promise<void>): Promise<void> {
-  return onStage(1, {}, async (stage) => play(await stage.connect(), stage));
+function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
+  return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
 }
 
 const never = () => new Promise<void>(() => {});
 
 /** Leaves these jobs of the queue `q` claimed by a process that has died, for 500 ms. */
-async function crashWith(stage: Stage, jobs: readonly string[]): Promise<void> {
-  const { kv, process } = await clientOn(stage, 'crashing');
+async function crashWith(sim: SimCluster, jobs: readonly string[]): Promise<void> {
+  const { kv, process } = await clientOn(sim, 'crashing');
   for (const job of jobs) await kv.queue('q').add(job);
   let begun = 0;
   kv.queue('q').work(() => (begun++, never()), { concurrency: jobs.length, leaseMs: 500 });
-  await stage.until(() => begun === jobs.length);
+  await sim.until(() => begun === jobs.length);
   process.kill(false);
 }
 
 describe('at the deadline of stop', () => {
-  const ends: [string, (signal: AbortSignal, stage: Stage) => Promise<unknown>][] = [
+  const ends: [string, (signal: AbortSignal, sim: SimCluster) => Promise<unknown>][] = [
     ['throws', (signal) => once(signal, 'abort').then(() => signal.throwIfAborted())],
     ['returns', (signal) => once(signal, 'abort')],
-    ['returns late', (signal, stage) => once(signal, 'abort').then(() => stage.sleep(800))],
+    ['returns late', (signal, sim) => once(signal, 'abort').then(() => sim.sleep(800))],
     ['goes on', never],
   ];
 
   test.each(ends)(
     'the jobs of a handler that %s go back, and run again together as first attempts',
     (_, end) =>
-      scene(async (kv, stage) => {
+      scene(async (kv, sim) => {
         const queue = kv.queue('q');
         for (const n of upTo(8)) await queue.add(n, n % 2 === 0 ? { id: `${n}` } : {});
         const options = { concurrency: 16 };
-        const old = await clientOn(stage, 'old');
+        const old = await clientOn(sim, 'old');
         const signals: AbortSignal[] = [];
         const worker = old.kv
           .queue('q')
-          .work((_n, { signal }) => signals.push(signal) && end(signal, stage), options);
-        await stage.until(() => signals.length === 8);
+          .work((_n, { signal }) => signals.push(signal) && end(signal, sim), options);
+        await sim.until(() => signals.length === 8);
         let isStopped = false;
         void worker.stop({ timeoutMs: 2_000 }).then(() => (isStopped = true));
-        expect(await stage.until(() => signals.every((one) => one.aborted))).toBeGreaterThan(1_900);
-        expect(await stage.until(() => isStopped)).toBeLessThan(1_100);
+        expect(await sim.until(() => signals.every((one) => one.aborted))).toBeGreaterThan(1_900);
+        expect(await sim.until(() => isStopped)).toBeLessThan(1_100);
         old.process.kill(false);
 
         const attempts: number[] = [];
         queue.work((_n, { attempt }) => attempts.push(attempt) && never(), options);
-        expect(await stage.until(() => attempts.length === 8)).toBeLessThan(500);
+        expect(await sim.until(() => attempts.length === 8)).toBeLessThan(500);
         expect(attempts).toEqual(upTo(8).map(() => 1));
       }),
   );
 
   test.each(ends)('with retries: 0, only a throw lets a job run again: one that %s', (how, end) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const queue = kv.queue('q');
       await queue.add('charge');
       const options = { retries: 0, leaseMs: 3_000 };
       let runs = 0;
-      const old = queue.work((_, { signal }) => ++runs && end(signal, stage), options);
-      await stage.until(() => runs === 1);
+      const old = queue.work((_, { signal }) => ++runs && end(signal, sim), options);
+      await sim.until(() => runs === 1);
       await old.stop({ timeoutMs: 0 });
       queue.work(() => ++runs, options);
-      await stage.sleep(5_000);
+      await sim.sleep(5_000);
       const errors = (await all(queue.deadLetters())).map(({ error }) => error);
       const why = expect.stringContaining(how === 'goes on' ? 'died' : 'was stopped') as unknown;
       expect([runs, errors]).toEqual(how === 'throws' ? [2, []] : [1, [why]]);
@@ -73,12 +73,12 @@ describe('at the deadline of stop', () => {
   );
 
   test('a handler that ends after its job was given back leaves it to the next worker', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const queue = kv.queue('q');
       await queue.add('long');
       const jobs: Job[] = [];
-      const old = queue.work((_, job) => jobs.push(job) && stage.sleep(3_000));
-      await stage.until(() => jobs.length === 1);
+      const old = queue.work((_, job) => jobs.push(job) && sim.sleep(3_000));
+      await sim.until(() => jobs.length === 1);
       await old.stop({ timeoutMs: 0 });
       queue.work((_, job) => jobs.push(job) && never());
       await old.stop();
@@ -87,9 +87,9 @@ describe('at the deadline of stop', () => {
 });
 
 test('a job is not done if its handler returns because the lease was lost', () =>
-  scene(async (kv, stage) => {
+  scene(async (kv, sim) => {
     let isCut = false;
-    const client = await clientOn(stage, 'cut', (call, link) => isCut || link.send(call));
+    const client = await clientOn(sim, 'cut', (call, link) => isCut || link.send(call));
     await kv.queue('q').add('rows');
     const attempts: number[] = [];
     const handler = async (_: unknown, { attempt, signal }: Job): Promise<void> => {
@@ -99,72 +99,72 @@ test('a job is not done if its handler returns because the lease was lost', () =
       isCut = false;
     };
     client.kv.queue('q').work(handler, { leaseMs: 500, onError() {} });
-    await stage.until(() => attempts.length === 2);
+    await sim.until(() => attempts.length === 2);
     expect(attempts).toEqual([1, 2]);
   }));
 
 test('a step of a saga is not done if it returns because its signal has fired', () =>
-  scene(async (kv, stage) => {
+  scene(async (kv, sim) => {
     const leaving = new AbortController();
     const halfWay = kv.saga('s', [{ name: 'a', run: () => leaving.abort() }], { leaseMs: 500 });
     await expect(halfWay.run('1', 0, { signal: leaving.signal })).rejects.toThrow('stopped');
     expect(await halfWay.status('1')).toMatchObject({ done: [], failures: 0 });
-    await stage.sleep(500);
+    await sim.sleep(500);
     const whole = kv.saga('s', [{ name: 'a', run: () => 'whole' }]);
     expect(await whole.run('1', 0)).toEqual({ state: 'done', results: { a: 'whole' } });
   }));
 
 describe('the jobs of a worker that has died', () => {
   test.each([1, 200])('run one at a time, and do not hold up %i other jobs', (others) =>
-    scene(async (kv, stage) => {
-      await crashWith(stage, ['a', 'b', 'c']);
-      await stage.sleep(600);
+    scene(async (kv, sim) => {
+      await crashWith(sim, ['a', 'b', 'c']);
+      await sim.sleep(600);
       const queue = kv.queue<string>('q');
       await Promise.all(upTo(others).map(() => queue.add('new')));
       let [running, most, done] = [0, 0, 0];
       const handler = async (data: string): Promise<void> => {
         if (data !== 'new') {
           most = Math.max(most, ++running);
-          await stage.sleep(2_000);
+          await sim.sleep(2_000);
           running--;
         }
         done++;
       };
       queue.work(handler, { concurrency: 16 });
-      expect(await stage.until(() => done === others)).toBeLessThan(900);
+      expect(await sim.until(() => done === others)).toBeLessThan(900);
       await queue.add('new');
-      expect(await stage.until(() => done === others + 1)).toBeLessThan(50);
-      await stage.until(() => done === others + 4);
+      expect(await sim.until(() => done === others + 1)).toBeLessThan(50);
+      await sim.until(() => done === others + 4);
       expect(most).toBe(1);
     }),
   );
 
   test('are shared by the workers of other processes, and each runs once more', () =>
-    scene(async (kv, stage) => {
-      await crashWith(stage, ['a', 'b', 'c', 'd']);
+    scene(async (kv, sim) => {
+      await crashWith(sim, ['a', 'b', 'c', 'd']);
       const runs: string[] = [];
-      for (const one of [kv, await stage.connect()])
+      for (const one of [kv, await sim.connect()])
         one
           .queue<string>('q')
-          .work((data) => runs.push(data) && stage.sleep(1_000), { concurrency: 4 });
-      await stage.sleep(3_500);
+          .work((data) => runs.push(data) && sim.sleep(1_000), { concurrency: 4 });
+      await sim.sleep(3_500);
       expect([runs.toSorted(), await kv.count('queue/')]).toEqual([['a', 'b', 'c', 'd'], 0]);
     }));
 });
 
 test('tryAdd tells whether it has added the job, and what the job with its id is doing', () =>
-  scene(async (kv, stage) => {
+  scene(async (kv, sim) => {
     const queue = kv.queue<string>('q');
-    const other = (await stage.connect()).queue<string>('q');
+    const other = (await sim.connect()).queue<string>('q');
     const id = 'report';
     const racing = await Promise.all([queue, other, queue].map((one) => one.tryAdd('a', { id })));
     expect(racing.filter(({ added }) => added)).toEqual([{ id, added: true, state: 'waiting' }]);
     const runs: string[] = [];
-    const fail = (data: string) => stage.sleep(200).then(() => Promise.reject(new Error(data)));
+    const fail = (data: string) => sim.sleep(200).then(() => Promise.reject(new Error(data)));
     queue.work((data) => runs.push(data) && fail(data), { retries: 0 });
-    await stage.until(() => runs.length === 1);
+    await sim.until(() => runs.length === 1);
     expect(await queue.tryAdd('b', { id })).toEqual({ id, added: false, state: 'running' });
-    await stage.sleep(300);
+    await sim.sleep(300);
     expect(await queue.tryAdd('c', { id })).toEqual({ id, added: false, state: 'dead' });
     await queue.remove(id);
     for (const added of [true, false]) {
@@ -175,48 +175,48 @@ test('tryAdd tells whether it has added the job, and what the job with its id is
 
 describe.each(['done', 'removed'])('a job with an id that is %s', (how) => {
   test.each([0, 1, 2, 3])('leaves no key if its process dies after %i writes', (writes) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('mail', { id: 'ada' });
       let left = writes;
-      const dying: Client = await clientOn(stage, 'dying', (call, link) =>
+      const dying: Client = await clientOn(sim, 'dying', (call, link) =>
         call.kind === 'get' || left-- > 0 ? link.send(call) : dying.process.kill(false),
       );
       if (how === 'done') dying.kv.queue('q').work(() => {}, { leaseMs: 500 });
       else void dying.kv.queue('q').remove('ada');
-      await stage.sleep(600);
+      await sim.sleep(600);
       kv.queue('q').work(() => {});
-      await stage.sleep(600);
+      await sim.sleep(600);
       expect(await kv.count('queue/')).toBe(0);
     }),
   );
 });
 
 test('a job whose worker dies between its two deletes leaves the id to the next job', () =>
-  scene(async (kv, stage) => {
+  scene(async (kv, sim) => {
     const queue = kv.queue<string>('q');
     await queue.add('first', { id: 'ada' });
     let writes = 0;
-    const dying: Client = await clientOn(stage, 'dying', (call, link) =>
+    const dying: Client = await clientOn(sim, 'dying', (call, link) =>
       call.kind === 'get' || ++writes <= 2 ? link.send(call) : dying.process.kill(false),
     );
     dying.kv.queue('q').work(() => {}, { leaseMs: 500 });
-    await stage.until(() => writes === 3);
+    await sim.until(() => writes === 3);
     for (const added of [true, false]) {
       const second = await queue.tryAdd('second', { id: 'ada', delayMs: 60_000 });
       expect(second).toMatchObject({ added, state: 'delayed' });
       queue.work(() => {});
-      await stage.sleep(1_000);
+      await sim.sleep(1_000);
     }
     await queue.remove('ada');
     expect(await kv.count('queue/')).toBe(0);
   }));
 
 test('a dead letter that has lost its id can still be removed', () =>
-  scene(async (kv, stage) => {
+  scene(async (kv, sim) => {
     const queue = kv.queue('q');
     await queue.add('mail', { id: 'ada' });
     queue.work(() => Promise.reject(new Error('no route')), { retries: 0 });
-    await stage.sleep(200);
+    await sim.sleep(200);
     await kv.delete('queue/q/#id/ada');
     for (const { id } of await all(queue.deadLetters())) await queue.remove(id);
     expect(await kv.count('queue/')).toBe(0);

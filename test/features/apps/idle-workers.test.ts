@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest';
-import { watchesOf } from '../../../src/client/watch/watches.js';
+import { getWatchRegistry } from '../../../src/client/watch/watch-registry.js';
 import { transactorOf } from '../../../src/client/transactions/inserts.js';
 import type { Kv, WorkOptions } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { connectTo } from '../watch/sim-watcher.js';
 import { clientOn } from './sim-client.js';
@@ -12,22 +12,22 @@ const SETTLE_MS = 5_000;
 const never = () => new Promise<void>(() => {});
 
 /** A connection whose scans are counted, and whose watches get `watchFailure` while it is set. */
-async function observed(stage: Stage) {
+async function observed(sim: SimCluster) {
   const link = {
     scans: 0,
     scansInFlight: 0,
     maxScansInFlight: 0,
     watchFailure: undefined as 'UNAVAILABLE' | 'STALE' | undefined,
   };
-  const kv = await connectTo(stage.world, 'observed', async (to, request, signal) => {
+  const kv = await connectTo(sim.world, 'observed', async (to, request, signal) => {
     if (request.kind !== 'scan') {
-      const page = await to.page(request, signal);
+      const page = await to.fetchPage(request, signal);
       const code = link.watchFailure;
       return code ? { kind: 'failure', code, outcome: 'none', message: '' } : page;
     }
     link.scans++;
     link.maxScansInFlight = Math.max(link.maxScansInFlight, ++link.scansInFlight);
-    return to.page(request, signal).finally(() => link.scansInFlight--);
+    return to.fetchPage(request, signal).finally(() => link.scansInFlight--);
   });
   const started: unknown[] = [];
   const errors: unknown[] = [];
@@ -40,11 +40,11 @@ async function observed(stage: Stage) {
     /** Starts a worker on the queue `q`, and waits until it has settled. */
     async work(handler: () => unknown = () => {}, options: WorkOptions = {}): Promise<void> {
       kv.queue('q').work((data) => started.push(data) && handler(), { onError, ...options });
-      await stage.sleep(SETTLE_MS);
+      await sim.sleep(SETTLE_MS);
     },
     async scansDuring(durationMs: number): Promise<number> {
       const before = link.scans;
-      await stage.sleep(durationMs);
+      await sim.sleep(durationMs);
       return link.scans - before;
     },
   };
@@ -53,67 +53,67 @@ async function observed(stage: Stage) {
 type Observed = Awaited<ReturnType<typeof observed>>;
 
 function scene(
-  play: (worker: Observed, kv: Kv<string>, stage: Stage) => Promise<void>,
+  play: (worker: Observed, kv: Kv<string>, sim: SimCluster) => Promise<void>,
   nodes = 1,
 ): Promise<void> {
-  return onStage(nodes, {}, async (stage) =>
-    play(await observed(stage), await stage.connect(), stage),
+  return withSimCluster(nodes, {}, async (sim) =>
+    play(await observed(sim), await sim.connect(), sim),
   );
 }
 
 describe('an idle worker does not scan', () => {
   test('an empty queue, and starts a new job at once', () =>
-    scene(async (worker, kv, stage) => {
+    scene(async (worker, kv, sim) => {
       await worker.work();
       expect(await worker.scansDuring(12_000)).toBe(0);
       await kv.queue('q').add('new');
-      expect(await stage.until(() => worker.started.length === 1)).toBeLessThan(20);
+      expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(20);
       expect([await worker.scansDuring(3_000), worker.errors]).toEqual([0, []]);
     }, 3));
 
   test('delayed jobs that were there before it, and starts each on time', () =>
-    scene(async (worker, kv, stage) => {
+    scene(async (worker, kv, sim) => {
       const queue = kv.queue('q');
       await Promise.all(upTo(100).map(() => queue.add('later', { delayMs: 3_600_000 })));
       await queue.remove(await queue.add('removed', { delayMs: 18_000 }));
-      const dueAtMs = [20_000, 20_999, 30_000].map((delayMs) => stage.wallMs + delayMs);
-      for (const atMs of dueAtMs) await queue.add(atMs, { delayMs: atMs - stage.wallMs });
+      const dueAtMs = [20_000, 20_999, 30_000].map((delayMs) => sim.wallMs + delayMs);
+      for (const atMs of dueAtMs) await queue.add(atMs, { delayMs: atMs - sim.wallMs });
       const lateMs: number[] = [];
-      await worker.work(() => lateMs.push(stage.wallMs - (worker.started.at(-1) as number)));
+      await worker.work(() => lateMs.push(sim.wallMs - (worker.started.at(-1) as number)));
       expect(await worker.scansDuring(12_000)).toBe(0);
-      await stage.sleep(14_000);
+      await sim.sleep(14_000);
       expect([worker.started, lateMs.filter((ms) => ms < 0 || ms > 50)]).toEqual([dueAtMs, []]);
       expect(await worker.scansDuring(10_000)).toBe(0);
     }));
 
   test('for a job that is added with a delay, or waits for its retry', () =>
-    scene(async (worker, kv, stage) => {
+    scene(async (worker, kv, sim) => {
       await worker.work(() => Promise.reject(new Error('later')), { backoffMs: 15_000 });
       await kv.queue('q').add('delayed', { delayMs: 10_000 });
       expect(await worker.scansDuring(8_900)).toBe(0);
-      expect(await stage.until(() => worker.started.length === 1)).toBeLessThan(1_150);
-      await stage.sleep(3_000);
+      expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(1_150);
+      await sim.sleep(3_000);
       expect(await worker.scansDuring(10_900)).toBe(0);
-      expect(await stage.until(() => worker.started.length === 2)).toBeLessThan(1_150);
+      expect(await sim.until(() => worker.started.length === 2)).toBeLessThan(1_150);
     }));
 
   test.each(['before', 'after'])(
     'a job that another has claimed %s its start, and takes it when the lease runs out',
     (when) =>
-      scene(async (worker, kv, stage) => {
-        const other = await clientOn(stage, 'other');
+      scene(async (worker, kv, sim) => {
+        const other = await clientOn(sim, 'other');
         const claim = async (): Promise<void> => {
-          const dueAtMs = stage.wallMs + 8_000;
+          const dueAtMs = sim.wallMs + 8_000;
           const job = JSON.stringify({ data: 'held', dueAtMs, attempts: 1, claim: '1-a' });
           await other.kv.put('queue/q/#job/0000000000000001', job);
         };
         if (when === 'before') await claim();
         await worker.work();
         const before = worker.link.scans;
-        for (const _ of upTo(6)) await claim().then(() => stage.sleep(2_000));
+        for (const _ of upTo(6)) await claim().then(() => sim.sleep(2_000));
         expect(worker.link.scans - before).toBe(0);
-        expect(await stage.until(() => worker.started.length === 1)).toBeLessThan(6_050);
-        await stage.sleep(100);
+        expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(6_050);
+        await sim.sleep(100);
         expect(await kv.count('queue/')).toBe(0);
       }),
   );
@@ -129,37 +129,37 @@ describe('an idle worker does not scan', () => {
 test.each(['UNAVAILABLE', 'STALE'] as const)(
   'a worker scans while its watch gets %s, and sleeps again afterwards',
   (code) =>
-    scene(async (worker, kv, stage) => {
+    scene(async (worker, kv, sim) => {
       await worker.work();
       worker.link.watchFailure = code;
       await kv.queue('q').add('unseen');
       await kv.queue('q').add('delayed', { delayMs: 25_000 });
-      expect(await stage.until(() => worker.started.length === 1)).toBeLessThan(5_100);
+      expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(5_100);
       worker.link.watchFailure = undefined;
-      await stage.sleep(8_000);
+      await sim.sleep(8_000);
       expect(await worker.scansDuring(10_000)).toBe(0);
-      await stage.until(() => worker.started.length === 2);
+      await sim.until(() => worker.started.length === 2);
     }),
 );
 
 test('a worker beyond the limit of watches scans, and sleeps once it has a watch', () =>
-  scene(async (worker, kv, stage) => {
-    const watches = watchesOf(transactorOf(worker.kv).parts.connection);
+  scene(async (worker, kv, sim) => {
+    const watches = getWatchRegistry(transactorOf(worker.kv).parts.connection);
     const others = upTo(8_192).map(() => ({}));
     for (const other of others) watches.add(other);
     await worker.work();
     await kv.queue('q').add('new');
-    expect(await stage.until(() => worker.started.length === 1)).toBeLessThan(1_100);
+    expect(await sim.until(() => worker.started.length === 1)).toBeLessThan(1_100);
     for (const other of others) watches.delete(other);
-    await stage.sleep(SETTLE_MS);
+    await sim.sleep(SETTLE_MS);
     expect(await worker.scansDuring(5_000)).toBe(0);
   }));
 
 test('workers that start together take turns at scanning, and then set almost no timers', () =>
-  scene(async (worker, _, stage) => {
+  scene(async (worker, _, sim) => {
     const { timers } = transactorOf(worker.kv).parts.connection;
     for (const n of upTo(50)) worker.kv.queue(`${n}`).work(() => {});
-    await stage.sleep(SETTLE_MS);
+    await sim.sleep(SETTLE_MS);
     expect(worker.link.maxScansInFlight).toBeLessThanOrEqual(32);
     let count = 0;
     const after = timers.after.bind(timers);

@@ -1,24 +1,24 @@
 import { once } from 'node:events';
 import { describe, expect, test } from 'vitest';
 import type { Job, Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
 
-function scene(play: (kv: Kv<string>, stage: Stage) => Promise<void>): Promise<void> {
-  return onStage(1, {}, async (stage) => play(await stage.connect(), stage));
+function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
+  return withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
 }
 
 const never = () => new Promise<void>(() => {});
 
 /** What a handler does when its signal is aborted. */
-const REACTIONS: [string, (signal: AbortSignal, stage: Stage) => Promise<unknown>][] = [
+const REACTIONS: [string, (signal: AbortSignal, sim: SimCluster) => Promise<unknown>][] = [
   ['throws', (signal) => once(signal, 'abort').then(() => signal.throwIfAborted())],
   ['returns', (signal) => new Promise((resolve) => signal.addEventListener('abort', resolve))],
   [
     'throws late',
-    async (signal, stage) => {
-      await once(signal, 'abort').then(() => stage.sleep(800));
+    async (signal, sim) => {
+      await once(signal, 'abort').then(() => sim.sleep(800));
       throw new Error('late');
     },
   ],
@@ -26,39 +26,39 @@ const REACTIONS: [string, (signal: AbortSignal, stage: Stage) => Promise<unknown
 ];
 
 /** The attempt numbers with which a new worker gets the jobs of the queue `q` within 100 ms. */
-async function nextAttempts(kv: Kv<string>, stage: Stage): Promise<number[]> {
+async function nextAttempts(kv: Kv<string>, sim: SimCluster): Promise<number[]> {
   const attempts: number[] = [];
   kv.queue('q').work((_, { attempt }) => attempts.push(attempt), { concurrency: 8 });
-  await stage.sleep(100);
+  await sim.sleep(100);
   return attempts;
 }
 
 describe('close without stop', () => {
   test.each(REACTIONS)('hands back the jobs of a handler that %s', (how, react) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       for (const n of upTo(3)) await kv.queue('q').add(n);
-      const closing = await stage.connect();
+      const closing = await sim.connect();
       let running = 0;
-      closing.queue('q').work((_, { signal }) => ++running && react(signal, stage), {
+      closing.queue('q').work((_, { signal }) => ++running && react(signal, sim), {
         concurrency: 3,
       });
-      await stage.until(() => running === 3);
-      const startMs = stage.wallMs;
+      await sim.until(() => running === 3);
+      const startMs = sim.wallMs;
       await closing.close();
-      expect(stage.wallMs - startMs).toBeLessThan(['throws', 'returns'].includes(how) ? 50 : 550);
-      expect(await nextAttempts(kv, stage)).toEqual([1, 1, 1]);
+      expect(sim.wallMs - startMs).toBeLessThan(['throws', 'returns'].includes(how) ? 50 : 550);
+      expect(await nextAttempts(kv, sim)).toEqual([1, 1, 1]);
     }),
   );
 
   test.each(REACTIONS)('with retries: 0, leaves a dead letter if the handler %s', (_, react) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('charge');
-      const closing = await stage.connect();
+      const closing = await sim.connect();
       let running = 0;
-      closing.queue('q').work((_n, { signal }) => ++running && react(signal, stage), {
+      closing.queue('q').work((_n, { signal }) => ++running && react(signal, sim), {
         retries: 0,
       });
-      await stage.until(() => running === 1);
+      await sim.until(() => running === 1);
       await closing.close();
       const error = expect.stringContaining('closed') as unknown;
       expect(await all(kv.queue('q').deadLetters())).toMatchObject([{ error }]);
@@ -67,28 +67,28 @@ describe('close without stop', () => {
   );
 
   test.each([0, 3])('hands back a job whose claim is in flight, with retries: %i', (retries) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('mail');
       let closed: Promise<void> | undefined;
-      const client = await clientOn(stage, 'closing', (call, link) => {
+      const client = await clientOn(sim, 'closing', (call, link) => {
         link.send(call);
         closed ??= Promise.resolve().then(() => client.kv.close());
       });
       let runs = 0;
       client.kv.queue('q').work(() => runs++, { retries });
-      await stage.until(() => closed !== undefined);
+      await sim.until(() => closed !== undefined);
       await closed;
-      expect([runs, await nextAttempts(kv, stage)]).toEqual([0, [1]]);
+      expect([runs, await nextAttempts(kv, sim)]).toEqual([0, [1]]);
     }),
   );
 
   test('stores the result of a handler that has just returned', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('mail', { id: 'ada' });
-      const closing = await stage.connect();
+      const closing = await sim.connect();
       await new Promise<void>((resolve) => {
         closing.queue('q').work(async () => {
-          await stage.sleep(10);
+          await sim.sleep(10);
           resolve();
         });
       });
@@ -97,73 +97,73 @@ describe('close without stop', () => {
     }));
 
   test('hands back a job for which stop is waiting, and ends that wait', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('mail');
-      const closing = await stage.connect();
+      const closing = await sim.connect();
       let running = 0;
       const worker = closing.queue('q').work(() => ++running && never());
-      await stage.until(() => running === 1);
+      await sim.until(() => running === 1);
       await Promise.all([worker.stop(), closing.close()]);
-      expect(await nextAttempts(kv, stage)).toEqual([1]);
+      expect(await nextAttempts(kv, sim)).toEqual([1]);
     }));
 
   test('does not wait again for a handler that has outlasted the timeout of stop', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('mail');
-      const closing = await stage.connect();
+      const closing = await sim.connect();
       let running = 0;
       const worker = closing.queue('q').work(() => ++running && never());
-      await stage.until(() => running === 1);
+      await sim.until(() => running === 1);
       await worker.stop({ timeoutMs: 0 });
-      const startMs = stage.wallMs;
+      const startMs = sim.wallMs;
       await closing.close();
-      expect(stage.wallMs - startMs).toBeLessThan(50);
-      expect(await nextAttempts(kv, stage)).toEqual([1]);
+      expect(sim.wallMs - startMs).toBeLessThan(50);
+      expect(await nextAttempts(kv, sim)).toEqual([1]);
     }));
 
   test('can be awaited in a handler', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('mail');
-      const closing = await stage.connect();
+      const closing = await sim.connect();
       let isClosed = false;
       closing.queue('q').work(() => closing.close().then(() => (isClosed = true)));
-      expect(await stage.until(() => isClosed)).toBeLessThan(600);
-      expect(await nextAttempts(kv, stage)).toEqual([1]);
+      expect(await sim.until(() => isClosed)).toBeLessThan(600);
+      expect(await nextAttempts(kv, sim)).toEqual([1]);
     }));
 
   test('takes no more than its 5 seconds if no node responds', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('mail');
       let isCut = false;
-      const client = await clientOn(stage, 'cut', (call, link) => isCut || link.send(call));
+      const client = await clientOn(sim, 'cut', (call, link) => isCut || link.send(call));
       const worker = client.kv.queue('q').work(() => ((isCut = true), never()), { onError() {} });
-      await stage.until(() => isCut);
-      const startMs = stage.wallMs;
+      await sim.until(() => isCut);
+      const startMs = sim.wallMs;
       await client.kv.close();
       await worker.stop();
-      expect(stage.wallMs - startMs).toBeLessThan(5_200);
+      expect(sim.wallMs - startMs).toBeLessThan(5_200);
     }));
 });
 
 describe('the time limit of a job', () => {
   test.each(REACTIONS)('fails each attempt of a handler that %s', (_, react) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const queue = kv.queue('q');
       const id = await queue.add('slow');
       const [abortedAfterMs, reported]: [number[], unknown[]] = [[], []];
       const handler = (_data: unknown, { signal }: Job) => {
-        const startMs = stage.wallMs;
-        signal.addEventListener('abort', () => abortedAfterMs.push(stage.wallMs - startMs));
-        return react(signal, stage);
+        const startMs = sim.wallMs;
+        signal.addEventListener('abort', () => abortedAfterMs.push(sim.wallMs - startMs));
+        return react(signal, sim);
       };
       const onError = (error: unknown, job?: Job) =>
         reported.push([error, job?.id, job?.attempt, job?.signal.reason === error]);
       // A rival would take over the job if its short lease ran out while the handler may still end.
       for (let workers = 0; workers < 2; workers++)
         queue.work(handler, { timeoutMs: 300, retries: 1, leaseMs: 200, onError });
-      await stage.sleep(1_200);
+      await sim.sleep(1_200);
       expect(await queue.stats()).toMatchObject({ delayed: 1 });
-      await stage.sleep(3_000);
+      await sim.sleep(3_000);
       expect(abortedAfterMs).toEqual([300, 300]);
       expect(reported).toMatchObject([1, 2].map((n) => [{ code: 'TIMED_OUT' }, id, n, true]));
       const error = expect.stringContaining('300 ms (timeoutMs)') as unknown;
@@ -172,39 +172,39 @@ describe('the time limit of a job', () => {
   );
 
   test('keeps a handler that never ends from blocking the worker or stop', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const queue = kv.queue('q');
       for (const n of upTo(3)) await queue.add(n);
       let runs = 0;
       const worker = queue.work(() => ++runs && never(), { timeoutMs: 100, retries: 0 });
-      await stage.until(() => runs === 2);
+      await sim.until(() => runs === 2);
       await worker.stop();
       expect(await queue.stats()).toMatchObject({ waiting: 1, running: 0, dead: 2 });
     }));
 
   test('counts a handler against concurrency while it cleans up', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const queue = kv.queue('q');
       for (const n of upTo(2)) await queue.add(n);
       const events: string[] = [];
       const handler = async (_: unknown, { signal }: Job): Promise<void> => {
         events.push('start');
-        await once(signal, 'abort').then(() => stage.sleep(300));
+        await once(signal, 'abort').then(() => sim.sleep(300));
         events.push('end');
       };
       queue.work(handler, { timeoutMs: 100, retries: 0 });
-      await stage.until(() => events.length === 4);
+      await sim.until(() => events.length === 4);
       expect(events).toEqual(['start', 'end', 'start', 'end']);
     }));
 
   test('leaves the signal of a handler that ends in time alone', () =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.queue('q').add('quick');
       const signals: AbortSignal[] = [];
-      kv.queue('q').work((_, { signal }) => signals.push(signal) && stage.sleep(90), {
+      kv.queue('q').work((_, { signal }) => signals.push(signal) && sim.sleep(90), {
         timeoutMs: 100,
       });
-      await stage.sleep(1_000);
+      await sim.sleep(1_000);
       expect([signals.map(({ aborted }) => aborted), await kv.count('queue/')]).toEqual([
         [false],
         0,
@@ -215,12 +215,12 @@ describe('the time limit of a job', () => {
     ['before', 50],
     ['after', 150],
   ])('with retries: 0, lets no job run twice if stop times out %s it', (_, timeoutMs) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const queue = kv.queue('q');
       await queue.add('charge');
       let runs = 0;
       const worker = queue.work(() => ++runs && never(), { timeoutMs: 100, retries: 0 });
-      await stage.until(() => runs === 1);
+      await sim.until(() => runs === 1);
       await worker.stop({ timeoutMs });
       expect(await queue.stats()).toMatchObject({ waiting: 0, running: 0, dead: 1 });
     }),

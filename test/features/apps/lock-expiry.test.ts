@@ -1,7 +1,7 @@
 import { expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { eventually } from '../../support/eventually.js';
 import { all, HOUR_MS, sharedStore } from '../../support/shared-store.js';
 import { clientOn } from './sim-client.js';
@@ -15,40 +15,40 @@ async function daysLeftOf(kv: Kv<string>, nowMs: number): Promise<number[]> {
 }
 
 test.each([0, 1_000])('the keys of a holder and leader that dies after %i ms expire', (afterMs) =>
-  onStage(1, {}, async (stage) => {
-    const { kv, process } = await clientOn(stage, 'dying');
+  withSimCluster(1, {}, async (sim) => {
+    const { kv, process } = await clientOn(sim, 'dying');
     await kv.lock('order/1', { ttlMs: 600 });
     await kv.election('chief', { ttlMs: DAY_MS }).campaign('me');
-    await stage.sleep(afterMs);
+    await sim.sleep(afterMs);
     process.kill(false);
-    expect(await daysLeftOf(await stage.connect(), stage.wallMs)).toEqual([8, 7]);
+    expect(await daysLeftOf(await sim.connect(), sim.wallMs)).toEqual([8, 7]);
   }),
 );
 
 test('the key of a lock that was passed on to waiters who have left is gone after a minute', () =>
-  onStage(1, { horizonEveryMs: 5_000, horizonLagMs: 10_000 }, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(1, { horizonEveryMs: 5_000, horizonLagMs: 10_000 }, async (sim) => {
+    const kv = await sim.connect();
     const first = await kv.lock('order/1');
-    const second = (await stage.connect()).lock('order/1');
-    await stage.sleep(30);
-    const third = (await stage.connect()).lock('order/1', { waitMs: 200 });
-    await stage.sleep(30);
+    const second = (await sim.connect()).lock('order/1');
+    await sim.sleep(30);
+    const third = (await sim.connect()).lock('order/1', { waitMs: 200 });
+    await sim.sleep(30);
     await first.release();
     await expect(third).rejects.toMatchObject({ code: 'TIMED_OUT' });
     const last = await second;
     await last.release();
     expect(await kv.count('lock/')).toBe(1);
-    await stage.sleep(60_000);
+    await sim.sleep(60_000);
     expect(await kv.count('lock/')).toBe(0);
 
     // Tokens grow even if nothing is left of the key, and the clocks have gone back.
     const key = recordKey(Buffer.from('lock/order/1'));
-    const isOnDisk = () => stage.world.nodes[0]?.disk.holds(key) !== undefined;
+    const isOnDisk = () => sim.world.nodes[0]?.disk.holds(key) !== undefined;
     expect(isOnDisk()).toBe(true);
-    await stage.until(() => !isOnDisk());
-    for (const host of stage.world.hosts()) stage.world.clockOf(host).setSkew(-DAY_MS);
-    await stage.sleep(2_000);
-    const next = await (await stage.connect()).lock('order/1');
+    await sim.until(() => !isOnDisk());
+    for (const host of sim.world.hosts()) sim.world.clockOf(host).setSkew(-DAY_MS);
+    await sim.sleep(2_000);
+    const next = await (await sim.connect()).lock('order/1');
     expect(next.token > last.token).toBe(true);
   }));
 
@@ -64,25 +64,25 @@ test('a lock outlasts clocks that jump by days, and tokens grow after its key ha
 });
 
 test('a lock that is renewed outlasts the week of its first record', () =>
-  onStage(1, {}, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(1, {}, async (sim) => {
+    const kv = await sim.connect();
     const lock = await kv.lock('chief', { ttlMs: 3_000 });
     for (const days of [5, 10, 15]) {
-      for (const host of stage.world.hosts()) stage.world.clockOf(host).setSkew(days * DAY_MS);
-      await stage.sleep(2_000);
-      expect([lock.held, await daysLeftOf(kv, stage.wallMs)]).toEqual([true, [7]]);
+      for (const host of sim.world.hosts()) sim.world.clockOf(host).setSkew(days * DAY_MS);
+      await sim.sleep(2_000);
+      expect([lock.held, await daysLeftOf(kv, sim.wallMs)]).toEqual([true, [7]]);
     }
   }));
 
 test('one node whose clock is a month ahead frees no lock', () =>
-  onStage(3, {}, async (stage) => {
-    const lock = await (await stage.connect()).lock('order/1', { ttlMs: 3_000 });
-    const rival = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    const lock = await (await sim.connect()).lock('order/1', { ttlMs: 3_000 });
+    const rival = await sim.connect();
     for (const host of [0, 1, 2]) {
-      stage.world.clockOf(host).setSkew(30 * DAY_MS);
+      sim.world.clockOf(host).setSkew(30 * DAY_MS);
       await expect(rival.lock('order/1', { waitMs: 2_000 })).rejects.toThrow('held by others');
-      stage.world.clockOf(host).setSkew(0);
-      await stage.sleep(5_000);
+      sim.world.clockOf(host).setSkew(0);
+      await sim.sleep(5_000);
     }
     expect(await lock.release()).toBe(true);
   }));

@@ -1,7 +1,7 @@
 import type { Link, NodeCall } from '../../../src/io/messages/link.js';
 import type { Violation } from '../../sim/check/evidence.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, upTo } from '../../support/shared-store.js';
 import { clientOn, type Client } from './sim-client.js';
 
@@ -33,9 +33,9 @@ const SETTLE_S = 30;
  * and workers crash, stand still and are cut off.
  */
 export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[]> {
-  return onStage(3, {}, async (stage) => {
+  return withSimCluster(3, {}, async (sim) => {
     const stream = createStream(seed, 'queue');
-    const queue = (await stage.connect()).queue<number>('q');
+    const queue = (await sim.connect()).queue<number>('q');
     const fates = upTo(BACKLOG + LATER_JOBS).map((): Fate => ({
       isAdded: false,
       runs: 0,
@@ -48,7 +48,7 @@ export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[
       );
     const workers: Client[] = [];
     const hire = async (): Promise<void> => {
-      const client = await clientOn(stage, `w${seed}-${workers.length}`, send);
+      const client = await clientOn(sim, `w${seed}-${workers.length}`, send);
       const [concurrency, takesMs] = [stream.pick([1, 4, 16]), stream.pick([0, 2, 40])];
       const handler = async (n: number): Promise<void> => {
         const fate = fates[n] as Fate;
@@ -64,18 +64,18 @@ export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[
 
     await Promise.all(upTo(BACKLOG).map(add));
     for (const _ of upTo(WORKERS)) await hire();
-    const later = upTo(LATER_JOBS).map((n) => stage.sleep(20 * n).then(() => add(BACKLOG + n)));
+    const later = upTo(LATER_JOBS).map((n) => sim.sleep(20 * n).then(() => add(BACKLOG + n)));
     for (const _ of upTo(faults)) {
-      await stage.sleep(stream.below(30));
-      const heal = strike(stage, stream, stream.pick(workers), hire);
-      await stage.sleep(stream.pick([10, 100, 700]));
+      await sim.sleep(stream.below(30));
+      const heal = strike(sim, stream, stream.pick(workers), hire);
+      await sim.sleep(stream.pick([10, 100, 700]));
       await heal();
     }
     await Promise.all(later);
     for (const _ of upTo(2 * SETTLE_S)) {
       const { waiting, delayed, running } = await queue.stats();
       if (waiting + delayed + running === 0) break;
-      await stage.sleep(500);
+      await sim.sleep(500);
     }
 
     const dead = new Set((await all(queue.deadLetters())).map(({ data }) => data));
@@ -93,7 +93,7 @@ export function checkQueue({ seed, faults, send }: QueueRun): Promise<Violation[
 
 /** Begins a fault, and returns what ends it. */
 function strike(
-  { world }: Stage,
+  { world }: SimCluster,
   stream: Stream,
   { process }: Client,
   hire: () => Promise<void>,

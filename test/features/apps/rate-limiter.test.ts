@@ -1,20 +1,19 @@
 import { expect, test } from 'vitest';
-import { KNOWS } from '../../../src/io/messages/link.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
 const CONNECTIONS = 6;
 const WINDOW_MS = 50;
 const WINDOWS = 4;
 
 /** Adds 1 from several connections for a few windows, and returns the sums that they were told. */
-async function addUnderLoad(stage: Stage): Promise<number[]> {
-  const kvs = await Promise.all(Array.from({ length: CONNECTIONS }, () => stage.connect()));
-  const untilMs = stage.wallMs + (WINDOWS - 0.5) * WINDOW_MS;
+async function addUnderLoad(sim: SimCluster): Promise<number[]> {
+  const kvs = await Promise.all(Array.from({ length: CONNECTIONS }, () => sim.connect()));
+  const untilMs = sim.wallMs + (WINDOWS - 0.5) * WINDOW_MS;
   const sums: number[] = [];
   await Promise.all(
     kvs.map(async (kv) => {
-      while (stage.wallMs < untilMs)
-        sums.push(await kv.counter('rate').add(1, { ttlMs: WINDOW_MS }));
+      while (sim.wallMs < untilMs) sums.push(await kv.counter('rate').add(1, { ttlMs: WINDOW_MS }));
     }),
   );
   return sums;
@@ -28,18 +27,18 @@ function countWindows(sums: readonly number[]): number {
 }
 
 test('a hot counter starts again once per window, and its additions need no reads', () =>
-  onStage(3, {}, async (stage) => {
-    expect(countWindows(await addUnderLoad(stage))).toBe(WINDOWS);
-    const reads = stage.world.nodes.map(({ node }) => node?.coordinator.counters.reads);
+  withSimCluster(3, {}, async (sim) => {
+    expect(countWindows(await addUnderLoad(sim))).toBe(WINDOWS);
+    const reads = sim.world.nodes.map(({ node }) => node?.coordinator.counters.reads);
     expect(reads).toEqual([0, 0, 0]);
   }));
 
 test('a hot counter expires also while one node cannot add with a time to live', () =>
-  onStage(3, {}, async (stage) => {
-    const older = stage.machine('n1');
+  withSimCluster(3, {}, async (sim) => {
+    const older = sim.machine('n1');
     older.crash(false);
-    older.knows = KNOWS.filter((name) => name !== 'add-with-ttl');
+    older.knows = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
     older.start();
-    await stage.until(() => older.node?.replica.connected === true);
-    expect(countWindows(await addUnderLoad(stage))).toBeGreaterThan(1);
+    await sim.until(() => older.node?.replica.connected === true);
+    expect(countWindows(await addUnderLoad(sim))).toBeGreaterThan(1);
   }));

@@ -11,7 +11,7 @@ import { mailer } from '../../../src/client/examples/recipes/mailer.js';
 import { isAllowed } from '../../../src/client/examples/recipes/rate-limiter.js';
 import { users } from '../../../src/client/examples/recipes/users.js';
 import { eventually } from '../../support/eventually.js';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { HOUR_MS, sharedStore, upTo } from '../../support/shared-store.js';
 import { clientOn, cutLink } from './sim-client.js';
 
@@ -114,24 +114,24 @@ test('a flag keeps its value when an operator stores one that is not JSON', asyn
 });
 
 test('a consumer that was cut off drops only the instances that have stopped', () =>
-  onStage(3, {}, async (stage) => {
+  withSimCluster(3, {}, async (sim) => {
     vi.useFakeTimers({ toFake: ['setInterval', 'clearInterval'] });
     onTestFinished(() => void vi.useRealTimers());
     const run = async (seconds: number) => {
       for (let i = 0; i < seconds; i++) {
         vi.advanceTimersByTime(1_000);
-        await stage.sleep(1_000);
+        await sim.sleep(1_000);
       }
     };
     const start = async (id: string) => {
-      const { kv } = await clientOn(stage, id, undefined, 0);
+      const { kv } = await clientOn(sim, id, undefined, 0);
       return { kv, ...(await discovery(kv, () => {}, 3_000).register('api', id, `http://${id}`)) };
     };
     const [, crashing, leaving] = [await start('a'), await start('b'), await start('c')];
     const lines: string[] = [];
-    const api = await discovery(await stage.connect(), (line) => lines.push(line)).discover('api');
-    stage.machine('n2').crash(false);
-    const restoreLink = cutLink(stage);
+    const api = await discovery(await sim.connect(), (line) => lines.push(line)).discover('api');
+    sim.machine('n2').crash(false);
+    const restoreLink = cutLink(sim);
     await crashing.kv.close();
     await leaving.deregister();
     await run(6);

@@ -6,7 +6,7 @@ import { createSimLinker } from '../../sim/world/link-port.js';
 import { SimProcess } from '../../sim/world/process.js';
 import { createStream } from '../../sim/world/seed.js';
 import { wrapLinker } from '../../sim/defects/wrap.js';
-import type { Stage } from '../../sim/world/stage.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
 
 export type Time = Pick<SystemPorts, 'clock' | 'timers'>;
 
@@ -17,7 +17,7 @@ export interface Client {
 
 /** A client in a simulated process of its own, whose calls go through `send`. */
 export async function clientOn(
-  { world }: Stage,
+  { world }: SimCluster,
   name: string,
   send: (call: NodeCall, link: Link) => void = (call, link) => link.send(call),
   host = world.shape.nodes,
@@ -43,7 +43,7 @@ export async function clientOn(
 }
 
 /** Cuts off the connections from `stage.connect`. Returns a function that restores their link. */
-export function cutLink({ world }: Stage): () => void {
+export function cutLink({ world }: SimCluster): () => void {
   const clients = world.shape.nodes;
   for (let host = 0; host < clients; host++) {
     world.network.cut(clients, host);

@@ -4,16 +4,20 @@ import { quorateDriver } from '../../../src/adapters/unstorage.js';
 import { createClientThrough } from '../../../src/client/connect-through.js';
 import { createClient, json, type Kv } from '../../../src/index.js';
 import { startNode } from '../../../src/node/embedded.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { freePorts } from '../../support/ports.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { clientOn } from './sim-client.js';
 
 /** A client of `createClient`, whose wall clock is off by `aheadMs`. */
-async function clientOf(stage: Stage, aheadMs: number, name = 'unconnected'): Promise<Kv<string>> {
+async function clientOf(
+  sim: SimCluster,
+  aheadMs: number,
+  name = 'unconnected',
+): Promise<Kv<string>> {
   const { kv } = await clientOn(
-    stage,
+    sim,
     name,
     undefined,
     undefined,
@@ -87,23 +91,23 @@ const FIRST_CALLS: Record<string, (kv: Kv<string>, other: Kv<string>) => Promise
 
 describe.each([0, HOUR_MS, -300])('a client whose clock is %i ms ahead', (aheadMs) => {
   test('can begin with any call', () =>
-    onStage(3, {}, async (stage) => {
-      const { kv: connected } = await clientOn(stage, 'connected');
+    withSimCluster(3, {}, async (sim) => {
+      const { kv: connected } = await clientOn(sim, 'connected');
       for (const [name, call] of Object.entries(FIRST_CALLS)) {
         const other = connected.namespace(`${name}/`);
         await other.put('k', 'old');
-        await stage.sleep(50);
-        await using kv = await clientOf(stage, aheadMs, name);
-        const beganMs = stage.world.kernel.nowMs;
+        await sim.sleep(50);
+        await using kv = await clientOf(sim, aheadMs, name);
+        const beganMs = sim.world.kernel.nowMs;
         expect(await call(kv.namespace(`${name}/`), other), name).toBe(true);
-        expect(stage.world.kernel.nowMs - beganMs, name).toBeLessThan(5_000);
+        expect(sim.world.kernel.nowMs - beganMs, name).toBeLessThan(5_000);
       }
     }));
 });
 
 test('calls before the first answer keep their order, and the values that they were given', () =>
-  onStage(3, {}, async (stage) => {
-    const kv = (await clientOf(stage, -300)).withCodec(json<{ n: number }>());
+  withSimCluster(3, {}, async (sim) => {
+    const kv = (await clientOf(sim, -300)).withCodec(json<{ n: number }>());
     const value = { n: 0 };
     const puts = upTo(300).map((n) => kv.put(`k${n % 3}`, Object.assign(value, { n })));
     const read = kv.getMany(['k0', 'k1', 'k2']);
@@ -112,8 +116,8 @@ test('calls before the first answer keep their order, and the values that they w
   }));
 
 test('close lets the calls finish that began before the first answer, and no later ones', () =>
-  onStage(3, {}, async (stage) => {
-    const { kv: other } = await clientOn(stage, 'connected');
+  withSimCluster(3, {}, async (sim) => {
+    const { kv: other } = await clientOn(sim, 'connected');
     const token = await other.session().token();
     const writes: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
       put: (kv) => kv.put('put', 'v'),
@@ -123,7 +127,7 @@ test('close lets the calls finish that began before the first answer, and no lat
       token: (kv) => kv.session(token).put('token', 'v'),
     };
     for (const [name, write] of Object.entries(writes)) {
-      const kv = await clientOf(stage, 0, name);
+      const kv = await clientOf(sim, 0, name);
       const [early, closing] = [write(kv), kv.close()];
       await Promise.all([early, closing, expect(write(kv)).rejects.toThrow('has been closed')]);
     }
@@ -132,8 +136,8 @@ test('close lets the calls finish that began before the first answer, and no lat
   }));
 
 test('a new session keeps its place in the order of calls before the first answer', () =>
-  onStage(3, {}, async (stage) => {
-    const kv = await clientOf(stage, 0);
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await clientOf(sim, 0);
     await Promise.all([kv.session().put('k', 'first'), kv.put('k', 'last')]);
     expect(await kv.get('k')).toBe('last');
   }));

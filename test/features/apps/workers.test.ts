@@ -3,7 +3,7 @@ import { expect, test } from 'vitest';
 import { SleepClock } from '../../../src/client/clocks/sleep-clock.js';
 import { Connection } from '../../../src/client/connection.js';
 import type { JobRecord, QueueKeys } from '../../../src/client/queues/job-record.js';
-import { sortable } from '../../../src/client/pattern-context.js';
+import { formatSortable } from '../../../src/client/pattern-context.js';
 import { startWorker } from '../../../src/client/queues/worker.js';
 import { KvError } from '../../../src/core/errors.js';
 import { ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
@@ -80,11 +80,11 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
     wallMs: () => wallClock.offsetMs + time.clock.monotonicMs(),
     stamp: () => ({ wallMs: wallClock.offsetMs + time.clock.monotonicMs() }),
     randomId: () => `${++serial}`,
-    anyHash: () => (seed = (seed * 48_271) % 0x7fff_ffff),
+    randomHash: () => (seed = (seed * 48_271) % 0x7fff_ffff),
   };
   const add = (count: number): void => {
     for (let data = 0; data < count; data++) {
-      write(sortable(serial), { data, dueAtMs: 0, attempts: 0 });
+      write(formatSortable(serial), { data, dueAtMs: 0, attempts: 0 });
     }
   };
   const keys = { jobs, connection } as unknown as QueueKeys<number>;
@@ -144,7 +144,7 @@ test('a job that comes just before a worker watches again waits for no sweep', a
   let begun = 0;
   startWorker(keys, () => begun++, { concurrency: 16 });
   await time.until(() => begun > 0, 200);
-  const [name, value] = [sortable(9_999), { data: 0, dueAtMs: 0, attempts: 0 }];
+  const [name, value] = [formatSortable(9_999), { data: 0, dueAtMs: 0, attempts: 0 }];
   changes.once('newListener', () =>
     held.set(name, { key: Buffer.from(name), value, version: ZERO_VERSION }),
   );
@@ -225,7 +225,7 @@ test('a worker finds a job that only its feeder had when the watch began', async
   startWorker(keys, () => {}, {});
   await time.advance(2_500);
   // The job reaches the other replicas, which the watch does not report, and `resolved` advances.
-  const [name, value] = [sortable(1), { data: 0, dueAtMs: 0, attempts: 0 }];
+  const [name, value] = [formatSortable(1), { data: 0, dueAtMs: 0, attempts: 0 }];
   held.set(name, { key: Buffer.from(name), value, version: ZERO_VERSION });
   changes.emit('change', { type: 'resolved', atMs: wallClock.offsetMs + 2_000 });
   await time.advance(1_000);
@@ -235,7 +235,7 @@ test('a worker finds a job that only its feeder had when the watch began', async
 test('a sleeping worker notices that the wall clock has jumped past a due time', async () => {
   const { time, held, write, wallClock, keys } = stage({ scanMs: TRIP_MS });
   const dueAtMs = wallClock.offsetMs + 3_600_000;
-  write(sortable(dueAtMs), { data: 0, dueAtMs, attempts: 0 });
+  write(formatSortable(dueAtMs), { data: 0, dueAtMs, attempts: 0 });
   startWorker(keys, () => {}, {});
   await time.advance(200);
   expect(held.size).toBe(1);

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { clientOn, type Time } from './sim-client.js';
 
 /** Clocks that are off by `shift`, and timers that go by the monotonic one. */
@@ -28,25 +28,25 @@ function shifted({ clock, timers }: Time, shift: { wallMs: number; monotonicMs: 
 }
 
 /** A client whose two clocks the test can set, each on its own. */
-async function clientWithClocks(stage: Stage) {
+async function clientWithClocks(sim: SimCluster) {
   const shift = { wallMs: 0, monotonicMs: 0, delayMs: 0 };
   const hooks: { onCommit?: () => void } = {};
   const { kv, process } = await clientOn(
-    stage,
+    sim,
     'wrong',
     (call, link) => {
       if (shift.delayMs === 0) link.send(call);
-      else void stage.sleep(shift.delayMs).then(() => link.send(call));
+      else void sim.sleep(shift.delayMs).then(() => link.send(call));
       if (call.kind === 'commit') hooks.onCommit?.();
     },
     undefined,
     (time) => shifted(time, shift),
   );
-  await stage.sleep(20_000);
+  await sim.sleep(20_000);
   /** The program stands still. Of its clocks, only those that are named go on. */
   const suspend = async (durationMs: number, running?: 'wall'): Promise<void> => {
     process.pause();
-    await stage.sleep(durationMs);
+    await sim.sleep(durationMs);
     shift.monotonicMs -= durationMs;
     if (running !== 'wall') shift.wallMs -= durationMs;
     process.resume();
@@ -68,39 +68,39 @@ describe('a value lives for its time to live', () => {
   test.each(Object.entries(WRITES))(
     'if %s is the first call after a pause of both clocks',
     (_, write) =>
-      onStage(3, {}, async (stage) => {
-        const { kv, suspend } = await clientWithClocks(stage);
+      withSimCluster(3, {}, async (sim) => {
+        const { kv, suspend } = await clientWithClocks(sim);
         await suspend(10_000);
         await write(kv);
-        await stage.sleep(1_800);
+        await sim.sleep(1_800);
         expect(await kv.get('k')).toBe('1');
-        await stage.sleep(400);
+        await sim.sleep(400);
         expect(await kv.get('k')).toBeUndefined();
       }),
   );
 
   test('if the wall clock was set back, also by less than nodes would refuse', () =>
-    onStage(3, {}, async (stage) => {
-      const { kv, shift } = await clientWithClocks(stage);
+    withSimCluster(3, {}, async (sim) => {
+      const { kv, shift } = await clientWithClocks(sim);
       for (const stepMs of [-400, -10_000, 30_000, -19_600, -3_600_000]) {
         shift.wallMs += stepMs;
         for (const waitMs of [0, 2_100]) {
-          await stage.sleep(waitMs);
+          await sim.sleep(waitMs);
           const { expiresAtMs = 0 } = await kv.put('k', 'v', { ttlMs: 300 });
-          expect(Math.abs(expiresAtMs - stage.wallMs - 300)).toBeLessThan(50);
+          expect(Math.abs(expiresAtMs - sim.wallMs - 300)).toBeLessThan(50);
         }
       }
     }));
 });
 
 test('a write with a time to live that is merely slow does not overtake a later one', () =>
-  onStage(3, {}, async (stage) => {
-    const { kv, shift, process } = await clientWithClocks(stage);
+  withSimCluster(3, {}, async (sim) => {
+    const { kv, shift, process } = await clientWithClocks(sim);
     shift.delayMs = 700;
     const writes = Promise.all([kv.put('k', 'first', TTL), kv.put('k', 'second')]);
     shift.delayMs = 0;
     process.pause();
-    await stage.sleep(750);
+    await sim.sleep(750);
     process.resume();
     await writes;
     expect(await kv.get('k')).toBe('second');
@@ -109,25 +109,25 @@ test('a write with a time to live that is merely slow does not overtake a later 
 test.each([true, false])(
   'a cached copy keeps its values although the clock was set ahead for a moment (onChange: %s)',
   (listens) =>
-    onStage(3, {}, async (stage) => {
-      const { kv, shift } = await clientWithClocks(stage);
-      const other = await stage.connect();
+    withSimCluster(3, {}, async (sim) => {
+      const { kv, shift } = await clientWithClocks(sim);
+      const other = await sim.connect();
       await other.put('early', 'v', { ttlMs: 60_000 });
       const known = new Map<string, string | undefined>([['early', 'v']]);
       await using copy = await kv.cached(listens ? { onChange: (k, v) => known.set(k, v) } : {});
       shift.wallMs += 3_600_000;
       await other.put('late', 'v', { ttlMs: 60_000 });
-      await stage.until(() => copy.size === 0);
-      await stage.sleep(5_000);
-      expect([copy.size, Object.fromEntries(copy)]).toEqual([2, { early: 'v', late: 'v' }]);
+      await sim.until(() => copy.size === 0);
+      await sim.sleep(5_000);
+      expect([copy.size, Object.fromEntries(copy)]).toEqual([2, { earlyDeletes: 'v', late: 'v' }]);
       if (listens) expect(known).toEqual(new Map(copy));
     }),
 );
 
 describe('after a pause of both clocks, the last write of a key wins', () => {
   test('in a batch', () =>
-    onStage(3, {}, async (stage) => {
-      const { kv, suspend } = await clientWithClocks(stage);
+    withSimCluster(3, {}, async (sim) => {
+      const { kv, suspend } = await clientWithClocks(sim);
       await suspend(10_000);
       await kv.batch([
         { type: 'put', key: 'deleted', value: 'v', ...TTL },
@@ -139,8 +139,8 @@ describe('after a pause of both clocks, the last write of a key wins', () => {
     }));
 
   test('in putMany', () =>
-    onStage(3, {}, async (stage) => {
-      const { kv, suspend } = await clientWithClocks(stage);
+    withSimCluster(3, {}, async (sim) => {
+      const { kv, suspend } = await clientWithClocks(sim);
       await suspend(10_000);
       await kv.putMany(
         Array.from({ length: 20 }, (_, at) => ['k', `${at}`] as const),
@@ -155,31 +155,31 @@ describe('after a sleep that only the wall clock shows', () => {
     ['lock', (kv: Kv<string>) => kv.lock('l')],
     ['leadership', (kv: Kv<string>) => kv.election('l').campaign('me')],
   ])('a %s that another has taken is not held', (_, take) =>
-    onStage(3, {}, async (stage) => {
-      const { kv, suspend } = await clientWithClocks(stage);
+    withSimCluster(3, {}, async (sim) => {
+      const { kv, suspend } = await clientWithClocks(sim);
       const first = await take(kv);
-      const second = take(await stage.connect());
+      const second = take(await sim.connect());
       await suspend(15_000, 'wall');
       expect([first.held, (await second).held]).toEqual([false, true]);
-      expect(await stage.until(() => first.signal.aborted)).toBeLessThan(50);
+      expect(await sim.until(() => first.signal.aborted)).toBeLessThan(50);
     }),
   );
 
   test('a renewal confirms a lock that nobody has taken', () =>
-    onStage(3, {}, async (stage) => {
-      const { kv, suspend, shift } = await clientWithClocks(stage);
+    withSimCluster(3, {}, async (sim) => {
+      const { kv, suspend, shift } = await clientWithClocks(sim);
       const lock = await kv.lock('l');
       await suspend(15_000, 'wall');
       expect(lock.held).toBe(false);
-      expect(await stage.until(() => lock.held)).toBeLessThan(50);
-      await stage.sleep(20_000);
+      expect(await sim.until(() => lock.held)).toBeLessThan(50);
+      await sim.sleep(20_000);
       shift.wallMs += 3_600_000;
       expect([await lock.release(), lock.signal.aborted]).toEqual([true, false]);
     }));
 
   test('the signal of a saga fires at once if the sleep began while its lease was being taken', () =>
-    onStage(3, {}, async (stage) => {
-      const { kv, suspend, hooks } = await clientWithClocks(stage);
+    withSimCluster(3, {}, async (sim) => {
+      const { kv, suspend, hooks } = await clientWithClocks(sim);
       const committing = new Promise<void>((resolve) => (hooks.onCommit = resolve));
       const signals: AbortSignal[] = [];
       const run = ({ signal }: { signal: AbortSignal }) => new Promise(() => signals.push(signal));
@@ -187,13 +187,13 @@ describe('after a sleep that only the wall clock shows', () => {
         void on.saga('s', [{ name: 'wait', run }], { leaseMs: 30_000 }).run('r', 1);
       begin(kv);
       await committing;
-      await stage.sleep(0.1);
+      await sim.sleep(0.1);
       const asleep = suspend(45_000, 'wall');
-      await stage.sleep(1_000);
-      begin(await stage.connect());
+      await sim.sleep(1_000);
+      begin(await sim.connect());
       await asleep;
       expect(signals).toHaveLength(1);
-      await stage.sleep(200);
+      await sim.sleep(200);
       expect(signals.filter(({ aborted }) => !aborted)).toEqual([signals[0]]);
     }));
 
@@ -218,23 +218,23 @@ describe('after a sleep that only the wall clock shows', () => {
       ['fires at once if another has taken over', true, 0, 200],
       ['fires soon if no node answers', false, 60_000, 1_300],
     ])('%s', (__, hasRival, delayMs, withinMs) =>
-      onStage(3, {}, async (stage) => {
-        const { kv, suspend, shift } = await clientWithClocks(stage);
+      withSimCluster(3, {}, async (sim) => {
+        const { kv, suspend, shift } = await clientWithClocks(sim);
         const signal = await begin(kv);
         const asleep = suspend(45_000, 'wall');
-        if (hasRival) void begin(await stage.connect());
+        if (hasRival) void begin(await sim.connect());
         await asleep;
         shift.delayMs = delayMs;
-        expect(await stage.until(() => signal.aborted)).toBeLessThan(withinMs);
+        expect(await sim.until(() => signal.aborted)).toBeLessThan(withinMs);
       }),
     );
 
     test('does not fire if the clock was only set', () =>
-      onStage(3, {}, async (stage) => {
-        const { kv, shift } = await clientWithClocks(stage);
+      withSimCluster(3, {}, async (sim) => {
+        const { kv, shift } = await clientWithClocks(sim);
         const signal = await begin(kv);
         shift.wallMs += 3_600_000;
-        await stage.sleep(40_000);
+        await sim.sleep(40_000);
         expect(signal.aborted).toBe(false);
       }));
   });
@@ -243,12 +243,12 @@ describe('after a sleep that only the wall clock shows', () => {
 test.each([0, 1_000])(
   'the holder of a lock that is deleted after %i ms hears of it at once',
   (afterMs) =>
-    onStage(3, {}, async (stage) => {
-      const [own, other] = [await stage.connect(), await stage.connect()];
+    withSimCluster(3, {}, async (sim) => {
+      const [own, other] = [await sim.connect(), await sim.connect()];
       const lock = await own.namespace('app/').lock('l', { ttlMs: 60_000 });
-      await stage.sleep(afterMs);
+      await sim.sleep(afterMs);
       expect(await other.namespace('app/').deletePrefix('')).toBe(1);
-      expect(await stage.until(() => lock.signal.aborted)).toBeLessThan(afterMs > 0 ? 50 : 300);
-      await stage.until(() => stage.feeders.length === 0);
+      expect(await sim.until(() => lock.signal.aborted)).toBeLessThan(afterMs > 0 ? 50 : 300);
+      await sim.until(() => sim.feeders.length === 0);
     }),
 );

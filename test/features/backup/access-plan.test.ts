@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { planAccess } from '../../../cli/commands/backup/access-plan.js';
+import { planAccessRestore } from '../../../cli/commands/backup/access-plan.js';
 
 const byName = <T>(values: fc.Arbitrary<T>) =>
   fc
@@ -13,7 +13,7 @@ const records = fc.record({ roles: byName(rules), revoked: times });
 test('a restore adds what the cluster lacks, and never changes a role or lifts a revocation', () =>
   fc.assert(
     fc.property(records, records, times, (current, saved, issuedAtMs) => {
-      const { record, conflictingRoles, skippedRevocations } = planAccess(
+      const { record, conflictingRoles, skippedRevocations } = planAccessRestore(
         current,
         saved,
         issuedAtMs,

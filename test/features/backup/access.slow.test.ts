@@ -1,7 +1,7 @@
 import { rmSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, expect, test } from 'vitest';
-import { metricsText } from '../../../cli/commands/serve/metrics.js';
+import { formatNodeMetrics } from '../../../cli/commands/serve/metrics.js';
 import { text } from '../../support/fake-node.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { resultOf, startKvctl } from '../../support/kvctl.js';
@@ -53,7 +53,7 @@ async function restoreAs(name: string, ...args: string[]): Promise<Record<string
 }
 
 async function readMetric(name = 'last_backup'): Promise<number> {
-  const metrics = metricsText(await cluster.node().status());
+  const metrics = formatNodeMetrics(await cluster.node().status());
   return Number(new RegExp(`^quorate_${name}_timestamp_seconds\\S* (.*)$`, 'm').exec(metrics)?.[1]);
 }
 

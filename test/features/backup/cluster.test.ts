@@ -1,7 +1,11 @@
 import { expect, test } from 'vitest';
 import { backUpToPipe } from '../../../cli/commands/backup/backup-run.js';
-import { checkRestore, restore, Tally } from '../../../cli/commands/backup/restore-run.js';
-import { select, selectKeys } from '../../../cli/commands/backup/selection.js';
+import {
+  checkRestore,
+  restoreKeys,
+  RestoreTally,
+} from '../../../cli/commands/backup/restore-run.js';
+import { selectPrefix, selectKeys } from '../../../cli/commands/backup/selection.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/kv.js';
 import type { Snapshot } from '../../../src/client/snapshots/snapshot.js';
@@ -10,7 +14,7 @@ import { recordKey } from '../../../src/replica/store/layout.js';
 import { collect } from '../../support/set-access.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import { wrapPeer, wrapStore } from '../../sim/defects/wrap.js';
-import { NO_BYTES, type Stage } from '../../sim/world/stage.js';
+import { NO_BYTES, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { contentsOf, holdOn, jobFor, onQuietCluster, restoreInto } from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 
@@ -27,68 +31,68 @@ async function read(snapshot: Snapshot): Promise<string[]> {
     .map(({ keyText, value = NO_BYTES }) => `${keyText}=${Buffer.from(value).toString()}`);
 }
 
-function heldOn({ world }: Stage): unknown[] {
+function heldOn({ world }: SimCluster): unknown[] {
   return world.nodes.map(({ node }) => node?.replica.snapshots.count);
 }
 
 test('a snapshot of five nodes outlasts writes, expiry, tombstone GC and a dead node', () =>
-  onQuietCluster({ nodes: 5 }, async (stage, kv) => {
+  onQuietCluster({ nodes: 5 }, async (sim, kv) => {
     await fill(kv, 40);
     await kv.put('expires-before', 'v', { ttlMs: 1_000 });
     await kv.put('expires-after', 'v', { ttlMs: 2_000 });
-    await stage.store(['n1', 'n2', 'n3', 'n4', 'n5'], '\u00ffquorate/probe/n1', 'reserved');
+    await sim.store(['n1', 'n2', 'n3', 'n4', 'n5'], '\u00ffquorate/probe/n1', 'reserved');
     const snapshot = await holdOn(kv, 5_000);
     const then = await read(snapshot);
     expect([then.length, ...then.slice(0, 2)]).toEqual([41, 'expires-after=v', 'k100=old']);
     await Promise.all([kv.delete('k100'), kv.put('k101', 'new'), kv.put('later', 'v')]);
-    await stage.sleep(200_000);
-    stage.machine('n2').crash(false);
+    await sim.sleep(200_000);
+    sim.machine('n2').crash(false);
     expect(await read(snapshot)).toEqual(then);
   }));
 
 test('writes take no longer while a snapshot is taken and read', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     const slowestOf = async (count: number): Promise<number> => {
       let slowestMs = 0;
       for (let i = 0; i < count; i++) {
-        const beganMs = stage.world.kernel.nowMs;
+        const beganMs = sim.world.kernel.nowMs;
         await kv.put(`k${i % 50}`, 'v');
-        slowestMs = Math.max(slowestMs, stage.world.kernel.nowMs - beganMs);
-        await stage.sleep(20);
+        slowestMs = Math.max(slowestMs, sim.world.kernel.nowMs - beganMs);
+        await sim.sleep(20);
       }
       return slowestMs;
     };
     const withoutMs = await slowestOf(200);
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     void backups.take(kv);
     expect(await slowestOf(200)).toBeLessThan(2 * withoutMs);
     expect(backups.taken).toHaveLength(1);
   }));
 
 test('a replica holds four snapshots at most, until they are let go or their client is gone', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     const first = await holdOn(kv);
     for (let i = 0; i < 3; i++) await holdOn(kv);
     await expect(holdOn(kv)).rejects.toThrow('holds 4 snapshots, the limit');
-    await first.letGo();
-    await stage.sleep(100);
-    expect(heldOn(stage)).toEqual([3, 3, 3]);
+    await first.release();
+    await sim.sleep(100);
+    expect(heldOn(sim)).toEqual([3, 3, 3]);
     await expect(read(first)).rejects.toMatchObject({ code: 'STALE' });
     await kv.close();
-    await stage.sleep(61_000);
-    expect(heldOn(stage)).toEqual([0, 0, 0]);
+    await sim.sleep(61_000);
+    expect(heldOn(sim)).toEqual([0, 0, 0]);
   }));
 
 test('a node with a wrong clock holds no snapshot, and a minority is not enough', () =>
-  onQuietCluster({}, async (stage, kv) => {
-    stage.world.clockOf(2).setSkew(1_200);
-    await stage.until(() => stage.node('n3').watch.quarantined());
+  onQuietCluster({}, async (sim, kv) => {
+    sim.world.clockOf(2).setSkew(1_200);
+    await sim.until(() => sim.node('n3').clockWatch.quarantined());
     const snapshot = await holdOn(kv, 5_000);
     expect(snapshot.holders).toEqual(['n1', 'n2']);
-    stage.machine('n2').crash(false);
-    await stage.sleep(100);
+    sim.machine('n2').crash(false);
+    await sim.sleep(100);
     await expect(read(snapshot)).rejects.toMatchObject({ code: 'STALE' });
-    stage.machine('n3').crash(false);
+    sim.machine('n3').crash(false);
     await expect(holdOn(kv, 5_000)).rejects.toMatchObject({ code: 'NO_QUORUM' });
   }));
 
@@ -98,7 +102,7 @@ test('a snapshot turns from a node that fails to the others, and stays away from
     const failed: string[] = [];
     const [, ...broken] = connectionOf(kv).map.nodes;
     for (const { link, name } of broken) {
-      link.page = async () => {
+      link.fetchPage = async () => {
         failed.push(name);
         return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'down' };
       };
@@ -124,7 +128,7 @@ test('the page of a coordinator that ignores the moment is refused', () =>
   onQuietCluster({}, async (_, kv) => {
     const snapshot = await holdOn(kv);
     for (const { link } of connectionOf(kv).map.nodes) {
-      link.page = async () => ({ kind: 'page', entries: [], token: NO_BYTES });
+      link.fetchPage = async () => ({ kind: 'page', entries: [], token: NO_BYTES });
     }
     await expect(read(snapshot)).rejects.toMatchObject({ code: 'STALE' });
   }));
@@ -175,21 +179,21 @@ test.each([1, 2])(
 );
 
 test('after a restart of all nodes a backup resumes, and all of it is of the new moment', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     await fill(kv, 70);
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     let restarts = 0;
     await backups.take(kv, {
       async onKeys(keys) {
         if (keys < 50 || restarts++ > 0) return;
         await Promise.all([kv.put('k100', 'new'), kv.delete('k101')]);
-        for (const node of stage.world.nodes) node.crash(false);
-        for (const node of stage.world.nodes) node.start();
-        await stage.sleep(10_000);
+        for (const node of sim.world.nodes) node.crash(false);
+        for (const node of sim.world.nodes) node.start();
+        await sim.sleep(10_000);
       },
     });
     expect(backups.fetched).toBeLessThan(85);
-    expect(await backups.folder.names()).toEqual([
+    expect(await backups.folder.listNames()).toEqual([
       expect.stringMatching(/-full\.jsonl\.gz$/),
       expect.stringMatching(/^latest-/),
     ]);
@@ -201,31 +205,31 @@ test('after a restart of all nodes a backup resumes, and all of it is of the new
   }));
 
 test('a restore refuses, keeps or replaces other data, and only under the prefix of its backup', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     await kv.putMany(Object.entries({ 'u/a': '1', 'u/b': '2', 'u/c': '3', z: 'outside' }));
     await kv.put('u/brief', 'v', { ttlMs: 2_000 });
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     await backups.take(kv, { origin: { cluster: 'c', identity: '', prefix: 'u/' } });
     const { chain } = backups;
     await Promise.all([kv.delete('u/a'), kv.put('u/b', 'new'), kv.put('u/d', 'new')]);
     await expect(restoreInto(kv, chain)).rejects.toThrow('has 2 keys that the backup lacks');
-    await expect(restoreInto(kv, chain, select(chain, 'u/', 'x'.repeat(4_093)))).rejects.toThrow(
-      '1 to 4096 bytes',
-    );
     await expect(
-      restoreInto(kv, chain, { ...select(chain, 'u/typo', 'u/'), others: 'replace' }),
+      restoreInto(kv, chain, selectPrefix(chain, 'u/', 'x'.repeat(4_093))),
+    ).rejects.toThrow('1 to 4096 bytes');
+    await expect(
+      restoreInto(kv, chain, { ...selectPrefix(chain, 'u/typo', 'u/'), onConflict: 'replace' }),
     ).rejects.toThrow('has no key under "u/typo"');
-    expect(() => select(chain, 'z')).toThrow('only keys that begin with "u/"');
+    expect(() => selectPrefix(chain, 'z')).toThrow('only keys that begin with "u/"');
     expect(await contentsOf(kv)).toEqual({ 'u/b': 'new', 'u/c': '3', 'u/d': 'new', z: 'outside' });
-    expect(await restoreInto(kv, chain, { others: 'keep' })).toEqual({
+    expect(await restoreInto(kv, chain, { onConflict: 'keep' })).toEqual({
       written: 1,
       deleted: 0,
       unchanged: 1,
       kept: 2,
       expired: 1,
     });
-    await restoreInto(kv, chain, { ...select(chain, ''), others: 'replace' });
-    await restoreInto(kv, chain, select(chain, 'u/c', 'copy'));
+    await restoreInto(kv, chain, { ...selectPrefix(chain, ''), onConflict: 'replace' });
+    await restoreInto(kv, chain, selectPrefix(chain, 'u/c', 'copy'));
     expect(await contentsOf(kv)).toEqual({
       copy: '3',
       'u/a': '1',
@@ -236,15 +240,15 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
   }));
 
 test('a restore of single keys leaves alone those that begin with them, and needs each in the backup', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     await kv.putMany(Object.entries({ 'u/7': 'old', 'u/70': 'old', 'u/8': 'old' }));
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     await backups.take(kv);
     const { chain } = backups;
     await kv.putMany(Object.entries({ 'u/7': 'new', 'u/70': 'new', 'u/700': 'new' }));
     await kv.delete('u/8');
     const replace = (keys: string[], to?: string) =>
-      restoreInto(kv, chain, { ...selectKeys(chain, keys, to), others: 'replace' });
+      restoreInto(kv, chain, { ...selectKeys(chain, keys, to), onConflict: 'replace' });
     await expect(replace(['u/7', 'u/700'])).rejects.toThrow('has no key "u/700"');
     expect(await kv.get('u/7')).toBe('new');
     expect(await replace(['u/8', 'u/7'])).toMatchObject({ written: 2, deleted: 0 });
@@ -259,61 +263,63 @@ test('a restore of single keys leaves alone those that begin with them, and need
   }));
 
 test('a restore that has no key to put deletes none', () =>
-  onQuietCluster({}, async (stage, kv) => {
-    const backups = new SimBackups(stage.world);
+  onQuietCluster({}, async (sim, kv) => {
+    const backups = new SimBackups(sim.world);
     await backups.take(kv);
     const empty = backups.chain;
     await kv.put('session/1', 'v', { ttlMs: 10_000 });
     await backups.take(kv);
-    await stage.sleep(10_000);
+    await sim.sleep(10_000);
     await kv.put('session/2', 'v');
-    await expect(restoreInto(kv, empty, { others: 'replace' })).rejects.toThrow('has no key');
-    await expect(restoreInto(kv, backups.chain, { others: 'replace' })).rejects.toThrow('expired');
+    await expect(restoreInto(kv, empty, { onConflict: 'replace' })).rejects.toThrow('has no key');
+    await expect(restoreInto(kv, backups.chain, { onConflict: 'replace' })).rejects.toThrow(
+      'expired',
+    );
     expect(await contentsOf(kv)).toEqual({ 'session/2': 'v' });
     await kv.delete('session/2');
     for (const chain of [empty, backups.chain])
-      expect(await restoreInto(kv, chain, { others: 'replace' })).toMatchObject({ written: 0 });
+      expect(await restoreInto(kv, chain, { onConflict: 'replace' })).toMatchObject({ written: 0 });
   }));
 
 test('a restore of single keys does not delete one whose saved value has expired', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     await kv.put('a', 'old');
     await kv.put('b', 'old', { ttlMs: 10_000 });
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     await backups.take(kv);
-    await stage.sleep(10_000);
+    await sim.sleep(10_000);
     await kv.put('b', 'new');
     const { chain } = backups;
     await expect(
-      restoreInto(kv, chain, { ...selectKeys(chain, ['a', 'b']), others: 'replace' }),
+      restoreInto(kv, chain, { ...selectKeys(chain, ['a', 'b']), onConflict: 'replace' }),
     ).rejects.toThrow('1 key ("b") expired');
     expect(await kv.get('b')).toBe('new');
   }));
 
 test.each(['keep', 'replace', 'refuse'] as const)(
   'a restored key expires at its original time (other keys: %s)',
-  (others) =>
-    onQuietCluster({}, async (stage, kv) => {
+  (onConflict) =>
+    onQuietCluster({}, async (sim, kv) => {
       const expiresAtMs = Math.floor(connectionOf(kv).wallMs()) + 30_000;
       await kv.put('session', 'v', { expiresAtMs });
-      const backups = new SimBackups(stage.world);
+      const backups = new SimBackups(sim.world);
       await backups.take(kv);
       await kv.delete('session');
-      await restoreInto(kv, backups.chain, { others });
+      await restoreInto(kv, backups.chain, { onConflict });
       expect(await collect(kv.scan())).toMatchObject([{ value: 'v', expiresAtMs }]);
-      await stage.sleep(30_000);
+      await sim.sleep(30_000);
       expect(await kv.get('session')).toBeUndefined();
     }),
 );
 
 test('every holder records a completed backup and whether it has roles, but not a failed one', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     const backUp = async (append: () => Promise<void>, access?: AccessRecord) => {
       const snapshot = await holdOn(kv);
       const fetchAccess = async () => access;
       const origin = { cluster: 'c', identity: '', prefix: '' };
       await backUpToPipe(
-        { origin, hold: async () => snapshot, fetchAccess, note() {}, async onKeys() {} },
+        { origin, takeSnapshot: async () => snapshot, fetchAccess, note() {}, async onKeys() {} },
         append,
       );
       return snapshot.momentMs;
@@ -321,21 +327,21 @@ test('every holder records a completed backup and whether it has roles, but not 
     const lastBackupWithoutRolesMs = await backUp(async () => {});
     const lastBackupMs = await backUp(async () => {}, EMPTY_ACCESS);
     await expect(backUp(() => Promise.reject(new Error('disk full')))).rejects.toThrow('disk full');
-    await stage.sleep(100);
-    for (const { node } of stage.world.nodes)
+    await sim.sleep(100);
+    for (const { node } of sim.world.nodes)
       expect(node?.replica.snapshots).toMatchObject({ lastBackupMs, lastBackupWithoutRolesMs });
   }));
 
 test('a restore fails with 4 if a program writes one of its keys after the check', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     await kv.putMany(Object.entries({ counter: '1000', user: 'old' }));
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     await backups.take(kv);
     await Promise.all([kv.delete('counter'), kv.delete('user')]);
-    const [job, tally] = [jobFor(kv, backups.chain, {}), new Tally()];
+    const [job, tally] = [jobFor(kv, backups.chain, {}), new RestoreTally()];
     await checkRestore(job);
     await kv.put('counter', '1');
-    await expect(restore(job, tally)).rejects.toMatchObject({
+    await expect(restoreKeys(job, tally)).rejects.toMatchObject({
       exitCode: 4,
       message: expect.stringContaining('1 key ("counter")') as unknown,
     });
@@ -344,60 +350,60 @@ test('a restore fails with 4 if a program writes one of its keys after the check
   }));
 
 test('a restore that is stopped has counted every key that it wrote', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     await fill(kv, 60);
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     await backups.take(kv);
-    const tally = new Tally();
+    const tally = new RestoreTally();
     const job = jobFor(kv, backups.chain, {
       to: 'copy/',
       onKeys(keys) {
         if (keys > 20) throw new Error('stopped');
       },
     });
-    await expect(restore(job, tally)).rejects.toThrow('stopped');
+    await expect(restoreKeys(job, tally)).rejects.toThrow('stopped');
     const { written } = tally.counts;
-    await stage.sleep(1_000);
+    await sim.sleep(1_000);
     expect(written).toBeGreaterThan(20);
     expect(Object.keys(await contentsOf(kv.namespace('copy/')))).toHaveLength(written);
   }));
 
 test('a restore waits out a lost quorum, wins over a delete that is ahead, and is seen by a watch', () =>
-  onQuietCluster({}, async (stage, kv) => {
+  onQuietCluster({}, async (sim, kv) => {
     await fill(kv, 1);
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     await backups.take(kv);
-    const other = await stage.connect();
+    const other = await sim.connect();
     await other.delete('k100', {
-      version: { wallMs: stage.wallMs + 400, logical: 0, writerHi: 1, writerLo: 1 },
+      version: { wallMs: sim.wallMs + 400, logical: 0, writerHi: 1, writerLo: 1 },
     });
     await restoreInto(kv, backups.chain);
     expect(await kv.get('k100')).toBe('old');
     await kv.delete('k100');
     const cached = await other.cached();
-    const down = stage.world.nodes.slice(1);
+    const down = sim.world.nodes.slice(1);
     for (const node of down) node.crash(false);
     const restoring = restoreInto(kv, backups.chain);
-    await stage.sleep(8_000);
+    await sim.sleep(8_000);
     for (const node of down) node.start();
     expect(await restoring).toMatchObject({ written: 1 });
-    await stage.until(() => cached.get('k100') === 'old');
+    await sim.until(() => cached.get('k100') === 'old');
   }));
 
 test('a snapshot can be taken after all clocks were ahead and have been set back', () =>
-  onQuietCluster({}, async (stage, kv) => {
-    for (const { clock } of stage.world.nodes) clock.setSkew(3_600_000);
-    await stage.store(['n1', 'n2', 'n3'], 'key', 'from the future');
-    for (const { clock } of stage.world.nodes) clock.setSkew(0);
-    await stage.sleep(5_000);
+  onQuietCluster({}, async (sim, kv) => {
+    for (const { clock } of sim.world.nodes) clock.setSkew(3_600_000);
+    await sim.store(['n1', 'n2', 'n3'], 'key', 'from the future');
+    for (const { clock } of sim.world.nodes) clock.setSkew(0);
+    await sim.sleep(5_000);
     expect(await read(await holdOn(kv))).toEqual(['key=from the future']);
   }));
 
 test('a damaged record of the store itself fails neither a scan nor a snapshot', () =>
-  onQuietCluster({ nodes: 1 }, async (stage, kv) => {
+  onQuietCluster({ nodes: 1 }, async (sim, kv) => {
     await kv.put('key', 'value');
-    await stage.store(['n1'], '\u00ffquorate/probe/n1', 'reserved');
-    stage.damage('n1', '\u00ffquorate/probe/n1');
+    await sim.store(['n1'], '\u00ffquorate/probe/n1', 'reserved');
+    sim.damage('n1', '\u00ffquorate/probe/n1');
     expect(await contentsOf(kv)).toEqual({ key: 'value' });
     expect(await read(await holdOn(kv))).toEqual(['key=value']);
   }));

@@ -7,7 +7,7 @@ import { resultOf, startKvctl } from '../../support/kvctl.js';
 import { ROOT } from '../../support/paths.js';
 import { collect, setAccess } from '../../support/set-access.js';
 import { contentsOf } from './quiet-cluster.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 
 const FORMAT_1 = join(ROOT, 'test/features/backup/format-1');
 
@@ -102,10 +102,10 @@ test('a backup of format 1 is listed, printed and restored', async () => {
   const entries = await collect(kv.namespace('old/').withCodec(bytesCodec).scan());
   // Whether the session has expired depends on the clock of this machine.
   const lasting = entries.filter(({ expiresAtMs }) => expiresAtMs === undefined);
-  expect(lasting.map(({ key, value }) => [latin1Of(key), latin1Of(value)])).toEqual([
+  expect(lasting.map(({ key, value }) => [toLatin1(key), toLatin1(value)])).toEqual([
     ['changed', 'second'],
     ['empty', ''],
-    [latin1Of(Buffer.from('größe')), 'two\nlines'],
+    [toLatin1(Buffer.from('größe')), 'two\nlines'],
     ['\u00ff\0', '\u0080\0'],
   ]);
 });

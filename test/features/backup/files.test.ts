@@ -1,18 +1,22 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { backUp } from '../../../cli/commands/backup/backup-run.js';
-import { backupNames, readChain, removeOldChains } from '../../../cli/commands/backup/chain.js';
-import { allChains, chainAt } from '../../../cli/commands/backup/inspect.js';
-import { keyOf, mergeKeys } from '../../../cli/commands/backup/key-merge.js';
-import { timeArgument } from '../../../cli/commands/backup/restore.js';
+import { listBackupNames, readChain, removeOldChains } from '../../../cli/commands/backup/chain.js';
+import { openAllChains, openChainAt } from '../../../cli/commands/backup/inspect.js';
+import { latin1ToKey, mergeKeys } from '../../../cli/commands/backup/key-merge.js';
+import { parseSnapshotTime } from '../../../cli/commands/backup/restore.js';
 import { findSavedAccess } from '../../../cli/commands/backup/saved-access.js';
-import { select, selectedLines, selectKeys } from '../../../cli/commands/backup/selection.js';
+import {
+  selectPrefix,
+  readSelectedLines,
+  selectKeys,
+} from '../../../cli/commands/backup/selection.js';
 import type { CommandFailure } from '../../../cli/output/failure.js';
 import { jsonToBytes } from '../../../cli/output/byte-text.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { collect } from '../../support/set-access.js';
 import { MemoryFolder } from './memory-folder.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 
 type State = Record<string, string>;
 
@@ -36,9 +40,9 @@ async function folderOf(
     const entries = Object.keys(state)
       .sort()
       .map((keyText) => {
-        const value = keyOf(state[keyText] as string);
+        const value = latin1ToKey(state[keyText] as string);
         return {
-          key: keyOf(keyText),
+          key: latin1ToKey(keyText),
           keyText,
           value,
           version: { wallMs: 1, logical: 0, writerHi: 0, writerLo: hash32(value) },
@@ -52,10 +56,10 @@ async function folderOf(
       note() {},
       async onKeys() {},
       fetchAccess: async () => (hasAccess ? { ...ACCESS, cas } : undefined),
-      hold: async () => ({
+      takeSnapshot: async () => ({
         momentMs: fromMs + at * 1_000,
         holders: [],
-        async letGo() {},
+        async release() {},
         async *scan(_gte, _lt, valuesAfterMs) {
           yield valuesAfterMs() === 0
             ? entries
@@ -68,9 +72,9 @@ async function folderOf(
 }
 
 async function stateOf(folder: MemoryFolder, atMs?: number): Promise<State> {
-  const lines = (await collect(readChain(await chainAt(folder, atMs)))).flat();
+  const lines = (await collect(readChain(await openChainAt(folder, atMs)))).flat();
   return Object.fromEntries(
-    lines.map(({ name, value }) => [name, latin1Of(jsonToBytes(value) as Uint8Array)]),
+    lines.map(({ name, value }) => [name, toLatin1(jsonToBytes(value) as Uint8Array)]),
   );
 }
 
@@ -112,7 +116,7 @@ test('a folder gives back each of its snapshots, for any bytes', () => {
     '\u00ff',
     '\u00ef\u00bb\u00bf',
   );
-  const state = fc.dictionary(odd, fc.oneof(odd, fc.uint8Array().map(latin1Of)));
+  const state = fc.dictionary(odd, fc.oneof(odd, fc.uint8Array().map(toLatin1)));
   return fc.assert(
     fc.asyncProperty(fc.array(state, { maxLength: 6 }), async (states) => {
       const folder = await folderOf(states, { fullEvery: 4 });
@@ -125,7 +129,7 @@ test('a folder gives back each of its snapshots, for any bytes', () => {
 
 test('a file is refused wherever it is cut or changed', async () => {
   const folder = await folderOf([{ a: '1', b: '2' }, { b: '3' }]);
-  const name = (await backupNames(folder))[1] as string;
+  const name = (await listBackupNames(folder))[1] as string;
   const whole = folder.get(name);
   for (const bytes of [...spoiled(whole), Buffer.concat([whole, whole])]) {
     folder.files.set(name, bytes);
@@ -146,7 +150,7 @@ test('a resumed backup is right wherever its part is cut or changed', async () =
 
 test('a file that is missing, swapped, of another chain or of a later format is named', async () => {
   const folder = await folderOf([{ a: '1' }, { a: '2' }, { a: '2', b: '1' }]);
-  const [, second = '', third = ''] = await backupNames(folder);
+  const [, second = '', third = ''] = await listBackupNames(folder);
   for (const [bytes, problem] of [
     [folder.get(third), `${second} has the contents of ${third}`],
     [(await folderOf([{ a: '1' }, { a: '3' }])).get(second), 'of another chain'],
@@ -168,7 +172,7 @@ test.each(['missing', 'cut'])(
       '23456789'.split('').map((a) => ({ a })),
       { fullEvery: 3 },
     );
-    const names = await backupNames(folder);
+    const names = await listBackupNames(folder);
     const name = names[6] as string;
     if (how === 'cut') folder.files.set(name, folder.get(name).subarray(0, -9));
     else await folder.remove(name);
@@ -188,7 +192,7 @@ test.each([1, 2, 3, 4])(
       '01234'.split('').map((a) => ({ a })),
       { fullEvery: 3 },
     );
-    const name = (await backupNames(folder))[at] as string;
+    const name = (await listBackupNames(folder))[at] as string;
     const atMs = START_MS + at * 1_000;
     await folder.remove(name);
     await expect(stateOf(folder, atMs)).rejects.toThrow(`${name} is missing`);
@@ -218,7 +222,7 @@ test('removing old chains leaves whole chains at every step, and other files alo
   const lengths: string[] = [];
   folder.remove = async (name) => {
     folder.files.delete(name);
-    lengths.push((await allChains(folder)).chains.map(({ length }) => length).join());
+    lengths.push((await openAllChains(folder)).chains.map(({ length }) => length).join());
   };
   expect(await removeOldChains(folder, 4)).toEqual([]);
   await removeOldChains(folder, 2);
@@ -230,7 +234,7 @@ test('removing old chains leaves whole chains at every step, and other files alo
 async function chainsWithout(...positions: number[]): Promise<[MemoryFolder, string[]]> {
   const states = Array.from({ length: 9 }, (_, i) => ({ a: `${i}` }));
   const folder = await folderOf(states, { fullEvery: 3 });
-  const names = await backupNames(folder);
+  const names = await listBackupNames(folder);
   for (const at of positions) await folder.remove(names[at] as string);
   return [folder, names];
 }
@@ -241,7 +245,7 @@ test.each([
   { expired: [0, 1, 2, 3], orphans: [4, 5], chains: 1 },
 ])('a check tolerates that the old files $expired have expired', async (expected) => {
   const [folder, names] = await chainsWithout(...expected.expired);
-  const { chains, orphans } = await allChains(folder);
+  const { chains, orphans } = await openAllChains(folder);
   expect(chains).toHaveLength(expected.chains);
   expect(orphans.map(({ name }) => names.indexOf(name))).toEqual(expected.orphans);
 });
@@ -250,21 +254,25 @@ test.each([[[1]], [[3]], [[0, 3]], [[0, 4]], [[0, 3, 6]]])(
   'a check fails without the files %j, which age does not explain',
   async (lost) => {
     const [folder, names] = await chainsWithout(...lost);
-    await expect(allChains(folder)).rejects.toThrow(`${names[lost.at(-1) as number]} is missing`);
+    await expect(openAllChains(folder)).rejects.toThrow(
+      `${names[lost.at(-1) as number]} is missing`,
+    );
   },
 );
 
 test('--at needs a real day and a zone, and takes the time in the name of a file', () => {
-  expect(timeArgument('2026-01-01T01:00+01:00')).toBe(START_MS - 500);
-  expect(timeArgument('20260101T000000Z')).toBe(START_MS + 499);
+  expect(parseSnapshotTime('2026-01-01T01:00+01:00')).toBe(START_MS - 500);
+  expect(parseSnapshotTime('20260101T000000Z')).toBe(START_MS + 499);
   for (const text of ['2026-01-01T00:00', '2026-02-30T00:00Z', '2026-13-01T00:00Z', '1']) {
-    expect(() => timeArgument(text)).toThrow('with its zone');
+    expect(() => parseSnapshotTime(text)).toThrow('with its zone');
   }
 });
 
 async function linesOf(...states: State[]) {
   const folder = await folderOf(states);
-  return (await collect(selectedLines({ ...select(await chainAt(folder)), folder }))).flat();
+  return (
+    await collect(readSelectedLines({ ...selectPrefix(await openChainAt(folder)), folder }))
+  ).flat();
 }
 
 test('a whole backup without keys fails only if an earlier one has some', async () => {
@@ -279,12 +287,15 @@ test('a selection without keys fails, and names the newest snapshot of the folde
     fc.asyncProperty(states, fc.nat(6), fc.boolean(), async (all, wish, isKey) => {
       const folder = await folderOf(all, { fullEvery: 3 });
       const at = wish % all.length;
-      const chain = await chainAt(folder, START_MS + at * 1_000);
-      const selection = { ...(isKey ? selectKeys(chain, ['a']) : select(chain, 'a')), folder };
+      const chain = await openChainAt(folder, START_MS + at * 1_000);
+      const selection = {
+        ...(isKey ? selectKeys(chain, ['a']) : selectPrefix(chain, 'a')),
+        folder,
+      };
       const wanted = all.map((one) =>
         Object.keys(one).filter((name) => (isKey ? name === 'a' : name.startsWith('a'))),
       );
-      const found = await collect(selectedLines(selection)).then(
+      const found = await collect(readSelectedLines(selection)).then(
         (lines) => lines.flat().map(({ name }) => name),
         (error: CommandFailure) => /--at (.*)/.exec(error.advice)?.[1] ?? 'nowhere',
       );
@@ -307,11 +318,11 @@ test.each([
       fromMs: START_MS + at * 1_000,
       hasAccess: at !== lacking,
     });
-  const chain = await chainAt(folder, START_MS + lacking * 1_000);
+  const chain = await openChainAt(folder, START_MS + lacking * 1_000);
   await collect(readChain(chain));
   const notes: string[] = [];
   expect(await findSavedAccess(chain, folder, (line) => void notes.push(line))).toEqual(ACCESS);
-  expect(notes.join()).toContain(`using those of ${(await backupNames(folder))[1 - lacking]}`);
+  expect(notes.join()).toContain(`using those of ${(await listBackupNames(folder))[1 - lacking]}`);
 });
 
 test.each([
@@ -322,7 +333,7 @@ test.each([
   async ({ first, later, merged }) => {
     const folder = await folderOf([{ a: '1' }], { cas: first });
     await folderOf([{ a: '1' }], { folder, fromMs: START_MS + 1_000, cas: later });
-    const chain = await chainAt(folder, START_MS);
+    const chain = await openChainAt(folder, START_MS);
     await collect(readChain(chain));
     expect(await findSavedAccess(chain, folder, () => {})).toEqual({ ...ACCESS, cas: merged });
   },

@@ -3,25 +3,25 @@ import type { Kv } from '../../../src/client/kv.js';
 import type { Entry } from '../../../src/client/options.js';
 import { compareRecords, versionOf } from '../../../src/core/records/record.js';
 import { formatVersion, parseVersion, type Version } from '../../../src/core/records/version.js';
-import { isAfter } from '../../../src/core/scans/moment.js';
+import { isChangedAfter } from '../../../src/core/scans/snapshot-moment.js';
 import type { ApplyCall } from '../../../src/io/messages/peer.js';
 import type { Store, StoreView } from '../../../src/io/ports/store.js';
 import type { Node } from '../../../src/node/create-node.js';
 import type { HistoryEntry } from '../../sim/clients/history.js';
 import type { SimProcess } from '../../sim/world/process.js';
 import { wrapPeer, wrapStore } from '../../sim/defects/wrap.js';
-import type { Stage } from '../../sim/world/stage.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
 import { onQuietCluster } from './quiet-cluster.js';
 import { SimBackups, type BackupDefect } from './sim-backups.js';
 import { lawsOf, type Law } from '../../sim/check/laws.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 
 type Wraps = Omit<BackupDefect, 'name'>;
 type Scanned = Entry<Uint8Array | undefined>;
 
 /** Two backups, with every kind of write that they could get wrong. */
-async function play(stage: Stage, kv: Kv<string>, backups: SimBackups): Promise<HistoryEntry[]> {
-  const { kernel, nodes } = stage.world;
+async function play(sim: SimCluster, kv: Kv<string>, backups: SimBackups): Promise<HistoryEntry[]> {
+  const { kernel, nodes } = sim.world;
   const history: HistoryEntry[] = [];
   const record = (
     process: string,
@@ -49,8 +49,8 @@ async function play(stage: Stage, kv: Kv<string>, backups: SimBackups): Promise<
       version: formatVersion(version),
     });
   };
-  const put = async (process: string, key: string, wallMs = stage.wallMs): Promise<void> => {
-    const value = stage.world.nextToken();
+  const put = async (process: string, key: string, wallMs = sim.wallMs): Promise<void> => {
+    const value = sim.world.nextToken();
     const version = { wallMs, logical: history.length, writerHi: 7, writerLo: 7 };
     await kv.put(key, value, { version });
     record(process, key, value, version);
@@ -58,14 +58,14 @@ async function play(stage: Stage, kv: Kv<string>, backups: SimBackups): Promise<
   for (const key of ['deleted', 'overwritten', 'very-late']) await put('setup', key);
   for (const { id } of nodes) {
     const others = nodes.map((node) => node.id).filter((other) => other !== id);
-    record('setup', `not-on-${id}`, 'v', versionOf(await stage.store(others, `not-on-${id}`, 'v')));
+    record('setup', `not-on-${id}`, 'v', versionOf(await sim.store(others, `not-on-${id}`, 'v')));
   }
 
-  const momentMs = stage.wallMs + 1_500;
+  const momentMs = sim.wallMs + 1_500;
   const first = backups.take(kv, { onHeld: () => put('ahead', 'overwritten') });
-  await stage.sleep(500);
+  await sim.sleep(500);
   await put('behind', 'cause');
-  await stage.sleep(1_100);
+  await sim.sleep(1_100);
   await put('ahead', 'beaten');
   await put('behind', 'beaten', momentMs - 50);
   await put('behind', 'effect', momentMs - 40);
@@ -80,9 +80,9 @@ async function play(stage: Stage, kv: Kv<string>, backups: SimBackups): Promise<
       await put('ahead', 'overwritten');
       for (const { id, disk, node } of nodes) {
         disk.full = true;
-        await stage.store([id], 'fails', undefined);
+        await sim.store([id], 'fails', undefined);
         disk.full = false;
-        await stage.until(() => node?.replica.problem === undefined);
+        await sim.until(() => node?.replica.problem === undefined);
       }
     },
   });
@@ -91,17 +91,17 @@ async function play(stage: Stage, kv: Kv<string>, backups: SimBackups): Promise<
 
 async function brokenLaws(wraps: Wraps): Promise<string[]> {
   const defect = { name: 'of backups', ...wraps };
-  const judge = await onQuietCluster({ defect }, async (stage, kv) => {
-    const backups = new SimBackups(stage.world, defect);
-    const history = await play(stage, kv, backups);
-    return () => backups.judge(history, stage.world.evidence());
+  const judge = await onQuietCluster({ defect }, async (sim, kv) => {
+    const backups = new SimBackups(sim.world, defect);
+    const history = await play(sim, kv, backups);
+    return () => backups.judge(history, sim.world.evidence());
   });
   return lawsOf(await judge());
 }
 
 function onHold({ replica }: Node, see: (momentMs: number) => void): void {
-  const ask = replica.ask.bind(replica);
-  replica.ask = (kind, request, deadlineMs) => {
+  const ask = replica.callRpc.bind(replica);
+  replica.callRpc = (kind, request, deadlineMs) => {
     if ('isNew' in request && 'momentMs' in request) see(request.momentMs);
     return ask(kind, request, deadlineMs);
   };
@@ -121,8 +121,8 @@ function hiding(
       snapshots.beforeBatch = (group) => {
         const calls = group.accepted().filter((call) => {
           const wins =
-            compareRecords(call.record, newest.get(latin1Of(call.key)) ?? call.record) >= 0;
-          if (wins) newest.set(latin1Of(call.key), call.record);
+            compareRecords(call.record, newest.get(toLatin1(call.key)) ?? call.record) >= 0;
+          if (wins) newest.set(toLatin1(call.key), call.record);
           return sees(call, { momentMs, wallMs: clock.wallMs(), wins });
         });
         beforeBatch({ accepted: () => calls });
@@ -157,7 +157,7 @@ function afterReopening(): Wraps {
     const [store, view] = [open(), open().view()];
     return { ...view, cursor: (range) => (open() === store ? view : open()).cursor(range) };
   });
-  return { ...wraps, node: ({ replica }) => void (replica.snapshots.letGoAll = () => {}) };
+  return { ...wraps, node: ({ replica }) => void (replica.snapshots.releaseAll = () => {}) };
 }
 
 function oneShort(): Wraps {
@@ -191,7 +191,7 @@ const OLD_STAMPS: Wraps = {
   target(kv, lines) {
     const target = kv.with({});
     target.put = async (key, value) => {
-      const line = lines.find(({ name }) => name === latin1Of(key as Uint8Array));
+      const line = lines.find(({ name }) => name === toLatin1(key as Uint8Array));
       const { version } = await kv.put(key, value, { version: parseVersion(line?.version ?? '') });
       return { version };
     };
@@ -212,7 +212,7 @@ test.each<[defect: string, laws: Law[], wraps: Wraps]>([
   [
     'no late records are kept',
     ['snapshot-complete'],
-    hiding(({ record }, { momentMs }) => isAfter(record, momentMs)),
+    hiding(({ record }, { momentMs }) => isChangedAfter(record, momentMs)),
   ],
   [
     'only late records that win on disk are kept',

@@ -1,19 +1,19 @@
 import { expect, test } from 'vitest';
-import { onChangeStage } from '../membership/change-stage.js';
+import { withChangingCluster } from '../membership/changing-cluster.js';
 import { restoreInto } from './quiet-cluster.js';
 import { SimBackups } from './sim-backups.js';
 
 test('a backup resumes after a member was removed halfway through it', () =>
-  onChangeStage({ zones: ['a', 'b', 'c', 'd'], spares: 0 }, async (stage) => {
-    const kv = await stage.connect();
+  withChangingCluster({ zones: ['a', 'b', 'c', 'd'], spares: 0 }, async (sim) => {
+    const kv = await sim.connect();
     await kv.putMany(Array.from({ length: 40 }, (_, i) => [`k${i}`, 'v'] as const));
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     const notes: string[] = [];
     let change: Promise<void> | undefined;
     await backups.take(kv, {
       note: (line) => void notes.push(line),
       async onKeys(keys) {
-        if (keys > 20) await (change ??= stage.change({ kind: 'remove', id: 'n4', absent: [] }));
+        if (keys > 20) await (change ??= sim.change({ kind: 'remove', id: 'n4', absent: [] }));
       },
     });
     expect(notes.join()).toContain('resuming from');

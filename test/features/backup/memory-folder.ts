@@ -1,13 +1,13 @@
-import type { Append, Folder } from '../../../cli/commands/backup/folder.js';
+import type { AppendPiece, BackupFolder } from '../../../cli/commands/backup/folder.js';
 
-export class MemoryFolder implements Folder {
+export class MemoryFolder implements BackupFolder {
   readonly files = new Map<string, Buffer>();
 
-  async names(): Promise<string[]> {
+  async listNames(): Promise<string[]> {
     return [...this.files.keys()];
   }
 
-  async bytesOf(name: string): Promise<number> {
+  async readSize(name: string): Promise<number> {
     return this.get(name).length;
   }
 
@@ -21,7 +21,7 @@ export class MemoryFolder implements Folder {
     for (let at = 0; at < bytes.length; at += 257) yield bytes.subarray(at, at + 257);
   }
 
-  write<T>(name: string, fill: (append: Append) => Promise<T>): Promise<T> {
+  write<T>(name: string, fill: (append: AppendPiece) => Promise<T>): Promise<T> {
     this.files.set(name, Buffer.alloc(0));
     return fill((piece) => void this.files.set(name, Buffer.concat([this.get(name), piece])));
   }

@@ -4,7 +4,7 @@ import { gzipSync } from 'node:zlib';
 import { beforeAll, expect, test } from 'vitest';
 import { backUpToPipe } from '../../../cli/commands/backup/backup-run.js';
 import { readChain } from '../../../cli/commands/backup/chain.js';
-import { ABANDONED } from '../../../cli/commands/backup/file-format.js';
+import { ABANDONED_LINE } from '../../../cli/commands/backup/file-format.js';
 import { withSingleFile } from '../../../cli/commands/backup/single-file.js';
 import { collect } from '../../support/set-access.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -15,20 +15,20 @@ let sent = '';
 let contents: Record<string, string>;
 
 beforeAll(() =>
-  onQuietCluster({}, async (stage, kv) => {
-    const value = `größe 🔑\r\n\n${ABANDONED}`.repeat(200);
+  onQuietCluster({}, async (sim, kv) => {
+    const value = `größe 🔑\r\n\n${ABANDONED_LINE}`.repeat(200);
     await kv.putMany(Array.from({ length: 27 }, (_, i) => [`k${i}`, value] as const));
     let restarts = 0;
     const onKeys = async (keys: number): Promise<void> => {
       if (keys < 10 || keys > 14 || restarts++ > 1) return;
       await kv.delete(`k${restarts}`);
-      for (const node of stage.world.nodes) node.crash(false);
-      for (const node of stage.world.nodes) node.start();
-      await stage.sleep(10_000);
+      for (const node of sim.world.nodes) node.crash(false);
+      for (const node of sim.world.nodes) node.start();
+      await sim.sleep(10_000);
     };
     const origin = { cluster: 'c', identity: '', prefix: '' };
     await backUpToPipe(
-      { origin, onKeys, note() {}, hold: () => holdOn(kv, 5_000) },
+      { origin, onKeys, note() {}, takeSnapshot: () => holdOn(kv, 5_000) },
       (piece) => void (sent += Buffer.from(piece).toString()),
     );
     contents = await contentsOf(kv);
@@ -45,7 +45,7 @@ async function read(bytes: string | Buffer): Promise<object> {
 }
 
 test('a backup into a pipe outlasts restarts of all nodes, and is of its last moment', async () => {
-  expect(sent.split(ABANDONED)).toHaveLength(3);
+  expect(sent.split(ABANDONED_LINE)).toHaveLength(3);
   expect(await read(sent)).toEqual(contents);
 });
 
@@ -57,8 +57,8 @@ test('it is read after gzip, a terminal or a shell of Windows', async () => {
 });
 
 test('it is refused if it ends with what was abandoned, or letters have changed', async () => {
-  const start = sent.slice(0, sent.lastIndexOf(ABANDONED));
-  for (const bytes of [start, start + ABANDONED, Buffer.from(sent, 'latin1')]) {
+  const start = sent.slice(0, sent.lastIndexOf(ABANDONED_LINE));
+  for (const bytes of [start, start + ABANDONED_LINE, Buffer.from(sent, 'latin1')]) {
     await expect(read(bytes)).rejects.toMatchObject({ code: 'BACKUP_DAMAGED' });
   }
 });

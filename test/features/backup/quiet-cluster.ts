@@ -1,21 +1,21 @@
-import type { Chain } from '../../../cli/commands/backup/chain.js';
+import type { BackupChain } from '../../../cli/commands/backup/chain.js';
 import {
   checkRestore,
-  restore,
-  Tally,
+  restoreKeys,
+  RestoreTally,
   type RestoreJob,
 } from '../../../cli/commands/backup/restore-run.js';
-import { select } from '../../../cli/commands/backup/selection.js';
+import { selectPrefix } from '../../../cli/commands/backup/selection.js';
 import { bytesCodec } from '../../../src/client/codec.js';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/kv.js';
 import { holdSnapshot, type Snapshot } from '../../../src/client/snapshots/snapshot.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import { drawShape } from '../../sim/world/shape.js';
 import { Trace } from '../../sim/world/trace.js';
 import { World } from '../../sim/world/world.js';
-import { Stage } from '../../sim/world/stage.js';
+import { SimCluster } from '../../sim/world/sim-cluster.js';
 
 interface Wish {
   readonly nodes?: number;
@@ -28,7 +28,7 @@ interface Wish {
 /** Plays a scene on simulated nodes without faults. Anti-entropy does not come between. */
 export function onQuietCluster<T>(
   { nodes = 3, replication = 3, laterMs = 0, defect }: Wish,
-  scene: (stage: Stage, kv: Kv<string>) => Promise<T>,
+  scene: (sim: SimCluster, kv: Kv<string>) => Promise<T>,
 ): Promise<T> {
   const shape = {
     ...drawShape({ seed: 1, nodes, clients: 1 }),
@@ -37,28 +37,28 @@ export function onQuietCluster<T>(
     disk: { syncMs: 1, readMs: 0.05, walkMs: 0.2, openMs: 20 },
     skewMs: 0,
     driftRate: 0,
-    upkeep: { ...DEFAULT_TEMPO, antiEntropyMs: 3_600_000, longestRequestMs: 5_000 },
+    upkeep: { ...DEFAULT_TIMING, antiEntropyMs: 3_600_000, maxRequestMs: 5_000 },
   };
   const world = new World(shape, new Trace(0), [], defect);
   return world.kernel.run(async () => {
-    const stage = new Stage(world);
-    await stage.sleep(laterMs);
+    const sim = new SimCluster(world);
+    await sim.sleep(laterMs);
     for (const node of world.nodes) node.start();
-    await stage.until(() => world.nodes.every(({ node }) => node?.replica.connected));
-    await stage.sleep(2_000);
-    return scene(stage, await stage.connect());
+    await sim.until(() => world.nodes.every(({ node }) => node?.replica.connected));
+    await sim.sleep(2_000);
+    return scene(sim, await sim.connect());
   });
 }
 
-export function holdOn(kv: object, giveUpMs = 0): Promise<Snapshot> {
-  return holdSnapshot(connectionOf(kv), { timeoutMs: 2_000, giveUpMs, pageSize: 7 });
+export function holdOn(kv: object, retryForMs = 0): Promise<Snapshot> {
+  return holdSnapshot(connectionOf(kv), { timeoutMs: 2_000, retryForMs, pageSize: 7 });
 }
 
-export function jobFor(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob>): RestoreJob {
+export function jobFor(kv: Kv<string>, chain: BackupChain, wish: Partial<RestoreJob>): RestoreJob {
   return {
-    ...select(chain),
+    ...selectPrefix(chain),
     kv: kv.withCodec(bytesCodec),
-    others: 'refuse',
+    onConflict: 'refuse',
     time: connectionOf(kv),
     giveUpMs: 20_000,
     onKeys() {},
@@ -66,11 +66,15 @@ export function jobFor(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob>):
   };
 }
 
-export async function restoreInto(kv: Kv<string>, chain: Chain, wish: Partial<RestoreJob> = {}) {
+export async function restoreInto(
+  kv: Kv<string>,
+  chain: BackupChain,
+  wish: Partial<RestoreJob> = {},
+) {
   const job = jobFor(kv, chain, wish);
   await checkRestore(job);
-  const tally = new Tally();
-  await restore(job, tally);
+  const tally = new RestoreTally();
+  await restoreKeys(job, tally);
   return tally.counts;
 }
 

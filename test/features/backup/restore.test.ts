@@ -1,15 +1,15 @@
 import { expect, test, vi } from 'vitest';
 import {
-  changesOf,
+  previewRestore,
   checkRestore,
-  restore,
-  Tally,
+  restoreKeys,
+  RestoreTally,
   type RestoreJob,
 } from '../../../cli/commands/backup/restore-run.js';
-import { asPartlyDone } from '../../../cli/commands/backup/restore.js';
+import { toPartialRestoreError } from '../../../cli/commands/backup/restore.js';
 import { selectKeys } from '../../../cli/commands/backup/selection.js';
 import type { Kv } from '../../../src/client/kv.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { reservedKey } from '../../../src/core/reserved-keys.js';
 import { collect } from '../../support/set-access.js';
@@ -20,20 +20,20 @@ const TTL_MS = 60_000;
 
 /** Backs up the key `a`, which expires, and `b`. Then deletes `a`. */
 function withBackup(play: (job: RestoreJob, kv: Kv<string>, expiresAtMs: number) => Promise<void>) {
-  return onQuietCluster({ nodes: 1 }, async (stage, kv) => {
-    const expiresAtMs = stage.wallMs + TTL_MS;
+  return onQuietCluster({ nodes: 1 }, async (sim, kv) => {
+    const expiresAtMs = sim.wallMs + TTL_MS;
     await kv.put('a', 'old', { expiresAtMs });
     await kv.put('b', 'old');
-    const backups = new SimBackups(stage.world);
+    const backups = new SimBackups(sim.world);
     await backups.take(kv);
     await kv.delete('a');
     await play(jobFor(kv, backups.chain, {}), kv, expiresAtMs);
   });
 }
 
-async function countResults(job: RestoreJob): Promise<Tally['counts']> {
-  const tally = new Tally();
-  await restore(job, tally);
+async function countResults(job: RestoreJob): Promise<RestoreTally['counts']> {
+  const tally = new RestoreTally();
+  await restoreKeys(job, tally);
   return tally.counts;
 }
 
@@ -57,7 +57,10 @@ test('a restore of missing keys keeps one that is written after the scan', () =>
   withBackup(async (job, kv) => {
     const cas = job.kv.cas.bind(job.kv);
     job.kv.cas = (...given) => kv.put('a', 'new').then(() => cas(...given));
-    expect(await countResults({ ...job, others: 'keep' })).toMatchObject({ kept: 1, written: 0 });
+    expect(await countResults({ ...job, onConflict: 'keep' })).toMatchObject({
+      kept: 1,
+      written: 0,
+    });
     expect(await kv.get('a')).toBe('new');
   }));
 
@@ -66,7 +69,9 @@ test('a preview lists a key that differs only in its expiry, and changes nothing
     await kv.put('b', 'old', { ttlMs: TTL_MS });
     await kv.put('c', 'new');
     const onKeys = vi.fn<RestoreJob['onKeys']>();
-    const changes = await collect(changesOf({ ...job, others: 'replace', onKeys }, new Tally()));
+    const changes = await collect(
+      previewRestore({ ...job, onConflict: 'replace', onKeys }, new RestoreTally()),
+    );
     expect(changes.flat().map((change) => Object.values(change))).toEqual(
       ['create', 'overwrite', 'delete'].map((kind) => expect.arrayContaining([kind])),
     );
@@ -82,11 +87,11 @@ test('keys and values that the cluster would refuse are found before the first w
         ...cluster,
         limits: { ...cluster.limits, maxKeyBytes: 20, maxValueBytes },
       });
-      return checkRestore({ ...job, ...selectKeys(job.chain, ['a'], to), others: 'keep' });
+      return checkRestore({ ...job, ...selectKeys(job.chain, ['a'], to), onConflict: 'keep' });
     };
     expect(await check('k'.repeat(20))).toBe(1);
     for (const to of ['', 'k'.repeat(21)]) await expect(check(to)).rejects.toThrow('1 to 20 bytes');
-    await expect(check(latin1Of(reservedKey('x')))).rejects.toThrow('store itself');
+    await expect(check(toLatin1(reservedKey('x')))).rejects.toThrow('store itself');
     await expect(check('k', 2)).rejects.toThrow('a value of 3 bytes');
     expect(() => selectKeys(job.chain, ['a', 'b'], 'c')).toThrow('takes one --key');
   }));
@@ -112,7 +117,9 @@ test.each([
 ])('%i keys of %i bytes are compared %i at a time', (length, bytes, batchKeys) =>
   withBackup(async (job, kv) => {
     await kv.putMany(Array.from({ length }, (_, at) => [`${at}`, 'x'.repeat(bytes)]));
-    const [first] = await collect(changesOf({ ...job, others: 'replace' }, new Tally()));
+    const [first] = await collect(
+      previewRestore({ ...job, onConflict: 'replace' }, new RestoreTally()),
+    );
     expect(first).toHaveLength(batchKeys);
   }),
 );
@@ -128,8 +135,10 @@ test.each([
     vi.spyOn(job.kv, 'put')
       .mockRejectedValue(new KvError('FORBIDDEN', 'no'))
       .mockImplementationOnce(first ? () => Promise.reject(first) : put);
-    const tally = new Tally();
-    const failure = await restore(job, tally).catch((error: unknown) => asPartlyDone(error, tally));
+    const tally = new RestoreTally();
+    const failure = await restoreKeys(job, tally).catch((error: unknown) =>
+      toPartialRestoreError(error, tally),
+    );
     expect(failure).toMatchObject({
       code: 'FORBIDDEN',
       outcome,

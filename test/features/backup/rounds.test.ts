@@ -7,7 +7,7 @@ import {
 import { hash32 } from '../../../src/core/records/hash.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { collect } from '../../support/set-access.js';
-import { NO_BYTES, type Stage } from '../../sim/world/stage.js';
+import { NO_BYTES, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { holdOn, onQuietCluster } from './quiet-cluster.js';
 
 const key = Buffer.from('k');
@@ -16,10 +16,10 @@ const PUT: LinearChange = { kind: 'write', next: { value: Buffer.from('1') } };
 const ADD: LinearChange = { kind: 'add', delta: 1 };
 
 /** A round that has found `found`, and whose proposal reaches these replicas. */
-async function round(stage: Stage, on: string[], change: LinearChange, found?: Uint8Array) {
-  const nowMs = stage.wallMs;
+async function round(sim: SimCluster, on: string[], change: LinearChange, found?: Uint8Array) {
+  const nowMs = sim.wallMs;
   const id = { wallMs: nowMs, logical: 0, writerHi: 0, writerLo: on.length };
-  const prepared = { record: found, horizon: ZERO_VERSION, nowMs, reachMs: nowMs + 500 };
+  const prepared = { record: found, horizon: ZERO_VERSION, nowMs, maxAcceptedWallMs: nowMs + 500 };
   const { record } = decide(
     { key, id, change },
     { ...prepared, ballot: { ...id, logical: 1 } },
@@ -29,10 +29,10 @@ async function round(stage: Stage, on: string[], change: LinearChange, found?: U
     const terms = {
       source: 'copy',
       placementVersion: 1,
-      deadlineMs: stage.deadlineOn(node),
+      deadlineMs: sim.deadlineOn(node),
     } as const;
     await new Promise((resolve) =>
-      stage.node(node).replica.apply({ ...call, ...terms, onApplied: resolve }, 0),
+      sim.node(node).replica.apply({ ...call, ...terms, onApplied: resolve }, 0),
     );
   }
   return record;
@@ -45,15 +45,15 @@ test.each([
 ] as const)(
   'a %s on %i of 3 replicas that is completed after the moment is never just left out',
   (_, count, change) =>
-    onQuietCluster({}, async (stage, kv) => {
-      const old = change === PUT ? await stage.store(ALL, 'k', '0') : undefined;
+    onQuietCluster({}, async (sim, kv) => {
+      const old = change === PUT ? await sim.store(ALL, 'k', '0') : undefined;
       const holding = holdOn(kv, 5_000);
-      await stage.sleep(1_400);
-      const begun = await round(stage, ALL.slice(0, count), change, old);
-      await stage.sleep(200);
-      await round(stage, ALL, ADD, begun);
+      await sim.sleep(1_400);
+      const begun = await round(sim, ALL.slice(0, count), change, old);
+      await sim.sleep(200);
+      await round(sim, ALL, ADD, begun);
       const snapshot = await holding;
-      if (count === 1) stage.machine('n1').crash(false);
+      if (count === 1) sim.machine('n1').crash(false);
       const reading = collect(snapshot.scan(NO_BYTES, NO_BYTES, () => 0));
       const found = await reading.then(
         (pages) => Buffer.from(pages.flat()[0]?.value ?? NO_BYTES).toString(),

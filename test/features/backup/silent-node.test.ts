@@ -2,39 +2,42 @@ import { describe, expect, test } from 'vitest';
 import { connectionOf } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/kv.js';
 import { holdSnapshot, type Snapshot } from '../../../src/client/snapshots/snapshot.js';
-import { momentMarginMs } from '../../../src/core/scans/moment.js';
+import { momentMarginMs } from '../../../src/core/scans/snapshot-moment.js';
 import type { NodeSnapshot } from '../../../src/io/messages/link.js';
 import { SILENCES } from '../../sim/tests/pauses.js';
 import { connectTo } from '../watch/sim-watcher.js';
-import { NO_BYTES, type Stage } from '../../sim/world/stage.js';
+import { NO_BYTES, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { onQuietCluster } from './quiet-cluster.js';
 
 /** Long enough that no timeout can be what ends a pause. */
-const OPTIONS = { timeoutMs: 30_000, giveUpMs: 60_000, pageSize: 2 };
+const OPTIONS = { timeoutMs: 30_000, retryForMs: 60_000, pageSize: 2 };
 const KEYS = ['a', 'b', 'c', 'd', 'e'];
 const MARGIN_MS = momentMarginMs(500);
 
 type Fault = keyof typeof SILENCES;
 
 /** Connects a backup. `onStep` hears of the first call of each step, and of the node that gets it. */
-async function backupOn(stage: Stage, onStep: (step: NodeSnapshot['step'], host: number) => void) {
+async function backupOn(
+  sim: SimCluster,
+  onStep: (step: NodeSnapshot['step'], host: number) => void,
+) {
   const seen = new Set<string>();
-  const kv = await connectTo(stage.world, 'backup', (link, request, signal) => {
+  const kv = await connectTo(sim.world, 'backup', (link, request, signal) => {
     if (request.kind === 'snapshot' && !seen.has(request.step)) {
       seen.add(request.step);
-      onStep(request.step, stage.world.hostOf(link.endpoint) as number);
+      onStep(request.step, sim.world.hostOf(link.endpoint) as number);
     }
-    return link.page(request, signal);
+    return link.fetchPage(request, signal);
   });
-  await stage.until(() => kv.cluster().members.every(({ connected }) => connected));
+  await sim.until(() => kv.cluster().members.every(({ connected }) => connected));
   return connectionOf(kv);
 }
 
-function silence({ world }: Stage, fault: Fault, host: number): void {
+function silence({ world }: SimCluster, fault: Fault, host: number): void {
   SILENCES[fault](world, world.nodes[host % 3] as (typeof world.nodes)[number]);
 }
 
-async function timed<T>({ world }: Stage, work: Promise<T>): Promise<[T, number]> {
+async function timed<T>({ world }: SimCluster, work: Promise<T>): Promise<[T, number]> {
   const beganMs = world.kernel.nowMs;
   return [await work, world.kernel.nowMs - beganMs];
 }
@@ -59,18 +62,18 @@ describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its dis
       ['its coordinator', 0, 2 * MARGIN_MS + (fault === 'cut off from its peers' ? 4_500 : 500)],
       ['another replica', 1, MARGIN_MS + 500],
     ])('in a transaction at the moment, and is %s, a snapshot is whole', (_, offset, limitMs) =>
-      onQuietCluster({}, async (stage, kv) => {
+      onQuietCluster({}, async (sim, kv) => {
         await countUp(kv);
         let victim = -1;
-        const backup = await backupOn(stage, (step, host) => {
+        const backup = await backupOn(sim, (step, host) => {
           if (step === 'hold') victim = (host + offset) % 3;
         });
         const holding = holdSnapshot(backup, OPTIONS);
-        await stage.sleep(MARGIN_MS - 50);
+        await sim.sleep(MARGIN_MS - 50);
         const counting = countUp(kv);
-        while (stage.world.nodes[victim]?.node?.replica.open.size === 0) await stage.sleep(0.05);
-        silence(stage, fault, victim);
-        const [snapshot, tookMs] = await timed(stage, holding);
+        while (sim.world.nodes[victim]?.node?.replica.open.size === 0) await sim.sleep(0.05);
+        silence(sim, fault, victim);
+        const [snapshot, tookMs] = await timed(sim, holding);
         expect(tookMs).toBeLessThan(limitMs);
         await counting;
         await expectWhole(snapshot);
@@ -78,23 +81,23 @@ describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its dis
     );
 
     test.each([0, 1, 2])('the pages of a snapshot do not wait for it (node %i)', (victim) =>
-      onQuietCluster({}, async (stage, kv) => {
+      onQuietCluster({}, async (sim, kv) => {
         await countUp(kv);
         const snapshot = await holdSnapshot(connectionOf(kv), OPTIONS);
-        silence(stage, fault, victim);
-        expect((await timed(stage, expectWhole(snapshot)))[1]).toBeLessThan(150);
+        silence(sim, fault, victim);
+        expect((await timed(sim, expectWhole(snapshot)))[1]).toBeLessThan(150);
       }),
     );
   },
 );
 
 test('a snapshot is let go through another node if the first one freezes', () =>
-  onQuietCluster({}, async (stage) => {
-    const backup = await backupOn(stage, (step, host) => {
-      if (step === 'let-go') silence(stage, 'frozen', host);
+  onQuietCluster({}, async (sim) => {
+    const backup = await backupOn(sim, (step, host) => {
+      if (step === 'let-go') silence(sim, 'frozen', host);
     });
-    await (await holdSnapshot(backup, OPTIONS)).letGo();
-    await stage.sleep(10);
-    const counts = stage.world.nodes.map(({ node }) => node?.replica.snapshots.count);
+    await (await holdSnapshot(backup, OPTIONS)).release();
+    await sim.sleep(10);
+    const counts = sim.world.nodes.map(({ node }) => node?.replica.snapshots.count);
     expect(counts.filter((count) => count === 0)).toHaveLength(2);
   }));

@@ -3,10 +3,10 @@ import {
   openChain,
   readChain,
   removeOldChains,
-  type Chain,
+  type BackupChain,
 } from '../../../cli/commands/backup/chain.js';
-import type { Line } from '../../../cli/commands/backup/file-format.js';
-import { keyOf } from '../../../cli/commands/backup/key-merge.js';
+import type { BackupLine } from '../../../cli/commands/backup/file-format.js';
+import { latin1ToKey } from '../../../cli/commands/backup/key-merge.js';
 import { CommandFailure } from '../../../cli/output/failure.js';
 import { jsonToBytes } from '../../../cli/output/byte-text.js';
 import { bytesCodec } from '../../../src/client/codec.js';
@@ -25,13 +25,13 @@ import { connectTo } from '../watch/sim-watcher.js';
 import { MemoryFolder } from './memory-folder.js';
 import { holdOn, onQuietCluster, restoreInto } from './quiet-cluster.js';
 import type { Law } from '../../sim/check/laws.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 
 /** Also wraps what `kvctl` works with. */
 export interface BackupDefect extends Defect {
   snapshot?(snapshot: Snapshot): Snapshot;
-  chain?(chain: Chain): Chain;
-  target?(kv: Kv<Uint8Array>, lines: readonly Line[]): Kv<Uint8Array>;
+  chain?(chain: BackupChain): BackupChain;
+  target?(kv: Kv<Uint8Array>, lines: readonly BackupLine[]): Kv<Uint8Array>;
 }
 
 const KILLED = new Error('kvctl was killed');
@@ -41,10 +41,10 @@ const DONE_WITHIN_MS = 60_000;
 export class SimBackups {
   readonly folder = new MemoryFolder();
   readonly taken: Taken[] = [];
-  chain: Chain = [];
+  chain: BackupChain = [];
   /** How many values the cluster has sent. */
   fetched = 0;
-  #lines: Line[] = [];
+  #lines: BackupLine[] = [];
   readonly #violations: Violation[] = [];
 
   constructor(
@@ -57,7 +57,7 @@ export class SimBackups {
     const { world } = this;
     const { kernel } = world;
     const stream = createStream(world.shape.seed, 'backups');
-    const kv = await connectTo(world, 'backup', (link, ...call) => link.page(...call));
+    const kv = await connectTo(world, 'backup', (link, ...call) => link.fetchPage(...call));
     const isHealed = (): boolean => kernel.nowMs >= world.healedMs;
     const onKeys = async (): Promise<void> => {
       if (isHealed()) return;
@@ -99,7 +99,7 @@ export class SimBackups {
       pieceCharacters: 200,
       note() {},
       async onKeys() {},
-      hold: async () => {
+      takeSnapshot: async () => {
         scanned.clear();
         again.clear();
         const held = await holdOn(kv, 1_000);
@@ -149,10 +149,10 @@ export class SimBackups {
       async *scan(gte, lt, valuesAfterMs) {
         const versions = scans++ === 0 ? scanned : again;
         for (const name of scanned.keys())
-          if (name >= latin1Of(gte) && name < latin1Of(lt)) again.set(name, '');
+          if (name >= toLatin1(gte) && name < toLatin1(lt)) again.set(name, '');
         for await (const entries of held.scan(gte, lt, valuesAfterMs)) {
           for (const { key, version, value } of entries) {
-            versions.set(latin1Of(key), formatVersion(version));
+            versions.set(toLatin1(key), formatVersion(version));
             if (value !== undefined) count();
           }
           yield entries;
@@ -167,32 +167,32 @@ export class SimBackups {
     const stream = createStream(shape.seed, 'restore');
     const nodes = stream.pick([1, 2, 3, 4].filter((count) => count !== shape.nodes));
     const wish = { nodes, replication: stream.pick([1, 2, 3]), laterMs: kernel.nowMs };
-    return onQuietCluster(wish, async (stage, kv) => {
-      const lasts = ({ expiresAt }: Line) =>
-        expiresAt === undefined || Date.parse(expiresAt) > stage.wallMs + DONE_WITHIN_MS;
+    return onQuietCluster(wish, async (sim, kv) => {
+      const lasts = ({ expiresAt }: BackupLine) =>
+        expiresAt === undefined || Date.parse(expiresAt) > sim.wallMs + DONE_WITHIN_MS;
       // A restore refuses a backup that has no key to put.
       if (!this.#lines.some(lasts)) return;
       const bytes = kv.withCodec(bytesCodec);
       const names = new Set(this.taken.flatMap((one) => [...one.scanned.keys()]));
       await Promise.all(
         [...names]
-          .map(keyOf)
+          .map(latin1ToKey)
           .map((key) => (stream.chance(0.5) ? kv.put(key, 'since') : kv.delete(key))),
       );
       const target = this.defect?.target?.(bytes, this.#lines) ?? bytes;
-      await restoreInto(kv, this.chain, { kv: target, others: 'replace' });
+      await restoreInto(kv, this.chain, { kv: target, onConflict: 'replace' });
       const { written } = await restoreInto(kv, this.chain);
       if (written > 0) this.#broken('restore-equal', '', 'a second restore has written');
       const found = new Map<string, string>();
       for await (const { key, value, expiresAtMs } of bytes.scan()) {
-        found.set(latin1Of(key), `${latin1Of(value)} ${expiresAtMs ?? Infinity}`);
-        if (!scanned.has(latin1Of(key)))
-          this.#broken('restore-equal', latin1Of(key), 'a deleted key is back');
+        found.set(toLatin1(key), `${toLatin1(value)} ${expiresAtMs ?? Infinity}`);
+        if (!scanned.has(toLatin1(key)))
+          this.#broken('restore-equal', toLatin1(key), 'a deleted key is back');
       }
       for (const { name, value, expiresAt } of this.#lines) {
         const endMs = expiresAt === undefined ? Infinity : Date.parse(expiresAt);
-        const expected = `${latin1Of(jsonToBytes(value) as Uint8Array)} ${endMs}`;
-        if (endMs > stage.wallMs && found.get(name) !== expected)
+        const expected = `${toLatin1(jsonToBytes(value) as Uint8Array)} ${endMs}`;
+        if (endMs > sim.wallMs && found.get(name) !== expected)
           this.#broken('restore-equal', name, 'it differs');
       }
     });
@@ -203,6 +203,6 @@ export class SimBackups {
   }
 }
 
-function savedOf({ version, value }: Line): Saved {
+function savedOf({ version, value }: BackupLine): Saved {
   return { version, value: tokenOf(Buffer.from(jsonToBytes(value) as Uint8Array).toString()) };
 }

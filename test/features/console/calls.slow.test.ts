@@ -1,15 +1,21 @@
 import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test, vi } from 'vitest';
 import { StalenessProbe } from '../../../cli/admin/staleness.js';
-import { readEvents, type KnownEvents } from '../../../cli/admin/node-events.js';
-import { reportNodes, withNode } from '../../../cli/admin/node-reports.js';
+import { readEvents, type EventCache } from '../../../cli/admin/node-events.js';
+import { fetchClusterStatus, withNode } from '../../../cli/admin/node-reports.js';
 import type { KeyPage, SeenValue } from '../../../cli/ui/api.js';
-import type { Staleness } from '../../../cli/admin/view-types.js';
-import { ClusterWatch } from '../../../cli/ui/cluster-watch.js';
+import type { StalenessResult } from '../../../cli/admin/view-types.js';
+import { ClusterPoller } from '../../../cli/ui/cluster-poller.js';
 import { listKeys } from '../../../cli/ui/key-list.js';
 import { putKey } from '../../../cli/ui/key-requests.js';
-import { fromTyped, KEY_TEXT, keyBytes, keyText, typedOf } from '../../../cli/ui/key-text.js';
-import { Explanation } from '../../../src/coordinator/explain.js';
+import {
+  fromDisplayKey,
+  KEY_TEXT_PATTERN,
+  decodeKeyText,
+  encodeKeyText,
+  toDisplayKey,
+} from '../../../cli/ui/key-text.js';
+import { ExplainOperation } from '../../../src/coordinator/explain-operation.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import { hash32 } from '../../../src/core/records/hash.js';
@@ -49,8 +55,8 @@ async function pagesOf(prefix: string): Promise<KeyPage[]> {
 
 test('every key has one text, which leads back to it', () => {
   const law = fc.property(fc.uint8Array(), (key) => {
-    expect(keyText(key)).toMatch(KEY_TEXT);
-    expect(keyBytes(keyText(key))).toEqual(key);
+    expect(encodeKeyText(key)).toMatch(KEY_TEXT_PATTERN);
+    expect(decodeKeyText(encodeKeyText(key))).toEqual(key);
   });
   fc.assert(law, { seed: 1 });
 });
@@ -71,11 +77,11 @@ test('every key can be read and typed, and text stays as it is', () => {
     [0xed, 0xa0, 0x80],
   ];
   const law = fc.property(fc.array(fc.constantFrom(...parts)), (some) => {
-    const key = keyText(Buffer.concat(some.map((part) => Buffer.from(part))));
-    expect(fromTyped(typedOf(key))).toBe(key);
+    const key = encodeKeyText(Buffer.concat(some.map((part) => Buffer.from(part))));
+    expect(fromDisplayKey(toDisplayKey(key))).toBe(key);
   });
   fc.assert(law, { seed: 1, numRuns: 500 });
-  expect(typedOf(keyText(Buffer.from([...Buffer.from('é 5% a\\b\n'), 0xff])))).toBe(
+  expect(toDisplayKey(encodeKeyText(Buffer.from([...Buffer.from('é 5% a\\b\n'), 0xff])))).toBe(
     'é 5% a\\b\\x0a\\xff',
   );
 });
@@ -86,8 +92,8 @@ test.each([
   ['a /b/ c', 'a\\x20/b/\\x20c'],
   ['a\u00a0b\u200b', 'a\\xc2\\xa0b\\xe2\\x80\\x8b'],
 ])('blanks that could be overlooked are shown as bytes: %j', (name, shown) => {
-  const key = keyText(Buffer.from(name));
-  expect([typedOf(key), fromTyped(shown)]).toEqual([shown, key]);
+  const key = encodeKeyText(Buffer.from(name));
+  expect([toDisplayKey(key), fromDisplayKey(shown)]).toEqual([shown, key]);
 });
 
 test('the pages of a prefix show each key and each folder once, in order', async () => {
@@ -110,7 +116,7 @@ test('the pages lead past a long run of deleted keys', async () => {
     ['gone/c', ''],
   ]);
   await Promise.all(gone.map((key) => kv.delete(key)));
-  const watch = new ClusterWatch(cluster.settings);
+  const watch = new ClusterPoller(cluster.settings);
   const page = (from = '') => listKeys(watch, { prefix: 'gone/', from, via: '' }, 1);
   const pages = [await page()];
   for (let next; pages.length < 50 && (next = pages.at(-1)?.next);) pages.push(await page(next));
@@ -144,8 +150,8 @@ test('a value that expires while it is edited can be saved at LINEARIZABLE', asy
 });
 
 test('the log is read on from its last line', async () => {
-  const look = await reportNodes(cluster.settings);
-  const known: KnownEvents = new Map();
+  const look = await fetchClusterStatus(cluster.settings);
+  const known: EventCache = new Map();
   const first = await readEvents(cluster.settings, look, known);
   const second = await readEvents(cluster.settings, look, known);
   expect(second).toEqual(expect.arrayContaining(first));
@@ -193,7 +199,7 @@ test('bench --staleness finds no stale read where the levels overlap, and leaves
     endpoints: cluster.endpoints,
   });
   expect(code).toBe(0);
-  const { pairs } = JSON.parse(stdout) as Staleness;
+  const { pairs } = JSON.parse(stdout) as StalenessResult;
   const mayBeStale = pairs.filter(({ overlaps }) => !overlaps);
   expect(mayBeStale.map(({ write, read }) => `${write} ${read}`)).toEqual([
     'ONE ONE',
@@ -255,7 +261,9 @@ describe('while n3 is cut off', () => {
   });
 
   test('a machine that pauses while the copies are read causes no error', async () => {
-    vi.spyOn(Explanation.prototype, 'start').mockImplementationOnce(function (this: Explanation) {
+    vi.spyOn(ExplainOperation.prototype, 'start').mockImplementationOnce(function (
+      this: ExplainOperation,
+    ) {
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 700);
       vi.restoreAllMocks();
       this.start();
@@ -266,12 +274,12 @@ describe('while n3 is cut off', () => {
 
   test('a write is refused also if only a replica that is behind answers the console', async () => {
     await put('hidden', 'theirs', { found: false }, 'QUORUM', 'n1');
-    const watch = new ClusterWatch(cluster.settings);
-    const look = await watch.look();
+    const watch = new ClusterPoller(cluster.settings);
+    const look = await watch.poll();
     const nodes = look.nodes.map((node) =>
       node.id === 'n3' ? node : { ...node, report: undefined },
     );
-    watch.recent = () => Promise.resolve({ ...look, nodes });
+    watch.recentStatus = () => Promise.resolve({ ...look, nodes });
     const blind = { key: 'hidden', seen: { found: false }, base64: '', ttl: '' };
     await expect(putKey(watch, { ...blind, level: 'QUORUM', via: 'n1' })).rejects.toThrow('exists');
   });
@@ -284,7 +292,7 @@ describe('while n3 is cut off', () => {
     }
     const probe = new StalenessProbe(
       cluster.settings,
-      await reportNodes(cluster.settings),
+      await fetchClusterStatus(cluster.settings),
       'q/',
       60,
     );

@@ -1,7 +1,7 @@
 import { request, type IncomingHttpHeaders } from 'node:http';
 import { text } from 'node:stream/consumers';
 import type { Settings } from '../../../cli/options/settings.js';
-import type { Failure, CallInput, Name, CallOutput } from '../../../cli/ui/api.js';
+import type { Failure, CallInput, CallName, CallOutput } from '../../../cli/ui/api.js';
 import { startConsole, type ConsoleFlags } from '../../../cli/ui/start-console.js';
 
 interface Sent {
@@ -39,7 +39,7 @@ export async function openConsole(settings: Settings, flags: ConsoleFlags = {}) 
     origin,
     send,
     /** Rejects with an error that has the fields of the failure. */
-    async call<N extends Name>(name: N, input: CallInput<N>): Promise<CallOutput<N>> {
+    async call<N extends CallName>(name: N, input: CallInput<N>): Promise<CallOutput<N>> {
       const { status, body } = await send(`/api/${name}`, { body: JSON.stringify(input) });
       if (status === 200) return JSON.parse(body) as CallOutput<N>;
       throw Object.assign(new Error(), JSON.parse(body) as Failure);

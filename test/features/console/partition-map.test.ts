@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest';
-import type { Look } from '../../../cli/admin/look.js';
+import type { ClusterStatus } from '../../../cli/admin/cluster-status.js';
 import { comparePartitions } from '../../../cli/ui/partition-map.js';
 
 /** What a node holds in partition 0: a number, a text if it runs 0.2.0, or nothing if it is silent. */
 type Held = number | string | undefined;
 
-function lookAt(held: readonly Held[]): Look {
+function lookAt(held: readonly Held[]): ClusterStatus {
   const members = held.map((_, at) => ({
     id: `n${at + 1}`,
     address: `n${at + 1}:1`,
@@ -20,7 +20,7 @@ function lookAt(held: readonly Held[]): Look {
       report: one === undefined ? undefined : { digest: `${one}`, partitionDigests, peers: [] },
     };
   });
-  return { cluster: { members, replicationFactor: 3 }, nodes } as unknown as Look;
+  return { cluster: { members, replicationFactor: 3 }, nodes } as unknown as ClusterStatus;
 }
 
 test.each<[string, Held[], Held[], string]>([

@@ -1,7 +1,11 @@
 // Readiness, ok-to-stop and the fault-tolerance report must agree on any layout.
 import fc from 'fast-check';
 import { beforeAll, expect, test } from 'vitest';
-import { placementOf, running, type Look } from '../../../cli/admin/look.js';
+import {
+  buildPlacement,
+  listResponding,
+  type ClusterStatus,
+} from '../../../cli/admin/cluster-status.js';
 import { reaches } from '../../../cli/admin/peers.js';
 import { Readiness } from '../../../cli/commands/serve/readiness.js';
 import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
@@ -29,18 +33,20 @@ const scenario = fc
     affected: nodes.flatMap(([, isAffected], at) => (isAffected ? `n${at + 1}` : [])),
   }));
 
-function findReady(look: Look): string[] {
-  const placement = placementOf(look);
-  const ready = running(look).filter((node) => {
+function findReady(look: ClusterStatus): string[] {
+  const placement = buildPlacement(look);
+  const ready = listResponding(look).filter((node) => {
     const unreached = idsOf(look.nodes).filter((id) => id !== node.id && !reaches(node, id));
     const edit = withConditions({ cutOff: isCutOff(placement, node.id, unreached) });
-    return new Readiness().whyNotReady({ ...node.report, ...edit(node.report) }) === undefined;
+    return (
+      new Readiness().findUnreadyReason({ ...node.report, ...edit(node.report) }) === undefined
+    );
   });
   return idsOf(ready);
 }
 
 /** The share of keys at QUORUM, and whether a region that tolerates a failure serves all of them. */
-function readReport(look: Look) {
+function readReport(look: ClusterStatus) {
   const rows = reportLiveTolerance(look);
   const healthy = reportLiveTolerance(
     lookAt(look.nodes.map(({ zone }) => zone).join(''), look.cluster.replicationFactor),
@@ -67,7 +73,7 @@ test('ok-to-stop says yes exactly if the report stays at 100 %, and every surviv
       expect(answer === 'yes').toBe(quorum === 1);
       const isMajorityLeft = 2 * affected.length < zones.length;
       if (quorum >= 0.5 || (quorum > 0 && isMajorityLeft))
-        expect(findReady(after)).toEqual(idsOf(running(after)));
+        expect(findReady(after)).toEqual(idsOf(listResponding(after)));
       if (quorum === 0 && !hasRegion) expect(findReady(after)).toEqual([]);
     }),
     { ...RUNS, examples: [[{ zones: 'aabc', replicas: 3, affected: ['n1', 'n2'] }]] },

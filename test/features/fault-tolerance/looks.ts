@@ -1,6 +1,6 @@
 // Builds the statuses of clusters with any layout from the status of one real node.
-import type { Look, Running } from '../../../cli/admin/look.js';
-import { reportNodes } from '../../../cli/admin/node-reports.js';
+import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
+import { fetchClusterStatus } from '../../../cli/admin/node-reports.js';
 import type { MemberChangeReport } from '../../../src/io/messages/member-rpcs.js';
 import type {
   Conditions,
@@ -14,12 +14,12 @@ export type Edit = (report: NodeStatusReport) => Partial<NodeStatusReport>;
 
 export const DEFAULTS = { consistency: undefined, zone: undefined };
 
-let real: Look;
+let real: ClusterStatus;
 
 /** Call this in `beforeAll`. */
 export async function sampleRealStatus(): Promise<void> {
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
-  real = await reportNodes(cluster.settings);
+  real = await fetchClusterStatus(cluster.settings);
 }
 
 /** Nodes n1, n2, ... with one letter of `zones` each, and the edited status of a real node. */
@@ -27,8 +27,8 @@ export function lookAt(
   zones: string,
   replicationFactor: number,
   edits: Record<string, Edit> = {},
-): Look {
-  const sample = (real.nodes[0] as Running).report;
+): ClusterStatus {
+  const sample = (real.nodes[0] as RespondingMember).report;
   const members = zones
     .split('')
     .map((zone, at) => ({ id: `n${at + 1}`, address: `h:${at + 1}`, zone }));
@@ -68,7 +68,7 @@ export function cutFrom(...ids: string[]): Edit {
 }
 
 /** The same cluster after these nodes have gone down, and all others have noticed. */
-export function without(look: Look, ids: readonly string[]): Look {
+export function without(look: ClusterStatus, ids: readonly string[]): ClusterStatus {
   const nodes = look.nodes.map(({ report, ...node }) => ({
     ...node,
     report:

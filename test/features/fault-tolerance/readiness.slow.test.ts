@@ -1,11 +1,11 @@
 import { expect, test } from 'vitest';
-import { reportNodes, withNode } from '../../../cli/admin/node-reports.js';
+import { fetchClusterStatus, withNode } from '../../../cli/admin/node-reports.js';
 import { Readiness } from '../../../cli/commands/serve/readiness.js';
 import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { connect } from '../../../src/index.js';
 import { systemPorts } from '../../../src/io/ports/system-ports.js';
-import { askSeed } from '../../../src/wire/links/seed.js';
+import { querySeed } from '../../../src/wire/links/seed.js';
 import { eventually } from '../../support/eventually.js';
 import { InProcessCluster, type InProcessNode } from '../../support/in-process-cluster.js';
 
@@ -22,7 +22,7 @@ test('a restarted node still waits for a peer that has only queried it as a seed
   // A peer does this while its regular connection is still dialling an outdated IP address.
   const address = n1.endpoint;
   const facts = await withNode(address, cluster.settings, (client) => client.describe());
-  const answer = await askSeed(
+  const answer = await querySeed(
     { ...systemPorts, address, facts, selfId: 'n2', limits: DEFAULT_LIMITS },
     systemPorts.clock.monotonicMs() + 20_000,
     new AbortController().signal,
@@ -50,7 +50,7 @@ test('a rebuilt node waits for a connected peer until that peer learns that it s
 });
 
 async function whyNotReady(node: InProcessNode): Promise<string | undefined> {
-  return new Readiness().whyNotReady(await node.status());
+  return new Readiness().findUnreadyReason(await node.status());
 }
 
 test('half of the members stay ready while they serve all keys, and a last one does not', async () => {
@@ -82,5 +82,7 @@ test('a node behind one broken link becomes ready, and the node that it needs ma
   await eventually('n1 is ready', async () => (await whyNotReady(n1)) === undefined, 90_000);
   expect(await awaitedBy(n1)).toEqual(['n3']);
   const wanted = { consistency: undefined, zone: undefined };
-  expect(checkStop(await reportNodes(cluster.settings), ['n2'], wanted).answer).toBe('not-now');
+  expect(checkStop(await fetchClusterStatus(cluster.settings), ['n2'], wanted).answer).toBe(
+    'not-now',
+  );
 }, 120_000);

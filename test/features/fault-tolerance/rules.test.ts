@@ -1,22 +1,26 @@
 import { beforeAll, expect, test } from 'vitest';
-import { placementOf, type Look, type Running } from '../../../cli/admin/look.js';
-import { cutOffNote } from '../../../cli/admin/peers.js';
+import {
+  buildPlacement,
+  type ClusterStatus,
+  type RespondingMember,
+} from '../../../cli/admin/cluster-status.js';
+import { describeLostMajority } from '../../../cli/admin/peers.js';
 import { MAX_PEER_WAIT_MS, Readiness } from '../../../cli/commands/serve/readiness.js';
-import { warnOfDownMembers } from '../../../cli/commands/cluster/change-preview.js';
+import { listDownMemberWarnings } from '../../../cli/commands/cluster/change-preview.js';
 import { forecastDisks } from '../../../cli/admin/tolerance/disk-forecast.js';
 import {
   describeTradeOffs,
   findLayoutMistakes,
-  warnOfLayout,
+  listLayoutWarnings,
 } from '../../../cli/admin/findings/layout-risks.js';
 import { checkStop } from '../../../cli/admin/tolerance/stop-check.js';
 import { decideTurn, isOutOfService } from '../../../cli/admin/tolerance/stop-turn.js';
 import { formatShare, formatTolerance } from '../../../cli/admin/tolerance/tolerance-view.js';
 import { reportLiveTolerance } from '../../../cli/admin/tolerance/unavailable-nodes.js';
-import { clusterIdOf } from '../../../src/core/cluster/cluster-id.js';
+import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { isCutOff } from '../../../src/core/cluster/fault-tolerance.js';
 import { findIgnoredSettings, type ExplicitSettings } from '../../../src/node/ignored-settings.js';
-import { deltaOf } from '../../../src/observe/histogram.js';
+import { subtractHistograms } from '../../../src/observe/histogram.js';
 import type { Conditions } from '../../../src/wire/messages/reports.js';
 import {
   cutFrom,
@@ -32,7 +36,7 @@ import {
 
 beforeAll(sampleRealStatus);
 
-const troublesOf = (look: Look) => findLayoutMistakes(look).map(({ trouble }) => trouble);
+const troublesOf = (look: ClusterStatus) => findLayoutMistakes(look).map(({ trouble }) => trouble);
 
 test.each([
   ['a', 1, [], 0],
@@ -55,7 +59,7 @@ test.each([
 
 test('a limit of the LOCAL levels is a finding once applications use them', () => {
   const n1 = withLoad({
-    durations: [{ operation: 'get', level: 'LOCAL_ONE', took: deltaOf([], []) }],
+    durations: [{ operation: 'get', level: 'LOCAL_ONE', took: subtractHistograms([], []) }],
   });
   expect(troublesOf(lookAt('abcd', 3, { n1 }))).toEqual(['zone-lacks-keys']);
   expect(troublesOf(lookAt('aabbcc', 3, { n1 }))).toEqual(['few-local-replicas']);
@@ -73,9 +77,9 @@ test.each([
   ['abc', 3, 'abca', 3, /^$/],
   ['a', 3, 'abc', 3, /^$/],
 ])('going from %s with %i replicas to %s with %i warns %s', (from, before, to, after, warning) => {
-  expect(warnOfLayout(lookAt(from, before), placementOf(lookAt(to, after))).join()).toMatch(
-    warning,
-  );
+  expect(
+    listLayoutWarnings(lookAt(from, before), buildPlacement(lookAt(to, after))).join(),
+  ).toMatch(warning);
 });
 
 test('a preview warns of a member that is down, unless the change proceeds without it', () => {
@@ -84,19 +88,19 @@ test('a preview warns of a member that is down, unless the change proceeds witho
     cluster,
     nodes: nodes.map((node) => (node.id === 'n2' ? { ...node, report: undefined } : node)),
   };
-  expect(warnOfDownMembers(look, { kind: 'remove', id: 'n3', absent: [] })).toEqual([
+  expect(listDownMemberWarnings(look, { kind: 'remove', id: 'n3', absent: [] })).toEqual([
     expect.stringMatching(/^n2 .* will wait/),
   ]);
-  expect(warnOfDownMembers(look, { kind: 'remove', id: 'n3', absent: ['n2'] })).toEqual([]);
-  expect(warnOfDownMembers(look, { kind: 'rescue', lost: ['n2'], absent: [] })).toEqual([]);
+  expect(listDownMemberWarnings(look, { kind: 'remove', id: 'n3', absent: ['n2'] })).toEqual([]);
+  expect(listDownMemberWarnings(look, { kind: 'rescue', lost: ['n2'], absent: [] })).toEqual([]);
 });
 
 test('the note on a node without a majority omits the peers that it reaches', () => {
-  const { report } = lookAt('abc', 3).nodes[0] as Running;
+  const { report } = lookAt('abc', 3).nodes[0] as RespondingMember;
   const members = report.members.map((each) =>
     each.nodeId === 'n3' ? { ...each, status: 'dead' as const } : each,
   );
-  expect(cutOffNote({ ...report, members })).toMatch(/cannot reach n3 at \S+$/);
+  expect(describeLostMajority({ ...report, members })).toMatch(/cannot reach n3 at \S+$/);
 });
 
 test('regions that are cut from each other are reported to serve their LOCAL levels', () => {
@@ -217,7 +221,7 @@ test('the next node waits while clients reconnect to one that has just started',
 });
 
 /** The answer for n1 if no other node responds to kvctl. */
-function answerAlone(look: Look): string {
+function answerAlone(look: ClusterStatus): string {
   const nodes = look.nodes.map((node) =>
     node.id === 'n1' ? node : { ...node, report: undefined },
   );
@@ -238,7 +242,7 @@ test.each([
 ] as const)(
   'a node that is %s during the change "%s" is out of service: %s',
   (state, change, isOut) => {
-    const { report } = lookAt('abc', 3, { n1: withList({ change }) }).nodes[0] as Running;
+    const { report } = lookAt('abc', 3, { n1: withList({ change }) }).nodes[0] as RespondingMember;
     expect(isOutOfService({ ...report, state })).toBe(isOut);
   },
 );
@@ -258,7 +262,7 @@ test.each([
 ])(
   'in zones %s with %i replicas, %s is ready without %s: %s',
   (zones, replicas, id, lost, isReady) => {
-    expect(isCutOff(placementOf(lookAt(zones, replicas)), id, lost.split(' '))).toBe(!isReady);
+    expect(isCutOff(buildPlacement(lookAt(zones, replicas)), id, lost.split(' '))).toBe(!isReady);
   },
 );
 
@@ -269,9 +273,9 @@ function askWhileStarting(
   status: 'alive' | 'suspect' | 'dead',
 ) {
   const n1 = withConditions({ unheardPeers: ['n3'] });
-  const { report } = lookAt('abc', 3, { n1 }).nodes[0] as Running;
+  const { report } = lookAt('abc', 3, { n1 }).nodes[0] as RespondingMember;
   const members = report.members.map((each) => (each.nodeId === 'n3' ? { ...each, status } : each));
-  return readiness.whyNotReady({ ...report, uptimeMs, members });
+  return readiness.findUnreadyReason({ ...report, uptimeMs, members });
 }
 
 test('a starting node waits for its running peers to reach it, and then stays ready', () => {
@@ -289,14 +293,14 @@ test('a starting node outwaits a DNS cache, but not a broken link', () => {
 
 test('the data of a removed node is expected on the other node of its zone alone', () => {
   const look = lookAt('abca', 3);
-  const disks = forecastDisks(look.nodes, placementOf(look), placementOf(lookAt('abc', 3)));
+  const disks = forecastDisks(look.nodes, buildPlacement(look), buildPlacement(lookAt('abc', 3)));
   const moved = Math.round(((disks[3]?.partitionsBefore ?? 0) * 4e6) / 768);
   expect(disks.map(({ expectedBytes }) => expectedBytes)).toEqual([1e6 + moved, 1e6, 1e6, 0]);
 });
 
 test('a survivor that does not serve yet is expected to keep its data', () => {
   const look = without(lookAt('abc', 3, { n1: () => ({ state: 'waiting' }) }), ['n2', 'n3']);
-  const [n1] = forecastDisks(look.nodes, placementOf(look), placementOf(lookAt('a', 3)));
+  const [n1] = forecastDisks(look.nodes, buildPlacement(look), buildPlacement(lookAt('a', 3)));
   expect(n1?.expectedBytes).toBe(1e6);
 });
 
@@ -313,7 +317,7 @@ test.each<[ExplicitSettings, string[]]>([
   const roster = { members: lookAt('abc', 3).cluster.members, replication: 3 };
   const ignored = findIgnoredSettings(
     { ...roster, node: 'n1', cluster: 'shop', explicit },
-    { ...roster, clusterName: 'shop', clusterId: clusterIdOf('shop', roster.members, 1) },
+    { ...roster, clusterName: 'shop', clusterId: computeClusterId('shop', roster.members, 1) },
   );
   expect(ignored.map(({ command }) => command)).toEqual(commands);
 });

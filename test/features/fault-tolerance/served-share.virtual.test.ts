@@ -1,9 +1,9 @@
 import { expect, test } from 'vitest';
-import { servedShare } from '../../../src/core/cluster/fault-tolerance.js';
+import { computeAvailableFraction } from '../../../src/core/cluster/fault-tolerance.js';
 import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { CONSISTENCY_LEVELS, isLocal } from '../../../src/core/quorums/consistency.js';
 import { hash32 } from '../../../src/core/records/hash.js';
-import { onChangeStage } from '../membership/change-stage.js';
+import { withChangingCluster } from '../membership/changing-cluster.js';
 
 function oneKeyPerPartition(prefix: string): string[] {
   const keys = new Map<number, string>();
@@ -23,11 +23,11 @@ test.each([
   'zones %s, %i replicas, %j down: exactly the predicted share of requests succeeds',
   (layout, replication, down) => {
     const zones = layout.split(' ');
-    return onChangeStage({ zones, replication, spares: 0 }, async (stage) => {
-      await stage.sleep(2_000);
-      const kv = await stage.connect();
-      for (const id of down) stage.machine(id).crash(true);
-      await stage.sleep(5_000);
+    return withChangingCluster({ zones, replication, spares: 0 }, async (sim) => {
+      await sim.sleep(2_000);
+      const kv = await sim.connect();
+      for (const id of down) sim.machine(id).crash(true);
+      await sim.sleep(5_000);
       for (const level of CONSISTENCY_LEVELS) {
         for (const zone of isLocal(level) ? new Set(zones) : ['a']) {
           const options = { consistency: level, zone, timeoutMs: 100 };
@@ -37,7 +37,10 @@ test.each([
           };
           const puts = await shareOf((key) => kv.put(key, 'value', options));
           const gets = await shareOf((key) => kv.get(key, options));
-          const share = servedShare(stage.world.members.layout.placement, down, { level, zone });
+          const share = computeAvailableFraction(sim.world.members.layout.placement, down, {
+            level,
+            zone,
+          });
           expect({ level, zone, puts, gets }).toEqual({ level, zone, puts: share, gets: share });
         }
       }

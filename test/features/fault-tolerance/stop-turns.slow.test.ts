@@ -71,7 +71,7 @@ test('a node that cannot finish its rebuild may stop, but its source may not', a
 test('the record of the turn of a peer expires', () => {
   let nowMs = 0;
   const announcement = new StopAnnouncement({ monotonicMs: () => nowMs });
-  announcement.recordTurn('n2');
+  announcement.recordStoppingPeer('n2');
   nowMs += STOP_INTENT_TTL_MS - 1;
   expect(announcement).toMatchObject({ stoppingPeers: ['n2'], intent: 'none' });
   nowMs += 1;
@@ -81,11 +81,11 @@ test('the record of the turn of a peer expires', () => {
 test('an announcement expires unless it is renewed', () => {
   let nowMs = 0;
   const announcement = new StopAnnouncement({ monotonicMs: () => nowMs });
-  expect(announcement.replace('waiting')).toBe('none');
+  expect(announcement.setIntent('waiting')).toBe('none');
   nowMs += STOP_INTENT_TTL_MS - 1;
-  expect(announcement.replace('stopping')).toBe('waiting');
+  expect(announcement.setIntent('stopping')).toBe('waiting');
   nowMs += STOP_INTENT_TTL_MS - 1;
   expect(announcement.intent).toBe('stopping');
   nowMs += 1;
-  expect(announcement.replace('stopping')).toBe('none');
+  expect(announcement.setIntent('stopping')).toBe('none');
 });

@@ -2,14 +2,14 @@ import { describe, expect, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { GUARDED_ACCEPTS } from '../../../src/core/paxos/guard.js';
+import { GUARDED_ACCEPTS } from '../../../src/core/paxos/accept-guard.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { decodeRecord, hasIntent, headerOf } from '../../../src/core/records/record.js';
 import { isDecisionKey } from '../../../src/core/transactions/decision.js';
-import { KNOWS, type NodeAnswer } from '../../../src/io/messages/link.js';
-import type { ApplyAnswer, ApplyCall } from '../../../src/io/messages/peer.js';
+import { KNOWN_FEATURES, type NodeResponse } from '../../../src/io/messages/link.js';
+import type { ApplyResponse, ApplyCall } from '../../../src/io/messages/peer.js';
 import { PartitionTransfer } from '../../../src/maintenance/members/partition-transfer.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
 import { LocalReplica } from '../../../src/replica/local-replica.js';
@@ -22,11 +22,11 @@ import { putOf, recordAt, type OperationInput } from '../../unit/coordinator/fix
 import { applyCall } from '../../unit/replica/fixtures.js';
 import {
   KEY,
-  onChangeStage,
+  withChangingCluster,
   replacing,
-  type ChangeStage,
+  type ChangingCluster,
   type Setting,
-} from '../membership/change-stage.js';
+} from '../membership/changing-cluster.js';
 import { around, withoutHedging, withoutSettling } from '../transactions/interference.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -37,27 +37,30 @@ const ROUND_TRIP_MS = 80;
 /** Plays a scene on one node for each of `zones`, each of which holds every key. */
 function onNodes(
   zones: string,
-  scene: (stage: ChangeStage) => Promise<void>,
+  scene: (sim: ChangingCluster) => Promise<void>,
   setting: Setting = {},
 ): Promise<void> {
   const layout = { zones: Array.from(zones), replication: zones.length, spares: 1 };
-  return onChangeStage({ ...layout, ...setting }, async (stage) => {
-    await stage.sleep(2_000);
-    await scene(stage);
+  return withChangingCluster({ ...layout, ...setting }, async (sim) => {
+    await sim.sleep(2_000);
+    await scene(sim);
   });
 }
 
-function setZonesApart({ world }: ChangeStage): void {
+function setZonesApart({ world }: ChangingCluster): void {
   for (const [from, one] of world.shape.members.entries()) {
     for (const [to, other] of world.shape.members.entries())
       if (one.zone !== other.zone) world.network.delay(from, to, ROUND_TRIP_MS / 2);
   }
 }
 
-async function countRoundTrips(stage: ChangeStage, work: () => Promise<unknown>): Promise<number> {
-  const { wallMs } = stage;
+async function countRoundTrips(
+  sim: ChangingCluster,
+  work: () => Promise<unknown>,
+): Promise<number> {
+  const { wallMs } = sim;
   await work();
-  return Math.round((stage.wallMs - wallMs) / ROUND_TRIP_MS);
+  return Math.round((sim.wallMs - wallMs) / ROUND_TRIP_MS);
 }
 
 interface PutInput extends OperationInput {
@@ -67,19 +70,21 @@ interface PutInput extends OperationInput {
 
 /** Puts a value through the coordinator of one node. No SDK retries it elsewhere. */
 function put(
-  stage: ChangeStage,
+  sim: ChangingCluster,
   id: string,
   value: string,
-  { wallMs = stage.wallMs, key = 'key', ...input }: PutInput = {},
-): Promise<NodeAnswer> {
+  { wallMs = sim.wallMs, key = 'key', ...input }: PutInput = {},
+): Promise<NodeResponse> {
   const version = { wallMs, logical: 0, writerHi: 7, writerLo: 7 };
   const record = recordAt(key, value, 0, { version });
-  const operation = putOf(key, record, { deadlineMs: stage.deadlineOn(id, 1_000), ...input });
-  return new Promise((onAnswer) => stage.node(id).coordinator.execute({ ...operation, onAnswer }));
+  const operation = putOf(key, record, { deadlineMs: sim.deadlineOn(id, 1_000), ...input });
+  return new Promise((onResponse) =>
+    sim.node(id).coordinator.execute({ ...operation, onResponse }),
+  );
 }
 
-function valueOn(stage: ChangeStage, id: string): string | undefined {
-  const record = stage.machine(id).disk.holds(recordKey(KEY));
+function valueOn(sim: ChangingCluster, id: string): string | undefined {
+  const record = sim.machine(id).disk.holds(recordKey(KEY));
   return record && Buffer.from(decodeRecord(record)?.value ?? []).toString();
 }
 
@@ -95,43 +100,43 @@ function delaying(isDelayed: (call: ApplyCall, id: string) => boolean): Map<stri
 
 /** A call carries its timeout and not its deadline, so a delay in the network does not expire it. */
 function deliver(
-  stage: ChangeStage,
+  sim: ChangingCluster,
   id: string,
   call: ApplyCall | undefined,
-): Promise<ApplyAnswer> {
+): Promise<ApplyResponse> {
   return new Promise((resolve) => {
     const late = { ...termsOf(call as ApplyCall), deadlineMs: Infinity };
-    stage.node(id).replica.apply({ ...late, onApplied: (_, answer) => resolve(answer) }, 0);
+    sim.node(id).replica.apply({ ...late, onApplied: (_, answer) => resolve(answer) }, 0);
   });
 }
 
 describe('a guarded accept that is delayed until its promise is lost', () => {
   interface Loss {
     /** Makes n1 lose its promise, and returns the replica that then accepts an older write. */
-    readonly lose: (stage: ChangeStage) => Promise<string>;
+    readonly lose: (sim: ChangingCluster) => Promise<string>;
     readonly plant?: () => void;
   }
   const LOSSES: Record<string, Loss> = {
     'with a disk': {
-      async lose(stage) {
-        stage.wipe('n1');
-        await stage.until(() => stage.serves('n1'));
+      async lose(sim) {
+        sim.wipe('n1');
+        await sim.until(() => sim.serves('n1'));
         return 'n1';
       },
     },
     'with a damaged record that had taken its place': {
-      async lose(stage) {
-        await stage.store(['n1'], 'key', 'newer');
-        stage.damage('n1', 'key');
-        await stage.until(() => !stage.has('n1'));
+      async lose(sim) {
+        await sim.store(['n1'], 'key', 'newer');
+        sim.damage('n1', 'key');
+        await sim.until(() => !sim.has('n1'));
         return 'n1';
       },
     },
     'with a member that is replaced': {
-      async lose(stage) {
-        stage.machine('n1').crash(true);
-        await stage.sleep(8_000);
-        await stage.change(replacing('n1', 'n4', 'n1'), 'n2');
+      async lose(sim) {
+        sim.machine('n1').crash(true);
+        await sim.sleep(8_000);
+        await sim.change(replacing('n1', 'n4', 'n1'), 'n2');
         return 'n4';
       },
       plant: () => around(PlacementGate, 'checkCall', () => undefined),
@@ -145,15 +150,15 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
     const delayed = delaying((call, id) => call.guard !== undefined || id === 'n2');
     await onNodes(
       'abc',
-      async (stage) => {
-        const wallMs = stage.wallMs - 1;
-        expect(await put(stage, 'n1', 'cas', IF_ABSENT)).toMatchObject({ outcome: 'unknown' });
+      async (sim) => {
+        const wallMs = sim.wallMs - 1;
+        expect(await put(sim, 'n1', 'cas', IF_ABSENT)).toMatchObject({ outcome: 'unknown' });
         const guarded = delayed.get('n2');
-        const writer = await lose(stage);
-        await stage.sleep(1_000);
-        expect(await put(stage, writer, 'put', { wallMs })).toMatchObject({ code: undefined });
-        await deliver(stage, 'n2', guarded);
-        value = valueOn(stage, 'n2');
+        const writer = await lose(sim);
+        await sim.sleep(1_000);
+        expect(await put(sim, writer, 'put', { wallMs })).toMatchObject({ code: undefined });
+        await deliver(sim, 'n2', guarded);
+        value = valueOn(sim, 'n2');
       },
       { antiEntropyMs: 1_000 },
     );
@@ -175,24 +180,24 @@ describe('a guarded accept that is delayed until its promise is lost', () => {
 });
 
 test('a rebuild waits for a guarded accept that is on its way to the disk of a source', () =>
-  onNodes('abc', async (stage) => {
+  onNodes('abc', async (sim) => {
     withoutSettling();
     delaying(({ guard }, id) => guard !== undefined && id === 'n3');
-    const { disk } = stage.machine('n2');
-    const { replica } = stage.node('n2');
+    const { disk } = sim.machine('n2');
+    const { replica } = sim.node('n2');
     around(LocalReplica, 'apply', (apply, given, self) => {
       if (self === replica) disk.hangs = 'writes';
       apply(...given);
     });
-    await put(stage, 'n1', 'cas', IF_ABSENT);
+    await put(sim, 'n1', 'cas', IF_ABSENT);
     let isListed = false;
-    void replica.ask('promises', ALL_PROMISES, Infinity).then(() => (isListed = true));
-    stage.wipe('n1');
-    await stage.sleep(3_000);
-    expect([isListed, stage.serves('n1')]).toEqual([false, false]);
+    void replica.callRpc('promises', ALL_PROMISES, Infinity).then(() => (isListed = true));
+    sim.wipe('n1');
+    await sim.sleep(3_000);
+    expect([isListed, sim.serves('n1')]).toEqual([false, false]);
     disk.hangs = 'nothing';
-    await stage.until(() => stage.serves('n1'));
-    expect([isListed, valueOn(stage, 'n1')]).toEqual([true, 'cas']);
+    await sim.until(() => sim.serves('n1'));
+    expect([isListed, valueOn(sim, 'n1')]).toEqual([true, 'cas']);
   }));
 
 /** Returns whether a replica stores a transaction's value if it holds the decision, after `meanwhile`. */
@@ -207,18 +212,18 @@ async function isResolved(meanwhile: (replica: LocalReplica, decision: ApplyCall
     coordinator ||= nodeId;
     prepare(...given);
   });
-  await onNodes('abc', async (stage) => {
-    const kv = await stage.connect();
+  await onNodes('abc', async (sim) => {
+    const kv = await sim.connect();
     const commit = kv.transaction().put('key', 'new').commit({ timeoutMs: 15 });
     await expect(commit).rejects.toMatchObject({ outcome: 'unknown' });
     const [id = ''] = values.keys();
     const decision = decisions.get(id) as ApplyCall;
-    expect(await deliver(stage, id, values.get(id))).toMatchObject({ kind: 'refused' });
-    expect(hasIntent(stage.machine(id).disk.holds(recordKey(KEY)) as Uint8Array)).toBe(true);
-    await deliver(stage, id, decision);
-    meanwhile(stage.node(id).replica, decision);
-    await deliver(stage, id, values.get(id));
-    stored = valueOn(stage, id) === 'new';
+    expect(await deliver(sim, id, values.get(id))).toMatchObject({ kind: 'refused' });
+    expect(hasIntent(sim.machine(id).disk.holds(recordKey(KEY)) as Uint8Array)).toBe(true);
+    await deliver(sim, id, decision);
+    meanwhile(sim.node(id).replica, decision);
+    await deliver(sim, id, values.get(id));
+    stored = valueOn(sim, id) === 'new';
   });
   return stored;
 }
@@ -226,11 +231,11 @@ async function isResolved(meanwhile: (replica: LocalReplica, decision: ApplyCall
 /** What a rebuild leaves if it copies the decision, and the promise of a round that aborts. */
 function putInDoubt({ promises }: LocalReplica, { key, keyHash }: ApplyCall): void {
   promises.raise(key, keyHash, new Uint8Array(16).fill(2));
-  promises.doubt(key, keyHash);
+  promises.markInDoubt(key, keyHash);
 }
 
 function listPromises(replica: LocalReplica): void {
-  void replica.ask('promises', ALL_PROMISES, Infinity);
+  void replica.callRpc('promises', ALL_PROMISES, Infinity);
 }
 
 describe('the values of a transaction, sent before its decision is chosen,', () => {
@@ -252,72 +257,72 @@ describe('the values of a transaction, sent before its decision is chosen,', () 
   });
 
   test('are sent again with a prepare if no guard holds', () =>
-    onNodes('abc', async (stage) => {
-      const kv = await stage.connect();
-      setZonesApart(stage);
+    onNodes('abc', async (sim) => {
+      const kv = await sim.connect();
+      setZonesApart(sim);
       around(Guards, 'check', (check, [call, guard, holds, find]) =>
         check(call, guard, holds, guard.decisionKey ? () => undefined : find),
       );
       const commit = () => kv.transaction().put('a', '1').put('b', '2').commit();
-      expect(await countRoundTrips(stage, commit)).toBe(4);
+      expect(await countRoundTrips(sim, commit)).toBe(4);
       expect(await kv.getMany(['a', 'b'])).toEqual(['1', '2']);
     }));
 });
 
 test('a coordinator whose replica is behind runs an ordinary round, without a pause', () =>
-  onNodes('abc', async (stage) => {
-    await stage.store(['n2', 'n3'], 'key', 'missed');
-    setZonesApart(stage);
-    await stage.sleep(5);
-    let answer: NodeAnswer | undefined;
-    const cas = async () => (answer = await put(stage, 'n1', 'cas', IF_ABSENT));
-    expect(await countRoundTrips(stage, cas)).toBe(3);
-    expect([answer?.result, valueOn(stage, 'n1')]).toEqual([ANSWERED.lost, 'missed']);
+  onNodes('abc', async (sim) => {
+    await sim.store(['n2', 'n3'], 'key', 'missed');
+    setZonesApart(sim);
+    await sim.sleep(5);
+    let answer: NodeResponse | undefined;
+    const cas = async () => (answer = await put(sim, 'n1', 'cas', IF_ABSENT));
+    expect(await countRoundTrips(sim, cas)).toBe(3);
+    expect([answer?.result, valueOn(sim, 'n1')]).toEqual([RESULT_CODES.lost, 'missed']);
   }));
 
 test('a snapshot is not given a guarded record that loses to the one on disk', () =>
-  onNodes('abc', async (stage) => {
+  onNodes('abc', async (sim) => {
     const delayed = delaying(({ guard }) => guard !== undefined);
-    await put(stage, 'n1', 'cas', IF_ABSENT);
-    await stage.store(['n2'], 'key', 'newer');
+    await put(sim, 'n1', 'cas', IF_ABSENT);
+    await sim.store(['n2'], 'key', 'newer');
     const accepted: ApplyCall[] = [];
     around(
       CommitGroup,
-      'answer',
+      'respond',
       (answer, _, group) => (accepted.push(...group.accepted()), answer()),
     );
-    expect(await deliver(stage, 'n2', delayed.get('n2'))).toMatchObject({ kind: 'refused' });
+    expect(await deliver(sim, 'n2', delayed.get('n2'))).toMatchObject({ kind: 'refused' });
     expect(accepted).toEqual([]);
   }));
 
 test('a replica refuses a guarded ballot that is ahead of its clock', () =>
-  onNodes('abc', async (stage) => {
+  onNodes('abc', async (sim) => {
     const delayed = delaying(({ guard }) => guard !== undefined);
-    await put(stage, 'n1', 'cas', IF_ABSENT);
-    stage.machine('n2').clock.setSkew(-60_000);
-    const answer = await deliver(stage, 'n2', delayed.get('n2'));
+    await put(sim, 'n1', 'cas', IF_ABSENT);
+    sim.machine('n2').clock.setSkew(-60_000);
+    const answer = await deliver(sim, 'n2', delayed.get('n2'));
     expect(answer).toMatchObject({ kind: 'refused', code: 'CLOCK_DRIFT' });
   }));
 
 test('an isolated coordinator reports unknown until it suspects its peers, and then none', () =>
-  onNodes('abc', async (stage) => {
+  onNodes('abc', async (sim) => {
     for (const other of [1, 2]) {
-      stage.world.network.cut(0, other);
-      stage.world.network.cut(other, 0);
+      sim.world.network.cut(0, other);
+      sim.world.network.cut(other, 0);
     }
     const outcomes = [];
     for (let i = 0; i < 40; i++) {
-      const answer = put(stage, 'n1', '', { ...IF_ABSENT, key: `key ${i}` });
+      const answer = put(sim, 'n1', '', { ...IF_ABSENT, key: `key ${i}` });
       outcomes.push(answer.then(({ outcome }) => outcome));
-      await stage.sleep(250);
+      await sim.sleep(250);
     }
     expect(await Promise.all(outcomes)).toEqual(['unknown', ...Array<string>(39).fill('none')]);
   }));
 
 test('a coordinator whose guarded accepts go unanswered reports its own replica as ok', () =>
-  onNodes('abc', async (stage) => {
-    for (const other of [1, 2]) stage.world.network.cut(0, other);
-    const { message } = await put(stage, 'n1', '', IF_ABSENT);
+  onNodes('abc', async (sim) => {
+    for (const other of [1, 2]) sim.world.network.cut(0, other);
+    const { message } = await put(sim, 'n1', '', IF_ABSENT);
     expect(message).toMatch(/needs 2 of 3 replicas, 1 answered: .*n1 ok/);
   }));
 
@@ -329,10 +334,10 @@ test.each([
 ])(
   'across the zones $zones, round trips are $write for a write, $transaction for a transaction, and 1 for a read after either',
   ({ zones, write, transaction }) =>
-    onNodes(zones, async (stage) => {
-      setZonesApart(stage);
-      await stage.sleep(20_000);
-      const kv = await stage.connect();
+    onNodes(zones, async (sim) => {
+      setZonesApart(sim);
+      await sim.sleep(20_000);
+      const kv = await sim.connect();
       const counts = [];
       for (const work of [
         () => kv.put('a', '', LINEARIZABLE),
@@ -340,7 +345,7 @@ test.each([
         () => kv.transaction().put('b', '').put('c', '').put('d', '').commit(),
         () => kv.get('b', LINEARIZABLE),
       ])
-        counts.push(await countRoundTrips(stage, work));
+        counts.push(await countRoundTrips(sim, work));
       expect(counts).toEqual([write, 1, transaction, 1]);
     }),
 );
@@ -348,14 +353,14 @@ test.each([
 test('a transaction whose keys have different replicas takes three or four round trips', () =>
   onNodes(
     'abcdef',
-    async (stage) => {
-      setZonesApart(stage);
-      await stage.sleep(20_000);
-      const kv = await stage.connect();
+    async (sim) => {
+      setZonesApart(sim);
+      await sim.sleep(20_000);
+      const kv = await sim.connect();
       const counts = new Set<number>();
       for (let i = 0; i < 20; i++) {
         const commit = kv.transaction().put(`a${i}`, '').put(`b${i}`, '').put(`c${i}`, '');
-        counts.add(await countRoundTrips(stage, () => commit.commit()));
+        counts.add(await countRoundTrips(sim, () => commit.commit()));
       }
       expect(counts).toEqual(new Set([3, 4]));
     },
@@ -363,46 +368,46 @@ test('a transaction whose keys have different replicas takes three or four round
   ));
 
 test('a write succeeds on a replica of an earlier release while the disk of an upgraded one hangs', () =>
-  onNodes('abc', async (stage) => {
-    const old = stage.machine('n3');
+  onNodes('abc', async (sim) => {
+    const old = sim.machine('n3');
     old.crash(false);
-    old.knows = KNOWS.filter((feature) => feature !== GUARDED_ACCEPTS);
+    old.knows = KNOWN_FEATURES.filter((feature) => feature !== GUARDED_ACCEPTS);
     old.start();
-    stage.world.network.delay(0, 2, 20);
-    await stage.sleep(10_000);
+    sim.world.network.delay(0, 2, 20);
+    await sim.sleep(10_000);
     const guarded = delaying(({ guard }) => guard !== undefined);
-    stage.machine('n2').disk.hangs = 'writes';
-    expect(await put(stage, 'n1', 'cas', IF_ABSENT)).toMatchObject({ result: ANSWERED.applied });
+    sim.machine('n2').disk.hangs = 'writes';
+    expect(await put(sim, 'n1', 'cas', IF_ABSENT)).toMatchObject({ result: RESULT_CODES.applied });
     expect(guarded.size).toBe(0);
   }));
 
 test('a replica whose guard has failed gets the record once another guard has held', () =>
-  onNodes('abc', async (stage) => {
-    await stage.node('n2').replica.ask('promises', ALL_PROMISES, Infinity);
-    await put(stage, 'n1', 'cas', IF_ABSENT);
-    await stage.sleep(10);
-    expect(['n1', 'n2', 'n3'].map((id) => valueOn(stage, id))).toEqual(['cas', 'cas', 'cas']);
+  onNodes('abc', async (sim) => {
+    await sim.node('n2').replica.callRpc('promises', ALL_PROMISES, Infinity);
+    await put(sim, 'n1', 'cas', IF_ABSENT);
+    await sim.sleep(10);
+    expect(['n1', 'n2', 'n3'].map((id) => valueOn(sim, id))).toEqual(['cas', 'cas', 'cas']);
   }));
 
 test('a retry gets its first answer, although the replica of its coordinator cannot know it', () =>
-  onNodes('abc', async (stage) => {
+  onNodes('abc', async (sim) => {
     withoutSettling();
-    const { wallMs } = stage;
-    await stage.sleep(5);
-    await stage.store(['n1'], 'key', 'on a minority');
-    stage.world.network.delay(1, 0, 30);
-    await stage.sleep(3_000);
+    const { wallMs } = sim;
+    await sim.sleep(5);
+    await sim.store(['n1'], 'key', 'on a minority');
+    sim.world.network.delay(1, 0, 30);
+    await sim.sleep(3_000);
     let isBehind = true;
     delaying((_, id) => isBehind && id === 'n1');
-    const first = await put(stage, 'n2', 'cas', { ...IF_ABSENT, wallMs });
-    await stage.sleep(100);
+    const first = await put(sim, 'n2', 'cas', { ...IF_ABSENT, wallMs });
+    await sim.sleep(100);
     isBehind = false;
-    const retry = await put(stage, 'n1', 'cas', { ...IF_ABSENT, wallMs });
-    expect([first.result, retry.result]).toEqual([ANSWERED.applied, ANSWERED.applied]);
+    const retry = await put(sim, 'n1', 'cas', { ...IF_ABSENT, wallMs });
+    expect([first.result, retry.result]).toEqual([RESULT_CODES.applied, RESULT_CODES.applied]);
   }));
 
 test('a replica does not count its copy of a decision whose partition it does not hold yet', () =>
-  onNodes('abc', async (stage) => {
+  onNodes('abc', async (sim) => {
     const decisionKey = Buffer.from('decision');
     const arriving = partitionOf(hash32(decisionKey));
     around(
@@ -410,15 +415,15 @@ test('a replica does not count its copy of a decision whose partition it does no
       'isFilled',
       (isFilled, [one]) => one.partition !== arriving && isFilled(one),
     );
-    await stage.begin(replacing('n2', 'n4'));
-    await stage.until(() => stage.serves('n4'));
-    const { replica } = stage.node('n4');
-    const version = { wallMs: stage.wallMs, logical: 0, writerHi: 7, writerLo: 7 };
+    await sim.begin(replacing('n2', 'n4'));
+    await sim.until(() => sim.serves('n4'));
+    const { replica } = sim.node('n4');
+    const version = { wallMs: sim.wallMs, logical: 0, writerHi: 7, writerLo: 7 };
     const decision = recordAt('decision', 'commit', 0, { version });
     const terms = { placementVersion: replica.list.layout.placement.version };
     const copy = applyCall(decisionKey, decision, { ...terms, source: 'copy' });
     replica.whileRebuilding.apply(copy, 0);
-    await stage.until(() => copy.answers[0]?.kind === 'applied');
+    await sim.until(() => copy.answers[0]?.kind === 'applied');
 
     const value = applyCall(KEY, recordAt('key', 'new', 0, { version }), {
       ...terms,
@@ -426,39 +431,39 @@ test('a replica does not count its copy of a decision whose partition it does no
     });
     const { commitCounter: seenCommit } = replica;
     const guard = { decisionKey, base: headerOf(decision), horizon: NO_BYTES, seenCommit };
-    expect(await deliver(stage, 'n4', { ...value, guard })).toMatchObject({ kind: 'refused' });
-    expect(await deliver(stage, 'n4', value)).toMatchObject({ kind: 'applied' });
+    expect(await deliver(sim, 'n4', { ...value, guard })).toMatchObject({ kind: 'refused' });
+    expect(await deliver(sim, 'n4', value)).toMatchObject({ kind: 'applied' });
   }));
 
 test('a near replica that is not the coordinator gets its lost promise back', () =>
-  onNodes('aaabbb', async (stage) => {
+  onNodes('aaabbb', async (sim) => {
     withoutSettling();
-    setZonesApart(stage);
-    await stage.sleep(20_000);
+    setZonesApart(sim);
+    await sim.sleep(20_000);
     const delayed = delaying(({ guard }) => guard !== undefined);
-    await put(stage, 'n1', 'cas', IF_ABSENT);
+    await put(sim, 'n1', 'cas', IF_ABSENT);
     expect([...delayed.keys()].sort()).toEqual(['n4', 'n5', 'n6']);
-    const promiseOn = (id: string) => stage.node(id).replica.promises.of(KEY, hash32(KEY));
-    stage.wipe('n2');
-    await stage.until(() => stage.serves('n2'));
+    const promiseOn = (id: string) => sim.node(id).replica.promises.of(KEY, hash32(KEY));
+    sim.wipe('n2');
+    await sim.until(() => sim.serves('n2'));
     expect(promiseOn('n2')).toEqual(promiseOn('n1') ?? 'a promise');
   }));
 
 test('a replica whose disk hangs lists its promises, unless it is writing a guarded accept', () =>
-  onNodes('abc', async (stage) => {
-    stage.machine('n2').disk.hangs = 'writes';
-    await put(stage, 'n1', 'plain');
-    const listing = await stage.node('n2').replica.ask('promises', ALL_PROMISES, Infinity);
+  onNodes('abc', async (sim) => {
+    sim.machine('n2').disk.hangs = 'writes';
+    await put(sim, 'n1', 'plain');
+    const listing = await sim.node('n2').replica.callRpc('promises', ALL_PROMISES, Infinity);
     expect(listing).toMatchObject({ kind: 'reply' });
   }));
 
 test('a lock that expired before all nodes restarted is taken at the first attempt', () =>
-  onNodes('aaa', async (stage) => {
-    await put(stage, 'n1', JSON.stringify({ holder: 'dead', ttlMs: 10_000 }), IF_ABSENT);
-    await stage.sleep(100);
-    for (const id of ['n1', 'n2', 'n3']) stage.machine(id).crash(false);
-    for (const id of ['n1', 'n2', 'n3']) stage.machine(id).start();
-    await stage.sleep(15_000);
-    const kv = await stage.connect();
+  onNodes('aaa', async (sim) => {
+    await put(sim, 'n1', JSON.stringify({ holder: 'dead', ttlMs: 10_000 }), IF_ABSENT);
+    await sim.sleep(100);
+    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(false);
+    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).start();
+    await sim.sleep(15_000);
+    const kv = await sim.connect();
     expect(await kv.tryLock('key', { ttlMs: 10_000 })).toBeDefined();
   }));

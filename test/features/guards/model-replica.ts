@@ -1,7 +1,7 @@
-import { latin1Of, NO_BYTES } from '../../../src/core/bytes.js';
+import { toLatin1, NO_BYTES } from '../../../src/core/bytes.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
-import type { AcceptGuard } from '../../../src/core/paxos/guard.js';
+import type { AcceptGuard } from '../../../src/core/paxos/accept-guard.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { isHidden, NO_HORIZONS } from '../../../src/core/records/horizon.js';
 import { compareRecords, hasIntent, versionOf } from '../../../src/core/records/record.js';
@@ -66,7 +66,7 @@ const numbers = new Map<string, number>();
 /** Returns a number that stands for the record, or 0 for none. */
 export function intern(record: Uint8Array | undefined): number {
   if (record === undefined) return 0;
-  const name = latin1Of(record);
+  const name = toLatin1(record);
   if (!numbers.has(name)) numbers.set(name, records.push(record) - 1);
   return numbers.get(name) as number;
 }
@@ -165,7 +165,7 @@ function encode(guard: Guard): AcceptGuard {
 function promisesOf({ promised, isInDoubt }: Replica): PromisedBallots {
   const promises = new PromisedBallots();
   if (promised > 0) promises.raise(KEY, KEY_HASH, encodeVersion(versionAt(promised)));
-  if (isInDoubt) promises.doubt(KEY, KEY_HASH);
+  if (isInDoubt) promises.markInDoubt(KEY, KEY_HASH);
   return promises;
 }
 
@@ -181,7 +181,7 @@ function guardsOf(
   horizons: HorizonTable,
   omitted: Omitted | undefined,
 ): Guards {
-  const guards = new Guards({ promises, horizons, checkHeld: () => undefined }, 0);
+  const guards = new Guards({ promises, horizons, checkPlacement: () => undefined }, 0);
   if (listings > 0 && omitted !== 'the receiver has not listed its promises since')
     guards.expire(allPartitions(), listings - 1);
   return guards;

@@ -1,5 +1,5 @@
-import { ANSWERED, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
-import { presentOf } from '../../../src/core/paxos/linear-decision.js';
+import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { liveRecordOf } from '../../../src/core/paxos/linear-decision.js';
 import { PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { countSlots, hasSlot, slotBit, type Slots } from '../../../src/core/quorums/slots.js';
 import { horizonVersion } from '../../../src/core/records/horizon.js';
@@ -127,12 +127,12 @@ const completesDecision = cached(real.completesDecision);
 const learn = cached((promised: readonly Replica[]) => {
   const tally = new PrepareTally(2);
   for (const [slot, replica] of promised.entries()) {
-    tally.asked(slot);
-    tally.promised(slot, recordOf(replica.record), horizonOf(replica));
+    tally.recordSent(slot);
+    tally.recordPromise(slot, recordOf(replica.record), horizonOf(replica));
   }
   const record = withCoveredIntent(KEY, tally.record, tally.records);
   const fields = record && decodeRecord(record);
-  const text = Buffer.from(presentOf(fields, NOW_MS)?.value ?? []).toString();
+  const text = Buffer.from(liveRecordOf(fields, NOW_MS)?.value ?? []).toString();
   return { base: intern(tally.record), record, horizon: tally.horizon, text };
 });
 
@@ -143,7 +143,13 @@ const propose = cached((promised: readonly Replica[], name: string, wallMs: numb
   const id = { ...versionAt(wallMs), writerLo: 0 };
   const request = { key: KEY, id, change: { kind: 'write', next } } as const;
   const ballot = versionAt(wallMs);
-  const prepared = { record, horizon: horizonVersion(horizon), ballot, nowMs: NOW_MS, reachMs: 99 };
+  const prepared = {
+    record,
+    horizon: horizonVersion(horizon),
+    ballot,
+    nowMs: NOW_MS,
+    maxAcceptedWallMs: 99,
+  };
   const proposal = decideWithIntents(request, prepared, undefined, undefined);
   return proposal.kind === 'propose' ? intern(proposal.record) : 0;
 });
@@ -290,7 +296,7 @@ function firstRecord(start: Setup['start']): Uint8Array | undefined {
     return encodeRecord(KEY, { ...fields, expiresAtMs: HORIZON_MS - 1 });
   if (typeof start !== 'number') return undefined;
   const terms = { decisionKey: KEY, attempt: '00'.repeat(8), startedWallMs: 1, write: undefined };
-  const answered = { id: version, result: ANSWERED.applied, version };
+  const answered = { id: version, result: RESULT_CODES.applied, version };
   const dedupTable = encodeDedupTable(ZERO_VERSION, [answered]);
   return encodeRecord(KEY, { ...fields, dedupTable, intent: encodeIntent(terms, version) });
 }

@@ -2,124 +2,124 @@ import { expect, test } from 'vitest';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { whyNotAtomic } from './atomic-register.js';
-import { adding, onChangeStage, removing, replacing } from './change-stage.js';
+import { adding, withChangingCluster, removing, replacing } from './changing-cluster.js';
 import { RULES } from './rules.js';
 
 test.each(RULES)('$says', async (rule) => {
-  await expect(onChangeStage(rule, rule.scene)).resolves.toBeUndefined();
+  await expect(withChangingCluster(rule, rule.scene)).resolves.toBeUndefined();
 });
 
 test('no request fails while one node grows to three, and the first two leave', () =>
-  onChangeStage({ zones: ['a'] }, async (stage) => {
-    const kv = await stage.connect();
+  withChangingCluster({ zones: ['a'] }, async (sim) => {
+    const kv = await sim.connect();
     const done = new AbortController();
     const load = (['ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'] as const).map(async (consistency) => {
       let count = 0;
-      for (; !done.signal.aborted; await stage.sleep(10))
+      for (; !done.signal.aborted; await sim.sleep(10))
         await kv.put(consistency, String(++count), { consistency });
       expect(await kv.get(consistency)).toBe(String(count));
     });
-    await stage.change(adding('n2 n3'));
-    await stage.change(removing('n1'));
-    await stage.change(removing('n2'), 'n2');
+    await sim.change(adding('n2 n3'));
+    await sim.change(removing('n1'));
+    await sim.change(removing('n2'), 'n2');
     done.abort();
     await Promise.all(load);
-    await stage.until(() => stage.node('n1').replica.trees.totals().records === 0);
+    await sim.until(() => sim.node('n1').replica.trees.totals().records === 0);
   }));
 
 test('a change waits for a dead member, refuses another change, and can be aborted', () =>
-  onChangeStage({}, async (stage) => {
-    stage.machine('n3').crash(true);
-    const begun = await stage.begin(adding('n4'));
-    await stage.sleep(5_000);
-    expect(await stage.node('n2').members.progress()).toMatchObject({
+  withChangingCluster({}, async (sim) => {
+    sim.machine('n3').crash(true);
+    const begun = await sim.begin(adding('n4'));
+    await sim.sleep(5_000);
+    expect(await sim.node('n2').members.progress()).toMatchObject({
       step: 'copying',
       waits: expect.arrayContaining([
         { node: 'n3', reason: 'it does not answer', silent: true },
       ]) as unknown,
     });
-    expect(await stage.begin(adding('n4'), 'n2')).toEqual(begun);
-    await expect(stage.begin(adding('n5'))).rejects.toThrow(
+    expect(await sim.begin(adding('n4'), 'n2')).toEqual(begun);
+    await expect(sim.begin(adding('n5'))).rejects.toThrow(
       'another change is in progress: n4 joins',
     );
-    await stage.change({ kind: 'abort', absent: [] });
-    expect(idsOf(stage.list.members)).toEqual(['n1', 'n2', 'n3']);
+    await sim.change({ kind: 'abort', absent: [] });
+    expect(idsOf(sim.list.members)).toEqual(['n1', 'n2', 'n3']);
   }));
 
 test('one node of three goes on after a rescue, and a lost one that returns keeps its data', () =>
-  onChangeStage({}, async (stage) => {
-    const kv = await stage.connect();
+  withChangingCluster({}, async (sim) => {
+    const kv = await sim.connect();
     const rescue = { kind: 'rescue', lost: ['n2', 'n3'], absent: [] } as const;
     await kv.put('key', 'before', { consistency: 'ALL' });
-    await expect(stage.begin(rescue)).rejects.toThrow('n2 is not lost');
-    for (const id of rescue.lost) stage.machine(id).crash(false);
-    await stage.sleep(3_000);
-    expect((await stage.begin(rescue)).endangered).toHaveLength(256);
-    await stage.over();
-    await stage.change(adding('n4 n5'));
-    stage.machine('n2').start();
-    await stage.sleep(5_000);
+    await expect(sim.begin(rescue)).rejects.toThrow('n2 is not lost');
+    for (const id of rescue.lost) sim.machine(id).crash(false);
+    await sim.sleep(3_000);
+    expect((await sim.begin(rescue)).endangered).toHaveLength(256);
+    await sim.over();
+    await sim.change(adding('n4 n5'));
+    sim.machine('n2').start();
+    await sim.sleep(5_000);
     expect(await kv.get('key')).toBe('before');
-    expect(stage.serves('n2')).toBe(false);
-    expect(stage.has('n2')).toBe(true);
+    expect(sim.serves('n2')).toBe(false);
+    expect(sim.has('n2')).toBe(true);
   }));
 
 test('a survivor that has just restarted can be rescued without waiting for the lost nodes', () =>
-  onChangeStage({}, async (stage) => {
-    await (await stage.connect()).put('key', 'before', { consistency: 'ALL' });
-    for (const id of ['n1', 'n2', 'n3']) stage.machine(id).crash(false);
-    stage.machine('n1').start();
-    await stage.until(() => stage.machine('n1').node !== undefined);
-    await stage.begin({ kind: 'rescue', lost: ['n2', 'n3'], absent: [] });
-    expect(await stage.over()).toBeLessThan(5_000);
-    expect(await (await stage.connect()).get('key')).toBe('before');
+  withChangingCluster({}, async (sim) => {
+    await (await sim.connect()).put('key', 'before', { consistency: 'ALL' });
+    for (const id of ['n1', 'n2', 'n3']) sim.machine(id).crash(false);
+    sim.machine('n1').start();
+    await sim.until(() => sim.machine('n1').node !== undefined);
+    await sim.begin({ kind: 'rescue', lost: ['n2', 'n3'], absent: [] });
+    expect(await sim.over()).toBeLessThan(5_000);
+    expect(await (await sim.connect()).get('key')).toBe('before');
   }));
 
 test('a node that is added again after its replacement gets a seat of its own', () =>
-  onChangeStage({}, async (stage) => {
-    await stage.change(replacing('n3', 'n4'));
-    await stage.change(adding('n3'));
-    expect(new Set(stage.list.members.map(({ id, seat = id }) => seat)).size).toBe(4);
+  withChangingCluster({}, async (sim) => {
+    await sim.change(replacing('n3', 'n4'));
+    await sim.change(adding('n3'));
+    expect(new Set(sim.list.members.map(({ id, seat = id }) => seat)).size).toBe(4);
   }));
 
 test('a watch goes on without a reset while its nodes are replaced', () =>
-  onChangeStage({ antiEntropyMs: 500 }, async (stage) => {
-    const kv = await stage.connect();
+  withChangingCluster({ antiEntropyMs: 500 }, async (sim) => {
+    const kv = await sim.connect();
     const seen = new Set<string>();
     void (async () => {
       for await (const change of kv.watch({ from: 'now' }))
         seen.add(change.type === 'put' ? change.keyText : change.type);
     })();
     for (const by of ['n4', 'n5']) {
-      await stage.sleep(4_000);
+      await sim.sleep(4_000);
       // Between two calls of the watch, no node has one.
-      expect(await stage.until(() => stage.feeders.length > 0)).toBeLessThan(50);
-      const id = stage.feeders[0]?.id ?? '';
-      await stage.begin(replacing(id, by), id);
+      expect(await sim.until(() => sim.feeders.length > 0)).toBeLessThan(50);
+      const id = sim.feeders[0]?.id ?? '';
+      await sim.begin(replacing(id, by), id);
       await kv.put(`during ${by}`, '');
-      await stage.over();
+      await sim.over();
       await kv.put(`after ${by}`, '');
-      await stage.until(() => seen.has(`during ${by}`) && seen.has(`after ${by}`));
+      await sim.until(() => seen.has(`during ${by}`) && seen.has(`after ${by}`));
     }
     expect(seen).not.toContain('reset');
   }));
 
 test('partitions that lack their data are filled even if the first list is still in force', () =>
-  onChangeStage({}, async (stage) => {
-    const { replica, reconfiguration } = stage.node('n1');
-    await stage.store(['n2', 'n3'], 'key', 'value');
+  withChangingCluster({}, async (sim) => {
+    const { replica, reconfiguration } = sim.node('n1');
+    await sim.store(['n2', 'n3'], 'key', 'value');
     await replica.list.recover(replica.list.layout, []);
     expect(replica.gate.checkSet(allPartitions(), 1, 'read')).toBeDefined();
     reconfiguration.restart();
-    await stage.until(() => stage.serves('n1'));
-    expect(stage.has('n1')).toBe(true);
+    await sim.until(() => sim.serves('n1'));
+    expect(sim.has('n1')).toBe(true);
   }));
 
 test('scans pass over joining replicas that are not filled yet', () =>
-  onChangeStage({ zones: ['a', 'a', 'a', 'a'] }, async (stage) => {
-    const kv = await stage.connect();
+  withChangingCluster({ zones: ['a', 'a', 'a', 'a'] }, async (sim) => {
+    const kv = await sim.connect();
     await kv.put('key', 'value');
-    await stage.switchTo(removing('n4'), 'n4');
+    await sim.switchTo(removing('n4'), 'n4');
     const keys = [];
     for await (const { keyText } of kv.scan()) keys.push(keyText);
     expect(keys).toEqual(['key']);
@@ -129,37 +129,37 @@ test.each([
   ['one call of which is lost', (call: number) => (call === 0 ? 60_000 : 0), 3_000],
   ['that is slow', () => 1_500, 30_000],
 ])('a joining replica is filled in time from a source %s', (_, delayMsOf, withinMs) =>
-  onChangeStage({ zones: ['a'] }, async (stage) => {
-    const { replica } = stage.node('n1');
-    const ask = replica.ask.bind(replica);
+  withChangingCluster({ zones: ['a'] }, async (sim) => {
+    const { replica } = sim.node('n1');
+    const ask = replica.callRpc.bind(replica);
     let calls = 0;
-    replica.ask = async (kind, ...rest) => {
-      if (kind === 'promises' && stage.list.before) await stage.sleep(delayMsOf(calls++));
+    replica.callRpc = async (kind, ...rest) => {
+      if (kind === 'promises' && sim.list.before) await sim.sleep(delayMsOf(calls++));
       return ask(kind, ...rest);
     };
-    await stage.begin(adding('n2'));
-    expect(await stage.over()).toBeLessThan(withinMs);
+    await sim.begin(adding('n2'));
+    expect(await sim.over()).toBeLessThan(withinMs);
     expect(calls).toBe(2);
   }),
 );
 
 test('a command about a node that is leaving does not pass for the change under way', () =>
-  onChangeStage({}, async (stage) => {
-    stage.machine('n3').crash(true);
-    await stage.begin(removing('n3'));
+  withChangingCluster({}, async (sim) => {
+    sim.machine('n3').crash(true);
+    await sim.begin(removing('n3'));
     const zone = { kind: 'zone', id: 'n3', zone: 'a', absent: [] } as const;
     for (const change of [replacing('n3', 'n4'), zone])
-      await expect(stage.begin(change)).rejects.toThrow('another change is in progress');
+      await expect(sim.begin(change)).rejects.toThrow('another change is in progress');
   }));
 
 test('a change without enough voters has no effect, and names those that are missing', () =>
-  onChangeStage({}, async (stage) => {
-    for (const id of ['n2', 'n3']) stage.machine(id).crash(false);
-    await expect(stage.begin(removing('n3', 'n3'))).rejects.toMatchObject({
+  withChangingCluster({}, async (sim) => {
+    for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
+    await expect(sim.begin(removing('n3', 'n3'))).rejects.toMatchObject({
       outcome: 'none',
       message: 'the change needs the votes of 2 members; no answer from n2, n3',
     });
-    await expect(stage.begin({ kind: 'rescue', lost: ['n3'], absent: [] })).rejects.toThrow(
+    await expect(sim.begin({ kind: 'rescue', lost: ['n3'], absent: [] })).rejects.toThrow(
       'no answer from n2',
     );
   }));

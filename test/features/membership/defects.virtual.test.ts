@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { onChangeStage } from './change-stage.js';
+import { withChangingCluster } from './changing-cluster.js';
 import { RULES } from './rules.js';
 
 const DEFECTS = RULES.flatMap((rule) =>
@@ -7,7 +7,7 @@ const DEFECTS = RULES.flatMap((rule) =>
 );
 
 test.each(DEFECTS)('the defect $name of member changes is caught', async ({ rule, defect }) => {
-  await expect(onChangeStage(rule, rule.scene, defect)).rejects.toMatchObject({
+  await expect(withChangingCluster(rule, rule.scene, defect)).rejects.toMatchObject({
     name: 'AssertionError',
   });
 });

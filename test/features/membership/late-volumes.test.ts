@@ -1,42 +1,51 @@
 import { expect, test } from 'vitest';
 import { idsOf } from '../../../src/core/members/member-list.js';
-import { memberStateOf } from '../../../src/node/status.js';
+import { findMembershipProblem } from '../../../src/node/status.js';
 import { SimDisk } from '../../sim/world/disk.js';
 import { createStream } from '../../sim/world/seed.js';
-import { adding, onChangeStage, PARTITION, type ChangeStage } from './change-stage.js';
+import {
+  adding,
+  withChangingCluster,
+  PARTITION,
+  type ChangingCluster,
+} from './changing-cluster.js';
 
 type Folder = 'empty' | 'original' | 'trusted';
 
-async function restart(stage: ChangeStage, ids: readonly string[], folder: Folder): Promise<void> {
+async function restart(
+  sim: ChangingCluster,
+  ids: readonly string[],
+  folder: Folder,
+): Promise<void> {
   for (const id of ids) {
-    const machine = stage.machine(id);
+    const machine = sim.machine(id);
     machine.crash(true);
     machine.standIn =
-      folder === 'empty' ? new SimDisk(createStream(1, id), stage.world.shape.disk) : undefined;
+      folder === 'empty' ? new SimDisk(createStream(1, id), sim.world.shape.disk) : undefined;
     machine.seeded = { ...machine.seeded, trustFolder: folder === 'trusted' };
     machine.start();
   }
-  await stage.sleep(10_000);
+  await sim.sleep(10_000);
 }
 
 test.each(['n4', 'n4 n5'])(
   'after adding %s, a write survives if its only two holders start without their volumes',
   (added) =>
-    onChangeStage({ zones: ['a', 'a', 'a'] }, async (stage) => {
-      await stage.change(adding(added, 'a'));
-      const { layout } = stage.world.members;
+    withChangingCluster({ zones: ['a', 'a', 'a'] }, async (sim) => {
+      await sim.change(adding(added, 'a'));
+      const { layout } = sim.world.members;
       const replicas = idsOf(layout.replicasOf(PARTITION)).sort();
       const holders = replicas.slice(1);
       const first = holders[0] as string;
       for (const id of holders)
-        expect(await stage.write(id, layout.placement.version)).toBeUndefined();
-      const kv = await stage.connect();
+        expect(await sim.write(id, layout.placement.version)).toBeUndefined();
+      const kv = await sim.connect();
       const writtenMeanwhile: string[] = [];
 
       for (const folder of ['empty', 'original'] as const) {
-        await restart(stage, holders, folder);
+        await restart(sim, holders, folder);
         await expect(kv.get('key')).rejects.toMatchObject({ code: 'NO_QUORUM' });
-        const advice = memberStateOf(stage.node(first))?.reason;
+        const advice = findMembershipProblem(sim.node(first))?.reason;
         expect(advice).toContain('volumes that were not mounted');
         expect(advice).toContain(`restart ${first} once with --trust-folder`);
         const keys = Array.from({ length: 30 }, (_, i) => `${folder}/${i}`);
@@ -46,8 +55,8 @@ test.each(['n4', 'n4 n5'])(
         writtenMeanwhile.push(...acknowledged);
       }
 
-      await restart(stage, [first], 'trusted');
-      expect(replicas.filter((id) => stage.serves(id))).toEqual(replicas);
+      await restart(sim, [first], 'trusted');
+      expect(replicas.filter((id) => sim.serves(id))).toEqual(replicas);
       for (const key of ['key', ...writtenMeanwhile]) expect(await kv.get(key)).toBe(key);
     }),
 );

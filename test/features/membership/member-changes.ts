@@ -1,6 +1,6 @@
 import { planMemberChange, type MemberChange } from '../../../src/core/members/member-change.js';
-import { MEMBER_LIST, type MemberList } from '../../../src/core/members/member-list.js';
-import { problemIn } from '../../../src/maintenance/members/member-ports.js';
+import { MEMBER_LIST_FEATURE, type MemberList } from '../../../src/core/members/member-list.js';
+import { messageOrRethrow } from '../../../src/maintenance/members/member-ports.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
 import type { World } from '../../sim/world/world.js';
 import { isFragile } from './member-watch.js';
@@ -34,8 +34,8 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
   const { node, clock, process } = machine;
   if (node === undefined) return;
   const deadlineMs = clock.monotonicMs() + ASK_MS;
-  if (!node.replica.features.own.final.includes(MEMBER_LIST)) {
-    node.finalizer.finalize([], deadlineMs).catch(problemIn);
+  if (!node.replica.features.own.final.includes(MEMBER_LIST_FEATURE)) {
+    node.finalizer.finalize([], deadlineMs).catch(messageOrRethrow);
     return;
   }
   const isSound = world.forgetting === undefined && !world.isAbstaining() && members.isWhole;
@@ -50,11 +50,11 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
     if (wanted === undefined || (isFragile(wanted) && !isSound)) return;
     if (isFragile(wanted)) members.fragileAfter = wanted.version;
   } catch (error) {
-    problemIn(error);
+    messageOrRethrow(error);
     return;
   }
   process?.say(`is asked for ${JSON.stringify(change)}`);
-  node.members.begin(change, deadlineMs).catch(problemIn);
+  node.members.begin(change, deadlineMs).catch(messageOrRethrow);
   if (!stream.chance(0.05)) return;
   process?.afterEvents(1 + stream.below(60), () => {
     machine.crash(false);

@@ -1,10 +1,10 @@
-import { clusterIdOf } from '../../../src/core/cluster/cluster-id.js';
+import { computeClusterId } from '../../../src/core/cluster/cluster-id.js';
 import { partitionOf, type Member } from '../../../src/core/cluster/placement.js';
 import { Layout } from '../../../src/core/members/layout.js';
 import { describeChange } from '../../../src/core/members/member-change.js';
 import {
   EVERY_PARTITION,
-  firstList,
+  createInitialList,
   idsOf,
   type MemberList,
 } from '../../../src/core/members/member-list.js';
@@ -12,7 +12,7 @@ import { isSource } from '../../../src/core/members/partition-states.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import type { LocalReplica } from '../../../src/replica/local-replica.js';
-import type { StoredList } from '../../../src/replica/membership/list-store.js';
+import type { StoredList } from '../../../src/replica/membership/member-list-store.js';
 import { MEMBER_LIST_KEY, unseal } from '../../../src/replica/store/meta.js';
 import type { ReplicaPlace } from '../../sim/check/evidence.js';
 import type { SimNode } from '../../sim/world/node.js';
@@ -39,8 +39,8 @@ export class MemberWatch {
       ...members,
       ...numbers.map((n) => ({ id: `n${n}`, address: `127.0.0.1:${7100 + n}`, zone: '' })),
     ];
-    this.clusterId = clusterIdOf('simulated', members, replication);
-    this.layout = new Layout(firstList(world.shape));
+    this.clusterId = computeClusterId('simulated', members, replication);
+    this.layout = new Layout(createInitialList(world.shape));
   }
 
   get hasChanged(): boolean {
@@ -74,7 +74,7 @@ export class MemberWatch {
 
   /** A replica that leaves is not rebuilt, so its loss lasts until the change is over. */
   hasRecovered({ connected, list, nodeId }: LocalReplica): boolean {
-    const isBack = connected && list.isWhole && this.layout.list.before === undefined;
+    const isBack = connected && list.hasAllPartitions && this.layout.list.before === undefined;
     return isBack || !this.layout.has(nodeId);
   }
 
@@ -120,7 +120,7 @@ export class MemberWatch {
       const own = node?.replica.list;
       return (
         own?.layout.list.version === this.layout.list.version &&
-        own.isWhole &&
+        own.hasAllPartitions &&
         own.votes.proposal === undefined
       );
     };
@@ -148,7 +148,7 @@ export class MemberWatch {
     // First members keep their outdated flags, unless these name no other replica.
     for (const node of this.world.nodes) {
       const isFirst = node.host < this.world.shape.nodes && this.layout.has(node.id);
-      if (isFirst && !isFragile(firstList(this.world.shape))) node.seeded = {};
+      if (isFirst && !isFragile(createInitialList(this.world.shape))) node.seeded = {};
       else if (this.#stored.has(node.id) || !isFirst)
         node.seeded = { members, replication, clusterId: this.clusterId };
     }
@@ -164,7 +164,7 @@ export class MemberWatch {
       const holds = (id: string): boolean => this.#stored.get(id)?.places[partition] === 'held';
       return (
         isMajority(
-          layout.formerOf(partition),
+          layout.formerReplicasOf(partition),
           (id) => holds(id) && !isClosed(id) && id !== this.world.forgetting?.id,
         ) && isMajority(layout.replicasOf(partition), (id) => holds(id) && isClosed(id))
       );

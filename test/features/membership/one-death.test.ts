@@ -1,11 +1,16 @@
 import { expect, test } from 'vitest';
-import { adding, onChangeStage, replacing, type ChangeStage } from './change-stage.js';
+import {
+  adding,
+  withChangingCluster,
+  replacing,
+  type ChangingCluster,
+} from './changing-cluster.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
 
 /** Kills a node after the switch, before any joining replica has read it. */
-async function dieAtSwitch(stage: ChangeStage, change: MemberChange, id: string): Promise<void> {
-  await stage.switchTo(change, id);
-  stage.machine(id).crash(true);
+async function dieAtSwitch(sim: ChangingCluster, change: MemberChange, id: string): Promise<void> {
+  await sim.switchTo(change, id);
+  sim.machine(id).crash(true);
 }
 
 test.each([
@@ -13,22 +18,22 @@ test.each([
   ['stays', 'aaa', 'n2'],
   ['leaves', 'abc', 'n3'],
 ])('QUORUM outlives a replica that %s and dies at the switch, in zones %s', (_, zones, id) =>
-  onChangeStage({ zones: zones.split(''), spares: 1 }, async (stage) => {
-    const kv = await stage.connect();
+  withChangingCluster({ zones: zones.split(''), spares: 1 }, async (sim) => {
+    const kv = await sim.connect();
     await kv.put('key', 'value');
-    await dieAtSwitch(stage, replacing('n3', 'n4'), id);
+    await dieAtSwitch(sim, replacing('n3', 'n4'), id);
     expect(await kv.get('key')).toBe('value');
   }),
 );
 
 test('keys whose joining replica needs a dead node have QUORUM again once it is declared dead', () =>
-  onChangeStage({ zones: ['a', 'a', 'b'], spares: 1 }, async (stage) => {
-    const kv = await stage.connect();
+  withChangingCluster({ zones: ['a', 'a', 'b'], spares: 1 }, async (sim) => {
+    const kv = await sim.connect();
     await kv.put('key', 'value');
     const firstPage = () => kv.scan({ timeoutMs: 300 })[Symbol.asyncIterator]().next();
-    await dieAtSwitch(stage, adding('n4', 'b'), 'n3');
+    await dieAtSwitch(sim, adding('n4', 'b'), 'n3');
     await expect(firstPage()).rejects.toMatchObject({ retryable: true });
-    await stage.begin({ ...adding('n4', 'b'), absent: ['n3'] });
-    await stage.until(() => stage.node('n4').replica.list.isWhole);
+    await sim.begin({ ...adding('n4', 'b'), absent: ['n3'] });
+    await sim.until(() => sim.node('n4').replica.list.hasAllPartitions);
     expect(await firstPage()).toMatchObject({ value: { keyText: 'key' } });
   }));

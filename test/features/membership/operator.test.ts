@@ -1,107 +1,107 @@
 import { expect, test } from 'vitest';
 import { EVERY_PARTITION } from '../../../src/core/members/member-list.js';
-import { memberStateOf } from '../../../src/node/status.js';
+import { findMembershipProblem } from '../../../src/node/status.js';
 import {
   adding,
   KEY,
-  onChangeStage,
+  withChangingCluster,
   removing,
   replacing,
-  type ChangeStage,
-} from './change-stage.js';
+  type ChangingCluster,
+} from './changing-cluster.js';
 
 const FIVE = { zones: ['a', 'a', 'a', 'a', 'a'] };
 const RESCUE = { kind: 'rescue', lost: ['n3', 'n4', 'n5'], absent: [] } as const;
 
-async function crash(stage: ChangeStage, ids: readonly string[]): Promise<void> {
-  for (const id of ids) stage.machine(id).crash(true);
-  await stage.sleep(3_000);
+async function crash(sim: ChangingCluster, ids: readonly string[]): Promise<void> {
+  for (const id of ids) sim.machine(id).crash(true);
+  await sim.sleep(3_000);
 }
 
-async function start(stage: ChangeStage, ids: readonly string[]): Promise<void> {
-  for (const id of ids) stage.machine(id).start();
-  await stage.sleep(35_000);
+async function start(sim: ChangingCluster, ids: readonly string[]): Promise<void> {
+  for (const id of ids) sim.machine(id).start();
+  await sim.sleep(35_000);
 }
 
 test('nodes that a rescue has given up stay out, also if they restart among themselves', () =>
-  onChangeStage(FIVE, async (stage) => {
-    await (await stage.connect()).put('key', 'value', { consistency: 'ALL' });
-    const holders = RESCUE.lost.filter((id) => stage.has(id));
-    await crash(stage, RESCUE.lost);
-    await stage.change(RESCUE);
-    await start(stage, RESCUE.lost);
-    await crash(stage, ['n1', 'n2', ...RESCUE.lost]);
-    await start(stage, RESCUE.lost);
+  withChangingCluster(FIVE, async (sim) => {
+    await (await sim.connect()).put('key', 'value', { consistency: 'ALL' });
+    const holders = RESCUE.lost.filter((id) => sim.has(id));
+    await crash(sim, RESCUE.lost);
+    await sim.change(RESCUE);
+    await start(sim, RESCUE.lost);
+    await crash(sim, ['n1', 'n2', ...RESCUE.lost]);
+    await start(sim, RESCUE.lost);
     for (const id of RESCUE.lost) {
-      expect(memberStateOf(stage.node(id))).toEqual({
+      expect(findMembershipProblem(sim.node(id))).toEqual({
         state: 'removed',
         reason: expect.stringMatching(/rescue.*empty its folder/),
       });
-      expect(await stage.write(id, 1)).toMatchObject({ kind: 'refused' });
+      expect(await sim.write(id, 1)).toMatchObject({ kind: 'refused' });
     }
-    expect(RESCUE.lost.filter((id) => stage.has(id))).toEqual(holders);
+    expect(RESCUE.lost.filter((id) => sim.has(id))).toEqual(holders);
   }));
 
 test('a node that a rescue has given up can be added again, but only with an empty folder', () =>
-  onChangeStage(FIVE, async (stage) => {
-    await crash(stage, RESCUE.lost);
-    await stage.change(RESCUE);
-    await start(stage, ['n3']);
-    await expect(stage.begin(adding('n3'))).rejects.toThrow('from before the rescue');
-    stage.wipe('n3');
-    await stage.sleep(5_000);
-    await stage.change(adding('n3'));
-    expect(memberStateOf(stage.node('n3'))).toBeUndefined();
+  withChangingCluster(FIVE, async (sim) => {
+    await crash(sim, RESCUE.lost);
+    await sim.change(RESCUE);
+    await start(sim, ['n3']);
+    await expect(sim.begin(adding('n3'))).rejects.toThrow('from before the rescue');
+    sim.wipe('n3');
+    await sim.sleep(5_000);
+    await sim.change(adding('n3'));
+    expect(findMembershipProblem(sim.node('n3'))).toBeUndefined();
   }));
 
 test('a removed node stays out when it restarts alone', () =>
-  onChangeStage({}, async (stage) => {
-    await stage.change(removing('n3'));
-    await stage.sleep(3_000);
-    await crash(stage, ['n1', 'n2', 'n3']);
-    await start(stage, ['n3']);
-    expect(memberStateOf(stage.node('n3'))?.reason).toContain('Stop it');
-    expect(await stage.write('n3', 1)).toMatchObject({ kind: 'refused' });
+  withChangingCluster({}, async (sim) => {
+    await sim.change(removing('n3'));
+    await sim.sleep(3_000);
+    await crash(sim, ['n1', 'n2', 'n3']);
+    await start(sim, ['n3']);
+    expect(findMembershipProblem(sim.node('n3'))?.reason).toContain('Stop it');
+    expect(await sim.write('n3', 1)).toMatchObject({ kind: 'refused' });
   }));
 
 test('a rescue names the partitions of which no copy is left', () =>
-  onChangeStage(FIVE, async (stage) => {
-    await crash(stage, RESCUE.lost);
-    const { layout } = stage.world.members;
+  withChangingCluster(FIVE, async (sim) => {
+    await crash(sim, RESCUE.lost);
+    const { layout } = sim.world.members;
     const gone = EVERY_PARTITION.filter((at) => layout.replicasOf(at).every(({ id }) => id > 'n2'));
     expect(gone).not.toEqual([]);
-    expect((await stage.begin(RESCUE)).withoutCopy).toEqual(gone);
+    expect((await sim.begin(RESCUE)).withoutCopy).toEqual(gone);
   }));
 
 test('a replacement or a rescue that is over can be repeated, and changes nothing', () =>
-  onChangeStage({}, async (stage) => {
+  withChangingCluster({}, async (sim) => {
     const rescue = { kind: 'rescue', lost: ['n2', 'n4'], absent: [] } as const;
-    await crash(stage, ['n3']);
-    await stage.change(replacing('n3', 'n4', 'n3'));
-    expect((await stage.begin(replacing('n3', 'n4', 'n3'))).change).toBe('');
-    await expect(stage.begin(replacing('n9', 'n2'))).rejects.toThrow('none of the members');
-    await crash(stage, rescue.lost);
-    await stage.change(rescue);
-    expect(await stage.begin(rescue)).toMatchObject({ change: '', endangered: [] });
+    await crash(sim, ['n3']);
+    await sim.change(replacing('n3', 'n4', 'n3'));
+    expect((await sim.begin(replacing('n3', 'n4', 'n3'))).change).toBe('');
+    await expect(sim.begin(replacing('n9', 'n2'))).rejects.toThrow('none of the members');
+    await crash(sim, rescue.lost);
+    await sim.change(rescue);
+    expect(await sim.begin(rescue)).toMatchObject({ change: '', endangered: [] });
   }));
 
 test('a node that answers cannot be declared dead or absent', () =>
-  onChangeStage({}, async (stage) => {
+  withChangingCluster({}, async (sim) => {
     const request = (...absent: string[]) =>
-      stage.node('n1').members.request(replacing('n3', 'n4', ...absent), stage.deadlineOn('n1'));
+      sim.node('n1').members.request(replacing('n3', 'n4', ...absent), sim.deadlineOn('n1'));
     for (const id of ['n1', 'n2', 'n3'])
       await expect(request(id)).rejects.toThrow(`${id} is not down`);
-    expect(stage.list.version).toBe(1);
-    await crash(stage, ['n3']);
+    expect(sim.list.version).toBe(1);
+    await crash(sim, ['n3']);
     expect((await request('n3')).change).toContain('n3 leaves');
   }));
 
 test('explain says of a replica that is being rebuilt that it is', () =>
-  onChangeStage({}, async (stage) => {
-    await crash(stage, ['n2']);
-    stage.wipe('n3');
-    await stage.sleep(10_000);
-    const copies = await stage.node('n1').coordinator.explain(KEY, stage.deadlineOn('n1'));
+  withChangingCluster({}, async (sim) => {
+    await crash(sim, ['n2']);
+    sim.wipe('n3');
+    await sim.sleep(10_000);
+    const copies = await sim.node('n1').coordinator.explain(KEY, sim.deadlineOn('n1'));
     const of = (id: string) => JSON.stringify(copies.find(({ node }) => node === id));
     expect(of('n3')).toContain('being rebuilt');
     expect(of('n2')).toContain('not connected');

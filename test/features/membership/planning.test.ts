@@ -2,37 +2,43 @@ import { describe, expect, test } from 'vitest';
 import { Layout } from '../../../src/core/members/layout.js';
 import {
   describeChange,
-  endangeredBy,
-  leadsTo,
+  findEndangeredPartitions,
+  includesChange,
   planMemberChange,
-  withoutCopyAfter,
+  findLostPartitions,
   type MemberChange,
 } from '../../../src/core/members/member-change.js';
 import {
   descendsFrom,
   EVERY_PARTITION,
-  firstList,
+  createInitialList,
   idsOf,
   isLostSince,
   MAX_MEMBERS,
-  stepAfter,
+  advanceChange,
   type MemberList,
 } from '../../../src/core/members/member-list.js';
-import { statesAfter, type PartitionState } from '../../../src/core/members/partition-states.js';
-import { isFilled, isSynced, sourcesOf } from '../../../src/core/members/sources.js';
+import {
+  advancePartitionStates,
+  type PartitionState,
+} from '../../../src/core/members/partition-states.js';
+import { isFilled, isSynced, listSources } from '../../../src/core/members/sources.js';
 import type { MemberReport } from '../../../src/io/messages/member-rpcs.js';
-import { changeProgressOf, waitsOf } from '../../../src/maintenance/members/change-progress.js';
-import { adding, removing, replacing, replicating } from './change-stage.js';
+import {
+  buildChangeProgress,
+  findPendingNodes,
+} from '../../../src/maintenance/members/change-progress.js';
+import { adding, removing, replacing, replicating } from './changing-cluster.js';
 
 /** A first list of the nodes n1, n2, ..., with one letter for the zone of each. */
 function createList(zones: string, replication = zones.length): MemberList {
   const members = zones.split('').map((zone, at) => ({ id: `n${at + 1}`, address: '', zone }));
-  return firstList({ members, replication });
+  return createInitialList({ members, replication });
 }
 
 const plan = (list: MemberList, change: MemberChange) =>
   planMemberChange(new Layout(list), change, 'nonce') as MemberList;
-const switchTo = (list: MemberList, change: MemberChange) => stepAfter(plan(list, change));
+const switchTo = (list: MemberList, change: MemberChange) => advanceChange(plan(list, change));
 const rescuing = (...lost: string[]): MemberChange => ({ kind: 'rescue', lost, absent: [] });
 const moving = (id: string, zone: string): MemberChange => ({ kind: 'zone', id, zone, absent: [] });
 const ABORT: MemberChange = { kind: 'abort', absent: [] };
@@ -41,12 +47,12 @@ const THREE = createList('abc');
 const FIVE = createList('abcde');
 /** The three lists by which n4 replaces n3. */
 const PLANNED = plan(THREE, replacing('n3', 'n4'));
-const SWITCHED = stepAfter(PLANNED);
-const FINAL = stepAfter(SWITCHED);
+const SWITCHED = advanceChange(PLANNED);
+const FINAL = advanceChange(SWITCHED);
 
 const listHeldBack = (list: MemberList) =>
   (['QUORUM', 'LOCAL_QUORUM', 'ALL'] as const).filter((level) =>
-    new Layout(list).holdsBack(0, level),
+    new Layout(list).mustWaitForChange(0, level),
   );
 
 describe('planning a change', () => {
@@ -57,10 +63,10 @@ describe('planning a change', () => {
     ['the replication factor becomes 2', replicating(2)],
   ])('"%s" takes three lists, and asking again adds none', (description, change) => {
     const planned = plan(THREE, change);
-    const lists = [planned, stepAfter(planned), stepAfter(stepAfter(planned))];
+    const lists = [planned, advanceChange(planned), advanceChange(advanceChange(planned))];
     expect(lists.map(({ version }) => version)).toEqual([2, 3, 4]);
     expect(lists.map(describeChange)).toEqual([description, description, '']);
-    expect(lists.map((list) => leadsTo(list, ABORT))).toEqual([false, false, true]);
+    expect(lists.map((list) => includesChange(list, ABORT))).toEqual([false, false, true]);
     for (const list of lists) expect(plan(list, change)).toBeUndefined();
   });
 
@@ -128,7 +134,7 @@ describe('planning a change', () => {
     const gained = EVERY_PARTITION.filter((at) => idsOf(layout.replicasOf(at)).includes('n4'));
     const listJoined = (id: string) =>
       EVERY_PARTITION.filter((at) => layout.placement.isJoining?.(at, id));
-    expect(EVERY_PARTITION.filter((at) => layout.formerOf(at).length > 0)).toEqual(gained);
+    expect(EVERY_PARTITION.filter((at) => layout.formerReplicasOf(at).length > 0)).toEqual(gained);
     expect([listJoined('n4'), listJoined('n1')]).toEqual([gained, []]);
     expect(layout.placement).toMatchObject({ version: 3, isSwitching: true });
     expect(describeChange(layout.list)).toContain(`with ${gained.length} of`);
@@ -151,7 +157,10 @@ describe('a rescue', () => {
     expect(rescued.version).toBe(1_001);
     expect(new Layout(rescued).voters).toEqual(['n1']);
     expect(plan(rescued, rescuing('n2'))).toBeUndefined();
-    expect(stepAfter(stepAfter(rescued))).toMatchObject({ members: [{ id: 'n1' }], lost: [] });
+    expect(advanceChange(advanceChange(rescued))).toMatchObject({
+      members: [{ id: 'n1' }],
+      lost: [],
+    });
     expect([descendsFrom(rescued, THREE), descendsFrom(THREE, rescued)]).toEqual([true, false]);
     expect([THREE, rescued].map((own) => isLostSince(own, rescued, 'n2'))).toEqual([true, false]);
   });
@@ -167,21 +176,21 @@ describe('a rescue', () => {
 
   test('is allowed if half of the members are lost, although no write is', () => {
     const two = createList('ab');
-    expect(endangeredBy(new Layout(two), ['n2'])).toEqual([]);
+    expect(findEndangeredPartitions(new Layout(two), ['n2'])).toEqual([]);
     expect(plan(two, rescuing('n2')).lost).toEqual(['n2']);
   });
 
   test('counts the former replicas when it reports what may be lost', () => {
     const layout = new Layout(SWITCHED);
-    expect(endangeredBy(layout, ['n2', 'n3'])).toEqual(EVERY_PARTITION);
-    expect(endangeredBy(layout, ['n3', 'n4'])).toEqual([]);
-    expect(withoutCopyAfter(layout, ['n1', 'n2', 'n4'])).toEqual([]);
+    expect(findEndangeredPartitions(layout, ['n2', 'n3'])).toEqual(EVERY_PARTITION);
+    expect(findEndangeredPartitions(layout, ['n3', 'n4'])).toEqual([]);
+    expect(findLostPartitions(layout, ['n1', 'n2', 'n4'])).toEqual([]);
   });
 
   test('lets a switched change end before it removes the lost members', () => {
     const marked = plan(SWITCHED, rescuing('n1', 'n2'));
     expect(marked.next).toBeUndefined();
-    expect(stepAfter(marked)).toMatchObject({
+    expect(advanceChange(marked)).toMatchObject({
       before: undefined,
       next: { members: [{ id: 'n4' }] },
     });
@@ -191,8 +200,8 @@ describe('a rescue', () => {
     const switched = switchTo(createList('aa', 1), replacing('n2', 'n3'));
     const partition = switched.moved.indexOf(switched.version);
     const findSources = (...absent: string[]) =>
-      sourcesOf(
-        new Layout(stepAfter({ ...plan(switched, rescuing('n3')), absent })),
+      listSources(
+        new Layout(advanceChange({ ...plan(switched, rescuing('n3')), absent })),
         partition,
         'n1',
       );
@@ -202,13 +211,13 @@ describe('a rescue', () => {
 
   test('raises the quorum until the survivors have compared their records', () => {
     const switched = switchTo(createList('abcdef'), rescuing('n4', 'n5', 'n6'));
-    const lists = [switched, stepAfter(switched), SWITCHED];
+    const lists = [switched, advanceChange(switched), SWITCHED];
     expect(lists.map((list) => new Layout(list).placement.quorumOf?.(0))).toEqual([3, 2, 2]);
   });
 });
 
 const listWaits = (list: MemberList, absent: string[], reports: Record<string, MemberReport>) =>
-  waitsOf(new Layout({ ...list, absent }), new Map(Object.entries(reports)));
+  findPendingNodes(new Layout({ ...list, absent }), new Map(Object.entries(reports)));
 
 describe('while n4 replaces n3', () => {
   const LISTS = {
@@ -240,7 +249,9 @@ describe('while n4 replaces n3', () => {
   ] as const)(
     '%s goes from "%s" by the %s list to "%s" by the %s list',
     (id, state, from, after, to) => {
-      expect(statesAfter([state], LISTS[from], new Layout(LISTS[to]), id)).toEqual([after]);
+      expect(advancePartitionStates([state], LISTS[from], new Layout(LISTS[to]), id)).toEqual([
+        after,
+      ]);
     },
   );
 
@@ -317,7 +328,7 @@ describe('while n4 replaces n3', () => {
     const reports = new Map(
       Object.entries({ n1: READY, n2: { ...READY, needsSeeds: true }, n4: joining }),
     );
-    expect(changeProgressOf(new Layout(list), reports)).toMatchObject({
+    expect(buildChangeProgress(new Layout(list), reports)).toMatchObject({
       step,
       copied,
       total,

@@ -1,11 +1,15 @@
-import { placesOf, selectPlaces, type NodePlace } from '../../../cluster/state/layout.js';
+import {
+  listNodeSpecs,
+  selectNodeSpecs,
+  type LocalNodeSpec,
+} from '../../../cluster/state/layout.js';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { parseArgs } from 'node:util';
 import { withNode } from '../../../cli/admin/node-reports.js';
 import { withScratchCluster } from '../../../cluster/demo/growth-demo.js';
 import { pause, resume } from '../../../cluster/lifecycle.js';
-import { changeClientOf, startSpares } from '../../../cluster/members.js';
-import { existingState, type Workplace } from '../../../cluster/state/workplace.js';
+import { createChangeClient, startSpares } from '../../../cluster/members.js';
+import { requireState, type ClusterContext } from '../../../cluster/state/context.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import type { MemberChange } from '../../../src/core/members/member-change.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
@@ -33,11 +37,11 @@ const FAULTS = [
   ['killed', prepareRestart],
   [
     'paused',
-    async (at: Workplace, { id }: NodePlace) =>
+    async (at: ClusterContext, { id }: LocalNodeSpec) =>
       () =>
         hang(at, id),
   ],
-  ['cut off', async (_: Workplace, place: NodePlace) => () => cutOff(place)],
+  ['cut off', async (_: ClusterContext, place: LocalNodeSpec) => () => cutOff(place)],
 ] as const;
 const stream = createStream(Number(values.seed), 'changes');
 const problems: string[] = [];
@@ -49,7 +53,7 @@ let changes = 0;
 let requests = 0;
 
 await withScratchCluster(3, async (at, interrupted) => {
-  const places = placesOf(existingState(at));
+  const places = listNodeSpecs(requireState(at));
   const kv = await connect({ endpoints: places.map(({ endpoint }) => endpoint), zone: ZONE });
   let members: readonly Member[] = places.map(({ id, endpoint, zone }) => ({
     id,
@@ -102,20 +106,20 @@ function draw(members: readonly Member[], machines: readonly Member[]): MemberCh
 
 /** Half of the faults come right after the switch. Returns the new members. */
 async function changeBesideFault(
-  at: Workplace,
+  at: ClusterContext,
   before: readonly Member[],
   change: MemberChange,
 ): Promise<readonly Member[]> {
-  const client = changeClientOf(at);
+  const client = createChangeClient(at);
   const joining = 'nodes' in change ? change.nodes : 'by' in change ? [change.by] : [];
   const { id: node } = stream.pick([...before, ...joining]);
   const [fault, prepare] = FAULTS[changes % FAULTS.length] as (typeof FAULTS)[number];
-  const disturb = await prepare(at, selectPlaces(existingState(at), [node])[0] as NodePlace);
+  const disturb = await prepare(at, selectNodeSpecs(requireState(at), [node])[0] as LocalNodeSpec);
   const isLate = stream.chance(0.5);
   const begun = await client.begin(change);
   let disturbed: Promise<number> | undefined;
   let when = '';
-  const { members: after } = await client.untilOver(begun.listVersion, {
+  const { members: after } = await client.waitUntilComplete(begun.listVersion, {
     onProgress({ step, listVersion }) {
       if (disturbed !== undefined || listVersion < begun.listVersion + Number(isLate)) return;
       when = step === 'none' ? 'over' : step;
@@ -130,13 +134,13 @@ async function changeBesideFault(
   return after;
 }
 
-async function hang(at: Workplace, node: string): Promise<void> {
+async function hang(at: ClusterContext, node: string): Promise<void> {
   pause(at, [node]);
   await sleep(FAULT_MS);
   resume(at, [node]);
 }
 
-function cutOff({ id: node, endpoint }: NodePlace): Promise<void> {
+function cutOff({ id: node, endpoint }: LocalNodeSpec): Promise<void> {
   return withNode(endpoint, { timeoutMs: 10_000, identity: undefined }, async (client) => {
     const cut = async () => {
       const others = idsOf((await client.describe()).members).filter((id) => id !== node);

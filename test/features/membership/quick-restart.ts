@@ -1,10 +1,10 @@
 import { readFileSync } from 'node:fs';
-import { logFile, type NodePlace } from '../../../cluster/state/layout.js';
+import { logFile, type LocalNodeSpec } from '../../../cluster/state/layout.js';
 import { kill } from '../../../cluster/lifecycle.js';
 import { findTakenPort, startNodeProcess } from '../../../cluster/node-process.js';
 import { withClient } from '../../../cluster/node-view.js';
-import { withRecord, writeState } from '../../../cluster/state/state.js';
-import { existingState, type Workplace } from '../../../cluster/state/workplace.js';
+import { withNodeRecord, writeState } from '../../../cluster/state/state.js';
+import { requireState, type ClusterContext } from '../../../cluster/state/context.js';
 import { eventually } from '../../support/eventually.js';
 import { built } from '../../support/paths.js';
 
@@ -18,11 +18,11 @@ const STANDBY = built('test/features/membership/standby.js');
  * folder only afterwards, as after any crash.
  */
 export async function prepareRestart(
-  at: Workplace,
-  place: NodePlace,
+  at: ClusterContext,
+  place: LocalNodeSpec,
 ): Promise<() => Promise<void>> {
   const { id } = place;
-  const { child, identity } = startNodeProcess(existingState(at), place, at.stateFolder, STANDBY);
+  const { child, identity } = startNodeProcess(requireState(at), place, at.stateFolder, STANDBY);
   await eventually(`the next process of ${id} is loaded`, () =>
     readFileSync(logFile(at.stateFolder, id), 'utf8').includes(`${identity.pid} stands by`),
   );
@@ -32,7 +32,7 @@ export async function prepareRestart(
     await eventually(`the port of ${id} is free`, async () => !(await findTakenPort([place])));
     writeState(
       at.stateFolder,
-      withRecord(existingState(at), id, { process: identity, ended: null }),
+      withNodeRecord(requireState(at), id, { process: identity, ended: null }),
     );
     child.kill('SIGUSR2');
     await eventually(`${id} is back`, () =>

@@ -6,11 +6,11 @@ import {
   EVERY_PARTITION,
   idsOf,
   MAX_MEMBERS,
-  stepAfter,
+  advanceChange,
   type MemberList,
 } from '../../../src/core/members/member-list.js';
 import { Bootstrap } from '../../../src/maintenance/bootstrap/bootstrap.js';
-import { bareCopy } from '../../../src/maintenance/bootstrap/rebuild.js';
+import { buildCopyCall } from '../../../src/maintenance/bootstrap/rebuild.js';
 import { refused } from '../../../src/replica/failure.js';
 import type { IntroducedPeer } from '../../../src/replica/membership/introduced-peer.js';
 import { recordLog } from '../../support/recorded-log.js';
@@ -18,33 +18,33 @@ import { around } from '../transactions/interference.js';
 import {
   adding,
   KEY,
-  onChangeStage,
+  withChangingCluster,
   removing,
   replacing,
   replicating,
-  type ChangeStage,
-} from './change-stage.js';
+  type ChangingCluster,
+} from './changing-cluster.js';
 
 const ONE_AND_A_SPARE = { zones: ['a'], spares: 1 };
 const THREE = { spares: 0 };
 const HELD_UP = { blocked: 'the test holds it up' };
 
-const peerOn = (stage: ChangeStage, on: string, id: string) =>
-  stage.node(on).connections.introduced.get(id) as IntroducedPeer;
+const peerOn = (sim: ChangingCluster, on: string, id: string) =>
+  sim.node(on).connections.introduced.get(id) as IntroducedPeer;
 
 /** The layout after n4 has replaced n3, under the placement version that the nodes still use. */
-function imagineSwitch(stage: ChangeStage): Layout {
-  const planned = planMemberChange(new Layout(stage.list), replacing('n3', 'n4'), '');
-  const switched = new Layout(stepAfter(planned as MemberList));
+function imagineSwitch(sim: ChangingCluster): Layout {
+  const planned = planMemberChange(new Layout(sim.list), replacing('n3', 'n4'), '');
+  const switched = new Layout(advanceChange(planned as MemberList));
   Object.assign(switched.placement, { version: 1 });
   return switched;
 }
 
 describe('a request for a change', () => {
   test('as a dry run returns the plan and changes nothing', () =>
-    onChangeStage(THREE, async (stage) => {
-      const { members } = stage.node('n1');
-      expect(await members.request(removing('n3'), stage.deadlineOn('n1'), true)).toMatchObject({
+    withChangingCluster(THREE, async (sim) => {
+      const { members } = sim.node('n1');
+      expect(await members.request(removing('n3'), sim.deadlineOn('n1'), true)).toMatchObject({
         listVersion: 2,
         change: 'n3 leaves',
         again: false,
@@ -59,7 +59,7 @@ describe('a request for a change', () => {
         obstacle: '',
         needsSeeds: false,
       });
-      expect(await members.request(removing('n3'), stage.deadlineOn('n1'))).not.toHaveProperty(
+      expect(await members.request(removing('n3'), sim.deadlineOn('n1'))).not.toHaveProperty(
         'planned',
       );
     }));
@@ -68,11 +68,11 @@ describe('a request for a change', () => {
     ['', 'only once the cluster is finalized', 'changed. Run'],
     ['n2', 'the release on n2 cannot', 'Upgrade n2 first'],
   ])('before finalization names the outdated nodes: "%s"', (old, message, advice) =>
-    onChangeStage(THREE, async (stage) => {
-      const { features } = stage.node('n1').replica;
+    withChangingCluster(THREE, async (sim) => {
+      const { features } = sim.node('n1').replica;
       Object.defineProperty(features, 'own', { value: { ...features.own, final: [] } });
       features.knownBy = (id) => (id === old ? [] : undefined);
-      await expect(stage.begin(removing('n3'))).rejects.toMatchObject({
+      await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
         code: 'NOT_SUPPORTED',
         message: expect.stringContaining(message),
         advice: expect.stringContaining(advice),
@@ -81,65 +81,63 @@ describe('a request for a change', () => {
   );
 
   test('says why a node cannot take part', () =>
-    onChangeStage(ONE_AND_A_SPARE, async (stage) => {
-      await expect(stage.begin(adding('n2'), 'n2')).rejects.toThrow('n2: it is no member');
-      await expect(stage.begin(adding('n9'))).rejects.toThrow('n9 has not announced itself');
+    withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
+      await expect(sim.begin(adding('n2'), 'n2')).rejects.toThrow('n2: it is no member');
+      await expect(sim.begin(adding('n9'))).rejects.toThrow('n9 has not announced itself');
       for (const change of [
         removing('n9'),
         replicating(2, 'n9'),
         { kind: 'rescue', lost: ['n9'], absent: [] } as const,
       ])
-        await expect(stage.begin(change)).rejects.toThrow('"n9" is none of the members');
-      await expect(stage.begin({ kind: 'rescue', lost: ['n1'], absent: [] })).rejects.toThrow(
+        await expect(sim.begin(change)).rejects.toThrow('"n9" is none of the members');
+      await expect(sim.begin({ kind: 'rescue', lost: ['n1'], absent: [] })).rejects.toThrow(
         'n1 is not lost',
       );
 
-      const report = stage.node('n2').reconfiguration.report();
+      const report = sim.node('n2').reconfiguration.report();
       const reply = { kind: 'reply', clusterIdentity: '', version: 1, report } as const;
-      const sync = vi.spyOn(stage.node('n1').reconfiguration.exchange, 'sync');
+      const sync = vi.spyOn(sim.node('n1').reconfiguration.exchange, 'sync');
       for (const [reason, answer] of [
         ['busy', refused('OVERLOADED', 'busy')],
         ['it does not take the member list', { ...reply, version: 0 }],
         ['its clock is wrong', { ...reply, report: { ...report, isQuarantined: true } }],
       ] as const) {
         sync.mockResolvedValue(answer);
-        await expect(stage.begin(adding('n2'))).rejects.toThrow(`n2 cannot join: ${reason}`);
+        await expect(sim.begin(adding('n2'))).rejects.toThrow(`n2 cannot join: ${reason}`);
       }
       sync.mockResolvedValue({ ...reply, report: { ...report, zone: 'certified' } });
       for (const zone of ['', 'given']) {
-        const { planned } = await stage
-          .node('n1')
-          .members.begin(adding('n2', zone), Infinity, true);
+        const { planned } = await sim.node('n1').members.begin(adding('n2', zone), Infinity, true);
         expect(planned?.members[1]?.zone).toBe(zone || 'certified');
       }
-      stage.machine('n2').crash(false);
-      await expect(stage.begin(adding('n2'))).rejects.toThrow('cannot join: it does not answer');
+      sim.machine('n2').crash(false);
+      await expect(sim.begin(adding('n2'))).rejects.toThrow('cannot join: it does not answer');
 
       // A node that is still starting is accepted once it listens.
-      void stage.sleep(2_500).then(() => stage.machine('n2').start());
-      const { planned } = await stage.node('n1').members.begin(adding('n2'), Infinity, true);
+      void sim.sleep(2_500).then(() => sim.machine('n2').start());
+      const { planned } = await sim.node('n1').members.begin(adding('n2'), Infinity, true);
       expect(planned?.members).toHaveLength(2);
     }));
 
   test('that wins no ballot is repeated, and ends before its deadline with an unknown outcome', () =>
-    onChangeStage(THREE, async (stage) => {
+    withChangingCluster(THREE, async (sim) => {
       const propose = vi
-        .spyOn(stage.node('n1').reconfiguration.ballots, 'propose')
+        .spyOn(sim.node('n1').reconfiguration.ballots, 'propose')
         .mockResolvedValue();
-      const deadlineMs = stage.deadlineOn('n1');
-      await expect(stage.begin(removing('n3'))).rejects.toMatchObject({
+      const deadlineMs = sim.deadlineOn('n1');
+      await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
         code: 'NO_QUORUM',
         outcome: 'unknown',
       });
-      expect(stage.deadlineOn('n1', 0)).toBeLessThan(deadlineMs);
+      expect(sim.deadlineOn('n1', 0)).toBeLessThan(deadlineMs);
       expect(propose.mock.calls.length / 50).toBeCloseTo(1, 0);
     }));
 
   test('to remove a dead node during another change must be made again', () =>
-    onChangeStage({}, async (stage) => {
-      stage.machine('n3').crash(false);
-      await stage.begin(adding('n4'));
-      expect(await stage.begin(removing('n3', 'n3'))).toMatchObject({
+    withChangingCluster({}, async (sim) => {
+      sim.machine('n3').crash(false);
+      await sim.begin(adding('n4'));
+      expect(await sim.begin(removing('n3', 'n3'))).toMatchObject({
         again: true,
         listVersion: 3,
       });
@@ -148,13 +146,13 @@ describe('a request for a change', () => {
 
 describe('a node', () => {
   test('logs each list, and closes its connection to a member that has left', () =>
-    onChangeStage(THREE, async (stage) => {
-      const { reconfiguration, connections, members } = stage.node('n1');
+    withChangingCluster(THREE, async (sim) => {
+      const { reconfiguration, connections, members } = sim.node('n1');
       const log = recordLog();
       Object.assign(reconfiguration.ports, { log });
-      const close = vi.spyOn(peerOn(stage, 'n1', 'n3'), 'close');
+      const close = vi.spyOn(peerOn(sim, 'n1', 'n3'), 'close');
       const stop = vi.spyOn(connections.gossip, 'stop');
-      await stage.change(removing('n3'));
+      await sim.change(removing('n3'));
       expect(log.lines).toEqual(
         ['2 (planned): n3 leaves', '3 (switched): n3 leaves', '4: n1, n2'].map(
           (text) => `members.changed: member list ${text}`,
@@ -169,20 +167,20 @@ describe('a node', () => {
         true,
         false,
       ]);
-      expect(connections.follow()).toBe(false);
+      expect(connections.syncWithMemberList()).toBe(false);
       expect((await members.progress()).members.map(({ address }) => address)).toEqual(
         ['n1', 'n2'].map((id) => connections.addressOf(id)),
       );
     }));
 
   test('reports its records, and what keeps it from the switch', () =>
-    onChangeStage(ONE_AND_A_SPARE, async (stage) => {
-      await stage.store(['n1'], 'key', '');
-      stage.node('n1').reconfiguration.transfer.copyAhead = async () => HELD_UP;
-      await stage.begin(adding('n2'));
-      const { reconfiguration, replica, members } = stage.node('n2');
-      await stage.until(() => stage.has('n2') && reconfiguration.report().obstacle === '');
-      expect(stage.node('n1').reconfiguration.report()).toMatchObject({
+    withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
+      await sim.store(['n1'], 'key', '');
+      sim.node('n1').reconfiguration.transfer.copyAhead = async () => HELD_UP;
+      await sim.begin(adding('n2'));
+      const { reconfiguration, replica, members } = sim.node('n2');
+      await sim.until(() => sim.has('n2') && reconfiguration.report().obstacle === '');
+      expect(sim.node('n1').reconfiguration.report()).toMatchObject({
         held: 1,
         copied: 0,
         obstacle: HELD_UP.blocked,
@@ -202,26 +200,26 @@ describe('a node', () => {
     }));
 
   test('logs a step that keeps failing once, and retries it', () =>
-    onChangeStage(THREE, async (stage) => {
-      const { ports, finalSync } = stage.node('n1').reconfiguration;
+    withChangingCluster(THREE, async (sim) => {
+      const { ports, finalSync } = sim.node('n1').reconfiguration;
       const log = recordLog();
       Object.assign(ports, { log });
       const error = new Error('broken');
       vi.spyOn(finalSync, 'run').mockRejectedValueOnce(error).mockRejectedValueOnce(error);
-      await stage.change(removing('n3'));
+      await sim.change(removing('n3'));
       expect(log.lines.filter((line) => line.startsWith('task.failed'))).toHaveLength(1);
     }));
 
   test('names only the former replicas that it has not compared yet', () =>
-    onChangeStage({}, async (stage) => {
-      const { exchange, finalSync, ports } = stage.node('n1').reconfiguration;
-      const switched = imagineSwitch(stage);
+    withChangingCluster({}, async (sim) => {
+      const { exchange, finalSync, ports } = sim.node('n1').reconfiguration;
+      const switched = imagineSwitch(sim);
       const reports = await exchange.collectReports(ports.replica.list.layout, ['n2']);
       exchange.collectReports = async () => reports;
       const { signal } = new AbortController();
       const blocked = 'it has yet to compare its records with n3';
       expect(await finalSync.run(switched, signal)).toEqual({ blocked });
-      peerOn(stage, 'n1', 'n2').ask = async () => refused('UNAVAILABLE', 'down');
+      peerOn(sim, 'n1', 'n2').callRpc = async () => refused('UNAVAILABLE', 'down');
       expect(await finalSync.run(switched, signal)).toEqual({ blocked });
       expect((await finalSync.run(switched, new AbortController().signal))?.blocked).toContain(
         'n2, n3',
@@ -229,10 +227,10 @@ describe('a node', () => {
     }));
 
   test('exchanges lists if their versions differ, or if it waits to be added', () =>
-    onChangeStage({}, async (stage) => {
-      await stage.until(() => idsOf(stage.node('n4').replica.list.layout.nodes).includes('n2'));
+    withChangingCluster({}, async (sim) => {
+      await sim.until(() => idsOf(sim.node('n4').replica.list.layout.nodes).includes('n2'));
       const countSyncs = (id: string, ahead: number): number => {
-        const { reconfiguration, replica } = stage.node(id);
+        const { reconfiguration, replica } = sim.node(id);
         const sync = vi.spyOn(reconfiguration.exchange, 'sync').mockClear();
         reconfiguration.onListVersion('n2', replica.list.layout.list.version + ahead);
         return sync.mock.calls.length;
@@ -241,16 +239,16 @@ describe('a node', () => {
     }));
 
   test('takes neither a list nor a ballot from another cluster', () =>
-    onChangeStage(THREE, async (stage) => {
-      const { replica } = stage.node('n1');
+    withChangingCluster(THREE, async (sim) => {
+      const { replica } = sim.node('n1');
       for (const clusterIdentity of ['other', '']) {
         const request = {
           clusterIdentity,
           version: 1,
-          list: { ...stage.list, version: 2 },
+          list: { ...sim.list, version: 2 },
           ballot: '',
         };
-        expect(await replica.ask('list-vote', request, Infinity)).toMatchObject({
+        expect(await replica.callRpc('list-vote', request, Infinity)).toMatchObject({
           version: 1,
           list: undefined,
           votes: undefined,
@@ -259,10 +257,10 @@ describe('a node', () => {
     }));
 
   test('remembers a bounded number of joining nodes, for ten seconds', () =>
-    onChangeStage({ zones: ['a'], spares: 0 }, async (stage) => {
-      const { replica, reconfiguration } = stage.node('n1');
+    withChangingCluster({ zones: ['a'], spares: 0 }, async (sim) => {
+      const { replica, reconfiguration } = sim.node('n1');
       const announce = async (from: string, knock = 'first:1') => {
-        await replica.ask(
+        await replica.callRpc(
           'member-list',
           { clusterIdentity: '', version: 0, from, knock },
           Infinity,
@@ -274,55 +272,55 @@ describe('a node', () => {
         undefined,
         'moved:1',
       ]);
-      await stage.sleep(10_001);
+      await sim.sleep(10_001);
       expect(await announce('late')).toBe('first:1');
     }));
 
   test('announces finalized features to its peers, and refuses those that are too old', () =>
-    onChangeStage(THREE, async (stage) => {
-      const { features } = stage.node('n1').replica;
+    withChangingCluster(THREE, async (sim) => {
+      const { features } = sim.node('n1').replica;
       const tooOld = refused('NOT_SUPPORTED', 'too old');
-      const announce = vi.spyOn(peerOn(stage, 'n1', 'n2'), 'announce');
-      const refuse = vi.spyOn(peerOn(stage, 'n1', 'n3'), 'refuse');
-      features.refusalOf = (id) => (id === 'n3' ? tooOld : undefined);
+      const announce = vi.spyOn(peerOn(sim, 'n1', 'n2'), 'announce');
+      const refuse = vi.spyOn(peerOn(sim, 'n1', 'n3'), 'refuse');
+      features.checkPeer = (id) => (id === 'n3' ? tooOld : undefined);
       features.onChange();
       expect([announce.mock.calls, refuse.mock.calls]).toEqual([[[]], [[tooOld]]]);
     }));
 
   test('that one member takes for a copy keeps serving while a majority accepts it', () =>
-    onChangeStage(THREE, async (stage) => {
+    withChangingCluster(THREE, async (sim) => {
       const heeded: string[] = [];
-      around(Bootstrap, 'refused', (_, [id]) => void heeded.push(id));
-      for (const id of ['n2', 'n3']) peerOn(stage, 'n1', id).refuse(refused('LOCKED', 'a copy'));
+      around(Bootstrap, 'onRefused', (_, [id]) => void heeded.push(id));
+      for (const id of ['n2', 'n3']) peerOn(sim, 'n1', id).refuse(refused('LOCKED', 'a copy'));
       expect(heeded).toEqual(['n3']);
     }));
 
   test('that has no member list yet deletes nothing', () =>
-    onChangeStage({ zones: ['a'], spares: 0 }, async (stage) => {
-      const { replica, reconfiguration } = stage.node('n1');
+    withChangingCluster({ zones: ['a'], spares: 0 }, async (sim) => {
+      const { replica, reconfiguration } = sim.node('n1');
       const purge = vi.spyOn(reconfiguration.transfer, 'purge');
-      const layout = new Layout({ ...stage.list, version: 0, moved: EVERY_PARTITION.map(() => 0) });
+      const layout = new Layout({ ...sim.list, version: 0, moved: EVERY_PARTITION.map(() => 0) });
       Object.defineProperties(replica.list, {
         layout: { value: layout },
         mayHaveChanged: { value: true },
       });
       reconfiguration.changed();
-      await stage.sleep(100);
+      await sim.sleep(100);
       expect(purge).not.toHaveBeenCalled();
     }));
 });
 
 test('a peer that turns out to be behind is sent the list, once', () =>
-  onChangeStage(THREE, async (stage) => {
-    const { reconfiguration } = stage.node('n1');
-    const { raw } = peerOn(stage, 'n1', 'n2');
+  withChangingCluster(THREE, async (sim) => {
+    const { reconfiguration } = sim.node('n1');
+    const { raw } = peerOn(sim, 'n1', 'n2');
     const behind = {
       kind: 'reply',
       clusterIdentity: '',
       version: 0,
       report: reconfiguration.report(),
     } as const;
-    const ask = vi.spyOn(raw, 'ask').mockResolvedValue(behind);
+    const ask = vi.spyOn(raw, 'callRpc').mockResolvedValue(behind);
     await reconfiguration.exchange.sync(raw);
     expect(ask.mock.calls.map((call) => call[1])).toMatchObject([
       { list: undefined },
@@ -331,23 +329,23 @@ test('a peer that turns out to be behind is sent the list, once', () =>
   }));
 
 test('copying ahead is repeated until a pass is no longer clearly shorter than the last', () =>
-  onChangeStage(ONE_AND_A_SPARE, async (stage) => {
+  withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
     const passesMs = [2_000, 1_000, 900];
     const wereFirst: boolean[] = [];
-    stage.node('n2').reconfiguration.transfer.copyAhead = async ({ list }, _, isFirst) => {
+    sim.node('n2').reconfiguration.transfer.copyAhead = async ({ list }, _, isFirst) => {
       if (list.next === undefined) return undefined;
       const passMs = passesMs.shift();
       wereFirst.push(isFirst);
-      await stage.sleep(passMs ?? 0);
+      await sim.sleep(passMs ?? 0);
       return undefined;
     };
-    await stage.change(adding('n2'));
+    await sim.change(adding('n2'));
     expect(wereFirst).toEqual([true, false, false]);
   }));
 
 test('a node does not rejoin until its cluster identity and its index are on disk', () =>
-  onChangeStage(THREE, async (stage) => {
-    const { reconfiguration, replica } = stage.node('n1');
+  withChangingCluster(THREE, async (sim) => {
+    const { reconfiguration, replica } = sim.node('n1');
     const rejoin = () => reconfiguration.rejoin(new AbortController().signal);
     vi.spyOn(reconfiguration.ballots, 'findNewest').mockResolvedValue(undefined);
     vi.spyOn(replica.clusterIdentity, 'persist').mockRejectedValueOnce(
@@ -366,10 +364,10 @@ test('a node does not rejoin until its cluster identity and its index are on dis
 test.each([true, false])(
   'the final sync settles a refused copy unless it has arrived: %s',
   (hasArrived) =>
-    onChangeStage(THREE, async (stage) => {
-      const { finalSync, exchange, ports } = stage.node('n1').reconfiguration;
+    withChangingCluster(THREE, async (sim) => {
+      const { finalSync, exchange, ports } = sim.node('n1').reconfiguration;
       const { replica } = ports;
-      await stage.store(['n3'], 'key', 'value');
+      await sim.store(['n3'], 'key', 'value');
       const reports = await exchange.collectReports(replica.list.layout);
       exchange.collectReports = async () => reports;
       const apply = replica.apply.bind(replica);
@@ -378,14 +376,14 @@ test.each([true, false])(
         const onApplied = () => call.onApplied(slot, refused('REFUSED', 'below a promise'));
         if (hasArrived)
           apply(
-            bareCopy(key, keyHash, record, { deadlineMs, placementVersion: 1, onApplied }),
+            buildCopyCall(key, keyHash, record, { deadlineMs, placementVersion: 1, onApplied }),
             slot,
           );
         else queueMicrotask(onApplied);
       };
       const settled: Uint8Array[] = [];
       Object.assign(ports, { settle: async (key: Uint8Array) => void settled.push(key) });
-      const obstacle = await finalSync.run(imagineSwitch(stage), new AbortController().signal);
+      const obstacle = await finalSync.run(imagineSwitch(sim), new AbortController().signal);
       expect([obstacle === undefined, settled]).toEqual([hasArrived, hasArrived ? [] : [KEY]]);
     }),
 );

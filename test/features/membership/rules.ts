@@ -1,33 +1,33 @@
 import { expect } from 'vitest';
-import { lastVersionOf } from '../../../src/core/clocks/hlc.js';
+import { maxVersionAt } from '../../../src/core/clocks/hlc.js';
 import { ballotAbove } from '../../../src/core/cluster/votes.js';
-import { incarnationAfter } from '../../../src/core/cluster/incarnation.js';
+import { nextIncarnation } from '../../../src/core/cluster/incarnation.js';
 import { isFilled, type SourceProgress } from '../../../src/core/members/sources.js';
 import { Layout } from '../../../src/core/members/layout.js';
 import {
   EVERY_PARTITION,
-  stepAfter,
+  advanceChange,
   type MemberList,
 } from '../../../src/core/members/member-list.js';
 import type { PartitionState } from '../../../src/core/members/partition-states.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
-import type { Use } from '../../../src/replica/membership/placement-gate.js';
+import type { PartitionUse } from '../../../src/replica/membership/placement-gate.js';
 import {
   adding,
   KEY,
   PARTITION,
   removing,
   replacing,
-  type ChangeStage,
+  type ChangingCluster,
   type Patch,
   type Setting,
-} from './change-stage.js';
+} from './changing-cluster.js';
 
 /** A rule of member changes, a scene that depends on it, and deliberate defects that break it. */
 interface Rule extends Setting {
   readonly says: string;
-  readonly scene: (stage: ChangeStage) => Promise<void>;
+  readonly scene: (sim: ChangingCluster) => Promise<void>;
   readonly defects: Readonly<Record<string, Patch>>;
 }
 
@@ -42,7 +42,7 @@ const reads =
 const skips = (skipped: string): Patch =>
   reads(({ hasRead }) => ({ hasRead: (id) => id === skipped || hasRead(id) }));
 const checks =
-  (bend: (version: number, use: Use, own: number) => [number, Use]): Patch =>
+  (bend: (version: number, use: PartitionUse, own: number) => [number, PartitionUse]): Patch =>
   ({ replica: { gate, list } }) => {
     const check = gate.check.bind(gate);
     gate.check = (partition, version, use) =>
@@ -60,9 +60,9 @@ const checksNothing: Patch = ({ members, reconfiguration, replica }) => {
 export const RULES: readonly Rule[] = [
   {
     says: 'a joining replica waits until the leaving one has recorded the switch',
-    async scene(stage) {
-      await stage.switchTo(replacing('n3', 'n4'), 'n3');
-      expect(stage.serves('n4')).toBe(false);
+    async scene(sim) {
+      await sim.switchTo(replacing('n3', 'n4'), 'n3');
+      expect(sim.serves('n4')).toBe(false);
     },
     defects: {
       'leaving-not-source': skips('n3'),
@@ -83,19 +83,19 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'one source of three is not enough, even if another one was declared dead',
-    async scene(stage) {
-      stage.machine('n3').crash(true);
-      await stage.switchTo(replacing('n3', 'n4', 'n3'), 'n2');
-      expect(stage.serves('n4')).toBe(false);
+    async scene(sim) {
+      sim.machine('n3').crash(true);
+      await sim.switchTo(replacing('n3', 'n4', 'n3'), 'n2');
+      expect(sim.serves('n4')).toBe(false);
     },
     defects: { 'one-source': skips('n3') },
   },
   {
     says: 'a joining replica waits for the replica of its own zone',
     replication: 5,
-    async scene(stage) {
-      await stage.switchTo(adding('n4', 'c'), 'n3');
-      expect(stage.serves('n4')).toBe(false);
+    async scene(sim) {
+      await sim.switchTo(adding('n4', 'c'), 'n3');
+      expect(sim.serves('n4')).toBe(false);
     },
     defects: {
       'no-zone-rule': reads(({ layout }) => ({
@@ -108,16 +108,13 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a joining replica takes over promises',
-    async scene(stage) {
-      const ballot = encodeVersion(lastVersionOf(stage.wallMs));
-      for (const id of ['n2', 'n3'])
-        stage.node(id).replica.promises.raise(KEY, hash32(KEY), ballot);
-      for (const { node } of stage.world.nodes)
-        if (node) node.replica.promises.unsettled = () => [];
-      await stage.change(replacing('n3', 'n4'));
-      expect(stage.node('n4').replica.promises.of(KEY, hash32(KEY))).toEqual(
-        new Uint8Array(ballot),
-      );
+    async scene(sim) {
+      const ballot = encodeVersion(maxVersionAt(sim.wallMs));
+      for (const id of ['n2', 'n3']) sim.node(id).replica.promises.raise(KEY, hash32(KEY), ballot);
+      for (const { node } of sim.world.nodes)
+        if (node) node.replica.promises.collectUnsettled = () => [];
+      await sim.change(replacing('n3', 'n4'));
+      expect(sim.node('n4').replica.promises.of(KEY, hash32(KEY))).toEqual(new Uint8Array(ballot));
     },
     defects: {
       'no-promises'({ replica }) {
@@ -127,9 +124,9 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a write that waits for its group commit is refused if the switch is recorded first',
-    async scene(stage) {
-      void stage.node('n1').replica.list.learn(stepAfter(planned(stage.list, 2)));
-      expect(await stage.write('n1', 1)).toMatchObject(MOVED);
+    async scene(sim) {
+      void sim.node('n1').replica.list.learn(advanceChange(planned(sim.list, 2)));
+      expect(await sim.write('n1', 1)).toMatchObject(MOVED);
     },
     defects: {
       'no-rejudge'({ replica }) {
@@ -139,17 +136,17 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a replica refuses a list that it does not know yet',
-    async scene(stage) {
-      expect(await stage.write('n1', 3)).toMatchObject(MOVED);
+    async scene(sim) {
+      expect(await sim.write('n1', 3)).toMatchObject(MOVED);
     },
     defects: { 'serves-later': servesLater },
   },
   {
     says: 'a horizon that began by the old replicas does not move after the change',
-    async scene(stage) {
-      await stage.change(replacing('n3', 'n4'));
-      expect(await askHorizon(stage, 1)).toMatchObject(MOVED);
-      expect(await askHorizon(stage, 3)).toMatchObject({ kind: 'reply' });
+    async scene(sim) {
+      await sim.change(replacing('n3', 'n4'));
+      expect(await askHorizon(sim, 1)).toMatchObject(MOVED);
+      expect(await askHorizon(sim, 3)).toMatchObject({ kind: 'reply' });
     },
     defects: {
       'horizon-any-list': checks((version, use, own) => [use === 'horizon' ? own : version, use]),
@@ -157,9 +154,9 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'no horizon moves between the switch and the end',
-    async scene(stage) {
-      await stage.switchTo(removing('n3'));
-      expect(await askHorizon(stage, 3)).toMatchObject(MOVED);
+    async scene(sim) {
+      await sim.switchTo(removing('n3'));
+      expect(await askHorizon(sim, 3)).toMatchObject(MOVED);
     },
     defects: {
       'horizon-too-soon': checks((version, use) => [version, use === 'horizon' ? 'write' : use]),
@@ -167,11 +164,11 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a write outlives the removal of both replicas that acknowledged it',
-    async scene(stage) {
-      await stage.store(['n2', 'n3'], 'key', 'value');
-      await stage.change(removing('n3'));
-      await stage.change(removing('n2'));
-      expect(stage.has('n1')).toBe(true);
+    async scene(sim) {
+      await sim.store(['n2', 'n3'], 'key', 'value');
+      await sim.change(removing('n3'));
+      await sim.change(removing('n2'));
+      expect(sim.has('n1')).toBe(true);
     },
     defects: {
       'no-equalising'({ reconfiguration }) {
@@ -181,15 +178,13 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a replica that missed a change is filled before it serves by the new list',
-    async scene(stage) {
-      await stage.store(['n1', 'n3'], 'key', 'value');
-      stage.machine('n2').crash(false);
-      await stage.change(replacing('n3', 'n4', 'n2'));
-      stage.machine('n2').start();
-      await stage.until(
-        () => stage.serves('n2') && stage.node('n2').members.status().listVersion > 1,
-      );
-      expect(stage.has('n2')).toBe(true);
+    async scene(sim) {
+      await sim.store(['n1', 'n3'], 'key', 'value');
+      sim.machine('n2').crash(false);
+      await sim.change(replacing('n3', 'n4', 'n2'));
+      sim.machine('n2').start();
+      await sim.until(() => sim.serves('n2') && sim.node('n2').members.status().listVersion > 1);
+      expect(sim.has('n2')).toBe(true);
     },
     defects: {
       'missed-holds'({ reconfiguration }) {
@@ -201,12 +196,12 @@ export const RULES: readonly Rule[] = [
   {
     says: 'a joining replica that loses its disk gets back what it acknowledged by the new list',
     zones: ['a'],
-    async scene(stage) {
-      await stage.switchTo(adding('n2 n3', 'a'));
-      for (const id of ['n2', 'n3']) await stage.write(id, 3);
-      stage.wipe('n2');
-      await stage.until(() => stage.serves('n2'));
-      expect(stage.has('n2')).toBe(true);
+    async scene(sim) {
+      await sim.switchTo(adding('n2 n3', 'a'));
+      for (const id of ['n2', 'n3']) await sim.write(id, 3);
+      sim.wipe('n2');
+      await sim.until(() => sim.serves('n2'));
+      expect(sim.has('n2')).toBe(true);
     },
     defects: {
       'forgot-as-new': reads(({ stateOf, nodeId }) => ({
@@ -217,12 +212,12 @@ export const RULES: readonly Rule[] = [
   {
     says: 'a replica that lost its disk does not wait for one that has never served',
     zones: ['a'],
-    async scene(stage) {
-      stage.node('n3').reconfiguration.transfer.isFilled = () => false;
-      await stage.switchTo(adding('n2 n3'));
-      stage.wipe('n2');
-      await stage.sleep(6_000);
-      expect(stage.serves('n2')).toBe(true);
+    async scene(sim) {
+      sim.node('n3').reconfiguration.transfer.isFilled = () => false;
+      await sim.switchTo(adding('n2 n3'));
+      sim.wipe('n2');
+      await sim.sleep(6_000);
+      expect(sim.serves('n2')).toBe(true);
     },
     defects: {
       'waits-for-silent': reads(({ stateOf, nodeId }) => ({
@@ -234,9 +229,9 @@ export const RULES: readonly Rule[] = [
     says: 'no partition loses two replicas at once',
     zones: ['a', 'b', 'c', 'd', 'e'],
     replication: 5,
-    async scene(stage) {
+    async scene(sim) {
       expect(
-        await stage.begin({ kind: 'replication', replication: 3, absent: [] }).catch(String),
+        await sim.begin({ kind: 'replication', replication: 3, absent: [] }).catch(String),
       ).toEqual(expect.stringMatching(/two replicas at once$/));
     },
     defects: { 'removes-two': checksNothing },
@@ -244,9 +239,9 @@ export const RULES: readonly Rule[] = [
   {
     says: 'no zone loses two replicas at once',
     zones: ['a', 'a', 'a'],
-    async scene(stage) {
+    async scene(sim) {
       const nodes = ['n4', 'n5'].map((id) => ({ id, address: '', zone: id }));
-      expect(await stage.begin({ kind: 'add', nodes, absent: [] }).catch(String)).toEqual(
+      expect(await sim.begin({ kind: 'add', nodes, absent: [] }).catch(String)).toEqual(
         expect.stringMatching(/in zone a/),
       );
     },
@@ -254,9 +249,9 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'ALL waits for a replica that leaves when none joins',
-    async scene(stage) {
-      const kv = await stage.connect();
-      await stage.switchTo(removing('n3'), 'n3');
+    async scene(sim) {
+      const kv = await sim.connect();
+      await sim.switchTo(removing('n3'), 'n3');
       expect(
         await kv.put('key', 'value', { consistency: 'ALL' }).catch((error: unknown) => error),
       ).toHaveProperty('code');
@@ -265,7 +260,7 @@ export const RULES: readonly Rule[] = [
       'all-at-once'({ replica: { list } }) {
         const { onChange } = list;
         list.onChange = () => {
-          list.layout.holdsBack = () => false;
+          list.layout.mustWaitForChange = () => false;
           onChange();
         };
       },
@@ -275,14 +270,14 @@ export const RULES: readonly Rule[] = [
     says: 'a node with an empty folder neither serves nor votes until one of every majority has answered',
     zones: ['a', 'b', 'c'],
     replication: 1,
-    async scene(stage) {
-      await stage.change(replacing('n3', 'n4'));
-      stage.machine('n2').crash(true);
-      stage.wipe('n1');
-      await stage.sleep(6_000);
-      const { replica } = stage.node('n1');
+    async scene(sim) {
+      await sim.change(replacing('n3', 'n4'));
+      sim.machine('n2').crash(true);
+      sim.wipe('n1');
+      await sim.sleep(6_000);
+      const { replica } = sim.node('n1');
       expect(replica.connected).toBe(false);
-      expect(await replica.list.vote(stage.list.version, { ballot: BALLOT })).toBeUndefined();
+      expect(await replica.list.vote(sim.list.version, { ballot: BALLOT })).toBeUndefined();
     },
     defects: {
       'believes-members'({ reconfiguration }) {
@@ -295,15 +290,14 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a node with an empty folder finishes an open vote before it serves',
-    async scene(stage) {
-      const proposal = { ...stage.list, version: 2 };
-      for (const id of ['n2', 'n3'])
-        stage.node(id).reconfiguration.ballots.propose = async () => {};
+    async scene(sim) {
+      const proposal = { ...sim.list, version: 2 };
+      for (const id of ['n2', 'n3']) sim.node(id).reconfiguration.ballots.propose = async () => {};
       for (const id of ['n1', 'n2'])
-        await stage.node(id).replica.list.vote(1, { ballot: BALLOT, proposal });
-      stage.wipe('n1');
-      await stage.until(() => stage.serves('n1'));
-      expect(stage.list.version).toBe(2);
+        await sim.node(id).replica.list.vote(1, { ballot: BALLOT, proposal });
+      sim.wipe('n1');
+      await sim.until(() => sim.serves('n1'));
+      expect(sim.list.version).toBe(2);
     },
     defects: {
       'trusted-too-soon'({ reconfiguration: { exchange } }) {
@@ -317,15 +311,15 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a ballot is given up when a member turns out to have lost its votes',
-    async scene(stage) {
-      const { reconfiguration, replica } = stage.node('n1');
+    async scene(sim) {
+      const { reconfiguration, replica } = sim.node('n1');
       const proposing = reconfiguration.ballots.propose(replica.list.layout, {
-        ...stage.list,
+        ...sim.list,
         version: 2,
       });
-      replica.memory.learn('n2', incarnationAfter(undefined, stage.wallMs, new Uint8Array(2)), 0);
+      replica.memory.learn('n2', nextIncarnation(undefined, sim.wallMs, new Uint8Array(2)), 0);
       await proposing;
-      expect(stage.list.version).toBe(1);
+      expect(sim.list.version).toBe(1);
     },
     defects: {
       'earlier-incarnation'({ replica }) {
@@ -335,11 +329,11 @@ export const RULES: readonly Rule[] = [
   },
   {
     says: 'a member does not vote on a ballot that builds on an earlier list',
-    async scene(stage) {
-      const first = stage.list;
-      await stage.change(adding('n4'));
+    async scene(sim) {
+      const first = sim.list;
+      await sim.change(adding('n4'));
       expect(
-        await stage.node('n1').reconfiguration.exchange.vote('n2', first, { ballot: BALLOT }),
+        await sim.node('n1').reconfiguration.exchange.vote('n2', first, { ballot: BALLOT }),
       ).toBeUndefined();
     },
     defects: {
@@ -354,16 +348,16 @@ function planned(list: MemberList, replication: number): MemberList {
   return { ...list, version: list.version + 1, next: { members: list.members, replication } };
 }
 
-function askHorizon(stage: ChangeStage, version: number): Promise<object> {
+function askHorizon(sim: ChangingCluster, version: number): Promise<object> {
   const request = {
     partition: PARTITION,
-    horizon: encodeVersion(lastVersionOf(stage.wallMs - 600_000)),
+    horizon: encodeVersion(maxVersionAt(sim.wallMs - 600_000)),
   };
-  return stage
+  return sim
     .node('n1')
-    .replica.ask(
+    .replica.callRpc(
       'promise-horizon',
       { ...request, placementVersion: version },
-      stage.deadlineOn('n1'),
+      sim.deadlineOn('n1'),
     );
 }

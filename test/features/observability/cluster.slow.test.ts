@@ -7,16 +7,16 @@ import {
 } from '@opentelemetry/sdk-trace-node';
 import { afterAll, beforeAll, expect, onTestFinished, test } from 'vitest';
 import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
-import { findingsOf } from '../../../cli/admin/findings/findings.js';
-import { askEach } from '../../../cli/admin/look.js';
-import { reportNodes } from '../../../cli/admin/node-reports.js';
-import { metricsText } from '../../../cli/commands/serve/metrics.js';
-import { bufferOf } from '../../../src/core/bytes.js';
+import { collectFindings } from '../../../cli/admin/findings/findings.js';
+import { queryAllNodesSettled } from '../../../cli/admin/cluster-status.js';
+import { fetchClusterStatus } from '../../../cli/admin/node-reports.js';
+import { formatNodeMetrics } from '../../../cli/commands/serve/metrics.js';
+import { asBuffer } from '../../../src/core/bytes.js';
 import { connect, type Kv } from '../../../src/index.js';
 import type { UnaryClient } from '../../../src/wire/client/unary-client.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import type { LoadStatus, NodeStatusReport } from '../../../src/wire/messages/reports.js';
-import { asIs, KV_SERVICE } from '../../../src/wire/messages/services.js';
+import { passThrough, KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { eventually } from '../../support/eventually.js';
 import { days } from '../../support/identities.js';
@@ -51,7 +51,7 @@ afterAll(async () => {
 });
 
 const run = (words: string) => kvctl(`--timeout 30s ${words}`, { endpoints: cluster.endpoints });
-const scrape = async () => (await askAll((node) => node.status())).map(metricsText).join('');
+const scrape = async () => (await askAll((node) => node.status())).map(formatNodeMetrics).join('');
 const spansOf = async (id: string) =>
   (await askAll((node) => node.trace(id))).flatMap(({ spans }) => spans);
 /** What the nodes have exported. Protobuf has names as text, and ids as bytes. */
@@ -59,7 +59,11 @@ const exported = (encoding: BufferEncoding = 'utf8') =>
   collector.requests.map(({ bytes }) => bytes.toString(encoding)).join('');
 
 async function askAll<T>(ask: (node: UnaryClient) => Promise<T>): Promise<T[]> {
-  const { answers } = await askEach(cluster.settings, await reportNodes(cluster.settings), ask);
+  const { answers } = await queryAllNodesSettled(
+    cluster.settings,
+    await fetchClusterStatus(cluster.settings),
+    ask,
+  );
   return [...answers.values()];
 }
 
@@ -112,9 +116,16 @@ test('a unary call is traced by its metadata', async () => {
   onTestFinished(() => client.close());
   const metadata = new Metadata();
   metadata.set('traceparent', `00-${'a'.repeat(32)}-${'b'.repeat(16)}-01`);
-  const request = bufferOf(v1.GetRequest.encode({ key: Buffer.from('k') }).finish());
+  const request = asBuffer(v1.GetRequest.encode({ key: Buffer.from('k') }).finish());
   await new Promise((resolve) =>
-    client.makeUnaryRequest(KV_SERVICE.get.path, asIs, asIs, request, metadata, resolve),
+    client.makeUnaryRequest(
+      KV_SERVICE.get.path,
+      passThrough,
+      passThrough,
+      request,
+      metadata,
+      resolve,
+    ),
   );
   expect(await spansOf('a'.repeat(32))).toContainEqual(
     expect.objectContaining({ name: 'quorate.v1.Kv/Get', parentId: 'b'.repeat(16) }),
@@ -163,18 +174,18 @@ test.each<[string, Change]>([
     }),
   ],
 ])('doctor finds in a changed status: %s', async (sentence, change) => {
-  const look = await reportNodes(cluster.settings);
+  const look = await fetchClusterStatus(cluster.settings);
   const nodes = look.nodes.map((node) => {
     const report = node.report as NodeStatusReport;
     const changed = node.id === 'n1' ? change(report.load as LoadStatus) : {};
     return { ...node, report: { ...report, uptimeMs: 4e6, ...changed } };
   });
-  expect(JSON.stringify(findingsOf(look))).not.toContain(sentence);
-  expect(JSON.stringify(findingsOf({ ...look, nodes }))).toContain(sentence);
+  expect(JSON.stringify(collectFindings(look))).not.toContain(sentence);
+  expect(JSON.stringify(collectFindings({ ...look, nodes }))).toContain(sentence);
 });
 
 test('doctor names the memory that would index all keys, if the node reads its disk', async () => {
-  const look = await reportNodes(cluster.settings);
+  const look = await fetchClusterStatus(cluster.settings);
   const adviceAt = (records: number, reads: number) => {
     const nodes = look.nodes.slice(0, 1).map((node) => {
       const before = node.report as NodeStatusReport;
@@ -184,28 +195,30 @@ test('doctor names the memory that would index all keys, if the node reads its d
       };
       return { ...node, before, report: { ...before, ...more } };
     });
-    return findingsOf({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-small')?.advice;
+    return collectFindings({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-small')
+      ?.advice;
   };
   expect(adviceAt(10_000_000, 1_000)).toBe('Start it with --memory 1024MiB.');
   expect([adviceAt(10_000_000, 0), adviceAt(100_000, 1_000)]).toEqual([undefined, undefined]);
 });
 
 test('doctor names a node that is over its memory setting', async () => {
-  const look = await reportNodes(cluster.settings);
+  const look = await fetchClusterStatus(cluster.settings);
   const namedAt = (excessBytes: number) => {
     const nodes = look.nodes.slice(0, 1).map((node) => {
       const report = node.report as NodeStatusReport;
       const { memorySettingBytes } = (report.load as LoadStatus).resources;
       return { ...node, report: { ...report, memoryBytes: memorySettingBytes + excessBytes } };
     });
-    return findingsOf({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-over')?.node;
+    return collectFindings({ ...look, nodes }).find(({ trouble }) => trouble === 'memory-over')
+      ?.node;
   };
   expect([namedAt(0), namedAt(1)]).toEqual([undefined, 'n1']);
 });
 
 test('a node among 100 has fewer than 2,000 series', async () => {
   const report = await cluster.node('n1').status();
-  const series = metricsText(report)
+  const series = formatNodeMetrics(report)
     .split('\n')
     .filter((line) => /^\w/.test(line));
   const forEachPeer = series.filter((line) => line.includes('"n2"')).length;

@@ -102,7 +102,7 @@ test('a key that this process can read only through its group is not exposed', a
   const file = cluster.write('mounted', await cluster.ca.identity('admin', 'mounted'));
   const exposedAt = (mode: number) => {
     chmodSync(file, mode);
-    return new IdentitySource(file).exposedFile();
+    return new IdentitySource(file).findExposedKeyFile();
   };
   expect(exposedAt(0o440)).toBe(file);
   // As in a pod, where the secret belongs to root and to the pod's fsGroup.

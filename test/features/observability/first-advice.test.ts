@@ -1,43 +1,50 @@
 import { beforeAll, expect, test } from 'vitest';
-import { findingsOf } from '../../../cli/admin/findings/findings.js';
-import type { Look, Running, SeenMember } from '../../../cli/admin/look.js';
-import { reportedAt } from '../../../cli/admin/next-step.js';
-import { verdictOf } from '../../../cli/admin/verdict.js';
-import { reportNodes } from '../../../cli/admin/node-reports.js';
+import { collectFindings } from '../../../cli/admin/findings/findings.js';
+import type {
+  ClusterStatus,
+  RespondingMember,
+  ObservedMember,
+} from '../../../cli/admin/cluster-status.js';
+import { reporterAddressOf } from '../../../cli/admin/recovery-advice.js';
+import { computeVerdict } from '../../../cli/admin/verdict.js';
+import { fetchClusterStatus } from '../../../cli/admin/node-reports.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
-import { REFUSED_COPY } from '../../../src/io/observations.js';
+import { REPLACED_NODE_ADVICE } from '../../../src/io/observations.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 
-let real: Look;
-let n1: Running, n2: Running, n3: Running;
+let real: ClusterStatus;
+let n1: RespondingMember, n2: RespondingMember, n3: RespondingMember;
 
 beforeAll(async () => {
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
-  real = await reportNodes(cluster.settings);
-  [n1, n2, n3] = real.nodes as [Running, Running, Running];
+  real = await fetchClusterStatus(cluster.settings);
+  [n1, n2, n3] = real.nodes as [RespondingMember, RespondingMember, RespondingMember];
 });
 
-function saying(node: Running, change: Partial<Running['report']>): Running {
+function saying(
+  node: RespondingMember,
+  change: Partial<RespondingMember['report']>,
+): RespondingMember {
   return { ...node, report: { ...node.report, ...change } };
 }
 
-function down(node: Running): SeenMember {
+function down(node: RespondingMember): ObservedMember {
   return { ...node, report: undefined, reason: 'connection refused' };
 }
 
-function copyOf(node: Running): Running {
-  const reason = `n2 refuses it: it was elsewhere. ${REFUSED_COPY}`;
+function copyOf(node: RespondingMember): RespondingMember {
+  const reason = `n2 refuses it: it was elsewhere. ${REPLACED_NODE_ADVICE}`;
   const peers = node.report.peers.map((peer) => ({ ...peer, state: 'refused' as const }));
   return { ...saying(node, { state: 'waiting', reason, peers }), endpoint: `old:1/${node.id}` };
 }
 
-function failuresOf(...nodes: SeenMember[]) {
-  return findingsOf({ ...real, nodes }).filter(({ fails }) => fails);
+function failuresOf(...nodes: ObservedMember[]) {
+  return collectFindings({ ...real, nodes }).filter(({ fails }) => fails);
 }
 
 test('a replaced machine that answers for its successor is one failure, at its own address', () => {
   const copy = copyOf(n3);
-  expect([copy, n1].map(reportedAt)).toEqual(['old:1', n1.address]);
+  expect([copy, n1].map(reporterAddressOf)).toEqual(['old:1', n1.address]);
   expect(failuresOf(n1, n2, copy)).toMatchObject([
     {
       sentence: expect.stringContaining('The process at old:1 '),
@@ -62,8 +69,8 @@ test('the first step of a node with an empty folder is the one that it names', (
 test('damaged records limit the verdict, and their repair comes before their loss', () => {
   const damaged = saying(n1, { repair: { ...n1.report.repair, corruptKeys: 2 } });
   const look = { ...real, nodes: [damaged, n2, n3] };
-  expect(verdictOf(look)).toContain('may fail for keys with damaged records');
-  expect(findingsOf(look).map(({ advice }) => advice)).toContainEqual(
+  expect(computeVerdict(look)).toContain('may fail for keys with damaged records');
+  expect(collectFindings(look).map(({ advice }) => advice)).toContainEqual(
     expect.stringMatching(/wait for the repair.*--accept-loss/),
   );
 });
@@ -73,7 +80,7 @@ function findBlocked(tombstones: number) {
     const peers = node.report.peers.filter(({ nodeId }) => nodeId !== 'n3');
     return saying(node, { peers, contents: { keys: 0, tombstones } });
   });
-  const findings = findingsOf({ ...real, nodes: [...others, down(n3)] });
+  const findings = collectFindings({ ...real, nodes: [...others, down(n3)] });
   return findings.filter(({ trouble }) => trouble === 'gc-blocked');
 }
 

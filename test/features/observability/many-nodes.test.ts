@@ -1,22 +1,22 @@
 import { beforeAll, expect, test } from 'vitest';
-import { findingsOf } from '../../../cli/admin/findings/findings.js';
-import type { Look, Running } from '../../../cli/admin/look.js';
-import { reportNodes } from '../../../cli/admin/node-reports.js';
+import { collectFindings } from '../../../cli/admin/findings/findings.js';
+import type { ClusterStatus, RespondingMember } from '../../../cli/admin/cluster-status.js';
+import { fetchClusterStatus } from '../../../cli/admin/node-reports.js';
 import type { PeerStatusReport } from '../../../src/wire/messages/reports.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 
 const IDS = Array.from({ length: 100 }, (_, at) => `n${100 + at}`);
 
-let real: Look;
+let real: ClusterStatus;
 
 beforeAll(async () => {
   await using cluster = await InProcessCluster.start(3, { inMemory: true });
-  real = await reportNodes(cluster.settings);
+  real = await fetchClusterStatus(cluster.settings);
 });
 
 /** What fails among 100 nodes with the status of a real one, of which `silent` gives none. */
 function failuresOf(isCut: (a: string, b: string) => boolean, silent = '') {
-  const { load: _, ...report } = (real.nodes[0] as Running).report;
+  const { load: _, ...report } = (real.nodes[0] as RespondingMember).report;
   const members = IDS.map((id) => ({ id, address: id, zone: 'z' }));
   const nodes = members.map((member) => {
     const peers = IDS.filter((id) => id !== member.id).map((id) => ({
@@ -31,7 +31,9 @@ function failuresOf(isCut: (a: string, b: string) => boolean, silent = '') {
     const said = member.id === silent ? undefined : { ...report, peers };
     return { ...member, endpoint: member.id, roundTripMs: 1, reason: 'no answer', report: said };
   });
-  return findingsOf({ cluster: { ...real.cluster, members }, nodes }).filter(({ fails }) => fails);
+  return collectFindings({ cluster: { ...real.cluster, members }, nodes }).filter(
+    ({ fails }) => fails,
+  );
 }
 
 test('a node that is cut off from 99 others is one finding', () => {

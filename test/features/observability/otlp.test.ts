@@ -13,7 +13,7 @@ import { systemClock } from '../../../src/io/ports/clock.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
 import { OtlpExporter } from '../../../src/observe/otlp.js';
-import { otlpSettings } from '../../../src/node/otlp-settings.js';
+import { readOtlpSettings } from '../../../src/node/otlp-settings.js';
 import type { Span } from '../../../src/wire/messages/reports.js';
 import { TestCa } from '../../support/identities.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -44,7 +44,10 @@ function settingsOf(environment: Record<string, string>, otlpEndpoint?: string) 
   const lines: string[] = [];
   const write = (_: object, text: string): void => void lines.push(text);
   const log = { debug: write, info: write, warn: write, error: write };
-  const settings = otlpSettings({ node: 'n1', cluster: 'prod', otlpEndpoint, environment }, log);
+  const settings = readOtlpSettings(
+    { node: 'n1', cluster: 'prod', otlpEndpoint, environment },
+    log,
+  );
   return { settings, lines, log };
 }
 

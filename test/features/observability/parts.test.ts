@@ -1,11 +1,11 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { traceText } from '../../../cli/admin/trace-view.js';
+import { renderTrace } from '../../../cli/admin/trace-view.js';
 import { encodeTraceParent, parseTraceParent } from '../../../src/core/traceparent.js';
 import { silentLog, type LogFields } from '../../../src/io/ports/log.js';
 import { BUCKETS_MS, Histogram } from '../../../src/observe/histogram.js';
 import { HotKeys } from '../../../src/observe/hot-keys.js';
-import { Slowest } from '../../../src/observe/recent.js';
+import { SlowestTracker } from '../../../src/observe/recent-items.js';
 import type { Span } from '../../../src/wire/messages/reports.js';
 import { idleObserver } from './idle-observer.js';
 
@@ -37,12 +37,12 @@ test('a duration is counted in the first bucket whose bound it does not exceed',
 });
 
 test('a bad minute hides no later one, and is forgotten after 15 more', () => {
-  const slowest = new Slowest(2);
+  const slowest = new SlowestTracker(2);
   for (const tookMs of [700, 900, 800]) slowest.add({ tookMs });
-  slowest.nextMinute();
+  slowest.startNextMinute();
   slowest.add({ tookMs: 1 });
   expect(slowest.list().map(({ tookMs }) => tookMs)).toEqual([900, 800, 1]);
-  for (let i = 0; i < 15; i++) slowest.nextMinute();
+  for (let i = 0; i < 15; i++) slowest.startNextMinute();
   expect(slowest.list()).toEqual([{ tookMs: 1 }]);
 });
 
@@ -100,5 +100,5 @@ test('failed requests are logged in one line, with a trace id', () => {
 
 test('a wrong clock does not change the drawing of a trace', () => {
   const child = { ...SPAN, spanId: 'd', parentId: SPAN.spanId, node: 'n2', tookMs: 5 };
-  expect(traceText([SPAN, { ...child, atMs: 0 }], true)).toBe(traceText([SPAN, child], true));
+  expect(renderTrace([SPAN, { ...child, atMs: 0 }], true)).toBe(renderTrace([SPAN, child], true));
 });

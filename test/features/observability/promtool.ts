@@ -1,8 +1,8 @@
 import { execFile } from 'node:child_process';
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
-import { running, type Look } from '../../../cli/admin/look.js';
-import { metricsText } from '../../../cli/commands/serve/metrics.js';
+import { listResponding, type ClusterStatus } from '../../../cli/admin/cluster-status.js';
+import { formatNodeMetrics } from '../../../cli/commands/serve/metrics.js';
 import { ROOT } from '../../support/paths.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -24,14 +24,14 @@ export function promtool(args: string[], input = ''): Promise<string> {
  * Complains of each query that has no result once the cluster has gone on like this for a while.
  */
 export async function emptyQueries(
-  look: Look,
+  look: ClusterStatus,
   queries: readonly string[],
   changing = /_(total|bucket|sum|count)\{/,
 ): Promise<string> {
-  const input_series = running(look).flatMap(({ report, before = report }) => {
-    const earlier = samplesOf(metricsText(before));
+  const input_series = listResponding(look).flatMap(({ report, before = report }) => {
+    const earlier = samplesOf(formatNodeMetrics(before));
     const minutes = Math.max(report.uptimeMs - before.uptimeMs, 1) / 60_000;
-    return Array.from(samplesOf(metricsText(report)), ([series, value]) => {
+    return Array.from(samplesOf(formatNodeMetrics(report)), ([series, value]) => {
       const grown = changing.test(series) ? value - (earlier.get(series) ?? 0) : 0;
       // The clock of promtool begins at 0.
       const first = series.includes('_ends_seconds') ? value - report.wallMs / 1_000 : value;

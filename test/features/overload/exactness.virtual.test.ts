@@ -8,7 +8,7 @@ import { compareVersions, versionBelow, type Version } from '../../../src/core/r
 import { json, type Kv, type KvError } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { moveClientsAway } from './storm.js';
 
 const KEYS = ['a', 'b', 'c'];
@@ -16,10 +16,10 @@ const SHARED = { shareCommit: true };
 const HOUR_MS = 3_600_000;
 type List = number[] | undefined;
 
-const scene = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) => () =>
-  onStage(3, {}, async (stage) => {
-    moveClientsAway(stage);
-    await play(await stage.connect(), stage);
+const scene = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
+  withSimCluster(3, {}, async (sim) => {
+    moveClientsAway(sim);
+    await play(await sim.connect(), sim);
   });
 
 const countUp = ([a = '0']: (string | undefined)[]) => [`${Number(a) + 1}`, a];
@@ -81,7 +81,7 @@ describe('calls that share a write', () => {
 
   test(
     'have the results, and leave the values and expiries, of the same calls made one by one',
-    scene(async (root, stage) => {
+    scene(async (root, sim) => {
       let runs = 0;
       const law = fc.asyncProperty(anyCalls, async (calls) => {
         const play = async (isConcurrent: boolean) => {
@@ -113,7 +113,7 @@ describe('calls that share a write', () => {
             ),
             stored: entries.map((entry) => [
               entry?.value,
-              Math.round(((entry?.expiresAtMs ?? NaN) - stage.wallMs) / HOUR_MS),
+              Math.round(((entry?.expiresAtMs ?? NaN) - sim.wallMs) / HOUR_MS),
             ]),
           };
         };
@@ -133,8 +133,8 @@ describe('calls that share a write', () => {
 
   test(
     'have a serial order across connections, with the outcomes that were told, whoever stops waiting',
-    scene(async (first, stage) => {
-      const roots = [first, await stage.connect()];
+    scene(async (first, sim) => {
+      const roots = [first, await sim.connect()];
       const outcomes = new Set<string>();
       let runs = 0;
       const law = fc.asyncProperty(
@@ -144,9 +144,9 @@ describe('calls that share a write', () => {
           runs++;
           const ending = calls.map(async (call, n) => {
             const kv = kvs[call.connection] as Kv<number[]>;
-            await stage.sleep(call.afterMs);
+            await sim.sleep(call.afterMs);
             const stop = new AbortController();
-            if (call.limit === 'signal') void stage.sleep(call.limitMs).then(() => stop.abort());
+            if (call.limit === 'signal') void sim.sleep(call.limitMs).then(() => stop.abort());
             const options = {
               signal: stop.signal,
               timeoutMs: call.limit === 'timeout' ? call.limitMs : 20_000,
@@ -196,12 +196,12 @@ describe('calls that share a write', () => {
 
   test(
     'share a commit if they have the same keys, whatever they say of shareCommit',
-    scene(async (kv, stage) => {
-      const beganMs = stage.wallMs;
+    scene(async (kv, sim) => {
+      const beganMs = sim.wallMs;
       await Promise.all(
         upTo(100).map((n) => kv.atomic(['a', 'b'], countUp, { shareCommit: n % 2 === 0 })),
       );
-      expect([await kv.get('a'), stage.wallMs - beganMs < 500]).toEqual(['100', true]);
+      expect([await kv.get('a'), sim.wallMs - beganMs < 500]).toEqual(['100', true]);
     }),
   );
 
@@ -403,14 +403,14 @@ describe('calls of all kinds, with any options', () => {
   describe.each(['crash', 'pause'] as const)('after a %s of the replicas of one key', (fault) => {
     type Keys = [stock: string, order: string, lost: string];
     const withLostKey = (play: (kv: Kv<string>, keys: Keys) => Promise<void>) => () =>
-      onStage(5, {}, async (stage) => {
-        const kv = await stage.connect();
+      withSimCluster(5, {}, async (sim) => {
+        const kv = await sim.connect();
         const keys = [0, 0, 2].map((down, at) =>
           upTo(200)
             .map((n) => `${at}/${n}`)
             .find((key) => kv.preferenceOf(key).filter((id) => id >= 'n4').length === down),
         );
-        for (const node of stage.world.nodes.slice(3)) node[fault](false);
+        for (const node of sim.world.nodes.slice(3)) node[fault](false);
         await play(kv, keys as Keys);
       });
 

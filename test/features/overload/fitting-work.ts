@@ -1,7 +1,7 @@
 import type { Kv, KvError } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { createStream, type Stream } from '../../sim/world/seed.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
 const TIMEOUT_MS = 5_000;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -73,17 +73,17 @@ function drawBurst(stream: Stream): Burst {
  * the failures; with undefined if the work does not fit.
  */
 export async function failuresOf(mix: Mix): Promise<string[] | undefined> {
-  const inOrderMs = await onMixStage(mix, async (kv, stage, play) => {
-    const beganMs = stage.wallMs;
+  const inOrderMs = await withMixedLoad(mix, async (kv, sim, play) => {
+    const beganMs = sim.wallMs;
     for (const burst of mix.bursts) await play(kv.with({ timeoutMs: 60_000 }), burst);
-    return stage.wallMs - beganMs;
+    return sim.wallMs - beganMs;
   });
   if (inOrderMs > 0.8 * TIMEOUT_MS) return undefined;
-  return onMixStage(mix, async (kv, stage, play) => {
+  return withMixedLoad(mix, async (kv, sim, play) => {
     const lost = mix.fault === 'none' ? [] : keysOf(kv, 'lost', mix.hopeless, false);
     const hopeless = lost.map((key) => kv.transaction().put(key, 'v').commit().catch(String));
     const failures = await Promise.all(
-      mix.bursts.map((burst) => stage.sleep(burst.afterMs).then(() => play(kv, burst))),
+      mix.bursts.map((burst) => sim.sleep(burst.afterMs).then(() => play(kv, burst))),
     );
     await Promise.all(hopeless);
     return [...new Set(failures.flat())];
@@ -92,18 +92,18 @@ export async function failuresOf(mix: Mix): Promise<string[] | undefined> {
 
 type Play = (kv: Kv<string>, burst: Burst) => Promise<string[]>;
 
-function onMixStage<T>(
+function withMixedLoad<T>(
   { bursts, delayMs, fault }: Mix,
-  scene: (kv: Kv<string>, stage: Stage, play: Play) => Promise<T>,
+  scene: (kv: Kv<string>, sim: SimCluster, play: Play) => Promise<T>,
 ): Promise<T> {
   const nodes = fault === 'none' ? 3 : 5;
-  return onStage(nodes, {}, async (stage) => {
-    const { world } = stage;
+  return withSimCluster(nodes, {}, async (sim) => {
+    const { world } = sim;
     for (const node of upTo(nodes)) {
       world.network.delay(nodes, node, delayMs);
       world.network.delay(node, nodes, delayMs);
     }
-    const connection = await stage.connect();
+    const connection = await sim.connect();
     for (const node of world.nodes.slice(3))
       if (fault === 'killed') node.crash(false);
       else node.pause();
@@ -111,7 +111,7 @@ function onMixStage<T>(
       const [, call] = KINDS[burst.kind] as [number, Call];
       const keys = keysOf(kv, `${bursts.indexOf(burst)}`, burst.keys, true);
       const ends = upTo(burst.calls).map((n) => {
-        const work = () => busy(stage, n < 4 ? burst.slowMs : 0);
+        const work = () => busy(sim, n < 4 ? burst.slowMs : 0);
         return call(kv, keys[n % keys.length] as string, work).then(
           () => [],
           (error: KvError) => [`${burst.kind}: ${error.code}`],
@@ -119,12 +119,12 @@ function onMixStage<T>(
       });
       return (await Promise.all(ends)).flat();
     };
-    return scene(connection.with({ timeoutMs: TIMEOUT_MS }), stage, play);
+    return scene(connection.with({ timeoutMs: TIMEOUT_MS }), sim, play);
   });
 }
 
 /** The clock of the client jumps, and those of the nodes with it, so that no stamp is ahead. */
-function busy({ world }: Stage, forMs: number): void {
+function busy({ world }: SimCluster, forMs: number): void {
   if (forMs > 0) for (const host of world.hosts()) world.clockOf(host).skip(forMs);
 }
 

@@ -6,7 +6,7 @@ import { Window } from '../../../src/core/load/window.js';
 import type { Kv } from '../../../src/index.js';
 import { upTo } from '../../support/shared-store.js';
 import { around } from '../transactions/interference.js';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { drawMix, failuresOf, keysOf, type Mix } from './fitting-work.js';
 
 const SEEDS = Number(process.env['FITTING_SEEDS'] ?? 16);
@@ -46,7 +46,7 @@ test.each([
 
 describe('the law sees', () => {
   test('a queue that takes a long wait for overload', async () => {
-    around(WaitQueue, 'refuseLate', (_, [nowMs], queue) => {
+    around(WaitQueue, 'shedOverdue', (_, [nowMs], queue) => {
       for (let call; (call = queue.first) && call.deadlineMs - nowMs < 3_750; call.refuse())
         queue.delete(call);
     });
@@ -66,12 +66,12 @@ describe('the law sees', () => {
 });
 
 test('the functions of many keys leave the event loop time for other work', () =>
-  onStage(3, {}, async (stage) => {
-    const kv = await stage.connect();
-    const clock = stage.world.clockOf(3);
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
+    const clock = sim.world.clockOf(3);
     let [inPass, most, passMs] = [0, 0, NaN];
     const update = (value = '') => {
-      const { nowMs } = stage.world.kernel;
+      const { nowMs } = sim.world.kernel;
       [inPass, passMs] = [nowMs === passMs ? inPass + 1 : 1, nowMs];
       most = Math.max(most, inPass);
       clock.skip(0.25);
@@ -82,8 +82,8 @@ test('the functions of many keys leave the event loop time for other work', () =
   }));
 
 test('a slow commit is not hedged while its coordinator is well', () =>
-  onStage(5, {}, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(5, {}, async (sim) => {
+    const kv = await sim.connect();
     const slowOf = (key: string) => kv.preferenceOf(key).filter((id) => id >= 'n4').length;
     const [near, far] = [0, 2].map((slow) =>
       upTo(200)
@@ -91,8 +91,8 @@ test('a slow commit is not hedged while its coordinator is well', () =>
         .find((key) => slowOf(key) === slow),
     );
     for (const other of upTo(3))
-      for (const slow of [3, 4]) stage.world.network.delay(slow, other, 550);
-    await stage.sleep(3_000);
+      for (const slow of [3, 4]) sim.world.network.delay(slow, other, 550);
+    await sim.sleep(3_000);
     for (let n = 0; n < 20; n++)
       await kv
         .transaction()
@@ -113,56 +113,56 @@ test.each([
 ])(
   '%s that wait for frozen replicas give up their places, two windows of them within 1.5 s',
   (_, count, call) =>
-    onStage(5, {}, async (stage) => {
-      const kv = await stage.connect();
-      for (const node of stage.world.nodes.slice(3)) node.pause();
+    withSimCluster(5, {}, async (sim) => {
+      const kv = await sim.connect();
+      for (const node of sim.world.nodes.slice(3)) node.pause();
       const hopeless = keysOf(kv, 'lost', count, false).map((key) => call(kv, key).catch(String));
-      const beganMs = stage.wallMs;
+      const beganMs = sim.wallMs;
       await Promise.all(keysOf(kv, 'well', 10, true).map((key) => call(kv, key)));
-      expect(stage.wallMs - beganMs).toBeLessThan(1_500);
+      expect(sim.wallMs - beganMs).toBeLessThan(1_500);
       await Promise.all(hopeless);
     }),
 );
 
 test('a commit of the longest key leaves a coordinator that is cut off from its peers', () =>
-  onStage(3, {}, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
     const key = 'k'.repeat(DEFAULT_LIMITS.maxKeyBytes);
     const { receipt } = await kv.put(key, 'v', { ...LINEARIZABLE, receipt: true });
-    const cut = stage.world.nodes.indexOf(stage.machine(receipt?.coordinator as string));
+    const cut = sim.world.nodes.indexOf(sim.machine(receipt?.coordinator as string));
     for (const peer of upTo(3).filter((node) => node !== cut)) {
-      stage.world.network.delay(peer, cut, 60_000);
-      stage.world.network.delay(cut, peer, 60_000);
+      sim.world.network.delay(peer, cut, 60_000);
+      sim.world.network.delay(cut, peer, 60_000);
     }
-    const beganMs = stage.wallMs;
+    const beganMs = sim.wallMs;
     await kv.transaction().put(key, 'w').commit();
-    expect(stage.wallMs - beganMs).toBeLessThan(600);
+    expect(sim.wallMs - beganMs).toBeLessThan(600);
   }));
 
 test('a request leaves a frozen node, however slow its last answers were', () =>
-  onStage(3, {}, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
     const { receipt } = await kv.put('key', 'v', { ...LINEARIZABLE, receipt: true });
-    const node = stage.machine(receipt?.coordinator as string);
+    const node = sim.machine(receipt?.coordinator as string);
     const delayAll = (ms: number) => {
-      for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, ms);
+      for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, ms);
     };
     delayAll(450);
     for (let n = 0; n < 20; n++) await kv.put('key', 'v', LINEARIZABLE);
     delayAll(0);
-    await stage.sleep(2_000);
+    await sim.sleep(2_000);
     node.pause();
-    const beganMs = stage.wallMs;
+    const beganMs = sim.wallMs;
     await kv.put('key', 'w', LINEARIZABLE);
-    expect(stage.wallMs - beganMs).toBeLessThan(1_500);
+    expect(sim.wallMs - beganMs).toBeLessThan(1_500);
   }));
 
 test('a burst of commits is hedged one by one, until the other node has ended one', () =>
-  onStage(3, {}, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
     const { receipt } = await kv.put('key', 'v', { ...LINEARIZABLE, receipt: true });
-    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 50);
-    stage.machine(receipt?.coordinator as string).pause();
+    for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 50);
+    sim.machine(receipt?.coordinator as string).pause();
     const commits = upTo(100).map((n) => kv.transaction().put(`${n}`, 'v').commit());
     await Promise.race(commits);
     expect(kv.cluster().hedgedRequests).toBeGreaterThan(0);
@@ -171,13 +171,13 @@ test('a burst of commits is hedged one by one, until the other node has ended on
   }));
 
 test('nodes that are far apart widen their window until a burst of commits runs at once', () =>
-  onStage(3, {}, async (stage) => {
-    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 100);
-    const kv = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 100);
+    const kv = await sim.connect();
     const burst = () =>
       Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
     await burst();
-    const beganMs = stage.wallMs;
+    const beganMs = sim.wallMs;
     await burst();
-    expect(stage.wallMs - beganMs).toBeLessThan(1_000);
+    expect(sim.wallMs - beganMs).toBeLessThan(1_000);
   }));

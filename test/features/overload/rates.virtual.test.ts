@@ -4,23 +4,23 @@ import { describe, expect, test } from 'vitest';
 import { quorateStore } from '../../../src/adapters/express-session.js';
 import type { Kv, KvError } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { CALLS, moveClientsAway, storm, successesPerSecond } from './storm.js';
 
 /** Clients are 40 ms away. All times are virtual. */
-function afar<T>(connections: number, play: (kvs: Kv<string>[], stage: Stage) => Promise<T>) {
-  return onStage(3, {}, async (stage) => {
-    moveClientsAway(stage);
-    return play(await Promise.all(upTo(connections).map(() => stage.connect())), stage);
+function afar<T>(connections: number, play: (kvs: Kv<string>[], sim: SimCluster) => Promise<T>) {
+  return withSimCluster(3, {}, async (sim) => {
+    moveClientsAway(sim);
+    return play(await Promise.all(upTo(connections).map(() => sim.connect())), sim);
   });
 }
 
-const alone = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) => () =>
-  afar(1, ([kv], stage) => play(kv as Kv<string>, stage));
+const alone = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) => () =>
+  afar(1, ([kv], sim) => play(kv as Kv<string>, sim));
 
 test.each(['sharedOrders', 'sagas'] as const)('20 %s a second for one item all succeed', (kind) =>
-  afar(1, async (kvs, stage) => {
-    const ends = await storm(stage, kvs, 20, 6, CALLS[kind]);
+  afar(1, async (kvs, sim) => {
+    const ends = await storm(sim, kvs, 20, 6, CALLS[kind]);
     expect(
       ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
     ).toEqual([]);
@@ -41,17 +41,17 @@ test.each([
 ] as const)(
   '$kind of $connections connections keep their rate when the load grows fivefold, and recover',
   async ({ kind, connections, perSecond }) => {
-    const before = await afar(connections, async (kvs, stage) =>
-      successesPerSecond(await storm(stage, kvs, perSecond / 5, 4, CALLS[kind]), 1_000, 4_000),
+    const before = await afar(connections, async (kvs, sim) =>
+      successesPerSecond(await storm(sim, kvs, perSecond / 5, 4, CALLS[kind]), 1_000, 4_000),
     );
     expect(before).toBeGreaterThan(0);
-    await afar(connections, async (kvs, stage) => {
+    await afar(connections, async (kvs, sim) => {
       // Sagas of several connections take turns, so the runs of one may end only once a second. Its
       // queue then needs over 4 s to tell overload from a burst, and a whole timeout to drain.
       const [seconds, recoveryMs] = kind === 'sagas' && connections > 1 ? [8, 5_000] : [4, 3_000];
-      const storming = storm(stage, kvs, perSecond, seconds, CALLS[kind]);
-      await stage.sleep(seconds * 1_000 + recoveryMs);
-      const after = await storm(stage, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
+      const storming = storm(sim, kvs, perSecond, seconds, CALLS[kind]);
+      await sim.sleep(seconds * 1_000 + recoveryMs);
+      const after = await storm(sim, kvs, 5, 1, (kv, n) => CALLS[kind](kv, 1e6 + n));
       expect(
         after.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 1_000),
       ).toEqual([]);
@@ -68,8 +68,8 @@ test.each([
 );
 
 test.each([1, 8])('a gauge of %i connections takes a few round trips for any call', (connections) =>
-  afar(connections, async (kvs, stage) => {
-    const ends = await storm(stage, kvs, 700, 1, CALLS.gauges);
+  afar(connections, async (kvs, sim) => {
+    const ends = await storm(sim, kvs, 700, 1, CALLS.gauges);
     expect(ends.filter(({ error, beganMs, endedMs }) => error || endedMs - beganMs > 250)).toEqual(
       [],
     );
@@ -88,12 +88,12 @@ test.each([1, 7])('4,000 additions of %i connections succeed, half with a ttlMs'
 
 test(
   'a transaction that a connection has no time for is refused before it reads',
-  alone(async (kv, stage) => {
-    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 100);
+  alone(async (kv, sim) => {
+    for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 100);
     // Until the coordinator's window is wide, commits would wait there, and not in the connection.
     await Promise.all(upTo(256).map((n) => kv.transaction().put(`${n}`, 'v').commit()));
     let updates = 0;
-    const ends = await storm(stage, [kv], 1_500, 5, (_, n) =>
+    const ends = await storm(sim, [kv], 1_500, 5, (_, n) =>
       kv.atomic([`a/${n}`, `b/${n}`], () => [`${updates++}`, '']),
     );
     const refused = ends.filter(({ error }) => error?.code === 'OVERLOADED');
@@ -105,8 +105,8 @@ test(
 
 test(
   'transactions whose checks have gone stale do not take the turns of those that can commit',
-  alone(async (kv, stage) => {
-    const ends = await storm(stage, [kv], 100, 3, CALLS.checks);
+  alone(async (kv, sim) => {
+    const ends = await storm(sim, [kv], 100, 3, CALLS.checks);
     expect(successesPerSecond(ends, 1_000, 3_000)).toBeGreaterThanOrEqual(9);
   }),
 );
@@ -151,11 +151,11 @@ test(
 
 test(
   'a saga works on no more runs than its concurrency, and a refused run leaves nothing',
-  alone(async (kv, stage) => {
+  alone(async (kv, sim) => {
     let [running, most] = [0, 0];
     const run = async ({ runId }: { runId: string }): Promise<void> => {
       most = Math.max(most, ++running);
-      await stage.sleep(runId === '0' ? 100 : 20_000);
+      await sim.sleep(runId === '0' ? 100 : 20_000);
       running--;
     };
     const saga = kv.saga('s', [{ name: 'slow', run }], { concurrency: 2 });
@@ -173,23 +173,23 @@ test(
 
 test(
   'by default, runs whose steps wait for long or keep failing hold up no others',
-  alone(async (kv, stage) => {
+  alone(async (kv, sim) => {
     const saga = kv.saga<{ fails: boolean }>('s', [
       {
         name: 'slow',
-        run: ({ input }) => (input.fails ? Promise.reject(new Error('down')) : stage.sleep(8_000)),
+        run: ({ input }) => (input.fails ? Promise.reject(new Error('down')) : sim.sleep(8_000)),
       },
     ]);
-    const beganMs = stage.wallMs;
+    const beganMs = sim.wallMs;
     const ends = await Promise.all(upTo(140).map((n) => saga.run(`${n}`, { fails: n < 64 })));
     expect(ends.filter(({ state }) => state === 'done')).toHaveLength(140 - 64);
-    expect(stage.wallMs - beganMs).toBeLessThan(2 * 8_000);
+    expect(sim.wallMs - beganMs).toBeLessThan(2 * 8_000);
   }),
 );
 
 test(
   'express-session: 200 parallel requests renew a session only when it would end before its cookie',
-  alone(async (kv, stage) => {
+  alone(async (kv, sim) => {
     const store = quorateStore({ Store: EventEmitter }, kv);
     const call = (method: string, ...args: unknown[]) =>
       promisify(Reflect.get(store, method) as Function)('id', ...args) as Promise<unknown>;
@@ -198,17 +198,17 @@ test(
     await Promise.all(upTo(200).map(() => call('set', data)));
     const ends = new Set<number | undefined>();
     for (let second = 0; second < 6; second++) {
-      const beganMs = stage.wallMs;
+      const beganMs = sim.wallMs;
       await Promise.all(upTo(200).map(request));
       const entry = await kv.getEntry('sess/id');
       expect(entry?.expiresAtMs).toBeGreaterThan(beganMs + 100_000);
       ends.add(entry?.expiresAtMs);
-      await stage.sleep(600);
+      await sim.sleep(600);
     }
     expect(ends.size).toBeLessThanOrEqual(3);
     await call('touch', { cookie: { maxAge: 1_000, originalMaxAge: 1_000 } });
-    expect((await kv.getEntry('sess/id'))?.expiresAtMs).toBeLessThan(stage.wallMs + 1_100);
-    await Promise.all([...upTo(200).map(request), stage.sleep(100).then(() => call('destroy'))]);
+    expect((await kv.getEntry('sess/id'))?.expiresAtMs).toBeLessThan(sim.wallMs + 1_100);
+    await Promise.all([...upTo(200).map(request), sim.sleep(100).then(() => call('destroy'))]);
     expect(await call('get')).toBeUndefined();
   }),
 );

@@ -1,8 +1,8 @@
 import { KvError, type Kv } from '../../../src/index.js';
-import type { Stage } from '../../sim/world/stage.js';
+import type { SimCluster } from '../../sim/world/sim-cluster.js';
 
 /** Gives the clients of the stage a round trip of about 40 ms. */
-export function moveClientsAway({ world }: Stage): void {
+export function moveClientsAway({ world }: SimCluster): void {
   const clients = world.shape.nodes;
   for (let node = 0; node < clients; node++) {
     world.network.slowDown(clients, node, 70);
@@ -19,18 +19,18 @@ export interface Ended {
 
 /** Begins calls at a steady rate, however many have ended, through the connections in turn. */
 export async function storm(
-  stage: Stage,
+  sim: SimCluster,
   kvs: readonly Kv<string>[],
   perSecond: number,
   seconds: number,
   call: (kv: Kv<string>, n: number) => Promise<unknown>,
 ): Promise<Ended[]> {
-  const { kernel } = stage.world;
+  const { kernel } = sim.world;
   const startMs = kernel.nowMs;
   const calls: Promise<Ended>[] = [];
   for (let n = 0; n < perSecond * seconds; n++) {
     const dueMs = startMs + (n * 1_000) / perSecond;
-    if (dueMs > kernel.nowMs) await stage.sleep(Math.max(dueMs - kernel.nowMs, 2));
+    if (dueMs > kernel.nowMs) await sim.sleep(Math.max(dueMs - kernel.nowMs, 2));
     const beganMs = kernel.nowMs - startMs;
     const end = (error?: KvError) => ({ beganMs, endedMs: kernel.nowMs - startMs, error });
     calls.push(call(kvs[n % kvs.length] as Kv<string>, n).then(() => end(), end));

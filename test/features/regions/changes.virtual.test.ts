@@ -1,6 +1,11 @@
 import { expect, test, vi } from 'vitest';
 import { Rebuild } from '../../../src/maintenance/bootstrap/rebuild.js';
-import { adding, onChangeStage, removing, replicating } from '../membership/change-stage.js';
+import {
+  adding,
+  withChangingCluster,
+  removing,
+  replicating,
+} from '../membership/changing-cluster.js';
 import { inRegions, underLoad } from './stage.js';
 
 test.each(['QUORUM', 'LOCAL_QUORUM'] as const)(
@@ -8,10 +13,10 @@ test.each(['QUORUM', 'LOCAL_QUORUM'] as const)(
   (level) =>
     inRegions(
       2,
-      async (stage) => {
-        const { problems } = await underLoad(stage, level, async () => {
-          await stage.sleep(3_000);
-          for (const factor of [6, 5, 4, 3]) await stage.change(replicating(factor));
+      async (sim) => {
+        const { problems } = await underLoad(sim, level, async () => {
+          await sim.sleep(3_000);
+          for (const factor of [6, 5, 4, 3]) await sim.change(replicating(factor));
         });
 
         expect(problems).toEqual([]);
@@ -21,16 +26,16 @@ test.each(['QUORUM', 'LOCAL_QUORUM'] as const)(
 );
 
 test('a region is added beside one of four nodes, and retired, one replica at a time', () =>
-  onChangeStage({ zones: ['east', 'east', 'east', 'east'], spares: 3 }, async (stage) => {
+  withChangingCluster({ zones: ['east', 'east', 'east', 'east'], spares: 3 }, async (sim) => {
     const west = ['n5', 'n6', 'n7'];
-    const { problems } = await underLoad(stage, 'LOCAL_QUORUM', async () => {
+    const { problems } = await underLoad(sim, 'LOCAL_QUORUM', async () => {
       for (const id of west) {
-        await stage.change(replicating(stage.list.replication + 1));
-        await stage.change(adding(id, 'west'));
+        await sim.change(replicating(sim.list.replication + 1));
+        await sim.change(adding(id, 'west'));
       }
       for (const id of west) {
-        await stage.change(removing(id));
-        await stage.change(replicating(stage.list.replication - 1));
+        await sim.change(removing(id));
+        await sim.change(replicating(sim.list.replication - 1));
       }
     });
     expect(problems).toEqual([]);
@@ -41,11 +46,11 @@ test.each([6, 5])(
   (replication) =>
     inRegions(
       2,
-      async (stage) => {
-        await stage.change(replicating(6));
+      async (sim) => {
+        await sim.change(replicating(6));
         using copy = vi.spyOn(Rebuild.prototype, 'from');
-        stage.wipe('n6');
-        await stage.until(() => stage.serves('n6'));
+        sim.wipe('n6');
+        await sim.until(() => sim.serves('n6'));
         const sources = copy.mock.calls.map(([{ nodeId }]) => nodeId);
         expect(sources.slice(0, 2).sort()).toEqual(['n4', 'n5']);
       },
@@ -54,26 +59,26 @@ test.each([6, 5])(
 );
 
 test('of three regions, a lost one is removed without a rescue', () =>
-  inRegions(3, async (stage) => {
+  inRegions(3, async (sim) => {
     const north = ['n7', 'n8', 'n9'];
-    for (const id of north) stage.machine(id).crash(true);
-    for (const [at, id] of north.entries()) await stage.change(removing(id, ...north.slice(at)));
-    expect(stage.list.members).toHaveLength(6);
+    for (const id of north) sim.machine(id).crash(true);
+    for (const [at, id] of north.entries()) await sim.change(removing(id, ...north.slice(at)));
+    expect(sim.list.members).toHaveLength(6);
   }));
 
 const keysOf = (prefix: string) => Array.from({ length: 9 }, (_, i) => `${prefix}/${i}`);
 
 test('during the rescue of one of two regions, reads find a QUORUM write that has one copy left', () =>
-  inRegions(2, async (stage) => {
-    const kv = await stage.connect();
+  inRegions(2, async (sim) => {
+    const kv = await sim.connect();
     const lost = ['n4', 'n5', 'n6'];
     for (const [at, key] of ['get', 'round', 'scan'].flatMap(keysOf).entries())
-      await stage.store([`n${1 + (at % 3)}`, ...lost], key, 'kept');
-    for (const id of lost) stage.machine(id).crash(true);
-    await stage.sleep(1_000);
+      await sim.store([`n${1 + (at % 3)}`, ...lost], key, 'kept');
+    for (const id of lost) sim.machine(id).crash(true);
+    await sim.sleep(1_000);
     for (const id of ['n2', 'n3'])
-      stage.node(id).reconfiguration.finalSync.run = async () => ({ blocked: 'it is slow' });
-    await stage.switchTo({ kind: 'rescue', lost, absent: [] });
+      sim.node(id).reconfiguration.finalSync.run = async () => ({ blocked: 'it is slow' });
+    await sim.switchTo({ kind: 'rescue', lost, absent: [] });
 
     for (const key of keysOf('get')) expect(await kv.get(key)).toBe('kept');
     for (const key of keysOf('round')) await kv.cas(key, { expect: 'absent' }, 'overwritten');

@@ -1,72 +1,72 @@
 import { expect, test } from 'vitest';
-import { KNOWS } from '../../../src/io/messages/link.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { NEEDS_KEY } from '../../../src/replica/store/meta.js';
 import {
   adding,
-  onChangeStage,
+  withChangingCluster,
   replicating,
-  type ChangeStage,
-} from '../membership/change-stage.js';
+  type ChangingCluster,
+} from '../membership/changing-cluster.js';
 
 const FEATURE = 'nine-replicas';
-const EARLIER = KNOWS.filter((name) => name !== FEATURE);
+const EARLIER = KNOWN_FEATURES.filter((name) => name !== FEATURE);
 
 async function restartWith(
-  stage: ChangeStage,
+  sim: ChangingCluster,
   id: string,
   knows: readonly string[],
 ): Promise<void> {
-  const machine = stage.machine(id);
+  const machine = sim.machine(id);
   machine.crash(false);
   machine.knows = knows;
   machine.start();
-  await stage.sleep(3_000);
+  await sim.sleep(3_000);
 }
 
 /** The nodes whose folders the earlier release refuses. */
-function upgradedFolders({ world }: ChangeStage): string[] {
+function upgradedFolders({ world }: ChangingCluster): string[] {
   return world.members.nodes
     .filter(({ disk }) => Buffer.from(disk.holds(NEEDS_KEY) ?? []).includes(FEATURE))
     .map(({ id }) => id);
 }
 
 test('finalizing, five replicas and a dry run with six all keep the way back', () =>
-  onChangeStage({ spares: 0 }, async (stage) => {
-    await stage.node('n1').finalizer.finalize([], stage.deadlineOn('n1'));
-    await stage.change(replicating(5));
-    await stage.node('n1').members.begin(replicating(6), stage.deadlineOn('n1'), true);
-    expect(upgradedFolders(stage)).toEqual([]);
+  withChangingCluster({ spares: 0 }, async (sim) => {
+    await sim.node('n1').finalizer.finalize([], sim.deadlineOn('n1'));
+    await sim.change(replicating(5));
+    await sim.node('n1').members.begin(replicating(6), sim.deadlineOn('n1'), true);
+    expect(upgradedFolders(sim)).toEqual([]);
   }));
 
 test('six replicas are refused until every member has been upgraded', () =>
-  onChangeStage({ spares: 0 }, async (stage) => {
-    await restartWith(stage, 'n3', EARLIER);
-    await expect(stage.begin(replicating(6))).rejects.toMatchObject({
+  withChangingCluster({ spares: 0 }, async (sim) => {
+    await restartWith(sim, 'n3', EARLIER);
+    await expect(sim.begin(replicating(6))).rejects.toMatchObject({
       code: 'NOT_SUPPORTED',
       message: 'an earlier release still runs on n3',
     });
-    expect(upgradedFolders(stage)).toEqual([]);
-    await restartWith(stage, 'n3', KNOWS);
-    await stage.change(replicating(6));
-    expect(upgradedFolders(stage)).toEqual(['n1', 'n2', 'n3']);
+    expect(upgradedFolders(sim)).toEqual([]);
+    await restartWith(sim, 'n3', KNOWN_FEATURES);
+    await sim.change(replicating(6));
+    expect(upgradedFolders(sim)).toEqual(['n1', 'n2', 'n3']);
   }));
 
 test('a member that is down must be declared absent, and catches up later', () =>
-  onChangeStage({ spares: 0 }, async (stage) => {
-    stage.machine('n3').crash(false);
-    await stage.sleep(1_000);
-    await expect(stage.begin(replicating(6))).rejects.toMatchObject({
+  withChangingCluster({ spares: 0 }, async (sim) => {
+    sim.machine('n3').crash(false);
+    await sim.sleep(1_000);
+    await expect(sim.begin(replicating(6))).rejects.toMatchObject({
       code: 'UNAVAILABLE',
       outcome: 'none',
     });
-    await stage.change(replicating(6, 'n3'));
-    await restartWith(stage, 'n3', KNOWS);
-    expect(upgradedFolders(stage)).toEqual(['n1', 'n2', 'n3']);
+    await sim.change(replicating(6, 'n3'));
+    await restartWith(sim, 'n3', KNOWN_FEATURES);
+    expect(upgradedFolders(sim)).toEqual(['n1', 'n2', 'n3']);
   }));
 
 test('a cluster that starts with six replicas needs the feature, also on nodes that join', () =>
-  onChangeStage({ replication: 6, spares: 1 }, async (stage) => {
-    expect(upgradedFolders(stage)).toEqual(['n1', 'n2', 'n3']);
-    await stage.change(adding('n4'));
-    expect(upgradedFolders(stage)).toEqual(['n1', 'n2', 'n3', 'n4']);
+  withChangingCluster({ replication: 6, spares: 1 }, async (sim) => {
+    expect(upgradedFolders(sim)).toEqual(['n1', 'n2', 'n3']);
+    await sim.change(adding('n4'));
+    expect(upgradedFolders(sim)).toEqual(['n1', 'n2', 'n3', 'n4']);
   }));

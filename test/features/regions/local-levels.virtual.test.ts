@@ -1,38 +1,38 @@
 import { describe, expect, test } from 'vitest';
-import type { ChangeStage } from '../membership/change-stage.js';
+import type { ChangingCluster } from '../membership/changing-cluster.js';
 import { lawsOf } from '../../sim/check/laws.js';
 import { cutRegion } from '../../sim/world/faults.js';
 import { REGION_ROUND_TRIP_MS, regionalShape } from '../../sim/world/regions.js';
 import { run } from '../../sim/run.js';
 import { inRegions, underLoad } from './stage.js';
 
-async function restartInTurn(stage: ChangeStage, ids: readonly string[]): Promise<void> {
+async function restartInTurn(sim: ChangingCluster, ids: readonly string[]): Promise<void> {
   for (const id of ids) {
-    stage.machine(id).stop(100);
-    await stage.sleep(500);
-    stage.machine(id).start();
-    await stage.until(() => stage.serves(id));
-    await stage.sleep(2_000);
+    sim.machine(id).stop(100);
+    await sim.sleep(500);
+    sim.machine(id).start();
+    await sim.until(() => sim.serves(id));
+    await sim.sleep(2_000);
   }
 }
 
-const EVENTS: Record<string, (stage: ChangeStage) => Promise<void>> = {
-  'a rolling restart': (stage) => restartInTurn(stage, ['n1', 'n2', 'n3', 'n4']),
-  'a cut link, with a rolling restart behind it': async (stage) => {
-    const heal = cutRegion(stage.world, 'east');
-    await stage.sleep(6_000);
-    await restartInTurn(stage, ['n1', 'n2', 'n3']);
+const EVENTS: Record<string, (sim: ChangingCluster) => Promise<void>> = {
+  'a rolling restart': (sim) => restartInTurn(sim, ['n1', 'n2', 'n3', 'n4']),
+  'a cut link, with a rolling restart behind it': async (sim) => {
+    const heal = cutRegion(sim.world, 'east');
+    await sim.sleep(6_000);
+    await restartInTurn(sim, ['n1', 'n2', 'n3']);
     heal();
-    await stage.sleep(3_000);
+    await sim.sleep(3_000);
   },
-  'the loss of all other regions and of one local node': async (stage) => {
-    for (const node of stage.world.nodes.slice(2)) node.crash(true);
-    await stage.sleep(6_000);
+  'the loss of all other regions and of one local node': async (sim) => {
+    for (const node of sim.world.nodes.slice(2)) node.crash(true);
+    await sim.sleep(6_000);
   },
-  'the rebuild of a local node': async (stage) => {
-    await stage.sleep(1_000);
-    stage.wipe('n1');
-    await stage.until(() => stage.serves('n1'));
+  'the rebuild of a local node': async (sim) => {
+    await sim.sleep(1_000);
+    sim.wipe('n1');
+    await sim.until(() => sim.serves('n1'));
   },
 };
 
@@ -44,8 +44,8 @@ describe.each([
   test.each(Object.entries(EVENTS))(
     'no request fails or waits for another region during %s',
     (_, events) =>
-      inRegions(regions, async (stage) => {
-        const { problems, slowestMs } = await underLoad(stage, level, () => events(stage));
+      inRegions(regions, async (sim) => {
+        const { problems, slowestMs } = await underLoad(sim, level, () => events(sim));
         expect(problems).toEqual([]);
         expect(slowestMs).toBeLessThan(REGION_ROUND_TRIP_MS);
       }),
@@ -54,12 +54,12 @@ describe.each([
   test.each(['up', 'cut'])(
     'requests soon go around a frozen local node while the link is %s',
     (link) =>
-      inRegions(regions, async (stage) => {
-        const { problems, slowestMs } = await underLoad(stage, level, async () => {
-          await stage.sleep(1_000);
-          if (link === 'cut') cutRegion(stage.world, 'east');
-          stage.machine('n1').pause();
-          await stage.sleep(6_000);
+      inRegions(regions, async (sim) => {
+        const { problems, slowestMs } = await underLoad(sim, level, async () => {
+          await sim.sleep(1_000);
+          if (link === 'cut') cutRegion(sim.world, 'east');
+          sim.machine('n1').pause();
+          await sim.sleep(6_000);
         });
         expect(problems).toEqual([]);
         expect(slowestMs).toBeLessThan(200);
@@ -67,13 +67,13 @@ describe.each([
   );
 
   test('requests soon go around a local node that has lost its peers while the link is cut', () =>
-    inRegions(regions, async (stage) => {
-      const { problems, slowestMs } = await underLoad(stage, level, async () => {
-        cutRegion(stage.world, 'east');
-        await stage.sleep(1_000);
+    inRegions(regions, async (sim) => {
+      const { problems, slowestMs } = await underLoad(sim, level, async () => {
+        cutRegion(sim.world, 'east');
+        await sim.sleep(1_000);
         for (const id of ['n2', 'n3'])
-          stage.world.network.cut(stage.machine('n1').host, stage.machine(id).host);
-        await stage.sleep(6_000);
+          sim.world.network.cut(sim.machine('n1').host, sim.machine(id).host);
+        await sim.sleep(6_000);
       });
       expect(problems).toEqual([]);
       expect(slowestMs).toBeLessThan(200);

@@ -1,23 +1,27 @@
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
-import { onChangeStage, type ChangeStage, type Setting } from '../membership/change-stage.js';
+import {
+  withChangingCluster,
+  type ChangingCluster,
+  type Setting,
+} from '../membership/changing-cluster.js';
 import { separateRegions } from '../../sim/world/regions.js';
 
 /** Plays a scene with n1 to n3 in the east, n4 to n6 in the west, and so on. Clients are in the east. */
 export function inRegions(
   count: number,
-  scene: (stage: ChangeStage) => Promise<void>,
+  scene: (sim: ChangingCluster) => Promise<void>,
   setting: Setting = {},
 ): Promise<void> {
   const zones = ['east', 'west', 'north'].slice(0, count).flatMap((zone) => [zone, zone, zone]);
-  return onChangeStage(
+  return withChangingCluster(
     { zones, replication: zones.length, spares: 0, ...setting },
-    async (stage) => {
-      const { nodes } = stage.world.members;
-      await stage.until(() =>
+    async (sim) => {
+      const { nodes } = sim.world.members;
+      await sim.until(() =>
         nodes.every(({ node }) => node?.connections.others.every(({ connected }) => connected)),
       );
-      separateRegions(stage.world);
-      return scene(stage);
+      separateRegions(sim.world);
+      return scene(sim);
     },
   );
 }
@@ -31,12 +35,12 @@ interface LoadResult {
 
 /** Puts, gets and scans from the east for as long as `events` takes. */
 export async function underLoad(
-  stage: ChangeStage,
+  sim: ChangingCluster,
   consistency: Consistency,
   events: () => Promise<unknown>,
 ): Promise<LoadResult> {
-  const { kernel } = stage.world;
-  const kv = await stage.connect();
+  const { kernel } = sim.world;
+  const kv = await sim.connect();
   const options = { consistency, zone: 'east' };
   const result: LoadResult = { problems: [], slowestMs: 0 };
   const measure = async <T>(request: Promise<T>): Promise<T> => {
@@ -61,7 +65,7 @@ export async function underLoad(
       await writeAndRead(`${consistency}/${turn % 50}/`, String(turn)).catch((error: unknown) =>
         result.problems.push(String(error)),
       );
-      await stage.sleep(50);
+      await sim.sleep(50);
     }
   };
   await Promise.all([work(), events().finally(() => ended.abort())]);

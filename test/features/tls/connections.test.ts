@@ -2,10 +2,10 @@ import { describe, expect, test } from 'vitest';
 import { Revocations } from '../../../src/core/access/revocations.js';
 import { AuditLog } from '../../../src/io/audit-log.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { reconnectDelayMs } from '../../../src/wire/connection/link-life.js';
+import { reconnectDelayMs } from '../../../src/wire/connection/connection-manager.js';
 import { CONNECTION_LIMITS as limits } from '../../../src/wire/tls/connection-limits.js';
-import { Connections } from '../../../src/wire/tls/connections.js';
-import { Strangers } from '../../../src/wire/tls/strangers.js';
+import { ConnectionRegistry } from '../../../src/wire/tls/connection-registry.js';
+import { UnauthenticatedConnections } from '../../../src/wire/tls/unauthenticated-connections.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
@@ -14,7 +14,7 @@ function openConnections() {
   const { clock, timers } = time;
   const revocations = new Revocations();
   const audit = new AuditLog(silentLog, timers);
-  const connections = new Connections({
+  const connections = new ConnectionRegistry({
     limits,
     revocations,
     audit,
@@ -23,7 +23,7 @@ function openConnections() {
     timers,
     random: seededRandom(1),
   });
-  timers.every(limits.lookMs, () => connections.retireEnding());
+  timers.every(limits.checkIntervalMs, () => connections.retireExpiring());
   const events: string[] = [];
   const open = (role: string, name: string, lifeMs: number, outgoing = false): void => {
     const notBeforeMs = clock.wallMs();
@@ -77,7 +77,11 @@ describe('an open connection', () => {
 
 function crowd() {
   const time = createVirtualTime();
-  const strangers = new Strangers(limits, time.timers, (address) => address === 'node');
+  const strangers = new UnauthenticatedConnections(
+    limits,
+    time.timers,
+    (address) => address === 'node',
+  );
   const [closed, begun]: [string[], string[]] = [[], []];
   const arrive = (address: string, count: number, speaks = false): void => {
     for (let at = 0; at < count; at++) {
@@ -147,7 +151,7 @@ test.each([1, 1_000])(
     const handshakeMs = 50;
     const time = createVirtualTime();
     const random = seededRandom(addresses);
-    const strangers = new Strangers(limits, time.timers, () => false);
+    const strangers = new UnauthenticatedConnections(limits, time.timers, () => false);
     let connected = 0;
     const attempt = (address: string, failures: number): void => {
       let cancelHandshake: (() => void) | undefined;

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { identityNotes } from '../../../cli/admin/identity-notes.js';
+import { listIdentityWarnings } from '../../../cli/admin/identity-notes.js';
 import { serveMetrics } from '../../../cli/commands/serve/metrics.js';
 import { reportWithoutIdentity, warnOfExposure } from '../../../src/node/exposure.js';
 import { silentLog } from '../../../src/io/ports/log.js';
@@ -28,7 +28,7 @@ describe('a node', () => {
       expect(
         logged.filter((line) => line.includes(`${host}:1 is open to the network`)),
       ).toHaveLength(count);
-      expect(identityNotes([{ id: 'n1', report: { identity } }], 0)).toHaveLength(count);
+      expect(listIdentityWarnings([{ id: 'n1', report: { identity } }], 0)).toHaveLength(count);
     },
   );
 
@@ -60,7 +60,7 @@ describe('a node', () => {
   test('with --insecure says so in log, status and metrics, and counts clients without TLS', async () => {
     await using cluster = await InProcessCluster.start(1, { tls: true, flags: { insecure: true } });
     const report = await askAs('', cluster.node().endpoint, (client) => client.status());
-    expect(identityNotes([{ id: 'n1', report }], 0).join()).toContain(
+    expect(listIdentityWarnings([{ id: 'n1', report }], 0).join()).toContain(
       'without TLS: 1 from 127.0.0.1',
     );
     expect(cluster.log.join()).toContain('started with --insecure');

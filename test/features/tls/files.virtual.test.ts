@@ -7,7 +7,11 @@ import { loadConfig } from '../../../cli/commands/serve/config.js';
 import { parseSetting } from '../../../src/node/settings.js';
 import { connect } from '../../../src/index.js';
 import { isSignedBy } from '../../../src/wire/tls/certificate.js';
-import { endpointsOf, parseIdentity, type Identity } from '../../../src/wire/tls/identity.js';
+import {
+  parseMemberEndpoints,
+  parseIdentity,
+  type Identity,
+} from '../../../src/wire/tls/identity.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
 import { DAY_MS, TestCa } from '../../support/identities.js';
 import { openIdentity } from '../../../cli/options/settings.js';
@@ -78,7 +82,7 @@ describe('the folder of a CA', () => {
       address: 'localhost:4',
       zone: 'a',
     });
-    expect(endpointsOf(read('n4'))).toBe('127.0.0.1:1,[::1]:2,localhost:3,localhost:4');
+    expect(parseMemberEndpoints(read('n4'))).toBe('127.0.0.1:1,[::1]:2,localhost:3,localhost:4');
   });
 
   test('renews what is in the last third of its life, and old and new files trust each other', async () => {
@@ -180,6 +184,6 @@ describe('an identity', () => {
     expect(openIdentity('prod').identity.holder.name).toBe('admin');
     for (const file of [context, fileOf('admin')]) chmodSync(file, 0o644);
     expect(() => openIdentity('prod')).toThrow('other users can read');
-    expect(openIdentity(fileOf('admin')).exposedFile()).toBe(fileOf('admin'));
+    expect(openIdentity(fileOf('admin')).findExposedKeyFile()).toBe(fileOf('admin'));
   });
 });

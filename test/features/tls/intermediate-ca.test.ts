@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { parseIdentity, problemOf } from '../../../src/wire/tls/identity.js';
+import { parseIdentity, findIdentityProblem } from '../../../src/wire/tls/identity.js';
 import { days, TestCa } from '../../support/identities.js';
 import { InProcessCluster } from '../../support/in-process-cluster.js';
 import { askAs } from '../../support/unary-calls.js';
@@ -43,6 +43,6 @@ test('the expired certificate of a renewed CA does no harm in a bundle', async (
   const renewed = await TestCa.ofCompany(root, days(-2, 100), expired);
   const parts = [String(expired.own.certificate), await renewed.identity('node', 'n1')];
   for (const bundle of [parts, parts.toReversed()]) {
-    expect(problemOf(parseIdentity(bundle.join('')), Date.now())).toBeUndefined();
+    expect(findIdentityProblem(parseIdentity(bundle.join('')), Date.now())).toBeUndefined();
   }
 });

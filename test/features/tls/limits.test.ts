@@ -32,7 +32,7 @@ describe('a node serves honest clients while it', () => {
   test('closes all but 64 of 300 sockets that are silent or stall in the handshake', async () => {
     await using cluster = await InProcessCluster.start(1, {
       tls: true,
-      limits: { proveWithinMs: 600_000 },
+      limits: { authenticateWithinMs: 600_000 },
     });
     const sockets = Array.from({ length: 300 }, () => openTcp(cluster.node().endpoint).resume());
     for (const socket of sockets.slice(-10)) socket.write(Buffer.of(0x16, 3, 1));
@@ -67,7 +67,7 @@ describe('a node serves honest clients while it', () => {
   test('tells a client for whose handshake it has no room to come back later', async () => {
     await using cluster = await InProcessCluster.start(1, {
       tls: true,
-      limits: { strangersPerAddress: 1, proveWithinMs: 600_000 },
+      limits: { unauthenticatedPerAddress: 1, authenticateWithinMs: 600_000 },
     });
     await using kv = await connectAs(cluster, 'shop');
     const { endpoint } = cluster.node();

@@ -1,6 +1,6 @@
 import { readFileSync, rmSync } from 'node:fs';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { identityNotes } from '../../../cli/admin/identity-notes.js';
+import { listIdentityWarnings } from '../../../cli/admin/identity-notes.js';
 import { serveMetrics } from '../../../cli/commands/serve/metrics.js';
 import { connect } from '../../../src/index.js';
 import { eventually } from '../../support/eventually.js';
@@ -17,7 +17,7 @@ describe('three nodes under load', () => {
   beforeAll(async () => {
     cluster = await InProcessCluster.start(3, {
       tls: true,
-      limits: { lookMs: 25, retireWithinMs: 300, retireGraceMs: 500, recheckMs: 1_000 },
+      limits: { checkIntervalMs: 25, retireWithinMs: 300, retireGraceMs: 500, recheckMs: 1_000 },
     });
     const identity = cluster.write('shop', await cluster.ca.identity('writer', 'shop'));
     load = new Load(
@@ -38,7 +38,7 @@ describe('three nodes under load', () => {
   });
 
   const notesOf = async (id: string) =>
-    identityNotes([{ id, report: await cluster.node(id).status() }], Date.now()).join('\n');
+    listIdentityWarnings([{ id, report: await cluster.node(id).status() }], Date.now()).join('\n');
   const health = (service: '' | 'quorate.v1.identity') =>
     askAs(cluster.fileOf('n3'), cluster.node().endpoint, (client) => client.health(service));
 

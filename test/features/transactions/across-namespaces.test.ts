@@ -1,10 +1,10 @@
 import { expect, expectTypeOf, test } from 'vitest';
 import { json, type Entry, type Kv } from '../../../src/index.js';
 import { all, upTo } from '../../support/shared-store.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
-function scene(play: (kv: Kv<string>, stage: Stage) => Promise<void>): () => Promise<void> {
-  return () => onStage(3, {}, async (stage) => play(await stage.connect(), stage));
+function scene(play: (kv: Kv<string>, sim: SimCluster) => Promise<void>): () => Promise<void> {
+  return () => withSimCluster(3, {}, async (sim) => play(await sim.connect(), sim));
 }
 
 test(
@@ -32,7 +32,7 @@ test(
 
 test(
   'keys of several types, a job and an event commit together or not at all',
-  scene(async (kv, stage) => {
+  scene(async (kv, sim) => {
     const stock = kv.namespace('stock/').withCodec(json<number>());
     const [mails, sales] = [kv.queue<{ to: string }>('mail'), kv.stream<number>('sales')];
     const mail = { to: 'ada' };
@@ -52,13 +52,13 @@ test(
       expectTypeOf(again.found?.value).toEqualTypeOf<string | number | undefined>();
     const sent: unknown[] = [];
     mails.work((data) => sent.push(data));
-    await stage.sleep(500);
+    await sim.sleep(500);
     expect([await kv.get('order'), sent, await sales.length()]).toEqual([
       'lamp',
       [{ to: 'ada' }],
       1,
     ]);
-    const other = await stage.connect();
+    const other = await sim.connect();
     expect(() => tx.in(other)).toThrow('kv:');
     expect(() => tx.add(other.queue('mail'), 1)).toThrow('another connection');
     expect(() => tx.add('mail' as never, 1)).toThrow('kv.queue(name)');
@@ -67,8 +67,8 @@ test(
 
 test(
   'concurrent transactions all append, and add one job for each id',
-  scene(async (kv, stage) => {
-    const clients = [kv, await stage.connect(), await stage.connect()];
+  scene(async (kv, sim) => {
+    const clients = [kv, await sim.connect(), await sim.connect()];
     const results = await Promise.all(
       upTo(30).map((n) => {
         const one = clients[n % 3] as Kv<string>;

@@ -1,19 +1,19 @@
 import { expect, test } from 'vitest';
 import { PendingCommit } from '../../../src/client/transactions/callback/pending-commit.js';
-import { NO_BYTES, onStage } from '../../sim/world/stage.js';
+import { NO_BYTES, withSimCluster } from '../../sim/world/sim-cluster.js';
 import { around } from './interference.js';
 import { RecordedCallbacks } from './recorded-callbacks.js';
 
 /** Two connections run readers and writers whose keys overlap. Returns the laws that they break. */
 function brokenLaws(): Promise<string[]> {
-  return onStage(3, {}, async (stage) => {
-    const clients = [await stage.connect(), await stage.connect()];
+  return withSimCluster(3, {}, async (sim) => {
+    const clients = [await sim.connect(), await sim.connect()];
     const log = new RecordedCallbacks();
     const plans = [
-      { reads: ['b', 'a'], writes: ['a'], pause: () => stage.sleep(5) },
-      { reads: ['a', 'b'], writes: ['b'], pause: () => stage.sleep(5) },
+      { reads: ['b', 'a'], writes: ['a'], pause: () => sim.sleep(5) },
+      { reads: ['a', 'b'], writes: ['b'], pause: () => sim.sleep(5) },
       { reads: ['c', 'd'], writes: ['c', 'd'] },
-      { reads: ['c', 'd'], writes: [], pause: () => stage.sleep(60) },
+      { reads: ['c', 'd'], writes: [], pause: () => sim.sleep(60) },
       { reads: ['d', 'c'], writes: ['c'], throws: true },
       { reads: ['d', 'c'], writes: ['d'] },
     ];
@@ -33,15 +33,15 @@ test('transactions with callbacks are strictly serializable', async () => {
 });
 
 test.each<[string, () => void]>([
-  ['never runs a callback again', () => around(PendingCommit, 'agreesWith', () => true)],
+  ['never runs a callback again', () => around(PendingCommit, 'matchesReads', () => true)],
   [
     'does not validate reads without a commit',
-    () => around(PendingCommit, 'isCurrent', async () => true),
+    () => around(PendingCommit, 'validateReads', async () => true),
   ],
   [
     'checks only the keys that it writes',
     () =>
-      around(PendingCommit, 'parts', (parts) =>
+      around(PendingCommit, 'buildItems', (parts) =>
         parts().map((part) => (part.write ? part : { ...part, expect: NO_BYTES })),
       ),
   ],

@@ -8,16 +8,16 @@ import {
   type TransactionContext,
   type TransactionWrites,
 } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { all, HOUR_MS, INVALID, upTo } from '../../support/shared-store.js';
 import { around, beforeDecision, losingAnswer, refusals, withoutHedging } from './interference.js';
 
 type Tx = TransactionContext<number>;
 
-const numbers = async (stage: Stage) => (await stage.connect()).withCodec(json<number>());
+const numbers = async (sim: SimCluster) => (await sim.connect()).withCodec(json<number>());
 
-function scene(play: (kv: Kv<number>, stage: Stage) => Promise<void>): () => Promise<void> {
-  return () => onStage(3, {}, async (stage) => play(await numbers(stage), stage));
+function scene(play: (kv: Kv<number>, sim: SimCluster) => Promise<void>): () => Promise<void> {
+  return () => withSimCluster(3, {}, async (sim) => play(await numbers(sim), sim));
 }
 
 async function increment(tx: Tx, key = 'n'): Promise<number> {
@@ -69,8 +69,8 @@ describe('a transaction', () => {
 
   test(
     'commits 32 keys with 1 MiB of values, but not one byte more',
-    scene(async (_, stage) => {
-      const texts = await stage.connect();
+    scene(async (_, sim) => {
+      const texts = await sim.connect();
       const run = (extra: string) =>
         texts.transaction(async (tx) => {
           await tx.getMany(keys(32));
@@ -99,8 +99,8 @@ describe('a transaction', () => {
 
   test(
     'runs again if a key that it found absent has appeared',
-    scene(async (kv, stage) => {
-      const other = await numbers(stage);
+    scene(async (kv, sim) => {
+      const other = await numbers(sim);
       const seen: unknown[] = [];
       await kv.transaction(async (tx) => {
         seen.push(await tx.get('rival'));
@@ -112,8 +112,8 @@ describe('a transaction', () => {
   );
 
   test.each(['returns', 'throws'])('that %s after inconsistent reads runs again', (ending) =>
-    scene(async (kv, stage) => {
-      const other = await numbers(stage);
+    scene(async (kv, sim) => {
+      const other = await numbers(sim);
       await other.atomic(['a', 'b'], () => [10, 0]);
       const totals: number[] = [];
       const total = await kv.transaction(async (tx) => {
@@ -211,11 +211,11 @@ describe('after the response to a commit is lost, a transaction', () => {
     ['before', 'INTERNAL', 5_000],
     ['at', 'UNAVAILABLE', 400],
   ] as const)('learns %s its deadline that it has committed', (when, code, timeoutMs) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       withoutHedging();
       const gate = losingAnswer(code);
       const committing = kv.transaction(increment, { timeoutMs });
-      await stage.until(() => gate.isReached);
+      await sim.until(() => gate.isReached);
       if (when === 'before') gate.open();
       expect(await committing).toBe(1);
       expect(await kv.get('n')).toBe(1);
@@ -224,7 +224,7 @@ describe('after the response to a commit is lost, a transaction', () => {
 
   test(
     'stops a commit that is still undecided at its deadline, and says so',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       withoutHedging();
       const gate = beforeDecision();
       await expect(kv.transaction(increment, { timeoutMs: 400 })).rejects.toMatchObject({
@@ -232,21 +232,21 @@ describe('after the response to a commit is lost, a transaction', () => {
         outcome: 'none',
       });
       gate.open();
-      await stage.sleep(200);
+      await sim.sleep(200);
       expect(await kv.get('n', { consistency: 'LINEARIZABLE' })).toBeUndefined();
     }),
   );
 
   test(
     'does not take the word of a cluster that has replaced the one it was sent to',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       withoutHedging();
       const [gate, commits] = [beforeDecision(), countCommits()];
       const committing = kv.transaction(increment).catch((error) => error);
-      await stage.until(() => gate.isReached);
+      await sim.until(() => gate.isReached);
       const { map, window } = transactorOf(kv).parts.connection;
       vi.spyOn(map, 'identity', 'get').mockReturnValue('another');
-      for (const operation of window.all()) operation.clusterReplaced();
+      for (const operation of window.all()) operation.onClusterReplaced();
       expect(await committing).toMatchObject({ code: 'WRONG_CLUSTER', outcome: 'unknown' });
       expect(commits.count).toBe(1);
     }),
@@ -254,11 +254,11 @@ describe('after the response to a commit is lost, a transaction', () => {
 
   test(
     'reports an unknown outcome with a request ID if no node can tell',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       withoutHedging();
       const gate = losingAnswer();
       const committing = kv.transaction(increment, { timeoutMs: 400 }).catch((error) => error);
-      await stage.until(() => gate.isReached);
+      await sim.until(() => gate.isReached);
       const refusing = refusals();
       for (const node of ['n1', 'n2', 'n3']) refusing.all.add(`${node} decision`);
       const { outcome, requestId } = await committing;
@@ -271,9 +271,9 @@ describe('after the response to a commit is lost, a transaction', () => {
 describe('on a hot key', () => {
   test(
     'all transactions of several connections commit once, and those that wait share commits',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const commits = countCommits();
-      const clients = [kv, await numbers(stage), await numbers(stage)];
+      const clients = [kv, await numbers(sim), await numbers(sim)];
       const issued = await Promise.all(
         upTo(48).map((caller) => {
           const client = clients[caller % 3] as Kv<number>;
@@ -293,8 +293,8 @@ describe('on a hot key', () => {
 
   test(
     'a connection that has won a conflict lets others commit before it continues',
-    scene(async (_, stage) => {
-      const clients = await Promise.all(upTo(4).map(() => numbers(stage)));
+    scene(async (_, sim) => {
+      const clients = await Promise.all(upTo(4).map(() => numbers(sim)));
       const winners: number[] = [];
       await Promise.all(
         clients.map(async (kv, client) => {
@@ -345,7 +345,7 @@ describe('on a hot key', () => {
       (tx, run) => increment(tx, run > 1 ? 'a' : 'n'),
     ],
   ])('%s with a slow callback does not starve behind atomic', (_name, body) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       let isDone = false;
       const busy = (async () => {
         // oxlint-disable-next-line no-unmodified-loop-condition -- it is set below
@@ -355,7 +355,7 @@ describe('on a hot key', () => {
       await kv.transaction(async (tx) => {
         await body(tx, ++runs);
         if (runs === 1) await kv.put('n', 5);
-        await stage.sleep(40);
+        await sim.sleep(40);
       });
       isDone = true;
       await busy;
@@ -365,7 +365,7 @@ describe('on a hot key', () => {
 
   test(
     'callbacks that read a common key run at the same time, and once each',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const everyRun = upTo(8);
       const started: number[] = [];
       await Promise.all(
@@ -373,7 +373,7 @@ describe('on a hot key', () => {
           kv.transaction(async (tx) => {
             await tx.get('settings');
             started.push(caller);
-            await stage.until(() => started.length >= 8);
+            await sim.until(() => started.length >= 8);
             await increment(tx, `own/${caller}`);
           }),
         ),

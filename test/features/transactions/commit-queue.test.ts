@@ -1,12 +1,12 @@
 import { expect, test } from 'vitest';
-import type { Context } from '../../../src/coordinator/context.js';
+import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from '../../../src/coordinator/in-flight.js';
 import { CommitQueue } from '../../../src/coordinator/transactions/commit-queue.js';
-import { StepwiseRequest } from '../../../src/coordinator/transactions/stepwise-request.js';
+import { MultiStepRequest } from '../../../src/coordinator/transactions/multi-step-request.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
-import { FIRST_COMMITS } from '../../../src/core/load/tuning.js';
-import type { Part } from '../../../src/core/transactions/transaction.js';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { INITIAL_COMMIT_WINDOW } from '../../../src/core/load/tuning.js';
+import type { TransactionItem } from '../../../src/core/transactions/transaction.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { sleep } from '../../../src/io/ports/timers.js';
 import { getOf } from '../../unit/coordinator/fixture.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
@@ -18,13 +18,21 @@ function createQueue(timeoutMs: number, areSilent = false) {
   const route = { peers: [{ local: true }, ...[0, 1].map(() => ({ isAvoided: () => areSilent }))] };
   const members = [{ isAvoided: () => false }];
   const routes = () => ({ members, routes: Array.from({ length: PARTITIONS }, () => route) });
-  const context = { clock, timers, inFlight, routes, counters: { shed: 0 } } as unknown as Context;
+  const context = {
+    clock,
+    timers,
+    inFlight,
+    routes,
+    counters: { shed: 0 },
+  } as unknown as CoordinatorContext;
   const queue = new CommitQueue(context);
   const offer = (keys: string, commit: () => Promise<unknown>) => {
     const operation = getOf(keys, { deadlineMs: clock.monotonicMs() + timeoutMs });
-    const parts = keys.split(' ').map((key) => ({ key: Buffer.from(key) }) as unknown as Part);
-    const request = new StepwiseRequest(context, operation);
-    void request.run(() => queue.run(request, parts, () => commit().then(() => SUCCEEDED)));
+    const parts = keys
+      .split(' ')
+      .map((key) => ({ key: Buffer.from(key) }) as unknown as TransactionItem);
+    const request = new MultiStepRequest(context, operation);
+    void request.run(() => queue.run(request, parts, () => commit().then(() => SUCCESS_RESPONSE)));
     return { request, answers: operation.answers };
   };
   return { time, offer, members };
@@ -66,7 +74,7 @@ test('a commit that has waited for a key gets a permit before those that came la
   for (let n = 0; n < 100; n++) begin(`${n}`, 20);
   await time.advance(500);
   // The first commit has freed its own permit and added one before it releases its key.
-  expect(begun.indexOf('a b')).toBe(FIRST_COMMITS + 2);
+  expect(begun.indexOf('a b')).toBe(INITIAL_COMMIT_WINDOW + 2);
 });
 
 test('a commit that is stuck holds up the next one for a second', async () => {
@@ -86,7 +94,7 @@ test('a cancelled commit gives up its place, or its wait for one', async () => {
   expect(last.answers).toEqual([]);
   for (const { request } of stuck.toReversed()) request.cancel();
   await time.runReady();
-  expect(last.answers).toEqual([SUCCEEDED]);
+  expect(last.answers).toEqual([SUCCESS_RESPONSE]);
 });
 
 test('at five times its capacity a node keeps its rate of commits, and none times out', async () => {
@@ -147,7 +155,7 @@ test('commits whose replicas are silent make room for others', async () => {
   for (let n = 0; n < 100; n++) offer(`${n}`, () => new Promise(() => {}));
   const last = offer('last', async () => {});
   await time.advance(600);
-  expect(last.answers).toEqual([SUCCEEDED]);
+  expect(last.answers).toEqual([SUCCESS_RESPONSE]);
 });
 
 test('commits keep their permits if all peers are silent, because this node may be the cause', async () => {

@@ -1,14 +1,14 @@
 import { describe, expect, test } from 'vitest';
-import type { Context } from '../../../src/coordinator/context.js';
+import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
 import type { Operation } from '../../../src/coordinator/request.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
 import { KeyCalls } from '../../../src/coordinator/transactions/key-calls.js';
-import { StepwiseRequest } from '../../../src/coordinator/transactions/stepwise-request.js';
+import { MultiStepRequest } from '../../../src/coordinator/transactions/multi-step-request.js';
 import { KvError } from '../../../src/core/errors.js';
 import { DELETE_DECISIONS_MS } from '../../../src/core/load/tuning.js';
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import {
   compareVersions,
   encodeVersion,
@@ -22,12 +22,12 @@ import {
   type Decision,
 } from '../../../src/core/transactions/decision.js';
 import { encodeIntent } from '../../../src/core/transactions/intent.js';
-import { decodeFound, type Part } from '../../../src/core/transactions/transaction.js';
-import { PLAIN, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { decodeFound, type TransactionItem } from '../../../src/core/transactions/transaction.js';
+import { DEFAULT_CALL_OPTIONS, type NodeResponse } from '../../../src/io/messages/link.js';
 import { bytes, NO_BYTES, recordAt, versionAt } from '../../unit/coordinator/fixture.js';
 import { ScriptedCluster } from '../../unit/coordinator/scripted-cluster.js';
 
-const PARTS: readonly Part[] = [
+const PARTS: readonly TransactionItem[] = [
   { key: bytes('a'), expect: NO_BYTES, write: { kind: 'delete' } },
   { key: bytes('b'), expect: NO_BYTES, write: { kind: 'put', value: bytes('new') } },
   { key: bytes('c'), expect: NO_BYTES, write: undefined },
@@ -51,7 +51,7 @@ async function commit(script: Script) {
   const { clock } = cluster.context;
   const horizon = script.horizonMs === undefined ? ZERO_VERSION : versionAt(script.horizonMs);
   let jumpedMs = 0;
-  const context: Context = {
+  const context: CoordinatorContext = {
     ...cluster.context,
     maxDriftMs: MAX_DRIFT_MS,
     clock: { monotonicMs: () => clock.monotonicMs(), wallMs: () => clock.wallMs() + jumpedMs },
@@ -75,7 +75,13 @@ async function commit(script: Script) {
     }
     if (step.kind === 'decide') {
       steps.push(isDeleted(step.proposed) ? 'delete' : `propose ${step.proposed.kind}${how}`);
-      const prepared = { record: undefined, horizon, ballot: versionAt(1), nowMs: 0, reachMs: 0 };
+      const prepared = {
+        record: undefined,
+        horizon,
+        ballot: versionAt(1),
+        nowMs: 0,
+        maxAcceptedWallMs: 0,
+      };
       return proposeDecision(
         key,
         { ...step, proposed: script.earlierDecision ?? step.proposed },
@@ -86,22 +92,22 @@ async function commit(script: Script) {
       steps.push(kind === 'committed' ? `apply ${name}${how}` : `drop ${name}`);
     return undefined;
   };
-  const answers: NodeAnswer[] = [];
+  const answers: NodeResponse[] = [];
   const operation: Operation = {
     kind: 'commit',
     key: bytes('a'),
     record: recordAt('a', '', -1),
-    options: { ...PLAIN, level: 'LINEARIZABLE' },
+    options: { ...DEFAULT_CALL_OPTIONS, level: 'LINEARIZABLE' },
     deadlineMs: clock.monotonicMs() + 1_000,
     fresh: !script.isRetry,
-    onAnswer: (answer) => void answers.push(answer),
+    onResponse: (answer) => void answers.push(answer),
   };
-  const request = new StepwiseRequest(context, operation);
+  const request = new MultiStepRequest(context, operation);
   const commits = new Commits(context, calls, new Decisions(context, calls));
-  await request.run(() => commits.commit(request, { parts: PARTS, startedWallMs: 0 }));
+  await request.run(() => commits.commit(request, { items: PARTS, startedWallMs: 0 }));
   await cluster.time.advance(2 * DELETE_DECISIONS_MS);
   expect(answers).toHaveLength(1);
-  return { answer: answers[0] as NodeAnswer, steps: steps.join(', '), counts: commits.counts };
+  return { answer: answers[0] as NodeResponse, steps: steps.join(', '), counts: commits.counts };
 }
 
 describe('an attempt that places all its intents', () => {
@@ -109,7 +115,7 @@ describe('an attempt that places all its intents', () => {
     'commits above the highest ballot, which is on key %s',
     async (key) => {
       const { answer } = await commit({ keys: { [key]: 300 } });
-      expect(answer).toMatchObject({ result: ANSWERED.applied });
+      expect(answer).toMatchObject({ result: RESULT_CODES.applied });
       const version = readVersion(answer.version as Uint8Array, 0);
       expect(compareVersions(version, versionAt(300))).toBeGreaterThan(0);
     },
@@ -126,7 +132,7 @@ describe('an attempt that places all its intents', () => {
     'drops them if the transaction is already decided as %j',
     async (earlierDecision) => {
       expect(await commit({ earlierDecision, isRetry: true })).toMatchObject({
-        answer: { result: ANSWERED.never },
+        answer: { result: RESULT_CODES.never },
         steps: 'propose applied with prepare, drop a, drop b, drop c',
         counts: { committed: 0, lost: 0, aborted: 1 },
       });
@@ -134,8 +140,10 @@ describe('an attempt that places all its intents', () => {
   );
 
   test('aborts if the clock has jumped by more than the allowed drift', async () => {
-    expect((await commit({ clockJumpMs: MAX_DRIFT_MS })).answer.result).toBe(ANSWERED.applied);
-    expect((await commit({ clockJumpMs: MAX_DRIFT_MS + 1 })).answer.result).toBe(ANSWERED.never);
+    expect((await commit({ clockJumpMs: MAX_DRIFT_MS })).answer.result).toBe(RESULT_CODES.applied);
+    expect((await commit({ clockJumpMs: MAX_DRIFT_MS + 1 })).answer.result).toBe(
+      RESULT_CODES.never,
+    );
   });
 
   test('aborts if its caller has been told that it had no effect', async () => {
@@ -148,7 +156,7 @@ describe('an attempt that places all its intents', () => {
   test('ignores a horizon above its id only if it is fresh and the horizon is in the future', async () => {
     const horizonMs = MAX_DRIFT_MS + 1;
     const forgotten = { code: 'REFUSED', outcome: 'unknown' };
-    expect((await commit({ horizonMs })).answer.result).toBe(ANSWERED.applied);
+    expect((await commit({ horizonMs })).answer.result).toBe(RESULT_CODES.applied);
     expect((await commit({ horizonMs, isRetry: true })).answer).toMatchObject(forgotten);
     expect((await commit({ horizonMs: MAX_DRIFT_MS })).answer).toMatchObject(forgotten);
   });
@@ -159,7 +167,7 @@ describe('an attempt that cannot place an intent', () => {
     const { answer, steps, counts } = await commit({
       keys: { a: 'error', b: 'check-failed', c: 'check-failed' },
     });
-    expect(answer.result).toBe(ANSWERED.lost);
+    expect(answer.result).toBe(RESULT_CODES.lost);
     expect(decodeFound(answer.record)).toEqual([undefined, recordAt('b', 'other', 0), undefined]);
     expect(steps).toBe('drop a, propose aborted with prepare');
     expect(counts).toEqual({ committed: 0, lost: 1, aborted: 0 });
@@ -175,7 +183,7 @@ describe('an attempt that cannot place an intent', () => {
   test('reports success if an earlier attempt has committed', async () => {
     const earlierDecision = { kind: 'applied', version: versionAt(7), keys: [] } as const;
     expect(await commit({ keys: { a: 'check-failed' }, earlierDecision })).toMatchObject({
-      answer: { result: ANSWERED.applied, version: encodeVersion(versionAt(7)) },
+      answer: { result: RESULT_CODES.applied, version: encodeVersion(versionAt(7)) },
       steps: 'drop b, drop c, propose aborted with prepare',
     });
   });

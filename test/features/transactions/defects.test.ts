@@ -1,6 +1,6 @@
 import { describe, expect, test, vi } from 'vitest';
 import type { Kv } from '../../../src/client/kv.js';
-import { coordinatorsOf } from '../../../src/client/routing/coordinators.js';
+import { computeCoordinatorOrder } from '../../../src/client/routing/coordinator-order.js';
 import { Round } from '../../../src/coordinator/paxos/round.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 import { Decisions } from '../../../src/coordinator/transactions/decisions.js';
@@ -16,11 +16,11 @@ import {
 } from '../../../src/core/transactions/decision.js';
 import { CoveredIntents } from '../../../src/maintenance/bootstrap/covered-intents.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
-import { HeldMoment } from '../../../src/replica/snapshots/held-moment.js';
+import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { SimBackups } from '../backup/sim-backups.js';
 import { SortedEntries } from '../../sim/world/sorted-entries.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import {
   afterDecision,
   around,
@@ -46,10 +46,10 @@ class Play {
   readonly backups: SimBackups;
 
   constructor(
-    readonly stage: Stage,
+    readonly sim: SimCluster,
     readonly kv: Kv<string>,
   ) {
-    this.backups = new SimBackups(stage.world);
+    this.backups = new SimBackups(sim.world);
   }
 
   async stopped(
@@ -63,7 +63,7 @@ class Play {
       new Map(checks.map((key) => [key, undefined])),
       writes,
     );
-    await this.stage.until(() => gate.isReached);
+    await this.sim.until(() => gate.isReached);
     await meanwhile();
     this.heal();
     gate.open();
@@ -82,14 +82,14 @@ class Play {
 
   /** Writes `a` with a later stamp than that of its intent. */
   async intrude(): Promise<void> {
-    await this.stage.sleep(150);
+    await this.sim.sleep(150);
     await this.log.put(this.kv, 'a', 'QUORUM');
     await this.readBoth();
   }
 
   /** Leaves a plain write on n3 alone, which has missed the intent. */
   async cover(key: string): Promise<void> {
-    await this.stage.sleep(150);
+    await this.sim.sleep(150);
     this.heal();
     await this.log.put(this.kv, key, 'ONE');
   }
@@ -108,7 +108,7 @@ function withFastClock(): void {
 interface Case {
   readonly defect: string;
   readonly law: Law;
-  plant(stage: Stage): unknown;
+  plant(sim: SimCluster): unknown;
   scene(play: Play): Promise<void>;
 }
 
@@ -117,11 +117,11 @@ const CASES: readonly Case[] = [
     defect: 'a backup has the old value of each intent',
     law: 'atomic-backup',
     plant: () =>
-      around(HeldMoment, 'complete', (complete, [keys]) =>
+      around(ReplicaSnapshot, 'complete', (complete, [keys]) =>
         complete(keys, async () => ({ kind: 'aborted' })),
       ),
     scene: (play) =>
-      play.stopped(halfApplied(), async () => play.backups.take(await play.stage.connect())),
+      play.stopped(halfApplied(), async () => play.backups.take(await play.sim.connect())),
   },
   {
     defect: 'plain writes replace an intent',
@@ -171,7 +171,7 @@ const CASES: readonly Case[] = [
       }),
     scene(play) {
       withoutEarlyResolution();
-      const forget = () => play.stage.sleep(FORGOTTEN_MS).then(() => play.readBoth());
+      const forget = () => play.sim.sleep(FORGOTTEN_MS).then(() => play.readBoth());
       return play.stopped(halfApplied(), forget);
     },
   },
@@ -196,11 +196,11 @@ const CASES: readonly Case[] = [
   {
     defect: 'a commit is answered before it is applied',
     law: 'commits-visible',
-    plant: (stage) =>
+    plant: (sim) =>
       around(
         Commits,
         'resolveIntents',
-        async (resolve, given) => void stage.sleep(50).then(() => resolve(...given)),
+        async (resolve, given) => void sim.sleep(50).then(() => resolve(...given)),
       ),
     async scene({ log, kv }) {
       await log.commit(kv, new Map(), ['a', 'b']);
@@ -219,7 +219,7 @@ const CASES: readonly Case[] = [
       }),
     // The retry comes after the decision is deleted.
     scene: (play) =>
-      play.stopped(losingAnswer(), () => play.stage.sleep(100).then(() => play.readBoth()), []),
+      play.stopped(losingAnswer(), () => play.sim.sleep(100).then(() => play.readBoth()), []),
   },
   {
     defect: 'a read takes an intent for the old value',
@@ -248,9 +248,9 @@ const CASES: readonly Case[] = [
       await play.stopped(halfApplied(), async () => {
         await play.log.get(play.kv, 'a');
         reading = play.log.get(play.kv, 'b');
-        await play.stage.until(() => looking.isReached);
+        await play.sim.until(() => looking.isReached);
       });
-      await play.stage.sleep(FORGOTTEN_MS);
+      await play.sim.sleep(FORGOTTEN_MS);
       looking.open();
       await reading;
     },
@@ -262,14 +262,14 @@ const CASES: readonly Case[] = [
       around(Commits, 'finish', (finish, [key, decision, scope]) =>
         finish(key, decision.kind === 'forgotten' ? ABORTED : decision, scope),
       ),
-    scene: (play) => play.stopped(losingAnswer(), () => play.stage.sleep(FORGOTTEN_MS)),
+    scene: (play) => play.stopped(losingAnswer(), () => play.sim.sleep(FORGOTTEN_MS)),
   },
   {
     defect: 'a decision is believed before it is chosen',
     law: 'atomic-commit',
-    plant: (stage) =>
+    plant: (sim) =>
       around(Decisions, 'read', async (_, [key]) =>
-        decodeDecision(key, stage.machine('n1').disk.holds(recordKey(key))),
+        decodeDecision(key, sim.machine('n1').disk.holds(recordKey(key))),
       ),
     async scene(play) {
       play.refusing.all.add('n2 decision').add('n3 decision');
@@ -279,7 +279,7 @@ const CASES: readonly Case[] = [
         play.heal();
         play.refusing.all.add('n1 decision');
         gate.open();
-        await play.stage.sleep(200);
+        await play.sim.sleep(200);
       });
     },
   },
@@ -299,15 +299,15 @@ const CASES: readonly Case[] = [
   {
     defect: 'values get a new ballot without a prepare',
     law: 'serializable',
-    plant: (stage) =>
+    plant: (sim) =>
       around(KeyCalls, 'round', (round, [key, options, scope]) => {
-        const firstBallot = options.base && { ...options.above, wallMs: stage.wallMs };
+        const firstBallot = options.base && { ...options.above, wallMs: sim.wallMs };
         return round(key, firstBallot ? { ...options, firstBallot } : options, scope);
       }),
     scene: (play) =>
       play.stopped(halfApplied(), async () => {
         await play.log.put(play.kv, 'b', 'LINEARIZABLE');
-        await play.stage.sleep(300);
+        await play.sim.sleep(300);
       }),
   },
   {
@@ -330,22 +330,22 @@ const CASES: readonly Case[] = [
   {
     defect: 'a rebuild takes the newest record alone',
     law: 'serializable',
-    plant: () => around(CoveredIntents, 'records', async () => []),
+    plant: () => around(CoveredIntents, 'buildMergedRecords', async () => []),
     async scene(play) {
-      const { stage, kv } = play;
+      const { sim, kv } = play;
       withFastClock();
       const gate = afterDecision();
       play.refusing.all.add('n3 b');
-      const [order] = coordinatorsOf(createPlacement(kv.cluster().members, 3));
+      const [order] = computeCoordinatorOrder(createPlacement(kv.cluster().members, 3));
       const [kept, lost] = order?.[0] === 0 ? ['n1', 'n2'] : ['n2', 'n1'];
       await play.stopped(gate, async () => {
         await play.cover('b');
-        const machine = stage.machine(lost);
+        const machine = sim.machine(lost);
         machine.crash(true);
         machine.disk.restore(new SortedEntries(), 'intact');
         machine.start();
-        await stage.until(() => machine.node?.replica.connected === true);
-        await stage.sleep(1_000);
+        await sim.until(() => machine.node?.replica.connected === true);
+        await sim.sleep(1_000);
         play.refusing.all.add(`${kept} b`);
         await play.readBoth();
       });
@@ -355,10 +355,10 @@ const CASES: readonly Case[] = [
 
 function brokenLaws(one: Case, isPlanted: boolean): Promise<string[]> {
   const tempo = { horizonLagMs: 1_500, horizonEveryMs: 300, antiEntropyMs: 3_600_000 };
-  return onStage(3, tempo, async (stage) => {
+  return withSimCluster(3, tempo, async (sim) => {
     withoutSettling();
-    if (isPlanted) one.plant(stage);
-    const play = new Play(stage, (await stage.connect()).with({ timeoutMs: 40_000 }));
+    if (isPlanted) one.plant(sim);
+    const play = new Play(sim, (await sim.connect()).with({ timeoutMs: 40_000 }));
     await one.scene(play);
     return play.log.judge(play.backups.taken).map(({ law }) => law);
   });

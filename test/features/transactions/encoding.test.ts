@@ -15,31 +15,35 @@ import {
   type Decision,
 } from '../../../src/core/transactions/decision.js';
 import {
-  checkParts,
+  checkItems,
   decodeTransaction,
   encodeTransaction,
   MAX_TRANSACTION_BYTES,
   MAX_TRANSACTION_KEYS,
-  type Part,
+  type TransactionItem,
   type PutWrite,
 } from '../../../src/core/transactions/transaction.js';
 import { bytes, NO_BYTES, recordAt, versionAt } from '../../unit/coordinator/fixture.js';
 
 const KEY = bytes('k');
 const TIME = encodeUint48(7);
-const read = (key: string): Part => ({ key: bytes(key), expect: NO_BYTES, write: undefined });
+const read = (key: string): TransactionItem => ({
+  key: bytes(key),
+  expect: NO_BYTES,
+  write: undefined,
+});
 const readMany = (length: number) => Array.from({ length }, (_, at) => read(`r${at}`));
-const put = (key: string, fields: Partial<PutWrite> = {}): Part => ({
+const put = (key: string, fields: Partial<PutWrite> = {}): TransactionItem => ({
   ...read(key),
   write: { kind: 'put', value: bytes('v'), ...fields },
 });
-const check = (key: string, length: number): Part => ({
+const check = (key: string, length: number): TransactionItem => ({
   ...read(key),
   expect: encodeExpectation({ kind: 'value', value: Buffer.alloc(length) }),
 });
 
 test('a transaction of the most keys, with every kind of part, survives encoding', () => {
-  const parts: Part[] = [
+  const items: TransactionItem[] = [
     put('k'),
     put('empty', { value: NO_BYTES }),
     put('ttl', { ttlMs: 5 }),
@@ -47,7 +51,7 @@ test('a transaction of the most keys, with every kind of part, survives encoding
     { ...check('gone', 3), write: { kind: 'delete' } },
     ...readMany(MAX_TRANSACTION_KEYS - 5),
   ];
-  const body = { startedWallMs: 7, parts };
+  const body = { startedWallMs: 7, items };
   const record = encodeTransaction(versionAt(0), body);
   expect(decodeTransaction(KEY, record)).toEqual(body);
   record[0] = ~(record[0] as number);
@@ -75,7 +79,7 @@ test('a list that is too long or cut inside an item yields nothing', () => {
   ]).toEqual([[], [], []]);
 });
 
-test.each<[string, (excess: number) => Part[]]>([
+test.each<[string, (excess: number) => TransactionItem[]]>([
   ['0 keys', (excess) => readMany(1 - excess)],
   ['33 keys', (excess) => readMany(MAX_TRANSACTION_KEYS + excess)],
   ['key:', (excess) => [read('k'.repeat(DEFAULT_LIMITS.maxKeyBytes + excess))]],
@@ -94,8 +98,8 @@ test.each<[string, (excess: number) => Part[]]>([
   ],
   ['in all', (excess) => [put('a'), check('b', excess), check('c', MAX_TRANSACTION_BYTES)]],
 ])('parts are accepted at a limit, and refused beyond it with "%s"', (message, createParts) => {
-  expect(checkParts(createParts(0), 7, DEFAULT_LIMITS)).toBeUndefined();
-  expect(checkParts(createParts(1), 7, DEFAULT_LIMITS)?.message).toContain(message);
+  expect(checkItems(createParts(0), 7, DEFAULT_LIMITS)).toBeUndefined();
+  expect(checkItems(createParts(1), 7, DEFAULT_LIMITS)?.message).toContain(message);
 });
 
 const DECISION_KEY = decisionKey(KEY, versionAt(0));
@@ -105,7 +109,7 @@ const PREPARED = {
   horizon: ZERO_VERSION,
   ballot: versionAt(20),
   nowMs: 0,
-  reachMs: 0,
+  maxAcceptedWallMs: 0,
 };
 
 test('a decision key has both the prefix and the length', () => {

@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest';
 import { COMMIT_WINDOW } from '../../../src/core/load/tuning.js';
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { Kv } from '../../../src/index.js';
-import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { SUCCESS_RESPONSE, type NodeResponse } from '../../../src/io/messages/link.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { upTo } from '../../support/shared-store.js';
 import { FakeCluster, type Behaviour } from '../../unit/client/fake-cluster.js';
 import { withoutGuards } from './interference.js';
@@ -18,14 +18,18 @@ function delayed(n: number): Behaviour {
 }
 
 describe('a transaction keeps its position among the commits of its connection', () => {
-  const APPLIED = { ...SUCCEEDED, result: ANSWERED.applied, version: encodeVersion(ZERO_VERSION) };
-  const ABORTED = { ...SUCCEEDED, result: ANSWERED.never };
+  const APPLIED = {
+    ...SUCCESS_RESPONSE,
+    result: RESULT_CODES.applied,
+    version: encodeVersion(ZERO_VERSION),
+  };
+  const ABORTED = { ...SUCCESS_RESPONSE, result: RESULT_CODES.never };
 
   /**
    * Begins `early`, and then a backlog of other transactions. The node ends one commit every 10 ms,
    * the first with `response`. Returns the first keys of the commits that are sent meanwhile.
    */
-  async function sentAfter(early: string[][], response: NodeAnswer): Promise<string[]> {
+  async function sentAfter(early: string[][], response: NodeResponse): Promise<string[]> {
     const cluster = new FakeCluster(1, 1);
     const kv = await cluster.connect();
     const node = cluster.node('n1');
@@ -52,12 +56,12 @@ describe('a transaction keeps its position among the commits of its connection',
 });
 
 /** Plays a scene on three nodes with a round trip of 500 ms between them. A commit takes four. */
-function play(scene: (kv: Kv<string>, stage: Stage) => Promise<void>): Promise<void> {
+function play(scene: (kv: Kv<string>, sim: SimCluster) => Promise<void>): Promise<void> {
   withoutGuards();
-  return onStage(3, {}, async (stage) => {
-    const kv = await stage.connect();
-    for (const from of upTo(3)) for (const to of upTo(3)) stage.world.network.delay(from, to, 250);
-    await scene(kv, stage);
+  return withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
+    for (const from of upTo(3)) for (const to of upTo(3)) sim.world.network.delay(from, to, 250);
+    await scene(kv, sim);
   });
 }
 
@@ -68,23 +72,23 @@ describe('when commits are slow', () => {
     { name: 'the first commit', earlierCommits: 0 },
     { name: 'a later commit', earlierCommits: 1 },
   ])('$name is not hedged if its node begins to lag by 150 ms', ({ earlierCommits }) =>
-    play(async (kv, stage) => {
+    play(async (kv, sim) => {
       if (earlierCommits > 0) await commit(kv, 'earlier');
       const committing = commit(kv, 'a', 'b');
-      await stage.sleep(earlierCommits > 0 ? 10 : 1_000);
-      stage.world.network.delay(CLIENT, 0, 150);
-      await stage.until(() => kv.cluster().members.some(({ lagging }) => lagging));
+      await sim.sleep(earlierCommits > 0 ? 10 : 1_000);
+      sim.world.network.delay(CLIENT, 0, 150);
+      await sim.until(() => kv.cluster().members.some(({ lagging }) => lagging));
       expect(await committing).toMatchObject({ committed: true });
       expect(kv.cluster().hedgedRequests).toBe(0);
     }),
   );
 
   test('it is hedged in time if its node stops responding', () =>
-    play(async (kv, stage) => {
+    play(async (kv, sim) => {
       await commit(kv, 'earlier');
-      stage.world.network.cut(CLIENT, 0);
+      sim.world.network.cut(CLIENT, 0);
       const committing = commit(kv, 'a', 'b');
-      expect(await stage.until(() => kv.cluster().hedgedRequests > 0)).toBeLessThan(2_500);
+      expect(await sim.until(() => kv.cluster().hedgedRequests > 0)).toBeLessThan(2_500);
       expect(await committing).toMatchObject({ committed: true });
     }));
 });

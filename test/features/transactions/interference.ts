@@ -96,12 +96,12 @@ export function losingAnswer(code: KvError['code'] = 'UNAVAILABLE'): Gate {
 
 /** A gate stops one attempt only. A hedge would pass it, and finish the stopped transaction. */
 export function withoutHedging(): void {
-  around(Hedging, 'second', () => undefined);
+  around(Hedging, 'chooseHedgeNode', () => undefined);
 }
 
 export function withoutSettling(): void {
-  around(OpenRecords, 'older', () => []);
-  around(PromisedBallots, 'unsettled', () => []);
+  around(OpenRecords, 'findOlderThan', () => []);
+  around(PromisedBallots, 'collectUnsettled', () => []);
 }
 
 /** Replicas refuse the calls for which the set has `NODE KEY`. Any decision has the key `decision`. */

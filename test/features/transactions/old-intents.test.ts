@@ -13,11 +13,11 @@ import {
 } from '../../../src/core/transactions/intent.js';
 import type { ApplyCall } from '../../../src/io/messages/peer.js';
 import type { StoreView } from '../../../src/io/ports/store.js';
-import { HeldMoment } from '../../../src/replica/snapshots/held-moment.js';
+import { ReplicaSnapshot } from '../../../src/replica/snapshots/replica-snapshot.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { textOf } from '../../sim/world/sorted-entries.js';
-import { NO_BYTES, onStage } from '../../sim/world/stage.js';
+import { NO_BYTES, withSimCluster } from '../../sim/world/sim-cluster.js';
 import { around, beforeDecision, refusals, withoutSettling } from './interference.js';
 
 const KEY = Buffer.from('a');
@@ -27,42 +27,42 @@ function at(wallMs: number, writerLo = 0): Version {
 }
 
 test('an intent in a restored folder does not bring back a key that was deleted since', () =>
-  onStage(3, { horizonLagMs: 1_500, horizonEveryMs: 300 }, async (stage) => {
-    const kv = await stage.connect();
-    const [gate, refusing, n3] = [beforeDecision(), refusals(), stage.machine('n3')];
-    const holders = () => stage.world.nodes.filter(({ disk }) => disk.holds(recordKey(KEY)));
+  withSimCluster(3, { horizonLagMs: 1_500, horizonEveryMs: 300 }, async (sim) => {
+    const kv = await sim.connect();
+    const [gate, refusing, n3] = [beforeDecision(), refusals(), sim.machine('n3')];
+    const holders = () => sim.world.nodes.filter(({ disk }) => disk.holds(recordKey(KEY)));
     // The decision outlasts the key, as it does if one of its own replicas is away.
     withoutSettling();
     around(Commits, 'deleteDecision', async () => {});
     const committing = kv.transaction().put('a', 'new').commit();
-    await stage.until(() => gate.isReached && holders().length === 3);
+    await sim.until(() => gate.isReached && holders().length === 3);
     const folder = n3.disk.backup();
     gate.open();
     await committing;
     await kv.delete('a');
-    await stage.until(() => holders().length === 0);
+    await sim.until(() => holders().length === 0);
 
     n3.crash(false);
     n3.disk.restore(folder);
     n3.start();
-    await stage.until(() => n3.node?.replica.connected === true);
+    await sim.until(() => n3.node?.replica.connected === true);
     refusing.all.add('n1 a');
     expect(await kv.get('a', { consistency: 'LINEARIZABLE' })).toBeUndefined();
   }));
 
 test('a scan does not show a plain write that covers the intent of a committed transaction', () =>
-  onStage(1, {}, async (stage) => {
-    const [kv, n1] = [await stage.connect(), stage.machine('n1')];
+  withSimCluster(1, {}, async (sim) => {
+    const [kv, n1] = [await sim.connect(), sim.machine('n1')];
     const gate = beforeDecision();
     withoutSettling();
     around(Commits, 'finish', () => new Promise(() => {}));
     around(
       Commits,
       'placeIntent',
-      async (place, given) => (await Promise.all([place(...given), stage.sleep(10)]))[0],
+      async (place, given) => (await Promise.all([place(...given), sim.sleep(10)]))[0],
     );
     const committing = kv.transaction().put('a', 'new').commit({ timeoutMs: 100 });
-    await stage.until(() => gate.isReached);
+    await sim.until(() => gate.isReached);
     gate.open();
     await expect(committing).rejects.toMatchObject({ outcome: 'unknown' });
 
@@ -75,7 +75,7 @@ test('a scan does not show a plain write that covers the intent of a committed t
     folder.set(textOf(recordKey(KEY)), withCoveredIntent(KEY, plain, [placed]) as Uint8Array);
     n1.disk.restore(folder);
     n1.start();
-    await stage.until(() => n1.node?.replica.connected === true);
+    await sim.until(() => n1.node?.replica.connected === true);
     expect(await contentsOf(kv)).toEqual({ a: 'new' });
   }));
 
@@ -97,7 +97,7 @@ test('an intent in a snapshot does not hide a write whose ballot is higher only 
   ].map((fields) => encodeRecord(KEY, { ...fields, tombstone: false }));
   const empty = { cursor: () => ({ next: async () => [], close: async () => {} }) };
   const served = Array.from({ length: PARTITIONS }, () => true);
-  const moment = new HeldMoment(200, served, () => empty as unknown as StoreView);
+  const moment = new ReplicaSnapshot(200, served, () => empty as unknown as StoreView);
   const calls = records.map((record): Partial<ApplyCall> => ({
     key: KEY,
     keyHash: hash32(KEY),

@@ -8,13 +8,13 @@ import { parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { ABORTED, decisionKey } from '../../../src/core/transactions/decision.js';
 import type { Intent } from '../../../src/core/transactions/intent.js';
 import { encodeTransaction } from '../../../src/core/transactions/transaction.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { bytes, getOf, NO_BYTES, versionAt } from '../../unit/coordinator/fixture.js';
 import { around } from './interference.js';
 
-const onOneNode = (play: (kv: Kv<string>, stage: Stage) => Promise<void>) =>
-  onStage(1, {}, async (stage) => play(await stage.connect(), stage));
-const transactionsOn = (stage: Stage) => stage.node('n1').coordinator.transactions;
+const onOneNode = (play: (kv: Kv<string>, sim: SimCluster) => Promise<void>) =>
+  withSimCluster(1, {}, async (sim) => play(await sim.connect(), sim));
+const transactionsOn = (sim: SimCluster) => sim.node('n1').coordinator.transactions;
 
 describe('a built transaction', () => {
   test('is identified by its first written key', () =>
@@ -41,7 +41,7 @@ describe('a built transaction', () => {
     }));
 
   test('whose check went stale in the queue fails without a commit of its own', () =>
-    onOneNode(async (kv, stage) => {
+    onOneNode(async (kv, sim) => {
       const create = (value: string) =>
         kv.transaction().check('k', 'absent').put('k', value).commit();
       const [first, ...stale] = ['1', '2', '3', '4'].map(create);
@@ -55,25 +55,25 @@ describe('a built transaction', () => {
         expect(result).toMatchObject({ committed: false, keyText: 'k', found: { value: '1' } });
         expect(parseRequestId(result.requestId)?.isCommit).toBe(true);
       }
-      expect(transactionsOn(stage).commits.counts).toEqual({ committed: 3, lost: 1, aborted: 0 });
+      expect(transactionsOn(sim).commits.counts).toEqual({ committed: 3, lost: 1, aborted: 0 });
     }));
 
   test('waits for earlier appends to its stream instead of conflicting with them', () =>
-    onOneNode(async (kv, stage) => {
+    onOneNode(async (kv, sim) => {
       const log = kv.stream('log');
       await Promise.all([1, 2, 3].map((event) => kv.transaction().append(log, [event]).commit()));
-      expect(transactionsOn(stage).commits.counts).toEqual({ committed: 3, lost: 0, aborted: 0 });
+      expect(transactionsOn(sim).commits.counts).toEqual({ committed: 3, lost: 0, aborted: 0 });
     }));
 
   test('on a full disk may delete, but a put is refused before it places an intent', () =>
-    onOneNode(async (kv, stage) => {
-      Object.defineProperty(stage.node('n1').replica, 'isFull', { value: true });
+    onOneNode(async (kv, sim) => {
+      Object.defineProperty(sim.node('n1').replica, 'isFull', { value: true });
       await expect(kv.transaction().delete('a').put('b', '').commit()).rejects.toMatchObject({
         code: 'DISK_FULL',
         outcome: 'none',
       });
       await kv.transaction().check('a', 'absent').delete('b').commit();
-      expect(transactionsOn(stage).commits.counts).toEqual({ committed: 1, lost: 0, aborted: 0 });
+      expect(transactionsOn(sim).commits.counts).toEqual({ committed: 1, lost: 0, aborted: 0 });
     }));
 
   test.each([
@@ -125,14 +125,14 @@ describe('atomic on several keys', () => {
     [true, 2],
     [undefined, 40],
   ])('with shareCommit %s takes %i commits for 40 calls on 41 keys', (shareCommit, commits) =>
-    onOneNode(async (kv, stage) => {
+    onOneNode(async (kv, sim) => {
       await Promise.all(
         Array.from({ length: 40 }, (_, at) =>
           kv.atomic(['log', `k${at}`], ([log = '']) => [`${log}x`, ''], { shareCommit }),
         ),
       );
       expect(await kv.get('log')).toHaveLength(40);
-      expect(transactionsOn(stage).commits.counts.committed).toBe(commits);
+      expect(transactionsOn(sim).commits.counts.committed).toBe(commits);
     }),
   );
 });
@@ -150,41 +150,41 @@ describe('a request that is blocked by an intent', () => {
   const scope = { deadlineMs: Infinity, traceparent: NO_BYTES };
 
   /** Measures how long a request waits before it aborts a transaction that never decides. */
-  async function measureWait(stage: Stage, ownIntent?: Intent, commitMs = 40): Promise<number> {
-    const transactions = transactionsOn(stage);
+  async function measureWait(sim: SimCluster, ownIntent?: Intent, commitMs = 40): Promise<number> {
+    const transactions = transactionsOn(sim);
     vi.spyOn(transactions.decisions, 'read').mockResolvedValue(undefined);
     vi.spyOn(transactions.decisions, 'decide').mockResolvedValue(ABORTED);
-    const { clock } = stage.machine('n1');
+    const { clock } = sim.machine('n1');
     const beganMs = clock.monotonicMs();
     await transactions.waitFor(intent, { blockedAtMs: beganMs - 50, ownIntent, commitMs }, scope);
     return clock.monotonicMs() - beganMs;
   }
 
   test('waits unless it is an older transaction, and longer if commits are slow', () =>
-    onStage(3, {}, async (stage) => {
+    withSimCluster(3, {}, async (sim) => {
       for (const older of [createIntent(4, 6), createIntent(5, 4)])
-        expect(await measureWait(stage, older)).toBe(0);
+        expect(await measureWait(sim, older)).toBe(0);
       for (const other of [intent, createIntent(6, 4)])
-        expect(await measureWait(stage, other)).toBeCloseTo(INTENT_WAIT_MS, -1);
-      expect(await measureWait(stage)).toBeCloseTo(INTENT_WAIT_MS - 50, -1);
-      expect(await measureWait(stage, intent, 500)).toBeCloseTo(500, -1);
+        expect(await measureWait(sim, other)).toBeCloseTo(INTENT_WAIT_MS, -1);
+      expect(await measureWait(sim)).toBeCloseTo(INTENT_WAIT_MS - 50, -1);
+      expect(await measureWait(sim, intent, 500)).toBeCloseTo(500, -1);
     }));
 
   test.each(['crashed', 'stopped answering'])('waits less if a member has %s', (fault) =>
-    onStage(3, {}, async (stage) => {
-      await (await stage.connect()).putMany(Array.from({ length: 20 }, (_, at) => [`k${at}`, '']));
-      if (fault === 'crashed') stage.machine('n3').crash(false);
-      else stage.node('n3').replica.read = () => {};
-      const waitedMs = await measureWait(stage, intent);
+    withSimCluster(3, {}, async (sim) => {
+      await (await sim.connect()).putMany(Array.from({ length: 20 }, (_, at) => [`k${at}`, '']));
+      if (fault === 'crashed') sim.machine('n3').crash(false);
+      else sim.node('n3').replica.read = () => {};
+      const waitedMs = await measureWait(sim, intent);
       expect(waitedMs).toBeGreaterThanOrEqual(40);
       expect(waitedMs).toBeLessThan(INTENT_WAIT_MS - 20);
     }),
   );
 
   test('leaves its error in the status for as long as there are intents', () =>
-    onOneNode(async (_, stage) => {
-      const transactions = transactionsOn(stage);
-      const intents = [10, 30].map((ageMs) => ({ sinceMs: stage.deadlineOn('n1', -ageMs) }));
+    onOneNode(async (_, sim) => {
+      const transactions = transactionsOn(sim);
+      const intents = [10, 30].map((ageMs) => ({ sinceMs: sim.deadlineOn('n1', -ageMs) }));
       expect(transactions.status(intents)).toMatchObject({
         intents: 2,
         oldestIntentMs: 30,
@@ -197,11 +197,11 @@ describe('a request that is blocked by an intent', () => {
 });
 
 test('a coordinator refuses a transaction whose id is far ahead of its clock', () =>
-  onOneNode(async (_, stage) => {
-    const id = { ...versionAt(0), wallMs: stage.wallMs + 3_600_000 };
-    const parts = [{ key: bytes('k'), expect: NO_BYTES, write: undefined }];
-    const record = encodeTransaction(id, { startedWallMs: 0, parts });
-    expect(transactionsOn(stage).begin({ ...getOf('k'), kind: 'commit', record })?.code).toBe(
+  onOneNode(async (_, sim) => {
+    const id = { ...versionAt(0), wallMs: sim.wallMs + 3_600_000 };
+    const items = [{ key: bytes('k'), expect: NO_BYTES, write: undefined }];
+    const record = encodeTransaction(id, { startedWallMs: 0, items });
+    expect(transactionsOn(sim).begin({ ...getOf('k'), kind: 'commit', record })?.code).toBe(
       'CLOCK_DRIFT',
     );
   }));

@@ -5,27 +5,27 @@ import { hotel, type Partner } from '../../../src/client/examples/recipes/hotel.
 import { contentsOf } from '../backup/quiet-cluster.js';
 import { clientOn, type Client } from '../apps/sim-client.js';
 import { callLike } from '../../sim/defects/wrap.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { Gate, losingAnswer } from './interference.js';
 
 function scene(
-  play: (kv: Kv<string>, stage: Stage) => Promise<void>,
+  play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
   nodes = 1,
 ): () => Promise<void> {
-  return () => onStage(nodes, {}, async (stage) => play(await stage.connect(), stage));
+  return () => withSimCluster(nodes, {}, async (sim) => play(await sim.connect(), sim));
 }
 
 /** A client that is killed at a point: 0 is before its first commit, 1 after it, and so on. */
-async function mortal(stage: Stage, point = Infinity) {
+async function clientKilledAt(sim: SimCluster, point = Infinity) {
   let passed = 0;
   const unlessDead = (goOn: () => void): void =>
     passed++ === point ? client.process.kill(false) : goOn();
-  const client: Client = await clientOn(stage, `m${point}`, (call, link) => {
+  const client: Client = await clientOn(sim, `m${point}`, (call, link) => {
     if (call.kind !== 'commit') link.send(call);
     else
       unlessDead(() =>
         link.send(
-          callLike(call, { onAnswer: (answer) => unlessDead(() => call.onAnswer(answer)) }),
+          callLike(call, { onResponse: (answer) => unlessDead(() => call.onResponse(answer)) }),
         ),
       );
   });
@@ -55,7 +55,7 @@ describe('a hotel booking whose process is killed before or after any of its com
     { end: 'done once', isFull: false, commits: 5 },
     { end: 'undone', isFull: true, commits: 6 },
   ])('is $end by another process', ({ isFull, commits }) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.putMany([
         ['free/mon', '20'],
         ['free/tue', '20'],
@@ -63,12 +63,12 @@ describe('a hotel booking whose process is killed before or after any of its com
       const [bank, airline] = [partner(), partner(isFull)];
       const trip = { guest: 'ada', nights: ['mon', 'tue'] };
       for (let point = 0; point < 2 * commits; point++) {
-        const dying = await mortal(stage, point);
+        const dying = await clientKilledAt(sim, point);
         void hotel(dying.kv, bank, airline).run(`${point}`, trip);
-        await stage.until(() => !dying.process.alive);
+        await sim.until(() => !dying.process.alive);
       }
       const resuming = hotel(kv, bank, airline).resume();
-      await stage.sleep(16_000);
+      await sim.sleep(16_000);
       await resuming.stop();
       // The first one died before its run existed.
       const trips = isFull ? 0 : 2 * commits - 1;
@@ -92,8 +92,8 @@ describe('a hotel booking whose process is killed before or after any of its com
 describe('a saga', () => {
   test(
     'lets a step await the stop of the resume that runs it',
-    scene(async (kv, stage) => {
-      const dying = await mortal(stage, 1);
+    scene(async (kv, sim) => {
+      const dying = await clientKilledAt(sim, 1);
       void dying.kv.saga('s', [{ name: 'a', run() {} }], { leaseMs: 500 }).run('1', 0);
       let hasStopped = false;
       const run = async (): Promise<void> => {
@@ -101,7 +101,7 @@ describe('a saga', () => {
         hasStopped = true;
       };
       const resuming = kv.saga('s', [{ name: 'a', run }], { leaseMs: 500 }).resume();
-      await stage.sleep(5_000);
+      await sim.sleep(5_000);
       expect(hasStopped).toBe(true);
     }),
   );
@@ -164,21 +164,21 @@ describe('a saga', () => {
   test.each([100, 200])(
     'over a link of %i ms each way commits each step at the first try, and keeps its lease',
     (delayMs) =>
-      scene(async (_, stage) => {
+      scene(async (_, sim) => {
         let commits = 0;
-        const { network, nodes, shape } = stage.world;
+        const { network, nodes, shape } = sim.world;
         for (const { host } of nodes) {
           network.delay(shape.nodes, host, delayMs);
           network.delay(host, shape.nodes, delayMs);
         }
         // The rival for the lease runs on the machine of a node, so its link stays quick.
-        const { kv } = await clientOn(stage, 'near', undefined, stage.machine('n1').host);
-        const far = await clientOn(stage, 'far', (call, link) => {
+        const { kv } = await clientOn(sim, 'near', undefined, sim.machine('n1').host);
+        const far = await clientOn(sim, 'far', (call, link) => {
           if (call.kind === 'commit') commits++;
           link.send(call);
         });
         const run = vi.fn((context: SagaContext<unknown, string>) =>
-          stage.sleep(700).then(() => COUNT.run(context)),
+          sim.sleep(700).then(() => COUNT.run(context)),
         );
         const steps = ['a', 'b', 'c'].map((name) => ({ name, run }));
         const leaseMs = 500;
@@ -194,11 +194,11 @@ describe('a saga', () => {
   test.each(['{', 'null', '{"done":[null]}'])(
     'sets a run aside whose log is %s, replaces such a lease, and resumes the rest',
     (junk) =>
-      scene(async (kv, stage) => {
+      scene(async (kv, sim) => {
         for (const id of ['1', '2', '3']) {
-          const dying = await mortal(stage, 1);
+          const dying = await clientKilledAt(sim, 1);
           void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run(id, 0);
-          await stage.until(() => !dying.process.alive);
+          await sim.until(() => !dying.process.alive);
         }
         const log = (await kv.get('saga/s/run/2')) as string;
         await kv.putMany([
@@ -211,7 +211,7 @@ describe('a saga', () => {
           onError: (error) => void errors.push(String(error)),
         });
         saga.resume();
-        await stage.sleep(3_000);
+        await sim.sleep(3_000);
         expect(await kv.get('count')).toBe('++');
         expect(errors).toEqual([
           expect.stringContaining('saga/s/open/1'),
@@ -268,8 +268,8 @@ describe('a saga', () => {
 
   test(
     'that is run twice under one id does its steps once, however long they take',
-    scene(async (kv, stage) => {
-      const run = vi.fn(() => stage.sleep(3_000).then(() => 7));
+    scene(async (kv, sim) => {
+      const run = vi.fn(() => sim.sleep(3_000).then(() => 7));
       const saga = kv.saga('s', [COUNT, { name: 'slow', run }], { leaseMs: 500 });
       const ends = [
         ...(await Promise.all([saga.run('1', 0), saga.run('1', 0)])),
@@ -304,14 +304,14 @@ describe('a saga', () => {
 
   test(
     'changes nothing from a process that was paused and has lost the run',
-    scene(async (kv, stage) => {
-      const paused = await mortal(stage);
+    scene(async (kv, sim) => {
+      const paused = await clientKilledAt(sim);
       const gate = new Gate();
       const steps: SagaStep<unknown, string>[] = [
         { ...COUNT, run: (context) => gate.pass().then(() => COUNT.run(context)) },
       ];
       const first = paused.kv.saga('s', steps, { leaseMs: 500 }).run('1', 0);
-      await stage.until(() => gate.isReached);
+      await sim.until(() => gate.isReached);
       paused.process.pause();
       const end = await kv.saga('s', steps).run('1', 0);
       gate.open();
@@ -322,12 +322,12 @@ describe('a saga', () => {
 
   test(
     'counts a step once whose commit was never answered',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const onError = vi.fn();
       const run = (context: SagaContext<unknown, string>): unknown => {
         // The SDK does not retry after this code.
         const gate = losingAnswer('REFUSED');
-        void stage.until(() => gate.isReached).then(() => gate.open());
+        void sim.until(() => gate.isReached).then(() => gate.open());
         return COUNT.run(context);
       };
       await kv.saga('s', [{ name: 'first', run }, COUNT], { onError }).run('1', 0);
@@ -339,33 +339,33 @@ describe('a saga', () => {
   test.each(['starter', 'resumer'])(
     'is resumed although its %s connected before the cluster had an identity',
     (who) =>
-      scene(async (kv, stage) => {
+      scene(async (kv, sim) => {
         const unknown = vi.spyOn(ClusterIdentity.prototype, 'known', 'get').mockReturnValue('');
-        const early = await mortal(stage, who === 'starter' ? 1 : Infinity);
+        const early = await clientKilledAt(sim, who === 'starter' ? 1 : Infinity);
         unknown.mockRestore();
         expect(early.kv.cluster().identity).toBe('');
-        const dying = who === 'starter' ? early : await mortal(stage, 1);
+        const dying = who === 'starter' ? early : await clientKilledAt(sim, 1);
         void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run('1', 0);
-        await stage.until(() => !dying.process.alive);
+        await sim.until(() => !dying.process.alive);
         (who === 'starter' ? kv : early.kv).saga('s', [COUNT], { leaseMs: 200 }).resume();
-        await stage.sleep(2_000);
+        await sim.sleep(2_000);
         expect(await kv.get('count')).toBe('+');
       })(),
   );
 
   test(
     'does not resume a run that was restored from another cluster',
-    scene(async (kv, stage) => {
-      const dying = await mortal(stage, 1);
+    scene(async (kv, sim) => {
+      const dying = await clientKilledAt(sim, 1);
       void dying.kv.saga('s', [COUNT], { leaseMs: 200 }).run('1', 0);
-      await stage.until(() => !dying.process.alive);
+      await sim.until(() => !dying.process.alive);
       await kv.put(
         'saga/s/open/1',
         (await kv.get('saga/s/open/1'))?.replace('"cluster":"', '$&other') ?? '',
       );
       const saga = kv.saga('s', [COUNT], { leaseMs: 200 });
       saga.resume();
-      await stage.sleep(2_000);
+      await sim.sleep(2_000);
       expect(await kv.get('count')).toBeUndefined();
       expect(await saga.run('1', 0)).toMatchObject({ state: 'done' });
     }),

@@ -6,7 +6,7 @@ import { Round } from '../../../src/coordinator/paxos/round.js';
 import { ReadOperation } from '../../../src/coordinator/read-operation.js';
 import type { KvError } from '../../../src/core/errors.js';
 import { contentsOf } from '../backup/quiet-cluster.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import {
   around,
   beforeDecision,
@@ -19,11 +19,11 @@ import { openRecordsOf } from './transfers.js';
 import { Commits } from '../../../src/coordinator/transactions/commits.js';
 
 function scene(
-  play: (kv: Kv<string>, stage: Stage) => Promise<void>,
+  play: (kv: Kv<string>, sim: SimCluster) => Promise<void>,
   nodes = 3,
 ): () => Promise<void> {
   const tempo = { horizonLagMs: 1_500, horizonEveryMs: 500 };
-  return () => onStage(nodes, tempo, async (stage) => play(await stage.connect(), stage));
+  return () => withSimCluster(nodes, tempo, async (sim) => play(await sim.connect(), sim));
 }
 
 /** Puts `a` and `b`. The coordinator never passes the gate, and the client gives up. */
@@ -51,13 +51,13 @@ function preparedKeys(): string[] {
 describe('a transaction', () => {
   test(
     'over large values is not aborted for being slow',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const keys = ['a', 'b', 'c', 'd', 'e', 'f'];
       await kv.putMany(keys.map((key) => [key, 'x'.repeat(2 ** 20)]));
       around(
         Commits,
         'placeIntent',
-        async (place, given) => (await Promise.all([place(...given), stage.sleep(3_000)]))[0],
+        async (place, given) => (await Promise.all([place(...given), sim.sleep(3_000)]))[0],
       );
       const transaction = keys.reduce((all, key) => all.delete(key), kv.transaction());
       expect(await transaction.commit()).toMatchObject({ committed: true });
@@ -66,13 +66,13 @@ describe('a transaction', () => {
 
   test(
     'that fails names the timeout of the whole call, and advises no lower consistency',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       beforeDecision();
       await expect(kv.atomic(['a', 'b'], () => ['1', '2'], { timeoutMs: 100 })).rejects.toThrow(
         'within 100 ms',
       );
-      for (const id of ['n2', 'n3']) stage.machine(id).crash(false);
-      await stage.sleep(1_000);
+      for (const id of ['n2', 'n3']) sim.machine(id).crash(false);
+      await sim.sleep(1_000);
       await expect(kv.transaction().put('c', '').commit()).rejects.toMatchObject({
         code: 'NO_QUORUM',
         advice: expect.stringContaining('needs a majority') as string,
@@ -82,19 +82,19 @@ describe('a transaction', () => {
 
   test(
     'waits for a new cluster to finalize',
-    scene(async (kv, stage) => {
-      const { features } = stage.node('n1').replica;
+    scene(async (kv, sim) => {
+      const { features } = sim.node('n1').replica;
       const own = { ...features.own, final: [] as string[] };
       Object.defineProperty(features, 'own', { value: own });
       const committing = kv.transaction().put('a', '1').commit();
-      await stage.sleep(100);
+      await sim.sleep(100);
       own.final.push('transactions');
       expect(await committing).toMatchObject({ committed: true });
     }, 1),
   );
 
   test.each([1, 3, 5])('changes all its keys under one version, on %i nodes', (nodes) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.putMany([
         ['stock', '5'],
         ['cart', 'full'],
@@ -115,7 +115,7 @@ describe('a transaction', () => {
         { version },
       ]);
       expect(await kv.outcome(result.requestId)).toEqual({ result: 'applied', version });
-      await stage.sleep(4_000);
+      await sim.sleep(4_000);
       expect(await contentsOf(kv)).toEqual({ stock: '3' });
       expect(await kv.outcome(result.requestId)).toEqual({ result: 'forgotten' });
     }, nodes)(),
@@ -123,7 +123,7 @@ describe('a transaction', () => {
 
   test(
     'whose check fails changes nothing, and says what it found',
-    scene(async (all, stage) => {
+    scene(async (all, sim) => {
       const kv = all.namespace('shop/');
       await kv.put('stock', '0');
       const result = await kv
@@ -134,49 +134,49 @@ describe('a transaction', () => {
       expect(result).toMatchObject({ committed: false, keyText: 'stock', found: { value: '0' } });
       expect(await kv.outcome(result.requestId)).toMatchObject({ result: 'lost' });
       expect(await contentsOf(kv)).toEqual({ stock: '0' });
-      expect(openRecordsOf(stage.world)).toEqual([]);
+      expect(openRecordsOf(sim.world)).toEqual([]);
     }),
   );
 
   test.each([0, 500])('prepares each key once, and its decision never, if it takes %i ms', (ms) =>
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       withoutHedging();
       const [prepared, gate] = [preparedKeys(), beforeDecision()];
       const committing = kv.transaction().put('a', '1').put('b', '1').check('c', 'absent').commit();
-      await stage.until(() => gate.isReached);
-      await stage.sleep(ms);
+      await sim.until(() => gate.isReached);
+      await sim.sleep(ms);
       gate.open();
       await committing;
-      await stage.until(() => openRecordsOf(stage.world).length === 0);
+      await sim.until(() => openRecordsOf(sim.world).length === 0);
       expect(prepared).toEqual(['a', 'b', 'c']);
     })(),
   );
 
   test(
     'leaves its decision to be deleted with others, and a node that stops waits for that',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const deletedAtMs: number[] = [];
       around(
         Commits,
         'deleteDecision',
-        (remove, given) => (deletedAtMs.push(stage.wallMs), remove(...given)),
+        (remove, given) => (deletedAtMs.push(sim.wallMs), remove(...given)),
       );
       for (const key of ['a', 'b']) await kv.transaction().put(key, '').commit();
       expect(deletedAtMs).toEqual([]);
-      await stage.node('n1').coordinator.drain(1_000);
+      await sim.node('n1').coordinator.drain(1_000);
       expect(deletedAtMs).toEqual([deletedAtMs[0], deletedAtMs[0]]);
-      expect(openRecordsOf(stage.world)).toEqual([]);
+      expect(openRecordsOf(sim.world)).toEqual([]);
     }, 1),
   );
 
   test(
     'is not preempted by a write that waits for it on the same node',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const [prepared, gate] = [preparedKeys(), beforeDecision()];
       const committing = kv.transaction().put('a', 'first').commit();
-      await stage.until(() => gate.isReached);
-      const putting = (await stage.connect()).put('a', 'second', { consistency: 'LINEARIZABLE' });
-      await stage.sleep(20);
+      await sim.until(() => gate.isReached);
+      const putting = (await sim.connect()).put('a', 'second', { consistency: 'LINEARIZABLE' });
+      await sim.sleep(20);
       expect(prepared).toEqual(['a']);
       gate.open();
       expect(await committing).toMatchObject({ committed: true });
@@ -210,8 +210,8 @@ describe('a transaction', () => {
 
   test(
     'is refused until the upgrade is finalized',
-    scene(async (kv, stage) => {
-      const { features } = stage.node('n1').replica;
+    scene(async (kv, sim) => {
+      const { features } = sim.node('n1').replica;
       Object.defineProperty(features, 'isNew', { value: false });
       Object.defineProperty(features, 'own', { value: { ...features.own, final: [] } });
       await expect(kv.transaction().put('a', '1').commit()).rejects.toMatchObject({
@@ -224,10 +224,10 @@ describe('a transaction', () => {
 
   test(
     'commits although wrong clocks have left the horizons an hour ahead',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const ahead = Buffer.alloc(16);
-      ahead.writeUIntBE(stage.wallMs + 3_600_000, 0, 6);
-      const { horizons } = stage.node('n1').replica;
+      ahead.writeUIntBE(sim.wallMs + 3_600_000, 0, 6);
+      const { horizons } = sim.node('n1').replica;
       await Promise.all(
         Array.from({ length: 256 }, (_, at) =>
           horizons.adopt(at, { promised: ahead, sealed: ahead, committed: ahead }),
@@ -243,26 +243,26 @@ describe('a transaction', () => {
 describe('if a coordinator dies before the decision', () => {
   test(
     'reads get the old values at once, and a write waits less than 300 ms',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.put('a', 'old');
       const { outcome, requestId = '' } = await abandoned(kv, beforeDecision());
-      const beganMs = stage.wallMs;
+      const beganMs = sim.wallMs;
       expect(await kv.snapshot(['a', 'b'])).toMatchObject([{ value: 'old' }, undefined]);
       expect([await kv.get('a'), await contentsOf(kv), await kv.count('')]).toEqual([
         'old',
         { a: 'old' },
         1,
       ]);
-      expect(stage.wallMs - beganMs).toBeLessThan(50);
+      expect(sim.wallMs - beganMs).toBeLessThan(50);
       await kv.put('b', 'other');
-      expect(stage.wallMs - beganMs).toBeLessThan(300);
+      expect(sim.wallMs - beganMs).toBeLessThan(300);
       expect([outcome, await kv.outcome(requestId)]).toEqual(['unknown', { result: 'never' }]);
     }),
   );
 
   test(
     'a watch shows nothing of the transaction',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       await kv.put('a', 'old');
       const seen: string[] = [];
       const watching = (async () => {
@@ -271,9 +271,9 @@ describe('if a coordinator dies before the decision', () => {
           if (seen.includes('put last')) return;
         }
       })();
-      await stage.until(() => seen.length > 0);
+      await sim.until(() => seen.length > 0);
       await abandoned(kv, beforeDecision());
-      await stage.until(() => openRecordsOf(stage.world).length === 0);
+      await sim.until(() => openRecordsOf(sim.world).length === 0);
       await kv.transaction().put('last', '').commit();
       await watching;
       expect(seen).toEqual(['put a', 'put last']);
@@ -282,11 +282,11 @@ describe('if a coordinator dies before the decision', () => {
 
   test(
     'a value that expires under its check aborts it',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const { version } = await kv.put('a', 'old', { ttlMs: 100 });
       const gate = beforeDecision();
       const committing = kv.transaction().check('a', version).put('b', 'new').commit();
-      await stage.sleep(150);
+      await sim.sleep(150);
       expect(await kv.snapshot(['a', 'b'])).toEqual([undefined, undefined]);
       gate.open();
       expect(await committing).toMatchObject({ committed: false, found: undefined });
@@ -298,27 +298,25 @@ describe('if a coordinator dies after the decision', () => {
   test.each(['run on', 'lose power', 'are restarted'])(
     'the replicas finish it, if all %s',
     (fate) =>
-      scene(async (kv, stage) => {
-        const { nodes } = stage.world;
+      scene(async (kv, sim) => {
+        const { nodes } = sim.world;
         await abandoned(kv, halfApplied());
         for (const node of nodes) {
           if (fate === 'lose power') node.crash(true);
           if (fate === 'are restarted') node.stop(100);
           node.start();
         }
-        expect(await stage.until(() => openRecordsOf(stage.world).length === 0)).toBeLessThan(
-          3_000,
-        );
+        expect(await sim.until(() => openRecordsOf(sim.world).length === 0)).toBeLessThan(3_000);
         expect(await contentsOf(kv)).toEqual({ a: 'new', b: 'new' });
       })(),
   );
 
   test(
     'no horizon drops the intent on an absent key',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       withoutSettling();
       const { requestId = '' } = await abandoned(kv, halfApplied());
-      await stage.sleep(5_000);
+      await sim.sleep(5_000);
       expect(await kv.outcome(requestId)).toMatchObject({ result: 'applied' });
       expect(await contentsOf(kv)).toEqual({ a: 'new', b: 'new' });
     }),
@@ -328,9 +326,9 @@ describe('if a coordinator dies after the decision', () => {
 describe('atomic over several keys', () => {
   test(
     'keeps the sum while 16 clients transfer between 4 keys, and starves none',
-    scene(async (kv, stage) => {
+    scene(async (kv, sim) => {
       const keys = ['a', 'b', 'c', 'd'];
-      const clients = await Promise.all(Array.from({ length: 16 }, () => stage.connect()));
+      const clients = await Promise.all(Array.from({ length: 16 }, () => sim.connect()));
       const transfers = clients.map(async (client, at) => {
         for (let i = 1; i <= 3; i++) {
           const pair = [at, at + i].map((place) => keys[place % 4] as string);
@@ -383,17 +381,17 @@ test(
 
 test(
   'a put gets through while one transaction after another takes its key',
-  scene(async (kv, stage) => {
+  scene(async (kv, sim) => {
     const busy = new AbortController();
     const loops = Array.from({ length: 8 }, async (_, i) => {
       while (!busy.signal.aborted) await kv.transaction().put(`k${i}`, '').put('hot', '').commit();
     });
     const tookMs: number[] = [];
     for (let i = 0; i < 10; i++) {
-      await stage.sleep(20);
-      const beganMs = stage.wallMs;
+      await sim.sleep(20);
+      const beganMs = sim.wallMs;
       await kv.put('hot', 'put', { consistency: i % 2 === 0 ? 'QUORUM' : 'LINEARIZABLE' });
-      tookMs.push(stage.wallMs - beganMs);
+      tookMs.push(sim.wallMs - beganMs);
     }
     busy.abort();
     await Promise.all(loops);

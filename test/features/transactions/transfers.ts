@@ -63,7 +63,7 @@ export async function untilSettled(world: World): Promise<void> {
   for (let ms = 0, soundMs = 0; openRecordsOf(world).length > 0 && ms < 60_000; ms += 100) {
     const isSound =
       !world.isAbstaining() &&
-      world.members.nodes.every(({ node }) => node?.watch.quarantined() === false);
+      world.members.nodes.every(({ node }) => node?.clockWatch.quarantined() === false);
     soundMs = isSound ? soundMs + 100 : 0;
     if (soundMs > SETTLED_WITHIN_MS) {
       world.broken.push(broken('no-leftover-intents', openRecordsOf(world).join(', ')));

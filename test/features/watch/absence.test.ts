@@ -23,7 +23,7 @@ test.each([
   const buffer = new ChangeBuffer(
     { clock: systemClock, random: systemRandom },
     {
-      isSound: () => true,
+      isHealthy: () => true,
       serves: () => true,
       horizonOf: () => encodeVersion(at(HORIZON_MS)),
       whenReported: () => Promise.resolve(),
@@ -33,7 +33,7 @@ test.each([
   const key = Buffer.from('k');
   const fields = { version: at(99), changed: at(changedMs), tombstone: true, value: Buffer.of() };
   const absent = { next: undefined, stored: undefined, failure: undefined };
-  buffer.wrote([
+  buffer.onWritten([
     { ...absent, key, storeKey: key, keyHash: hash32(key), winner: encodeRecord(key, fields) },
   ]);
   expect(epoch?.position).toBe(entries);

@@ -1,14 +1,14 @@
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { json, type Cached, type CachedOptions, type Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { clientOn, cutLink } from '../apps/sim-client.js';
 
 afterEach(() => void vi.restoreAllMocks());
 
 /** A copy of JSON numbers on a connection of its own, and a log of its callbacks. */
-async function openCopy(stage: Stage, options: CachedOptions<number>, hasOnError = false) {
+async function openCopy(sim: SimCluster, options: CachedOptions<number>, hasOnError = false) {
   const log: string[] = [];
-  const copy = await (await stage.connect()).withCodec(json<number>()).cached({
+  const copy = await (await sim.connect()).withCodec(json<number>()).cached({
     onChange: (key, value) => log.push(`${key}=${value}`),
     onError: hasOnError ? (error, key) => log.push(`${key}: ${error.code}`) : undefined,
     ...options,
@@ -24,18 +24,18 @@ function expectContents(copy: Cached<number>, keys: string, expected: Record<str
     expect([copy.has(key), copy.get(key)]).toEqual([key in expected, expected[key]]);
 }
 
-async function catchUp(stage: Stage, copy: Cached<number>): Promise<void> {
-  const { wallMs } = stage;
-  await stage.until(() => copy.resolved > wallMs);
+async function catchUp(sim: SimCluster, copy: Cached<number>): Promise<void> {
+  const { wallMs } = sim;
+  await sim.until(() => copy.resolved > wallMs);
 }
 
 /** A connection that `cutLink` does not affect. */
-async function connectWriter(stage: Stage): Promise<Kv<string>> {
-  return (await clientOn(stage, 'writer', undefined, 0)).kv;
+async function connectWriter(sim: SimCluster): Promise<Kv<string>> {
+  return (await clientOn(sim, 'writer', undefined, 0)).kv;
 }
 
 /** Makes the nodes forget the positions of watches, which then reset. */
-function restartNodes({ world }: Stage): void {
+function restartNodes({ world }: SimCluster): void {
   for (const node of world.nodes) node.crash(false);
   for (const node of world.nodes) node.start();
 }
@@ -44,26 +44,26 @@ describe('a cached copy with serveStale', () => {
   const TTL = { ttlMs: 4_000 };
 
   test.each(['resumes', 'resets'])('keeps its entries without a link, and then %s', (how) =>
-    onStage(3, {}, async (stage) => {
-      const kv = await connectWriter(stage);
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await connectWriter(sim);
       for (const key of 'abcd') await kv.put(key, '1', TTL);
-      const { copy, log } = await openCopy(stage, { serveStale: true });
-      const byClock = await openCopy(stage, { serveStale: false });
-      const restoreLink = cutLink(stage);
-      if (how === 'resets') restartNodes(stage);
+      const { copy, log } = await openCopy(sim, { serveStale: true });
+      const byClock = await openCopy(sim, { serveStale: false });
+      const restoreLink = cutLink(sim);
+      if (how === 'resets') restartNodes(sim);
       await kv.delete('d');
       const renewing = (async () => {
         while (!copy.signal.aborted) {
           await Promise.all([kv.put('a', '1', TTL), kv.touch('b', TTL)]);
-          await stage.sleep(1_000);
+          await sim.sleep(1_000);
         }
       })();
-      await stage.sleep(8_000);
+      await sim.sleep(8_000);
       expectContents(copy, 'abcd', { a: 1, b: 1, c: 1, d: 1 });
       expectContents(byClock.copy, 'abcd', {});
       expect(log).toEqual([]);
       restoreLink();
-      await catchUp(stage, copy);
+      await catchUp(sim, copy);
       expectContents(copy, 'abcd', { a: 1, b: 1 });
       expect(log.sort()).toEqual(['c=undefined', 'd=undefined']);
       await copy.close();
@@ -72,26 +72,26 @@ describe('a cached copy with serveStale', () => {
   );
 
   test('drops an entry as soon as `resolved` passes its expiry, also with a node down', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
-      const { copy, log } = await openCopy(stage, { serveStale: true });
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
+      const { copy, log } = await openCopy(sim, { serveStale: true });
       const { expiresAtMs = 0 } = await kv.put('a', '1', TTL);
-      await stage.until(() => copy.has('a'));
-      stage.feeders[0]?.crash(false);
-      await stage.until(() => !copy.has('a') || copy.resolved >= expiresAtMs);
+      await sim.until(() => copy.has('a'));
+      sim.feeders[0]?.crash(false);
+      await sim.until(() => !copy.has('a') || copy.resolved >= expiresAtMs);
       expectContents(copy, 'a', {});
       expect(copy.resolved).toBeGreaterThanOrEqual(expiresAtMs);
-      expect(stage.wallMs - expiresAtMs).toBeLessThan(3_000);
+      expect(sim.wallMs - expiresAtMs).toBeLessThan(3_000);
       expect(log).toEqual(['a=1', 'a=undefined']);
     }));
 });
 
 describe('a cached copy with onError', () => {
   test('leaves out a value that it cannot decode, or keeps the last good one', () =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.putMany(Object.entries({ a: 'False', b: '1' }));
-      const { copy, log } = await openCopy(stage, {}, true);
+      const { copy, log } = await openCopy(sim, {}, true);
       expect(log).toEqual(['a: INVALID_ARGUMENT']);
       const steps: [string, string | undefined, Record<string, number>, string[]][] = [
         ['b', 'False', { b: 1 }, ['b: INVALID_ARGUMENT']],
@@ -108,61 +108,61 @@ describe('a cached copy with onError', () => {
       for (const [key, value, contents, calls] of steps) {
         log.length = 0;
         await (value === undefined ? kv.delete(key) : kv.put(key, value));
-        await catchUp(stage, copy);
+        await catchUp(sim, copy);
         expectContents(copy, 'ab', contents);
         expect(log).toEqual(calls);
       }
     }));
 
   test('keeps last good values through a reset, and reports only new bad ones', () =>
-    onStage(1, {}, async (stage) => {
-      const kv = await connectWriter(stage);
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await connectWriter(sim);
       await kv.putMany(Object.entries({ a: '1', b: '2', c: '3', d: 'False' }));
-      const { copy, log } = await openCopy(stage, {}, true);
+      const { copy, log } = await openCopy(sim, {}, true);
       await kv.putMany(Object.entries({ a: 'False', c: 'False' }));
-      await catchUp(stage, copy);
+      await catchUp(sim, copy);
       log.length = 0;
-      const restoreLink = cutLink(stage);
-      restartNodes(stage);
+      const restoreLink = cutLink(sim);
+      restartNodes(sim);
       await kv.put('b', 'False');
       await kv.delete('c');
       restoreLink();
-      await catchUp(stage, copy);
+      await catchUp(sim, copy);
       expectContents(copy, 'abcd', { a: 1, b: 2 });
       expect(log).toEqual(['b: INVALID_ARGUMENT', 'c=undefined']);
     }));
 
   test.each([false, true])('lets a kept value expire with its key (serveStale: %s)', (serveStale) =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.put('a', '1');
       await kv.put('b', '2', { ttlMs: 1_000 });
       await kv.put('c', '3', { ttlMs: 1_000 });
-      const { copy, log } = await openCopy(stage, { serveStale }, true);
+      const { copy, log } = await openCopy(sim, { serveStale }, true);
       await kv.put('a', 'False', { ttlMs: 2_000 });
       await kv.put('b', 'False', { ttlMs: 60_000 });
-      await stage.until(() => !copy.has('c'));
+      await sim.until(() => !copy.has('c'));
       await kv.put('c', 'False');
-      await stage.until(() => !copy.has('a'));
-      await catchUp(stage, copy);
+      await sim.until(() => !copy.has('a'));
+      await catchUp(sim, copy);
       expectContents(copy, 'abc', { b: 2 });
       expect(log.filter((line) => line.includes('='))).toEqual(['c=undefined', 'a=undefined']);
     }),
   );
 
   test('keeps updating although the callback fails', () =>
-    onStage(1, {}, async (stage) => {
+    withSimCluster(1, {}, async (sim) => {
       const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-      const kv = await stage.connect();
+      const kv = await sim.connect();
       await kv.put('a', 'False');
-      const { copy } = await openCopy(stage, {
+      const { copy } = await openCopy(sim, {
         onError(error, key) {
           if (key === 'a') throw error;
           return Promise.reject(error);
         },
       });
       await kv.putMany(Object.entries({ b: 'False', c: '1' }));
-      await catchUp(stage, copy);
+      await catchUp(sim, copy);
       expectContents(copy, 'abc', { c: 1 });
       expect(warn.mock.calls).toEqual(
         ['a', 'b'].map((key) => [expect.stringMatching(`An onError .*key "${key}"`)]),
@@ -171,8 +171,8 @@ describe('a cached copy with onError', () => {
 });
 
 test('cached checks the types of serveStale and onError', () =>
-  onStage(1, {}, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(1, {}, async (sim) => {
+    const kv = await sim.connect();
     await expect(kv.cached({ serveStale: 'yes' as never })).rejects.toThrow('serveStale: must');
     await expect(kv.cached({ onError: true as never })).rejects.toThrow('onError: must');
   }));

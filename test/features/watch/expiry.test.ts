@@ -1,21 +1,21 @@
 import { expect, test } from 'vitest';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 import { Seen } from './seen.js';
 
 test.each([1, 3, 6])('on %i nodes, a watch that asks for it reports each expiry once', (nodes) =>
-  onStage(nodes, {}, async (stage) => {
-    const kv = (await stage.connect()).namespace('online/');
+  withSimCluster(nodes, {}, async (sim) => {
+    const kv = (await sim.connect()).namespace('online/');
     const { version, expiresAtMs } = await kv.put('left', '1', { ttlMs: 2_000 });
     const watches = [{ expiry: true }, { expiry: true, keysOnly: true }, {}].map(
       (options) => new Seen(kv.watch(options)),
     );
     for (const key of ['renewed', 'kept', 'deleted']) await kv.put(key, '1', { ttlMs: 2_000 });
-    await stage.sleep(1_000);
+    await sim.sleep(1_000);
     await kv.put('renewed', '1', { ttlMs: 60_000 });
     await kv.put('kept', '1');
     await kv.delete('deleted');
-    const untilMs = stage.wallMs + 3_000;
-    await stage.until(() => watches.every(({ resolvedMs }) => resolvedMs > untilMs));
+    const untilMs = sim.wallMs + 3_000;
+    await sim.until(() => watches.every(({ resolvedMs }) => resolvedMs > untilMs));
     const expired = [{ keyText: 'left', version, expiresAtMs }];
     expect(
       watches.map(({ changes }) => changes.filter(({ type }) => type === 'expire')),
@@ -24,16 +24,16 @@ test.each([1, 3, 6])('on %i nodes, a watch that asks for it reports each expiry 
 );
 
 test('a consumer that lags gets no expiry of a key that was renewed in time', () =>
-  onStage(3, {}, async (stage) => {
-    const kv = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    const kv = await sim.connect();
     const watch = kv.watch({ expiry: true });
     await watch[Symbol.asyncIterator]().next();
     for (let i = 0; i < 8; i++) {
-      await stage.sleep(1_000);
+      await sim.sleep(1_000);
       await kv.put('a', `${i}`, { ttlMs: 2_000 });
     }
     const seen = new Seen(watch);
-    const tookMs = await stage.until(() => seen.lines.includes('a=gone'));
+    const tookMs = await sim.until(() => seen.lines.includes('a=gone'));
     expect(seen.lines).toEqual(['a=0', 'a=7', 'a=gone']);
     expect(tookMs).toBeGreaterThan(1_950);
     expect(tookMs).toBeLessThan(5_000);

@@ -1,15 +1,15 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { Delivered } from '../../../src/client/watch/delivered.js';
+import { DeliveredChanges } from '../../../src/client/watch/delivered-changes.js';
 import { Cancellation, type CallSignal } from '../../../src/core/cancellation.js';
 import { allPartitions } from '../../../src/core/cluster/partition-set.js';
 import { Comparisons } from '../../../src/core/watch/comparisons.js';
 import { Epoch } from '../../../src/core/watch/epoch.js';
 import {
   isInRange,
-  nameOfKey,
+  toKeyString,
   RangeTable,
-  type NamedRange,
+  type KeyStringRange,
 } from '../../../src/core/watch/range-table.js';
 import { decodeResumeToken, encodeResumeToken } from '../../../src/core/watch/resume-token.js';
 import { checkWatch, type WatchEvent } from '../../sim/check/watches.js';
@@ -24,9 +24,11 @@ test('an epoch returns each key that it claims to remember, the last one always'
     fc.property(fc.array(bytesOf(1, 120), { minLength: 1, maxLength: 40, size: 'max' }), (keys) => {
       const epoch = new Epoch('', 400);
       for (const key of keys) epoch.add(key, 0, undefined);
-      const kept = [...keys.keys()].filter((at) => epoch.remembers(at));
-      expect(kept.map((at) => epoch.nameAt(at))).toEqual(keys.slice(-kept.length).map(nameOfKey));
-      expect(epoch.remembers(keys.length + 1)).toBe(false);
+      const kept = [...keys.keys()].filter((at) => epoch.hasEntriesFrom(at));
+      expect(kept.map((at) => epoch.keyStringAt(at))).toEqual(
+        keys.slice(-kept.length).map(toKeyString),
+      );
+      expect(epoch.hasEntriesFrom(keys.length + 1)).toBe(false);
     }),
     SEEDED,
   );
@@ -39,11 +41,11 @@ test('a table of ranges finds what a search of all ranges finds', () => {
       fc.array(fc.record({ gte: name, lt: name }), { minLength: 30 }),
       name,
       (ranges, key) => {
-        const table = new RangeTable<NamedRange>();
+        const table = new RangeTable<KeyStringRange>();
         for (const range of ranges) table.add(range);
         for (const range of ranges.slice(20)) table.delete(range);
-        const found: NamedRange[] = [];
-        table.forEachWith(key, (range) => found.push(range));
+        const found: KeyStringRange[] = [];
+        table.forEachContaining(key, (range) => found.push(range));
         expect(new Set(found)).toEqual(
           new Set(ranges.slice(0, 20).filter((one) => isInRange(key, one))),
         );
@@ -64,7 +66,7 @@ test('a resume token gives back its cursor, unless a bit or the range has change
   const cursors = fc.record({
     partitions: fc.oneof(bytesOf(32, 32), fc.constant(allPartitions())),
     positions: fc.array(fc.tuple(fc.nat(), position)).map((pairs) => new Map(pairs)),
-    scan: fc.option(fc.record({ provesMs: number, token: bytesOf(0, 30) }), { nil: undefined }),
+    scan: fc.option(fc.record({ resolvedMs: number, token: bytesOf(0, 30) }), { nil: undefined }),
   });
   const scope = { clusterId: 'c', gte: Buffer.from('a'), lt: Buffer.from('b') };
   fc.assert(
@@ -88,7 +90,7 @@ test('a watch remembers the last delivery of each key', () => {
   const names = ['a', 'b', 'c'];
   fc.assert(
     fc.property(fc.array(fc.tuple(fc.constantFrom(...names), delivery)), (all) => {
-      const delivered = new Delivered();
+      const delivered = new DeliveredChanges();
       for (const [name, { type, version }] of all) delivered.set(name, type, version);
       for (const name of names) expect(delivered.get(name)).toEqual(new Map(all).get(name));
     }),
@@ -120,7 +122,7 @@ test('of five replicas, two others must have been compared', () => {
   const groups = [{ partitions: allPartitions(), others: ['a', 'b', 'c', 'd'], zoneOthers: [] }];
   const comparisons = new Comparisons();
   for (const [i, id] of ['a', 'b', 'c'].entries())
-    comparisons.add(id, { beganMs: 100 + i, theirs: undefined, ownPosition: i });
+    comparisons.add(id, { startedAtMs: 100 + i, peerPosition: undefined, ownPosition: i });
   expect([0, 1, 2].map((reached) => comparisons.resolvedMs(groups, reached, 999))).toEqual([
     -Infinity,
     100,

@@ -5,7 +5,7 @@ import { Client, credentials } from '@grpc/grpc-js';
 import { afterAll, beforeAll, expect, test } from 'vitest';
 import { connect, formatVersion, type Kv } from '../../../src/index.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
-import { asIs, KV_SERVICE } from '../../../src/wire/messages/services.js';
+import { passThrough, KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { eventually } from '../../support/eventually.js';
 import { startKvctl } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
@@ -43,8 +43,8 @@ function changes(at: number, request: v1.ChangesRequest.$Properties): Promise<v1
   return new Promise((resolve, reject) => {
     client.makeUnaryRequest(
       KV_SERVICE.changes.path,
-      asIs,
-      asIs,
+      passThrough,
+      passThrough,
       bytes,
       { deadline: Date.now() + 40_000 },
       (error, answer) => {

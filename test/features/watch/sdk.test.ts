@@ -5,7 +5,7 @@ import { outcomeUnderTime } from '../../unit/client/outcome-under-time.js';
 import type { SimNode } from '../../sim/world/node.js';
 import { Seen } from './seen.js';
 import { connectTo } from './sim-watcher.js';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
 function many(value: string, count = 30): [string, string][] {
   return Array.from({ length: count }, (_, i) => [`k${i}`, value]);
@@ -13,46 +13,46 @@ function many(value: string, count = 30): [string, string][] {
 
 describe.each([1, 2, 3, 6])('a watch on %i nodes', (nodes) => {
   test('delivers what is there and what changes, in its range alone', () =>
-    onStage(nodes, {}, async (stage) => {
-      const kv = (await stage.connect()).namespace('app/');
+    withSimCluster(nodes, {}, async (sim) => {
+      const kv = (await sim.connect()).namespace('app/');
       // A replica that got the write late would report it as a change, even from 'now'.
       await kv.put('user/1', 'Ada', { consistency: 'ALL' });
       const all = new Seen(kv.watch({ prefix: 'user/' }));
       const one = new Seen(kv.watch({ key: 'user/2', keysOnly: true, consistency: 'ONE' }));
       const later = new Seen(kv.watch({ gte: 'user/', lt: 'user/3', from: 'now' }));
-      expect(await stage.until(() => all.resolvedMs > 0 && later.resolvedMs > 0)).toBeLessThan(50);
+      expect(await sim.until(() => all.resolvedMs > 0 && later.resolvedMs > 0)).toBeLessThan(50);
       await kv.put('users', 'other');
       const { version, expiresAtMs } = await kv.put('user/2', 'Bo', { ttlMs: 60_000 });
-      expect(await stage.until(() => all.lines.length === 3)).toBeLessThan(20);
+      expect(await sim.until(() => all.lines.length === 3)).toBeLessThan(20);
       expect(all.changes.findLast(({ type }) => type === 'put')).toMatchObject({
         version,
         expiresAtMs,
       });
       await kv.cas('user/1', { expect: 'absent' }, 'loses');
-      await stage.sleep(50);
+      await sim.sleep(50);
       await kv.delete('user/1', { consistency: 'LINEARIZABLE' });
-      const { wallMs } = stage;
-      await stage.until(() => [all, one, later].every(({ resolvedMs }) => resolvedMs > wallMs));
+      const { wallMs } = sim;
+      await sim.until(() => [all, one, later].every(({ resolvedMs }) => resolvedMs > wallMs));
       expect(all.lines).toEqual(['reset', 'user/1=Ada', 'user/2=Bo', 'user/1=gone']);
       expect(one.lines).toEqual(['reset', 'user/2=undefined']);
       expect(later.lines).toEqual(['user/2=Bo', 'user/1=gone']);
     }));
 
   test('frees its calls when it is left, and continues from its token', () =>
-    onStage(nodes, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(nodes, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.put('before', 'x', { consistency: 'ALL' });
       let from = '';
       for await (const change of kv.watch()) {
         from = change.token;
         if (change.type !== 'resolved') continue;
-        await stage.until(() => stage.feeders.length > 0);
+        await sim.until(() => sim.feeders.length > 0);
         break;
       }
-      expect(await stage.until(() => stage.feeders.length === 0)).toBeLessThan(20);
+      expect(await sim.until(() => sim.feeders.length === 0)).toBeLessThan(20);
       for (const value of ['1', '2']) await kv.putMany(many(value));
-      const seen = new Seen((await stage.connect()).watch({ from }));
-      await stage.sleep(500);
+      const seen = new Seen((await sim.connect()).watch({ from }));
+      await sim.sleep(500);
       expect(seen.lines.sort()).toEqual(
         many('2')
           .map((pair) => pair.join('='))
@@ -77,30 +77,30 @@ describe('a watch', () => {
   ] as const)(
     'on %i nodes goes on within 3 s, without repeats, when its feeder %s',
     (nodes, fault) =>
-      onStage(nodes, {}, async (stage) => {
-        const kv = await stage.connect();
+      withSimCluster(nodes, {}, async (sim) => {
+        const kv = await sim.connect();
         const seen = new Seen(kv.watch());
-        await stage.sleep(3_500);
+        await sim.sleep(3_500);
         await kv.putMany(many('1'));
-        await stage.sleep(50);
-        faults[fault](stage.feeders[0] as SimNode);
+        await sim.sleep(50);
+        faults[fault](sim.feeders[0] as SimNode);
         const writing = kv.putMany(many('2'));
-        expect(await stage.until(() => seen.lines.length >= 61)).toBeLessThan(3_000);
+        expect(await sim.until(() => seen.lines.length >= 61)).toBeLessThan(3_000);
         await writing;
-        await stage.sleep(3_000);
+        await sim.sleep(3_000);
         expect([seen.lines.length, new Set(seen.lines).size]).toEqual([61, 61]);
       }),
   );
 
   test('gets only what it asked for, although others are woken by the same change', () =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       const all = [{}, {}, { keysOnly: true }, { lt: 'k1' }].map(
         (options) => new Seen(kv.watch({ ...options, from: 'now' })),
       );
-      await stage.sleep(100);
+      await sim.sleep(100);
       await kv.putMany(many('v', 2));
-      await stage.sleep(100);
+      await sim.sleep(100);
       expect(all.map(({ lines }) => lines.sort().join())).toEqual([
         'k0=v,k1=v',
         'k0=v,k1=v',
@@ -110,40 +110,40 @@ describe('a watch', () => {
     }));
 
   test('needs no reset when one node after the other restarts', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
       const seen = new Seen(kv.watch());
-      for (const node of [...stage.world.nodes, ...stage.world.nodes]) {
-        await stage.sleep(10_000);
+      for (const node of [...sim.world.nodes, ...sim.world.nodes]) {
+        await sim.sleep(10_000);
         node.stop(1_000);
         await kv.put('away', node.id);
         node.start();
       }
-      await stage.until(() => seen.lines.length >= 7);
+      await sim.until(() => seen.lines.length >= 7);
       expect(seen.lines.join(' ')).toBe(`reset${' away=n1 away=n2 away=n3'.repeat(2)}`);
     }));
 
   test('misses no delete when it continues from within its first page', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.putMany(many('1', 2));
       const first = new Seen(kv.watch());
-      await stage.until(() => first.resolvedMs > 0);
+      await sim.until(() => first.resolvedMs > 0);
       await kv.delete('k0');
       const seen = new Seen(kv.watch({ from: first.changes[1]?.token }));
-      await stage.until(() => seen.resolvedMs > 0);
+      await sim.until(() => seen.resolvedMs > 0);
       expect(seen.lines).toEqual(['reset', 'k1=1']);
     }));
 
   test('ends by its signal, by return while it waits, and with its connection', () =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       const stop = new AbortController();
       const returned = kv.watch();
       const all = [kv.watch({ signal: stop.signal }), returned, kv.watch()].map(
         (one) => new Seen(one),
       );
-      await stage.sleep(100);
+      await sim.sleep(100);
       stop.abort('enough');
       expect(await all[0]?.ended).toMatchObject({ code: 'CANCELLED', cause: 'enough' });
       await returned[Symbol.asyncIterator]().return?.();
@@ -153,22 +153,22 @@ describe('a watch', () => {
     }));
 
   test('shows in the status of its feeder, with an age that grows while the others are away', () =>
-    onStage(3, {}, async (stage) => {
-      await using cache = await (await stage.connect()).cached();
-      const { wallMs } = stage;
-      await stage.until(() => cache.resolved > wallMs && stage.feeders.length > 0);
-      const { id } = stage.feeders[0] as SimNode;
-      const { feeder } = stage.node(id).coordinator;
+    withSimCluster(3, {}, async (sim) => {
+      await using cache = await (await sim.connect()).cached();
+      const { wallMs } = sim;
+      await sim.until(() => cache.resolved > wallMs && sim.feeders.length > 0);
+      const { id } = sim.feeders[0] as SimNode;
+      const { feeder } = sim.node(id).coordinator;
       expect(feeder.status().calls).toBe(1);
       expect(feeder.status().resolvedAgeMs).toBeLessThan(3_000);
-      for (const node of stage.world.nodes) if (node.id !== id) node.crash(false);
-      await stage.sleep(4_000);
+      for (const node of sim.world.nodes) if (node.id !== id) node.crash(false);
+      await sim.sleep(4_000);
       expect(feeder.status().resolvedAgeMs).toBeGreaterThanOrEqual(4_000);
     }));
 
   test('goes on behind a value that its codec cannot read', () =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.putMany(Object.entries({ a: '{', b: '1' }));
       await using cache = await kv.withCodec(jsonCodec).cached();
       expect(() => cache.get('a')).toThrow('JSON');
@@ -176,10 +176,10 @@ describe('a watch', () => {
     }));
 
   test('passes over nodes of an earlier release', () =>
-    onStage(3, {}, async ({ world }) => {
+    withSimCluster(3, {}, async ({ world }) => {
       const kv = await connectTo(world, 'c', async (link, ...call) =>
         link.welcome?.nodeId === 'n3'
-          ? link.page(...call)
+          ? link.fetchPage(...call)
           : { kind: 'failure', code: 'NOT_SUPPORTED', outcome: 'none', message: '' },
       );
       for (let i = 0; i < 5; i++) expect((await kv.cached()).resolved).toBeGreaterThan(0);
@@ -205,76 +205,76 @@ describe('a watch', () => {
 
 describe('a cached range', () => {
   test('follows puts, deletes and expiry', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.put('flag/a', 'on');
       const flags = await kv.cached({ prefix: 'flag/' });
       expect([...flags]).toEqual([['flag/a', 'on']]);
       await kv.put('flag/b', 'off', { ttlMs: 5_000 });
       await kv.delete('flag/a');
-      const { wallMs } = stage;
-      await stage.until(() => flags.resolved > wallMs);
+      const { wallMs } = sim;
+      await sim.until(() => flags.resolved > wallMs);
       expect([...flags]).toEqual([['flag/b', 'off']]);
-      await stage.sleep(5_000);
+      await sim.sleep(5_000);
       expect([flags.get('flag/b'), flags.has('flag/b'), flags.size]).toEqual([undefined, false, 0]);
       await flags.close();
       expect(flags.signal.aborted).toBe(true);
-      expect(await stage.until(() => stage.feeders.length === 0)).toBeLessThan(20);
+      expect(await sim.until(() => sim.feeders.length === 0)).toBeLessThan(20);
     }));
 
   test('stays whole while all nodes restart, and says how old it is', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.putMany(many('1', 1_100));
       await using cache = await kv.cached();
-      for (const node of stage.world.nodes) node.crash(false);
-      const { wallMs } = stage;
-      await stage.sleep(5_000);
+      for (const node of sim.world.nodes) node.crash(false);
+      const { wallMs } = sim;
+      await sim.sleep(5_000);
       expect(cache.resolved).toBeLessThanOrEqual(wallMs);
-      for (const node of stage.world.nodes) node.start();
-      await stage.until(() => cache.resolved > wallMs || !cache.has('k999'));
+      for (const node of sim.world.nodes) node.start();
+      await sim.until(() => cache.resolved > wallMs || !cache.has('k999'));
       expect(cache.size).toBe(1_100);
     }));
 });
 
 describe('locks and elections on nodes with watches', () => {
   test('the lock of a dead holder is taken when its time is over', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
-      const { wallMs } = stage;
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
+      const { wallMs } = sim;
       await kv.cas('lock/jobs', { expect: 'absent' }, '{"holder":"dead","ttlMs":3000}');
       await kv.lock('jobs');
-      expect(stage.wallMs - wallMs).toBeGreaterThanOrEqual(3_000);
-      expect(stage.wallMs - wallMs).toBeLessThan(3_050);
+      expect(sim.wallMs - wallMs).toBeGreaterThanOrEqual(3_000);
+      expect(sim.wallMs - wallMs).toBeLessThan(3_050);
     }));
 
   test('tryLock takes a free lock, and rejects if the cluster cannot tell', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
       expect(await kv.tryLock('a')).toHaveProperty('held', true);
-      for (const node of stage.world.nodes) node.pause();
+      for (const node of sim.world.nodes) node.pause();
       await expect(kv.with({ timeoutMs: 500 }).tryLock('b')).rejects.toMatchObject({
         code: 'TIMED_OUT',
       });
     }));
 
   test('an observer hears of each leader within 20 ms', () =>
-    onStage(3, {}, async (stage) => {
-      const election = (await stage.connect()).election('chief');
+    withSimCluster(3, {}, async (sim) => {
+      const election = (await sim.connect()).election('chief');
       const leaders = election.observe()[Symbol.asyncIterator]();
       expect((await leaders.next()).value).toBeUndefined();
       for (const name of ['a', 'b', 'c']) {
         const next = leaders.next();
-        await stage.sleep(700);
+        await sim.sleep(700);
         const term = await election.campaign(name);
-        let { wallMs } = stage;
+        let { wallMs } = sim;
         expect((await next).value).toEqual({ value: name, token: term.token });
-        expect(stage.wallMs - wallMs).toBeLessThan(20);
+        expect(sim.wallMs - wallMs).toBeLessThan(20);
         const nobody = leaders.next();
         await term.resign();
-        ({ wallMs } = stage);
+        ({ wallMs } = sim);
         expect((await nobody).value).toBeUndefined();
-        expect(stage.wallMs - wallMs).toBeLessThan(20);
+        expect(sim.wallMs - wallMs).toBeLessThan(20);
       }
     }));
 });

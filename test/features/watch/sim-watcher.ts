@@ -20,7 +20,7 @@ const CONNECT_WITHIN_MS = 60_000;
 export function connectTo(
   world: World,
   name: string,
-  scan: (link: Link, ...call: Parameters<Link['page']>) => ReturnType<Link['page']>,
+  scan: (link: Link, ...call: Parameters<Link['fetchPage']>) => ReturnType<Link['fetchPage']>,
 ): Promise<Kv<string>> {
   const host = world.shape.nodes;
   const process = new SimProcess(
@@ -44,7 +44,7 @@ export function connectTo(
         },
         send: (call) => link.send(call),
         cancel: (call) => link.cancel(call),
-        page: (...call) => scan(link, ...call),
+        fetchPage: (...call) => scan(link, ...call),
         ping: (timeoutMs) => link.ping(timeoutMs),
         close: (graceMs) => link.close(graceMs),
       };
@@ -131,8 +131,13 @@ export class SimWatcher implements WatchLog {
     }
   }
 
-  async #scan(link: Link, request: PageRequest, signal?: CallSignal): ReturnType<Link['page']> {
-    if (request.kind === 'scan' || request.kind === 'snapshot') return link.page(request, signal);
+  async #scan(
+    link: Link,
+    request: PageRequest,
+    signal?: CallSignal,
+  ): ReturnType<Link['fetchPage']> {
+    if (request.kind === 'scan' || request.kind === 'snapshot')
+      return link.fetchPage(request, signal);
     let { limit } = request;
     if (!this.#isHealed) {
       await this.world.kernel.sleep(this.#stream.pick([0, 0, 100, 600]));
@@ -140,7 +145,7 @@ export class SimWatcher implements WatchLog {
         return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'by chance' };
       limit = this.#stream.pick([2, 6, limit]);
     }
-    const page = await link.page({ ...request, limit }, signal);
+    const page = await link.fetchPage({ ...request, limit }, signal);
     return page.kind === 'page' ? { ...page, resolvedMs: this.#trueTimeOf(page, request) } : page;
   }
 

@@ -219,7 +219,7 @@ class Search {
     }
   }
 
-  /** Adds the state in which these calls come next. All must belong to the current `Choice`. */
+  /** Adds the state in which these calls come next. All must belong to the current `Dropdown`. */
   #place({ first, beyond, used }: SearchState, calls: readonly number[], state: Value): void {
     this.#add({ ...this.#after(first, beyond, calls), state, used });
   }

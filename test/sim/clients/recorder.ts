@@ -1,8 +1,8 @@
 import type { Consistency } from '../../../src/core/quorums/consistency.js';
 import type { ErrorCode } from '../../../src/core/errors.js';
-import { changedOf, versionOf } from '../../../src/core/records/record.js';
+import { changedVersionOf, versionOf } from '../../../src/core/records/record.js';
 import { formatVersion, readVersion } from '../../../src/core/records/version.js';
-import type { NodeAnswer, NodeCall } from '../../../src/io/messages/link.js';
+import type { NodeResponse, NodeCall } from '../../../src/io/messages/link.js';
 import type { FoundEntry, HistoryEntry } from './history.js';
 import type { LinkWitness } from '../world/link-port.js';
 import type { Trace } from '../world/trace.js';
@@ -165,7 +165,7 @@ export class ClientWitness implements LinkWitness {
     if (call.kind === 'put') draft.stamps.add(formatVersion(versionOf(call.record)));
   }
 
-  answered(call: NodeCall, answer: NodeAnswer): void {
+  answered(call: NodeCall, answer: NodeResponse): void {
     const draft = this.#drafts.get(call);
     if (draft === undefined || draft.ended !== undefined || answer.code !== undefined) return;
     if (call.kind !== 'get') {
@@ -175,6 +175,6 @@ export class ClientWitness implements LinkWitness {
       return;
     }
     const { record } = answer;
-    draft.answered = record === undefined ? '' : formatVersion(changedOf(record));
+    draft.answered = record === undefined ? '' : formatVersion(changedVersionOf(record));
   }
 }

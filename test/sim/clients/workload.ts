@@ -277,7 +277,7 @@ export const WORKLOADS = {
   },
 
   /** Cancels its requests, which may or may not take effect. */
-  impatient: forever((client, { keys }) => {
+  shortTimeoutClient: forever((client, { keys }) => {
     const { stream } = client;
     const key = stream.pick(keys);
     const abort = new AbortController();

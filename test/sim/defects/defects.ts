@@ -10,10 +10,10 @@ import {
   versionOf,
 } from '../../../src/core/records/record.js';
 import { formatVersion } from '../../../src/core/records/version.js';
-import type { Linker, NodeAnswer } from '../../../src/io/messages/link.js';
+import type { Linker, NodeResponse } from '../../../src/io/messages/link.js';
 import {
   isReplicaFailure,
-  type ApplyAnswer,
+  type ApplyResponse,
   type ReplicaFailure,
 } from '../../../src/io/messages/peer.js';
 import { userKeyOf } from '../../../src/replica/store/layout.js';
@@ -59,7 +59,7 @@ export interface KnownDefect extends Defect {
   readonly shownBy?: number;
 }
 
-const APPLIED: ApplyAnswer = { kind: 'applied' };
+const APPLIED: ApplyResponse = { kind: 'applied' };
 
 /** Three replicas under many faults, so that most seeds show a defect that needs a coincidence. */
 const BUSY: Partial<Shape> = {
@@ -103,7 +103,7 @@ export const DEFECTS: readonly KnownDefect[] = [
       disk: { syncMs: 0.5, readMs: 0.05, walkMs: 500, openMs: 20 },
     },
     node({ replica: { index } }) {
-      index.offer = (key, record) => index.set(key, record);
+      index.setIfUnknown = (key, record) => index.set(key, record);
     },
   },
   {
@@ -258,13 +258,13 @@ export const DEFECTS: readonly KnownDefect[] = [
     coordinator: (coordinator) => {
       const alive = new Map<string, Uint8Array>();
       return wrapCoordinator(coordinator, (operation) => ({
-        onAnswer: (answer) => {
+        onResponse: (answer) => {
           const { record } = answer;
           const name = nameOf(operation.key);
           const before = alive.get(name);
           if (record !== undefined && !isTombstone(record)) alive.set(name, record);
           const expired = record !== undefined && before !== undefined && isTombstone(record);
-          operation.onAnswer(
+          operation.onResponse(
             expired && sameVersion(before, record) ? { ...answer, record: before } : answer,
           );
         },
@@ -368,8 +368,8 @@ export const DEFECTS: readonly KnownDefect[] = [
           return;
         }
         sent.add(name);
-        link.send(callLike(call, { onAnswer: () => {} }));
-        process.post(1, () => call.onAnswer(refusal('CLOCK_DRIFT')));
+        link.send(callLike(call, { onResponse: () => {} }));
+        process.post(1, () => call.onResponse(refusal('CLOCK_DRIFT')));
       });
     },
   },
@@ -399,8 +399,10 @@ export const DEFECTS: readonly KnownDefect[] = [
     coordinator: (coordinator) =>
       wrapCoordinator(coordinator, (operation) => ({
         deadlineMs: operation.deadlineMs - 100,
-        onAnswer: (answer) =>
-          operation.onAnswer(answer.code === 'TIMED_OUT' ? { ...answer, outcome: 'none' } : answer),
+        onResponse: (answer) =>
+          operation.onResponse(
+            answer.code === 'TIMED_OUT' ? { ...answer, outcome: 'none' } : answer,
+          ),
       })),
   },
   {
@@ -503,7 +505,7 @@ function asRefused(failure: ReplicaFailure): ReplicaFailure {
   return { ...failure, kind: 'refused' };
 }
 
-function refusal(code: NodeAnswer['code']): NodeAnswer {
+function refusal(code: NodeResponse['code']): NodeResponse {
   return {
     code,
     outcome: 'none',

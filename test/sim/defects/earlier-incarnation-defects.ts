@@ -19,7 +19,7 @@ const NO_UPKEEP: Shape['upkeep'] = {
   horizonEveryMs: NEVER_MS,
   horizonLagMs: NEVER_MS,
   scrubMs: NEVER_MS,
-  longestRequestMs: LONGEST_REQUEST_MS,
+  maxRequestMs: LONGEST_REQUEST_MS,
 };
 
 /**
@@ -76,17 +76,17 @@ export const EARLIER_INCARNATION_DEFECTS: readonly KnownDefect[] = [
       const second = missingTheThird(peer, process);
       return wrapPeer(peer, {
         apply: (call, slot) => void process.post(LATE_MS, () => second.apply(call, slot)),
-        ask: async (kind, request, deadlineMs) =>
+        callRpc: async (kind, request, deadlineMs) =>
           kind === 'digests' && process.clock.monotonicMs() < ALONE_MS
             ? BUSY
-            : peer.ask(kind, request, deadlineMs),
+            : peer.callRpc(kind, request, deadlineMs),
       });
     },
     node({ replica }) {
       Object.defineProperty(replica, 'corruptKeys', {
         get(this: LocalReplica) {
           const keys = Reflect.get(LocalReplica.prototype, 'corruptKeys', this);
-          return keys.map((key) => ({ ...key, uncountedFromMs: 0 }));
+          return keys.map((key) => ({ ...key, responsesExpireAtMs: 0 }));
         },
       });
     },

@@ -14,11 +14,11 @@ function wrapHedges(
     const open = unanswered.get(record);
     if (open !== undefined) return hedge(call, link, open);
     if (call.kind === 'put') unanswered.set(record, call);
-    const onAnswer: NodeCall['onAnswer'] = (answer) => {
+    const onResponse: NodeCall['onResponse'] = (answer) => {
       unanswered.delete(record);
-      call.onAnswer(answer);
+      call.onResponse(answer);
     };
-    link.send(callLike(call, { onAnswer }));
+    link.send(callLike(call, { onResponse }));
   });
 }
 
@@ -63,7 +63,7 @@ export const HEDGE_DEFECTS: readonly KnownDefect[] = [
           shadow: undefined,
           receipt: undefined,
         } as const;
-        process.post(1, () => [call, open].forEach((one) => one.onAnswer(refusal)));
+        process.post(1, () => [call, open].forEach((one) => one.onResponse(refusal)));
       }),
   },
 ];

@@ -9,7 +9,9 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
     nodes: 3,
     node({ replica }) {
       Object.defineProperty(replica.clusterIdentity, 'known', { get: () => 'one for all' });
-      replica.answer('introduce', async (request) => replica.introductions.introduce(request));
+      replica.registerHandler('introduce', async (request) =>
+        replica.introductions.introduce(request),
+      );
     },
   },
   {
@@ -19,7 +21,7 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
     faults: ['copied-cluster'],
     nodes: 3,
     node({ connections }) {
-      connections.whyNotBelieved = () => undefined;
+      connections.whySeedDistrusted = () => undefined;
     },
   },
   {
@@ -28,7 +30,9 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
     faults: ['copied-node'],
     nodes: 3,
     node({ replica }) {
-      replica.answer('introduce', async (request) => replica.introductions.introduce(request));
+      replica.registerHandler('introduce', async (request) =>
+        replica.introductions.introduce(request),
+      );
     },
   },
   {
@@ -42,7 +46,7 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
         if (replica.servingState.state !== 'refilling') return;
         const request = { nodeId: replica.nodeId, incarnation: replica.incarnation };
         for (const peer of connections.others)
-          void peer.ask('record-incarnation', request, process.clock.monotonicMs() + 1_000);
+          void peer.callRpc('record-incarnation', request, process.clock.monotonicMs() + 1_000);
       });
     },
   },

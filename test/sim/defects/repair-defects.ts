@@ -1,7 +1,7 @@
 import { isTombstone, versionOf } from '../../../src/core/records/record.js';
 import type { Clock } from '../../../src/io/ports/clock.js';
-import { isReplicaFailure, type ApplyAnswer, type Peer } from '../../../src/io/messages/peer.js';
-import type { RpcKind, RpcReply, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
+import { isReplicaFailure, type ApplyResponse, type Peer } from '../../../src/io/messages/peer.js';
+import type { RpcKind, RpcResponse, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
 import type { StoreEntry } from '../../../src/io/ports/store.js';
 import type { Node } from '../../../src/node/create-node.js';
 import type { KnownDefect } from './defects.js';
@@ -9,7 +9,7 @@ import type { SimProcess } from '../world/process.js';
 import { LONGEST_REQUEST_MS, type Shape } from '../world/shape.js';
 import { isRecordKey, wrapPeer, wrapStore } from './wrap.js';
 
-const APPLIED: ApplyAnswer = { kind: 'applied' };
+const APPLIED: ApplyResponse = { kind: 'applied' };
 const NEVER_MS = 1_000_000_000;
 
 /** Nothing but hints brings what was missed. */
@@ -22,7 +22,7 @@ const HINTS_ALONE: Partial<Shape> = {
     horizonEveryMs: NEVER_MS,
     horizonLagMs: NEVER_MS,
     scrubMs: NEVER_MS,
-    longestRequestMs: LONGEST_REQUEST_MS,
+    maxRequestMs: LONGEST_REQUEST_MS,
   },
 };
 
@@ -36,7 +36,7 @@ const QUICK_HORIZONS: Partial<Shape> = {
     horizonEveryMs: 200,
     horizonLagMs: 600,
     scrubMs: 100,
-    longestRequestMs: LONGEST_REQUEST_MS,
+    maxRequestMs: LONGEST_REQUEST_MS,
   },
 };
 
@@ -122,7 +122,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     workloads: ['deletes'],
     shape: QUICK_HORIZONS,
     peer: (peer, process) => {
-      let last: RpcReply<'introduce'> | undefined;
+      let last: RpcResponse<'introduce'> | undefined;
       const none = new Uint8Array(0);
       /** What it would say that is not there. */
       const instead = (kind: RpcKind, request: object): object | undefined => {
@@ -137,16 +137,16 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
         return { ...consent, promised: horizon, sealed: none, committed: none, mark: 0 };
       };
       const hasty = wrapPeer(peer, {
-        async ask(kind, request, deadlineMs) {
+        async callRpc(kind, request, deadlineMs) {
           const guess = instead(kind, request);
-          const asked = peer.ask(kind, request, deadlineMs);
+          const asked = peer.callRpc(kind, request, deadlineMs);
           if (guess === undefined) return asked;
           const waited = new Promise<undefined>((resolve) => {
             process.post(60, () => resolve(undefined));
           });
           const answer = await Promise.race([asked, waited]);
           if (answer === undefined || isReplicaFailure(answer)) return guess as never;
-          if (kind === 'introduce') last = answer as RpcReply<'introduce'>;
+          if (kind === 'introduce') last = answer as RpcResponse<'introduce'>;
           return answer;
         },
       });
@@ -199,7 +199,7 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     },
     store: (opener) => ({
       open: () => opener.open(),
-      hasRoom: () => opener.hasRoom(),
+      hasSpaceToOpen: () => opener.hasSpaceToOpen(),
       verify: async () => 'intact',
       acceptDamage: () => opener.acceptDamage(),
       setAside: (reason) => opener.setAside(reason),
@@ -208,10 +208,10 @@ export const REPAIR_DEFECTS: readonly KnownDefect[] = [
     // No node learns what others remember of it, and each claims that its data is complete.
     peer: (peer) =>
       wrapPeer(peer, {
-        async ask(kind, request, deadlineMs) {
-          if (kind !== 'introduce') return peer.ask(kind, request, deadlineMs);
+        async callRpc(kind, request, deadlineMs) {
+          if (kind !== 'introduce') return peer.callRpc(kind, request, deadlineMs);
           const { remembers, ...said } = request as RpcRequest<'introduce'>;
-          const answer = await peer.ask('introduce', said, deadlineMs);
+          const answer = await peer.callRpc('introduce', said, deadlineMs);
           if (isReplicaFailure(answer)) return answer;
           const { remembers: _, ...reply } = answer;
           const commitCounter = Math.max(reply.commitCounter, remembers?.commitCounter ?? 0);
@@ -267,12 +267,12 @@ function isOld(clock: Clock, key: Uint8Array, value: Uint8Array | undefined): bo
 function answering<A extends RpcKind>(
   peer: Peer,
   asked: A,
-  change?: (reply: RpcReply<A>, request: RpcRequest<A>) => RpcReply<A>,
-  instead?: (request: RpcRequest<A>) => RpcReply<A> | undefined,
+  change?: (reply: RpcResponse<A>, request: RpcRequest<A>) => RpcResponse<A>,
+  instead?: (request: RpcRequest<A>) => RpcResponse<A> | undefined,
 ): Peer {
   return wrapPeer(peer, {
-    async ask(kind, request, deadlineMs) {
-      const answer = await peer.ask(kind, request, deadlineMs);
+    async callRpc(kind, request, deadlineMs) {
+      const answer = await peer.callRpc(kind, request, deadlineMs);
       if (kind !== (asked as string)) return answer;
       if (isReplicaFailure(answer)) return (instead?.(request) as never) ?? answer;
       return (change?.(answer, request) as never) ?? answer;

@@ -1,12 +1,12 @@
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { decodeRecord, versionOf } from '../../../src/core/records/record.js';
 import type { Version } from '../../../src/core/records/version.js';
-import type { NodeAnswer } from '../../../src/io/messages/link.js';
+import type { NodeResponse } from '../../../src/io/messages/link.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   Peer,
-  PrepareAnswer,
+  PrepareResponse,
   PrepareCall,
 } from '../../../src/io/messages/peer.js';
 import { ALL_PROMISES } from '../../../src/replica/store/layout.js';
@@ -29,11 +29,11 @@ import {
   wrapStore,
 } from './wrap.js';
 
-const APPLIED: ApplyAnswer = { kind: 'applied' };
+const APPLIED: ApplyResponse = { kind: 'applied' };
 
 const SLOW_MS = 100;
 
-const ELSEWHERE: NodeAnswer = {
+const ELSEWHERE: NodeResponse = {
   code: 'UNAVAILABLE',
   outcome: 'none',
   message: 'another node is to be asked',
@@ -128,7 +128,8 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     peer: (peer) =>
       wrapPeer(peer, {
         apply: (call, slot) => {
-          const onApplied = (_: number, answer: ApplyAnswer): void => call.onApplied(slot, answer);
+          const onApplied = (_: number, answer: ApplyResponse): void =>
+            call.onApplied(slot, answer);
           peer.apply({ ...termsOf(call), guard: undefined, onApplied }, slot);
         },
       }),
@@ -153,7 +154,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     node({ replica }) {
       const prepare = replica.prepare.bind(replica);
       replica.prepare = (call, slot) => {
-        const onPrepared = (_: number, answer: PrepareAnswer): void => {
+        const onPrepared = (_: number, answer: PrepareResponse): void => {
           const agrees = answer.kind === 'promised' && call.known.length > 0;
           call.onPrepared(slot, agrees ? { kind: 'promised', header: call.known } : answer);
         };
@@ -202,11 +203,11 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     shownBy: 2,
     workloads: ['linear'],
     ...LOSSY,
-    peer: (peer) => withoutApplying(peer, ({ record }) => lastResult(record) === ANSWERED.lost),
+    peer: (peer) => withoutApplying(peer, ({ record }) => lastResult(record) === RESULT_CODES.lost),
     node({ replica }) {
       const apply = replica.apply.bind(replica);
       replica.apply = (call, slot) => {
-        if (lastResult(call.record) === ANSWERED.lost) {
+        if (lastResult(call.record) === RESULT_CODES.lost) {
           queueMicrotask(() => call.onApplied(slot, APPLIED));
         } else apply(call, slot);
       };
@@ -249,7 +250,7 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
     linker: (linker, process) =>
       wrapLinker(linker, (call, link) => {
         if (link.welcome?.nodeId === 'n1') link.send(call);
-        else process.post(1, () => call.onAnswer(ELSEWHERE));
+        else process.post(1, () => call.onResponse(ELSEWHERE));
       }),
     peer: (peer, process) => withSlowAccepts(peer, process, 1, SLOW_MS / 4),
     store: withoutClockBound,
@@ -297,13 +298,13 @@ export const ROUND_DEFECTS: readonly KnownDefect[] = [
  * Whatever the own replica of a coordinator answers is taken for the answers of the others, too.
  */
 function countedTwice(): Pick<KnownDefect, 'node' | 'peer'> {
-  const promised = new OwnAnswers<PrepareAnswer>();
-  const accepted = new OwnAnswers<ApplyAnswer>();
+  const promised = new OwnAnswers<PrepareResponse>();
+  const accepted = new OwnAnswers<ApplyResponse>();
   return {
     node({ replica }) {
       const prepare = replica.prepare.bind(replica);
       replica.prepare = (call, slot) => {
-        const onPrepared = (_: number, answer: PrepareAnswer): void => {
+        const onPrepared = (_: number, answer: PrepareResponse): void => {
           promised.answered(call, answer);
           call.onPrepared(slot, answer);
         };

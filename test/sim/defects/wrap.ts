@@ -2,7 +2,7 @@ import { decodeRecord, encodeRecord } from '../../../src/core/records/record.js'
 import type { Version } from '../../../src/core/records/version.js';
 import type { Coordinator, Operation } from '../../../src/coordinator/request.js';
 import type { CallOptions, Link, Linker, NodeCall } from '../../../src/io/messages/link.js';
-import type { ApplyAnswer, ApplyCall, Peer } from '../../../src/io/messages/peer.js';
+import type { ApplyResponse, ApplyCall, Peer } from '../../../src/io/messages/peer.js';
 import type { Store, StoreBatch, StoreOpener } from '../../../src/io/ports/store.js';
 import { ALL_RECORDS } from '../../../src/replica/store/layout.js';
 import { CLOCK_BOUND_KEY } from '../../../src/replica/store/meta.js';
@@ -10,11 +10,11 @@ import { CLOCK_BOUND_KEY } from '../../../src/replica/store/meta.js';
 /** Wraps a call, so that its caller gets an altered answer. */
 export function retold(
   peer: Peer,
-  retell: (call: ApplyCall, answer: ApplyAnswer) => ApplyAnswer,
+  retell: (call: ApplyCall, answer: ApplyResponse) => ApplyResponse,
 ): Peer {
   return wrapPeer(peer, {
     apply: (call, slot) => {
-      const onApplied = (_: number, answer: ApplyAnswer): void =>
+      const onApplied = (_: number, answer: ApplyResponse): void =>
         call.onApplied(slot, retell(call, answer));
       peer.apply({ ...termsOf(call), onApplied }, 0);
     },
@@ -49,7 +49,7 @@ export function wrapPeer(peer: Peer, instead: Partial<Peer>): Peer {
     prepare: (call, slot) => peer.prepare(call, slot),
     scan: (request, deadlineMs) => peer.scan(request, deadlineMs),
     ping: (request, deadlineMs) => peer.ping(request, deadlineMs),
-    ask: (kind, request, deadlineMs) => peer.ask(kind, request, deadlineMs),
+    callRpc: (kind, request, deadlineMs) => peer.callRpc(kind, request, deadlineMs),
     ...instead,
   };
 }
@@ -59,7 +59,7 @@ export function wrapStore(
   wrap: (store: Store) => Partial<Store>,
 ): StoreOpener {
   return {
-    hasRoom: () => opener.hasRoom(),
+    hasSpaceToOpen: () => opener.hasSpaceToOpen(),
     verify: () => opener.verify(),
     acceptDamage: () => opener.acceptDamage(),
     setAside: (reason) => opener.setAside(reason),
@@ -139,7 +139,7 @@ export function wrapCoordinator(
         record: operation.record,
         deadlineMs: operation.deadlineMs,
         fresh: operation.fresh,
-        onAnswer: (answer) => operation.onAnswer(answer),
+        onResponse: (answer) => operation.onResponse(answer),
         ...changed,
         options: { ...operation.options, ...changed.options },
       };
@@ -164,7 +164,7 @@ export function wrapLinker(linker: Linker, send: (call: NodeCall, link: Link) =>
         },
         send: (call) => send(call, link),
         cancel: (call) => link.cancel(call),
-        page: (request, signal) => link.page(request, signal),
+        fetchPage: (request, signal) => link.fetchPage(request, signal),
         ping: (timeoutMs) => link.ping(timeoutMs),
         close: (graceMs) => link.close(graceMs),
       };
@@ -180,7 +180,7 @@ export function callLike(call: NodeCall, other: Changed<NodeCall>): NodeCall {
     record: call.record,
     fresh: call.fresh,
     timeoutMs: call.timeoutMs,
-    onAnswer: (answer) => call.onAnswer(answer),
+    onResponse: (answer) => call.onResponse(answer),
     ...other,
     options: { ...call.options, ...other.options },
   };

@@ -3,14 +3,14 @@ import type { Kv } from '../../../src/client/kv.js';
 import type { SimNode } from '../world/node.js';
 import { drawShape } from '../world/shape.js';
 import { Trace } from '../world/trace.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { World } from '../world/world.js';
 
 const LINK_MS = 0.2;
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 
 /** Three nodes. Each client can reach only one of them, so that the SDK cannot avoid a fault. */
-class Stage {
+class PinnedCluster {
   constructor(readonly world: World) {}
 
   node(at: number): SimNode {
@@ -59,7 +59,7 @@ class Stage {
   }
 }
 
-async function onStage(live: (stage: Stage) => Promise<void>): Promise<void> {
+async function withPinnedCluster(live: (sim: PinnedCluster) => Promise<void>): Promise<void> {
   const shape = {
     ...drawShape({ seed: 1, nodes: 3, clients: 3 }),
     replication: 3,
@@ -67,23 +67,23 @@ async function onStage(live: (stage: Stage) => Promise<void>): Promise<void> {
     driftRate: 0,
     tempo: { delayMs: LINK_MS, grainMs: 0, tailChance: 0 },
     disk: { syncMs: 1, readMs: 0.1, walkMs: 0.2, openMs: 20 },
-    upkeep: DEFAULT_TEMPO,
+    upkeep: DEFAULT_TIMING,
   };
   const world = new World(shape, new Trace(0), ['quorum'], undefined);
   await world.kernel.run(async () => {
     for (const node of world.nodes) node.start();
     await world.kernel.sleep(4_000);
-    await live(new Stage(world));
+    await live(new PinnedCluster(world));
   });
   expect(world.problems).toEqual([]);
 }
 
 const FAULTS = {
-  'is frozen': (stage: Stage, at: number) => stage.node(at).pause(),
-  'is cut off': (stage: Stage, at: number) =>
-    stage.links(at, (from, to) => stage.world.network.cut(from, to)),
-  'has a disk that hangs': (stage: Stage, at: number) => {
-    stage.node(at).disk.slowness = 1e9;
+  'is frozen': (sim: PinnedCluster, at: number) => sim.node(at).pause(),
+  'is cut off': (sim: PinnedCluster, at: number) =>
+    sim.links(at, (from, to) => sim.world.network.cut(from, to)),
+  'has a disk that hangs': (sim: PinnedCluster, at: number) => {
+    sim.node(at).disk.slowness = 1e9;
   },
 };
 
@@ -114,13 +114,13 @@ describe.each([
   ['has a disk that hangs', 2],
 ] as const)('n1 coordinates, and a node %s (node %i)', (fault, victim) => {
   test('no request waits for it', async () => {
-    await onStage(async (stage) => {
-      const kv = await stage.clientOf(0);
-      const other = await stage.clientOf(victim === 1 ? 2 : 1);
-      void stage.world.kernel.sleep(200).then(() => FAULTS[fault](stage, victim));
+    await withPinnedCluster(async (sim) => {
+      const kv = await sim.clientOf(0);
+      const other = await sim.clientOf(victim === 1 ? 2 : 1);
+      void sim.world.kernel.sleep(200).then(() => FAULTS[fault](sim, victim));
       const tooLong: string[] = [];
       const run = async (name: string, limitMs: number, call: (i: number) => Promise<unknown>) => {
-        const longestMs = (await stage.times(1_000, 4, call)).at(-1) as number;
+        const longestMs = (await sim.times(1_000, 4, call)).at(-1) as number;
         if (longestMs > limitMs) tooLong.push(`${name}: ${Math.round(longestMs)} ms`);
       };
       await Promise.all([
@@ -134,17 +134,17 @@ describe.each([
 });
 
 test.each([1, 2])('a node that is slowed by 200 ms is soon avoided (node %i)', async (victim) => {
-  await onStage(async (stage) => {
-    const kv = await stage.clientOf(0);
+  await withPinnedCluster(async (sim) => {
+    const kv = await sim.clientOf(0);
     const p99s = (durationMs: number) =>
       Promise.all(
         Object.values(CALLS).map(async ([, call]) => {
-          const times = await stage.times(durationMs, 1, (i) => call(kv, i));
+          const times = await sim.times(durationMs, 1, (i) => call(kv, i));
           return times[Math.floor(times.length * 0.99)] as number;
         }),
       );
     const healthy = await p99s(500);
-    stage.slowDown(victim, 100);
+    sim.slowDown(victim, 100);
     await p99s(1_000);
     const slowed = await p99s(1_000);
     expect(Object.keys(CALLS).filter((_, i) => slowed[i]! > 2 * healthy[i]!)).toEqual([]);
@@ -155,12 +155,12 @@ test.each([
   ['put', 100, {}],
   ['LINEARIZABLE put', 200, LINEARIZABLE],
 ] as const)('a %s soon aborts what a frozen coordinator has left', async (_, limitMs, options) => {
-  await onStage(async (stage) => {
-    const { kernel } = stage.world;
-    const [kv, doomed] = [await stage.clientOf(0), await stage.clientOf(2)];
+  await withPinnedCluster(async (sim) => {
+    const { kernel } = sim.world;
+    const [kv, doomed] = [await sim.clientOf(0), await sim.clientOf(2)];
     transact(doomed, 'a', 'b').catch(() => {});
-    while (stage.node(0).node?.replica.open.size !== 2) await kernel.sleep(0.05);
-    stage.node(2).pause();
+    while (sim.node(0).node?.replica.open.size !== 2) await kernel.sleep(0.05);
+    sim.node(2).pause();
     const beganMs = kernel.nowMs;
     await kv.put('a', 'v', options);
     expect(kernel.nowMs - beganMs).toBeLessThan(limitMs);
@@ -170,9 +170,9 @@ test.each([
 test.each(['is cut off', 'has a disk that hangs'] as const)(
   'a feeder that %s sends its watch away within a second',
   async (fault) => {
-    await onStage(async (stage) => {
-      const { kernel, network } = stage.world;
-      const [kv, writer] = [await stage.clientOf(0), await stage.clientOf(1)];
+    await withPinnedCluster(async (sim) => {
+      const { kernel, network } = sim.world;
+      const [kv, writer] = [await sim.clientOf(0), await sim.clientOf(1)];
       const changes = kv.watch({ prefix: 'k' })[Symbol.asyncIterator]();
       const change = async (): Promise<void> => {
         await writer.put('k', 'v');
@@ -181,60 +181,60 @@ test.each(['is cut off', 'has a disk that hangs'] as const)(
       await change();
       for (const other of [1, 2]) network.uncut(3, other);
       // By then the SDK is connected to all nodes, and each could continue the watch.
-      await stage.times(8_000, 1, () => change().then(() => kernel.sleep(500)));
-      FAULTS[fault](stage, 0);
-      expect((await stage.times(1_000, 1, change)).at(-1)).toBeLessThan(1_000);
+      await sim.times(8_000, 1, () => change().then(() => kernel.sleep(500)));
+      FAULTS[fault](sim, 0);
+      expect((await sim.times(1_000, 1, change)).at(-1)).toBeLessThan(1_000);
     });
   },
 );
 
 test('a backup reads its snapshot without a node that freezes', async () => {
-  await onStage(async (stage) => {
-    const { coordinator } = stage.node(0).node as NonNullable<SimNode['node']>;
-    const { kernel } = stage.world;
+  await withPinnedCluster(async (sim) => {
+    const { coordinator } = sim.node(0).node as NonNullable<SimNode['node']>;
+    const { kernel } = sim.world;
     const none = new Uint8Array(0);
     const range = { gte: none, lt: none, token: none, traceparent: none, reverse: false };
     const call = { ...range, kind: 'snapshot', level: 'QUORUM', zone: '', limit: 10 } as const;
     const ask = (step: 'hold' | 'page', momentMs: number) =>
       coordinator.page(
         { ...call, step, momentMs, keysOnly: false, valuesAfterMs: 0, timeoutMs: 30_000 },
-        stage.node(0).clock.monotonicMs() + 30_000,
+        sim.node(0).clock.monotonicMs() + 30_000,
       );
     const { momentMs } = (await ask('hold', 0)) as { momentMs: number };
     await kernel.sleep(3_000);
     for (const victim of [1, 2]) {
-      stage.node(victim).pause();
+      sim.node(victim).pause();
       const beganMs = kernel.nowMs;
       expect(await ask('page', momentMs)).toMatchObject({ kind: 'page' });
       expect(kernel.nowMs - beganMs).toBeLessThan(100);
-      stage.node(victim).resume();
+      sim.node(victim).resume();
       await kernel.sleep(100);
     }
   });
 });
 
 test('no request waits when one node after the other is cut off', async () => {
-  await onStage(async (stage) => {
-    const { network } = stage.world;
-    const kv = await stage.clientOf(0);
+  await withPinnedCluster(async (sim) => {
+    const { network } = sim.world;
+    const kv = await sim.clientOf(0);
     const longestMs = async (durationMs: number): Promise<number> => {
       const all = Object.values(CALLS).map(([, call]) =>
-        stage.times(durationMs, 4, (i) => call(kv, i)),
+        sim.times(durationMs, 4, (i) => call(kv, i)),
       );
       return Math.max(...(await Promise.all(all)).flat());
     };
     for (const victim of [1, 2, 1]) {
-      FAULTS['is cut off'](stage, victim);
+      FAULTS['is cut off'](sim, victim);
       expect(await longestMs(500)).toBeLessThan(100);
-      stage.links(victim, (from, to) => network.uncut(from, to));
+      sim.links(victim, (from, to) => network.uncut(from, to));
       await longestMs(2_000);
     }
   });
 });
 
-describe.each<[string, (stage: Stage, at: number) => void]>([
-  ['links', (stage, at) => stage.links(at, (from, to) => stage.world.network.delay(from, to, 200))],
-  ['disks', (stage, at) => void (stage.node(at).disk.slowness = 200)],
+describe.each<[string, (sim: PinnedCluster, at: number) => void]>([
+  ['links', (sim, at) => sim.links(at, (from, to) => sim.world.network.delay(from, to, 200))],
+  ['disks', (sim, at) => void (sim.node(at).disk.slowness = 200)],
 ])('when the %s of all nodes become slow at once', (_what, slowDown) => {
   test.each<[string, (kv: Kv<string>, i: number) => Promise<unknown>]>([
     ['gets', (kv, i) => kv.get(`k${i % 50}`)],
@@ -242,11 +242,11 @@ describe.each<[string, (stage: Stage, at: number) => void]>([
     ['LINEARIZABLE puts', (kv, i) => kv.put(`l${i}`, 'v', LINEARIZABLE)],
     ['scans', page],
   ])('hardly any %s go to one more replica once that is usual', async (_name, call) => {
-    await onStage(async (stage) => {
-      const { kernel } = stage.world;
-      const kv = await stage.clientOf(0);
+    await withPinnedCluster(async (sim) => {
+      const { kernel } = sim.world;
+      const kv = await sim.clientOf(0);
       for (let i = 0; i < 50; i++) await call(kv, i);
-      for (const at of [0, 1, 2]) slowDown(stage, at);
+      for (const at of [0, 1, 2]) slowDown(sim, at);
       let calls = 50;
       const callUpTo = (last: number) =>
         Promise.all(
@@ -256,28 +256,28 @@ describe.each<[string, (stage: Stage, at: number) => void]>([
           }),
         );
       await callUpTo(200);
-      const before = stage.hedges;
+      const before = sim.hedges;
       await callUpTo(600);
-      expect(stage.hedges - before).toBeLessThan(4);
+      expect(sim.hedges - before).toBeLessThan(4);
     });
   });
 });
 
 test('hardly anything is asked twice when all nodes are slow, or the coordinator stood still', async () => {
-  await onStage(async (stage) => {
-    const kv = await stage.clientOf(0);
-    for (const at of [0, 1]) stage.slowDown(at, 50);
+  await withPinnedCluster(async (sim) => {
+    const kv = await sim.clientOf(0);
+    for (const at of [0, 1]) sim.slowDown(at, 50);
     const calls = Object.values(CALLS).map(([, call]) => call);
     const load = () =>
-      stage.times(3_000, 30, (i) =>
+      sim.times(3_000, 30, (i) =>
         i % 4 === 0 ? kv.put(`m${i}`, 'v', LINEARIZABLE) : calls[i % 3]!(kv, i),
       );
     await load();
-    const before = stage.hedges;
-    const { kernel } = stage.world;
-    void kernel.sleep(1_000).then(() => stage.node(0).pause());
-    void kernel.sleep(1_500).then(() => stage.node(0).resume());
+    const before = sim.hedges;
+    const { kernel } = sim.world;
+    void kernel.sleep(1_000).then(() => sim.node(0).pause());
+    void kernel.sleep(1_500).then(() => sim.node(0).resume());
     const { length } = await load();
-    expect(stage.hedges - before).toBeLessThan(length / 100);
+    expect(sim.hedges - before).toBeLessThan(length / 100);
   });
 });

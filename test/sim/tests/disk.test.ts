@@ -92,7 +92,7 @@ describe('a simulated disk', () => {
     await expect(opener.open()).rejects.toMatchObject({ reason: 'locked' });
     disk.full = true;
     await expect(put(store, 'a', true)).rejects.toMatchObject({ reason: 'full' });
-    expect(await opener.hasRoom()).toBe(false);
+    expect(await opener.hasSpaceToOpen()).toBe(false);
     disk.crash(false);
     await expect(opener.open()).rejects.toMatchObject({ reason: 'full' });
     disk.full = false;

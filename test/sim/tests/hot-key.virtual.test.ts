@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { Kv, KvError } from '../../../src/index.js';
 import { BatchVersions } from '../../../src/coordinator/paxos/batch-versions.js';
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
-import { Overflow } from '../../../src/core/paxos/dedup-overflow.js';
+import { DedupOverflow } from '../../../src/core/paxos/dedup-overflow.js';
 import { around } from '../../features/transactions/interference.js';
 import { lawsOf, type Law } from '../check/laws.js';
 import type { FaultName } from '../world/faults.js';
@@ -160,7 +160,7 @@ describe('when the coordinator of a hot key freezes', () => {
   });
 
   test('writes are seen to fail if the key keeps only one table', async () => {
-    around(Overflow, 'encode', () => new Uint8Array());
+    around(DedupOverflow, 'encode', () => new Uint8Array());
     expect(await failuresOf(4, 256)).toContain('REFUSED');
   });
 });
@@ -181,11 +181,11 @@ describe('requests of all kinds that share the rounds of one key', () => {
   test('are seen to lose an addition if a read between two does not end the changes', async () => {
     // Only a write asks for a version, and a write still ends them.
     let isWrite = false;
-    around(BatchVersions, 'next', (next, given) => {
+    around(BatchVersions, 'peekNext', (next, given) => {
       isWrite = true;
       return next(...given);
     });
-    around(BatchVersions, 'reveal', (reveal) => {
+    around(BatchVersions, 'markExposed', (reveal) => {
       if (isWrite) reveal();
       isWrite = false;
     });
@@ -196,14 +196,14 @@ describe('requests of all kinds that share the rounds of one key', () => {
   });
 
   test('are seen to get one version if it is not used up', async () => {
-    around(BatchVersions, 'use', (use, [version]) =>
+    around(BatchVersions, 'markUsed', (use, [version]) =>
       version === undefined ? use(version) : undefined,
     );
     expect(await lawsBroken(2, [])).toEqual(['version-order']);
   });
 
   test('are seen to get falling versions if a write gets a stamp that is too old', async () => {
-    around(BatchVersions, 'next', (next, given) => {
+    around(BatchVersions, 'peekNext', (next, given) => {
       const version = next(...given);
       return version && { ...version, wallMs: version.wallMs - 100 };
     });

@@ -1,8 +1,8 @@
 import { connectThrough } from '../../../src/client/connect-through.js';
 import type { Kv } from '../../../src/client/kv.js';
-import { coordinatorsOf } from '../../../src/client/routing/coordinators.js';
+import { computeCoordinatorOrder } from '../../../src/client/routing/coordinator-order.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { Violation } from '../check/evidence.js';
 import type { Defect } from '../defects/defect.js';
 import { createSimLinker } from '../world/link-port.js';
@@ -131,7 +131,7 @@ export class Scene {
       driftRate: 0,
       tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
       disk: { syncMs: 1, readMs: 0.1, walkMs: 0.5, openMs: 20 },
-      upkeep: DEFAULT_TEMPO,
+      upkeep: DEFAULT_TIMING,
     };
     this.world = new World(shape, new Trace(0), [], defect);
   }
@@ -194,7 +194,7 @@ export function timeRequests(wish: PauseWish): Promise<Timed[]> {
     const stream = createStream(seed, 'caller');
     const healthyMs = (kind === 'watch' ? HEALTHY_MS : 500) + stream.between(0, THINK_MS);
     const faultAtMs = kernel.nowMs + healthyMs;
-    const [order] = coordinatorsOf(createPlacement(world.shape.members, 3));
+    const [order] = computeCoordinatorOrder(createPlacement(world.shape.members, 3));
     const victim = world.nodes[order?.[node] as number] as SimNode;
     kernel.schedule(healthyMs, undefined, () => FAULTS[fault](world, victim));
     const timed: Timed[] = [];

@@ -23,7 +23,7 @@ async function inCluster(live: (world: World, client: SimClient) => Promise<void
       horizonEveryMs: 500,
       horizonLagMs: 2_000,
       scrubMs: 100,
-      longestRequestMs: LONGEST_REQUEST_MS,
+      maxRequestMs: LONGEST_REQUEST_MS,
     },
   };
   const world = new World(shape, new Trace(0), ['quorum'], undefined);

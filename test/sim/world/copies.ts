@@ -170,11 +170,11 @@ export class Copies {
         ({ nodeId, connected }) => connected && isOriginal(node.connections.addressOf(nodeId)),
       );
       if (peer) return `the copy of ${id} works with the original ${peer.nodeId}`;
-      const named = node?.welcome().members.find(({ address }) => isOriginal(address));
+      const named = node?.buildWelcome().members.find(({ address }) => isOriginal(address));
       if (named) return `the copy of ${id} sends clients to the original ${named.id}`;
     }
     for (const { id, node } of nodes) {
-      const named = node?.welcome().members.find(({ address }) => !isOriginal(address));
+      const named = node?.buildWelcome().members.find(({ address }) => !isOriginal(address));
       if (named) return `${id} takes ${named.address} for ${named.id}`;
     }
     return undefined;

@@ -115,7 +115,7 @@ export class SimDisk {
         this.unreadable = false;
         return Promise.resolve();
       },
-      hasRoom: () =>
+      hasSpaceToOpen: () =>
         new Promise((resolve) => {
           user.post(this.#delayMs(this.#latency.readMs), () => resolve(!this.full));
         }),

@@ -8,14 +8,14 @@ import {
   type CallKind,
   type Link,
   type Linker,
-  type NodeAnswer,
+  type NodeResponse,
   type NodeCall,
   type NodeFailure,
   type NodePage,
   type NodePong,
   type PageRequest,
   type Welcome,
-  PLAIN,
+  DEFAULT_CALL_OPTIONS,
   type CallOptions,
 } from '../../../src/io/messages/link.js';
 import type { ChannelBounds } from '../../../src/wire/channel/call-table.js';
@@ -64,7 +64,7 @@ export interface UnstampedAnswer {
 /** Sees every call of one client to a node, and every answer, as they pass. */
 export interface LinkWitness {
   sent(call: NodeCall, nodeHost: number): void;
-  answered(call: NodeCall, answer: NodeAnswer): void;
+  answered(call: NodeCall, answer: NodeResponse): void;
 }
 
 /** The parts of a node that serve SDKs. */
@@ -143,9 +143,9 @@ class SimLink implements Link {
       CALL_BYTES + message.key.length + message.record.length + message.options.expect.length;
     const id = this.channel.call(message, bytes, call.timeoutMs, (reply, none) => {
       if (this.#ids.get(call) === id) this.#ids.delete(call);
-      const answer = none === undefined ? (reply as NodeAnswer) : noAnswer(none, call.kind);
+      const answer = none === undefined ? (reply as NodeResponse) : noAnswer(none, call.kind);
       this.witness.answered(call, answer);
-      call.onAnswer(answer);
+      call.onResponse(answer);
     });
     this.#ids.set(call, id);
   }
@@ -155,7 +155,7 @@ class SimLink implements Link {
     if (id !== undefined) this.channel.cancel(id);
   }
 
-  page(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
+  fetchPage(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
     return new Promise((resolve) => {
       const scan: PageRequest = {
         ...request,
@@ -267,10 +267,10 @@ export async function stampAndPut(
       kind: 'put',
       key,
       record,
-      options: { ...PLAIN, level, zone },
+      options: { ...DEFAULT_CALL_OPTIONS, level, zone },
       deadlineMs,
       fresh: true,
-      onAnswer: ({ code, outcome, version: at }) =>
+      onResponse: ({ code, outcome, version: at }) =>
         resolve({
           code,
           outcome,
@@ -300,7 +300,7 @@ class ArrivedOperation implements Operation {
     this.fresh = message.fresh;
   }
 
-  onAnswer(answer: NodeAnswer): void {
+  onResponse(answer: NodeResponse): void {
     this.call.onCancel = undefined;
     if (this.process.kernel.trace.textual) {
       const key = Buffer.from(this.key).toString();
@@ -311,7 +311,7 @@ class ArrivedOperation implements Operation {
         `coordinated ${this.kind} ${key} ${this.options.level} ${version}: ${outcome}`,
       );
     }
-    const copied: NodeAnswer = {
+    const copied: NodeResponse = {
       ...answer,
       record: answer.record === undefined ? undefined : Uint8Array.from(answer.record),
       shadow: answer.shadow === undefined ? undefined : Uint8Array.from(answer.shadow),
@@ -323,7 +323,7 @@ class ArrivedOperation implements Operation {
 
 /** The SDK's object may have extra fields. This copies only the options, including their bytes. */
 function copyOfOptions(options: CallOptions): CallOptions {
-  const names = [...Object.keys(PLAIN), 'level'] as (keyof CallOptions)[];
+  const names = [...Object.keys(DEFAULT_CALL_OPTIONS), 'level'] as (keyof CallOptions)[];
   const copies = names.map((name) => {
     const said = options[name];
     return [name, said instanceof Uint8Array ? Uint8Array.from(said) : said];
@@ -342,7 +342,7 @@ function copyOfPage(page: NodePage): NodePage {
   };
 }
 
-function noAnswer({ code, message, sent }: NoAnswer, kind: CallKind): NodeAnswer {
+function noAnswer({ code, message, sent }: NoAnswer, kind: CallKind): NodeResponse {
   // A get changes nothing, so its outcome is `none` even if it was sent.
   const outcome = sent && kind !== 'get' ? 'unknown' : 'none';
   return { code, outcome, message, record: undefined, shadow: undefined, receipt: undefined };

@@ -9,7 +9,7 @@ import type { Network } from './network.js';
 import { askSimSeed, createSimPeer, greetingOf, isOfPeer, servePeerCall } from './peer-port.js';
 import { SimProcess, type MachineClock } from './process.js';
 import type { Stream } from './seed.js';
-import { KNOWS } from '../../../src/io/messages/link.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import type { NodeSettings } from '../../../src/maintenance/node-ports.js';
 import type { Channel } from './channel.js';
@@ -44,7 +44,7 @@ export class SimNode {
   /** Undefined while it is down or starting. */
   node: Node | undefined;
   /** The features of the release with which it starts next. */
-  knows = KNOWS;
+  knows = KNOWN_FEATURES;
   /** What its seeds tell it at its next start. */
   seeded: Partial<NodeSettings> = {};
   /** What it starts on in place of its disk. Change it only while the node is down. */
@@ -202,11 +202,11 @@ export class SimNode {
     const replica = defect?.replica?.(node.replica, process) ?? node.replica;
     const servingNode = {
       coordinator,
-      welcome: () => node.welcome(),
+      welcome: () => node.buildWelcome(),
       onStamp,
     };
     network.listen(process, {
-      greet: () => greetingOf(node.welcome(), node.replica),
+      greet: () => greetingOf(node.buildWelcome(), node.replica),
       serve: (call) => {
         if (isOfPeer(call.body)) servePeerCall(replica, node.replica, process, call);
         else serveNodeCall(servingNode, process, call);

@@ -4,17 +4,17 @@ import { formatVersion } from '../../../src/core/records/version.js';
 import type { Welcome } from '../../../src/io/messages/link.js';
 import {
   isReplicaFailure,
-  type ApplyAnswer,
+  type ApplyResponse,
   type ApplyCall,
   type ApplySource,
   type Incarnations,
   type Peer,
   type PeerEvents,
-  type PingAnswer,
+  type PingResponse,
   type PingRequest,
-  type PrepareAnswer,
+  type PrepareResponse,
   type PrepareCall,
-  type ReadAnswer,
+  type ReadResponse,
   type ReadCall,
   type ReplicaFailure,
   type ReplicaPage,
@@ -22,11 +22,11 @@ import {
 } from '../../../src/io/messages/peer.js';
 import type {
   RpcKind,
-  RpcReply,
+  RpcResponse,
   RpcRequest,
-  SeedAnswer,
+  SeedResponse,
 } from '../../../src/io/messages/peer-rpcs.js';
-import { askLinkedSeed } from '../../../src/wire/links/seed.js';
+import { queryConnectedSeed } from '../../../src/wire/links/seed.js';
 import type { Channel, IncomingCall, NoAnswer } from './channel.js';
 import type { SimProcess } from './process.js';
 
@@ -162,7 +162,7 @@ export function createSimPeer(
       const guard = copyOf(call.guard);
       const facts = { key, record, source, horizon, guard, placementVersion, traceparent };
       ask({ kind: 'apply', ...facts }, bytes, call.deadlineMs, (answer) =>
-        call.onApplied(slot, answer as ApplyAnswer),
+        call.onApplied(slot, answer as ApplyResponse),
       );
     },
     read(call, slot, part) {
@@ -171,7 +171,7 @@ export function createSimPeer(
       const traceparent = Uint8Array.from(call.traceparent);
       const message: PeerMessage = { kind: 'read', key, part, placementVersion, traceparent };
       ask(message, CALL_BYTES + key.length, call.deadlineMs, (answer) =>
-        call.onRead(slot, answer as ReadAnswer),
+        call.onRead(slot, answer as ReadResponse),
       );
     },
     prepare(call, slot) {
@@ -186,7 +186,7 @@ export function createSimPeer(
         { kind: 'prepare', ...facts },
         CALL_BYTES + key.length + known.length,
         call.deadlineMs,
-        (answer) => call.onPrepared(slot, answer as PrepareAnswer),
+        (answer) => call.onPrepared(slot, answer as PrepareResponse),
       );
     },
     scan: (request, deadlineMs) =>
@@ -203,16 +203,16 @@ export function createSimPeer(
         );
       }),
     ping: (request, deadlineMs) =>
-      new Promise<PingAnswer | ReplicaFailure>((resolve) => {
+      new Promise<PingResponse | ReplicaFailure>((resolve) => {
         ask({ kind: 'peer-ping', request: copyOf(request) }, CALL_BYTES, deadlineMs, (answer) =>
-          resolve(answer as PingAnswer | ReplicaFailure),
+          resolve(answer as PingResponse | ReplicaFailure),
         );
       }),
-    ask: <K extends RpcKind>(kind: K, request: RpcRequest<K>, deadlineMs: number) =>
-      new Promise<RpcReply<K> | ReplicaFailure>((resolve) => {
+    callRpc: <K extends RpcKind>(kind: K, request: RpcRequest<K>, deadlineMs: number) =>
+      new Promise<RpcResponse<K> | ReplicaFailure>((resolve) => {
         const message: PeerMessage = { kind: 'ask', ask: kind, request: copyOf(request) };
         ask(message, CALL_BYTES, deadlineMs, (answer) =>
-          resolve(answer as RpcReply<K> | ReplicaFailure),
+          resolve(answer as RpcResponse<K> | ReplicaFailure),
         );
       }),
   };
@@ -224,11 +224,11 @@ export function askSimSeed(
   process: SimProcess,
   channel: Channel,
   deadlineMs: number,
-): Promise<SeedAnswer | ReplicaFailure> {
-  return new Promise<SeedAnswer | ReplicaFailure>((resolve) => {
+): Promise<SeedResponse | ReplicaFailure> {
+  return new Promise<SeedResponse | ReplicaFailure>((resolve) => {
     const seed = createSimPeer('', process, channel, {
       onGreeted: () => undefined,
-      onConnected: () => resolve(askLinkedSeed(seed, from, deadlineMs)),
+      onConnected: () => resolve(queryConnectedSeed(seed, from, deadlineMs)),
       onIncarnations() {},
       onCommitCounter() {},
     });
@@ -312,7 +312,7 @@ async function answerAsk(
   deadlineMs: number,
   call: IncomingCall,
 ): Promise<void> {
-  const answer = await replica.ask(kind, request as RpcRequest<RpcKind>, deadlineMs);
+  const answer = await replica.callRpc(kind, request as RpcRequest<RpcKind>, deadlineMs);
   call.reply(copyOf(answer), CALL_BYTES);
 }
 
@@ -342,9 +342,9 @@ class ArrivedApply implements ApplyCall {
     this.traceparent = message.traceparent;
   }
 
-  onApplied(_slot: number, answer: ApplyAnswer): void {
+  onApplied(_slot: number, answer: ApplyResponse): void {
     tell(this.process, `${this.source} of`, this.key, this.record, answer);
-    const copied: ApplyAnswer =
+    const copied: ApplyResponse =
       answer.kind === 'kept' ? { kind: 'kept', header: Uint8Array.from(answer.header) } : answer;
     this.call.reply(copied, CALL_BYTES);
   }
@@ -374,7 +374,7 @@ class ArrivedPrepare implements PrepareCall {
     this.traceparent = message.traceparent;
   }
 
-  onPrepared(_slot: number, answer: PrepareAnswer): void {
+  onPrepared(_slot: number, answer: PrepareResponse): void {
     tell(this.process, 'prepare of', this.key, undefined, answer);
     const copied = copyOf(answer);
     this.call.reply(copied, CALL_BYTES);
@@ -399,7 +399,7 @@ class ArrivedRead implements ReadCall {
     this.traceparent = message.traceparent;
   }
 
-  onRead(_slot: number, answer: ReadAnswer): void {
+  onRead(_slot: number, answer: ReadResponse): void {
     const header = answer.kind === 'found' ? answer.header : undefined;
     tell(this.process, 'read of', this.key, header, answer);
     this.call.reply(copyOf(answer), CALL_BYTES);
@@ -431,7 +431,7 @@ function tell(
   what: string,
   key: Uint8Array,
   header: Uint8Array | undefined,
-  answer: ApplyAnswer | PrepareAnswer | ReadAnswer,
+  answer: ApplyResponse | PrepareResponse | ReadResponse,
 ): void {
   if (!process.kernel.trace.textual) return;
   const version = header === undefined ? '' : formatVersion(versionOf(header));

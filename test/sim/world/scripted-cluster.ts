@@ -1,9 +1,9 @@
 import { hash32 } from '../../../src/core/records/hash.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
-import { KNOWS, type NodeAnswer } from '../../../src/io/messages/link.js';
-import type { Peer, ReadAnswer } from '../../../src/io/messages/peer.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
+import { KNOWN_FEATURES, type NodeResponse } from '../../../src/io/messages/link.js';
+import type { Peer, ReadResponse } from '../../../src/io/messages/peer.js';
 import type { Node } from '../../../src/node/create-node.js';
 import { getOf, putOf, recordAt, type TestOperation } from '../../unit/coordinator/fixture.js';
 import { SimDisk } from './disk.js';
@@ -54,7 +54,7 @@ export class ScriptedCluster {
           replication,
           maxDriftMs: DEFAULT_MAX_DRIFT_MS,
           maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
-          tempo: DEFAULT_TEMPO,
+          timing: DEFAULT_TIMING,
         },
         hostOf: (address) => {
           const [to = ''] = address.split(':');
@@ -112,7 +112,7 @@ export class ScriptedCluster {
   }
 
   /** Rejects with the node's error if it does not start. */
-  async start(id: string, trustFolder = false, knows = KNOWS): Promise<void> {
+  async start(id: string, trustFolder = false, knows = KNOWN_FEATURES): Promise<void> {
     const machine = this.#machine(id);
     machine.seeded = { trustFolder };
     machine.knows = knows;
@@ -163,7 +163,7 @@ export class ScriptedCluster {
   async held(id: string, name: string): Promise<string> {
     const key = Buffer.from(name);
     const terms = { deadlineMs: Infinity, placementVersion: 1, traceparent: new Uint8Array(0) };
-    const read = (resolve: (answer: ReadAnswer) => void) =>
+    const read = (resolve: (answer: ReadResponse) => void) =>
       this.node(id).replica.whileRebuilding.read(
         { key, keyHash: hash32(key), ...terms, onRead: (_, answer) => resolve(answer) },
         0,
@@ -173,10 +173,10 @@ export class ScriptedCluster {
     return answer.kind === 'found' && answer.record ? valueIn(answer.record) : answer.kind;
   }
 
-  async #execute(via: string, operation: TestOperation): Promise<NodeAnswer> {
+  async #execute(via: string, operation: TestOperation): Promise<NodeResponse> {
     this.node(via).coordinator.execute(operation);
     await this.until(() => operation.answers.length > 0, 5_000);
-    return operation.answers[0] as NodeAnswer;
+    return operation.answers[0] as NodeResponse;
   }
 
   #machine(id: string): SimNode {

@@ -1,7 +1,7 @@
 import { SMALL_MEMORY, type MemoryPlan } from '../../../src/core/memory-plan.js';
-import { INDEX_BYTES_A_KEY } from '../../../src/replica/cache/key-index.js';
+import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
-import type { Tempo } from '../../../src/core/tempo.js';
+import type { MaintenanceTiming } from '../../../src/core/maintenance-timing.js';
 import type { DiskLatency } from './disk.js';
 import type { NetworkTempo } from './network.js';
 import { createStream } from './seed.js';
@@ -25,7 +25,7 @@ export interface Shape {
   readonly thinkMs: number;
   readonly tempo: NetworkTempo;
   /** How often background work runs: much more often than in production, so short runs cover it. */
-  readonly upkeep: Tempo;
+  readonly upkeep: MaintenanceTiming;
   readonly disk: DiskLatency;
   /** Mostly so little that keys and records displace each other. */
   readonly memory: MemoryPlan;
@@ -103,7 +103,7 @@ export function drawShape(wish: ShapeWish): Shape {
       horizonEveryMs: stream.pick([300, 1_000, 3_000]),
       horizonLagMs: stream.pick([1_500, 3_000, 8_000]),
       scrubMs: stream.pick([50, 150]),
-      longestRequestMs: LONGEST_REQUEST_MS,
+      maxRequestMs: LONGEST_REQUEST_MS,
     },
     driftRate: stream.pick([0, 0.0001, 0.001]),
     faultsMs: wish.faultsMs ?? DEFAULT_FAULTS_MS,
@@ -114,7 +114,7 @@ export function drawShape(wish: ShapeWish): Shape {
     spares: 0,
     memory: {
       ...SMALL_MEMORY,
-      indexBytes: stream.pick([1, 4, 16, 4_096]) * INDEX_BYTES_A_KEY,
+      indexBytes: stream.pick([1, 4, 16, 4_096]) * INDEX_BYTES_PER_KEY,
       recordBytes: stream.pick([256, 65_536]),
     },
   };

@@ -103,7 +103,7 @@ export async function writeStrangeValues(
     if (node !== undefined) {
       const servingNode = {
         coordinator: node.requests,
-        welcome: () => node.welcome(),
+        welcome: () => node.buildWelcome(),
         onStamp: () => {},
       };
       const put: UnstampedPut = {
@@ -124,7 +124,7 @@ export async function writeStrangeValues(
 }
 
 function hasCluster({ node }: SimNode): boolean {
-  return (node?.welcome().clusterIdentity ?? '') !== '';
+  return (node?.buildWelcome().clusterIdentity ?? '') !== '';
 }
 
 function restart(node: SimNode): void {

@@ -1,12 +1,12 @@
 import {
-  formatFeaturesOf,
-  missingFrom,
-  type Finalized,
+  filterFormatFeatures,
+  listMissing,
+  type FinalizedFeatures,
 } from '../../../src/core/cluster/features.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { KvError } from '../../../src/core/errors.js';
-import { GUARDED_ACCEPTS } from '../../../src/core/paxos/guard.js';
-import { KNOWS } from '../../../src/io/messages/link.js';
+import { GUARDED_ACCEPTS } from '../../../src/core/paxos/accept-guard.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { NEEDS_KEY, unseal } from '../../../src/replica/store/meta.js';
 import type { KnownDefect } from '../defects/defects.js';
 import type { SimNode } from './node.js';
@@ -15,9 +15,9 @@ import type { World } from './world.js';
 import { wrapPeer } from '../defects/wrap.js';
 
 /** A release that cannot add to counters, and cannot open finalized folders. */
-const EARLIER = missingFrom(
-  ['add', 'add-with-ttl', 'watch-groups', GUARDED_ACCEPTS, ...formatFeaturesOf(KNOWS)],
-  KNOWS,
+const EARLIER = listMissing(
+  ['add', 'add-with-ttl', 'watch-groups', GUARDED_ACCEPTS, ...filterFormatFeatures(KNOWN_FEATURES)],
+  KNOWN_FEATURES,
 );
 const STEP_MS = 900;
 const FINALIZE_TIMEOUT_MS = 2_000;
@@ -57,7 +57,7 @@ export async function operateUpgrade(world: World): Promise<void> {
         await kernel.sleep(stream.exponential(DEAD_PAUSE_MS));
         finalize(asked, old);
       }
-    } else if (old.length > 0 && stream.chance(0.7)) install(stream.pick(old), KNOWS);
+    } else if (old.length > 0 && stream.chance(0.7)) install(stream.pick(old), KNOWN_FEATURES);
     else {
       wasAsked = true;
       finalize(stream.pick(nodes));
@@ -70,7 +70,7 @@ export async function operateUpgrade(world: World): Promise<void> {
     if (problem !== undefined)
       world.broken.push({ law: 'safe-finalize', key: '', problem, entries: [] });
   }
-  for (const node of nodes) install(node, KNOWS);
+  for (const node of nodes) install(node, KNOWN_FEATURES);
 }
 
 function install(node: SimNode, knows: readonly string[]): void {
@@ -104,11 +104,13 @@ function brokenLaw(
   const open: string[] = [];
   for (const { id, disk, node } of nodes) {
     const entry = disk.holds(NEEDS_KEY);
-    const needs = entry ? (JSON.parse(String(unseal(NEEDS_KEY, entry))) as Finalized).needs : [];
+    const needs = entry
+      ? (JSON.parse(String(unseal(NEEDS_KEY, entry))) as FinalizedFeatures).needs
+      : [];
     if (!wasAsked && needs.length > 0) return `${id} was finalized without an operator`;
     // A disk that was lost gets the entry back only when its node meets the others.
-    if (!forgot && missingFrom(needs, final).length > 0) open.push(id);
-    if (node !== undefined && missingFrom(node.replica.features.knows, needs).length > 0) {
+    if (!forgot && listMissing(needs, final).length > 0) open.push(id);
+    if (node !== undefined && listMissing(node.replica.features.knows, needs).length > 0) {
       return `${id} runs the earlier release on a finalized folder`;
     }
   }
@@ -135,10 +137,10 @@ export const UPGRADE_DEFECTS: readonly KnownDefect[] = [
     shape: { upgrades: true, clients: 1, faultsMs: 12_000, faultGapMs: 100, faultsAtOnce: 1 },
     peer: (peer) =>
       wrapPeer(peer, {
-        async ask(kind, request, deadlineMs) {
-          const answer = await peer.ask(kind, request, deadlineMs);
+        async callRpc(kind, request, deadlineMs) {
+          const answer = await peer.callRpc(kind, request, deadlineMs);
           if (kind !== 'finalize') return answer;
-          const features = { knows: KNOWS, needs: [], final: [] };
+          const features = { knows: KNOWN_FEATURES, needs: [], final: [] };
           return { kind: 'reply', features, isNew: false } as typeof answer;
         },
       }),

@@ -5,13 +5,13 @@ import {
   type Version,
 } from '../../../src/core/records/version.js';
 import {
-  changedOf,
+  changedVersionOf,
   decodeRecord,
   formatDigest,
   versionOf,
 } from '../../../src/core/records/record.js';
 import { hash32 } from '../../../src/core/records/hash.js';
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { DEFAULT_LIMITS, DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
 import { PARTITION_SET_BYTES } from '../../../src/core/cluster/partition-set.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
@@ -489,7 +489,7 @@ export class World {
         replication,
         maxDriftMs: DEFAULT_MAX_DRIFT_MS,
         maxValueBytes: DEFAULT_LIMITS.maxValueBytes,
-        tempo: this.shape.upkeep,
+        timing: this.shape.upkeep,
         memory: this.shape.memory,
       },
       hostOf: (at) => this.strangers.wrongHostOf(id, at) ?? this.hostOf(at),
@@ -621,9 +621,10 @@ function copiesOn(node: SimNode): ReadonlyMap<string, StoredRecord> {
 function stampIn(record: Uint8Array): string | undefined {
   const dedupTable = decodeRecord(record)?.dedupTable;
   if (dedupTable === undefined) return undefined;
-  const changed = changedOf(record);
+  const changed = changedVersionOf(record);
   const request = answeredIn(dedupTable).find(
-    ({ result, version }) => result === ANSWERED.applied && compareVersions(version, changed) === 0,
+    ({ result, version }) =>
+      result === RESULT_CODES.applied && compareVersions(version, changed) === 0,
   );
   return request && formatVersion(request.id);
 }
@@ -633,7 +634,7 @@ function storedRecord(node: string, storeKey: Uint8Array, value: Uint8Array): St
   return {
     node,
     key: Buffer.from(userKeyOf(storeKey)).toString(),
-    version: formatVersion(changedOf(value)),
+    version: formatVersion(changedVersionOf(value)),
     ...(fields?.dedupTable === undefined ? {} : { ballot: formatVersion(versionOf(value)) }),
     digest: formatDigest(value),
     tombstone: fields?.tombstone ?? false,

@@ -1,6 +1,6 @@
 import type { Browser, Page } from 'playwright-core';
 import { afterAll, afterEach, beforeAll, beforeEach, expect, test } from 'vitest';
-import type { Copies } from '../../../cli/ui/api.js';
+import type { KeyCopiesView } from '../../../cli/ui/api.js';
 import { bytesCodec, connect, type Kv } from '../../../src/index.js';
 import { PATIENT } from '../../support/patient.js';
 import { cleanUp, endpointOf, folder, layout, succeed } from '../integration/cluster-script.js';
@@ -197,7 +197,7 @@ test('a key whose replicas are late is not called absent, and is asked for again
   await store('late', 'in time');
   let first = 'unknown';
   await page.route('**/api/copies', async (route) => {
-    const answer = (await (await route.fetch()).json()) as Copies;
+    const answer = (await (await route.fetch()).json()) as KeyCopiesView;
     const copies = answer.copies.map((copy, at) => ({
       ...copy,
       holds: at === 0 ? first : 'unknown',

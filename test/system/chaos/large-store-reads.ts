@@ -4,5 +4,5 @@
 import { LevelStore } from '../../../src/io/level/level-store.js';
 import { RecordRing } from '../../../src/replica/cache/record-ring.js';
 
-LevelStore.prototype.isGrown = () => true;
+LevelStore.prototype.isLarge = () => true;
 RecordRing.prototype.add = () => {};

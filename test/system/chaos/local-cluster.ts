@@ -4,14 +4,14 @@ import { join, resolve } from 'node:path';
 import { down, kill, pause, resume, start, up, wipe } from '../../../cluster/lifecycle.js';
 import { delay, heal, partition, skew } from '../../../cluster/network.js';
 import { findTakenPort, isListening } from '../../../cluster/node-process.js';
-import { processOf } from '../../../cluster/node-view.js';
+import { readProcessState } from '../../../cluster/node-view.js';
 import {
   identitiesFolder,
   identityFile,
-  placesOf,
+  listNodeSpecs,
   type LocalLayout,
 } from '../../../cluster/state/layout.js';
-import { existingState, type Workplace } from '../../../cluster/state/workplace.js';
+import { requireState, type ClusterContext } from '../../../cluster/state/context.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { faultsOf, prepareDisks, type ChaosCluster, type ClusterWish } from './cluster.js';
 import { DISK_FAULTS, NODE_FAULTS } from './faults.js';
@@ -21,7 +21,7 @@ const NODES = 3;
 const PORTS = { from: 12_000, to: 17_000 };
 
 export interface LocalCluster extends ChaosCluster {
-  readonly at: Workplace;
+  readonly at: ClusterContext;
 }
 
 /**
@@ -38,12 +38,12 @@ export async function startLocalCluster(wish: ClusterWish, kvctl = KVCTL): Promi
   };
   const at = {
     stateFolder,
-    shownFolder: stateFolder,
+    displayFolder: stateFolder,
     script: 'npm run cluster --',
-    say: () => {},
+    print: () => {},
     kvctl: KVCTL,
   };
-  const members = placesOf(layout);
+  const members = listNodeSpecs(layout);
   const ids = members.map(({ id }) => id);
   const endpoints = members.map(({ endpoint }) => endpoint);
   const { disks, env } = prepareDisks(wish, stateFolder, ids);
@@ -60,7 +60,7 @@ export async function startLocalCluster(wish: ClusterWish, kvctl = KVCTL): Promi
     get faults() {
       return faultsOf(cluster, { ...NODE_FAULTS, ...(wish.disks && DISK_FAULTS) });
     },
-    conditionOf: (id) => processOf(existingState(at), id),
+    conditionOf: (id) => readProcessState(requireState(at), id),
     isListening: (id) => isListening(members[ids.indexOf(id)]!),
     kill: (some) => kill(at, some),
     start: (some) => start(at, some, { wait: false }),
@@ -99,7 +99,7 @@ async function freeLayout(): Promise<LocalLayout> {
   const first = PORTS.from + (process.pid % 1_000) * NODES;
   for (let basePort = first; basePort < PORTS.to; basePort += NODES) {
     const layout = { nodeCount: NODES, basePort };
-    if ((await findTakenPort(placesOf(layout))) === undefined) return layout;
+    if ((await findTakenPort(listNodeSpecs(layout))) === undefined) return layout;
   }
   throw new Error(`no ${NODES} ports from ${first} on are free`);
 }

@@ -1,4 +1,10 @@
-import type { Link, Linker, NodeAnswer, NodeCall, Welcome } from '../../../src/io/messages/link.js';
+import type {
+  Link,
+  Linker,
+  NodeResponse,
+  NodeCall,
+  Welcome,
+} from '../../../src/io/messages/link.js';
 import type { ClientWitness } from '../../sim/clients/recorder.js';
 
 /** Wraps a linker, so that `witness` sees every call and every answer. */
@@ -30,11 +36,11 @@ class WitnessedLink implements Link {
   send(call: NodeCall): void {
     this.#witness.sent(call);
     const { kind, key, record, options, fresh, timeoutMs } = call;
-    const onAnswer = (answer: NodeAnswer): void => {
+    const onResponse = (answer: NodeResponse): void => {
       this.#witness.answered(call, answer);
-      call.onAnswer(answer);
+      call.onResponse(answer);
     };
-    const sent: NodeCall = { kind, key, record, options, fresh, timeoutMs, onAnswer };
+    const sent: NodeCall = { kind, key, record, options, fresh, timeoutMs, onResponse };
     this.#sent.set(call, sent);
     this.#link.send(sent);
   }
@@ -44,8 +50,8 @@ class WitnessedLink implements Link {
     if (sent !== undefined) this.#link.cancel(sent);
   }
 
-  page(...[request, signal]: Parameters<Link['page']>): ReturnType<Link['page']> {
-    return this.#link.page(request, signal);
+  fetchPage(...[request, signal]: Parameters<Link['fetchPage']>): ReturnType<Link['fetchPage']> {
+    return this.#link.fetchPage(request, signal);
   }
 
   ping(timeoutMs: number): ReturnType<Link['ping']> {

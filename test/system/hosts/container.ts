@@ -85,11 +85,11 @@ export class Container {
 
 /** What the last stage of the Dockerfile says. */
 export function readImage() {
-  const stage = shipped('Dockerfile')
+  const fixture = shipped('Dockerfile')
     .split(/^FROM .*/m)
     .at(-1) as string;
   const all = (name: string): string[] =>
-    [...stage.matchAll(new RegExp(`^${name} (.*)`, 'gm'))].map(([, rest]) => rest as string);
+    [...fixture.matchAll(new RegExp(`^${name} (.*)`, 'gm'))].map(([, rest]) => rest as string);
   const command = (name: string): string[] =>
     JSON.parse(all(name)[0]?.replace(/^.*?\[/, '[') ?? '');
   const variables = all('ENV').map((line) => line.replace('$PATH', SYSTEM_PATH).split('='));

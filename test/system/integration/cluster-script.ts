@@ -1,5 +1,5 @@
 import { execFile } from 'node:child_process';
-import { placesOf, type LocalLayout } from '../../../cluster/state/layout.js';
+import { listNodeSpecs, type LocalLayout } from '../../../cluster/state/layout.js';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { readState } from '../../../cluster/state/state.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
@@ -53,11 +53,11 @@ export async function put(id: string, key: string, timeoutMs = 5_000): Promise<v
 
 export function pids(): (number | undefined)[] {
   const state = readState(folder);
-  return placesOf(layout).map(({ id }) => state?.nodes[id]?.process?.pid);
+  return listNodeSpecs(layout).map(({ id }) => state?.nodes[id]?.process?.pid);
 }
 
 export function endpointOf(id: string): string {
-  return placesOf(layout).find((place) => place.id === id)?.endpoint ?? '';
+  return listNodeSpecs(layout).find((place) => place.id === id)?.endpoint ?? '';
 }
 
 export async function withClient<T>(
@@ -75,7 +75,7 @@ export async function withClient<T>(
 
 async function freeBasePort(count: number): Promise<number> {
   for (let basePort = 17_101; basePort < 18_000; basePort += count) {
-    const places = placesOf({ nodeCount: count, basePort });
+    const places = listNodeSpecs({ nodeCount: count, basePort });
     if ((await findTakenPort(places)) === undefined) return basePort;
   }
   throw new Error('no free ports');

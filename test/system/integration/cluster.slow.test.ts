@@ -3,8 +3,8 @@ import { existsSync, mkdirSync, readFileSync, renameSync, writeFileSync } from '
 import { createServer } from 'node:net';
 import { join } from 'node:path';
 import { afterAll, beforeEach, describe, expect, test } from 'vitest';
-import { placesOf } from '../../../cluster/state/layout.js';
-import { seeProcess } from '../../../cluster/state/own-process.js';
+import { listNodeSpecs } from '../../../cluster/state/layout.js';
+import { inspectProcess } from '../../../cluster/state/own-process.js';
 import { readState } from '../../../cluster/state/state.js';
 import { kvctl } from '../../support/kvctl.js';
 import { adviceIn } from '../../features/advice/operator.js';
@@ -33,7 +33,7 @@ describe('the cluster script, without a cluster', () => {
 
   test('up starts three nodes that serve, and prints their addresses', async () => {
     const stdout = await up();
-    for (const { endpoint } of placesOf(layout)) expect(stdout).toContain(endpoint);
+    for (const { endpoint } of listNodeSpecs(layout)) expect(stdout).toContain(endpoint);
     expect(stdout).toContain('npx kvctl put greeting hello');
     await put('n1', 'greeting');
   });
@@ -76,7 +76,7 @@ describe('the cluster script, with three nodes that serve', () => {
 
   test('env finds the cluster', async () => {
     const stdout = await succeed('env');
-    const endpoints = placesOf(layout).map(({ endpoint }) => endpoint);
+    const endpoints = listNodeSpecs(layout).map(({ endpoint }) => endpoint);
     expect(stdout).toBe(`export KVCTL_ENDPOINTS=${endpoints.join(',')}\n`);
   });
 
@@ -129,7 +129,7 @@ describe('the cluster script, with three nodes that serve', () => {
     const bystander = spawn(process.execPath, ['-e', 'setInterval(() => {}, 1000)']);
     try {
       const pid = bystander.pid ?? 0;
-      const startTime = seeProcess(pid)?.startTime ?? '';
+      const startTime = inspectProcess(pid)?.startTime ?? '';
       const state = readState(folder);
       const nodes = { n2: { process: { pid, startTime, token: 'forged' }, ended: null } };
       writeFileSync(join(folder, 'cluster.json'), JSON.stringify({ ...state, nodes }));
@@ -202,6 +202,6 @@ describe('the cluster script, with three nodes that serve', () => {
 
 /** Zombies count as ended, because in a container there may be no process that removes them. */
 function isAlive(pid: number): boolean {
-  const seen = seeProcess(pid);
+  const seen = inspectProcess(pid);
   return seen !== undefined && seen.condition !== 'zombie';
 }

@@ -1,6 +1,6 @@
 // Usage: node dist/test/system/integration/held-command.js GRACE_MS LOST_AFTER_MS COMMAND...
 // Runs a command as `kvctl lock` does, with a fake lock that is lost after LOST_AFTER_MS. 0: never.
-import { runWhile } from '../../../cli/process/run-while.js';
+import { runWhileHeld } from '../../../cli/process/run-while.js';
 
 const [graceMs, lostAfterMs, ...words] = process.argv.slice(2);
 const lost = new AbortController();
@@ -12,11 +12,11 @@ const held = {
   token: '',
   signal: lost.signal,
   isHeld: () => !lost.signal.aborted,
-  giveUp: () => {
+  release: () => {
     console.log('released');
     return Promise.resolve(true);
   },
 };
-process.exitCode = await runWhile(held, words, {}, Number(graceMs));
+process.exitCode = await runWhileHeld(held, words, {}, Number(graceMs));
 // As kvctl does.
 process.exit();

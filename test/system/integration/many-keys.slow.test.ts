@@ -1,7 +1,7 @@
 import { readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
-import { identityOf, writeResumePoint } from '../../../cli/commands/import/resume-point.js';
+import { identifyInput, writeResumePoint } from '../../../cli/commands/import/resume-point.js';
 import { connect, type Kv } from '../../../src/index.js';
 import { contentsOf } from '../../features/backup/quiet-cluster.js';
 import { eventually } from '../../support/eventually.js';
@@ -101,7 +101,7 @@ test('the dry run of an interrupted import lists what is left, and keeps its fil
   const first = { key: 'done', value: '1' };
   save('half', first, { key: 'left', value: '2' }, { key: 'bad' });
   const [path, rejects] = [join(cluster.folder, 'half'), join(cluster.folder, 'rejects')];
-  const input = identityOf('half', statSync(path));
+  const input = identifyInput('half', statSync(path));
   const byte = JSON.stringify(first).length + 1;
   writeResumePoint(`${path}.quorate-resume`, {
     input,

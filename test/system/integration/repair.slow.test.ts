@@ -2,7 +2,7 @@ import { join } from 'node:path';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { connect, type Kv } from '../../../src/index.js';
-import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
@@ -71,7 +71,7 @@ describe('a difference between replicas', () => {
     });
     const n3 = bench.cluster.node('n3');
     await n3.stop('SIGKILL');
-    const store = await levelStoreOpener(join(bench.cluster.folder, 'n3')).open();
+    const store = await createLevelStoreOpener(join(bench.cluster.folder, 'n3')).open();
     const batch = store.batch();
     batch.del(recordKey(Buffer.from('key/7')));
     const version = { wallMs: 1_700_000_000_000, logical: 0, writerHi: 1, writerLo: 2 };
@@ -155,7 +155,7 @@ describe('a difference between replicas', () => {
   test('that is damage beyond repair is given up when an operator accepts the loss', async () => {
     const n1 = bench.cluster.node('n1');
     await n1.stop('SIGKILL');
-    const store = await levelStoreOpener(join(bench.cluster.folder, 'n1')).open();
+    const store = await createLevelStoreOpener(join(bench.cluster.folder, 'n1')).open();
     await store
       .batch()
       .put(recordKey(Buffer.from('key/9')), Buffer.alloc(40))
@@ -234,7 +234,7 @@ test('a damaged record of the only replica is found by verify --deep, and then b
   await bench.kv.put('key', 'value');
   const node = bench.cluster.node('n1');
   await node.stop();
-  const store = await levelStoreOpener(join(bench.cluster.folder, 'n1')).open();
+  const store = await createLevelStoreOpener(join(bench.cluster.folder, 'n1')).open();
   await store
     .batch()
     .put(recordKey(Buffer.from('key')), Buffer.alloc(60, 1))

@@ -2,7 +2,7 @@ import { execFile } from 'node:child_process';
 import { readFileSync } from 'node:fs';
 import { expect, onTestFinished, test } from 'vitest';
 import { findTakenPort } from '../../../cluster/node-process.js';
-import { placesOf } from '../../../cluster/state/layout.js';
+import { listNodeSpecs } from '../../../cluster/state/layout.js';
 import { KVCTL } from '../../support/kvctl.js';
 import { freePorts } from '../../support/ports.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -34,7 +34,7 @@ function patternOf(shown: string): RegExp {
 
 async function freeBasePort(): Promise<number> {
   const [basePort = 0] = await freePorts(1);
-  const taken = await findTakenPort(placesOf({ nodeCount: 3, basePort }));
+  const taken = await findTakenPort(listNodeSpecs({ nodeCount: 3, basePort }));
   return taken === undefined ? basePort : freeBasePort();
 }
 

@@ -7,8 +7,8 @@ import { join } from 'node:path';
 import { beforeAll, expect, test } from 'vitest';
 import { parse } from 'yaml';
 import { backUp } from '../../../cli/commands/backup/backup-run.js';
-import { backupNames } from '../../../cli/commands/backup/chain.js';
-import { diskFolder } from '../../../cli/commands/backup/folder.js';
+import { listBackupNames } from '../../../cli/commands/backup/chain.js';
+import { openDiskFolder } from '../../../cli/commands/backup/folder.js';
 import { kvctl } from '../../support/kvctl.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -30,16 +30,16 @@ async function addBackup(
   const version = { wallMs: momentMs, logical: 0, writerHi: 0, writerLo: 1 };
   const access = { roles: new Map(), revoked: new Map([[`day-${day}`, momentMs]]) };
   await backUp({
-    folder: diskFolder(path),
+    folder: openDiskFolder(path),
     fullEvery: 3,
     origin: { cluster: 'prod', identity, prefix: '' },
     note() {},
     async onKeys() {},
     fetchAccess: async () => (hasAccess ? access : undefined),
-    hold: async () => ({
+    takeSnapshot: async () => ({
       momentMs,
       holders: [],
-      async letGo() {},
+      async release() {},
       async *scan() {
         yield [{ key: Buffer.from('k'), keyText: 'k', value: FILLER, version }];
       },
@@ -84,7 +84,12 @@ async function download(bucket: string, restoreArgs: readonly string[]) {
       env: { PATH: bin, RCLONE_CONFIG: '/dev/null' },
     },
   );
-  return { status, stderr, folder, days: (await backupNames(diskFolder(folder))).map(dayOf) };
+  return {
+    status,
+    stderr,
+    folder,
+    days: (await listBackupNames(openDiskFolder(folder))).map(dayOf),
+  };
 }
 
 /** The download must give kvctl the same snapshot and revocations as the whole bucket. */

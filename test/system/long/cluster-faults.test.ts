@@ -1,5 +1,5 @@
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { placesOf, type NodePlace } from '../../../cluster/state/layout.js';
+import { listNodeSpecs, type LocalNodeSpec } from '../../../cluster/state/layout.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { eventually } from '../../support/eventually.js';
 import {
@@ -43,7 +43,9 @@ describe('the cluster script', () => {
   test('in a one-way partition, a node can send but receives nothing', async () => {
     await succeed('partition', 'n3', '--from', 'n1', '--one-way');
     const faults = await Promise.all(
-      placesOf(layout).map(({ endpoint }) => withClient(endpoint, (client) => client.getFaults())),
+      listNodeSpecs(layout).map(({ endpoint }) =>
+        withClient(endpoint, (client) => client.getFaults()),
+      ),
     );
     expect(faults).toMatchObject([
       { dropTo: ['n3'], dropFrom: [] },
@@ -69,7 +71,7 @@ describe('the cluster script', () => {
     );
     expect(pids()).toEqual(before);
     for (const id of ['n1', 'n2', 'n3']) expect(await statusOf(id)).toMatchObject({ faults: [] });
-    const { endpoint } = placesOf(layout)[0] as NodePlace;
+    const { endpoint } = listNodeSpecs(layout)[0] as LocalNodeSpec;
     const left = await withClient(endpoint, (client) =>
       client.scan({ prefix: Buffer.from('quorate-demo/') }),
     );

@@ -2,16 +2,16 @@ import { expect, test } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { idsOf } from '../../../src/core/members/member-list.js';
 import { hash32 } from '../../../src/core/records/hash.js';
-import type { ChangeBegun } from '../../../src/io/messages/member-rpcs.js';
+import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.js';
 import {
   adding,
-  onChangeStage,
+  withChangingCluster,
   removing,
   replacing,
-} from '../../features/membership/change-stage.js';
+} from '../../features/membership/changing-cluster.js';
 import { createStream } from '../../sim/world/seed.js';
 
-type Loss = Pick<ChangeBegun, 'endangered' | 'withoutCopy'>;
+type Loss = Pick<MemberChangeStarted, 'endangered' | 'withoutCopy'>;
 
 const SEEDS = Array.from({ length: 40 }, (_, at) => at + 1);
 const KEYS = Array.from({ length: 20 }, (_, at) => `key/${at}`);
@@ -20,28 +20,28 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
   const stream = createStream(seed, 'rescue');
   const zones = Array.from({ length: 3 + stream.below(3) }, () => stream.pick(['a', 'b', 'c']));
   const spare = `n${zones.length + 1}`;
-  return onChangeStage({ zones }, async (stage) => {
-    const kv = await stage.connect();
+  return withChangingCluster({ zones }, async (sim) => {
+    const kv = await sim.connect();
     for (const key of KEYS) await kv.put(key, key, { consistency: 'ALL' });
-    await stage.begin(stream.pick([adding(spare, 'a'), removing('n2'), replacing('n2', spare)]));
-    if (stream.chance(0.6)) await stage.until(() => stage.list.version > 2);
-    await stage.sleep(stream.below(40));
-    const others = idsOf(stage.world.members.layout.nodes).filter((id) => id !== 'n1');
+    await sim.begin(stream.pick([adding(spare, 'a'), removing('n2'), replacing('n2', spare)]));
+    if (stream.chance(0.6)) await sim.until(() => sim.list.version > 2);
+    await sim.sleep(stream.below(40));
+    const others = idsOf(sim.world.members.layout.nodes).filter((id) => id !== 'n1');
     const dead = stream.shuffled(others).slice(0, 2 + stream.below(2));
-    for (const id of dead) stage.machine(id).crash(true);
-    await stage.sleep(4_000);
+    for (const id of dead) sim.machine(id).crash(true);
+    await sim.sleep(4_000);
 
-    const { layout } = stage.world.members;
+    const { layout } = sim.world.members;
     // The operator does what the refusals advise.
-    const { list } = stage.node('n1').replica;
+    const { list } = sim.node('n1').replica;
     const lost = (): string[] => dead.filter((id) => list.layout.has(id));
-    const over = () => stage.until(() => !list.layout.isChanging);
-    const loss = await stage.begin({ kind: 'rescue', lost: lost(), absent: [] }).then(
+    const over = () => sim.until(() => !list.layout.isChanging);
+    const loss = await sim.begin({ kind: 'rescue', lost: lost(), absent: [] }).then(
       (begun): Loss => begun,
       async (error: unknown): Promise<Loss> => {
         if (!String(error).includes('no rescue is needed')) throw error;
         for (let [id] = lost(); id !== undefined; [id] = lost()) {
-          await stage.begin(removing(id, ...lost()));
+          await sim.begin(removing(id, ...lost()));
           await over();
         }
         return { endangered: [], withoutCopy: [] };
@@ -53,7 +53,7 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
     for (const key of KEYS) {
       const partition = partitionOf(hash32(Buffer.from(key)));
       const holders = layout.isMoving(partition)
-        ? layout.formerOf(partition)
+        ? layout.formerReplicasOf(partition)
         : layout.replicasOf(partition);
       const isGone =
         (loss.endangered.includes(partition) && holders.every(({ id }) => dead.includes(id))) ||

@@ -10,7 +10,7 @@ import { eventually } from '../../support/eventually.js';
 import { KVCTL, kvctlOk } from '../../support/kvctl.js';
 import { ProcessCluster } from '../../support/process-cluster.js';
 
-type Stage = 'released' | 'mixed' | 'secure';
+type MigrationPhase = 'released' | 'mixed' | 'secure';
 
 test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no request fails', async () => {
   const checkout = builtCheckout('4bc9043');
@@ -20,7 +20,7 @@ test('a cluster of release 0.1.0 moves to TLS, back, and to TLS for good, and no
   await CaFolder.init(folder, 'test', parseSetting('members', cluster.members, 'members'));
   const admin = join(folder, 'admin.pem');
 
-  async function restart(stage: Stage, load: Load, nodes = cluster.nodes): Promise<void> {
+  async function restart(stage: MigrationPhase, load: Load, nodes = cluster.nodes): Promise<void> {
     for (const node of nodes) {
       expect(await node.stop()).toBe(0);
       node.program = stage === 'released' ? kvctlOf(checkout) : KVCTL;

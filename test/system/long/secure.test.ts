@@ -3,7 +3,7 @@ import { copyFileSync, existsSync } from 'node:fs';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
-import { placesOf } from '../../../cluster/state/layout.js';
+import { listNodeSpecs } from '../../../cluster/state/layout.js';
 import { findTakenPort } from '../../../cluster/node-process.js';
 import { connect } from '../../../src/index.js';
 import { Load } from '../../features/tls/load.js';
@@ -149,7 +149,7 @@ test('more SDKs at once than one address has places all get in, and half a prefa
 test('a client whose certificate expires goes on with its renewed file, and is out without one', async () => {
   await using cluster = await InProcessCluster.start(1, {
     tls: true,
-    limits: { lookMs: 100, retireWithinMs: 100 },
+    limits: { checkIntervalMs: 100, retireWithinMs: 100 },
   });
   const brief = await cluster.ca.identity('writer', 'shop', { notAfterMs: Date.now() + 6_000 });
   const identity = cluster.write('shop', brief);
@@ -178,7 +178,7 @@ test('the local cluster does everything with --secure too', async () => {
   const script = (line: string) => run(process.execPath, [...main, ...line.split(' ')], admin);
   let basePort: number;
   do [basePort = 0] = await freePorts(1);
-  while (await findTakenPort(placesOf({ nodeCount: 3, basePort })));
+  while (await findTakenPort(listNodeSpecs({ nodeCount: 3, basePort })));
   try {
     await script(`up --secure --base-port ${basePort}`);
     expect(await script('env')).toMatch(/^export QUORATE_IDENTITY='.*admin\.pem'$/m);

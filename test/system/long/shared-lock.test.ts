@@ -1,7 +1,7 @@
 import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, test } from 'vitest';
-import { PASSED_ON } from '../../../src/client/locks/lease-record.js';
+import { HANDOVER_RECORD } from '../../../src/client/locks/lease-record.js';
 import { connect } from '../../../src/index.js';
 import { builtCheckout, kvctlOf } from '../../released/checkout.js';
 import { KVCTL } from '../../support/kvctl.js';
@@ -29,6 +29,6 @@ test.each([
     }),
   );
   await using kv = await earlier.connect({ endpoints: cluster.endpoints });
-  await kv.cas('lock/passed', { expect: 'absent' }, JSON.stringify(PASSED_ON));
+  await kv.cas('lock/passed', { expect: 'absent' }, JSON.stringify(HANDOVER_RECORD));
   expect(await kv.lock('passed', { waitMs: 30_000 })).toHaveProperty('held', true);
 });

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import type { Defect } from '../../sim/defects/defect.js';
 import { run } from '../../sim/run.js';
 
@@ -29,7 +29,7 @@ const DEFECTS: readonly (readonly [
     'never finds the record',
     'lacks',
     ({ coordinator }) => {
-      coordinator.readOwn = async () => SUCCEEDED;
+      coordinator.readInternal = async () => SUCCESS_RESPONSE;
     },
   ],
   [

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { failure } from '../../../src/coordinator/answers.js';
+import { buildFailureResponse } from '../../../src/coordinator/responses.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Defect } from '../../sim/defects/defect.js';
@@ -30,7 +30,7 @@ test('it does where one node is of the first release, which knows nothing of add
 
 /** Loses the response to the first attempt of each addition. */
 function losingResponses({ restamps }: { readonly restamps: boolean }): Defect {
-  const lost = failure('UNAVAILABLE', 'unknown', 'the response was lost');
+  const lost = buildFailureResponse('UNAVAILABLE', 'unknown', 'the response was lost');
   return {
     name: 'responses to additions are lost',
     linker(linker) {
@@ -41,7 +41,7 @@ function losingResponses({ restamps }: { readonly restamps: boolean }): Defect {
         const stamp = formatVersion(version);
         if (!sent.has(stamp)) {
           sent.add(stamp);
-          return link.send(callLike(call, { onAnswer: () => call.onAnswer(lost) }));
+          return link.send(callLike(call, { onResponse: () => call.onResponse(lost) }));
         }
         const later = { ...version, logical: version.logical + 1 };
         const record = restamps ? restamped(call.key, call.record, later) : call.record;

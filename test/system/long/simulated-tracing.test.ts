@@ -29,7 +29,7 @@ async function spansOf(wish: RunWish): Promise<Span[]> {
     name: 'tracing',
     trace,
     observer: of,
-    replica: (replica, process) => of(process).served(replica),
+    replica: (replica, process) => of(process).wrapLocalReplica(replica),
     coordinator(coordinator, process) {
       const backend = new ObservedBackend(coordinator, of(process));
       return {

@@ -4,10 +4,10 @@ import { join } from 'node:path';
 import { setTimeout as sleep } from 'node:timers/promises';
 import { expect, onTestFinished, test } from 'vitest';
 import { diagnose } from '../../../cli/commands/diagnose/doctor.js';
-import { lookAgain, running } from '../../../cli/admin/look.js';
-import { readSlow } from '../../../cli/admin/slow-requests.js';
-import { reportNodes } from '../../../cli/admin/node-reports.js';
-import { metricsText } from '../../../cli/commands/serve/metrics.js';
+import { refreshStatus, listResponding } from '../../../cli/admin/cluster-status.js';
+import { fetchSlowRequests } from '../../../cli/admin/slow-requests.js';
+import { fetchClusterStatus } from '../../../cli/admin/node-reports.js';
+import { formatNodeMetrics } from '../../../cli/commands/serve/metrics.js';
 import type { Settings } from '../../../cli/options/settings.js';
 import { connect } from '../../../src/index.js';
 import { IdentitySource } from '../../../src/wire/tls/identity-source.js';
@@ -36,7 +36,7 @@ const firing = (name: string) => `ALERTS{alertstate="firing",alertname="Quorate$
 
 /** Waits until the alert would fire if the cluster went on as in the last second. */
 async function alertFires(settings: Settings, name: string): Promise<void> {
-  const look = () => reportNodes(settings, () => sleep(1_000));
+  const look = () => fetchClusterStatus(settings, () => sleep(1_000));
   await expect
     .poll(async () => emptyQueries(await look(), [firing(name)]), { timeout: 40_000 })
     .toBe('');
@@ -152,7 +152,7 @@ test.each<Scene>([
   await provoke(cluster.node('n2'), cluster.node('n3'));
   repeat((count) => put(cluster, Buffer.from(`k${count}`)));
   await doctorNames(settings, ...found);
-  const first = await reportNodes(settings);
+  const first = await fetchClusterStatus(settings);
   await Promise.allSettled([put(cluster)]);
   const allowed = [...alerts, ...BY_TIMING].join('|');
   const queries = [
@@ -160,7 +160,7 @@ test.each<Scene>([
     `absent(ALERTS{alertname!~"Quorate(${allowed})"})`,
     ...(found.length === 0 ? panelQueries() : []),
   ];
-  expect(await emptyQueries(await lookAgain(settings, first), queries)).toBe('');
+  expect(await emptyQueries(await refreshStatus(settings, first), queries)).toBe('');
 });
 
 test('slow explains an untraced put by its commit, and promtool accepts the metrics', async () => {
@@ -169,14 +169,18 @@ test('slow explains an untraced put by its commit, and promtool accepts the metr
   cluster.node('n3').disk.syncMs = 1_000;
   await kv.put('k', 'v', { consistency: 'ALL' });
   cluster.node('n3').disk.syncMs = 0;
-  const { rows } = await readSlow(cluster.settings, await reportNodes(cluster.settings), {
-    limit: 1,
-  });
+  const { rows } = await fetchSlowRequests(
+    cluster.settings,
+    await fetchClusterStatus(cluster.settings),
+    {
+      limit: 1,
+    },
+  );
   expect(rows).toMatchObject([{ waitedFor: ['n3'] }]);
   // A put that waits so long is hedged, and its attempts may share the commit.
   expect(rows[0]?.commit?.writes).toBeGreaterThan(0);
   expect(rows[0]?.events.map(({ event }) => event)).toContain('disk.slow');
-  const text = metricsText(await cluster.node('n3').status());
+  const text = formatNodeMetrics(await cluster.node('n3').status());
   expect(await promtool(['check', 'metrics'], text)).toBe('');
 });
 
@@ -252,12 +256,12 @@ test('alerts report a certificate that ends, and a status in which the disk fill
   const identity = new IdentitySource(await secure.ca.identity('reader', 'cron', days(-90, 2)));
   const settings = { ...settingsFor(secure.endpoints), identity };
   await alertFires(settings, 'CertificateEnds');
-  const look = await reportNodes(settings, () => sleep(1_000));
+  const look = await fetchClusterStatus(settings, () => sleep(1_000));
   for (const [written, query] of [
     [0, `absent(${firing('DiskFills')})`],
     [1e7, firing('DiskFills')],
   ] as const) {
-    for (const { before, report } of running(look)) {
+    for (const { before, report } of listResponding(look)) {
       Object.assign(before?.load?.resources ?? {}, { diskFreeBytes: 5e10 + written });
       Object.assign(report.load?.resources ?? {}, { diskFreeBytes: 5e10, diskSizeBytes: 1e12 });
     }

@@ -15,7 +15,7 @@ test('the prefix ends before the first record that is not done, in whatever orde
         const prefix = new AcknowledgedPrefix(5, 50);
         const done = new Set<number>();
         for (const index of order) {
-          prefix.done(index + 5, (index + 6) * 10);
+          prefix.markDone(index + 5, (index + 6) * 10);
           done.add(index);
           let expected = 0;
           while (done.has(expected)) expected++;

@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest';
 import {
   parseOperation as parseLine,
-  problemLine,
-  resultLine,
+  formatProblemLine,
+  formatResultLine,
 } from '../../../cli/commands/keys/batch-line.js';
 import { KvError } from '../../../src/core/errors.js';
 
@@ -48,7 +48,7 @@ describe('the answer to a line', () => {
   const get = { type: 'get', key: Buffer.from('a') } as const;
 
   test('has the entry that was found', () => {
-    expect(JSON.parse(resultLine(get, { ok: true, type: 'get', entry: undefined }))).toEqual({
+    expect(JSON.parse(formatResultLine(get, { ok: true, type: 'get', entry: undefined }))).toEqual({
       ok: true,
       op: 'get',
       key: 'a',
@@ -59,7 +59,7 @@ describe('the answer to a line', () => {
   test('has the version that was written, and a newer one that shadows it', () => {
     const put = { type: 'put', key: Buffer.from('a'), value: Buffer.from('b') } as const;
     const written = { version, shadowedBy: { ...version, wallMs: 2 } };
-    expect(JSON.parse(resultLine(put, { ok: true, type: 'put', written }))).toEqual({
+    expect(JSON.parse(formatResultLine(put, { ok: true, type: 'put', written }))).toEqual({
       ok: true,
       op: 'put',
       key: 'a',
@@ -71,11 +71,11 @@ describe('the answer to a line', () => {
 
   test('has the error, and whether the operation may have taken effect', () => {
     const error = new KvError('INVALID_ARGUMENT', 'operations[4].key: must not be empty');
-    expect(JSON.parse(resultLine(get, { ok: false, type: 'get', error }))).toMatchObject({
+    expect(JSON.parse(formatResultLine(get, { ok: false, type: 'get', error }))).toMatchObject({
       ok: false,
       op: 'get',
       error: { code: 'INVALID_ARGUMENT', message: 'key: must not be empty', outcome: 'none' },
     });
-    expect(JSON.parse(problemLine(3, 'is not JSON'))).toMatchObject({ ok: false, line: 3 });
+    expect(JSON.parse(formatProblemLine(3, 'is not JSON'))).toMatchObject({ ok: false, line: 3 });
   });
 });

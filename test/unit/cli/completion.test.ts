@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest';
-import { complete, completionText } from '../../../cli/commands/meta/complete.js';
+import { completeWords, formatCompletion } from '../../../cli/commands/meta/complete.js';
 import { createProgram } from '../../../cli/program.js';
 
 const program = createProgram();
 
 function words(...line: string[]): string[] {
-  return complete(program, line).words.map(([word]) => word);
+  return completeWords(program, line).words.map(([word]) => word);
 }
 
 describe('completing a command line', () => {
@@ -40,13 +40,13 @@ describe('completing a command line', () => {
 
   test('offers the choices of an argument, or files if it is a file', () => {
     expect(words('completion', '')).toEqual(expect.arrayContaining(['bash', 'zsh', 'fish']));
-    expect(complete(program, ['import', '']).files).toBe(true);
-    expect(complete(program, ['import', '--rejects', '']).files).toBe(true);
-    expect(complete(program, ['get', '']).files).toBe(false);
+    expect(completeWords(program, ['import', '']).offersFiles).toBe(true);
+    expect(completeWords(program, ['import', '--rejects', '']).offersFiles).toBe(true);
+    expect(completeWords(program, ['get', '']).offersFiles).toBe(false);
   });
 
   test('prints one word per line, with its description', () => {
-    expect(completionText({ words: [['a', 'first\nmore']], files: true })).toBe(
+    expect(formatCompletion({ words: [['a', 'first\nmore']], offersFiles: true })).toBe(
       'a\tfirst\n:files\n',
     );
   });

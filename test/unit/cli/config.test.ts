@@ -2,14 +2,14 @@ import { mkdirSync, rmSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import {
-  environmentName,
+  toEnvironmentName,
   loadConfig,
   type ConfigSources,
 } from '../../../cli/commands/serve/config.js';
 import { KvError } from '../../../src/core/errors.js';
 import { defaultMemoryBytes, planMemory } from '../../../src/core/memory-plan.js';
 import { memoryLimitBytes } from '../../../src/io/resources.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { TestCa } from '../../support/identities.js';
 import { SETTINGS } from '../../../src/node/settings.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -95,7 +95,7 @@ describe('the configuration of a node', () => {
       memory: planMemory(defaultMemoryBytes(memoryLimitBytes())),
       maxDriftMs: 500,
       maxValueBytes: 1_048_576,
-      tempo: DEFAULT_TEMPO,
+      timing: DEFAULT_TIMING,
       graceMs: 10_000,
       insecure: false,
       trustFolder: false,
@@ -142,7 +142,7 @@ describe('the configuration of a node', () => {
     };
     expect(Object.keys(values)).toEqual(SETTINGS.map(({ name }) => name));
     const environment = Object.fromEntries(
-      Object.entries(values).map(([name, value]) => [environmentName(name), value]),
+      Object.entries(values).map(([name, value]) => [toEnvironmentName(name), value]),
     );
     expect(Object.keys(environment)).toContain('QUORATE_MAX_DRIFT_MS');
     const toml = Object.entries(values).map(
@@ -287,7 +287,7 @@ describe('paths in the settings', () => {
     const sources = started(`data = "data"\nidentity = "${given}"`);
     mkdirSync(join(folder, 'home/.quorate'));
     writeFileSync(join(folder, path), identity, { mode: 0o600 });
-    expect(load(sources).identity?.given).toBe(join(folder, path));
+    expect(load(sources).identity?.pathOrPem).toBe(join(folder, path));
     expect(warnings).toHaveLength(warned);
   });
 
@@ -295,7 +295,7 @@ describe('paths in the settings', () => {
     const url = 'gs://bucket/x';
     const rest = setting === 'data' ? '' : 'data = "data"';
     expect(refusal(started(`${rest}\n${setting} = "${url}"`))).toContain('is a URL');
-    const environment = { [environmentName(setting)]: url };
+    const environment = { [toEnvironmentName(setting)]: url };
     expect(refusal(started(rest, { environment }))).toContain('is a URL');
   });
 

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
-import { deleteUnder } from '../../../cli/commands/keys/del.js';
+import { deleteByPrefix } from '../../../cli/commands/keys/del.js';
 import { KvError } from '../../../src/core/errors.js';
 
-type Cluster = Parameters<typeof deleteUnder>[0];
+type Cluster = Parameters<typeof deleteByPrefix>[0];
 
 const DONE = { ok: true, type: 'delete', written: {} };
 const failed = (outcome: 'none' | 'unknown') => ({
@@ -19,7 +19,7 @@ function deleteWith(answer: (at: number) => unknown, signal = new AbortControlle
     },
     batch: async (operations: unknown[]) => operations.map(() => answer(sent++)),
   };
-  return deleteUnder(kv as unknown as Cluster, Buffer.from('k/'), signal);
+  return deleteByPrefix(kv as unknown as Cluster, Buffer.from('k/'), signal);
 }
 
 test('del --prefix ends its page after a signal, and says how many keys it has deleted', async () => {

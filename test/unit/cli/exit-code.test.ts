@@ -2,7 +2,7 @@ import { readFileSync } from 'node:fs';
 import { describe, expect, test } from 'vitest';
 import {
   CommandFailure,
-  errorLines,
+  formatErrorLines,
   errorView,
   exitCodeOf,
   usageError,
@@ -48,7 +48,7 @@ describe('an error', () => {
   });
 
   test('tells people what happened, whether it may have taken effect, and what to do', () => {
-    expect(errorLines(errorView(error))).toEqual([
+    expect(formatErrorLines(errorView(error))).toEqual([
       'error: QUORUM needs 2 of 3 replicas, 1 answered [NO_QUORUM]',
       '  It may have taken effect, or may still do so.',
       '  n1  ok',
@@ -59,7 +59,7 @@ describe('an error', () => {
 
   test('that can be retried says if it had no effect', () => {
     const { advice } = new KvError('OVERLOADED', 'x');
-    expect(errorLines(errorView(new KvError('OVERLOADED', 'too much at once')))).toEqual([
+    expect(formatErrorLines(errorView(new KvError('OVERLOADED', 'too much at once')))).toEqual([
       'error: too much at once [OVERLOADED]',
       '  It had no effect.',
       `  ${advice}`,
@@ -68,7 +68,7 @@ describe('an error', () => {
 
   test('of the system names the file, and not the system call', () => {
     const failure = failureOf(() => readFileSync('/no/such/file'));
-    expect(errorLines(errorView(failure))[0]).toBe(
+    expect(formatErrorLines(errorView(failure))[0]).toBe(
       'error: /no/such/file: no such file or directory [ENOENT]',
     );
   });

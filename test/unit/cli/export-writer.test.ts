@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { createExportWriter, type ExportPlan } from '../../../cli/commands/import/export-writer.js';
-import { entryOf } from '../../../cli/commands/import/import-entry.js';
+import { toImportEntry } from '../../../cli/commands/import/import-entry.js';
 import type { RecordFormat } from '../../../cli/input/record-reader.js';
 import type { Entry } from '../../../src/index.js';
 import { readInput } from './read-input.js';
@@ -37,7 +37,7 @@ async function readBack(text: string, format: RecordFormat): Promise<string[]> {
   expect(notes).toEqual([]);
   const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
   return records.map((record) => {
-    const read = entryOf(plan, record);
+    const read = toImportEntry(plan, record);
     return read.ok
       ? `${Buffer.from(read.key).toString('hex')}=${Buffer.from(read.value).toString('hex')} ${JSON.stringify(read.expiry)}`
       : read.reason;

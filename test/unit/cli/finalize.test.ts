@@ -1,16 +1,16 @@
 import { expect, test } from 'vitest';
-import { withAdvice } from '../../../cli/commands/cluster/finalize.js';
+import { withFinalizeAdvice } from '../../../cli/commands/cluster/finalize.js';
 import { KvError } from '../../../src/core/errors.js';
-import { errorOf, statusOf } from '../../../src/wire/messages/status.js';
+import { errorFromStatus, errorToStatus } from '../../../src/wire/messages/status.js';
 
 test('a finalize that may have taken effect warns against going back', () => {
-  const error = withAdvice(new KvError('TIMED_OUT', 'no answer', { outcome: 'unknown' }));
+  const error = withFinalizeAdvice(new KvError('TIMED_OUT', 'no answer', { outcome: 'unknown' }));
   expect(error.outcome).toBe('unknown');
   expect(error.advice).toContain('Do not go back');
 });
 
 test('the advice of a node that refuses to finalize reaches the operator', () => {
   const refusal = new KvError('UNAVAILABLE', 'without n3', { advice: 'Name it with --dead.' });
-  const arrived = errorOf(statusOf(refusal, 'n1'), 'n1', 'unknown');
-  expect(withAdvice(arrived).advice).toBe('Name it with --dead.');
+  const arrived = errorFromStatus(errorToStatus(refusal, 'n1'), 'n1', 'unknown');
+  expect(withFinalizeAdvice(arrived).advice).toBe('Name it with --dead.');
 });

@@ -1,16 +1,16 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { entryText } from '../../../cli/commands/import/export-writer.js';
-import { entryOf, planText } from '../../../cli/commands/import/import-entry.js';
+import { formatExportEntry } from '../../../cli/commands/import/export-writer.js';
+import { toImportEntry, describeImportPlan } from '../../../cli/commands/import/import-entry.js';
 import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
-import { expiryFieldArgument } from '../../../cli/commands/import/record-expiry.js';
+import { createExpiryFieldParser } from '../../../cli/commands/import/record-expiry.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 
 function read(json: string) {
   return { line: 1, endByte: json.length, value: JSON.parse(json) as unknown, json };
 }
 
-function told(entry: ReturnType<typeof entryOf>): string {
+function told(entry: ReturnType<typeof toImportEntry>): string {
   return entry.ok
     ? `${Buffer.from(entry.key).toString()} = ${Buffer.from(entry.value).toString()}`
     : entry.reason;
@@ -21,22 +21,22 @@ describe('an imported record', () => {
   const record = read('{"id":1.10,"name":"Ada","more":{"a":1}}');
 
   test('is stored as JSON under the key of the template', () => {
-    expect(told(entryOf({ key, valueField: undefined, ttlMs: undefined }, record))).toBe(
+    expect(told(toImportEntry({ key, valueField: undefined, ttlMs: undefined }, record))).toBe(
       `u/1.1 = ${record.json}`,
     );
   });
 
   test('can be stored as one of its fields: text as it is, other values as JSON', () => {
-    expect(told(entryOf({ key, valueField: ['name'], ttlMs: undefined }, record))).toBe(
+    expect(told(toImportEntry({ key, valueField: ['name'], ttlMs: undefined }, record))).toBe(
       'u/1.1 = Ada',
     );
-    expect(told(entryOf({ key, valueField: ['more'], ttlMs: undefined }, record))).toBe(
+    expect(told(toImportEntry({ key, valueField: ['more'], ttlMs: undefined }, record))).toBe(
       'u/1.1 = {"a":1}',
     );
-    expect(told(entryOf({ key, valueField: ['more', 'a'], ttlMs: undefined }, record))).toBe(
+    expect(told(toImportEntry({ key, valueField: ['more', 'a'], ttlMs: undefined }, record))).toBe(
       'u/1.1 = 1',
     );
-    expect(told(entryOf({ key, valueField: ['x'], ttlMs: undefined }, record))).toBe(
+    expect(told(toImportEntry({ key, valueField: ['x'], ttlMs: undefined }, record))).toBe(
       'has no field "x"',
     );
   });
@@ -44,7 +44,7 @@ describe('an imported record', () => {
   test('keeps all digits of a number that is stored as a field', () => {
     const long = read('{"id":1,"n":12345678901234567890,"in":{"f":1.10,"s":"\\u00e9"}}');
     const alone = (...valueField: string[]) =>
-      told(entryOf({ key, valueField, ttlMs: undefined }, long));
+      told(toImportEntry({ key, valueField, ttlMs: undefined }, long));
     expect(alone('n')).toBe('u/1 = 12345678901234567890');
     expect(alone('in')).toBe('u/1 = {"f":1.10,"s":"\\u00e9"}');
     expect(alone('in', 'f')).toBe('u/1 = 1.10');
@@ -53,10 +53,10 @@ describe('an imported record', () => {
 
   test('without a template must look like an entry of an export', () => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
-    expect(told(entryOf(plan, read('{"key":"a","value":"b"}')))).toBe('a = b');
-    expect(told(entryOf(plan, read('{"key":1,"value":"b"}')))).toMatch(/^has no "key"/);
-    expect(told(entryOf(plan, read('[]')))).toMatch(/^has no "key"/);
-    expect(told(entryOf(plan, read('{"key":"a"}')))).toMatch(/^has no "value"/);
+    expect(told(toImportEntry(plan, read('{"key":"a","value":"b"}')))).toBe('a = b');
+    expect(told(toImportEntry(plan, read('{"key":1,"value":"b"}')))).toMatch(/^has no "key"/);
+    expect(told(toImportEntry(plan, read('[]')))).toMatch(/^has no "key"/);
+    expect(told(toImportEntry(plan, read('{"key":"a"}')))).toMatch(/^has no "value"/);
   });
 
   test.each([
@@ -72,12 +72,12 @@ describe('an imported record', () => {
     ['{"key":"a","value":"b","ttlMs":30,"expiresAtMs":1800000000000}', { expiresAtMs: 1.8e12 }],
   ])('%s gets its own expiry', (json, expiry) => {
     const entries = { key: undefined, valueField: undefined };
-    expect(entryOf({ ...entries, ttlMs: undefined }, read(json))).toMatchObject({
+    expect(toImportEntry({ ...entries, ttlMs: undefined }, read(json))).toMatchObject({
       ok: true,
       expiry,
     });
     // --ttl is only for records without an expiry of their own.
-    expect(entryOf({ ...entries, ttlMs: 7 }, read(json))).toMatchObject({
+    expect(toImportEntry({ ...entries, ttlMs: 7 }, read(json))).toMatchObject({
       ok: true,
       expiry: expiry ?? { ttlMs: 7 },
     });
@@ -95,7 +95,7 @@ describe('an imported record', () => {
     ['{"key":"a","value":"b","ttl":"1s","expiresAt":"1970-01-01T00:00Z"}', /^has both/],
   ])('%s is rejected', (json, reason) => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
-    expect(told(entryOf(plan, read(json)))).toMatch(reason);
+    expect(told(toImportEntry(plan, read(json)))).toMatch(reason);
   });
 
   test.each([
@@ -110,13 +110,13 @@ describe('an imported record', () => {
       { key: undefined, valueField: undefined },
       { key, valueField: ['value'] },
     ])
-      expect(told(entryOf({ ...plan, ttlMs: undefined }, marked))).toBe(`u/1 = ${value}`);
+      expect(told(toImportEntry({ ...plan, ttlMs: undefined }, marked))).toBe(`u/1 = ${value}`);
   });
 
   test('is decoded once if it is marked and has the form of an export too', () => {
     const plan = { key: undefined, valueField: undefined, ttlMs: undefined };
     const marked = read('{"key":"a","value":{"base64":"w7w="},"base64":true}');
-    expect(told(entryOf(plan, marked))).toBe('a = ü');
+    expect(told(toImportEntry(plan, marked))).toBe('a = ü');
   });
 
   test('is equal to the exported entry, for any bytes', () => {
@@ -124,8 +124,8 @@ describe('an imported record', () => {
     fc.assert(
       fc.property(bytes, bytes, (keyBytes, valueBytes) => {
         const version = ZERO_VERSION;
-        const line = entryText({ key: keyBytes, keyText: '', value: valueBytes, version });
-        const entry = entryOf(
+        const line = formatExportEntry({ key: keyBytes, keyText: '', value: valueBytes, version });
+        const entry = toImportEntry(
           { key: undefined, valueField: undefined, ttlMs: undefined },
           read(line),
         );
@@ -149,8 +149,8 @@ test('plans with different results have different texts', () => {
       key,
       valueField: undefined,
       ttlMs: undefined,
-      expiryFields: [expiryFieldArgument('ttl')(text)],
+      expiryFields: [createExpiryFieldParser('ttl')(text)],
     })),
   ];
-  expect(new Set(plans.map(planText)).size).toBe(plans.length);
+  expect(new Set(plans.map(describeImportPlan)).size).toBe(plans.length);
 });

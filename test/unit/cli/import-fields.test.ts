@@ -1,25 +1,25 @@
 import { writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
-import { entryOf, type ImportPlan } from '../../../cli/commands/import/import-entry.js';
-import { rejectionLines } from '../../../cli/commands/import/import-progress.js';
+import { toImportEntry, type ImportPlan } from '../../../cli/commands/import/import-entry.js';
+import { formatRejections } from '../../../cli/commands/import/import-progress.js';
 import { checkExpiryFields } from '../../../cli/commands/import/import-run.js';
 import type { SourceOptions } from '../../../cli/input/record-source.js';
 import { parseKeyTemplate } from '../../../cli/commands/import/key-template.js';
-import { expiryFieldArgument, expiryIn } from '../../../cli/commands/import/record-expiry.js';
+import { createExpiryFieldParser, readExpiry } from '../../../cli/commands/import/record-expiry.js';
 import { UnusedFields } from '../../../cli/commands/import/unused-fields.js';
 import { openInput } from '../../../cli/input/input.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { readInput } from './read-input.js';
 
-const [ttl, expires] = [expiryFieldArgument('ttl'), expiryFieldArgument('expires')];
+const [ttl, expires] = [createExpiryFieldParser('ttl'), createExpiryFieldParser('expires')];
 const ENTRIES: ImportPlan = { key: undefined, valueField: undefined, ttlMs: undefined };
 const WHOLE: ImportPlan = { ...ENTRIES, key: parseKeyTemplate('u/{id}') };
 const EXPIRED = { expiresAtMs: 1 };
 
 function warnings(plan: ImportPlan, ...records: unknown[]): string[] {
   const unused = new UnusedFields(plan);
-  return [...records.flatMap((record) => unused.see(record)), ...unused.end()];
+  return [...records.flatMap((record) => unused.inspect(record)), ...unused.end()];
 }
 
 describe('the expiry in a field', () => {
@@ -43,7 +43,7 @@ describe('the expiry in a field', () => {
     [expires('f:s'), 1.8e12, expect.stringMatching(/^has in "f" .* --expires-field f:ms/)],
     [expires('f'), 1.8e12, expect.stringContaining('--expires-field f:ms')],
   ])('%j reads %j as %j', (field, value, expiry: unknown) => {
-    expect(expiryIn({ f: value }, field)).toEqual(expiry);
+    expect(readExpiry({ f: value }, field)).toEqual(expiry);
   });
 
   test('is that of the first option whose field the record has, and else --ttl', () => {
@@ -51,7 +51,7 @@ describe('the expiry in a field', () => {
     const records = [{ in: { t: 1 }, at: 2e9 }, { in: { t: -1 }, at: 2e9 }, {}];
     expect(
       records.map((one) =>
-        entryOf(plan, { line: 1, endByte: 0, value: { id: 1, ...one }, json: '' }),
+        toImportEntry(plan, { line: 1, endByte: 0, value: { id: 1, ...one }, json: '' }),
       ),
     ).toMatchObject(
       [{ ttlMs: 1_000 }, { expiresAtMs: 2e12 }, { ttlMs: 7 }].map((expiry) => ({ expiry })),
@@ -140,8 +140,10 @@ describe('an option whose field no record has', () => {
 });
 
 test('a rejected record is named by its number too if records share a line', () => {
-  expect(rejectionLines([{ index: 4, line: 5, reason: 'bad' }])).toEqual(['rejected: line 5: bad']);
-  expect(rejectionLines([{ index: 4, line: 1, reason: 'bad' }])).toEqual([
+  expect(formatRejections([{ index: 4, line: 5, reason: 'bad' }])).toEqual([
+    'rejected: line 5: bad',
+  ]);
+  expect(formatRejections([{ index: 4, line: 1, reason: 'bad' }])).toEqual([
     'rejected: line 1, record 5: bad',
   ]);
 });

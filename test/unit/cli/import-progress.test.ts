@@ -6,7 +6,11 @@ import { tempFolder } from '../../support/temp-folder.js';
 
 function begin(dedupTable: ImportProgress, ...indexes: number[]): void {
   for (const index of indexes) {
-    dedupTable.begin(index, { line: index + 1, endByte: (index + 1) * 10, text: `text ${index}` });
+    dedupTable.recordStarted(index, {
+      line: index + 1,
+      endByte: (index + 1) * 10,
+      text: `text ${index}`,
+    });
   }
 }
 
@@ -83,9 +87,9 @@ describe('the progress of an import', () => {
 describe('duplicate keys', () => {
   test('are counted, and the first ones are named', () => {
     const keys = new DuplicateKeys();
-    ['a', 'b', 'a', 'a', 'c', 'b'].forEach((key, at) => keys.see(Buffer.from(key), at + 1));
+    ['a', 'b', 'a', 'a', 'c', 'b'].forEach((key, at) => keys.add(Buffer.from(key), at + 1));
     expect(keys.count).toBe(3);
-    expect(keys.first).toEqual([
+    expect(keys.examples).toEqual([
       { line: 3, key: 'a' },
       { line: 4, key: 'a' },
       { line: 6, key: 'b' },
@@ -95,13 +99,13 @@ describe('duplicate keys', () => {
 
   test('may be undercounted if there are too many keys to remember', () => {
     const keys = new DuplicateKeys(2);
-    for (const key of ['a', 'b', 'c', 'c', 'a']) keys.see(Buffer.from(key), 1);
+    for (const key of ['a', 'b', 'c', 'c', 'a']) keys.add(Buffer.from(key), 1);
     expect([keys.count, keys.isFull]).toEqual([1, true]);
   });
 
   test('are not reported among fifty thousand different keys', () => {
     const keys = new DuplicateKeys();
-    for (let i = 0; i < 50_000; i++) keys.see(Buffer.from(`user${i}`), i);
+    for (let i = 0; i < 50_000; i++) keys.add(Buffer.from(`user${i}`), i);
     expect(keys.count).toBe(0);
   });
 });

@@ -37,7 +37,8 @@ function start(options: Partial<PumpOptions> = {}) {
     onDone: (index) => events.push(`done ${index}`),
     onRejected: (index, error) => events.push(`rejected ${index}: ${error.message}`),
     onExpired: (index) => events.push(`expired ${index}`),
-    onTrouble: (error) => events.push(error === undefined ? 'well again' : `trouble ${error.code}`),
+    onRetryingChange: (error) =>
+      events.push(error === undefined ? 'well again' : `trouble ${error.code}`),
     onFailure: (error) => events.push(`failed: ${(error as Error).message}`),
     ...options,
   });

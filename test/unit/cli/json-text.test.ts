@@ -1,20 +1,27 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { compactJson, fieldText, memberTexts, numberText } from '../../../cli/input/json-text.js';
+import {
+  compactJson,
+  findFieldText,
+  splitJsonMembers,
+  formatKeyNumber,
+} from '../../../cli/input/json-text.js';
 
 test('the members of an object keep their original text', () => {
   fc.assert(
     fc.property(fc.dictionary(fc.string(), fc.jsonValue()), (record) => {
-      const found = memberTexts(compactJson(JSON.stringify(record, null, 1)));
+      const found = splitJsonMembers(compactJson(JSON.stringify(record, null, 1)));
       expect([...found]).toEqual(
         Object.entries(record).map(([name, value]) => [name, JSON.stringify(value)]),
       );
     }),
     { seed: 5, numRuns: 300 },
   );
-  expect(fieldText('{"a":{"b":[1.10,{"c":1}]},"a.d":1e400}', ['a', 'b'])).toBe('[1.10,{"c":1}]');
-  expect(fieldText('{"a":{"d":2},"a.d":1e400}', ['a', 'd'])).toBe('1e400');
-  expect(fieldText('{"a":1}', ['a', 'b'])).toBeUndefined();
+  expect(findFieldText('{"a":{"b":[1.10,{"c":1}]},"a.d":1e400}', ['a', 'b'])).toBe(
+    '[1.10,{"c":1}]',
+  );
+  expect(findFieldText('{"a":{"d":2},"a.d":1e400}', ['a', 'd'])).toBe('1e400');
+  expect(findFieldText('{"a":1}', ['a', 'b'])).toBeUndefined();
 });
 
 test.each([
@@ -30,5 +37,5 @@ test.each([
   ['1e400', '1e400'],
   ['1e21', '1e+21'],
 ])('the number %s becomes %s in a key', (written, text) => {
-  expect(numberText(JSON.parse(written) as number, written)).toBe(text);
+  expect(formatKeyNumber(JSON.parse(written) as number, written)).toBe(text);
 });

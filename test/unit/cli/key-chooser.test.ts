@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest';
-import { Dice, scatter32 } from '../../../cli/commands/bench/dice.js';
+import { BenchRandom, scatter32 } from '../../../cli/commands/bench/bench-random.js';
 import { createKeyChooser, Zipf } from '../../../cli/commands/bench/key-chooser.js';
 
 const DRAWS = 50_000;
 
 function ask(seed: number): number[] {
-  const choose = createKeyChooser('zipfian', new Dice(seed));
+  const choose = createKeyChooser('zipfian', new BenchRandom(seed));
   return Array.from({ length: 20 }, () => choose(500));
 }
 
@@ -23,7 +23,7 @@ function draw(choose: (count: number) => number, count: number): number[] {
 describe('zipfian ranks', () => {
   test('follow the distribution: rank r has weight 1/r^0.99', () => {
     const count = 1_000;
-    const zipf = new Zipf(new Dice(1));
+    const zipf = new Zipf(new BenchRandom(1));
     const times = draw((n) => zipf.rank(n), count);
     let zeta = 0;
     for (let i = 1; i <= count; i++) zeta += i ** -0.99;
@@ -40,14 +40,14 @@ describe('zipfian ranks', () => {
   });
 
   test('are 0 if there is only one record', () => {
-    const zipf = new Zipf(new Dice(1));
+    const zipf = new Zipf(new BenchRandom(1));
     for (let i = 0; i < 100; i++) expect(zipf.rank(1)).toBe(0);
   });
 });
 
 describe('the chosen records', () => {
   test('zipfian: a few records get most requests, and are not neighbours', () => {
-    const times = draw(createKeyChooser('zipfian', new Dice(2)), 1_000);
+    const times = draw(createKeyChooser('zipfian', new BenchRandom(2)), 1_000);
     const ranked = times.map((count, at) => ({ count, at })).sort((a, b) => b.count - a.count);
     const [first, second] = ranked;
     expect(first?.count).toBeGreaterThan(DRAWS / 100);
@@ -55,12 +55,12 @@ describe('the chosen records', () => {
   });
 
   test('latest: the newest records get most requests', () => {
-    const times = draw(createKeyChooser('latest', new Dice(3)), 1_000);
+    const times = draw(createKeyChooser('latest', new BenchRandom(3)), 1_000);
     expect(times[999]).toBe(Math.max(...times));
   });
 
   test('uniform: all records get about the same number of requests', () => {
-    const times = draw(createKeyChooser('uniform', new Dice(4)), 10);
+    const times = draw(createKeyChooser('uniform', new BenchRandom(4)), 10);
     for (const count of times) expect(Math.abs(count - DRAWS / 10)).toBeLessThan(DRAWS / 100);
   });
 

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { waitingText } from '../../../cli/output/lease-view.js';
+import { formatWaitingMessage } from '../../../cli/output/lease-view.js';
 import { formatVersion } from '../../../src/core/records/version.js';
 import type { Entry } from '../../../src/index.js';
 
@@ -19,14 +19,16 @@ describe('the message while waiting for a lock', () => {
   test('says who holds it, since when, and when it is free if the holder has died', () => {
     const token = formatVersion(at(1_700_000_000_000));
     const record = { holder: 'x', ttlMs: 10_000, token, value: 'db1:4711' };
-    expect(waitingText('lock jobs', entry(JSON.stringify(record)), RENEWED_MS + 2_000)).toBe(
+    expect(
+      formatWaitingMessage('lock jobs', entry(JSON.stringify(record)), RENEWED_MS + 2_000),
+    ).toBe(
       'waiting for lock jobs: held by db1:4711 since 2023-11-14T22:13:20.000Z, renewed 2 s ago, free 10 s after its last renewal',
     );
   });
 
   test('works without a name or a renewal, and with a holder whose clock is ahead', () => {
     const record = { holder: 'x', ttlMs: 500 };
-    expect(waitingText('lock jobs', entry(JSON.stringify(record)), RENEWED_MS - 1)).toBe(
+    expect(formatWaitingMessage('lock jobs', entry(JSON.stringify(record)), RENEWED_MS - 1)).toBe(
       'waiting for lock jobs: held since 2023-11-14T22:13:25.000Z, renewed 0 ms ago, free 500 ms after its last renewal',
     );
   });
@@ -34,13 +36,13 @@ describe('the message while waiting for a lock', () => {
   test.each(['', 'null', '7', '{"value":7,"ttlMs":"x","token":"y"}'])(
     'says only the time if the key holds %j, which is not a lock',
     (value) => {
-      expect(waitingText('lock jobs', entry(value), RENEWED_MS)).toBe(
+      expect(formatWaitingMessage('lock jobs', entry(value), RENEWED_MS)).toBe(
         'waiting for lock jobs: held since 2023-11-14T22:13:25.000Z, renewed 0 ms ago',
       );
     },
   );
 
   test('names no holder if there is none any more', () => {
-    expect(waitingText('lock jobs', undefined, 0)).toBe('waiting for lock jobs');
+    expect(formatWaitingMessage('lock jobs', undefined, 0)).toBe('waiting for lock jobs');
   });
 });

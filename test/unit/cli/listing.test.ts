@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { listChildren, measureChildren } from '../../../cli/commands/keys/children.js';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 import { bytesCodec, type ScanOptions } from '../../../src/index.js';
 import { all, sharedStore, upTo } from '../../support/shared-store.js';
 
@@ -34,10 +34,10 @@ test('ls and du group any keys as a simple model does', async () => {
         );
         const level = { prefix: bytesOf(prefix), delimiter };
         const children = await all(listChildren(kv, level, ignore));
-        expect(children.map(({ name, type }) => [latin1Of(name), type])).toEqual([...types]);
+        expect(children.map(({ name, type }) => [toLatin1(name), type])).toEqual([...types]);
         const prefixes = [...types.keys()].filter((name) => types.get(name) === 'prefix');
         const usages = await all(measureChildren(kv, level, ignore));
-        expect(usages.map((usage) => [latin1Of(usage.prefix), usage.keys, usage.bytes])).toEqual(
+        expect(usages.map((usage) => [toLatin1(usage.prefix), usage.keys, usage.bytes])).toEqual(
           [...prefixes, prefix].map((name) => {
             const inside = keysUnder(name);
             return [name, inside.length, inside.join('').length + inside.length * VALUE.length];
@@ -60,7 +60,7 @@ test('ls skips the keys inside a large child prefix, and leaves out one whose ke
   };
   const level = { prefix: bytesOf(''), delimiter: '/' };
   const children = await all(listChildren({ scan: scan as typeof kv.scan }, level, ignore));
-  expect(children.map(({ name }) => latin1Of(name))).toEqual(['a/', 'c']);
+  expect(children.map(({ name }) => toLatin1(name))).toEqual(['a/', 'c']);
   expect(asked).toBeLessThan(100);
 });
 

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { runClosedLoop, runOpenLoop } from '../../../cli/commands/bench/load.js';
-import { createMix, WORKLOADS } from '../../../cli/commands/bench/workloads.js';
-import { Dice } from '../../../cli/commands/bench/dice.js';
+import { createOperationChooser, WORKLOADS } from '../../../cli/commands/bench/workloads.js';
+import { BenchRandom } from '../../../cli/commands/bench/bench-random.js';
 
 const FOR_EVER = Number.POSITIVE_INFINITY;
 
@@ -69,7 +69,7 @@ describe('a mix', () => {
     (name) => {
       const { shares } = WORKLOADS[name];
       expect(Object.values(shares).reduce((sum: number, share) => sum + share, 0)).toBe(100);
-      const mix = createMix(shares, new Dice(1));
+      const mix = createOperationChooser(shares, new BenchRandom(1));
       const drawn: Record<string, number> = {};
       for (let i = 0; i < 10_000; i++) {
         const operation = mix();

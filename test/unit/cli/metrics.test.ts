@@ -1,6 +1,6 @@
 import { afterEach, describe, expect, test } from 'vitest';
 import {
-  metricsText,
+  formatNodeMetrics,
   serveMetrics,
   type MetricsServer,
 } from '../../../cli/commands/serve/metrics.js';
@@ -13,7 +13,7 @@ function linesOf(text: string): string[] {
 
 describe('the metrics of a node', () => {
   test('show that it is quarantined, and how many requests it has refused for their clock', () => {
-    const lines = linesOf(metricsText(STATUS));
+    const lines = linesOf(formatNodeMetrics(STATUS));
     expect(lines).toContain('quorate_state{state="quarantined",node="n1"} 1');
     expect(lines).toContain('quorate_state{state="serving",node="n1"} 0');
     expect(lines).toContain('quorate_drift_refusals_total{node="n1"} 1');
@@ -21,19 +21,19 @@ describe('the metrics of a node', () => {
   });
 
   test('show for each peer how many hints it is owed, and whether it is connected and alive', () => {
-    const lines = linesOf(metricsText(STATUS));
+    const lines = linesOf(formatNodeMetrics(STATUS));
     expect(lines).toContain('quorate_hints_owed{target="n2",node="n1"} 3');
     expect(lines).toContain('quorate_peer_connected{peer="n2",node="n1"} 0');
     expect(lines).toContain('quorate_peer_alive{peer="n2",node="n1"} 0');
     expect(lines).toContain('quorate_last_compared_seconds{peer="n2",node="n1"} 5');
-    const alone = metricsText({ ...STATUS, peers: [], members: [] });
+    const alone = formatNodeMetrics({ ...STATUS, peers: [], members: [] });
     expect(alone).not.toMatch(/quorate_(peer|hints_owed)/);
-    const well = metricsText({ ...STATUS, hints: { ...STATUS.hints, owed: [] } });
+    const well = formatNodeMetrics({ ...STATUS, hints: { ...STATUS.hints, owed: [] } });
     expect(linesOf(well)).toContain('quorate_hints_owed{target="n2",node="n1"} 0');
   });
 
   test('are the current values at every scrape', () => {
-    const twice = [metricsText(STATUS), metricsText({ ...STATUS, writes: 10 })];
+    const twice = [formatNodeMetrics(STATUS), formatNodeMetrics({ ...STATUS, writes: 10 })];
     expect(twice[0]).toContain('quorate_writes_total{node="n1"} 6\n');
     expect(twice[1]).toContain('quorate_writes_total{node="n1"} 10\n');
     expect(twice[0]).toContain('# TYPE quorate_writes_total counter\n');
@@ -72,7 +72,7 @@ describe('the metrics server', () => {
     const scrape = () => fetch(`http://127.0.0.1:${port}/metrics?x=1`);
     const answer = await scrape();
     expect(answer.headers.get('content-type')).toMatch(/^text\/plain; version=0\.0\.4/);
-    expect(await answer.text()).toBe(metricsText(STATUS));
+    expect(await answer.text()).toBe(formatNodeMetrics(STATUS));
     expect((await fetch(`http://127.0.0.1:${port}/`)).status).toBe(404);
     const failure = await scrape();
     expect({ status: failure.status, text: await failure.text() }).toEqual({

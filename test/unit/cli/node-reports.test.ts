@@ -2,9 +2,9 @@ import { EventEmitter, once } from 'node:events';
 import { createServer, type AddressInfo, type Server } from 'node:net';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import {
-  askForMost,
-  bestConnected,
-  reportNodes,
+  queryMostComplete,
+  findBestConnectedEndpoint,
+  fetchClusterStatus,
   withNode,
 } from '../../../cli/admin/node-reports.js';
 import type { Settings } from '../../../cli/options/settings.js';
@@ -42,13 +42,13 @@ describe('a node that accepts connections and never answers', () => {
   test('causes no delay once another node has answered, even incompletely', async () => {
     const at = settings([stoppedAt, node.endpoint]);
     expect(
-      await askForMost(
+      await queryMostComplete(
         at,
         (one) => one.describe(),
         () => 1,
       ),
     ).toMatchObject({ nodeId: 'n1' });
-    expect(await bestConnected(at)).toBe(node.endpoint);
+    expect(await findBestConnectedEndpoint(at)).toBe(node.endpoint);
   });
 
   test('is reported with a clear reason, after the timeout for status requests', async () => {
@@ -57,7 +57,7 @@ describe('a node that accepts connections and never answers', () => {
     ).catch((error: unknown) => error);
     expect(failure).toMatchObject({ code: 'TIMED_OUT' });
     expect((failure as Error).message).toMatch(/^127\.0\.0\.1:\d+: no answer within [\d.]+ s$/);
-    const { nodes } = await reportNodes(settings([stoppedAt, node.endpoint], 100));
+    const { nodes } = await fetchClusterStatus(settings([stoppedAt, node.endpoint], 100));
     expect(nodes.map(({ report }) => report)).toContain(undefined);
   });
 
@@ -66,7 +66,7 @@ describe('a node that accepts connections and never answers', () => {
       ...settings([stoppedAt, stoppedAt], AFTER_CONNECTING_MS),
       timeoutMs: AFTER_CONNECTING_MS,
     };
-    await expect(bestConnected(at)).rejects.toThrow(
+    await expect(findBestConnectedEndpoint(at)).rejects.toThrow(
       /^no endpoint answered(?:\n {2}127\.0\.0\.1:\d+: no answer within [\d.]+ s){2}$/,
     );
   });
@@ -78,7 +78,7 @@ describe('among several answers', () => {
     const answers = new EventEmitter();
     const secondHasAnswered = once(answers, second.endpoint);
     try {
-      const best = await askForMost(
+      const best = await queryMostComplete(
         settings([node.endpoint, second.endpoint]),
         async ({ endpoint }) => {
           answers.emit(endpoint);

@@ -1,6 +1,6 @@
 import { beforeAll, expect, test } from 'vitest';
 import { createProgram } from '../../../cli/program.js';
-import { clusterProgram } from '../../../cluster/commands.js';
+import { createClusterProgram } from '../../../cluster/commands.js';
 import { freePorts } from '../../support/ports.js';
 
 const URL = 's3://key:secret@bucket/x';
@@ -42,7 +42,9 @@ test.each([
 });
 
 test('the local cluster refuses a URL as its folder', async () => {
-  const parsed = clusterProgram().parseAsync(['status', '--state-dir', URL], { from: 'user' });
+  const parsed = createClusterProgram().parseAsync(['status', '--state-dir', URL], {
+    from: 'user',
+  });
   await expect(parsed).rejects.toThrow('is a URL');
 });
 

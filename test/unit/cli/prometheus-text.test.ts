@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { prometheusText, type Metric } from '../../../cli/commands/serve/prometheus-text.js';
+import { formatPrometheusText, type Metric } from '../../../cli/commands/serve/prometheus-text.js';
 
 test('all parts of a histogram are under one name', () => {
   const waits: Metric = {
@@ -13,7 +13,7 @@ test('all parts of a histogram are under one name', () => {
       { suffix: '_count', value: 4 },
     ],
   };
-  expect(prometheusText([waits], {})).toBe(`# HELP wait_seconds How long\\\\it \\n takes.
+  expect(formatPrometheusText([waits], {})).toBe(`# HELP wait_seconds How long\\\\it \\n takes.
 # TYPE wait_seconds histogram
 wait_seconds_bucket{le="0.5"} 3
 wait_seconds_bucket{le="+Inf"} 4
@@ -30,7 +30,7 @@ test('special characters in a label are escaped', () => {
     samples: [{ labels: { who: 'a"b\\c\nd' }, value: 1 }],
   };
   const silent: Metric = { name: 'silent', help: 'Nobody.', type: 'gauge', samples: [] };
-  expect(prometheusText([info, silent], { node: 'n1' })).toBe(
+  expect(formatPrometheusText([info, silent], { node: 'n1' })).toBe(
     '# HELP info Who.\n# TYPE info gauge\ninfo{who="a\\"b\\\\c\\nd",node="n1"} 1\n',
   );
 });

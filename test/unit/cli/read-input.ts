@@ -1,7 +1,7 @@
 import { Readable } from 'node:stream';
 import {
-  entryOf,
-  neededFields,
+  toImportEntry,
+  listRequiredFields,
   type ImportPlan,
 } from '../../../cli/commands/import/import-entry.js';
 import { openRecords, type SourceOptions } from '../../../cli/input/record-source.js';
@@ -41,7 +41,7 @@ export async function readInput(
     separator: undefined,
     from: undefined,
     ...options,
-    fields: neededFields(planOf(options)),
+    fields: listRequiredFields(planOf(options)),
   };
   const notes: string[] = [];
   const input = { path: name, stats: undefined, chunks: Readable.from(pieces) };
@@ -69,7 +69,7 @@ export async function stored(
 ): Promise<readonly string[]> {
   const { records } = await readInput(content, options);
   return records.map((record) => {
-    const entry = entryOf(planOf(options), record);
+    const entry = toImportEntry(planOf(options), record);
     return entry.ok
       ? `${Buffer.from(entry.key).toString()} = ${Buffer.from(entry.value).toString()}`
       : `rejected: ${entry.reason}`;

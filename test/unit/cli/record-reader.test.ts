@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { ArraySplitter } from '../../../cli/input/array-splitter.js';
 import { JsonLines } from '../../../cli/input/json-lines.js';
-import { LineCutter } from '../../../cli/input/line-cutter.js';
+import { LineSplitter } from '../../../cli/input/line-splitter.js';
 import { RecordAssembler } from '../../../cli/input/record-assembler.js';
 import { detectFormat } from '../../../cli/input/record-reader.js';
 import { readInput, told } from './read-input.js';
@@ -28,7 +28,7 @@ describe('lines', () => {
     fc.assert(
       fc.property(fc.array(line), fc.string(), fc.array(fc.nat(9)), (lines, last, cuts) => {
         const text = [...lines.map((parts) => parts.join('')), last].join('');
-        const cutter = new LineCutter();
+        const cutter = new LineSplitter();
         const found = cutInto((chunk) => cutter.push(chunk), Buffer.from(text), cuts);
         found.push(...cutter.end());
         expect(found.map((one) => one.text + one.lineBreak).join('')).toBe(text);
@@ -43,7 +43,7 @@ describe('lines', () => {
   });
 
   test('that are too long are rejected without being kept', () => {
-    const cutter = new LineCutter(8);
+    const cutter = new LineSplitter(8);
     const lines = [...cutter.push(Buffer.from('123456789\n12345678\n')), ...cutter.end()];
     expect(lines.map(({ problem, text }) => problem ?? text)).toEqual([
       'is 9 bytes long, the limit is 8',
@@ -139,7 +139,7 @@ describe('JSON lines', () => {
 
   test('after a value that never ends are still read, in bounded memory', () => {
     const records = new RecordAssembler(new JsonLines(), 30);
-    const cutter = new LineCutter();
+    const cutter = new LineSplitter();
     const lines = cutter.push(Buffer.from(`[\n${'1,\n'.repeat(20)}{"id":2}\n`));
     const found = [...records.push(lines), ...records.end()];
     expect(found).toHaveLength(22);

@@ -1,21 +1,25 @@
 import { describe, expect, test } from 'vitest';
-import { memberColumns, memberRows } from '../../../cli/commands/cluster/members.js';
-import { failureOf, summaryOf } from '../../../cli/commands/repair/repair.js';
+import { buildMemberColumns, buildMemberRows } from '../../../cli/commands/cluster/members.js';
+import { checkRepairComplete, summarizeRepair } from '../../../cli/commands/repair/repair.js';
 import type { RepairRow } from '../../../cli/admin/repair-all.js';
 import {
-  summaryLines,
-  verdictOn,
-  verificationView,
+  summarizeVerification,
+  checkVerification,
+  toVerificationJson,
   type Verification,
 } from '../../../cli/commands/repair/verify.js';
 import type { NodeReport } from '../../../cli/admin/node-reports.js';
 import { renderTable } from '../../../cli/output/output.js';
-import { repairNotes, REPAIR_COLUMNS, roundText } from '../../../cli/admin/repair-view.js';
-import { COPY_COLUMNS, copyRows } from '../../../cli/output/replica-copies.js';
+import {
+  listRepairNotes,
+  REPAIR_COLUMNS,
+  formatRepairRound,
+} from '../../../cli/admin/repair-view.js';
+import { COPY_COLUMNS, buildCopyRows } from '../../../cli/output/replica-copies.js';
 import type {
-  BeliefReport,
+  GossipStatusReport,
   DifferenceReport,
-  RoundReport,
+  RepairRoundReport,
   ExplainedReplica,
   NodeStatusReport,
 } from '../../../src/wire/messages/reports.js';
@@ -73,7 +77,7 @@ function verification(changes: Partial<Verification['summary']> = {}): Verificat
 
 describe('verify', () => {
   test('shows the copies of each differing key, and the key only once', () => {
-    expect(renderTable(COPY_COLUMNS, copyRows(DIFFERENCE))).toBe(
+    expect(renderTable(COPY_COLUMNS, buildCopyRows(DIFFERENCE))).toBe(
       [
         'KEY      PARTITION  REPLICA  HOLDS             WRITTEN AT                VERSION                             DIGEST',
         'user/42         17  n1       older value       2023-11-14T22:13:20.000Z  018bcfe56800-0000-0000000000000001  00112233aabbccdd',
@@ -90,7 +94,7 @@ describe('verify', () => {
       copy('n2', 5),
       copy('n3', 0, { result: 'failed', reason: 'R' }),
     ];
-    const rows = copyRows({ ...DIFFERENCE, replicas });
+    const rows = buildCopyRows({ ...DIFFERENCE, replicas });
     expect(renderTable(COPY_COLUMNS, rows)).toMatch(
       /newest value.*\n.*newest value.*\n.*failed: R/,
     );
@@ -98,35 +102,35 @@ describe('verify', () => {
 
   test('exits with 0 if all replicas are equal, 8 if some differ, 5 if not all could be compared', () => {
     const silent = { compared: 200, uncompared: [{ node: 'n3', reason: 'it is down' }] };
-    expect(verdictOn(verification())).toBeUndefined();
-    expect(verdictOn(verification({ differing: 1 }))?.exitCode).toBe(8);
-    expect(verdictOn(verification({ differing: 1, ...silent }))?.exitCode).toBe(8);
-    expect(verdictOn(verification(silent))?.exitCode).toBe(5);
-    expect(verificationView(verification()).equal).toBe(true);
-    expect(verificationView(verification(silent)).equal).toBe(false);
+    expect(checkVerification(verification())).toBeUndefined();
+    expect(checkVerification(verification({ differing: 1 }))?.exitCode).toBe(8);
+    expect(checkVerification(verification({ differing: 1, ...silent }))?.exitCode).toBe(8);
+    expect(checkVerification(verification(silent))?.exitCode).toBe(5);
+    expect(toVerificationJson(verification()).equal).toBe(true);
+    expect(toVerificationJson(verification(silent)).equal).toBe(false);
   });
 
   test('sums up the result in a sentence', () => {
-    expect(summaryLines(verification())).toEqual([
+    expect(summarizeVerification(verification())).toEqual([
       'All replicas of all keys are equal. Compared in 1 s.',
     ]);
     const uncompared = [{ node: 'n3', reason: 'it is down' }];
-    expect(summaryLines(verification({ compared: 200, uncompared }))).toEqual([
+    expect(summarizeVerification(verification({ compared: 200, uncompared }))).toEqual([
       'No difference was found, but in 56 of 256 partitions not all replicas could be compared. Compared in 1 s.',
       'n3 was not compared: it is down',
     ]);
-    expect(verdictOn(verification({ compared: 200, uncompared }))?.message).toBe(
+    expect(checkVerification(verification({ compared: 200, uncompared }))?.message).toBe(
       'n3 could not be compared',
     );
     const found = verification({ differing: 1_201, differingPartitions: 2 });
-    expect(summaryLines({ ...found, differences: [DIFFERENCE] })[0]).toBe(
+    expect(summarizeVerification({ ...found, differences: [DIFFERENCE] })[0]).toBe(
       '1,201 keys in 2 of 256 partitions differ. 1,200 of them are not shown; --limit shows more. Compared in 1 s.',
     );
   });
 
   test('has the same content in machine output', () => {
     const found = verification({ differing: 1, differingPartitions: 1 });
-    expect(verificationView({ ...found, differences: [DIFFERENCE] })).toEqual({
+    expect(toVerificationJson({ ...found, differences: [DIFFERENCE] })).toEqual({
       equal: false,
       partitions: 256,
       compared: 256,
@@ -174,17 +178,17 @@ function repaired(node: string, peer: string, pulled: number, reason = ''): Repa
 describe('repair', () => {
   test('succeeds if all comparisons were complete', () => {
     const rows = [repaired('n1', 'n2', 3), repaired('n2', 'n1', 0)];
-    expect(failureOf(rows)).toBeUndefined();
-    expect(summaryOf(rows)).toBe('Repaired: 3 records were copied, with 4.0 KiB of traffic.');
-    expect(summaryOf([repaired('n1', 'n2', 0)])).toBe(
+    expect(checkRepairComplete(rows)).toBeUndefined();
+    expect(summarizeRepair(rows)).toBe('Repaired: 3 records were copied, with 4.0 KiB of traffic.');
+    expect(summarizeRepair([repaired('n1', 'n2', 0)])).toBe(
       'Nothing differed, so there was nothing to repair.',
     );
   });
 
   test('succeeds if one node of each pair could compare both', () => {
     const rows = [repaired('n1', 'n2', 0, 'n2 has just started'), repaired('n2', 'n1', 3)];
-    expect(failureOf(rows)).toBeUndefined();
-    expect(summaryOf(rows)).toMatch(/^Repaired: 3 records/);
+    expect(checkRepairComplete(rows)).toBeUndefined();
+    expect(summarizeRepair(rows)).toMatch(/^Repaired: 3 records/);
   });
 
   test('exits with 5, and names each pair that could not be compared once', () => {
@@ -194,11 +198,11 @@ describe('repair', () => {
       repaired('n1', 'n3', 0, 'it is cut off'),
       repaired('n3', 'n1', 0, 'it is cut off'),
     ];
-    expect(failureOf(rows)).toMatchObject({
+    expect(checkRepairComplete(rows)).toMatchObject({
       exitCode: 5,
       message: 'could not be compared: n2, n1 with n3',
     });
-    expect(summaryOf(rows)).toMatch(/^Partly repaired: 1 record was copied/);
+    expect(summarizeRepair(rows)).toMatch(/^Partly repaired: 1 record was copied/);
   });
 });
 
@@ -214,7 +218,7 @@ function member(id: string, report: Partial<NodeStatusReport> | undefined): Node
   };
 }
 
-const ROUND: RoundReport = {
+const ROUND: RepairRoundReport = {
   peer: 'n2',
   result: 'equal',
   reason: '',
@@ -226,15 +230,15 @@ const ROUND: RoundReport = {
 
 describe('the status of repair', () => {
   test('describes the last comparison in a few words', () => {
-    expect(roundText({ ...ROUND, result: 'never' })).toBe('n2 never');
-    expect(roundText(ROUND)).toBe('n2 equal 3 s ago');
-    expect(roundText({ ...ROUND, result: 'mended', keys: 1, bytes: 2_048 })).toBe(
+    expect(formatRepairRound({ ...ROUND, result: 'never' })).toBe('n2 never');
+    expect(formatRepairRound(ROUND)).toBe('n2 equal 3 s ago');
+    expect(formatRepairRound({ ...ROUND, result: 'mended', keys: 1, bytes: 2_048 })).toBe(
       'n2 repaired 1 key (2.0 KiB) 3 s ago',
     );
-    expect(roundText({ ...ROUND, result: 'incomplete', reason: 'it went away' })).toBe(
+    expect(formatRepairRound({ ...ROUND, result: 'incomplete', reason: 'it went away' })).toBe(
       'n2 incomplete 3 s ago: it went away',
     );
-    expect(roundText({ ...ROUND, result: 'incomplete', reason: 'n2: it is cut off' })).toBe(
+    expect(formatRepairRound({ ...ROUND, result: 'incomplete', reason: 'n2: it is cut off' })).toBe(
       'n2 incomplete 3 s ago: it is cut off',
     );
   });
@@ -262,33 +266,33 @@ describe('the status of repair', () => {
 
   test('explains problems in sentences', () => {
     const repair = { ...STATUS.repair, treesReady: false, corruptKeys: 1 };
-    expect(repairNotes(member('n1', { repair }))).toEqual([
+    expect(listRepairNotes(member('n1', { repair }))).toEqual([
       'n1 is rebuilding its hash trees, and cannot be compared with others until that is done',
       'n1 has damaged records of 1 key (checksums fail). Start all replicas, and wait for the repair. Only if the records stay damaged then, `kvctl repair --node n1 --accept-loss` gives them up',
       'n1 owes 3 keys to n2, and will deliver them once n2 is reachable again',
     ]);
-    expect(repairNotes(member('n1', undefined))).toEqual([]);
+    expect(listRepairNotes(member('n1', undefined))).toEqual([]);
     const well = { ...STATUS.repair, corruptKeys: 0 };
     const peers = STATUS.peers.map((peer) => ({ ...peer, state: 'connected' as const }));
     const members = [believes('n2', 'alive')];
-    expect(repairNotes(member('n1', { repair: well, peers, members }))).toEqual([
+    expect(listRepairNotes(member('n1', { repair: well, peers, members }))).toEqual([
       'n1 owes 3 keys to n2, and is delivering them now',
     ]);
   });
 });
 
-function believes(nodeId: string, status: BeliefReport['status']): BeliefReport {
+function believes(nodeId: string, status: GossipStatusReport['status']): GossipStatusReport {
   return { nodeId, address: `${nodeId}:1`, status, generation: 1, forMs: 65_000 };
 }
 
 describe('members', () => {
   test('have a column for the beliefs of each node', () => {
-    const rows = memberRows([
+    const rows = buildMemberRows([
       member('n1', { members: [believes('n2', 'alive'), believes('n3', 'dead')] }),
       member('n2', { members: [believes('n1', 'alive'), believes('n3', 'suspect')] }),
       member('n3', undefined),
     ]);
-    expect(renderTable(memberColumns(rows), rows)).toBe(
+    expect(renderTable(buildMemberColumns(rows), rows)).toBe(
       [
         'NODE  ADDRESS  ZONE  BY n1           BY n2              BY n3',
         'n1    n1:1     z     -               alive              ?',
@@ -301,12 +305,12 @@ describe('members', () => {
 
   test('of a large cluster have one column, which names the nodes that disagree with most others', () => {
     const ids = Array.from({ length: 12 }, (_, at) => `n${at + 1}`);
-    const rows = memberRows(
+    const rows = buildMemberRows(
       ids.map((id) =>
         member(id, { members: ids.map((of) => believes(of, id === 'n7' ? 'dead' : 'alive')) }),
       ),
     );
-    expect(renderTable(memberColumns(rows), rows).split('\n')[1]).toBe(
+    expect(renderTable(buildMemberColumns(rows), rows).split('\n')[1]).toBe(
       'n1    n1:1     z     alive by 10, dead by 1 (n7)',
     );
   });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { decodeFile, encodingName } from '../../../cli/input/text-encoding.js';
+import { decodeFile, normalizeEncodingName } from '../../../cli/input/text-encoding.js';
 import { readInput, stored, told } from './read-input.js';
 
 const key = 'u/{id}';
@@ -47,7 +47,7 @@ describe('a file in Windows-1252', () => {
   });
 
   test('is read with --encoding, including the euro sign and quotation marks', async () => {
-    const encoding = encodingName('CP1252');
+    const encoding = normalizeEncodingName('CP1252');
     expect(encoding).toBe('windows-1252');
     expect(await stored(bytes, { key, value: 'name', encoding })).toEqual([
       'u/1 = Zürich',
@@ -70,9 +70,14 @@ describe('a file in Windows-1252', () => {
 
 test('all encodings of TextDecoder work', async () => {
   const bytes = Buffer.concat([Buffer.from('id,name\n1,'), Buffer.from([0x93, 0x8c, 0x8b, 0x9e])]);
-  const options = { key, value: 'name', encoding: encodingName('shift_jis'), chunkBytes: 11 };
+  const options = {
+    key,
+    value: 'name',
+    encoding: normalizeEncodingName('shift_jis'),
+    chunkBytes: 11,
+  };
   expect(await stored(bytes, options)).toEqual(['u/1 = 東京']);
-  expect(encodingName('nope')).toBeUndefined();
+  expect(normalizeEncodingName('nope')).toBeUndefined();
 });
 
 test('decodeFile reads UTF-8 and UTF-16, and otherwise names the wrong line', () => {

@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { upgradeLines } from '../../../cli/admin/upgrade-view.js';
+import { describeUpgrade } from '../../../cli/admin/upgrade-view.js';
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { STATUS as OLD } from '../../support/fake-node.js';
 
@@ -9,7 +9,7 @@ const NEEDED = { ...OLD, upgrade: { ...OPEN.upgrade, needs: NAMES } };
 const FINAL = { ...OLD, upgrade: { ...NEEDED.upgrade, final: NAMES, pending: [] } };
 
 function shown(...reports: (NodeStatusReport | undefined)[]): string {
-  return upgradeLines(reports.map((report, at) => ({ id: `n${at + 1}`, report }))).join('\n');
+  return describeUpgrade(reports.map((report, at) => ({ id: `n${at + 1}`, report }))).join('\n');
 }
 
 test('the status of a cluster names the next step of an upgrade, and whom it waits for', () => {

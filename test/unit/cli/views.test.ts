@@ -1,8 +1,8 @@
 import { describe, expect, test } from 'vitest';
-import { notServingFailure } from '../../../cli/admin/node-failures.js';
-import { sharesOf } from '../../../cli/commands/cluster/placement.js';
-import { warnOfFewReplicas } from '../../../src/node/settings.js';
-import { verdictOnCopies } from '../../../cli/admin/key-copies.js';
+import { checkAllServing } from '../../../cli/admin/node-failures.js';
+import { countPartitionsPerNode } from '../../../cli/commands/cluster/placement.js';
+import { getFewReplicasWarning } from '../../../src/node/settings.js';
+import { checkCopies } from '../../../cli/admin/key-copies.js';
 import { RateMeter } from '../../../cli/output/progress.js';
 import { parseEndpoints } from '../../../cli/options/settings.js';
 import { createPlacement } from '../../../src/core/cluster/placement.js';
@@ -26,7 +26,7 @@ function replica(node: string, rest: Partial<ExplainedReplica>): ExplainedReplic
 }
 
 function verdictOn(...replicas: ExplainedReplica[]): number | undefined {
-  return verdictOnCopies({ partition: 0, replicas, winner: '', why: '' })?.exitCode;
+  return checkCopies({ partition: 0, replicas, winner: '', why: '' })?.exitCode;
 }
 
 describe('the verdict of explain', () => {
@@ -56,7 +56,7 @@ describe('the verdict of explain', () => {
 
 test('the shares of all nodes add up to all replicas of all partitions', () => {
   const members = ['a', 'b', 'c', 'd'].map((id) => ({ id, address: `${id}:1`, zone: 'z' }));
-  const shares = sharesOf(createPlacement(members, 3));
+  const shares = countPartitionsPerNode(createPlacement(members, 3));
   expect(shares.reduce((sum, { partitions }) => sum + partitions, 0)).toBe(3 * 256);
   expect(shares.reduce((sum, { first }) => sum + first, 0)).toBe(256);
 });
@@ -74,19 +74,19 @@ describe('progress', () => {
       0,
     );
     meter.update(750, 75);
-    expect(meter.line(10_000)).toBe('stored 75 records (75 %), 3/s, 10 s left');
+    expect(meter.formatLine(10_000)).toBe('stored 75 records (75 %), 3/s, 10 s left');
   });
 
   test('shows no more than 100 % if the total was estimated too low', () => {
     const meter = new RateMeter({ verb: 'copied', items: 'records', total: 100 }, 0);
     meter.update(104, 104);
-    expect(meter.line(104_000)).toMatch(/^copied 104 records \(100 %\), 1\/s, 0 m?s left$/);
+    expect(meter.formatLine(104_000)).toMatch(/^copied 104 records \(100 %\), 1\/s, 0 m?s left$/);
   });
 
   test('shows no time left if the total is unknown', () => {
     const meter = new RateMeter({ verb: 'exported', items: 'keys', total: undefined }, 0);
     meter.update(2_000, 2_000);
-    expect(meter.line(2_000)).toBe('exported 2,000 keys, 1,000/s');
+    expect(meter.formatLine(2_000)).toBe('exported 2,000 keys, 1,000/s');
   });
 });
 
@@ -109,9 +109,9 @@ const nodeIn = (id: string, state: NodeStatusReport['state']) => ({
 });
 
 test('a status exits with 5 unless every node serves', () => {
-  expect(notServingFailure([nodeIn('n1', 'serving')])).toBeUndefined();
+  expect(checkAllServing([nodeIn('n1', 'serving')])).toBeUndefined();
   const nodes = [nodeIn('n1', 'refilling'), nodeIn('n2', 'serving'), nodeIn('n3', 'waiting')];
-  expect(notServingFailure(nodes)).toMatchObject({
+  expect(checkAllServing(nodes)).toMatchObject({
     exitCode: 5,
     message: 'n1 is refilling, n3 is waiting: some requests to such a node fail',
   });
@@ -124,5 +124,5 @@ test.each([
   [3, 3, false],
   [5, 5, false],
 ])('%i nodes with %i replicas of a key cause a warning: %s', (members, replication, isWarned) => {
-  expect(warnOfFewReplicas(members, replication) !== undefined).toBe(isWarned);
+  expect(getFewReplicasWarning(members, replication) !== undefined).toBe(isWarned);
 });

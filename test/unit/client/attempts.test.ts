@@ -2,14 +2,14 @@ import { getEventListeners } from 'node:events';
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
-import { failureMessage, type PastAttempt } from '../../../src/client/requests/attempts.js';
+import { formatFailureMessage, type PastAttempt } from '../../../src/client/requests/attempts.js';
 import type { Kv } from '../../../src/client/kv.js';
 import type { NodeState } from '../../../src/client/routing/node-state.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
 import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 
 const SEED = 20_260_105;
@@ -109,7 +109,7 @@ describe('an operation', () => {
         message,
       }));
       const lastMessage = attempts.findLast(({ code }) => code !== undefined)?.message ?? '';
-      const message = failureMessage(attempts, lastCode, lastMessage, 2_000, queuedMs);
+      const message = formatFailureMessage(attempts, lastCode, lastMessage, 2_000, queuedMs);
       expect(message).toMatch(/n1: UNAVAILABLE, earlier (reason ){13}\.\.\.;/);
       expect(message).toContain(last);
       expect(message.match(/remedy/g)).toHaveLength(1);
@@ -204,7 +204,7 @@ describe('an operation', () => {
     for (const node of cluster.nodes) if (node.member.id !== first) node.behaviour = HANG;
     const put = kv.put('k', 'v', { timeoutMs: 4_000 });
     await cluster.time.until(() => cluster.sent.length === 2, 3_000);
-    for (const link of cluster.node(first).links) link.answerPending(SUCCEEDED);
+    for (const link of cluster.node(first).links) link.answerPending(SUCCESS_RESPONSE);
     expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
     expect(cluster.cancelled).toEqual([second]);
   });

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { coordinatorsOf } from '../../../src/client/routing/coordinators.js';
+import { computeCoordinatorOrder } from '../../../src/client/routing/coordinator-order.js';
 import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { FakeCluster } from './fake-cluster.js';
 import { resultUnderTime } from './outcome-under-time.js';
@@ -62,7 +62,7 @@ describe('the preferred coordinator', () => {
         address: '',
         zone: `z${i % zones}`,
       }));
-      const firsts = coordinatorsOf(createPlacement(members, 3)).map(([first]) => first);
+      const firsts = computeCoordinatorOrder(createPlacement(members, 3)).map(([first]) => first);
       const shares = members.map((_, at) => firsts.filter((first) => first === at).length);
       expect(Math.max(...shares)).toBeLessThan((1.15 * PARTITIONS) / nodes);
     });

@@ -2,14 +2,14 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/kv.js';
 import { KvError } from '../../../src/core/errors.js';
-import { KNOWS } from '../../../src/io/messages/link.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import { FakeCluster, type Behaviour } from './fake-cluster.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
 const STORE_AND_HANG: Behaviour = { kind: 'hang', stores: true };
 const HANG: Behaviour = { kind: 'hang', stores: false };
-const WITHOUT_TTL = KNOWS.filter((name) => name !== 'add-with-ttl');
+const WITHOUT_TTL = KNOWN_FEATURES.filter((name) => name !== 'add-with-ttl');
 
 /** What can happen to a call: it is lost on the way there or back, refused, or slow. */
 const anyTrouble = fc.constantFrom<Behaviour>(
@@ -27,7 +27,7 @@ describe.each([
 ])('a counter on $nodes', ({ adds }) => {
   function clusterOf(): FakeCluster {
     const cluster = new FakeCluster();
-    cluster.knows = adds ? KNOWS : [];
+    cluster.knows = adds ? KNOWN_FEATURES : [];
     cluster.adds = adds;
     return cluster;
   }

@@ -74,10 +74,10 @@ describe('a value that is put with ttlMs', () => {
         { type: 'put', key: 'e', value: '5', ttlMs: 0 },
       ]),
     );
-    const incarnations = recordsSent(cluster).map(
+    const ttls = recordsSent(cluster).map(
       ({ expiresAtMs, version }) => expiresAtMs && expiresAtMs - version.wallMs,
     );
-    expect(incarnations).toEqual([10, 20, undefined]);
+    expect(ttls).toEqual([10, 20, undefined]);
     expect(results.map((result) => result.ok || result.error.message)).toEqual([
       true,
       true,

@@ -5,13 +5,13 @@ import { isExpired } from '../../../src/core/records/expiry.js';
 import { compareRecords, headerOf, headOf, isTombstone } from '../../../src/core/records/record.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import {
-  KNOWS,
-  SUCCEEDED,
+  KNOWN_FEATURES,
+  SUCCESS_RESPONSE,
   type CallKind,
   type Link,
   type Linker,
   type LinkState,
-  type NodeAnswer,
+  type NodeResponse,
   type NodeCall,
   type NodeFailure,
   type NodePage,
@@ -118,7 +118,7 @@ export class FakeCluster implements Linker {
   /** The maximum length of a page, whatever the request says. */
   pageLimit = Infinity;
   /** The features that nodes report, which decide whether they can add to counters. */
-  knows: readonly string[] = KNOWS;
+  knows: readonly string[] = KNOWN_FEATURES;
   adds = true;
   addsWithTtl = true;
   /** Further endpoints that lead to the same nodes. */
@@ -215,7 +215,7 @@ export class FakeCluster implements Linker {
   }
 
   /** Carries out a call, by the node's clock, and returns the answer. */
-  carryOut(call: NodeCall, nowMs: number): NodeAnswer {
+  carryOut(call: NodeCall, nowMs: number): NodeResponse {
     if (call.options.level === 'LINEARIZABLE') {
       const { options, ...rest } = askedBy(call);
       const add = this.adds ? options.add : 0;
@@ -224,8 +224,9 @@ export class FakeCluster implements Linker {
       const { lockAgeMs, ...answer } = this.#register.carryOut(asked, nowMs);
       return lockAgeMs === undefined || !this.tellsLockAges ? answer : { ...answer, lockAgeMs };
     }
-    if (call.kind === 'put') return { ...SUCCEEDED, shadow: this.store(call.key, call.record) };
-    return { ...SUCCEEDED, record: readAt(this.records, call.key, nowMs) };
+    if (call.kind === 'put')
+      return { ...SUCCESS_RESPONSE, shadow: this.store(call.key, call.record) };
+    return { ...SUCCESS_RESPONSE, record: readAt(this.records, call.key, nowMs) };
   }
 
   store(key: Uint8Array, record: Uint8Array): Uint8Array | undefined {
@@ -288,7 +289,7 @@ export class FakeLink implements Link {
     if (this.isDead) return;
     const { cluster, node } = this;
     if (node === undefined || this.#welcome === undefined) {
-      cluster.time.timers.turn(() => call.onAnswer(refusal('UNAVAILABLE', 'none', 'not open')));
+      cluster.time.timers.turn(() => call.onResponse(refusal('UNAVAILABLE', 'none', 'not open')));
       return;
     }
     if (call.kind === 'get' && call.key.at(-1) === 0) return this.#probed(call, node);
@@ -317,11 +318,13 @@ export class FakeLink implements Link {
   #probed(call: NodeCall, { behaviour }: FakeNode): void {
     const { timers } = this.cluster.time;
     if (behaviour.kind === 'hang' || [...this.#pending].some((one) => this.#hung.has(one))) {
-      timers.after(call.timeoutMs, () => call.onAnswer(refusal('TIMED_OUT', 'none', 'no answer')));
+      timers.after(call.timeoutMs, () =>
+        call.onResponse(refusal('TIMED_OUT', 'none', 'no answer')),
+      );
       return;
     }
     const delayMs = (behaviour.kind === 'serve' ? behaviour.delayMs : undefined) ?? ROUND_TRIP_MS;
-    timers.after(delayMs, () => call.onAnswer(this.#carryOut(call, behaviour)));
+    timers.after(delayMs, () => call.onResponse(this.#carryOut(call, behaviour)));
   }
 
   cancel(call: NodeCall): void {
@@ -334,11 +337,11 @@ export class FakeLink implements Link {
   }
 
   /** Answers an unanswered call. */
-  answerPending(answer: NodeAnswer): void {
+  answerPending(answer: NodeResponse): void {
     for (const call of this.#pending) this.#answer(call, answer);
   }
 
-  async page(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
+  async fetchPage(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
     const { cluster, node } = this;
     if (node === undefined || this.#welcome === undefined) {
       return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'not open' };
@@ -392,13 +395,13 @@ export class FakeLink implements Link {
     return Promise.resolve();
   }
 
-  #answer(call: NodeCall, answer: NodeAnswer): void {
+  #answer(call: NodeCall, answer: NodeResponse): void {
     if (!this.#pending.delete(call)) return;
     this.cluster.underWay--;
-    call.onAnswer(answer);
+    call.onResponse(answer);
   }
 
-  #carryOut(call: NodeCall, behaviour: Behaviour): NodeAnswer {
+  #carryOut(call: NodeCall, behaviour: Behaviour): NodeResponse {
     if (behaviour.kind === 'refuse') {
       if (behaviour.stores === true) this.cluster.carryOut(call, this.#wallMs());
       return refusal(behaviour.code, behaviour.outcome, 'as told');

@@ -1,8 +1,8 @@
 import type { ErrorCode, Outcome } from '../../../src/core/errors.js';
 import { decodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { expiredAnswer, isExpired, ttlOf } from '../../../src/core/records/expiry.js';
+import { buildExpiredResponse, isExpired, ttlOf } from '../../../src/core/records/expiry.js';
 import { HybridClock } from '../../../src/core/clocks/hlc.js';
-import { ANSWERED, floorOf } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES, floorOf } from '../../../src/core/paxos/dedup-table.js';
 import {
   decide,
   type LinearChange,
@@ -16,7 +16,11 @@ import {
   type Version,
 } from '../../../src/core/records/version.js';
 import type { Clock } from '../../../src/io/ports/clock.js';
-import { SUCCEEDED, type NodeAnswer, type NodeCall } from '../../../src/io/messages/link.js';
+import {
+  SUCCESS_RESPONSE,
+  type NodeResponse,
+  type NodeCall,
+} from '../../../src/io/messages/link.js';
 import { LockAges } from '../../../src/replica/paxos/lock-ages.js';
 
 /** Records by key, in hexadecimal. */
@@ -45,7 +49,7 @@ export class FakeRegister {
     });
   }
 
-  carryOut(call: Asked, nowMs: number): NodeAnswer {
+  carryOut(call: Asked, nowMs: number): NodeResponse {
     const { kind, key } = call;
     const held = this.#records.get(nameOf(key));
     const id =
@@ -59,24 +63,28 @@ export class FakeRegister {
     const ballot = this.#ballots.stamp() ?? ZERO_VERSION;
     const decision = decide(
       { key, id, change: changeOf(call), isSerial: call.options.inTurn },
-      { record: held, horizon: ZERO_VERSION, ballot, nowMs, reachMs: Infinity },
+      { record: held, horizon: ZERO_VERSION, ballot, nowMs, maxAcceptedWallMs: Infinity },
     );
     if (decision.kind === 'forgotten') {
       const above = held === undefined ? ZERO_VERSION : floorUnder(held);
       return { ...TOO_LATE, version: encodeVersion(above) };
     }
     this.#records.set(nameOf(key), decision.record);
-    const lockAgeMs = this.#lockAges.stored(key, decision.record);
+    const lockAgeMs = this.#lockAges.onStored(key, decision.record);
     const age = lockAgeMs === undefined ? {} : { lockAgeMs };
     const { code, version } = decision.result;
     const told = version === undefined ? {} : { version: encodeVersion(version) };
     if (code === 0 && kind === 'outcome') return TOO_LATE;
     if (code === 0) {
-      return { ...SUCCEEDED, record: this.#read(key, nowMs), ...(call.options.lockAge && age) };
+      return {
+        ...SUCCESS_RESPONSE,
+        record: this.#read(key, nowMs),
+        ...(call.options.lockAge && age),
+      };
     }
-    return code === ANSWERED.lost
-      ? { ...SUCCEEDED, record: this.#read(key, nowMs), result: code, ...told, ...age }
-      : { ...SUCCEEDED, result: code, ...told };
+    return code === RESULT_CODES.lost
+      ? { ...SUCCESS_RESPONSE, record: this.#read(key, nowMs), result: code, ...told, ...age }
+      : { ...SUCCESS_RESPONSE, result: code, ...told };
   }
 
   #read(key: Uint8Array, nowMs: number): Uint8Array | undefined {
@@ -87,7 +95,9 @@ export class FakeRegister {
 /** The record that is returned at that time. */
 export function readAt(records: Records, key: Uint8Array, nowMs: number): Uint8Array | undefined {
   const record = records.get(nameOf(key));
-  return record !== undefined && isExpired(record, nowMs) ? expiredAnswer(key, record) : record;
+  return record !== undefined && isExpired(record, nowMs)
+    ? buildExpiredResponse(key, record)
+    : record;
 }
 
 function changeOf({ kind, record, options: { expect, add, addWithTtl } }: Asked): LinearChange {
@@ -112,8 +122,8 @@ function floorUnder(record: Uint8Array): Version {
   return dedupTable === undefined ? version : floorOf(dedupTable);
 }
 
-export function refusal(code: ErrorCode, outcome: Outcome, message: string): NodeAnswer {
-  return { ...SUCCEEDED, code, outcome, message };
+export function refusal(code: ErrorCode, outcome: Outcome, message: string): NodeResponse {
+  return { ...SUCCESS_RESPONSE, code, outcome, message };
 }
 
 const TOO_LATE = refusal('REFUSED', 'none', 'came too late');

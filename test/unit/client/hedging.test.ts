@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { Kv } from '../../../src/client/kv.js';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
 import { versionOf } from '../../../src/core/records/record.js';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { FakeCluster, SERVE, type Behaviour } from './fake-cluster.js';
 import { refusal } from './fake-register.js';
 import { outcomeUnderTime, resultUnderTime } from './outcome-under-time.js';
@@ -166,7 +166,7 @@ describe('a write whose hedge is refused for good', () => {
   test('succeeds if the first attempt does, at any time before the deadline', async () => {
     const { cluster, put, link } = await refused();
     await cluster.time.advance(7_000);
-    link.answerPending({ ...SUCCEEDED, result: 1, version: new Uint8Array(16) });
+    link.answerPending({ ...SUCCESS_RESPONSE, result: 1, version: new Uint8Array(16) });
     expect(await outcomeUnderTime(cluster, put)).toHaveProperty('version');
   });
 

@@ -135,7 +135,7 @@ describe('an operation', () => {
     const call: Promise<unknown> = kind === 'a get' ? kv.get('k') : kv.put('k', 'v');
     call.catch((thrown: KvError) => (error = thrown));
     await cluster.time.advance(1);
-    first().clusterReplaced();
+    first().onClusterReplaced();
     await cluster.time.runReady();
     expect(error?.code).toBe(code);
   });
@@ -196,8 +196,8 @@ describe('the next attempt of a write', () => {
     const put = kv.put('k', 'v');
     await cluster.time.advance(1);
     const nowMs = cluster.time.clock.monotonicMs();
-    if (isPinned) first().isPinned = true;
-    first().greeted(nowMs);
+    if (isPinned) first().isVersionPinned = true;
+    first().onConnected(nowMs);
     expect(first().wakeAtMs).toBe(nowMs);
     await end(put);
     const [before, after] = versions() as [Version, Version];
@@ -337,6 +337,6 @@ test.each([
   const { cluster, kv, attempts, first } = await connected([HANG, HANG], 3, { trace });
   void kv.put('k', 'v');
   await cluster.time.until(() => attempts.length === 2, 1_000);
-  first().onAnswer({ ...refusal('OVERLOADED', 'none', ''), code });
+  first().onResponse({ ...refusal('OVERLOADED', 'none', ''), code });
   expect(ended).toEqual(spans);
 });

@@ -3,7 +3,7 @@ import { KeyOrder, type OrderedWrite } from '../../../src/client/ordering/key-or
 import { hash32 } from '../../../src/core/records/hash.js';
 import { compareVersions } from '../../../src/core/records/version.js';
 import type { Consistency, Kv, KvError } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { FakeCluster, type Behaviour } from './fake-cluster.js';
 
 const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
@@ -137,9 +137,9 @@ describe('a read', () => {
     let told = 0;
     for (let n = 0; n < 100; n++) {
       const place = order.follow(key, 1, { onWritesEnded: () => void told++ });
-      place?.line.passStuckWrites(place, false);
+      place?.list.skipStuckWrites(place, false);
     }
-    expect([told, write.place?.next?.number]).toEqual([100, 100]);
+    expect([told, write.orderEntry?.next?.position]).toEqual([100, 100]);
   });
 
   test('leaves its place in the window to the writes that it waits for', () =>
@@ -324,7 +324,7 @@ describe('the items of a large batch', () => {
 });
 
 /** The zone and the node that reads of the key ask first. */
-function firstReplica({ world }: Stage, kv: Kv<string>, key: string) {
+function firstReplica({ world }: SimCluster, kv: Kv<string>, key: string) {
   const host = world.shape.members.findIndex(({ id }) => id === kv.preferenceOf(key)[0]);
   return { host, zone: world.shape.members[host]?.zone as string };
 }
@@ -333,12 +333,12 @@ describe('with real replicas', () => {
   const LEVELS: readonly Consistency[] = ['ONE', 'LOCAL_ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'];
 
   test('a read at any level sees a write at any level, awaited or not, while one replica lags', () =>
-    onStage(3, {}, async (stage) => {
-      const base = await stage.connect();
-      const { host, zone } = firstReplica(stage, base, 'k');
+    withSimCluster(3, {}, async (sim) => {
+      const base = await sim.connect();
+      const { host, zone } = firstReplica(sim, base, 'k');
       const others = upTo(3).filter((one) => one !== host);
-      const kv = base.with({ zone: stage.world.shape.members[others[0] ?? 0]?.zone });
-      for (const from of others) stage.world.network.delay(from, host, 15);
+      const kv = base.with({ zone: sim.world.shape.members[others[0] ?? 0]?.zone });
+      for (const from of others) sim.world.network.delay(from, host, 15);
       for (const write of LEVELS)
         for (const read of LEVELS)
           for (const isAwaited of [false, true]) {
@@ -352,17 +352,17 @@ describe('with real replicas', () => {
   test.each(['pause', 'crash'] as const)(
     'a read at ONE does not wait for writes without a majority: %s',
     (fault) =>
-      onStage(3, {}, async (stage) => {
-        const kv = await stage.connect();
+      withSimCluster(3, {}, async (sim) => {
+        const kv = await sim.connect();
         await kv.put('k', 'old', { consistency: 'ALL' });
-        const { host } = firstReplica(stage, kv, 'k');
-        for (const node of stage.world.nodes.filter((_, at) => at !== host))
+        const { host } = firstReplica(sim, kv, 'k');
+        for (const node of sim.world.nodes.filter((_, at) => at !== host))
           if (fault === 'pause') node.pause();
           else node.crash(false);
         const writes = [kv.put('k', 'new'), kv.put('k', 'new', LINEARIZABLE)].map(codeOf);
-        const startMs = stage.world.kernel.nowMs;
+        const startMs = sim.world.kernel.nowMs;
         expect(['old', 'new']).toContain(await kv.get('k', { consistency: 'ONE' }));
-        expect(stage.world.kernel.nowMs - startMs).toBeLessThan(fault === 'pause' ? 600 : 100);
+        expect(sim.world.kernel.nowMs - startMs).toBeLessThan(fault === 'pause' ? 600 : 100);
         expect(await Promise.all(writes)).not.toContain('ok');
       }),
   );

@@ -5,7 +5,7 @@ import { afterAll, afterEach, beforeAll, describe, expect, test, vi } from 'vite
 import { bytesCodec, ERROR_CODES, json, type Kv, type ScanOptions } from '../../../src/index.js';
 import { startTestStore, type TestStore } from '../../../src/testing/test-store.js';
 import { all } from '../../support/shared-store.js';
-import { onStage } from '../../sim/world/stage.js';
+import { withSimCluster } from '../../sim/world/sim-cluster.js';
 
 let store: TestStore;
 let spaces = 0;
@@ -57,10 +57,10 @@ describe('atomic', () => {
     ['one key', (kv, value) => kv.atomic('k', () => value, { timeoutMs: 1 })],
     ['several keys', (kv, value) => kv.atomic(['k', 'l'], () => [value, value], { timeoutMs: 1 })],
   ])('of %s does not blame other clients if its time ran out without any', (_name, update) =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       void kv.atomic('k', () => 'ahead');
-      await stage.sleep(0.1);
+      await sim.sleep(0.1);
       const calls = Array.from({ length: 40 }, (_, n) => update(kv, `${n}`).catch(String));
       const messages = (await Promise.all(calls)).filter((end) => typeof end === 'string').join();
       expect(messages).toContain('behind other calls of this connection');
@@ -202,19 +202,19 @@ describe('a cached copy', () => {
   });
 
   test('has a timeout for its start alone', () =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       await using copy = await kv.cached({ timeoutMs: 2_000 });
-      await stage.sleep(3_000);
+      await sim.sleep(3_000);
       await kv.put('a', '1');
-      await stage.until(() => copy.has('a'));
-      stage.machine('n1').crash(false);
+      await sim.until(() => copy.has('a'));
+      sim.machine('n1').crash(false);
       await expect(kv.cached({ timeoutMs: 2_000 })).rejects.toMatchObject({ code: 'TIMED_OUT' });
     }));
 
   test('throws once its signal or its connection has ended it, but not after its own close', () =>
-    onStage(1, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(1, {}, async (sim) => {
+      const kv = await sim.connect();
       const ending = new AbortController();
       const [signalled, closed, left] = [
         await kv.cached({ signal: ending.signal }),
@@ -223,7 +223,7 @@ describe('a cached copy', () => {
       ];
       ending.abort();
       await closed.close();
-      await stage.until(() => signalled.signal.aborted);
+      await sim.until(() => signalled.signal.aborted);
       expect(() => signalled.get('a')).toThrow('has ended');
       await kv.close();
       expect(() => left.has('a')).toThrow('has ended');
@@ -231,9 +231,9 @@ describe('a cached copy', () => {
     }));
 
   test('tells of each later change, although the callback fails', () =>
-    onStage(1, {}, async (stage) => {
+    withSimCluster(1, {}, async (sim) => {
       const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-      const kv = await stage.connect();
+      const kv = await sim.connect();
       await kv.putMany([
         ['a', '1'],
         ['b', '1'],
@@ -246,18 +246,18 @@ describe('a cached copy', () => {
         },
       });
       await kv.put('a', '2');
-      await stage.until(() => copy.get('a') === '2');
-      stage.machine('n1').crash(false);
-      stage.machine('n1').start();
-      await stage.sleep(3_000);
+      await sim.until(() => copy.get('a') === '2');
+      sim.machine('n1').crash(false);
+      sim.machine('n1').start();
+      await sim.sleep(3_000);
       await kv.delete('a');
-      await stage.until(() => warn.mock.calls.length === 2);
+      await sim.until(() => warn.mock.calls.length === 2);
       expect(told).toEqual(['a=2', 'a=undefined']);
     }));
 
   test('tells onChange once of each value that expires, and of none that was never shown', () =>
-    onStage(3, {}, async (stage) => {
-      const kv = await stage.connect();
+    withSimCluster(3, {}, async (sim) => {
+      const kv = await sim.connect();
       await kv.put('early', 'v', { ttlMs: 1_000 });
       const told: string[] = [];
       await using copy = await kv.cached({
@@ -266,12 +266,12 @@ describe('a cached copy', () => {
       await kv.put('renewed', 'v', { ttlMs: 500 });
       await kv.put('renewed', 'v', { ttlMs: 2_000 });
       await kv.put('brief', 'v', { ttlMs: 1 });
-      await stage.until(() => copy.size === 1 && !copy.has('early'));
-      expect(await stage.until(() => told.length === 2)).toBeLessThanOrEqual(100);
+      await sim.until(() => copy.size === 1 && !copy.has('early'));
+      expect(await sim.until(() => told.length === 2)).toBeLessThanOrEqual(100);
       await kv.delete('early');
-      await stage.until(() => !copy.has('renewed'));
+      await sim.until(() => !copy.has('renewed'));
       await kv.put('renewed', 'v');
-      await stage.sleep(1_000);
+      await sim.sleep(1_000);
       expect(told).toEqual(['renewed=v', 'early=undefined', 'renewed=undefined', 'renewed=v']);
     }));
 });
@@ -353,9 +353,9 @@ test('stop works as the listener of SIGTERM, which passes its name', async () =>
 });
 
 test('a listener that fails on a signal of the SDK only gives a warning', () =>
-  onStage(1, {}, async (stage) => {
+  withSimCluster(1, {}, async (sim) => {
     const warn = vi.spyOn(process, 'emitWarning').mockImplementation(() => {});
-    const kv = await stage.connect();
+    const kv = await sim.connect();
     const removed = vi.fn();
     let signals = 0;
     const listenTo = ({ signal }: { signal: AbortSignal }): Promise<void> => {
@@ -366,7 +366,7 @@ test('a listener that fails on a signal of the SDK only gives a warning', () =>
       signal.onabort = () => signal.throwIfAborted();
       signal.addEventListener('abort', removed);
       signal.removeEventListener('abort', removed);
-      return stage.sleep(1_000);
+      return sim.sleep(1_000);
     };
     await kv.queue('q').add('job');
     kv.queue('q').work((_, job) => listenTo(job));
@@ -374,9 +374,9 @@ test('a listener that fails on a signal of the SDK only gives a warning', () =>
     void listenTo(await kv.cached({ prefix: 'c/' }));
     const saga = kv.saga('s', [{ name: 'a', run: listenTo }]);
     saga.run('1', 0).catch(() => {});
-    await stage.until(() => signals === 4);
+    await sim.until(() => signals === 4);
     await kv.close();
-    await stage.sleep(2_000);
+    await sim.sleep(2_000);
     const failures = warn.mock.calls.filter(([text]) => String(text).includes('A listener'));
     expect([failures.length, removed.mock.calls]).toEqual([12, []]);
   }));

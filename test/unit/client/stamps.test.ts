@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { compareVersions, formatVersion, type Version } from '../../../src/core/records/version.js';
-import { Stamps } from '../../../src/client/clocks/stamps.js';
+import { VersionIssuer } from '../../../src/client/clocks/version-issuer.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 const MAX_DRIFT_MS = 1_500;
@@ -24,7 +24,11 @@ describe('stamps', () => {
       fc.property(steps, fc.integer(), (taken, seed) => {
         let wallMs = 100_000;
         const random = seededRandom(seed);
-        const stamps = new Stamps({ wallMs: () => wallMs, random, maxDriftMs: MAX_DRIFT_MS });
+        const stamps = new VersionIssuer({
+          wallMs: () => wallMs,
+          random,
+          maxDriftMs: MAX_DRIFT_MS,
+        });
         const given = new Set<string>();
         let read: Version[] = [];
         for (const step of taken) {
@@ -40,7 +44,7 @@ describe('stamps', () => {
           } else {
             if ('wallMs' in step) {
               ({ wallMs } = step);
-              stamps.correct();
+              stamps.resetIfTooFarAhead();
               if (read.some((seen) => seen.wallMs > wallMs + MAX_DRIFT_MS)) read = [];
             }
             const version = stamps.next() as Version;
@@ -58,10 +62,10 @@ describe('stamps', () => {
   test('go on growing if the wall clock is corrected only slightly', () => {
     let wallMs = 100_000;
     const random = seededRandom(1);
-    const stamps = new Stamps({ wallMs: () => wallMs, random, maxDriftMs: MAX_DRIFT_MS });
+    const stamps = new VersionIssuer({ wallMs: () => wallMs, random, maxDriftMs: MAX_DRIFT_MS });
     const before = stamps.next() as Version;
     wallMs -= MAX_DRIFT_MS;
-    stamps.correct();
+    stamps.resetIfTooFarAhead();
     expect(compareVersions(stamps.next() as Version, before)).toBeGreaterThan(0);
   });
 });

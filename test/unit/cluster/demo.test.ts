@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { compare, holdingTable } from '../../../cluster/demo/demo-play.js';
+import { countKeys, formatKeyCounts } from '../../../cluster/demo/demo-steps.js';
 
 const entry = (key: string, value: string) => ({
   key: Buffer.from(key),
@@ -14,7 +14,7 @@ const EXPECTED = new Map([
 describe('the keys of a node', () => {
   test('are each counted once, as up to date, old or missing', () => {
     const entries = [entry('a', 'first'), entry('c', 'first'), entry('other', 'x')];
-    expect(compare('n3', entries, EXPECTED)).toEqual({
+    expect(countKeys('n3', entries, EXPECTED)).toEqual({
       node: 'n3',
       upToDate: 1,
       old: 1,
@@ -24,11 +24,11 @@ describe('the keys of a node', () => {
 
   test('are shown in a column for each node, without rows of zeros', () => {
     const equal = { upToDate: 1_300, old: 0, missing: 0 };
-    expect(holdingTable([{ node: 'n1', ...equal }])).toBe(
+    expect(formatKeyCounts([{ node: 'n1', ...equal }])).toBe(
       ['                    n1', '     up to date  1,300', ''].join('\n'),
     );
     const behind = { node: 'n2', upToDate: 1, old: 0, missing: 2 };
-    expect(holdingTable([{ node: 'n1', ...equal }, behind])).toBe(
+    expect(formatKeyCounts([{ node: 'n1', ...equal }, behind])).toBe(
       [
         '                    n1     n2',
         '     up to date  1,300      1',

@@ -1,17 +1,17 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
-  healed,
+  withoutNetworkFaults,
   parseDelayMs,
   parseSkewMs,
-  partitionCuts,
-  withCut,
+  computeDropRules,
+  withDropRules,
 } from '../../../cluster/faults.js';
 import { NO_FAULT_SETTINGS } from '../../../src/wire/messages/reports.js';
 
 describe('a network partition', () => {
   test('in both directions: neither end sends or receives', () => {
-    expect(Object.fromEntries(partitionCuts(['n1'], ['n2', 'n3'], false))).toEqual({
+    expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], false))).toEqual({
       n1: { dropTo: ['n2', 'n3'], dropFrom: ['n2', 'n3'] },
       n2: { dropTo: ['n1'], dropFrom: ['n1'] },
       n3: { dropTo: ['n1'], dropFrom: ['n1'] },
@@ -19,7 +19,7 @@ describe('a network partition', () => {
   });
 
   test('in one direction: the isolated node sends, and receives nothing', () => {
-    expect(Object.fromEntries(partitionCuts(['n1'], ['n2', 'n3'], true))).toEqual({
+    expect(Object.fromEntries(computeDropRules(['n1'], ['n2', 'n3'], true))).toEqual({
       n1: { dropTo: [], dropFrom: ['n2', 'n3'] },
       n2: { dropTo: ['n1'], dropFrom: [] },
       n3: { dropTo: ['n1'], dropFrom: [] },
@@ -28,9 +28,9 @@ describe('a network partition', () => {
 
   test('adds to existing faults, and healing leaves only the clock skew', () => {
     const before = { ...NO_FAULT_SETTINGS, dropTo: ['n2'], delayMs: 5, skewMs: -700 };
-    const after = withCut(before, { dropTo: ['n2', 'n3'], dropFrom: ['n2'] });
+    const after = withDropRules(before, { dropTo: ['n2', 'n3'], dropFrom: ['n2'] });
     expect(after).toEqual({ ...before, dropTo: ['n2', 'n3'], dropFrom: ['n2'] });
-    expect(healed(after)).toEqual({ ...NO_FAULT_SETTINGS, skewMs: -700 });
+    expect(withoutNetworkFaults(after)).toEqual({ ...NO_FAULT_SETTINGS, skewMs: -700 });
   });
 
   test('law: if one end drops messages to the other, the other drops messages from it', () => {
@@ -44,7 +44,7 @@ describe('a network partition', () => {
     });
     fc.assert(
       fc.property(groups, fc.boolean(), ({ first, second }, oneWay) => {
-        const cuts = partitionCuts(first, second, oneWay);
+        const cuts = computeDropRules(first, second, oneWay);
         for (const [id, { dropTo, dropFrom }] of cuts) {
           for (const other of dropTo) expect(cuts.get(other)?.dropFrom).toContain(id);
           for (const other of dropFrom) expect(cuts.get(other)?.dropTo).toContain(id);

@@ -1,26 +1,28 @@
 import { describe, expect, test } from 'vitest';
-import { placesOf, selectPlaces, serveArguments } from '../../../cluster/state/layout.js';
+import {
+  listNodeSpecs,
+  selectNodeSpecs,
+  buildServeArguments,
+} from '../../../cluster/state/layout.js';
 
 const layout = { nodeCount: 3, basePort: 7101 };
 
 function idsOf(ids: readonly string[]): string[] {
-  return selectPlaces(layout, ids).map(({ id }) => id);
+  return selectNodeSpecs(layout, ids).map(({ id }) => id);
 }
 
 function commandOfLastNode(nodeCount: number): string {
   const sized = { nodeCount, basePort: 7101 };
-  const [place] = placesOf(sized).slice(-1);
+  const [place] = listNodeSpecs(sized).slice(-1);
   if (place === undefined) throw new Error('no node');
-  return serveArguments('kvctl.js', sized, place, '/state').join(' ');
+  return buildServeArguments('kvctl.js', sized, place, '/state').join(' ');
 }
 
 describe('the layout', () => {
   test('has consecutive ports, and a zone for each node', () => {
-    expect(placesOf(layout).map(({ id, endpoint, zone }) => `${id} ${endpoint} ${zone}`)).toEqual([
-      'n1 127.0.0.1:7101 z1',
-      'n2 127.0.0.1:7102 z2',
-      'n3 127.0.0.1:7103 z3',
-    ]);
+    expect(
+      listNodeSpecs(layout).map(({ id, endpoint, zone }) => `${id} ${endpoint} ${zone}`),
+    ).toEqual(['n1 127.0.0.1:7101 z1', 'n2 127.0.0.1:7102 z2', 'n3 127.0.0.1:7103 z3']);
   });
 
   test('selects each given node once, in order, and all nodes if none are given', () => {
@@ -29,7 +31,7 @@ describe('the layout', () => {
   });
 
   test('an unknown node is a usage error that names the known ones', () => {
-    expect(() => selectPlaces(layout, ['n4'])).toThrow(
+    expect(() => selectNodeSpecs(layout, ['n4'])).toThrow(
       'There is no node "n4": this cluster has n1, n2, n3.',
     );
   });
@@ -47,7 +49,7 @@ describe('the layout', () => {
 
 test('a region has three nodes, gets added ones in turn, and can be named in their place', () => {
   const regional = { nodeCount: 6, regions: 2, basePort: 7101, numbers: [1, 2, 3, 4, 5, 6, 7, 8] };
-  const select = (...names: string[]) => selectPlaces(regional, names).map(({ id }) => id);
+  const select = (...names: string[]) => selectNodeSpecs(regional, names).map(({ id }) => id);
   expect(select('west', 'n1')).toEqual(['n1', 'n4', 'n5', 'n6', 'n8']);
   expect(() => select('north')).toThrow('in the regions east, west');
 });

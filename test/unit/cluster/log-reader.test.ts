@@ -1,7 +1,7 @@
 import { appendFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
-import { LogReader, mergeLogs, showLogLine } from '../../../cluster/log-reader.js';
+import { LogReader, mergeLogs, formatLogLine } from '../../../cluster/log-reader.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
 let folder = '';
@@ -21,7 +21,7 @@ describe('a line of a log', () => {
   test("pino's JSON is shown as time, node, level, message and fields", () => {
     const line =
       '{"level":"warn","time":"2026-01-02T03:04:05.678Z","node":"n1","peer":"n2","ms":7,"msg":"lost"}';
-    expect(showLogLine('n1', line)).toEqual({
+    expect(formatLogLine('n1', line)).toEqual({
       time: '2026-01-02T03:04:05.678Z',
       text: '03:04:05.678Z n1 warn  lost peer="n2" ms=7',
     });
@@ -30,7 +30,7 @@ describe('a line of a log', () => {
   test.each(['Error: it broke', '    at main.js:1:2', '', '7', '{"a":1}', 'null'])(
     'other text is shown unchanged: "%s"',
     (line) => {
-      expect(showLogLine('n1', line)).toEqual({ time: '', text: `n1 ${line}` });
+      expect(formatLogLine('n1', line)).toEqual({ time: '', text: `n1 ${line}` });
     },
   );
 });

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
-import { placesOf } from '../../../cluster/state/layout.js';
-import { notServing, unreadyReason, type NodeView } from '../../../cluster/node-view.js';
+import { listNodeSpecs } from '../../../cluster/state/layout.js';
+import { notServingReason, unreadyReason, type NodeView } from '../../../cluster/node-view.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import type { NodeStatusReport, PeerStatusReport } from '../../../src/wire/messages/reports.js';
 
@@ -51,9 +51,9 @@ function peer(nodeId: string, state: PeerStatusReport['state'], reason = ''): Pe
 }
 
 function view(index: number, changes: Partial<NodeView>): NodeView {
-  const [place] = placesOf({ nodeCount: 3, basePort: 7101 }).slice(index);
-  if (place === undefined) throw new Error('no such place');
-  return { place, process: 'running', pid: 1, isHealthy: true, report, ...changes };
+  const [spec] = listNodeSpecs({ nodeCount: 3, basePort: 7101 }).slice(index);
+  if (spec === undefined) throw new Error('no such place');
+  return { spec, process: 'running', pid: 1, isHealthy: true, report, ...changes };
 }
 
 describe('a node is ready', () => {
@@ -89,9 +89,9 @@ describe('a node is ready', () => {
 
   test('if its rebuild must wait for a node that is not running, which is then reported', () => {
     const rebuilding = { ...report, state: 'refilling' as const, reason: 'it needs n3' };
-    expect(notServing(view(0, { report: rebuilding }))).toBe('refilling: it needs n3');
-    expect(notServing(view(0, {}))).toBeUndefined();
-    expect(notServing(view(0, { process: 'killed', report: undefined }))).toBeUndefined();
+    expect(notServingReason(view(0, { report: rebuilding }))).toBe('refilling: it needs n3');
+    expect(notServingReason(view(0, {}))).toBeUndefined();
+    expect(notServingReason(view(0, { process: 'killed', report: undefined }))).toBeUndefined();
   });
 
   test('without connections while faults are injected', () => {

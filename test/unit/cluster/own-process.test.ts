@@ -4,15 +4,15 @@ import { describe, expect, test } from 'vitest';
 import {
   conditionOf,
   parseProcStat,
-  seeProcess,
-  seeStarted,
-  signalOwn,
+  inspectProcess,
+  inspectSpawnedProcess,
+  signalOwnProcess,
   TOKEN_VARIABLE,
-  type SeenProcess,
+  type ProcessInfo,
 } from '../../../cluster/state/own-process.js';
 
 const identity = { pid: 4242, startTime: '1000', token: 'a1b2' };
-const itself: SeenProcess = { startTime: '1000', condition: 'running', token: 'a1b2' };
+const itself: ProcessInfo = { startTime: '1000', condition: 'running', token: 'a1b2' };
 
 describe('whether a process is ours', () => {
   test('it is, if start time and token match', () => {
@@ -20,7 +20,7 @@ describe('whether a process is ours', () => {
     expect(conditionOf(identity, { ...itself, condition: 'paused' })).toBe('paused');
   });
 
-  test.each<[string, SeenProcess | undefined]>([
+  test.each<[string, ProcessInfo | undefined]>([
     ['no process has the id', undefined],
     ['nothing is left of it but its exit code', { ...itself, condition: 'zombie' }],
     ['the id was given to a process that started later', { ...itself, startTime: '1001' }],
@@ -46,18 +46,20 @@ test('a process with another token gets no signal', async () => {
   });
   try {
     const pid = child.pid ?? 0;
-    const seen = seeStarted(pid);
+    const seen = inspectSpawnedProcess(pid);
     expect(seen).toMatchObject({ token: 'ours', condition: 'running' });
     const startTime = seen?.startTime ?? '';
-    expect(signalOwn({ pid, startTime, token: 'theirs' }, 'SIGKILL')).toBe('gone');
-    expect(signalOwn({ pid, startTime: `${startTime}0`, token: 'ours' }, 'SIGKILL')).toBe('gone');
-    expect(seeProcess(pid)).toBeDefined();
+    expect(signalOwnProcess({ pid, startTime, token: 'theirs' }, 'SIGKILL')).toBe('gone');
+    expect(signalOwnProcess({ pid, startTime: `${startTime}0`, token: 'ours' }, 'SIGKILL')).toBe(
+      'gone',
+    );
+    expect(inspectProcess(pid)).toBeDefined();
     expect(child.signalCode).toBeNull();
 
-    expect(signalOwn({ pid, startTime, token: 'ours' }, 'SIGTERM')).toBe('sent');
+    expect(signalOwnProcess({ pid, startTime, token: 'ours' }, 'SIGTERM')).toBe('sent');
     await once(child, 'exit');
     expect(child.signalCode).toBe('SIGTERM');
-    expect(signalOwn({ pid, startTime, token: 'ours' }, 'SIGTERM')).toBe('gone');
+    expect(signalOwnProcess({ pid, startTime, token: 'ours' }, 'SIGTERM')).toBe('gone');
   } finally {
     child.kill('SIGKILL');
   }

@@ -5,7 +5,7 @@ import {
   newState,
   readState,
   STATE_FILE,
-  withRecord,
+  withNodeRecord,
   writeState,
 } from '../../../cluster/state/state.js';
 import { LOCK_FILE, withStateLock } from '../../../cluster/state/state-lock.js';
@@ -20,7 +20,7 @@ beforeEach(() => {
 describe('the state file', () => {
   test('is read as it was written, and no temporary file remains', () => {
     const process = { pid: 12, startTime: '34', token: 'ab' };
-    const state = withRecord(newState({ nodeCount: 3, basePort: 7101 }), 'n2', {
+    const state = withNodeRecord(newState({ nodeCount: 3, basePort: 7101 }), 'n2', {
       process,
       ended: null,
     });

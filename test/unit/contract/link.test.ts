@@ -1,5 +1,5 @@
 import { describeLink } from './link-contract.js';
-import { inSimulation } from './sim-stage.js';
+import { inSimulation } from './sim-fixture.js';
 import { overGrpc } from './wire-stage.js';
 
 describeLink('a link over gRPC', overGrpc);

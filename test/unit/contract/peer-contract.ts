@@ -1,18 +1,18 @@
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
-import type { AcceptGuard } from '../../../src/core/paxos/guard.js';
+import type { AcceptGuard } from '../../../src/core/paxos/accept-guard.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   ApplySource,
   Incarnations,
   Peer,
   PeerEvents,
-  PrepareAnswer,
+  PrepareResponse,
   PrepareCall,
-  ReadAnswer,
+  ReadResponse,
   ReadCall,
   ReplicaFailure,
   ReplicaPage,
@@ -20,7 +20,7 @@ import type {
 } from '../../../src/io/messages/peer.js';
 import type { ChannelBounds } from '../../../src/wire/channel/call-table.js';
 import { recordOf, text } from '../../support/fake-node.js';
-import { CLUSTER_IDENTITY, type OnStage, type Stage } from './stage.js';
+import { CLUSTER_IDENTITY, type WithContractFixture, type ContractFixture } from './fixture.js';
 
 const EMPTY = new Uint8Array(0);
 const SIXTEEN_BYTES = Buffer.from('of sixteen bytes');
@@ -30,7 +30,7 @@ const LATER: Incarnations = {
   known: [{ nodeId: 'n3', incarnation: Uint8Array.from(text('32345678')) }],
 };
 
-type Answer = ApplyAnswer | ReadAnswer | PrepareAnswer;
+type Answer = ApplyResponse | ReadResponse | PrepareResponse;
 
 /** Any of the hot calls, and what it was answered. */
 class Call implements ApplyCall, ReadCall, PrepareCall {
@@ -59,15 +59,15 @@ class Call implements ApplyCall, ReadCall, PrepareCall {
     Object.assign(this, fields);
   }
 
-  onApplied(slot: number, answer: ApplyAnswer): void {
+  onApplied(slot: number, answer: ApplyResponse): void {
     this.#answered(slot, answer);
   }
 
-  onRead(slot: number, answer: ReadAnswer): void {
+  onRead(slot: number, answer: ReadResponse): void {
     this.#answered(slot, answer);
   }
 
-  onPrepared(slot: number, answer: PrepareAnswer): void {
+  onPrepared(slot: number, answer: PrepareResponse): void {
     this.#answered(slot, answer);
   }
 
@@ -78,11 +78,11 @@ class Call implements ApplyCall, ReadCall, PrepareCall {
 }
 
 /** The contract of the peer port, through which a node calls another node's replica. */
-export function describePeer(name: string, onStage: OnStage): void {
+export function describePeer(name: string, withFixture: WithContractFixture): void {
   describe(name, () => {
     test('carries the guard of an accept', () =>
-      onStage(async (stage) => {
-        const peer = await connect(stage);
+      withFixture(async (fixture) => {
+        const peer = await connect(fixture);
         const base = headerOf(recordOf('k', 'v', 4));
         const guards = [
           { decisionKey: undefined, base: EMPTY, horizon: EMPTY, seenCommit: 0 },
@@ -90,45 +90,45 @@ export function describePeer(name: string, onStage: OnStage): void {
           { decisionKey: text('decision'), base, horizon: EMPTY, seenCommit: 1 },
         ];
         for (const guard of guards) {
-          const accept = soon(stage, 'k', { source: 'accept', guard });
+          const accept = soon(fixture, 'k', { source: 'accept', guard });
           peer.apply(accept, 0);
-          await stage.until(() => accept.answers.length > 0);
+          await fixture.until(() => accept.answers.length > 0);
         }
-        expect(stage.replica.applied.map(({ guard }) => guard)).toEqual(guards);
+        expect(fixture.replica.applied.map(({ guard }) => guard)).toEqual(guards);
       }));
 
     test('carries calls and answers as they were given', () =>
-      onStage(async (stage) => {
-        const { replica } = stage;
-        const peer = await connect(stage);
+      withFixture(async (fixture) => {
+        const { replica } = fixture;
+        const peer = await connect(fixture);
         const record = recordOf('k', 'v', 5);
-        const copy = soon(stage, 'k', { record, source: 'copy', horizon: SIXTEEN_BYTES });
+        const copy = soon(fixture, 'k', { record, source: 'copy', horizon: SIXTEEN_BYTES });
         peer.apply(copy, 3);
-        await stage.until(() => copy.answers.length > 0);
+        await fixture.until(() => copy.answers.length > 0);
         expect(copy.answers).toEqual([[3, { kind: 'applied' }]]);
         const { key, keyHash, source, horizon, placementVersion, traceparent } = copy;
         const given = { key, keyHash, record, source, horizon, placementVersion, traceparent };
         expect(replica.applied[0]).toMatchObject(given);
 
-        const older = soon(stage, 'k', { record: recordOf('k', 'v', 4) });
+        const older = soon(fixture, 'k', { record: recordOf('k', 'v', 4) });
         peer.apply(older, 0);
         const header = headerOf(record);
-        await stage.until(() => older.answers.length > 0);
+        await fixture.until(() => older.answers.length > 0);
         expect(older.answers).toEqual([[0, { kind: 'kept', header }]]);
 
         replica.horizon = SIXTEEN_BYTES;
-        const reads = [soon(stage, 'k'), soon(stage, 'k'), soon(stage, 'absent')];
+        const reads = [soon(fixture, 'k'), soon(fixture, 'k'), soon(fixture, 'absent')];
         reads.forEach((read, i) => peer.read(read, i, i === 1 ? 'header' : 'record'));
-        await stage.until(() => reads.every(({ answers }) => answers.length > 0));
+        await fixture.until(() => reads.every(({ answers }) => answers.length > 0));
         expect(reads.flatMap(({ answers }) => answers)).toEqual([
           [0, { kind: 'found', header, record, horizon: SIXTEEN_BYTES }],
           [1, { kind: 'found', header, horizon: SIXTEEN_BYTES }],
           [2, { kind: 'absent', horizon: SIXTEEN_BYTES }],
         ]);
 
-        const ballot = soon(stage, 'k', { above: SIXTEEN_BYTES, known: header });
+        const ballot = soon(fixture, 'k', { above: SIXTEEN_BYTES, known: header });
         peer.prepare(ballot, 1);
-        await stage.until(() => ballot.answers.length > 0);
+        await fixture.until(() => ballot.answers.length > 0);
         expect(ballot.answers).toEqual([
           [1, { kind: 'promised', header, horizon: SIXTEEN_BYTES, record: undefined }],
         ]);
@@ -136,10 +136,10 @@ export function describePeer(name: string, onStage: OnStage): void {
       }));
 
     test('carries scans, pings and asks as they were given', () =>
-      onStage(async (stage) => {
-        const { replica } = stage;
-        const peer = await connect(stage);
-        const deadlineMs = deadlineIn(stage, 5_000);
+      withFixture(async (fixture) => {
+        const { replica } = fixture;
+        const peer = await connect(fixture);
+        const deadlineMs = deadlineIn(fixture, 5_000);
         const scan: ReplicaScan = {
           gte: text('a'),
           lt: text('z'),
@@ -170,65 +170,65 @@ export function describePeer(name: string, onStage: OnStage): void {
         const self = { incarnation: Uint8Array.from(text('12345678')), commitCounter: 5 };
         replica.reply = { kind: 'reply', state: 'refilling', ...self, remembers: self };
         const request = { nodeId: 'n2', ...self };
-        expect(await peer.ask('introduce', request, deadlineMs)).toEqual(replica.reply);
+        expect(await peer.callRpc('introduce', request, deadlineMs)).toEqual(replica.reply);
         expect(replica.asked).toEqual([{ kind: 'introduce', request }]);
       }));
 
     test('passes on the failure of a replica unchanged', () =>
-      onStage(async (stage) => {
-        const { replica } = stage;
-        const peer = await connect(stage);
+      withFixture(async (fixture) => {
+        const { replica } = fixture;
+        const peer = await connect(fixture);
         for (const kind of ['refused', 'failed'] as const) {
           const failure: ReplicaFailure = { kind, code: 'STORE_FAILED', message: `${kind} it` };
           replica.failure = { ...failure, promised: SIXTEEN_BYTES };
-          const calls = ['a', 'b', 'c'].map((key) => soon(stage, key)) as [Call, Call, Call];
+          const calls = ['a', 'b', 'c'].map((key) => soon(fixture, key)) as [Call, Call, Call];
           peer.apply(calls[0], 0);
           peer.read(calls[1], 0, 'header');
           peer.prepare(calls[2], 0);
-          await stage.until(() => calls.every(({ answers }) => answers.length > 0));
+          await fixture.until(() => calls.every(({ answers }) => answers.length > 0));
           expect(calls.flatMap(({ answers }) => answers)).toEqual(
             calls.map(() => [0, replica.failure]),
           );
           replica.failure = failure;
-          expect(await peer.ping(PING, deadlineIn(stage, 5_000))).toEqual(failure);
+          expect(await peer.ping(PING, deadlineIn(fixture, 5_000))).toEqual(failure);
         }
       }));
 
     test('never answers synchronously, and reports a call as not sent if there is no connection', () =>
-      onStage(async (stage) => {
-        const { peer, isConnected } = open(stage);
-        const early = soon(stage, 'early');
+      withFixture(async (fixture) => {
+        const { peer, isConnected } = open(fixture);
+        const early = soon(fixture, 'early');
         peer.apply(early, 0);
         expect(early.answers).toEqual([]);
-        await stage.until(() => early.answers.length > 0 && isConnected());
+        await fixture.until(() => early.answers.length > 0 && isConnected());
         expect(early.answers).toMatchObject([[0, { kind: 'unreachable', code: 'UNAVAILABLE' }]]);
-        const call = soon(stage, 'k');
+        const call = soon(fixture, 'k');
         peer.apply(call, 0);
         expect(call.answers).toEqual([]);
-        await stage.until(() => call.answers.length > 0);
-        await allArrives(stage, peer);
+        await fixture.until(() => call.answers.length > 0);
+        await allArrives(fixture, peer);
         expect(call.answers).toHaveLength(1);
-        expect(stage.replica.applied.map(({ key }) => key)).toEqual([call.key]);
+        expect(fixture.replica.applied.map(({ key }) => key)).toEqual([call.key]);
       }));
 
     test('delivers a call at most once where connections break, and never one that it says was not sent', () =>
-      onStage(async (stage) => {
-        const { peer, told, isConnected } = open(stage);
-        const { applied } = stage.replica;
+      withFixture(async (fixture) => {
+        const { peer, told, isConnected } = open(fixture);
+        const { applied } = fixture.replica;
         const sent: Call[] = [];
-        await stage.until(isConnected);
+        await fixture.until(isConnected);
         for (const arrivals of [0, 1, 10]) {
           told.length = 0;
           const before = applied.length;
-          const calls = Array.from({ length: 10 }, (_, i) => soon(stage, `${arrivals}/${i}`));
+          const calls = Array.from({ length: 10 }, (_, i) => soon(fixture, `${arrivals}/${i}`));
           for (const call of calls) peer.apply(call, 0);
-          await stage.until(() => applied.length >= before + arrivals);
-          stage.cut();
-          await stage.until(() => calls.every(({ answers }) => answers.length > 0));
-          await stage.until(() => told.includes('connected'));
+          await fixture.until(() => applied.length >= before + arrivals);
+          fixture.cut();
+          await fixture.until(() => calls.every(({ answers }) => answers.length > 0));
+          await fixture.until(() => told.includes('connected'));
           sent.push(...calls);
         }
-        await allArrives(stage, peer);
+        await allArrives(fixture, peer);
         for (const call of sent) {
           const arrivals = applied.filter(({ key }) => Buffer.compare(key, call.key) === 0).length;
           expect(call.answers).toHaveLength(1);
@@ -240,17 +240,17 @@ export function describePeer(name: string, onStage: OnStage): void {
       }));
 
     test('gives the node less time than the caller has, so that its answer is in time', () =>
-      onStage(async (stage) => {
-        const { replica, nodeClock } = stage;
-        const peer = await connect(stage);
+      withFixture(async (fixture) => {
+        const { replica, nodeClock } = fixture;
+        const peer = await connect(fixture);
         replica.hold = true;
         for (const [timeoutMs, headStartMs] of [
           [5_000, 20],
           [100, 10],
         ] as const) {
-          const call = new Call('k', deadlineIn(stage, timeoutMs));
+          const call = new Call('k', deadlineIn(fixture, timeoutMs));
           peer.apply(call, 0);
-          await stage.until(() => replica.held.length > 0);
+          await fixture.until(() => replica.held.length > 0);
           const leftMs = (replica.held[0]?.deadlineMs ?? 0) - nodeClock.monotonicMs();
           expect(leftMs).toBeLessThanOrEqual(timeoutMs - headStartMs);
           expect(leftMs).toBeGreaterThan(-60_000);
@@ -259,114 +259,114 @@ export function describePeer(name: string, onStage: OnStage): void {
       }));
 
     test('fails a call that is not answered by its deadline, and then hears no answer', () =>
-      onStage(async (stage) => {
-        const { replica, callerClock } = stage;
-        const peer = await connect(stage);
+      withFixture(async (fixture) => {
+        const { replica, callerClock } = fixture;
+        const peer = await connect(fixture);
         replica.hold = true;
-        const call = new Call('k', deadlineIn(stage, 60));
+        const call = new Call('k', deadlineIn(fixture, 60));
         peer.apply(call, 0);
-        await stage.until(() => call.answers.length > 0 && replica.held.length > 0);
+        await fixture.until(() => call.answers.length > 0 && replica.held.length > 0);
         expect(callerClock.monotonicMs()).toBeGreaterThanOrEqual(call.deadlineMs);
         expect(call.answers).toMatchObject([[0, { kind: 'failed', code: 'TIMED_OUT' }]]);
         replica.release();
-        await allArrives(stage, peer);
+        await allArrives(fixture, peer);
         expect(call.answers).toHaveLength(1);
       }));
 
     test('does not send a call whose deadline has passed', () =>
-      onStage(async (stage) => {
-        const peer = await connect(stage);
-        const call = new Call('k', deadlineIn(stage, 0));
+      withFixture(async (fixture) => {
+        const peer = await connect(fixture);
+        const call = new Call('k', deadlineIn(fixture, 0));
         peer.apply(call, 0);
-        await stage.until(() => call.answers.length > 0);
+        await fixture.until(() => call.answers.length > 0);
         expect(call.answers).toMatchObject([[0, { kind: 'unreachable', code: 'TIMED_OUT' }]]);
-        await allArrives(stage, peer);
-        expect(stage.replica.applied).toEqual([]);
+        await allArrives(fixture, peer);
+        expect(fixture.replica.applied).toEqual([]);
       }));
 
     test('takes no more calls and bytes than its bounds, and again when there is room', () =>
-      onStage(async (stage) => {
-        const { replica } = stage;
-        const { peer, isConnected } = open(stage, {}, { calls: 3, bytes: 10_000 });
-        await stage.until(isConnected);
+      withFixture(async (fixture) => {
+        const { replica } = fixture;
+        const { peer, isConnected } = open(fixture, {}, { calls: 3, bytes: 10_000 });
+        await fixture.until(isConnected);
         replica.hold = true;
         const large = recordOf('large', 'x'.repeat(20_000), 5);
         for (const taken of [
-          ['a', 'b', 'c'].map((key) => soon(stage, key)),
+          ['a', 'b', 'c'].map((key) => soon(fixture, key)),
           // One alone passes, whatever its size.
-          [soon(stage, 'large', { record: large })],
+          [soon(fixture, 'large', { record: large })],
         ]) {
           for (const call of taken) peer.apply(call, 0);
-          const refused = soon(stage, 'refused');
+          const refused = soon(fixture, 'refused');
           peer.apply(refused, 0);
           expect(refused.answers).toEqual([]);
-          await stage.until(() => refused.answers.length > 0);
+          await fixture.until(() => refused.answers.length > 0);
           expect(refused.answers).toMatchObject([[0, { kind: 'unreachable', code: 'OVERLOADED' }]]);
-          await stage.until(() => replica.held.length === taken.length);
+          await fixture.until(() => replica.held.length === taken.length);
           replica.release();
-          await stage.until(() => taken.every(isApplied));
+          await fixture.until(() => taken.every(isApplied));
         }
-        await allArrives(stage, peer);
+        await allArrives(fixture, peer);
         expect(replica.applied).toHaveLength(4);
       }));
 
     test('reports the state of the other node before each connection opens', () =>
-      onStage(async (stage) => {
-        const { peer, told } = open(stage);
+      withFixture(async (fixture) => {
+        const { peer, told } = open(fixture);
         const greeting = [
           `greeted by ${CLUSTER_IDENTITY}`,
           'in 12345678',
           'commits 9',
           'connected',
         ].map((event, i) => `${event}${i === 3 ? '' : ', not connected'}`);
-        await stage.until(() => told.length === 4);
+        await fixture.until(() => told.length === 4);
         expect(told.splice(0)).toEqual(greeting);
-        stage.cut();
-        await stage.until(() => told.length === 4);
+        fixture.cut();
+        await fixture.until(() => told.length === 4);
         expect(told.splice(0)).toEqual(greeting);
-        expect(await peer.ping(PING, deadlineIn(stage, 5_000))).toMatchObject({ kind: 'pong' });
+        expect(await peer.ping(PING, deadlineIn(fixture, 5_000))).toMatchObject({ kind: 'pong' });
       }));
 
     test('hears nothing more of a node that is refused, and tries it again later', () =>
-      onStage(async (stage) => {
+      withFixture(async (fixture) => {
         let refusals = 0;
         let isRefused = true;
-        const { peer, told, isConnected } = open(stage, {
+        const { peer, told, isConnected } = open(fixture, {
           onGreeted() {
             if (!isRefused) return undefined;
             refusals++;
             return new KvError('WRONG_CLUSTER', 'it belongs to another cluster');
           },
         });
-        await stage.until(() => refusals > 0);
-        const call = soon(stage, 'k');
+        await fixture.until(() => refusals > 0);
+        const call = soon(fixture, 'k');
         peer.apply(call, 0);
-        await stage.until(() => call.answers.length > 0);
+        await fixture.until(() => call.answers.length > 0);
         expect(call.answers).toMatchObject([[0, { kind: 'unreachable' }]]);
         expect(told).toEqual([]);
         isRefused = false;
-        await stage.skipAhead();
-        await stage.until(isConnected);
+        await fixture.skipAhead();
+        await fixture.until(isConnected);
         expect(told).toContain('connected');
       }));
 
     test('names a new incarnation before the answers given in it, and hears none of an earlier one after that', () =>
-      onStage(async (stage) => {
-        const { replica } = stage;
-        const { peer, told, isConnected } = open(stage);
-        await stage.until(isConnected);
+      withFixture(async (fixture) => {
+        const { replica } = fixture;
+        const { peer, told, isConnected } = open(fixture);
+        await fixture.until(isConnected);
         replica.hold = true;
         const calls = ['a', 'b'].map((key) =>
-          soon(stage, key, {}, ({ kind }) => told.push(`${key} ${kind}`)),
+          soon(fixture, key, {}, ({ kind }) => told.push(`${key} ${kind}`)),
         );
         for (const call of calls) peer.apply(call, 0);
-        await stage.until(() => replica.held.length === 2);
+        await fixture.until(() => replica.held.length === 2);
         const [before, after] = replica.held.splice(0) as [ApplyCall, ApplyCall];
         before.onApplied(0, { kind: 'applied' });
         replica.incarnations = LATER;
         replica.commitCounter = 2 ** 40;
         after.onApplied(0, { kind: 'applied' });
-        await stage.until(() => calls.every(({ answers }) => answers.length > 0));
+        await fixture.until(() => calls.every(({ answers }) => answers.length > 0));
         const [newsAt, answerAt] = ['in 22345678', `${nameOf(after)} applied`].map((event) =>
           told.indexOf(event),
         ) as [number, number];
@@ -386,12 +386,16 @@ interface Opened {
   readonly isConnected: () => boolean;
 }
 
-function open(stage: Stage, events: Partial<PeerEvents> = {}, bounds?: ChannelBounds): Opened {
+function open(
+  fixture: ContractFixture,
+  events: Partial<PeerEvents> = {},
+  bounds?: ChannelBounds,
+): Opened {
   const told: string[] = [];
   const tell = (what: string): void => {
     told.push(peer.connected ? what : `${what}, not connected`);
   };
-  const peer: Peer = stage.openPeer(
+  const peer: Peer = fixture.openPeer(
     {
       onGreeted: (identity) => {
         tell(`greeted by ${identity}`);
@@ -407,30 +411,30 @@ function open(stage: Stage, events: Partial<PeerEvents> = {}, bounds?: ChannelBo
   return { peer, told, isConnected: () => peer.connected };
 }
 
-async function connect(stage: Stage): Promise<Peer> {
-  const { peer, isConnected } = open(stage);
-  await stage.until(isConnected);
+async function connect(fixture: ContractFixture): Promise<Peer> {
+  const { peer, isConnected } = open(fixture);
+  await fixture.until(isConnected);
   return peer;
 }
 
 /** A call with more time than it needs. */
 function soon(
-  stage: Stage,
+  fixture: ContractFixture,
   name: string,
   fields?: ConstructorParameters<typeof Call>[2],
   onAnswer?: (answer: Answer) => void,
 ): Call {
-  return new Call(name, deadlineIn(stage, 30_000), fields, onAnswer);
+  return new Call(name, deadlineIn(fixture, 30_000), fields, onAnswer);
 }
 
-function deadlineIn({ callerClock }: Stage, timeoutMs: number): number {
+function deadlineIn({ callerClock }: ContractFixture, timeoutMs: number): number {
   return callerClock.monotonicMs() + timeoutMs;
 }
 
 /** Waits until all messages in flight, in both directions, have arrived or are lost. */
-async function allArrives(stage: Stage, peer: Peer): Promise<void> {
-  await stage.skipAhead();
-  expect(await peer.ping(PING, deadlineIn(stage, 30_000))).toMatchObject({ kind: 'pong' });
+async function allArrives(fixture: ContractFixture, peer: Peer): Promise<void> {
+  await fixture.skipAhead();
+  expect(await peer.ping(PING, deadlineIn(fixture, 30_000))).toMatchObject({ kind: 'pong' });
 }
 
 function isApplied({ answers }: Call): boolean {

@@ -1,5 +1,5 @@
 import { describePeer } from './peer-contract.js';
-import { inSimulation } from './sim-stage.js';
+import { inSimulation } from './sim-fixture.js';
 import { overGrpc } from './wire-stage.js';
 
 describePeer('a peer over gRPC', overGrpc);

@@ -1,9 +1,9 @@
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { tempFolder } from '../../support/temp-folder.js';
 import { describeStore } from './store-contract.js';
 
-describeStore('the memory store', async () => await memoryStoreOpener().open());
+describeStore('the memory store', async () => await createMemoryStoreOpener().open());
 
 describeStore('the LevelDB store', () => openLevelStore(tempFolder()));
 

@@ -7,10 +7,10 @@ import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
 import { PeerLink } from '../../../src/wire/links/peer-link.js';
 import { startFakeNode, until, welcomeOf } from '../../support/fake-node.js';
-import { CLUSTER_IDENTITY, type OnStage } from './stage.js';
+import { CLUSTER_IDENTITY, type WithContractFixture } from './fixture.js';
 
 /** The ports as they are in production: gRPC, on this machine alone. */
-export const overGrpc: OnStage = async (act) => {
+export const overGrpc: WithContractFixture = async (act) => {
   const node = await startFakeNode({ clusterIdentity: CLUSTER_IDENTITY });
   const relay = await startRelay(node.server.port);
   const timers = new SkippingTimers();

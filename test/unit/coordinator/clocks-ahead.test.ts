@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { hash32 } from '../../../src/core/records/hash.js';
-import { ANSWERED, MAX_REMEMBERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES, MAX_DEDUP_ENTRIES } from '../../../src/core/paxos/dedup-table.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import {
@@ -10,7 +10,7 @@ import {
   readVersion,
   type Version,
 } from '../../../src/core/records/version.js';
-import type { NodeAnswer } from '../../../src/io/messages/link.js';
+import type { NodeResponse } from '../../../src/io/messages/link.js';
 import { getOf, NO_BYTES, putOf } from './fixture.js';
 import { Cluster, KEY, recordFor, valueOf } from './rounds-cluster.js';
 
@@ -35,7 +35,7 @@ function put(cluster: Cluster, node: number, value: string, id = cluster.id()) {
   return cluster.run(node, putOf('k', recordFor(value, id), { fresh: true }));
 }
 
-function versionIn(answer: NodeAnswer): Version {
+function versionIn(answer: NodeResponse): Version {
   return readVersion(answer.version as Uint8Array, 0);
 }
 
@@ -73,7 +73,7 @@ describe('a key that was written while all clocks were ahead', () => {
 
   test('accepts more writes than it remembers', async () => {
     const cluster = await afterwards((one) => one.plain(0, 'wrong', ahead(one)));
-    for (let i = 0; i < MAX_REMEMBERED + 10; i++) {
+    for (let i = 0; i < MAX_DEDUP_ENTRIES + 10; i++) {
       const level = i % 4 === 0 ? 'QUORUM' : 'LINEARIZABLE';
       const terms = { fresh: true, level, deadlineMs: 60_000 } as const;
       const answer = await cluster.run(i % 3, putOf('k', recordFor(`${i}`, cluster.id()), terms));
@@ -116,7 +116,7 @@ describe('a key that was written while all clocks were ahead', () => {
     const late = cluster.id();
     await put(cluster, 0, 'first');
     expect((await cluster.plain(1, 'a', late)).shadow).toBeDefined();
-    for (let i = 0; i < 2 * MAX_REMEMBERED; i++) {
+    for (let i = 0; i < 2 * MAX_DEDUP_ENTRIES; i++) {
       expect((await put(cluster, i % 3, 'later')).shadow).toBeUndefined();
     }
     expect((await put(cluster, 0, 'a', late)).shadow).toBeDefined();
@@ -125,7 +125,7 @@ describe('a key that was written while all clocks were ahead', () => {
 
   test.each([
     ['a plain write', 0],
-    ['more LINEARIZABLE ones than it remembers', 2 * MAX_REMEMBERED],
+    ['more LINEARIZABLE ones than it remembers', 2 * MAX_DEDUP_ENTRIES],
   ])('by %s takes those of a hundred clients at once', async (_name, linear) => {
     const cluster = await afterwards(async (one) => {
       await one.plain(0, 'wrong', ahead(one));
@@ -138,7 +138,7 @@ describe('a key that was written while all clocks were ahead', () => {
     for (const [i, write] of writes.entries()) cluster.begin(i % 3, write);
     await cluster.time.until(() => writes.every(({ answers }) => answers.length > 0), 60_000);
     const results = writes.flatMap(({ answers }) => answers);
-    expect(results.filter(({ result }) => result !== ANSWERED.applied)).toEqual([]);
+    expect(results.filter(({ result }) => result !== RESULT_CODES.applied)).toEqual([]);
   });
 
   test('never applies a request after its outcome was asked for', async () => {
@@ -164,7 +164,7 @@ describe('a key that was written while all clocks were ahead', () => {
     expect((await cluster.put(1, 'b')).code).toBe('REFUSED');
     const fresh = { fresh: true, level: 'LINEARIZABLE' } as const;
     const { result } = await cluster.run(0, putOf('k', recordFor('b', cluster.id()), fresh));
-    expect(result).toBe(ANSWERED.applied);
+    expect(result).toBe(RESULT_CODES.applied);
   });
 
   test('on one replica only, does not hide later writes that were acknowledged', async () => {

@@ -3,7 +3,7 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { LockQueues } from '../../../src/coordinator/watch/lock-queues.js';
 import type { Kv } from '../../../src/index.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 import { ROOT } from '../../support/paths.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
@@ -38,7 +38,7 @@ const OPERATIONS: Record<string, (kv: Kv<string>) => Promise<unknown>> = {
 };
 
 function setApart(
-  { world }: Stage,
+  { world }: SimCluster,
   some: readonly number[],
   others: readonly number[],
   roundTripMs = ROUND_TRIP_MS,
@@ -53,17 +53,17 @@ function setApart(
 
 /** How often each operation crosses between these machines and the nodes, and back. */
 function roundTripsFrom(far: readonly number[]): Promise<number[]> {
-  return onStage(3, {}, async (stage) => {
-    setApart(stage, far, NODES);
-    const connected = await stage.connect();
+  return withSimCluster(3, {}, async (sim) => {
+    setApart(sim, far, NODES);
+    const connected = await sim.connect();
     const counts = [];
     for (const [name, operation] of Object.entries(OPERATIONS)) {
       const kv = connected.namespace(name);
       await kv.putMany(['a', 'b'].map((key) => [key, 'old'] as const));
-      await stage.sleep(2_000);
-      const { wallMs } = stage;
+      await sim.sleep(2_000);
+      const { wallMs } = sim;
       await operation(kv);
-      counts.push(Math.round((stage.wallMs - wallMs) / ROUND_TRIP_MS));
+      counts.push(Math.round((sim.wallMs - wallMs) / ROUND_TRIP_MS));
     }
     return counts;
   });
@@ -77,24 +77,24 @@ test('each operation takes as many round trips as the page on networks says', as
 });
 
 test('a scan of a distant cluster takes larger pages', () =>
-  onStage(3, {}, async (stage) => {
-    const near = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    const near = await sim.connect();
     await near.putMany(Array.from({ length: 8_000 }, (_, i) => [`k${i}`, ''] as const));
-    setApart(stage, [CLIENT], NODES);
-    const far = await stage.connect();
-    const { wallMs } = stage;
+    setApart(sim, [CLIENT], NODES);
+    const far = await sim.connect();
+    const { wallMs } = sim;
     let keys = 0;
     for await (const _ of far.scan()) keys++;
-    expect([keys, Math.round((stage.wallMs - wallMs) / ROUND_TRIP_MS)]).toEqual([8_000, 2]);
+    expect([keys, Math.round((sim.wallMs - wallMs) / ROUND_TRIP_MS)]).toEqual([8_000, 2]);
   }));
 
 test('a write does not abort a transaction that only waits for distant nodes', () =>
-  onStage(3, {}, async (stage) => {
-    setApart(stage, NODES, NODES, 400);
-    const [one, other] = [await stage.connect(), await stage.connect()];
+  withSimCluster(3, {}, async (sim) => {
+    setApart(sim, NODES, NODES, 400);
+    const [one, other] = [await sim.connect(), await sim.connect()];
     for (let i = 0; i < 60; i++) await other.put(`warm ${i}`, '', LINEARIZABLE);
     const commit = one.transaction().put('a', '').put('b', '').commit();
-    await stage.sleep(450);
+    await sim.sleep(450);
     await Promise.all([
       commit,
       other.put('a', 'later', LINEARIZABLE),
@@ -104,11 +104,11 @@ test('a write does not abort a transaction that only waits for distant nodes', (
   }));
 
 test('a lock whose responses all take most of its time to live fails when its wait is over', () =>
-  onStage(3, {}, async (stage) => {
-    setApart(stage, [CLIENT], NODES);
-    const kv = await stage.connect();
+  withSimCluster(3, {}, async (sim) => {
+    setApart(sim, [CLIENT], NODES);
+    const kv = await sim.connect();
     const locking = kv.lock('short', { ttlMs: 1.5 * ROUND_TRIP_MS, waitMs: 1_000 });
-    await expect(Promise.race([locking, stage.sleep(5_000)])).rejects.toMatchObject({
+    await expect(Promise.race([locking, sim.sleep(5_000)])).rejects.toMatchObject({
       code: 'TIMED_OUT',
       message: expect.stringContaining('a longer ttlMs') as string,
     });

@@ -9,8 +9,8 @@ import { encodeRecord, type RecordFields } from '../../../src/core/records/recor
 import type { Version } from '../../../src/core/records/version.js';
 import {
   type CallKind,
-  type NodeAnswer,
-  PLAIN,
+  type NodeResponse,
+  DEFAULT_CALL_OPTIONS,
   type CallOptions,
 } from '../../../src/io/messages/link.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
@@ -101,7 +101,7 @@ export function createWorld(options: WorldOptions): World {
       maxDriftMs: 500,
       stamp: options.stamp ?? (() => Promise.resolve(versionAt(time.clock.monotonicMs()))),
       observe: options.observe ?? ((version) => observed.push(version)),
-      quarantined: () => world.quarantined,
+      isQuarantined: () => world.quarantined,
       keepHint: (nodeId, key) => hinted.push(`${nodeId} ${Buffer.from(key).toString('utf8')}`),
       onAlive: (nodeId) => alive.push(nodeId),
       ...(options.inFlight === undefined ? {} : { inFlight: options.inFlight }),
@@ -119,7 +119,7 @@ export interface OperationInput extends Partial<CallOptions> {
 
 /** An operation and its answers. There must be exactly one. */
 export interface TestOperation extends Operation {
-  readonly answers: NodeAnswer[];
+  readonly answers: NodeResponse[];
 }
 
 export function getOf(key: string, input: OperationInput = {}): TestOperation {
@@ -136,9 +136,9 @@ export function operationOf(
   record: Uint8Array,
   input: OperationInput = {},
 ): TestOperation {
-  const answers: NodeAnswer[] = [];
+  const answers: NodeResponse[] = [];
   const { deadlineMs = 1_000, fresh = false, ...said } = input;
-  const options = { ...PLAIN, level: 'QUORUM' as const, ...said };
+  const options = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM' as const, ...said };
   return {
     kind,
     key,
@@ -147,7 +147,7 @@ export function operationOf(
     deadlineMs,
     fresh,
     answers,
-    onAnswer: (answer) => {
+    onResponse: (answer) => {
       answers.push(answer);
     },
   };

@@ -1,7 +1,7 @@
 import { testNarratives } from '../../support/golden.js';
-import { ScriptedStage } from './narrative.js';
-import { RoundsStage } from './rounds-narrative.js';
+import { ScriptedRunner } from './narrative.js';
+import { RoundsRunner } from './rounds-narrative.js';
 
 testNarratives('unit/coordinator/golden', (name) =>
-  name === 'linearizable.txt' ? new RoundsStage() : new ScriptedStage(),
+  name === 'linearizable.txt' ? new RoundsRunner() : new ScriptedRunner(),
 );

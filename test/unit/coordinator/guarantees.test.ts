@@ -65,7 +65,7 @@ async function history(seed: number, faultShare: number, levels: readonly Consis
       random.fraction() < 0.5
         ? getOf('k', input)
         : putOf('k', recordAt('k', `v${i}`, i, { tombstone: i % 7 === 0 }), input);
-    operation.onAnswer = (answer) => {
+    operation.onResponse = (answer) => {
       operation.answers.push(answer);
       done.push({ operation, startedMs, answeredMs: time.clock.monotonicMs() });
     };

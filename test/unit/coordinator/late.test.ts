@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { headerOf } from '../../../src/core/records/record.js';
-import type { ApplyAnswer, ReadAnswer } from '../../../src/io/messages/peer.js';
+import type { ApplyResponse, ReadResponse } from '../../../src/io/messages/peer.js';
 import { createWorld, getOf, placementOf, putOf, recordAt, type TestOperation } from './fixture.js';
 import { ScriptedPeer } from './scripted-peer.js';
 
@@ -11,7 +11,7 @@ const RECORD = recordAt('k', 'v', 0);
  * Two of three replicas answer. The second does so after the deadline, before the timer has
  * noticed it.
  */
-function answeredLate(operation: TestOperation, answer: ApplyAnswer | ReadAnswer): void {
+function answeredLate(operation: TestOperation, answer: ApplyResponse | ReadResponse): void {
   const peers = new Map(NODES.map(({ id }) => [id, new ScriptedPeer(id)]));
   const { coordinator, time } = createWorld({
     placement: placementOf(NODES, () => [0, 1, 2]),

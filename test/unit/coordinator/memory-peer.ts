@@ -3,13 +3,13 @@ import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { hasPartition } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { compareRecords, headerOf, headOf } from '../../../src/core/records/record.js';
-import { digestOfRecords } from '../../../src/core/scans/scan-digest.js';
+import { computePageDigest } from '../../../src/core/scans/scan-digest.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   Peer,
-  PingAnswer,
-  ReadAnswer,
+  PingResponse,
+  ReadResponse,
   ReadCall,
   ReplicaFailure,
   ReplicaPage,
@@ -79,11 +79,11 @@ export class MemoryPeer implements Peer {
     });
   }
 
-  ping(): Promise<PingAnswer | ReplicaFailure> {
+  ping(): Promise<PingResponse | ReplicaFailure> {
     throw new Error('pings are of the clock watch');
   }
 
-  ask(): Promise<ReplicaFailure> {
+  callRpc(): Promise<ReplicaFailure> {
     throw new Error('nothing is asked here');
   }
 
@@ -92,7 +92,7 @@ export class MemoryPeer implements Peer {
     this.time.timers.after(this.delayMs(), () => act(fate));
   }
 
-  #apply(call: ApplyCall, fate: Fate): ApplyAnswer {
+  #apply(call: ApplyCall, fate: Fate): ApplyResponse {
     const key = Buffer.from(call.key).toString('utf8');
     if (fate === 'refuses') return REFUSED;
     if (fate === 'is lost before') return LOST;
@@ -106,7 +106,7 @@ export class MemoryPeer implements Peer {
     return keeps ? { kind: 'kept', header: headerOf(held) } : { kind: 'applied' };
   }
 
-  #read(call: ReadCall, fate: Fate, part: 'record' | 'header'): ReadAnswer {
+  #read(call: ReadCall, fate: Fate, part: 'record' | 'header'): ReadResponse {
     const key = Buffer.from(call.key).toString('utf8');
     if (fate === 'refuses') return REFUSED;
     if (fate !== 'works') return LOST;
@@ -122,7 +122,7 @@ export class MemoryPeer implements Peer {
   #scan(request: ReplicaScan): ReplicaPage {
     const { entries, ...page } = this.#page(request);
     if (!request.asDigest) return { entries, ...page };
-    return { ...page, entries: [], digest: digestOfRecords(entries) };
+    return { ...page, entries: [], digest: computePageDigest(entries) };
   }
 
   #page(request: ReplicaScan): ReplicaPage {

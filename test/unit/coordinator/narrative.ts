@@ -2,9 +2,9 @@ import { isConsistency } from '../../../src/core/quorums/consistency.js';
 import type { ErrorCode } from '../../../src/core/errors.js';
 import { decodeRecord, headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, readVersion, type Version } from '../../../src/core/records/version.js';
-import type { NodeAnswer } from '../../../src/io/messages/link.js';
-import type { ApplyAnswer, ReadAnswer } from '../../../src/io/messages/peer.js';
-import type { Stage } from '../../support/golden.js';
+import type { NodeResponse } from '../../../src/io/messages/link.js';
+import type { ApplyResponse, ReadResponse } from '../../../src/io/messages/peer.js';
+import type { StepRunner } from '../../support/golden.js';
 import {
   bytes,
   createWorld,
@@ -31,7 +31,7 @@ import { ScriptedPeer, type SentCall } from './scripted-peer.js';
  * down n2 | up n2 | advance 10 | cancel | quarantine
  * ```
  */
-export class ScriptedStage implements Stage {
+export class ScriptedRunner implements StepRunner {
   readonly events: string[] = [];
   #world: World | undefined;
   readonly #peers = new Map<string, ScriptedPeer>();
@@ -139,7 +139,7 @@ function recordOf(word: string): Uint8Array {
   });
 }
 
-function answerOf(words: readonly string[]): ApplyAnswer | ReadAnswer {
+function answerOf(words: readonly string[]): ApplyResponse | ReadResponse {
   const [kind = '', word = ''] = words;
   const at = words.find((one) => one.startsWith('horizon=@'))?.slice('horizon=@'.length);
   const horizon = at === undefined ? {} : { horizon: encodeVersion(versionAt(Number(at))) };
@@ -184,7 +184,7 @@ function recordText(record: Uint8Array): string {
   return value + versionText(version) + ttl;
 }
 
-function answerText(answer: NodeAnswer): string[] {
+function answerText(answer: NodeResponse): string[] {
   const told: string[] = [];
   if (answer.code !== undefined) {
     told.push(`${answer.code}, outcome ${answer.outcome}: ${answer.message}`);

@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest';
-import { NO_ROOM } from '../../../src/coordinator/in-flight.js';
+import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
 import { readKey } from '../../../src/coordinator/read-operation.js';
 import { MAX_REREADS } from '../../../src/core/load/tuning.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, formatVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
-import { SUCCEEDED, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE, type NodeResponse } from '../../../src/io/messages/link.js';
 import { bytes, NO_BYTES, recordAt, START_MS, versionAt } from './fixture.js';
 import {
   ABSENT,
@@ -39,7 +39,7 @@ describe('a read', () => {
       { node: 'n3', result: 'repaired', version },
     ];
     const receipt = { coordinator: 'n1', needed: 2, answered: 2, replicas };
-    expect(get.answers).toEqual([{ ...SUCCEEDED, record: RECORD, receipt }]);
+    expect(get.answers).toEqual([{ ...SUCCESS_RESPONSE, record: RECORD, receipt }]);
     expect(cluster.observed).toEqual([version]);
     expect(cluster.context.counters).toMatchObject({ repairs: 1, hedges: 0 });
     expect(cluster.context.inFlight.count).toBe(0);
@@ -101,7 +101,9 @@ describe('a read', () => {
     const get = cluster.get();
     await cluster.answer(found(recordAt('k', 'x'.repeat(70_000), -100)), 'n1');
     await cluster.answer(ABSENT, 'n2');
-    expect(get.answers).toMatchObject([{ code: 'OVERLOADED', outcome: 'none', message: NO_ROOM }]);
+    expect(get.answers).toMatchObject([
+      { code: 'OVERLOADED', outcome: 'none', message: MEMORY_LIMIT_MESSAGE },
+    ]);
     expect(cluster.context.inFlight.count).toBe(0);
   });
 
@@ -168,7 +170,7 @@ describe('a read asks another replica', () => {
 
   test('at once beside one that is suspected', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 5 });
-    for (const node of ['n4', 'n5']) cluster.peer(node).believed = 'suspect';
+    for (const node of ['n4', 'n5']) cluster.peer(node).gossipStatus = 'suspect';
     cluster.get();
     await cluster.answer(LOST, 'n2');
     expect(await cluster.calls()).toBe('record n1, header n2 n3 n4 n5');
@@ -242,7 +244,7 @@ describe('a read below its minVersion, with one silent replica,', () => {
     ['waits if too few have answered', ['n1'], []],
   ])('%s', async (_, answering, codes) => {
     const cluster = await ScriptedCluster.start();
-    const answers: NodeAnswer[] = [];
+    const answers: NodeResponse[] = [];
     const read = readKey(cluster.context, QUORUM, Infinity, bytes('k'), minVersion);
     void read.then((answer) => answers.push(answer));
     for (const node of answering) {
@@ -281,8 +283,8 @@ test.each<[string, (cluster: ScriptedCluster) => Promise<unknown>]>([
   const cluster = await ScriptedCluster.start({ backlogBytes: 'k'.length + RECORD.length });
   for (let times = 0; times < 2; times++) {
     await send(cluster);
-    expect(cluster.peer('n2').obstacle(cluster.nowMs)?.code).toBe('OVERLOADED');
+    expect(cluster.peer('n2').unavailableReason(cluster.nowMs)?.code).toBe('OVERLOADED');
     await cluster.serve();
-    expect(cluster.peer('n2').obstacle(cluster.nowMs)).toBeUndefined();
+    expect(cluster.peer('n2').unavailableReason(cluster.nowMs)).toBeUndefined();
   }
 });

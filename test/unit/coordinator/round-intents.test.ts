@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
 import { KvError } from '../../../src/core/errors.js';
 import { INTENT_WAIT_MS } from '../../../src/core/load/tuning.js';
-import { ANSWERED, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
@@ -13,7 +13,7 @@ import { valueOf } from './rounds-cluster.js';
 import { preempted, ScriptedCluster, UPTIME_MS } from './scripted-cluster.js';
 
 const COMMITTED_AT = versionAt(50, 5);
-const SUCCESS = { code: undefined, result: ANSWERED.applied };
+const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
 const above = versionAt(-1);
 
 /** The intent of a transaction that writes `new`, and commits with this writer id if it does. */

@@ -1,23 +1,26 @@
 import { describe, expect, test } from 'vitest';
 import {
-  CORRUPT,
-  describeMiss,
+  CORRUPT_RESPONSE,
+  describeUnmetLevel,
   EARLIER_INCARNATION,
   mayHaveStored,
-  missCode,
-  type SlotAnswer,
-} from '../../../src/coordinator/answers.js';
-import type { Context } from '../../../src/coordinator/context.js';
+  chooseUnmetLevelCode,
+  type SlotResponse,
+} from '../../../src/coordinator/responses.js';
+import type { CoordinatorContext } from '../../../src/coordinator/context.js';
 import { chooseBackoff, chooseBallot } from '../../../src/coordinator/paxos/ballots.js';
 import { BatchVersions } from '../../../src/coordinator/paxos/batch-versions.js';
 import { canSkipPrepare, ChosenRecords } from '../../../src/coordinator/paxos/chosen-records.js';
 import { KeyLatches, type LatchWaiter } from '../../../src/coordinator/paxos/key-latches.js';
-import { answerOfChosen, FORGOTTEN } from '../../../src/coordinator/paxos/linear-answers.js';
+import {
+  buildChosenResponse,
+  FORGOTTEN_MESSAGE,
+} from '../../../src/coordinator/paxos/linear-responses.js';
 import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { recordAt, START_MS, versionAt } from './fixture.js';
 import { BUSY, LOST, UNSENT } from './scripted-cluster.js';
@@ -29,7 +32,7 @@ describe('a ballot', () => {
     clock: createVirtualTime(START_MS).clock,
     maxDriftMs: 500,
     random: { bytes: () => Uint8Array.of(0, 0, 0, 3, 0, 0, 0, 4) },
-  } as unknown as Context;
+  } as unknown as CoordinatorContext;
   const random = { writerHi: 3, writerLo: 4 };
 
   test.each([
@@ -72,9 +75,9 @@ describe('the prepare', () => {
 
 test('a chosen record is taken once, and one that is replaced takes no room', () => {
   const chosen = new ChosenRecords();
-  chosen.keep('first', RECORD, 2, 3);
+  chosen.put('first', RECORD, 2, 3);
   const large = new Uint8Array(1024 * 1024);
-  for (let i = 0; i < 17; i++) chosen.keep('large', large, 1);
+  for (let i = 0; i < 17; i++) chosen.put('large', large, 1);
   expect(chosen.peek('first')).toEqual(RECORD);
   const kept = { record: RECORD, incarnationsVersion: 2, placementVersion: 3 };
   expect([chosen.take('first'), chosen.take('first')]).toEqual([kept, undefined]);
@@ -89,8 +92,8 @@ describe('the writes of one round', () => {
       stampAt(7),
     );
     const given = [1, 2, 3].map(() => {
-      const version = versions.next(versionAt(-9));
-      versions.use(version);
+      const version = versions.peekNext(versionAt(-9));
+      versions.markUsed(version);
       return version;
     });
     expect(given).toEqual([stampAt(5), stampAt(6), undefined]);
@@ -98,21 +101,21 @@ describe('the writes of one round', () => {
 
   test('get the ballot once one of them has it', () => {
     const versions = new BatchVersions([stampAt(5), stampAt(6)], stampAt(7));
-    expect(versions.next(stampAt(5))).toBeUndefined();
-    versions.use(undefined);
-    expect(versions.next(stampAt(0))).toBeUndefined();
+    expect(versions.peekNext(stampAt(5))).toBeUndefined();
+    versions.markUsed(undefined);
+    expect(versions.peekNext(stampAt(0))).toBeUndefined();
   });
 
   test('end when a value at the ballot has been told', () => {
     const versions = new BatchVersions([stampAt(5)], stampAt(7));
     const mayChange = [];
     for (const version of [stampAt(5), undefined]) {
-      versions.reveal();
+      versions.markExposed();
       mayChange.push(versions.mayChange);
-      versions.use(version);
+      versions.markUsed(version);
       mayChange.push(versions.mayChange);
     }
-    versions.reveal();
+    versions.markExposed();
     expect([...mayChange, versions.mayChange]).toEqual([true, true, true, true, false]);
   });
 });
@@ -136,7 +139,7 @@ function latchesFor(...names: string[]) {
 describe('the latch of a key', () => {
   test('goes to its waiters in turn, but not to one that has left', () => {
     const { latches, acquired, waiters } = latchesFor('a1', 'b1', 'a2', 'a3', 'a4');
-    expect(latches.behind(waiters[0], 2)).toEqual(waiters.slice(2, 4));
+    expect(latches.listWaiters(waiters[0], 2)).toEqual(waiters.slice(2, 4));
     for (const index of [2, 2, 0]) latches.release(waiters[index]!);
     expect(acquired).toEqual(['a1', 'b1', 'a3']);
     expect(waiters.map((one) => latches.isHeldBy(one))).toEqual([false, true, false, true, false]);
@@ -146,14 +149,14 @@ describe('the latch of a key', () => {
     const { latches, acquired, waiters } = latchesFor('a1');
     latches.release(waiters[0]);
     latches.release(waiters[0]);
-    expect([latches.isHeldBy(waiters[0]), latches.behind(waiters[0], 9)]).toEqual([false, []]);
+    expect([latches.isHeldBy(waiters[0]), latches.listWaiters(waiters[0], 9)]).toEqual([false, []]);
     latches.acquire(waiters[0]);
     expect(acquired).toEqual(['a1', 'a1']);
   });
 });
 
 describe('the answer of a round', () => {
-  const { applied, lost, never } = ANSWERED;
+  const { applied, lost, never } = RESULT_CODES;
   const [id, other] = [versionAt(-2), versionAt(-1)];
   const version = encodeVersion(other);
   const deleted = recordAt('k', '', 0, { tombstone: true });
@@ -165,47 +168,47 @@ describe('the answer of a round', () => {
     ['write', RECORD, lost, other, { result: lost, version, record: RECORD }],
     ['write', deleted, lost, undefined, { result: lost }],
     ['outcome', RECORD, never, undefined, { result: never }],
-    ['outcome', RECORD, 0, undefined, { code: 'REFUSED', message: FORGOTTEN }],
+    ['outcome', RECORD, 0, undefined, { code: 'REFUSED', message: FORGOTTEN_MESSAGE }],
     ['plain', RECORD, applied, id, {}],
     ['plain', RECORD, applied, other, { version }],
   ] as const)('to a %s has only what its caller needs (%#)', (kind, record, code, at, fields) => {
-    const answer = answerOfChosen(kind, record, { code, version: at }, id);
-    expect(answer).toEqual({ ...SUCCEEDED, ...fields });
+    const answer = buildChosenResponse(kind, record, { code, version: at }, id);
+    expect(answer).toEqual({ ...SUCCESS_RESPONSE, ...fields });
   });
 
   test('to a plain write that has lost names the last change, not the ballot', () => {
-    const { shadow } = answerOfChosen('plain', RECORD, { code: lost, version: other }, id);
+    const { shadow } = buildChosenResponse('plain', RECORD, { code: lost, version: other }, id);
     expect([versionOf(shadow as Uint8Array), versionOf(RECORD)]).toEqual([other, versionAt(0)]);
   });
 
   test('to a plain write whose outcome was asked for first is a refusal', () => {
-    const answer = answerOfChosen('plain', RECORD, { code: never, version: other }, id);
+    const answer = buildChosenResponse('plain', RECORD, { code: never, version: other }, id);
     expect(answer).toMatchObject({ code: 'REFUSED', outcome: 'none' });
   });
 });
 
 describe('the answers of replicas', () => {
   test('leave open whether a record is stored only if it was sent and not refused', () => {
-    const open: SlotAnswer[] = ['pending', { kind: 'applied' }, LOST];
+    const open: SlotResponse[] = ['pending', { kind: 'applied' }, LOST];
     const keeps = { kind: 'kept', header: headerOf(RECORD) } as const;
-    const closed: SlotAnswer[] = ['not-asked', keeps, BUSY, UNSENT, EARLIER_INCARNATION];
+    const closed: SlotResponse[] = ['not-asked', keeps, BUSY, UNSENT, EARLIER_INCARNATION];
     expect([...open, ...closed].filter(mayHaveStored)).toEqual(open);
   });
 
-  test.each<[SlotAnswer[], string]>([
+  test.each<[SlotResponse[], string]>([
     [[BUSY, 'not-asked', BUSY], 'OVERLOADED'],
-    [[BUSY, CORRUPT], 'NO_QUORUM'],
+    [[BUSY, CORRUPT_RESPONSE], 'NO_QUORUM'],
     [[BUSY, 'pending'], 'NO_QUORUM'],
     [[LOST], 'NO_QUORUM'],
     [['not-asked'], 'NO_QUORUM'],
   ])('give their code to a failure only if all refused alike (%#)', (answers, code) => {
-    expect(missCode(answers)).toBe(code);
+    expect(chooseUnmetLevelCode(answers)).toBe(code);
   });
 
   test('are described only if they count for the level', () => {
     const replicas = ['n1', 'n2'].map((node) => ({ node, result: 'pending' as const }));
     const receipt = { coordinator: 'n1', needed: 1, answered: 0, replicas };
-    expect(describeMiss({ level: 'LOCAL_ONE', zone: 'b' }, receipt, [], 0b10)).toBe(
+    expect(describeUnmetLevel({ level: 'LOCAL_ONE', zone: 'b' }, receipt, [], 0b10)).toBe(
       'LOCAL_ONE needs 1 of 1 replicas in zone b, 0 answered: n2 no answer yet',
     );
   });

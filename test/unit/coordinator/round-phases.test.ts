@@ -1,11 +1,11 @@
 import { describe, expect, test } from 'vitest';
-import { NO_ROOM } from '../../../src/coordinator/in-flight.js';
-import { ANSWERED, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { MEMORY_LIMIT_MESSAGE } from '../../../src/coordinator/in-flight.js';
+import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { bytes, NO_BYTES, recordAt, versionAt } from './fixture.js';
 import { valueOf } from './rounds-cluster.js';
 import {
@@ -24,7 +24,7 @@ import {
 
 const OLD = recordAt('k', 'old', -100);
 const BALLOT = versionAt(0, OWN_WRITER);
-const SUCCESS = { code: undefined, result: ANSWERED.applied };
+const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
 const CORRUPT = 'refused (sent a record that fails its checksum)';
 
 describe('a round', () => {
@@ -57,7 +57,7 @@ describe('a round', () => {
     ];
     const receipt = { coordinator: 'n1', needed: 2, answered: 2, replicas };
     const version = encodeVersion(BALLOT);
-    expect(put.answers).toStrictEqual([{ ...SUCCEEDED, ...SUCCESS, version, receipt }]);
+    expect(put.answers).toStrictEqual([{ ...SUCCESS_RESPONSE, ...SUCCESS, version, receipt }]);
     expect(cluster.observed).toEqual([BALLOT]);
     expect([cluster.context.counters.rounds, cluster.context.inFlight.count]).toEqual([1, 0]);
   });
@@ -208,8 +208,12 @@ test('a compare-and-set that loses is told what it found, and is not shadowed', 
   cluster.held = OLD;
   const put = cluster.put('v', { receipt: true, expect: encodeExpectation({ kind: 'absent' }) });
   await cluster.serve();
-  const [{ result, record, receipt } = SUCCEEDED] = put.answers;
-  expect([result, valueOf(record), receipt?.shadowedBy]).toEqual([ANSWERED.lost, 'old', undefined]);
+  const [{ result, record, receipt } = SUCCESS_RESPONSE] = put.answers;
+  expect([result, valueOf(record), receipt?.shadowedBy]).toEqual([
+    RESULT_CODES.lost,
+    'old',
+    undefined,
+  ]);
 });
 
 test('a coordinator that keeps writing skips the prepare, until a replica loses data', async () => {
@@ -225,7 +229,7 @@ test('a coordinator that keeps writing skips the prepare, until a replica loses 
 });
 
 describe('under a floor that a wrong clock has set ahead', () => {
-  const later = { id: versionAt(-50), result: ANSWERED.applied, version: versionAt(-50) };
+  const later = { id: versionAt(-50), result: RESULT_CODES.applied, version: versionAt(-50) };
   const dedupTable = encodeDedupTable(versionAt(5_000), [later]);
   const ahead = recordAt('k', 'ahead', 5_000, { dedupTable });
 
@@ -331,7 +335,7 @@ describe('an answer at the deadline', () => {
     await cluster.answer(PROMISED, 'n1');
     cluster.reachDeadline(hasty);
     await cluster.answer(APPLIED, 'n1');
-    expect(patient.answers).toMatchObject([{ result: ANSWERED.added }]);
+    expect(patient.answers).toMatchObject([{ result: RESULT_CODES.added }]);
     expect(hasty.answers).toMatchObject([{ code: 'TIMED_OUT', outcome: 'unknown' }]);
   });
 });
@@ -349,7 +353,7 @@ describe('the memory of a coordinator', () => {
     const { key, record } = cluster.put('v');
     const room = maxBytes - key.length - record.length;
     const { inFlight } = cluster.context;
-    expect([inFlight.hasRoom(room), inFlight.hasRoom(room + 1)]).toEqual([true, false]);
+    expect([inFlight.hasCapacity(room), inFlight.hasCapacity(room + 1)]).toEqual([true, false]);
   });
 
   test('counts a record once, however many promises bring it', async () => {
@@ -365,7 +369,9 @@ describe('the memory of a coordinator', () => {
     await cluster.answer(PROMISED, 'n1');
     await cluster.answer(promiseOf(maxBytes), 'n2');
     expect(await cluster.calls()).toBe('prepare n1 n2');
-    expect(put.answers).toMatchObject([{ code: 'OVERLOADED', outcome: 'none', message: NO_ROOM }]);
+    expect(put.answers).toMatchObject([
+      { code: 'OVERLOADED', outcome: 'none', message: MEMORY_LIMIT_MESSAGE },
+    ]);
   });
 
   test('does not limit the steps of a transaction', async () => {

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import {
   compareVersions,
   encodeVersion,
@@ -21,7 +21,7 @@ import {
   UPTIME_MS,
 } from './scripted-cluster.js';
 
-const SUCCESS = { code: undefined, result: ANSWERED.applied };
+const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
 const RESOLVE = { step: { kind: 'resolve' }, above: versionAt(-1) } as const;
 
 function ballotOf({ lastPrepare }: ScriptedCluster): Version {
@@ -72,7 +72,7 @@ describe('a silent replica', () => {
       ['suspect', 2],
     ] as const)('and that is believed %s is given up after %i ms', async (believed, ms) => {
       const cluster = await ScriptedCluster.start();
-      cluster.peer('n3').believed = believed;
+      cluster.peer('n3').gossipStatus = believed;
       cluster.put('v');
       await cluster.answer(PROMISED, ...promising);
       await cluster.answer(preempted(5), 'n1');
@@ -83,7 +83,7 @@ describe('a silent replica', () => {
 
   test('that answers after its round was given up changes nothing', async () => {
     const cluster = await ScriptedCluster.start();
-    cluster.peer('n3').believed = 'suspect';
+    cluster.peer('n3').gossipStatus = 'suspect';
     cluster.put('v');
     await cluster.answer(preempted(5), 'n1');
     await cluster.answer(PROMISED, 'n2', 'n3');
@@ -322,7 +322,7 @@ describe('a request that waits for another one of its key', () => {
     cluster.cancel(adds[index]!);
     await cluster.serve();
     expect(adds[index]?.answers).toMatchObject([{ code: 'CANCELLED', outcome: 'unknown' }]);
-    expect(adds[1 - index]?.answers).toMatchObject([{ result: ANSWERED.added }]);
+    expect(adds[1 - index]?.answers).toMatchObject([{ result: RESULT_CODES.added }]);
     expect([valueOf(cluster.held), cluster.context.counters.rounds]).toEqual(['11', 2 - index]);
   });
 
@@ -333,7 +333,7 @@ describe('a request that waits for another one of its key', () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     cluster.held = recordAt('k', '0', -100);
     const first = cluster.put('', { add: 1 });
-    cluster.put('', { add: 1 }, id).onAnswer = () => cluster.cancel(first);
+    cluster.put('', { add: 1 }, id).onResponse = () => cluster.cancel(first);
     await cluster.serve();
     expect([first.answers, await cluster.calls()]).toMatchObject([[{ code: 'CANCELLED' }], calls]);
   });

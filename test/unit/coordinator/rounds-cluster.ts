@@ -3,13 +3,13 @@ import type { Operation } from '../../../src/coordinator/request.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, type Version } from '../../../src/core/records/version.js';
-import type { NodeAnswer } from '../../../src/io/messages/link.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { NodeResponse } from '../../../src/io/messages/link.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   Peer,
-  PrepareAnswer,
+  PrepareResponse,
   PrepareCall,
   ReplicaFailure,
 } from '../../../src/io/messages/peer.js';
@@ -54,7 +54,7 @@ export class Cluster {
       const identity = { ...IDENTITY, nodeId: id };
       const clock = cluster.clocks[i] as VirtualClock;
       const choices = { identity, clock, random: seededRandom(i + 1), horizonLagMs: 0 };
-      const { replica } = await openTestReplica(memoryStoreOpener(), choices, cluster.time);
+      const { replica } = await openTestReplica(createMemoryStoreOpener(), choices, cluster.time);
       cluster.replicas.push(replica);
     }
     const placement = placementOf(NODES, () => [0, 1, 2]);
@@ -85,32 +85,35 @@ export class Cluster {
     this.#coordinators[node]?.execute(operation);
   }
 
-  async run(node: number, operation: Operation & { answers: NodeAnswer[] }): Promise<NodeAnswer> {
+  async run(
+    node: number,
+    operation: Operation & { answers: NodeResponse[] },
+  ): Promise<NodeResponse> {
     this.begin(node, operation);
     await this.time.until(() => operation.answers.length > 0, 60_000);
-    return operation.answers[0] as NodeAnswer;
+    return operation.answers[0] as NodeResponse;
   }
 
   put(node: number, value: string, expected: Uint8Array = NO_BYTES, id = this.id()) {
     return this.run(node, linear(value, expected, id));
   }
 
-  outcome(node: number, id: Version): Promise<NodeAnswer> {
+  outcome(node: number, id: Version): Promise<NodeResponse> {
     const asked = { level: 'LINEARIZABLE', requestId: encodeVersion(id) } as const;
     return this.run(node, operationOf('outcome', KEY, NO_BYTES, asked));
   }
 
-  plain(node: number, value: string, version = this.id()): Promise<NodeAnswer> {
+  plain(node: number, value: string, version = this.id()): Promise<NodeResponse> {
     return this.run(node, putOf('k', recordFor(value, version), { receipt: true }));
   }
 
-  async settle(node: number): Promise<NodeAnswer> {
-    let answer: NodeAnswer | undefined;
+  async settle(node: number): Promise<NodeResponse> {
+    let answer: NodeResponse | undefined;
     const deadlineMs = this.time.clock.monotonicMs() + 10_000;
     const above = this.replicas[node]?.promises.of(KEY, hash32(KEY)) ?? NO_BYTES;
     void this.#coordinators[node]?.settle(KEY, above, deadlineMs).then((given) => (answer = given));
     await this.time.until(() => answer !== undefined, 60_000);
-    return answer as unknown as NodeAnswer;
+    return answer as unknown as NodeResponse;
   }
 
   /** What each replica holds. */
@@ -133,7 +136,7 @@ export class Cluster {
     return valueOf(record);
   }
 
-  promise(node: number, ballot: Version): Promise<PrepareAnswer> {
+  promise(node: number, ballot: Version): Promise<PrepareResponse> {
     return new Promise((resolve) => {
       const call = {
         key: KEY,
@@ -144,7 +147,7 @@ export class Cluster {
         deadlineMs: Infinity,
         placementVersion: 1,
         traceparent: NO_BYTES,
-        onPrepared: (_: number, answer: PrepareAnswer): void => resolve(answer),
+        onPrepared: (_: number, answer: PrepareResponse): void => resolve(answer),
       };
       this.replicas[node]?.prepare(call, 0);
       void this.time.runReady();
@@ -152,7 +155,7 @@ export class Cluster {
   }
 
   #overheard(call: ApplyCall): ApplyCall {
-    const onApplied = (slot: number, answer: ApplyAnswer): void => {
+    const onApplied = (slot: number, answer: ApplyResponse): void => {
       this.beforeApplied();
       call.onApplied(slot, answer);
     };
@@ -160,7 +163,7 @@ export class Cluster {
   }
 
   #counting(call: PrepareCall): PrepareCall {
-    const onPrepared = (slot: number, answer: PrepareAnswer): void => {
+    const onPrepared = (slot: number, answer: PrepareResponse): void => {
       if (answer.kind === 'promised' && answer.record !== undefined) this.sent += 1;
       call.onPrepared(slot, answer);
     };
@@ -195,7 +198,7 @@ export class Cluster {
       },
       scan: () => Promise.resolve(CUT),
       ping: () => Promise.resolve(CUT),
-      ask: () => Promise.resolve(CUT),
+      callRpc: () => Promise.resolve(CUT),
     };
   }
 }

@@ -2,16 +2,16 @@ import type { Operation } from '../../../src/coordinator/request.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { versionOf } from '../../../src/core/records/record.js';
 import { compareVersions, readVersion, type Version } from '../../../src/core/records/version.js';
-import type { NodeAnswer } from '../../../src/io/messages/link.js';
+import type { NodeResponse } from '../../../src/io/messages/link.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   Peer,
-  PrepareAnswer,
-  ReadAnswer,
+  PrepareResponse,
+  ReadResponse,
   ReplicaFailure,
 } from '../../../src/io/messages/peer.js';
 import { Conversation } from '../../support/conversation.js';
-import type { Stage } from '../../support/golden.js';
+import type { StepRunner } from '../../support/golden.js';
 import { readOne } from '../replica/fixtures.js';
 import { wrapPeer } from '../../sim/defects/wrap.js';
 import { getOf, NO_BYTES } from './fixture.js';
@@ -36,7 +36,7 @@ const QUIET_MS = 200;
  * disk                    what the replicas have on disk
  * ```
  */
-export class RoundsStage implements Stage {
+export class RoundsRunner implements StepRunner {
   readonly events: string[] = [];
   readonly #conversation = new Conversation(this.events);
   readonly #ballots: Version[] = [];
@@ -71,12 +71,12 @@ export class RoundsStage implements Stage {
 
   #begin(cluster: Cluster, id: string, operation: Operation): void {
     this.#waiting += 1;
-    const onAnswer = (answer: NodeAnswer): void => {
+    const onResponse = (answer: NodeResponse): void => {
       this.#waiting -= 1;
       this.#conversation.say(id, 'client', answerText(answer));
     };
     const node = NODES.findIndex((one) => one.id === id);
-    cluster.begin(node, { ...operation, onAnswer });
+    cluster.begin(node, { ...operation, onResponse });
   }
 
   async #tellDisks({ replicas, time }: Cluster): Promise<void> {
@@ -85,7 +85,7 @@ export class RoundsStage implements Stage {
       const promised = replica.promises.of(KEY, hash32(KEY));
       const promise =
         promised === undefined ? '' : `, and its promise of ${this.#ballot(promised)}`;
-      this.events.push(`disk of ${replica.nodeId}: ${this.#found(held as ReadAnswer)}${promise}`);
+      this.events.push(`disk of ${replica.nodeId}: ${this.#found(held as ReadResponse)}${promise}`);
     }
   }
 
@@ -100,7 +100,7 @@ export class RoundsStage implements Stage {
     return wrapPeer(peer, {
       prepare: (call, slot) => {
         asks(`prepare ${this.#ballot(call.ballot)}`);
-        const onPrepared = (_: number, answer: PrepareAnswer): void =>
+        const onPrepared = (_: number, answer: PrepareResponse): void =>
           travel(() => {
             answers(this.#promised(answer));
             call.onPrepared(slot, answer);
@@ -110,7 +110,7 @@ export class RoundsStage implements Stage {
       },
       apply: (call, slot) => {
         asks(`${call.source} ${this.#record(call.record)}`);
-        const onApplied = (_: number, answer: ApplyAnswer): void =>
+        const onApplied = (_: number, answer: ApplyResponse): void =>
           travel(() => {
             answers(answer.kind === 'applied' ? 'it is on disk' : this.#refusal(answer));
             call.onApplied(slot, answer);
@@ -120,7 +120,7 @@ export class RoundsStage implements Stage {
       },
       read: (call, slot, part) => {
         asks(`read the ${part}`);
-        const onRead = (_: number, answer: ReadAnswer): void =>
+        const onRead = (_: number, answer: ReadResponse): void =>
           travel(() => {
             answers(this.#found(answer));
             call.onRead(slot, answer);
@@ -131,13 +131,13 @@ export class RoundsStage implements Stage {
     });
   }
 
-  #promised(answer: PrepareAnswer): string {
+  #promised(answer: PrepareResponse): string {
     if (answer.kind !== 'promised') return this.#refusal(answer);
     const held = answer.record ?? answer.header;
     return `promised; it holds ${held === undefined ? 'nothing' : this.#record(held)}`;
   }
 
-  #found(answer: ReadAnswer): string {
+  #found(answer: ReadResponse): string {
     if (answer.kind === 'absent') return 'nothing';
     return answer.kind === 'found' ? this.#record(answer.record ?? answer.header) : answer.message;
   }
@@ -175,7 +175,7 @@ export class RoundsStage implements Stage {
   }
 }
 
-function answerText({ code, result, record }: NodeAnswer): string {
+function answerText({ code, result, record }: NodeResponse): string {
   if (code !== undefined) return code;
   return result === undefined ? `the value is ${valueOf(record)}` : 'stored';
 }

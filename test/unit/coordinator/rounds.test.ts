@@ -1,14 +1,14 @@
 import { describe, expect, test } from 'vitest';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { lastVersionOf } from '../../../src/core/clocks/hlc.js';
+import { maxVersionAt } from '../../../src/core/clocks/hlc.js';
 import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
 import { DEFAULT_MAX_DRIFT_MS } from '../../../src/core/limits.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { ANSWERED, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES, encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { decodeRecord, encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, readVersion, type Version } from '../../../src/core/records/version.js';
-import type { NodeAnswer } from '../../../src/io/messages/link.js';
+import type { NodeResponse } from '../../../src/io/messages/link.js';
 import type { LocalReplica } from '../../../src/replica/local-replica.js';
 import { applyCall, applyOne } from '../replica/fixtures.js';
 import { type VirtualClock } from '../../support/virtual-time.js';
@@ -23,11 +23,11 @@ describe('LINEARIZABLE requests', () => {
   test('work through any node', async () => {
     const cluster = await Cluster.start();
     expect(await cluster.get(0)).toBeUndefined();
-    expect((await cluster.put(0, 'a', ABSENT)).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(0, 'a', ABSENT)).result).toBe(RESULT_CODES.applied);
     const lost = await cluster.put(1, 'b', ABSENT);
-    expect(lost.result).toBe(ANSWERED.lost);
+    expect(lost.result).toBe(RESULT_CODES.lost);
     expect(valueOf(lost.record)).toBe('a');
-    expect((await cluster.put(2, 'b', expectValue('a'))).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(2, 'b', expectValue('a'))).result).toBe(RESULT_CODES.applied);
     for (const node of [0, 1, 2]) expect(await cluster.get(node)).toBe('b');
   });
 
@@ -39,8 +39,8 @@ describe('LINEARIZABLE requests', () => {
       kind: 'version',
       version: readVersion(version as Uint8Array, 0),
     });
-    expect((await cluster.put(2, 'b', expect0)).result).toBe(ANSWERED.applied);
-    expect((await cluster.put(2, 'c', expect0)).result).toBe(ANSWERED.lost);
+    expect((await cluster.put(2, 'b', expect0)).result).toBe(RESULT_CODES.applied);
+    expect((await cluster.put(2, 'c', expect0)).result).toBe(RESULT_CODES.lost);
   });
 
   test('read in one round trip if a majority holds the same record', async () => {
@@ -63,7 +63,10 @@ describe('LINEARIZABLE requests', () => {
     await cluster.time.advance(1_000);
     cluster.cut.clear();
     const lost = await cluster.put(1, '{"holder":"b"}', ABSENT);
-    expect(lost).toMatchObject({ result: ANSWERED.lost, lockAgeMs: expect.any(Number) as number });
+    expect(lost).toMatchObject({
+      result: RESULT_CODES.lost,
+      lockAgeMs: expect.any(Number) as number,
+    });
     expect(lost.lockAgeMs).toBeGreaterThanOrEqual(990);
     expect(lost.lockAgeMs).toBeLessThanOrEqual(cluster.time.clock.monotonicMs());
     await cluster.time.advance(1_000);
@@ -82,7 +85,7 @@ describe('LINEARIZABLE requests', () => {
     const second = await cluster.put(1, 'a', ABSENT, id);
     expect([second.result, second.version]).toEqual([first.result, first.version]);
     await cluster.put(2, 'b', expectValue('a'));
-    expect((await cluster.put(1, 'a', ABSENT, id)).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(1, 'a', ABSENT, id)).result).toBe(RESULT_CODES.applied);
     expect(await cluster.get(0)).toBe('b');
   });
 
@@ -90,9 +93,9 @@ describe('LINEARIZABLE requests', () => {
     const cluster = await Cluster.start();
     const [done, open] = [cluster.id(), cluster.id()];
     await cluster.put(0, 'a', NO_BYTES, done);
-    expect((await cluster.outcome(1, done)).result).toBe(ANSWERED.applied);
-    expect((await cluster.outcome(1, open)).result).toBe(ANSWERED.never);
-    expect((await cluster.put(2, 'late', NO_BYTES, open)).result).toBe(ANSWERED.never);
+    expect((await cluster.outcome(1, done)).result).toBe(RESULT_CODES.applied);
+    expect((await cluster.outcome(1, open)).result).toBe(RESULT_CODES.never);
+    expect((await cluster.put(2, 'late', NO_BYTES, open)).result).toBe(RESULT_CODES.never);
     expect(await cluster.get(0)).toBe('a');
   });
 
@@ -169,7 +172,7 @@ describe('LINEARIZABLE requests', () => {
       for (;;) {
         const seen = (await cluster.get(i % 3)) as string;
         const answer = await cluster.put((i + 1) % 3, `${Number(seen) + 1}`, expectValue(seen));
-        if (answer.result === ANSWERED.applied) return;
+        if (answer.result === RESULT_CODES.applied) return;
       }
     });
     await Promise.all(increments);
@@ -181,7 +184,7 @@ describe('LINEARIZABLE requests', () => {
     await cluster.put(0, 'start');
     await cluster.time.advance(100);
     // The first round has begun when the others arrive. They wait together for the second.
-    let others: Promise<NodeAnswer[]> | undefined;
+    let others: Promise<NodeResponse[]> | undefined;
     cluster.beforeApply = () => {
       (cluster.clocks[0] as VirtualClock).skewMs = 50;
       others = Promise.all([
@@ -193,10 +196,15 @@ describe('LINEARIZABLE requests', () => {
     };
     cluster.accepts = 0;
     await cluster.put(0, 'first');
-    const [a, lost, b, c] = (await others) as [NodeAnswer, NodeAnswer, NodeAnswer, NodeAnswer];
+    const [a, lost, b, c] = (await others) as [
+      NodeResponse,
+      NodeResponse,
+      NodeResponse,
+      NodeResponse,
+    ];
     expect(cluster.accepts).toBe(2 * NODES.length);
     expect([lost.result, valueOf(lost.record), lost.version]).toEqual([
-      ANSWERED.lost,
+      RESULT_CODES.lost,
       'a',
       a.version,
     ]);
@@ -206,7 +214,7 @@ describe('LINEARIZABLE requests', () => {
     expect(first < second && second < third).toBe(true);
     const version = readVersion(c.version as Uint8Array, 0);
     const next = await cluster.put(1, 'd', encodeExpectation({ kind: 'version', version }));
-    expect(next.result).toBe(ANSWERED.applied);
+    expect(next.result).toBe(RESULT_CODES.applied);
   });
 
   test('do not transfer a record that the coordinator chose itself, but notice when another node has changed it', async () => {
@@ -220,26 +228,26 @@ describe('LINEARIZABLE requests', () => {
       return [result, cluster.prepares, cluster.sent];
     };
     await cluster.put(0, 'a');
-    expect(await write(0, 'b', 'a')).toEqual([ANSWERED.applied, 2, 0]);
-    expect(await write(1, 'c', 'b')).toEqual([ANSWERED.applied, 2, 2]);
-    expect(await write(0, 'd', 'c')).toEqual([ANSWERED.applied, 2, 2]);
-    expect(await write(1, 'e', 'c')).toEqual([ANSWERED.lost, 2, 2]);
-    expect(await write(1, 'e', 'd')).toEqual([ANSWERED.applied, 2, 0]);
+    expect(await write(0, 'b', 'a')).toEqual([RESULT_CODES.applied, 2, 0]);
+    expect(await write(1, 'c', 'b')).toEqual([RESULT_CODES.applied, 2, 2]);
+    expect(await write(0, 'd', 'c')).toEqual([RESULT_CODES.applied, 2, 2]);
+    expect(await write(1, 'e', 'c')).toEqual([RESULT_CODES.lost, 2, 2]);
+    expect(await write(1, 'e', 'd')).toEqual([RESULT_CODES.applied, 2, 0]);
     cluster.cut.add('n1');
-    expect(await write(1, 'f', 'e')).toEqual([ANSWERED.applied, 2, 0]);
+    expect(await write(1, 'f', 'e')).toEqual([RESULT_CODES.applied, 2, 0]);
     cluster.cut.clear();
-    expect(await write(0, 'g', 'f')).toEqual([ANSWERED.applied, 2, 2]);
+    expect(await write(0, 'g', 'f')).toEqual([RESULT_CODES.applied, 2, 2]);
   });
 
   test('skip the prepare while one node keeps writing a key, until another node writes it', async () => {
     const cluster = await Cluster.start();
     for (const value of ['a', 'b', 'c']) await cluster.put(0, value);
     cluster.prepares = 0;
-    expect((await cluster.put(0, 'd', expectValue('c'))).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(0, 'd', expectValue('c'))).result).toBe(RESULT_CODES.applied);
     expect(cluster.prepares).toBe(0);
-    expect((await cluster.put(1, 'e', expectValue('d'))).result).toBe(ANSWERED.applied);
-    expect((await cluster.put(0, 'f', expectValue('d'))).result).toBe(ANSWERED.lost);
-    expect((await cluster.put(0, 'g', expectValue('e'))).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(1, 'e', expectValue('d'))).result).toBe(RESULT_CODES.applied);
+    expect((await cluster.put(0, 'f', expectValue('d'))).result).toBe(RESULT_CODES.lost);
+    expect((await cluster.put(0, 'g', expectValue('e'))).result).toBe(RESULT_CODES.applied);
     for (const node of [0, 1, 2]) expect(await cluster.get(node)).toBe('g');
   });
 });
@@ -254,7 +262,7 @@ describe('plain requests', () => {
     expect(await cluster.get(2)).toBe('plain');
     const late = await cluster.put(0, 'late', NO_BYTES, id);
     expect([late.code, late.outcome]).toEqual(['REFUSED', 'none']);
-    expect((await cluster.put(1, 'b', expectValue('plain'))).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(1, 'b', expectValue('plain'))).result).toBe(RESULT_CODES.applied);
   });
 
   test('are retried as a round if a promise blocks them', async () => {
@@ -302,7 +310,7 @@ describe('plain requests', () => {
     clock.skewMs = 0;
     // The remaining majority needs that replica.
     cluster.cut.add('n3');
-    expect((await cluster.put(1, 'b', expectValue('a'))).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(1, 'b', expectValue('a'))).result).toBe(RESULT_CODES.applied);
     cluster.cut.clear();
     expect((await cluster.settle(2)).code).toBeUndefined();
     const [first, ...others] = await cluster.versions();
@@ -330,7 +338,7 @@ describe('plain requests', () => {
     clock.skewMs = 280_000;
     expect((await cluster.settle(0)).code).toBe('NO_QUORUM');
     clock.skewMs = 0;
-    expect((await cluster.put(1, 'a')).result).toBe(ANSWERED.applied);
+    expect((await cluster.put(1, 'a')).result).toBe(RESULT_CODES.applied);
     expect(cluster.replicas[0]?.promises.size).toBe(1);
     await cluster.time.advance(100);
     expect((await cluster.settle(0)).code).toBeUndefined();
@@ -346,13 +354,13 @@ describe('plain requests', () => {
       const { hlc } = cluster.replicas[0] as LocalReplica;
       clock.skewMs = 280_000;
       expect((await cluster.settle(0)).code).toBe('NO_QUORUM');
-      if (isAtLimit) hlc.observe(lastVersionOf(hlc.limitMs));
+      if (isAtLimit) hlc.observe(maxVersionAt(hlc.limitMs));
       clock.skewMs = 0;
       const other = bytes('other');
       const record = encodeRecord(other, { version: cluster.id(), tombstone: false, value: other });
       const put = operationOf('put', other, record, { level: 'LINEARIZABLE' });
       const { result, version } = await cluster.run(0, put);
-      expect(result).toBe(ANSWERED.applied);
+      expect(result).toBe(RESULT_CODES.applied);
       const aheadMs = readVersion(version as Uint8Array, 0).wallMs - clock.wallMs();
       expect(aheadMs).toBeLessThanOrEqual(DEFAULT_MAX_DRIFT_MS);
     }

@@ -170,7 +170,7 @@ test('replicas that agree send a digest, and are asked again only if one differs
   );
   expect([digestsAsked(n1), digestsAsked(n2)]).toEqual([[false], [true]]);
   // So that keys are read again from n2, which repairs it.
-  cluster.coordinator.pinged('n3', 5);
+  cluster.coordinator.recordPing('n3', 5);
   for (const differ of [
     () => hold(cluster, 'key-07', [1, 2]),
     () => n2.records.delete('key-39'),

@@ -1,4 +1,8 @@
-import type { Context, Scope, IntentWaiter } from '../../../src/coordinator/context.js';
+import type {
+  CoordinatorContext,
+  RequestScope,
+  IntentWaiter,
+} from '../../../src/coordinator/context.js';
 import { HedgePolicy } from '../../../src/coordinator/hedge-policy.js';
 import { DEFAULT_IN_FLIGHT, InFlight } from '../../../src/coordinator/in-flight.js';
 import type { StepOptions } from '../../../src/coordinator/paxos/linear-task.js';
@@ -6,7 +10,7 @@ import { LinearRounds } from '../../../src/coordinator/paxos/linear-rounds.js';
 import type { PeerState } from '../../../src/coordinator/peer-state.js';
 import { startRead } from '../../../src/coordinator/read-operation.js';
 import { Router } from '../../../src/coordinator/routes.js';
-import { targetOf, type Target } from '../../../src/coordinator/validation.js';
+import { resolveTarget, type RequestTarget } from '../../../src/coordinator/validation.js';
 import { WriteOperation } from '../../../src/coordinator/write-operation.js';
 import { HybridClock } from '../../../src/core/clocks/hlc.js';
 import type { KvError } from '../../../src/core/errors.js';
@@ -16,11 +20,11 @@ import { headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion, type Version } from '../../../src/core/records/version.js';
 import type { Decision } from '../../../src/core/transactions/decision.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   Peer,
-  PrepareAnswer,
+  PrepareResponse,
   PrepareCall,
-  ReadAnswer,
+  ReadResponse,
   ReplicaFailure,
 } from '../../../src/io/messages/peer.js';
 import { seededRandom } from '../../support/seeded-random.js';
@@ -36,7 +40,7 @@ import {
   type TestOperation,
 } from './fixture.js';
 
-export type Answer = ApplyAnswer | PrepareAnswer | ReadAnswer;
+export type Answer = ApplyResponse | PrepareResponse | ReadResponse;
 
 export const PROMISED: Answer = { kind: 'promised' };
 export const APPLIED: Answer = { kind: 'applied' };
@@ -84,7 +88,7 @@ interface Sent {
 /** A round's wait for the transaction whose intent is in its way. */
 interface Wait {
   readonly waiter: IntentWaiter;
-  readonly scope: Scope;
+  readonly scope: RequestScope;
   readonly decide: (decision: Decision) => void;
   readonly fail: (error: KvError) => void;
 }
@@ -95,7 +99,7 @@ interface Wait {
  */
 export class ScriptedCluster {
   readonly time = createVirtualTime(START_MS - UPTIME_MS);
-  readonly context: Context;
+  readonly context: CoordinatorContext;
   readonly rounds: LinearRounds;
   readonly down = new Set<string>();
   /** Such as `n3 at n1`: n1 keeps a hint for n3. */
@@ -117,7 +121,7 @@ export class ScriptedCluster {
 
   static async start(choices: Choices = {}): Promise<ScriptedCluster> {
     const cluster = new ScriptedCluster(choices);
-    for (let ms = 10; ms <= UPTIME_MS; ms += 10) cluster.context.hedging.runningMs(ms);
+    for (let ms = 10; ms <= UPTIME_MS; ms += 10) cluster.context.hedging.activeTimeMs(ms);
     await cluster.time.advance(UPTIME_MS);
     return cluster;
   }
@@ -144,19 +148,19 @@ export class ScriptedCluster {
         this.observed.push(version);
         hlc.observe(version);
       },
-      quarantined: () => this.isQuarantined,
+      isQuarantined: () => this.isQuarantined,
       keepHint: (target, _key, holder) => this.hints.push(`${target} at ${holder}`),
       incarnations: this.#incarnations,
       inFlight: new InFlight(clock, timers, { ...DEFAULT_IN_FLIGHT, maxBytes }),
       hedging: new HedgePolicy(),
-      counters: { rounds: 0, repairs: 0, hedges: 0, shed: 0 } as Context['counters'],
+      counters: { rounds: 0, repairs: 0, hedges: 0, shed: 0 } as CoordinatorContext['counters'],
       routes: () => this.#router.routes(),
       rounds: {
         read: (target) => this.rounds.read(target),
         write: (target, outcome, above) => this.rounds.write(target, outcome, above),
       },
       intents: {
-        answerRead: (operation, answer) => operation.onAnswer(answer),
+        completeRead: (operation, answer) => operation.onResponse(answer),
         waitFor: (_intent, waiter, scope) =>
           new Promise((decide, fail) => {
             this.waits.push({ waiter, scope, decide, fail });
@@ -175,7 +179,7 @@ export class ScriptedCluster {
   }
 
   /** A read that begins as a round. It may be a step of a transaction. */
-  round(step?: StepOptions, input: Input = {}, scope?: Scope): TestOperation {
+  round(step?: StepOptions, input: Input = {}, scope?: RequestScope): TestOperation {
     const get = getOf('k', this.#timed({ level: 'LINEARIZABLE', ...input }));
     this.rounds.read(this.#target(get), step, scope);
     return get;
@@ -264,8 +268,8 @@ export class ScriptedCluster {
     return { ...input, deadlineMs: this.nowMs + timeoutMs };
   }
 
-  #target(operation: TestOperation): Target {
-    return targetOf(operation, hash32(operation.key), this.#router.routes()) as Target;
+  #target(operation: TestOperation): RequestTarget {
+    return resolveTarget(operation, hash32(operation.key), this.#router.routes()) as RequestTarget;
   }
 
   #unansweredBy(node: string): Sent[] {
@@ -304,7 +308,7 @@ export class ScriptedCluster {
       },
       scan: () => Promise.resolve(UNSENT),
       ping: () => Promise.resolve(UNSENT),
-      ask: () => Promise.resolve(UNSENT),
+      callRpc: () => Promise.resolve(UNSENT),
     };
   }
 }

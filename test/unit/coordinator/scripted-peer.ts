@@ -1,9 +1,9 @@
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   Peer,
-  PingAnswer,
-  ReadAnswer,
+  PingResponse,
+  ReadResponse,
   ReadCall,
   ReplicaFailure,
   ReplicaPage,
@@ -45,16 +45,16 @@ export class ScriptedPeer implements Peer {
     throw new Error('not scripted');
   }
 
-  ping(): Promise<PingAnswer | ReplicaFailure> {
+  ping(): Promise<PingResponse | ReplicaFailure> {
     throw new Error('not scripted');
   }
 
-  ask(): Promise<ReplicaFailure> {
+  callRpc(): Promise<ReplicaFailure> {
     throw new Error('nothing is asked here');
   }
 
   /** Answers the oldest call. */
-  answer(answer: ApplyAnswer | ReadAnswer): void {
+  answer(answer: ApplyResponse | ReadResponse): void {
     const sent = this.waiting.shift();
     if (sent === undefined) throw new Error(`${this.nodeId} was not asked anything`);
     const isRead = answer.kind === 'found' || answer.kind === 'absent';
@@ -64,8 +64,8 @@ export class ScriptedPeer implements Peer {
         `${this.nodeId} was asked to ${sent.kind}, and is made to answer ${answer.kind}`,
       );
     }
-    if (sent.kind === 'apply') sent.call.onApplied(sent.slot, answer as ApplyAnswer);
-    else sent.call.onRead(sent.slot, answer as ReadAnswer);
+    if (sent.kind === 'apply') sent.call.onApplied(sent.slot, answer as ApplyResponse);
+    else sent.call.onRead(sent.slot, answer as ReadResponse);
   }
 
   #take(sent: SentCall): void {

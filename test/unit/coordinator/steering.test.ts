@@ -12,14 +12,14 @@ import { ScriptedPeer } from './scripted-peer.js';
 
 const NODES = ['n1', 'n2', 'n3', 'n4'].map((id) => ({ id, zone: 'a' }));
 
-interface Stage extends World {
+interface SteeringFixture extends World {
   readonly peers: readonly ScriptedPeer[];
   run(operation: TestOperation): TestOperation;
   asked(): readonly string[];
 }
 
 /** n4 coordinates. n1, n2 and n3 hold replicas of everything. */
-function createStage(): Stage {
+function createFixture(): SteeringFixture {
   const peers = NODES.map(({ id }) => new ScriptedPeer(id));
   const world = createWorld({
     self: 'n4',
@@ -39,51 +39,51 @@ function createStage(): Stage {
 const put = (): TestOperation => putOf('k', recordAt('k', 'v', 0), { receipt: true });
 
 test('a node that is believed dead is sent nothing, gets a hint, and is explained in the receipt', () => {
-  const stage = createStage();
-  const [n1, n2, n3] = stage.peers;
-  stage.coordinator.believed('n3', 'dead');
-  const { answers } = stage.run(put());
-  expect(stage.asked()).toEqual(['n1', 'n2']);
+  const fixture = createFixture();
+  const [n1, n2, n3] = fixture.peers;
+  fixture.coordinator.setGossipStatus('n3', 'dead');
+  const { answers } = fixture.run(put());
+  expect(fixture.asked()).toEqual(['n1', 'n2']);
   n1?.answer({ kind: 'applied' });
   n2?.answer({ kind: 'applied' });
   expect(answers).toMatchObject([{ code: undefined }]);
   expect(answers[0]?.receipt?.replicas[2]).toMatchObject({ node: 'n3', result: 'unreachable' });
-  expect(stage.hinted).toEqual(['n3 k']);
-  stage.coordinator.believed('n3', 'alive');
-  stage.run(put());
+  expect(fixture.hinted).toEqual(['n3 k']);
+  fixture.coordinator.setGossipStatus('n3', 'alive');
+  fixture.run(put());
   expect(n3?.waiting).toHaveLength(1);
 });
 
 test('a suspected node is read last, but still written to', () => {
-  const stage = createStage();
-  stage.coordinator.believed('n1', 'suspect');
-  stage.run(getOf('k'));
-  expect(stage.asked()).toEqual(['n2', 'n3']);
-  stage.run(put());
-  expect(stage.asked()).toEqual(['n1', 'n2', 'n3']);
+  const fixture = createFixture();
+  fixture.coordinator.setGossipStatus('n1', 'suspect');
+  fixture.run(getOf('k'));
+  expect(fixture.asked()).toEqual(['n2', 'n3']);
+  fixture.run(put());
+  expect(fixture.asked()).toEqual(['n1', 'n2', 'n3']);
 });
 
 test('a node that answers is used again at once, whatever was believed, and this is reported once', () => {
-  const stage = createStage();
-  const [n1, , n3] = stage.peers;
-  stage.run(put());
-  stage.coordinator.believed('n1', 'suspect');
-  stage.coordinator.believed('n3', 'dead');
+  const fixture = createFixture();
+  const [n1, , n3] = fixture.peers;
+  fixture.run(put());
+  fixture.coordinator.setGossipStatus('n1', 'suspect');
+  fixture.coordinator.setGossipStatus('n3', 'dead');
   n1?.answer({ kind: 'applied' });
   n3?.answer({ kind: 'refused', code: 'OVERLOADED', message: 'busy' });
-  expect(stage.alive).toEqual(['n1', 'n3']);
-  stage.run(put());
+  expect(fixture.alive).toEqual(['n1', 'n3']);
+  fixture.run(put());
   expect(n3?.waiting).toHaveLength(1);
   n1?.answer({ kind: 'applied' });
-  expect(stage.alive).toEqual(['n1', 'n3']);
+  expect(fixture.alive).toEqual(['n1', 'n3']);
 });
 
 test('a failed call does not count as a sign of life', () => {
-  const stage = createStage();
-  stage.run(put());
-  stage.coordinator.believed('n3', 'dead');
-  stage.peers[2]?.answer({ kind: 'failed', code: 'UNAVAILABLE', message: 'the channel broke' });
-  expect(stage.alive).toEqual([]);
-  stage.run(put());
-  expect(stage.asked()).not.toContain('n3');
+  const fixture = createFixture();
+  fixture.run(put());
+  fixture.coordinator.setGossipStatus('n3', 'dead');
+  fixture.peers[2]?.answer({ kind: 'failed', code: 'UNAVAILABLE', message: 'the channel broke' });
+  expect(fixture.alive).toEqual([]);
+  fixture.run(put());
+  expect(fixture.asked()).not.toContain('n3');
 });

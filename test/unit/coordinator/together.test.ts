@@ -1,10 +1,14 @@
 import { describe, expect, test } from 'vitest';
-import { encodeCount, sumIn, withSum } from '../../../src/core/paxos/addition.js';
+import { encodeCount, unpackSum, withSum } from '../../../src/core/paxos/addition.js';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { ANSWERED, encodeDedupTable, SERIAL } from '../../../src/core/paxos/dedup-table.js';
+import {
+  RESULT_CODES,
+  encodeDedupTable,
+  SERIAL_FLAG,
+} from '../../../src/core/paxos/dedup-table.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
 import { readVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
-import type { NodeAnswer } from '../../../src/io/messages/link.js';
+import type { NodeResponse } from '../../../src/io/messages/link.js';
 import { applyCall } from '../replica/fixtures.js';
 import { bytes, operationOf } from './fixture.js';
 import { Cluster, KEY, NODES, recordFor, valueOf } from './rounds-cluster.js';
@@ -12,14 +16,14 @@ import { Cluster, KEY, NODES, recordFor, valueOf } from './rounds-cluster.js';
 const expectValue = (value: string): Uint8Array =>
   encodeExpectation({ kind: 'value', value: bytes(value) });
 
-function add(cluster: Cluster, delta: number, node = 0): Promise<NodeAnswer> {
+function add(cluster: Cluster, delta: number, node = 0): Promise<NodeResponse> {
   const choices = { level: 'LINEARIZABLE', add: delta, deadlineMs: 60_000 } as const;
   return cluster.run(node, operationOf('put', KEY, recordFor('', cluster.id()), choices));
 }
 
-function sumOf({ result, version }: NodeAnswer): number | undefined {
-  return result === ANSWERED.added && version !== undefined
-    ? sumIn(readVersion(version, 0))
+function sumOf({ result, version }: NodeResponse): number | undefined {
+  return result === RESULT_CODES.added && version !== undefined
+    ? unpackSum(readVersion(version, 0))
     : undefined;
 }
 
@@ -44,7 +48,7 @@ describe('requests that wait for the same key on one node', () => {
       add(cluster, 1),
     ]);
     expect(sumOf(first)).toBe(4);
-    expect([lost.result, valueOf(lost.record)]).toEqual([ANSWERED.lost, '4']);
+    expect([lost.result, valueOf(lost.record)]).toEqual([RESULT_CODES.lost, '4']);
     expect(sumOf(next)).toBe(5);
   });
 
@@ -58,7 +62,7 @@ describe('requests that wait for the same key on one node', () => {
     expect(valueOf(between.record)).toBe('4');
     const version = readVersion(between.version as Uint8Array, 0);
     const swap = await cluster.put(1, '40', encodeExpectation({ kind: 'version', version }));
-    expect([swap.result, await cluster.get(2)]).toEqual([ANSWERED.lost, '5']);
+    expect([swap.result, await cluster.get(2)]).toEqual([RESULT_CODES.lost, '5']);
   });
 
   test('write one value in each ballot, so that no version has two values', async () => {
@@ -76,7 +80,7 @@ describe('requests that wait for the same key on one node', () => {
     cluster.beforeApply = () => {
       // Another coordinator has answered the next request of the same client.
       const ballot = { ...cluster.id(), wallMs: cluster.time.clock.wallMs() + 10 };
-      const result = ANSWERED.added | SERIAL;
+      const result = RESULT_CODES.added | SERIAL_FLAG;
       const next = { id: cluster.id(), result, version: withSum(ballot, 1) };
       const dedupTable = encodeDedupTable(ZERO_VERSION, [next]);
       const record = encodeRecord(KEY, {

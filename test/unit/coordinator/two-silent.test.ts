@@ -3,7 +3,7 @@ import { createPlacement } from '../../../src/core/cluster/placement.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import { createWorld, getOf, NO_BYTES, START_MS, type World } from './fixture.js';
 import { MemoryPeer } from './memory-peer.js';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 
 const IDS = ['n1', 'n2', 'n3', 'n4', 'n5'];
 const PAIRS = IDS.slice(1).flatMap((a, at) => IDS.slice(at + 2).map((b) => [a, b]));
@@ -22,7 +22,7 @@ test.each(PAIRS)('reads go on when %s and %s of five replicas fall silent', asyn
   const reads = Array.from({ length: 20 }, () => getOf('k', { deadlineMs: Infinity }));
   for (const read of reads) world.coordinator.execute(read);
   await world.time.advance(200);
-  expect(reads.map(({ answers }) => answers)).toEqual(reads.map(() => [SUCCEEDED]));
+  expect(reads.map(({ answers }) => answers)).toEqual(reads.map(() => [SUCCESS_RESPONSE]));
 });
 
 test.each(PAIRS)('scans go on when %s and %s of five replicas fall silent', async (...silent) => {

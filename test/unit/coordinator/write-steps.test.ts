@@ -4,8 +4,8 @@ import { hash32 } from '../../../src/core/records/hash.js';
 import { headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
 import { WriteOperation } from '../../../src/coordinator/write-operation.js';
-import { targetOf, type Target } from '../../../src/coordinator/validation.js';
-import { SUCCEEDED } from '../../../src/io/messages/link.js';
+import { resolveTarget, type RequestTarget } from '../../../src/coordinator/validation.js';
+import { SUCCESS_RESPONSE } from '../../../src/io/messages/link.js';
 import { NO_BYTES, putOf, recordAt, versionAt } from './fixture.js';
 import { valueOf } from './rounds-cluster.js';
 import {
@@ -38,7 +38,7 @@ describe('a write', () => {
     const put = putOf('k', RECORD, { traceparent, deadlineMs: 77 });
     const { key } = put;
     const keyHash = hash32(key);
-    const target = targetOf(put, keyHash, context.routes()) as Target;
+    const target = resolveTarget(put, keyHash, context.routes()) as RequestTarget;
     const call = { key, keyHash, record: RECORD, traceparent, deadlineMs: 77, placementVersion: 1 };
     expect(new WriteOperation(context, target, 0)).toMatchObject(call);
   });
@@ -84,7 +84,10 @@ describe('a write', () => {
     const cluster = await ScriptedCluster.start();
     const put = cluster.write(RECORD);
     await cluster.answer(answer, 'n1', 'n2');
-    expect([put.answers, cluster.context.inFlight.count]).toEqual([[{ ...SUCCEEDED, shadow }], 0]);
+    expect([put.answers, cluster.context.inFlight.count]).toEqual([
+      [{ ...SUCCESS_RESPONSE, shadow }],
+      0,
+    ]);
   });
 
   test.each([

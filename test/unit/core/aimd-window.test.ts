@@ -12,7 +12,7 @@ describe('a window', () => {
     const window = new AimdWindow(16, 512);
     expect(grown(window, 16)).toBe(32);
     expect(grown(window, 32)).toBe(64);
-    window.cut(1, 2);
+    window.shrink(1, 2);
     expect(window.size).toBe(32);
     // From now on it grows by its minimum with every window.
     expect(grown(window, 32)).toBeLessThanOrEqual(48);
@@ -22,17 +22,17 @@ describe('a window', () => {
   test('halves once for all calls that were under way, and again for calls sent after that', () => {
     const window = new AimdWindow(16, 512);
     grown(window, 1_000);
-    window.cut(10, 20);
-    for (let sent = 11; sent < 20; sent++) window.cut(sent, 30);
+    window.shrink(10, 20);
+    for (let sent = 11; sent < 20; sent++) window.shrink(sent, 30);
     expect(window.size).toBe(256);
-    window.cut(20, 40);
+    window.shrink(20, 40);
     expect(window.size).toBe(128);
   });
 
   test('starts again for a new connection', () => {
     const window = new AimdWindow(16, 512);
     grown(window, 1_000);
-    window.cut(0, 100);
+    window.shrink(0, 100);
     window.reset();
     expect(window.size).toBe(16);
     expect(grown(window, 16)).toBe(32);
@@ -44,7 +44,7 @@ describe('a window', () => {
         const window = new AimdWindow(16, 64);
         signs.forEach((sign, atMs) => {
           if (sign === 'grow') window.grow();
-          else window.cut(atMs, atMs);
+          else window.shrink(atMs, atMs);
           expect(window.size).toBeGreaterThanOrEqual(16);
           expect(window.size).toBeLessThanOrEqual(64);
         });

@@ -1,19 +1,19 @@
 import { expect, test } from 'vitest';
-import { AnswerTimes } from '../../../src/core/load/answer-times.js';
+import { ResponseTimes } from '../../../src/core/load/response-times.js';
 import { orderPeers } from '../../../src/coordinator/peer-state.js';
 import { seededRandom } from '../../support/seeded-random.js';
 
 test('about one answer in a hundred takes longer than the p99 estimate, however fast the peer is', () => {
   for (const scaleMs of [0.2, 5, 400]) {
     const random = seededRandom(7);
-    const estimate = new AnswerTimes();
+    const estimate = new ResponseTimes();
     const draw = (): number => scaleMs * -Math.log(1 - random.fraction());
-    for (let i = 0; i < 20_000; i++) estimate.measured(draw(), 0);
+    for (let i = 0; i < 20_000; i++) estimate.recordLatency(draw(), 0);
     let above = 0;
     for (let i = 0; i < 20_000; i++) {
       const ms = draw();
       if (ms > estimate.p99Ms) above++;
-      estimate.measured(ms, 0);
+      estimate.recordLatency(ms, 0);
     }
     expect(above / 20_000).toBeGreaterThan(0.006);
     expect(above / 20_000).toBeLessThan(0.014);
@@ -34,18 +34,18 @@ test('the node itself is asked first, then the fastest, then by preference, and 
 });
 
 test('a lost call makes a peer silent only until a later call is answered', () => {
-  const times = new AnswerTimes();
-  times.sent(0);
+  const times = new ResponseTimes();
+  times.recordSent(0);
   expect(times.isSilent(100)).toBe(true);
-  times.sent(100);
-  times.answered(100, 101);
+  times.recordSent(100);
+  times.recordResponse(100, 101);
   expect(times.isSilent(500)).toBe(false);
-  times.sent(500);
+  times.recordSent(500);
   expect([times.isSilent(505), times.isSilent(600)]).toEqual([false, true]);
 });
 
 test('a silent peer that is no longer asked gets another chance', () => {
-  const times = new AnswerTimes();
-  times.sent(0);
+  const times = new ResponseTimes();
+  times.recordSent(0);
   expect([times.isAvoided(100), times.isAvoided(1_500)]).toEqual([true, false]);
 });

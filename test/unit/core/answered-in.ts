@@ -1,9 +1,9 @@
-import type { AnsweredRequest } from '../../../src/core/paxos/dedup-table.js';
+import type { DedupEntry } from '../../../src/core/paxos/dedup-table.js';
 import { readVersion, type Version } from '../../../src/core/records/version.js';
 
 /** The requests that a deduplication table lists, in its order. */
-export function answeredIn(dedupTable: Uint8Array): AnsweredRequest[] {
-  const answered: AnsweredRequest[] = [];
+export function answeredIn(dedupTable: Uint8Array): DedupEntry[] {
+  const answered: DedupEntry[] = [];
   const writersAt = dedupTable.length - 8 * (dedupTable[17] as number);
   let at = 18;
   const varint = (): number => {

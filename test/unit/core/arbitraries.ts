@@ -1,5 +1,5 @@
 import fc from 'fast-check';
-import { encodeDedupTable, type AnsweredRequest } from '../../../src/core/paxos/dedup-table.js';
+import { encodeDedupTable, type DedupEntry } from '../../../src/core/paxos/dedup-table.js';
 import type { RecordFields } from '../../../src/core/records/record.js';
 import { MAX_LOGICAL, MAX_WALL_MS, type Version } from '../../../src/core/records/version.js';
 
@@ -36,7 +36,7 @@ export const keys: fc.Arbitrary<Uint8Array> = fc.uint8Array({ maxLength: 6 }).ch
   ),
 );
 
-const answeredRequests: fc.Arbitrary<AnsweredRequest> = fc.record({
+const answeredRequests: fc.Arbitrary<DedupEntry> = fc.record({
   id: versions,
   result: fc.integer({ min: 0, max: 255 }),
   version: versions,

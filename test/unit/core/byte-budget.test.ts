@@ -1,5 +1,10 @@
 import { expect, test } from 'vitest';
-import { ByteAccount, ByteBudget, FREE_BYTES, SMALL_BYTES } from '../../../src/core/byte-budget.js';
+import {
+  ByteAccount,
+  ByteBudget,
+  CONNECTION_ALLOWANCE_BYTES,
+  SMALL_BYTES,
+} from '../../../src/core/byte-budget.js';
 import { Cancellation } from '../../../src/core/cancellation.js';
 
 const MB = 1_000_000;
@@ -14,7 +19,7 @@ function stage() {
     const account = new ByteAccount(budget, () => evicted.push(name));
     const claim = (bytes = MB) =>
       account.wait(() => {
-        account.take(bytes);
+        account.charge(bytes);
         started.push(name);
       });
     return Object.assign(account, { claim });
@@ -28,14 +33,14 @@ test('a claim starts while any byte is free, however large it is', () => {
   a.claim(100 * MB);
   b.claim();
   expect(started).toEqual(['a']);
-  a.take(-100 * MB);
+  a.charge(-100 * MB);
   expect(started).toEqual(['a', 'b']);
 });
 
 test('accounts take turns, however many claims each has', () => {
   const { started, open } = stage();
   const [full, a, b] = [open('full'), open('a'), open('b')];
-  full.take(4 * MB);
+  full.charge(4 * MB);
   for (const account of [a, a, a, b, b, b]) account.claim();
   full.close();
   expect(started.join('')).toBe('abab');
@@ -44,70 +49,70 @@ test('accounts take turns, however many claims each has', () => {
 test('what a client has not read delays its own work, and no other', () => {
   const { started, open } = stage();
   const [slow, quick] = [open('slow'), open('quick')];
-  slow.buffer(9 * MB);
+  slow.chargeBuffer(9 * MB);
   slow.claim();
-  expect(quick.hasRoomFor(MB)).toBe(true);
+  expect(quick.hasCapacityFor(MB)).toBe(true);
   expect(started).toEqual([]);
-  slow.buffer(-8 * MB);
+  slow.chargeBuffer(-8 * MB);
   expect(started).toEqual(['slow']);
 });
 
 test('small work never waits, nor does a connection that holds little', () => {
   const { open } = stage();
   const [loud, quiet] = [open('loud'), open('quiet')];
-  loud.take(4 * MB);
-  expect(loud.hasRoomFor(SMALL_BYTES)).toBe(true);
-  expect(loud.hasRoomFor(SMALL_BYTES + 1)).toBe(false);
-  expect(quiet.hasRoomFor(FREE_BYTES)).toBe(true);
-  expect(quiet.hasRoomFor(FREE_BYTES + 1)).toBe(false);
+  loud.charge(4 * MB);
+  expect(loud.hasCapacityFor(SMALL_BYTES)).toBe(true);
+  expect(loud.hasCapacityFor(SMALL_BYTES + 1)).toBe(false);
+  expect(quiet.hasCapacityFor(CONNECTION_ALLOWANCE_BYTES)).toBe(true);
+  expect(quiet.hasCapacityFor(CONNECTION_ALLOWANCE_BYTES + 1)).toBe(false);
 });
 
 test('full buffers evict those whose bytes have not moved for longest, and no more than needed', () => {
   const { budget, evicted, open } = stage();
   const [moving, stalled, later] = [open('moving'), open('stalled'), open('later')];
-  for (const account of [moving, stalled, later]) account.buffer(6 * MB);
-  moving.buffer(-1);
-  open('new').buffer(3 * MB);
+  for (const account of [moving, stalled, later]) account.chargeBuffer(6 * MB);
+  moving.chargeBuffer(-1);
+  open('new').chargeBuffer(3 * MB);
   expect(evicted).toEqual(['stalled']);
   expect(budget.bufferBytes).toBe(15 * MB - 1);
 });
 
 test('a connection that holds little is not evicted, although all others have moved since', () => {
   const { evicted, open } = stage();
-  open('small').buffer(FREE_BYTES);
-  for (const name of ['a', 'b', 'c']) open(name).buffer(7 * MB);
+  open('small').chargeBuffer(CONNECTION_ALLOWANCE_BYTES);
+  for (const name of ['a', 'b', 'c']) open(name).chargeBuffer(7 * MB);
   expect(evicted).toEqual(['a']);
 });
 
 test('beside crowded buffers, a connection that holds nothing keeps a large answer', () => {
   const { open } = stage();
-  open('stalled').buffer(15 * MB);
+  open('stalled').chargeBuffer(15 * MB);
   const quiet = open('quiet');
   expect(quiet.canKeep(MB)).toBe(true);
-  quiet.buffer(MB);
+  quiet.chargeBuffer(MB);
   expect(quiet.canKeep(MB)).toBe(false);
 });
 
 test('a closed account has given back everything, and its claims never start', () => {
   const { budget, started, open } = stage();
   const a = open('a');
-  a.take(4 * MB);
-  a.buffer(MB);
+  a.charge(4 * MB);
+  a.chargeBuffer(MB);
   a.claim();
   a.close();
-  a.take(-4 * MB);
+  a.charge(-4 * MB);
   expect([budget.workBytes, budget.bufferBytes, started]).toEqual([0, 0, []]);
 });
 
 test('work that is aborted while it waits does not wait for its turn, and holds nothing after', async () => {
   const { budget, open } = stage();
   const a = open('a');
-  a.buffer(2 * MB);
+  a.chargeBuffer(2 * MB);
   const signal = new Cancellation();
-  const ended = a.during(MB, signal, () => Promise.reject(new Error('gone')));
+  const ended = a.runWithBytes(MB, signal, () => Promise.reject(new Error('gone')));
   signal.abort();
   await expect(ended).rejects.toThrow('gone');
-  a.buffer(-2 * MB);
+  a.chargeBuffer(-2 * MB);
   expect(budget.workBytes).toBe(0);
 });
 
@@ -122,9 +127,9 @@ test('a read whose result has no room is repeated in its turn', async () => {
       () => MB,
     );
   expect(await read()).toBe(1);
-  a.buffer(8 * MB);
+  a.chargeBuffer(8 * MB);
   const repeated = read();
   await expect.poll(() => a.waits).toBe(1);
-  a.buffer(-8 * MB);
+  a.chargeBuffer(-8 * MB);
   expect(await repeated).toBe(3);
 });

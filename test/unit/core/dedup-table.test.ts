@@ -1,15 +1,15 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { recall, remember } from '../../../src/core/paxos/answered-requests.js';
+import { lookUpRequest, recordRequest } from '../../../src/core/paxos/deduplication.js';
 import {
-  ANSWERED,
+  RESULT_CODES,
   encodeDedupTable,
   floorOf,
-  SERIAL,
+  SERIAL_FLAG,
   mayBeDedupTable,
-  MAX_REMEMBERED,
-  TableReader,
-  type AnsweredRequest,
+  MAX_DEDUP_ENTRIES,
+  DedupTableReader,
+  type DedupEntry,
 } from '../../../src/core/paxos/dedup-table.js';
 import { MAX_RETRY_AGE_MS } from '../../../src/core/limits.js';
 import {
@@ -30,9 +30,9 @@ const FLOOR = at(0);
 const NOW_MS = Date.UTC(2026, 0, 1);
 
 /** The deduplication table after these requests. Each is answered as soon as it arrives. */
-function dedupTableOf(answered: readonly AnsweredRequest[]): Uint8Array {
+function dedupTableOf(answered: readonly DedupEntry[]): Uint8Array {
   let dedupTable = encodeDedupTable(FLOOR);
-  for (const request of answered) dedupTable = remember(dedupTable, request, NOW_MS);
+  for (const request of answered) dedupTable = recordRequest(dedupTable, request, NOW_MS);
   return dedupTable;
 }
 
@@ -44,9 +44,13 @@ const anyVersion = fc.record({
 });
 
 test('a deduplication table returns the requests that were added, whatever their versions', () => {
-  const answered = fc.record({ id: anyVersion, result: fc.nat(SERIAL - 1), version: anyVersion });
+  const answered = fc.record({
+    id: anyVersion,
+    result: fc.nat(SERIAL_FLAG - 1),
+    version: anyVersion,
+  });
   fc.assert(
-    fc.property(fc.array(answered, { maxLength: MAX_REMEMBERED }), (given) => {
+    fc.property(fc.array(answered, { maxLength: MAX_DEDUP_ENTRIES }), (given) => {
       const young = given
         .filter(({ id }) => id.wallMs >= NOW_MS - MAX_RETRY_AGE_MS)
         .toSorted((a, b) => compareVersions(a.id, b.id))
@@ -59,19 +63,21 @@ test('a deduplication table returns the requests that were added, whatever their
 
 test('a request takes nine bytes where one client and three coordinators write a key twice a second', () => {
   const coordinators = [3, 5, 8];
-  const answered = Array.from({ length: MAX_REMEMBERED }, (_, i) => {
-    const wallMs = NOW_MS - (MAX_REMEMBERED - i) * 450;
+  const answered = Array.from({ length: MAX_DEDUP_ENTRIES }, (_, i) => {
+    const wallMs = NOW_MS - (MAX_DEDUP_ENTRIES - i) * 450;
     const version = {
       wallMs: wallMs + 4,
       logical: i,
       writerHi: coordinators[i % 3] ?? 0,
       writerLo: 1,
     };
-    return { id: at(wallMs), result: ANSWERED.applied, version };
+    return { id: at(wallMs), result: RESULT_CODES.applied, version };
   });
   const named = 4;
   const firstWall = 6;
-  expect(dedupTableOf(answered).length).toBe(18 + MAX_REMEMBERED * 8 + firstWall - 2 + named * 8);
+  expect(dedupTableOf(answered).length).toBe(
+    18 + MAX_DEDUP_ENTRIES * 8 + firstWall - 2 + named * 8,
+  );
 });
 
 const far = (wallMs: number, writerLo: number): Version => ({
@@ -82,21 +88,21 @@ const far = (wallMs: number, writerLo: number): Version => ({
 });
 
 test('a full deduplication table has room for the longest versions of different writers, and then drops the oldest', () => {
-  const answered = Array.from({ length: MAX_REMEMBERED }, (_, i) => {
-    const id = far(MAX_WALL_MS - 2 * MAX_REMEMBERED + i, 2 * i);
-    return { id, result: SERIAL - 1, version: far(0, 2 * i + 1) };
+  const answered = Array.from({ length: MAX_DEDUP_ENTRIES }, (_, i) => {
+    const id = far(MAX_WALL_MS - 2 * MAX_DEDUP_ENTRIES + i, 2 * i);
+    return { id, result: SERIAL_FLAG - 1, version: far(0, 2 * i + 1) };
   });
   const dedupTable = dedupTableOf(answered);
   expect(answeredIn(dedupTable)).toEqual(answered);
   expect(mayBeDedupTable(dedupTable)).toBe(true);
   for (const { id, result, version } of answered) {
-    expect(recall(dedupTable, id)).toEqual({ kind: 'answered', result, version });
+    expect(lookUpRequest(dedupTable, id)).toEqual({ kind: 'answered', result, version });
   }
   const more = { id: far(MAX_WALL_MS, 1), result: 0, version: far(MAX_WALL_MS, 1) };
-  const fuller = remember(dedupTable, more, NOW_MS);
+  const fuller = recordRequest(dedupTable, more, NOW_MS);
   expect(answeredIn(fuller)).toEqual([...answered.slice(1), more]);
   expect(floorOf(fuller)).toEqual(answered[0]?.id);
-  const later = remember(dedupTable, more, MAX_WALL_MS + MAX_RETRY_AGE_MS);
+  const later = recordRequest(dedupTable, more, MAX_WALL_MS + MAX_RETRY_AGE_MS);
   expect(answeredIn(later)).toEqual([more]);
   expect(floorOf(later)).toEqual(answered.at(-1)?.id);
 });
@@ -105,7 +111,7 @@ test('a full deduplication table has room for the longest versions of different 
 const someBytes = fc
   .tuple(
     fc.uint8Array({ minLength: 16, maxLength: 16 }),
-    fc.nat(MAX_REMEMBERED),
+    fc.nat(MAX_DEDUP_ENTRIES),
     fc.nat(4),
     fc.uint8Array({ maxLength: 300 }),
   )
@@ -115,10 +121,10 @@ test('reading bytes that are not a deduplication table always ends, and a reques
   fc.assert(
     fc.property(someBytes, anyVersion, (bytes, id) => {
       fc.pre(mayBeDedupTable(bytes));
-      const found = recall(bytes, id);
-      const next = remember(bytes, { id, result: ANSWERED.lost, version: id }, NOW_MS);
+      const found = lookUpRequest(bytes, id);
+      const next = recordRequest(bytes, { id, result: RESULT_CODES.lost, version: id }, NOW_MS);
       expect(mayBeDedupTable(next)).toBe(true);
-      if (found.kind === 'new') expect(recall(next, id).kind).toBe('answered');
+      if (found.kind === 'new') expect(lookUpRequest(next, id).kind).toBe('answered');
     }),
     LAW,
   );
@@ -132,9 +138,9 @@ const requests = fc.array(
   fc.record({
     ageMs: fc.oneof(fc.nat(40), fc.nat(2 * MAX_RETRY_AGE_MS)),
     laterMs: fc.oneof(fc.nat(40), fc.nat(MAX_RETRY_AGE_MS)),
-    result: fc.constantFrom(...Object.values(ANSWERED)),
+    result: fc.constantFrom(...Object.values(RESULT_CODES)),
   }),
-  { maxLength: 2 * MAX_REMEMBERED, size: 'max' },
+  { maxLength: 2 * MAX_DEDUP_ENTRIES, size: 'max' },
 );
 
 test('a deduplication table sorts requests by id, drops the oldest, and never takes a dropped request for a new one', () => {
@@ -142,19 +148,19 @@ test('a deduplication table sorts requests by id, drops the oldest, and never ta
     fc.property(requests, (steps) => {
       let nowMs = 10 * MAX_RETRY_AGE_MS;
       let dedupTable = encodeDedupTable(FLOOR);
-      const all: AnsweredRequest[] = [];
+      const all: DedupEntry[] = [];
       for (const { ageMs, laterMs, result } of steps) {
         nowMs += laterMs;
         const id = at(nowMs - ageMs);
-        const before = recall(dedupTable, id);
+        const before = lookUpRequest(dedupTable, id);
         const same = all.find((one) => compareVersions(one.id, id) === 0);
         if (same === undefined) expect(before.kind).not.toBe('answered');
         else expect(before.kind).not.toBe('new');
         if (before.kind !== 'new') continue;
         const request = { id, result, version: at(nowMs) };
-        dedupTable = remember(dedupTable, request, nowMs);
+        dedupTable = recordRequest(dedupTable, request, nowMs);
         all.push(request);
-        expect(recall(dedupTable, id)).toEqual({
+        expect(lookUpRequest(dedupTable, id)).toEqual({
           kind: 'answered',
           result,
           version: request.version,
@@ -162,39 +168,39 @@ test('a deduplication table sorts requests by id, drops the oldest, and never ta
       }
       if (dedupTable === undefined) return;
       const listed = answeredIn(dedupTable);
-      expect(listed.length).toBeLessThanOrEqual(MAX_REMEMBERED);
+      expect(listed.length).toBeLessThanOrEqual(MAX_DEDUP_ENTRIES);
       expect(listed).toEqual(listed.toSorted((a, b) => compareVersions(a.id, b.id)));
       const floor = floorOf(dedupTable);
       for (const one of all) {
-        const { kind } = recall(dedupTable, one.id);
+        const { kind } = lookUpRequest(dedupTable, one.id);
         const isListed = listed.some((known) => compareVersions(known.id, one.id) === 0);
         expect(isListed ? ['answered'] : ['answered', 'forgotten']).toContain(kind);
         if (!isListed) expect(compareVersions(one.id, floor)).toBeLessThanOrEqual(0);
       }
       const young = all.filter((one) => one.id.wallMs >= nowMs - MAX_RETRY_AGE_MS);
-      if (young.length < MAX_REMEMBERED) expect(listed).toEqual(expect.arrayContaining(young));
+      if (young.length < MAX_DEDUP_ENTRIES) expect(listed).toEqual(expect.arrayContaining(young));
     }),
     { ...LAW, numRuns: 60 },
   );
 });
 
 test('of requests in turn a deduplication table keeps the last of each client, and takes no earlier one for new', () => {
-  const clients = fc.array(fc.nat(3), { maxLength: 3 * MAX_REMEMBERED, size: 'max' });
+  const clients = fc.array(fc.nat(3), { maxLength: 3 * MAX_DEDUP_ENTRIES, size: 'max' });
   fc.assert(
     fc.property(clients, (given) => {
       let dedupTable = encodeDedupTable(FLOOR);
       const inTurn = given.map((client, i) => ({ ...at(NOW_MS + i), writerLo: client }));
       for (const id of inTurn) {
-        expect(recall(dedupTable, id, true).kind).toBe('new');
-        const request = { id, result: ANSWERED.added | SERIAL, version: id };
-        dedupTable = remember(dedupTable, request, NOW_MS);
+        expect(lookUpRequest(dedupTable, id, true).kind).toBe('new');
+        const request = { id, result: RESULT_CODES.added | SERIAL_FLAG, version: id };
+        dedupTable = recordRequest(dedupTable, request, NOW_MS);
       }
       for (const [i, id] of inTurn.entries()) {
         const isLast = inTurn.slice(i + 1).every(({ writerLo }) => writerLo !== id.writerLo);
         const known = isLast
-          ? { kind: 'answered', result: ANSWERED.added, version: id }
+          ? { kind: 'answered', result: RESULT_CODES.added, version: id }
           : { kind: 'forgotten' };
-        expect(recall(dedupTable, id, true)).toEqual(known);
+        expect(lookUpRequest(dedupTable, id, true)).toEqual(known);
       }
       expect(floorOf(dedupTable)).toEqual(FLOOR);
     }),
@@ -203,30 +209,30 @@ test('of requests in turn a deduplication table keeps the last of each client, a
 });
 
 const idOf = (writerLo: number, wallMs: number): Version => ({ ...at(wallMs), writerLo });
-const applied = (id: Version) => ({ id, result: ANSWERED.applied, version: id });
+const applied = (id: Version) => ({ id, result: RESULT_CODES.applied, version: id });
 
 /** The table after 1,000 more requests, which these writers make one after the other. */
 function crowded(dedupTable: Uint8Array, writers: number): Uint8Array {
   let table = dedupTable;
   for (let n = 0; n < 1_000; n++)
-    table = remember(table, applied(idOf(100 + (n % writers), NOW_MS + n)), NOW_MS + n);
+    table = recordRequest(table, applied(idOf(100 + (n % writers), NOW_MS + n)), NOW_MS + n);
   return table;
 }
 
 const overflowAfter = (writers: number) =>
-  new TableReader(crowded(encodeDedupTable(FLOOR), writers)).overflow.length;
+  new DedupTableReader(crowded(encodeDedupTable(FLOOR), writers)).overflow.length;
 
 describe('a key that is far busier than its table is long', () => {
   test('knows the open requests of a silent writer, and that its others are new', () => {
-    const ids = Array.from({ length: MAX_REMEMBERED }, (_, n) => idOf(1, NOW_MS - 500 + 2 * n));
+    const ids = Array.from({ length: MAX_DEDUP_ENTRIES }, (_, n) => idOf(1, NOW_MS - 500 + 2 * n));
     let table = encodeDedupTable(FLOOR);
-    for (const id of ids) table = remember(table, applied(id), NOW_MS, 0, 500);
+    for (const id of ids) table = recordRequest(table, applied(id), NOW_MS, 0, 500);
     table = crowded(table, 100);
     for (const id of ids) {
-      expect(recall(table, id)).toEqual({ kind: 'answered', result: 1, version: id });
-      expect(recall(table, { ...id, wallMs: id.wallMs - 1 }).kind).toBe('new');
+      expect(lookUpRequest(table, id)).toEqual({ kind: 'answered', result: 1, version: id });
+      expect(lookUpRequest(table, { ...id, wallMs: id.wallMs - 1 }).kind).toBe('new');
     }
-    expect(recall(table, idOf(2, NOW_MS - 900)).kind).toBe('new');
+    expect(lookUpRequest(table, idOf(2, NOW_MS - 900)).kind).toBe('new');
   });
 
   test('keeps little for writers whose requests have ended, and a bounded amount for many writers', () => {
@@ -248,12 +254,12 @@ describe('a key that is far busier than its table is long', () => {
         const answered: Version[] = [];
         for (const [n, { writer, ageMs, openMs, isEarlierRelease }] of steps.entries()) {
           const id = idOf(writer, NOW_MS + n - ageMs);
-          if (recall(table, id).kind !== 'new') continue;
-          table = remember(table, applied(id), NOW_MS + n, 500, openMs);
+          if (lookUpRequest(table, id).kind !== 'new') continue;
+          table = recordRequest(table, applied(id), NOW_MS + n, 500, openMs);
           if (isEarlierRelease) table = encodeDedupTable(floorOf(table), answeredIn(table));
           answered.push(id);
         }
-        expect(answered.filter((id) => recall(table, id).kind === 'new')).toEqual([]);
+        expect(answered.filter((id) => lookUpRequest(table, id).kind === 'new')).toEqual([]);
       }),
       { ...LAW, numRuns: 25 },
     );

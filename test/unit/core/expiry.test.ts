@@ -2,18 +2,18 @@ import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
   checkExpiry,
-  expiredAnswer,
+  buildExpiredResponse,
   expiryAfter,
-  expiryTombstoneOf,
+  buildExpiryTombstone,
   isExpired,
 } from '../../../src/core/records/expiry.js';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { isHidden } from '../../../src/core/records/horizon.js';
-import { isAfter } from '../../../src/core/scans/moment.js';
+import { isChangedAfter } from '../../../src/core/scans/snapshot-moment.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { MAX_TTL_MS } from '../../../src/core/limits.js';
 import {
-  changedOf,
+  changedVersionOf,
   compareRecords,
   decodeRecord,
   encodeRecord,
@@ -65,7 +65,7 @@ describe('a record with an expiry', () => {
         const head = headOf(record);
         expect(headOf(head)).toBe(head);
         expect(head.length).toBeLessThanOrEqual(HEADER_BYTES + 6 + VERSION_BYTES);
-        expect(changedOf(head)).toEqual(fields.changed ?? fields.version);
+        expect(changedVersionOf(head)).toEqual(fields.changed ?? fields.version);
         expect(isHead(head) && isHead(record)).toBe(true);
         expect(isHead(head.subarray(0, -1))).toBe(false);
         expect(expiryOf(head)).toBe(fields.expiresAtMs);
@@ -92,7 +92,7 @@ describe('a record with an expiry', () => {
   test('is answered, once expired, as an intact tombstone with the same version and the same last change', () => {
     fc.assert(
       fc.property(keys, expiring, (key, fields) => {
-        const answer = expiredAnswer(key, encodeRecord(key, fields));
+        const answer = buildExpiredResponse(key, encodeRecord(key, fields));
         expect(isIntact(hash32(key), answer)).toBe(true);
         const { version, changed } = fields;
         expect(decodeRecord(answer)).toEqual({
@@ -112,7 +112,7 @@ describe('a record with an expiry', () => {
     const value = Buffer.from('v');
     const record = encodeRecord(KEY, { version, tombstone: false, expiresAtMs: 9, value });
     const deleted = encodeRecord(KEY, { version, tombstone: true, value });
-    expect(expiredAnswer(KEY, record)).toEqual(deleted);
+    expect(buildExpiredResponse(KEY, record)).toEqual(deleted);
     expect(headerOf(deleted)).toEqual(deleted);
   });
 });
@@ -148,7 +148,7 @@ describe('an expiry tombstone', () => {
   const expiring = recordFields.filter((one) => !one.tombstone && one.expiresAtMs !== undefined);
   const pairs = fc.tuple(keys, expiring).map(([key, fields]) => {
     const value = encodeRecord(key, fields);
-    return { key, value, tombstone: expiryTombstoneOf(key, value) };
+    return { key, value, tombstone: buildExpiryTombstone(key, value) };
   });
 
   test('wins over its value, keeps all other fields, and has expired by every clock', () => {
@@ -176,8 +176,8 @@ describe('an expiry tombstone', () => {
     fc.assert(
       fc.property(pairs, ({ value, tombstone }) => {
         const expiresAtMs = expiryOf(value) as number;
-        expect(isAfter(tombstone, expiresAtMs - 1)).toBe(true);
-        expect(isAfter(tombstone, expiresAtMs)).toBe(isAfter(value, expiresAtMs));
+        expect(isChangedAfter(tombstone, expiresAtMs - 1)).toBe(true);
+        expect(isChangedAfter(tombstone, expiresAtMs)).toBe(isChangedAfter(value, expiresAtMs));
       }),
       LAW,
     );

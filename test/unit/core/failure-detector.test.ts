@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { FailureDetector } from '../../../src/core/cluster/failure-detector.js';
 
-const BOUNDS = { untriedMs: 300, leastDeviationMs: 25, mostMs: 5_000 };
+const BOUNDS = { initialTimeoutMs: 300, minDeviationMs: 25, maxTimeoutMs: 5_000 };
 
 function detectorOf(roundTripsMs: readonly number[]): FailureDetector {
   const detector = new FailureDetector(BOUNDS);
@@ -20,10 +20,10 @@ test('phi is 8 at the timeout', () => {
   fc.assert(
     fc.property(roundTrips, (measured) => {
       const detector = detectorOf(measured);
-      fc.pre(detector.timeoutMs < BOUNDS.mostMs);
+      fc.pre(detector.timeoutMs < BOUNDS.maxTimeoutMs);
       const meanMs = meanOf(measured);
       const deviationMs = Math.sqrt(meanOf(measured.map((ms) => (ms - meanMs) ** 2)));
-      const y = (detector.timeoutMs - meanMs) / Math.max(deviationMs, BOUNDS.leastDeviationMs);
+      const y = (detector.timeoutMs - meanMs) / Math.max(deviationMs, BOUNDS.minDeviationMs);
       // Akka's formula.
       expect(Math.log10(1 + Math.exp(y * (1.5976 + 0.070566 * y * y)))).toBeCloseTo(8, 1);
     }),
@@ -35,7 +35,7 @@ test('the timeout follows the round trips of a link, and is longer if they vary'
   const steady = detectorOf(Array.from({ length: 40 }, () => 2));
   const slow = detectorOf(Array.from({ length: 40 }, () => 300));
   const unsteady = detectorOf(Array.from({ length: 40 }, (_, i) => (i % 2 === 0 ? 2 : 300)));
-  expect(new FailureDetector(BOUNDS).timeoutMs).toBeCloseTo(BOUNDS.untriedMs, 6);
+  expect(new FailureDetector(BOUNDS).timeoutMs).toBeCloseTo(BOUNDS.initialTimeoutMs, 6);
   expect(steady.timeoutMs).toBeLessThan(150);
   expect(slow.timeoutMs).toBeGreaterThan(400);
   expect(unsteady.timeoutMs).toBeGreaterThan(slow.timeoutMs);
@@ -50,5 +50,5 @@ test('old round trips are forgotten', () => {
 });
 
 test('the timeout is bounded, however slow the link is', () => {
-  expect(detectorOf([60_000, 10]).timeoutMs).toBe(BOUNDS.mostMs);
+  expect(detectorOf([60_000, 10]).timeoutMs).toBe(BOUNDS.maxTimeoutMs);
 });

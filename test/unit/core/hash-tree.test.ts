@@ -29,7 +29,7 @@ function levelsOf(tree: HashTree): Levels {
   const whole = new Uint8Array(TREE_DIGEST_BYTES);
   const groups = new Uint8Array(GROUPS * TREE_DIGEST_BYTES);
   const segments = new Uint8Array(SEGMENTS * TREE_DIGEST_BYTES);
-  tree.writeWhole(whole, 0);
+  tree.writeRoot(whole, 0);
   for (let i = 0; i < GROUPS; i++) tree.writeGroup(i, groups, i * TREE_DIGEST_BYTES);
   for (let i = 0; i < SEGMENTS; i++) tree.writeSegment(i, segments, i * TREE_DIGEST_BYTES);
   return { whole, groups, segments };

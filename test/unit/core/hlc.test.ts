@@ -1,10 +1,10 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
-  admitsClientStamp,
-  admitsCoordinatorStamp,
+  acceptsClientStamp,
+  acceptsCoordinatorStamp,
   HybridClock,
-  lastVersionOf,
+  maxVersionAt,
   nextVersion,
 } from '../../../src/core/clocks/hlc.js';
 import { MAX_RETRY_AGE_MS, MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
@@ -184,7 +184,7 @@ describe('a hybrid clock', () => {
           wallMs += usedMs;
           before.stamp();
           wallMs += wentMs;
-          const after = new HybridClock({ ...options, limitMs, after: lastVersionOf(limitMs) });
+          const after = new HybridClock({ ...options, limitMs, after: maxVersionAt(limitMs) });
           expect(after.stamp()).toBeUndefined();
           after.raiseLimit(after.nextLimitMs(500));
           expect(compareVersions(after.stamp() as Version, before.latest)).toBeGreaterThan(0);
@@ -202,7 +202,7 @@ test('a clock that crashes again and again does not run ahead of the wall clock'
       wallMs: () => NOON_MS,
       writer: WRITER,
       maxDriftMs: MAX_DRIFT_MS,
-      after: lastVersionOf(limitMs),
+      after: maxVersionAt(limitMs),
       limitMs,
     });
     limitMs = clock.nextLimitMs(MAX_DRIFT_MS);
@@ -244,15 +244,15 @@ describe('a version that was seen', () => {
 
 describe('the drift of a stamp', () => {
   test('ahead of the coordinator is admitted up to the bound', () => {
-    expect(admitsClientStamp(at(NOON_MS + MAX_DRIFT_MS), NOON_MS, MAX_DRIFT_MS)).toBe(true);
-    expect(admitsClientStamp(at(NOON_MS + MAX_DRIFT_MS + 1), NOON_MS, MAX_DRIFT_MS)).toBe(false);
+    expect(acceptsClientStamp(at(NOON_MS + MAX_DRIFT_MS), NOON_MS, MAX_DRIFT_MS)).toBe(true);
+    expect(acceptsClientStamp(at(NOON_MS + MAX_DRIFT_MS + 1), NOON_MS, MAX_DRIFT_MS)).toBe(false);
   });
 
   test('behind the coordinator is admitted for as long as a retry may take', () => {
     const oldestMs = NOON_MS - MAX_DRIFT_MS - MAX_RETRY_AGE_MS;
-    expect(admitsClientStamp(at(oldestMs), NOON_MS, MAX_DRIFT_MS)).toBe(true);
-    expect(admitsClientStamp(at(oldestMs - 1), NOON_MS, MAX_DRIFT_MS)).toBe(false);
-    expect(admitsClientStamp(at(0), NOON_MS, MAX_DRIFT_MS)).toBe(false);
+    expect(acceptsClientStamp(at(oldestMs), NOON_MS, MAX_DRIFT_MS)).toBe(true);
+    expect(acceptsClientStamp(at(oldestMs - 1), NOON_MS, MAX_DRIFT_MS)).toBe(false);
+    expect(acceptsClientStamp(at(0), NOON_MS, MAX_DRIFT_MS)).toBe(false);
     expect(MAX_TIMEOUT_MS).toBeLessThanOrEqual(MAX_RETRY_AGE_MS);
   });
 
@@ -263,16 +263,16 @@ describe('the drift of a stamp', () => {
     fc.assert(
       fc.property(skew, skew, drift, (coordinator, replica, clientDrift) => {
         const stamp = at(NOON_MS + coordinator + clientDrift);
-        fc.pre(admitsClientStamp(stamp, NOON_MS + coordinator, MAX_DRIFT_MS));
-        expect(admitsCoordinatorStamp(stamp, NOON_MS + replica, MAX_DRIFT_MS)).toBe(true);
+        fc.pre(acceptsClientStamp(stamp, NOON_MS + coordinator, MAX_DRIFT_MS));
+        expect(acceptsCoordinatorStamp(stamp, NOON_MS + replica, MAX_DRIFT_MS)).toBe(true);
       }),
       LAW,
     );
   });
 
   test('is bounded at a replica only for stamps that are ahead', () => {
-    expect(admitsCoordinatorStamp(at(0), NOON_MS, MAX_DRIFT_MS)).toBe(true);
-    expect(admitsCoordinatorStamp(at(NOON_MS + 1_500), NOON_MS, MAX_DRIFT_MS)).toBe(true);
-    expect(admitsCoordinatorStamp(at(NOON_MS + 1_501), NOON_MS, MAX_DRIFT_MS)).toBe(false);
+    expect(acceptsCoordinatorStamp(at(0), NOON_MS, MAX_DRIFT_MS)).toBe(true);
+    expect(acceptsCoordinatorStamp(at(NOON_MS + 1_500), NOON_MS, MAX_DRIFT_MS)).toBe(true);
+    expect(acceptsCoordinatorStamp(at(NOON_MS + 1_501), NOON_MS, MAX_DRIFT_MS)).toBe(false);
   });
 });

@@ -3,12 +3,12 @@ import { expect, test } from 'vitest';
 import {
   commitHorizon,
   compareHorizons,
-  outcomeOfSealed,
+  decideSealedHorizon,
   HORIZON_STATE_BYTES,
   isAtOrBelow,
   isHidden,
   isUndecided,
-  joinHorizons,
+  mergeHorizons,
   NO_HORIZON,
   NO_HORIZONS,
   promiseHorizon,
@@ -118,8 +118,12 @@ test('a step that is not allowed is refused, and a repeated step changes nothing
 });
 
 test('a sealed horizon is committed if any replica has committed it, and released if none has', () => {
-  expect(outcomeOfSealed(horizonAt(5), [NO_HORIZON, horizonAt(5), horizonAt(3)])).toBe('commit');
-  expect(outcomeOfSealed(horizonAt(5), [NO_HORIZON, horizonAt(4), horizonAt(3)])).toBe('release');
+  expect(decideSealedHorizon(horizonAt(5), [NO_HORIZON, horizonAt(5), horizonAt(3)])).toBe(
+    'commit',
+  );
+  expect(decideSealedHorizon(horizonAt(5), [NO_HORIZON, horizonAt(4), horizonAt(3)])).toBe(
+    'release',
+  );
 });
 
 test('horizons are read as they were written', () => {
@@ -137,9 +141,9 @@ test('horizons are read as they were written', () => {
 test('joined horizons do not depend on the order, and are a valid state', () => {
   fc.assert(
     fc.property(states, states, (a, b) => {
-      const joined = joinHorizons(a, b);
-      expect(joinHorizons(b, a)).toEqual(joined);
-      expect(joinHorizons(joined, a)).toEqual(joined);
+      const joined = mergeHorizons(a, b);
+      expect(mergeHorizons(b, a)).toEqual(joined);
+      expect(mergeHorizons(joined, a)).toEqual(joined);
       expect(compareHorizons(joined.promised, joined.sealed)).toBeGreaterThanOrEqual(0);
       expect(compareHorizons(joined.sealed, joined.committed)).toBeGreaterThanOrEqual(0);
     }),

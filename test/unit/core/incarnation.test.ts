@@ -3,21 +3,21 @@ import { expect, test } from 'vitest';
 import {
   compareIncarnations,
   INCARNATION_BYTES,
-  INCARNATION_CHANCE_BYTES,
-  incarnationAfter,
+  INCARNATION_NONCE_BYTES,
+  nextIncarnation,
 } from '../../../src/core/cluster/incarnation.js';
 
 const wallMs = fc.integer({ min: 0, max: 2 ** 47 });
 const chance = fc.uint8Array({
-  minLength: INCARNATION_CHANCE_BYTES,
-  maxLength: INCARNATION_CHANCE_BYTES,
+  minLength: INCARNATION_NONCE_BYTES,
+  maxLength: INCARNATION_NONCE_BYTES,
 });
 
 test('a new incarnation is later than the one before it, even if the clock went back', () => {
   fc.assert(
     fc.property(wallMs, chance, wallMs, chance, (firstMs, a, secondMs, b) => {
-      const first = incarnationAfter(undefined, firstMs, a);
-      const second = incarnationAfter(first, secondMs, b);
+      const first = nextIncarnation(undefined, firstMs, a);
+      const second = nextIncarnation(first, secondMs, b);
       expect(second).toHaveLength(INCARNATION_BYTES);
       expect(compareIncarnations(second, first)).toBeGreaterThan(0);
       expect(compareIncarnations(first, second)).toBeLessThan(0);

@@ -1,5 +1,9 @@
 import { expect, test } from 'vitest';
-import { ANSWERED, encodeDedupTable, MAX_REMEMBERED } from '../../../src/core/paxos/dedup-table.js';
+import {
+  RESULT_CODES,
+  encodeDedupTable,
+  MAX_DEDUP_ENTRIES,
+} from '../../../src/core/paxos/dedup-table.js';
 import { decide } from '../../../src/core/paxos/linear-decision.js';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { encodeRecord } from '../../../src/core/records/record.js';
@@ -11,9 +15,9 @@ const DEFECT = expect.objectContaining({ code: 'INTERNAL' }) as Error;
 const at = (wallMs: number): Version => ({ ...ZERO_VERSION, wallMs });
 
 test('a deduplication table refuses more requests than it has room for', () => {
-  const answered = Array.from({ length: MAX_REMEMBERED + 1 }, (_, i) => ({
+  const answered = Array.from({ length: MAX_DEDUP_ENTRIES + 1 }, (_, i) => ({
     id: at(i),
-    result: ANSWERED.applied,
+    result: RESULT_CODES.applied,
     version: at(i),
   }));
   expect(() => encodeDedupTable(ZERO_VERSION, answered)).toThrow(DEFECT);
@@ -22,7 +26,7 @@ test('a deduplication table refuses more requests than it has room for', () => {
 
 test('a round refuses a request whose id is not below its ballot', () => {
   const change = { kind: 'write', next: { value: Buffer.from('v') } } as const;
-  const prepared = { record: undefined, horizon: ZERO_VERSION, nowMs: 9, reachMs: 509 };
+  const prepared = { record: undefined, horizon: ZERO_VERSION, nowMs: 9, maxAcceptedWallMs: 509 };
   const request = { key: Buffer.from('k'), id: at(5), change };
   expect(() => decide(request, { ...prepared, ballot: at(5) })).toThrow(DEFECT);
   expect(decide(request, { ...prepared, ballot: at(6) }).kind).toBe('propose');

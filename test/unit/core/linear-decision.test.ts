@@ -1,14 +1,14 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { decodeExpectation, encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { ANSWERED, floorOf, MAX_REMEMBERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES, floorOf, MAX_DEDUP_ENTRIES } from '../../../src/core/paxos/dedup-table.js';
 import {
   decide,
   type LinearChange,
   type Expectation,
 } from '../../../src/core/paxos/linear-decision.js';
 import { MAX_RETRY_AGE_MS } from '../../../src/core/limits.js';
-import { lastOfLease, LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
+import { encodeLastLeasedBallot, LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
 import { isHidden } from '../../../src/core/records/horizon.js';
 import {
   decodeRecord,
@@ -40,7 +40,13 @@ class Register {
     this.nowMs = Math.max(this.nowMs, id.wallMs) + 1;
     const { record, nowMs } = this;
     const ballot = at(nowMs);
-    const prepared = { record, horizon: ZERO_VERSION, ballot, nowMs, reachMs: nowMs + 500 };
+    const prepared = {
+      record,
+      horizon: ZERO_VERSION,
+      ballot,
+      nowMs,
+      maxAcceptedWallMs: nowMs + 500,
+    };
     const decision = decide({ key: KEY, id, change }, prepared);
     if (decision.kind === 'forgotten') return { code: 'forgotten', version: undefined };
     this.record = decision.record;
@@ -79,21 +85,21 @@ describe('a round of a key', () => {
   test('puts, deletes and compares, and answers with the version that it found or wrote', () => {
     const register = new Register();
     expect(register.run(at(1), write('a', { kind: 'absent' }))).toEqual({
-      code: ANSWERED.applied,
+      code: RESULT_CODES.applied,
       version: at(1_001),
     });
     expect(register.run(at(2), write('b', { kind: 'absent' }))).toEqual({
-      code: ANSWERED.lost,
+      code: RESULT_CODES.lost,
       version: at(1_001),
     });
     expect(register.value).toBe('a');
     const found = { kind: 'version', version: register.changed } as const;
-    expect(register.run(at(3), write('b', found)).code).toBe(ANSWERED.applied);
-    expect(register.run(at(4), write('c', found)).code).toBe(ANSWERED.lost);
+    expect(register.run(at(3), write('b', found)).code).toBe(RESULT_CODES.applied);
+    expect(register.run(at(4), write('c', found)).code).toBe(RESULT_CODES.lost);
     const value = { kind: 'value', value: Buffer.from('b') } as const;
-    expect(register.run(at(5), write(undefined, value)).code).toBe(ANSWERED.applied);
+    expect(register.run(at(5), write(undefined, value)).code).toBe(RESULT_CODES.applied);
     expect(register.value).toBeUndefined();
-    expect(register.run(at(6), write('d', { kind: 'absent' })).code).toBe(ANSWERED.applied);
+    expect(register.run(at(6), write('d', { kind: 'absent' })).code).toBe(RESULT_CODES.applied);
   });
 
   test('that repeats the present value keeps the version that users see, and its record still wins', () => {
@@ -113,12 +119,12 @@ describe('a round of a key', () => {
       kind: 'write',
       next: { value: Buffer.from('a'), expiresAtMs: 1_500 },
     });
-    expect(register.run(at(2), write('b', { kind: 'absent' })).code).toBe(ANSWERED.lost);
+    expect(register.run(at(2), write('b', { kind: 'absent' })).code).toBe(RESULT_CODES.lost);
     expect(decodeRecord(register.record as Uint8Array)?.expiresAtMs).toBe(1_500);
     register.nowMs = 1_499;
     register.run(at(3), { kind: 'read' });
     expect(register.value).toBeUndefined();
-    expect(register.run(at(4), write('b', { kind: 'absent' })).code).toBe(ANSWERED.applied);
+    expect(register.run(at(4), write('b', { kind: 'absent' })).code).toBe(RESULT_CODES.applied);
   });
 
   test('leases an expiring record only if no horizon within the lease can drop it', () => {
@@ -130,7 +136,7 @@ describe('a round of a key', () => {
         const next = { value: Buffer.from('b'), expiresAtMs: register.nowMs + 1 + ttlMs };
         register.run(at(2), { kind: 'write', next });
         const record = register.record as Uint8Array;
-        expect(isLeased(record) && isHidden(record, lastOfLease(record))).toBe(false);
+        expect(isLeased(record) && isHidden(record, encodeLastLeasedBallot(record))).toBe(false);
         expect(isLeased(record)).toBe(ttlMs >= LEASE_MS);
       }),
       { seed: 1 },
@@ -140,11 +146,11 @@ describe('a round of a key', () => {
   test('never applies a request whose outcome was asked for before it arrived', () => {
     const register = new Register();
     register.run(at(1), write('a'));
-    expect(register.run(at(2), { kind: 'outcome' }).code).toBe(ANSWERED.never);
-    expect(register.run(at(2), write('b')).code).toBe(ANSWERED.never);
+    expect(register.run(at(2), { kind: 'outcome' }).code).toBe(RESULT_CODES.never);
+    expect(register.run(at(2), write('b')).code).toBe(RESULT_CODES.never);
     expect(register.value).toBe('a');
     expect(register.run(at(1), { kind: 'outcome' })).toEqual({
-      code: ANSWERED.applied,
+      code: RESULT_CODES.applied,
       version: at(1_001),
     });
   });
@@ -154,7 +160,7 @@ describe('a round of a key', () => {
     register.run(at(1), write('a'));
     register.plain('p');
     expect(register.run(at(1), write('a')).code).toBe('forgotten');
-    expect(register.run(at(register.nowMs, 1), write('b')).code).toBe(ANSWERED.applied);
+    expect(register.run(at(register.nowMs, 1), write('b')).code).toBe(RESULT_CODES.applied);
     expect(register.run(at(1), write('a')).code).toBe('forgotten');
     expect(register.run(at(1), { kind: 'outcome' }).code).toBe('forgotten');
     expect(register.run(at(1), write('a')).code).toBe('forgotten');
@@ -162,10 +168,10 @@ describe('a round of a key', () => {
 
   test('remembers a bounded number of requests, and none that are too old to be retried', () => {
     const register = new Register();
-    for (let i = 1; i <= 3 * MAX_REMEMBERED; i++) register.run(at(i), write(`v${i}`));
+    for (let i = 1; i <= 3 * MAX_DEDUP_ENTRIES; i++) register.run(at(i), write(`v${i}`));
     const dedupTable = decodeRecord(register.record as Uint8Array)?.dedupTable as Uint8Array;
-    expect(answeredIn(dedupTable)).toHaveLength(MAX_REMEMBERED);
-    expect(floorOf(dedupTable)).toEqual(at(2 * MAX_REMEMBERED));
+    expect(answeredIn(dedupTable)).toHaveLength(MAX_DEDUP_ENTRIES);
+    expect(floorOf(dedupTable)).toEqual(at(2 * MAX_DEDUP_ENTRIES));
     register.nowMs += 2 * MAX_RETRY_AGE_MS;
     register.run(at(register.nowMs), write('last'));
     const later = decodeRecord(register.record as Uint8Array)?.dedupTable as Uint8Array;
@@ -180,17 +186,19 @@ describe('a round of a key', () => {
     const { nowMs } = register;
     const prepare = (ballot: Version) => {
       const { record } = register;
-      return { record, horizon: ZERO_VERSION, ballot, nowMs, reachMs: nowMs };
+      return { record, horizon: ZERO_VERSION, ballot, nowMs, maxAcceptedWallMs: nowMs };
     };
     const above = decide({ key: KEY, id: at(nowMs), change: write('b') }, prepare(at(3_600_000)));
     if (above.kind === 'propose') register.record = above.record;
     const prepared = prepare(at(3_600_000, 1));
     const plain = { kind: 'plain', next: { value: Buffer.from('a') } } as const;
-    const lost = { result: { code: ANSWERED.lost, version: register.changed } };
+    const lost = { result: { code: RESULT_CODES.lost, version: register.changed } };
     expect(decide({ key: KEY, id, change: plain, isFresh: true }, prepared)).toMatchObject(lost);
     // A plain write that no round has found takes effect.
     const other = decide({ key: KEY, id: at(nowMs, 1), change: plain, isFresh: true }, prepared);
-    expect(other).toMatchObject({ result: { code: ANSWERED.applied, version: prepared.ballot } });
+    expect(other).toMatchObject({
+      result: { code: RESULT_CODES.applied, version: prepared.ballot },
+    });
   });
 
   test('does not place a plain write above a later one if clients may already have read it', () => {
@@ -201,16 +209,24 @@ describe('a round of a key', () => {
     const decideAt = (logical: number, value: string, mayBeStored: boolean) => {
       const ballot = at(3 * nowMs, logical);
       const { record } = register;
-      const prepared = { record, horizon: ZERO_VERSION, ballot, nowMs, reachMs: nowMs + 500 };
+      const prepared = {
+        record,
+        horizon: ZERO_VERSION,
+        ballot,
+        nowMs,
+        maxAcceptedWallMs: nowMs + 500,
+      };
       const change = { kind: 'plain', next: { value: Buffer.from(value) } } as const;
       const id = at(nowMs, logical);
       return decide({ key: KEY, id, change, isFresh: true, mayBeStored }, prepared);
     };
     const later = decideAt(5, 'later', true);
-    expect(later).toMatchObject({ result: { code: ANSWERED.applied } });
+    expect(later).toMatchObject({ result: { code: RESULT_CODES.applied } });
     if (later.kind === 'propose') register.record = later.record;
-    expect(decideAt(4, 'found', true)).toMatchObject({ result: { code: ANSWERED.lost } });
-    expect(decideAt(4, 'never found', false)).toMatchObject({ result: { code: ANSWERED.applied } });
+    expect(decideAt(4, 'found', true)).toMatchObject({ result: { code: RESULT_CODES.lost } });
+    expect(decideAt(4, 'never found', false)).toMatchObject({
+      result: { code: RESULT_CODES.applied },
+    });
   });
 
   test('does not call a second attempt of a plain write lost to a value of a wrong clock', () => {
@@ -220,7 +236,13 @@ describe('a round of a key', () => {
     register.plain('wrong');
     const { record } = register;
     const ballot = at(3 * nowMs, 0);
-    const prepared = { record, horizon: ZERO_VERSION, ballot, nowMs, reachMs: nowMs + 500 };
+    const prepared = {
+      record,
+      horizon: ZERO_VERSION,
+      ballot,
+      nowMs,
+      maxAcceptedWallMs: nowMs + 500,
+    };
     const change = { kind: 'plain', next: { value: Buffer.from('new') } } as const;
     const request = { key: KEY, id: at(nowMs, 0), change };
     expect(decide({ ...request, isFresh: false }, prepared).kind).toBe('forgotten');

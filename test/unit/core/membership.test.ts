@@ -1,11 +1,11 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
-  MAX_RUMOURS,
+  MAX_GOSSIP_UPDATES,
   Membership,
-  suspicionRoundsOf,
+  computeSuspicionRounds,
   type MemberStatus,
-  type Rumour,
+  type GossipUpdate,
 } from '../../../src/core/cluster/membership.js';
 
 const IDS = ['n1', 'n2', 'n3', 'n4'];
@@ -22,7 +22,7 @@ function membership(ids: readonly string[] = IDS): Membership {
 const STATUSES: readonly MemberStatus[] = ['alive', 'suspect', 'dead'];
 
 /** Each generation of a node has one address, because a node announces both together. */
-const rumours: fc.Arbitrary<Rumour> = fc
+const rumours: fc.Arbitrary<GossipUpdate> = fc
   .record({
     nodeId: fc.constantFrom(...IDS),
     generation: fc.nat(5),
@@ -30,11 +30,11 @@ const rumours: fc.Arbitrary<Rumour> = fc
   })
   .map((rumour) => ({ ...rumour, address: `${rumour.nodeId}:${rumour.generation}` }));
 
-const isHeardOf = ({ generation }: Rumour): boolean => generation > 0;
+const isHeardOf = ({ generation }: GossipUpdate): boolean => generation > 0;
 const isThird = (id: string): boolean => id === 'n3';
 
-function take(members: Membership, list: readonly Rumour[]): Membership {
-  for (const rumour of list) members.take(rumour, 0);
+function take(members: Membership, list: readonly GossipUpdate[]): Membership {
+  for (const rumour of list) members.apply(rumour, 0);
   return members;
 }
 
@@ -71,7 +71,7 @@ test('a node refutes every untrue rumour about itself with a higher generation, 
         const members = membership();
         const address = here ? 'n1:1' : 'n1:2';
         const untrue = generation > 100 || (generation === 100 && (status !== 'alive' || !here));
-        const fate = members.take({ nodeId: 'n1', address, generation, status }, 0);
+        const fate = members.apply({ nodeId: 'n1', address, generation, status }, 0);
         expect(fate).toBe(untrue ? 'refuted' : 'old');
         expect(members.self).toEqual({
           nodeId: 'n1',
@@ -87,27 +87,27 @@ test('a node refutes every untrue rumour about itself with a higher generation, 
 
 test('a refutation wins over suspicion and death, and is passed on', () => {
   const members = membership();
-  members.take({ nodeId: 'n2', address: 'n2:1', generation: 7, status: 'alive' }, 0);
+  members.apply({ nodeId: 'n2', address: 'n2:1', generation: 7, status: 'alive' }, 0);
   expect(members.suspect('n2', 1)).toBe(true);
   expect(members.suspect('n2', 1)).toBe(false);
-  members.take({ nodeId: 'n2', address: 'n2:1', generation: 7, status: 'dead' }, 2);
-  expect(members.of('n2')?.status).toBe('dead');
-  members.take({ nodeId: 'n2', address: 'n2:9', generation: 8, status: 'alive' }, 3);
-  expect(members.of('n2')).toMatchObject({ status: 'alive', address: 'n2:9' });
+  members.apply({ nodeId: 'n2', address: 'n2:1', generation: 7, status: 'dead' }, 2);
+  expect(members.get('n2')?.status).toBe('dead');
+  members.apply({ nodeId: 'n2', address: 'n2:9', generation: 8, status: 'alive' }, 3);
+  expect(members.get('n2')).toMatchObject({ status: 'alive', address: 'n2:9' });
   expect(members.suspects).toEqual([]);
-  expect(members.news('n3')).toContainEqual(members.of('n2'));
+  expect(members.selectUpdates('n3')).toContainEqual(members.get('n2'));
 });
 
 test('a suspect is declared dead after its rounds, which start again after a sleep and do not count while it answers', () => {
   const members = membership();
-  const rounds = suspicionRoundsOf(IDS.length);
+  const rounds = computeSuspicionRounds(IDS.length);
   members.suspect('n2', 0);
   members.suspect('n3', 0);
-  for (let i = 0; i < rounds; i++) expect(members.passRound(isThird, i)).toEqual([]);
+  for (let i = 0; i < rounds; i++) expect(members.endRound(isThird, i)).toEqual([]);
   members.restartSuspicions();
-  for (let i = 0; i < rounds; i++) expect(members.passRound(isThird, i)).toEqual([]);
-  expect(members.passRound(isThird, 99)).toEqual(['n2']);
-  expect([members.of('n2')?.status, members.sinceMs('n2')]).toEqual(['dead', 99]);
+  for (let i = 0; i < rounds; i++) expect(members.endRound(isThird, i)).toEqual([]);
+  expect(members.endRound(isThird, 99)).toEqual(['n2']);
+  expect([members.get('n2')?.status, members.sinceMs('n2')]).toEqual(['dead', 99]);
   expect(members.suspects).toEqual(['n3']);
 });
 
@@ -115,32 +115,37 @@ test('a message is bounded, names no member twice, starts with the sender, and t
   const ids = Array.from({ length: 50 }, (_, i) => `n${i + 1}`);
   const members = membership(ids);
   for (const id of ids.slice(1)) {
-    members.take({ nodeId: id, address: `${id}:1`, generation: 3, status: 'suspect' }, 0);
+    members.apply({ nodeId: id, address: `${id}:1`, generation: 3, status: 'suspect' }, 0);
   }
   for (const to of ids.slice(1)) {
-    const news = members.news(to);
-    expect(news.length).toBeLessThanOrEqual(MAX_RUMOURS);
+    const news = members.selectUpdates(to);
+    expect(news.length).toBeLessThanOrEqual(MAX_GOSSIP_UPDATES);
     expect(new Set(news.map(({ nodeId }) => nodeId)).size).toBe(news.length);
     expect(news[0]).toEqual(members.self);
-    expect(news[1]).toEqual(members.of(to));
+    expect(news[1]).toEqual(members.get(to));
   }
 });
 
 test('new rumours are passed on a bounded number of times, and all members are named in turn for ever', () => {
   const members = membership();
-  members.take({ nodeId: 'n2', address: 'n2:1', generation: 3, status: 'alive' }, 0);
-  for (let i = 0; i < 100; i++) members.news('n3');
-  const told = [members.news('n3'), members.news('n3'), members.news('n3'), members.news('n3')];
+  members.apply({ nodeId: 'n2', address: 'n2:1', generation: 3, status: 'alive' }, 0);
+  for (let i = 0; i < 100; i++) members.selectUpdates('n3');
+  const told = [
+    members.selectUpdates('n3'),
+    members.selectUpdates('n3'),
+    members.selectUpdates('n3'),
+    members.selectUpdates('n3'),
+  ];
   for (const news of told) expect(news.length).toBeLessThanOrEqual(2);
   expect(new Set(told.flat().map(({ nodeId }) => nodeId))).toEqual(new Set(IDS));
 });
 
 test('a receiver learns that a higher generation of it is known, so that it notices a start with a clock that went back', () => {
   const members = membership();
-  members.take({ nodeId: 'n2', address: 'n2:1', generation: 9, status: 'alive' }, 0);
-  for (let i = 0; i < 100; i++) members.news('n3');
-  const itself: Rumour = { nodeId: 'n2', address: 'n2:1', generation: 5, status: 'alive' };
-  expect(members.news('n2', itself)[1]).toEqual(members.of('n2'));
+  members.apply({ nodeId: 'n2', address: 'n2:1', generation: 9, status: 'alive' }, 0);
+  for (let i = 0; i < 100; i++) members.selectUpdates('n3');
+  const itself: GossipUpdate = { nodeId: 'n2', address: 'n2:1', generation: 5, status: 'alive' };
+  expect(members.selectUpdates('n2', itself)[1]).toEqual(members.get('n2'));
 });
 
 test.for([
@@ -152,7 +157,7 @@ test.for([
   (rumour) => {
     const members = membership();
     const before = members.all;
-    expect(members.take(rumour, 0)).toBe('stranger');
+    expect(members.apply(rumour, 0)).toBe('stranger');
     expect(members.all).toEqual(before);
   },
 );

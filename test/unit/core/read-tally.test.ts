@@ -80,7 +80,7 @@ function run({ held, needed, minVersion, failures, turns, hedgeAt }: Case): Ran 
   }
   for (;;) {
     if (answers === hedgeAt) {
-      tally.overdue((waiting[0] as (typeof waiting)[number]).slot);
+      tally.onOverdue((waiting[0] as (typeof waiting)[number]).slot);
       let step = tally.next();
       while (take(step)) step = tally.next();
       if (step.kind === 'answer')
@@ -94,19 +94,19 @@ function run({ held, needed, minVersion, failures, turns, hedgeAt }: Case): Ran 
     failed ||= fails;
     const onDisk = disks[slot] as number;
     if (what === 'repair') {
-      if (fails) tally.refused(slot);
+      if (fails) tally.onRepairRefused(slot);
       else {
         const given = tally.record as Uint8Array;
         if (onDisk === 0 || compareRecords(given, recordOf(onDisk)) > 0) {
           disks[slot] = [1, 2, 3, 4, 5].find((v) => compareRecords(recordOf(v), given) === 0) ?? 0;
         }
-        tally.stored(slot);
+        tally.onRepairStored(slot);
       }
-    } else if (fails) tally.lost(slot);
-    else if (onDisk === 0) tally.absent(slot, undefined);
+    } else if (fails) tally.onFailed(slot);
+    else if (onDisk === 0) tally.onAbsent(slot, undefined);
     else {
       const record = recordOf(onDisk);
-      tally.found(slot, headerOf(record), what === 'record' ? record : undefined, undefined);
+      tally.onFound(slot, headerOf(record), what === 'record' ? record : undefined, undefined);
     }
     for (;;) {
       const step = tally.next();
@@ -186,18 +186,18 @@ test('a read fails only if a replica failed, and is stale only if all replicas a
 test('an absent key satisfies a minVersion of zero', () => {
   const tally = new ReadTally(1, [0], encodeVersion(ZERO_VERSION));
   tally.start();
-  tally.absent(0, undefined);
+  tally.onAbsent(0, undefined);
   expect(tally.next().kind).toBe('answer');
 });
 
 test('another replica is asked for the whole record only if the first one can no longer send it', () => {
   const tally = new ReadTally(2, [0, 1, 2], NONE);
   tally.start();
-  tally.lost(1);
+  tally.onFailed(1);
   expect(tally.next()).toEqual({ kind: 'ask', slot: 2, part: 'header' });
   const other = new ReadTally(2, [0, 1, 2], NONE);
   other.start();
-  other.lost(0);
+  other.onFailed(0);
   expect(other.next()).toEqual({ kind: 'ask', slot: 2, part: 'record' });
 });
 
@@ -206,8 +206,8 @@ describe('a read that may not repair replicas', () => {
 
   test('treats a tombstone below the horizon as absence, but not a record that expired before it', () => {
     const deleted = agreeing();
-    deleted.absent(0, horizon);
-    deleted.found(1, headerOf(recordOf(3)), undefined, undefined);
+    deleted.onAbsent(0, horizon);
+    deleted.onFound(1, headerOf(recordOf(3)), undefined, undefined);
     expect(deleted.next().kind).toBe('answer');
     const expired = encodeRecord(KEY, {
       version: { ...ZERO_VERSION, wallMs: 4 },
@@ -216,20 +216,20 @@ describe('a read that may not repair replicas', () => {
       expiresAtMs: 8,
     });
     const tally = agreeing();
-    tally.absent(0, horizon);
-    tally.found(1, headerOf(expired), undefined, undefined);
+    tally.onAbsent(0, horizon);
+    tally.onFound(1, headerOf(expired), undefined, undefined);
     expect(tally.next()).toMatchObject({ kind: 'ask', slot: 2 });
-    tally.found(2, headerOf(expired), undefined, undefined);
+    tally.onFound(2, headerOf(expired), undefined, undefined);
     expect(tally.next().kind).toBe('differ');
   });
 
   test('does not answer with a record if its only holder has forgotten writes since', () => {
     const tally = agreeing();
-    tally.found(0, headerOf(recordOf(2)), recordOf(2), undefined);
+    tally.onFound(0, headerOf(recordOf(2)), recordOf(2), undefined);
     tally.discard(0);
-    tally.found(1, headerOf(recordOf(1)), undefined, undefined);
+    tally.onFound(1, headerOf(recordOf(1)), undefined, undefined);
     expect(tally.next()).toMatchObject({ kind: 'ask', slot: 2 });
-    tally.found(2, headerOf(recordOf(1)), undefined, undefined);
+    tally.onFound(2, headerOf(recordOf(1)), undefined, undefined);
     expect(tally.next().kind).toBe('differ');
   });
 });

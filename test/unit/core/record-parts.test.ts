@@ -15,9 +15,9 @@ import {
   writeHorizons,
 } from '../../../src/core/records/horizon.js';
 import {
-  changedOf,
+  changedVersionOf,
   compareRecords,
-  countsAs,
+  countsAsStored,
   decodeRecord,
   encodeRecord,
   formatDigest,
@@ -25,7 +25,7 @@ import {
   haveSameHeader,
   headerOf,
   headOf,
-  isBareTombstone,
+  isDroppableTombstone,
   isHead,
   isIntact,
   isPlainRecord,
@@ -89,7 +89,7 @@ describe('a record', () => {
     [{ expiresAtMs: 99, changed: at(5) }, 47, 5],
   ])('with %j has a head of %i bytes', (fields, length, changedMs) => {
     const head = headOf(recordOf({ ...fields, value: intent }));
-    expect([head.length, changedOf(head)]).toEqual([length, at(changedMs)]);
+    expect([head.length, changedVersionOf(head)]).toEqual([length, at(changedMs)]);
     expect([isHead(head), isHead(head.subarray(0, -1))]).toEqual([true, false]);
   });
 
@@ -102,7 +102,7 @@ describe('a record', () => {
     [{ leased: true }, [false, false, false]],
   ])('tells by its header whether it is plain, has an intent, may go (%#)', (fields, facts) => {
     const header = headerOf(recordOf(fields));
-    expect([isPlainRecord(header), hasIntent(header), isBareTombstone(header)]).toEqual(facts);
+    expect([isPlainRecord(header), hasIntent(header), isDroppableTombstone(header)]).toEqual(facts);
   });
 
   test('has the same header as its header, and as nothing shorter or different', () => {
@@ -131,7 +131,7 @@ describe('a record', () => {
     ['an older write if it is a proposal', { version: at(11), dedupTable }, {}, false],
     ['an older write if it covers an intent', { version: at(11), intent }, {}, false],
   ])('that a replica keeps counts as %s: %j', (_, held, sent, counts) => {
-    expect(countsAs(recordOf(held), recordOf(sent))).toBe(counts);
+    expect(countsAsStored(recordOf(held), recordOf(sent))).toBe(counts);
   });
 });
 
@@ -211,7 +211,7 @@ describe('a clock', () => {
 
   test('that starts over has a new writer, and stamps only once it has a limit again', () => {
     const clock = new HybridClock({ ...options, after: at(900) });
-    clock.startOver(at(100), { hi: 3, lo: 4 });
+    clock.restartAt(at(100), { hi: 3, lo: 4 });
     expect([clock.stamp(), clock.limitMs]).toEqual([undefined, 0]);
     for (const limitMs of [100, 99]) clock.raiseLimit(limitMs);
     expect(clock.stamp()).toEqual({ wallMs: 100, logical: 1, writerHi: 3, writerLo: 4 });

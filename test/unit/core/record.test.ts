@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
-import { encodeDedupTable, MAX_REMEMBERED } from '../../../src/core/paxos/dedup-table.js';
+import { encodeDedupTable, MAX_DEDUP_ENTRIES } from '../../../src/core/paxos/dedup-table.js';
 import {
   compareRecords,
   decodeRecord,
@@ -83,7 +83,7 @@ describe('a record', () => {
 
   test('has room for a full deduplication table', () => {
     const request = { id: ZERO_VERSION, result: 1, version: ZERO_VERSION };
-    const answered = Array.from({ length: MAX_REMEMBERED }, () => request);
+    const answered = Array.from({ length: MAX_DEDUP_ENTRIES }, () => request);
     const dedupTable = encodeDedupTable(ZERO_VERSION, answered);
     const value = Buffer.from('v');
     const record = encodeRecord(KEY, {

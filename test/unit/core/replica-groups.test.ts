@@ -4,8 +4,8 @@ import { hasPartition } from '../../../src/core/cluster/partition-set.js';
 import { createPlacement, PARTITIONS } from '../../../src/core/cluster/placement.js';
 import {
   recordersNeeded,
-  rebuilds,
-  replicaGroups,
+  canRebuildFrom,
+  buildReplicaGroups,
   witnessesNeeded,
   type ReplicaGroup,
 } from '../../../src/core/cluster/replica-groups.js';
@@ -49,7 +49,7 @@ describe('the groups of a node', () => {
     fc.assert(
       fc.property(clusters, ({ members, replication }) => {
         const placement = createPlacement(members, replication);
-        const groups = replicaGroups(placement, 'n0');
+        const groups = buildReplicaGroups(placement, 'n0');
         for (let partition = 0; partition < PARTITIONS; partition++) {
           const ids = placement.preference[partition]?.map((at) => placement.members[at]?.id) ?? [];
           const covering = groups.filter(({ partitions }) => hasPartition(partitions, partition));
@@ -67,7 +67,7 @@ describe('the groups of a node', () => {
     fc.assert(
       fc.property(clusters, ({ members, replication }) => {
         const placement = createPlacement(members, replication);
-        for (const group of replicaGroups(placement, 'n0')) checkQuorums(group);
+        for (const group of buildReplicaGroups(placement, 'n0')) checkQuorums(group);
       }),
       SEEDED,
     );
@@ -89,7 +89,7 @@ function checkQuorums(group: ReplicaGroup): void {
   const zoneMajority = ((zoneOthers.length + 1) >> 1) + 1;
   for (let count = 0; count <= others.length; count++) {
     for (const sources of choices(others, count)) {
-      if (!rebuilds(group, sources)) continue;
+      if (!canRebuildFrom(group, sources)) continue;
       expect(
         choices(others, majority - 1).every((rest) => rest.size === 0 || share(rest, sources)),
       ).toBe(true);
@@ -100,5 +100,5 @@ function checkQuorums(group: ReplicaGroup): void {
       ).toBe(true);
     }
   }
-  expect(rebuilds(group, new Set(others))).toBe(true);
+  expect(canRebuildFrom(group, new Set(others))).toBe(true);
 }

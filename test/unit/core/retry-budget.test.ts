@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { RetryBudget } from '../../../src/core/load/retry-budget.js';
-import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_SHARE } from '../../../src/core/load/tuning.js';
+import { RETRIES_PER_SECOND, RETRY_BURST, RETRY_RATIO } from '../../../src/core/load/tuning.js';
 
 function withdrawAll(budget: RetryBudget, nowMs: number): number {
   let taken = 0;
@@ -19,6 +19,6 @@ test('once it is used up, it allows a share of the attempts, and a few retries a
   const budget = new RetryBudget();
   withdrawAll(budget, 0);
   for (let i = 0; i < 1_001; i++) budget.deposit();
-  expect(withdrawAll(budget, 0)).toBe(1_000 * RETRY_SHARE);
+  expect(withdrawAll(budget, 0)).toBe(1_000 * RETRY_RATIO);
   expect(withdrawAll(budget, 1_000)).toBe(RETRIES_PER_SECOND);
 });

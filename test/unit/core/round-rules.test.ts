@@ -1,17 +1,17 @@
 import { describe, expect, test } from 'vitest';
 import { MAX_RETRY_AGE_MS } from '../../../src/core/limits.js';
-import { decodeCount, sumIn, withoutSum, withSum } from '../../../src/core/paxos/addition.js';
+import { decodeCount, unpackSum, withoutSum, withSum } from '../../../src/core/paxos/addition.js';
 import {
-  lastOfLease,
+  encodeLastLeasedBallot,
   LEASE_MS,
   leaseRefuses,
   leaseRefusesBallot,
 } from '../../../src/core/paxos/ballot-lease.js';
 import {
-  ANSWERED,
+  RESULT_CODES,
   encodeDedupTable,
-  NOT_KNOWN,
-  SERIAL,
+  UNKNOWN_RESULT,
+  SERIAL_FLAG,
 } from '../../../src/core/paxos/dedup-table.js';
 import { decodeExpectation } from '../../../src/core/paxos/expectation.js';
 import {
@@ -19,9 +19,9 @@ import {
   type LinearChange,
   type Expectation,
   type LinearRequest,
-  type Prepared,
+  type PreparedState,
 } from '../../../src/core/paxos/linear-decision.js';
-import { isLockValue, ttlOfLock } from '../../../src/core/paxos/lock-value.js';
+import { isLockValue, parseLockTtl } from '../../../src/core/paxos/lock-value.js';
 import { formatRequestId, parseRequestId } from '../../../src/core/paxos/request-id.js';
 import { decodeRecord, encodeRecord, type RecordFields } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
@@ -30,7 +30,7 @@ import { answeredIn } from './answered-in.js';
 // Times are in milliseconds from now, which is the start of a lease.
 const NOW_MS = 10_000 * LEASE_MS;
 const KEY = Buffer.from('k');
-const { applied, added, lost, never } = ANSWERED;
+const { applied, added, lost, never } = RESULT_CODES;
 
 function at(ms: number, writerLo = 1, writerHi = 0): Version {
   return { wallMs: NOW_MS + ms, logical: 0, writerHi, writerLo };
@@ -60,9 +60,9 @@ function decided(
   change: LinearChange,
   record?: Uint8Array,
   request: Partial<LinearRequest> = {},
-  prepared: Partial<Prepared> = {},
+  prepared: Partial<PreparedState> = {},
 ) {
-  const now = { nowMs: NOW_MS, reachMs: NOW_MS + 500 };
+  const now = { nowMs: NOW_MS, maxAcceptedWallMs: NOW_MS + 500 };
   const decision = decide(
     { key: KEY, id: ID, change, ...request },
     { record, horizon: ZERO_VERSION, ballot: BALLOT, ...now, ...prepared },
@@ -91,7 +91,7 @@ describe('a write', () => {
     expect(decided(WRITE, plain(at(-20)), { isSerial: true })).toMatchObject({
       listed: [
         { id: at(-20), result: applied, version: at(-20) },
-        { id: ID, result: applied | SERIAL },
+        { id: ID, result: applied | SERIAL_FLAG },
       ],
     });
   });
@@ -104,7 +104,7 @@ describe('a write', () => {
   });
 
   test.each([
-    ['listed without an answer', listing(ID, NOT_KNOWN, at(-5)), ZERO_VERSION],
+    ['listed without an answer', listing(ID, UNKNOWN_RESULT, at(-5)), ZERO_VERSION],
     ['at the horizon', undefined, ID],
   ])('that is %s is forgotten', (_, record, horizon) => {
     expect(decided(WRITE, record, {}, { horizon })).toEqual({ kind: 'forgotten', floor: horizon });
@@ -146,7 +146,7 @@ describe('a write below a floor that is ahead', () => {
   ])('is let in only if it cannot apply twice: %s', (_, request, listed, isLetIn) => {
     const record = plain(at(-1), { dedupTable: encodeDedupTable(floor, listed) });
     expect(decided(WRITE, record, { isFresh: true, ...request })).toMatchObject(
-      isLetIn ? { code: applied, floorAhead: floor } : { kind: 'forgotten', floor },
+      isLetIn ? { code: applied, futureFloor: floor } : { kind: 'forgotten', floor },
     );
   });
 });
@@ -167,7 +167,7 @@ describe('a plain write in a round', () => {
     ['finds one of a wrong clock', proposal(ahead), applied, BALLOT, 'new'],
     ['was applied', listing(ID, applied, at(-5)), applied, at(-5), 'old'],
     ['was replaced', listing(ID, applied, at(-5), at(-3)), lost, at(-3), 'old'],
-    ['was forgotten', listing(ID, NOT_KNOWN, at(-20)), lost, at(-20), 'old'],
+    ['was forgotten', listing(ID, UNKNOWN_RESULT, at(-20)), lost, at(-20), 'old'],
     ['was asked about', listing(ID, never, at(-5), at(-20)), never, at(-5), 'old'],
     ['was followed by another change', forgetting([at(-2)]), lost, ahead, 'old'],
   ])('that %s', (_, record, code, version, value) => {
@@ -186,7 +186,7 @@ test.each([
   ['an addition', listing(ID, added, withSum(at(-5), 3)), applied, at(-5, 0), [added]],
   ['a write', listing(ID, lost, at(-5)), lost, at(-5), [lost]],
   ['a new request', undefined, never, undefined, [never]],
-  ['a forgotten one', plain(at(-5)), NOT_KNOWN, undefined, [NOT_KNOWN, applied]],
+  ['a forgotten one', plain(at(-5)), UNKNOWN_RESULT, undefined, [UNKNOWN_RESULT, applied]],
 ])('the outcome of %s is told, and stays listed', (_, record, code, version, results) => {
   const listed = results.map((result) => ({ result }));
   expect(decided({ kind: 'outcome' }, record)).toMatchObject({ code, version, listed });
@@ -211,7 +211,7 @@ describe('an addition', () => {
     'stores the sum %i in place of a writer id',
     (sum) => {
       const version = withSum(BALLOT, sum);
-      expect([sumIn(version), withoutSum(version)]).toEqual([sum, at(0, 0)]);
+      expect([unpackSum(version), withoutSum(version)]).toEqual([sum, at(0, 0)]);
     },
   );
 
@@ -228,7 +228,7 @@ const expiring = (ms: number): LinearChange => ({
 describe('a lease', () => {
   const own = proposal(at(-20, 7));
 
-  test.each<[string, LinearChange, Uint8Array | undefined, Partial<Prepared>, boolean]>([
+  test.each<[string, LinearChange, Uint8Array | undefined, Partial<PreparedState>, boolean]>([
     ['after a round of the same writer', WRITE, own, {}, true],
     ['for a new key', WRITE, undefined, {}, false],
     ['after a plain write', WRITE, plain(at(-20, 7)), {}, false],
@@ -260,7 +260,7 @@ describe('a lease', () => {
   test('refuses plain writes of its own writer too', () => {
     expect(leaseRefuses(held, plain(at(3, 7)))).toBe(true);
     const last = { ...at(LEASE_MS - 1, 0xffff_ffff, 0xffff_ffff), logical: 0xffff };
-    expect(lastOfLease(held)).toEqual(encodeVersion(last));
+    expect(encodeLastLeasedBallot(held)).toEqual(encodeVersion(last));
   });
 });
 
@@ -271,7 +271,11 @@ test.each([
   ['{"owner":"a1","ttlMs":1500}', false, 0],
 ])('%s is a lock: %s, with a time to live of %i', (text, isLock, ttlMs) => {
   const value = Buffer.from(text);
-  expect([isLockValue(value), ttlOfLock(value), ttlOfLock(undefined)]).toEqual([isLock, ttlMs, 0]);
+  expect([isLockValue(value), parseLockTtl(value), parseLockTtl(undefined)]).toEqual([
+    isLock,
+    ttlMs,
+    0,
+  ]);
 });
 
 test.each([[[1, 0]], [[3, 0]], [[4]], [[4, ...encodeVersion(ID)]]])(

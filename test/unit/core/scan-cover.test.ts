@@ -6,7 +6,7 @@ import {
   coverPartitions,
   type CoverPart,
   type ScanCover,
-  type Uncovered,
+  type UncoveredPartition,
 } from '../../../src/core/scans/scan-cover.js';
 import { countSlots } from '../../../src/core/quorums/slots.js';
 
@@ -29,7 +29,7 @@ const settings: fc.Arbitrary<Setting> = fc.integer({ min: 1, max: 9 }).chain((no
 );
 
 function coverOf(setting: Setting): {
-  readonly cover: ScanCover | Uncovered;
+  readonly cover: ScanCover | UncoveredPartition;
   readonly reachable: readonly (readonly number[])[];
 } {
   const members = Array.from({ length: setting.nodes }, (_, i) => ({
@@ -61,7 +61,7 @@ test('a cover holds every partition exactly as often as the level asks, on nodes
           hasPartition((cover.parts[place] as CoverPart).partitions, partition),
         );
         const providers = places.filter((place) =>
-          hasPartition((cover.parts[place] as CoverPart).whole, partition),
+          hasPartition((cover.parts[place] as CoverPart).fullRecordPartitions, partition),
         );
         const assigned = cover.assigned[partition] as readonly number[];
         const isRight =
@@ -111,7 +111,7 @@ test('if every node holds everything, a majority is asked and the coordinator it
   const { cover } = coverOf({ nodes: 3, replicas: 3, needed: 2, down: [], self: 1 });
   if (cover.kind === 'uncovered') throw new Error('uncovered');
   expect(cover.parts.map(({ member }) => member)).toEqual([1, 0]);
-  expect(cover.parts[0]?.whole).toEqual(cover.parts[0]?.partitions);
+  expect(cover.parts[0]?.fullRecordPartitions).toEqual(cover.parts[0]?.partitions);
   expect(cover.isMirrored).toBe(true);
 });
 

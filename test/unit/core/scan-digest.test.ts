@@ -2,7 +2,7 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import { PARTITIONS } from '../../../src/core/cluster/placement.js';
 import { encodeRecord, headOf } from '../../../src/core/records/record.js';
-import { areDigestsOf, digestOfRecords } from '../../../src/core/scans/scan-digest.js';
+import { matchesDigests, computePageDigest } from '../../../src/core/scans/scan-digest.js';
 import { mergePages, type MergePage } from '../../../src/core/scans/scan-merge.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 
@@ -51,7 +51,7 @@ test('digests match a page exactly when merging all the pages would give that sa
         const digests = pages.map(({ entries, ...rest }) => ({
           ...rest,
           entries: [],
-          digest: digestOfRecords(entries),
+          digest: computePageDigest(entries),
         }));
         const assigned = Array.from({ length: PARTITIONS }, () =>
           [0, 1, 2].slice(0, 1 + others.length),
@@ -61,15 +61,15 @@ test('digests match a page exactly when merging all the pages would give that sa
           merged.keys.every(({ agreed }) => agreed) &&
           pages.every(({ scannedTo }) => scannedTo === page.scannedTo) &&
           page.corrupt.length === 0;
-        expect(areDigestsOf(page, digests)).toBe(isAgreed);
+        expect(matchesDigests(page, digests)).toBe(isAgreed);
         // The digest of heads is the same, although they have no values.
-        expect(heads.map(({ entries }) => digestOfRecords(entries))).toEqual(
+        expect(heads.map(({ entries }) => computePageDigest(entries))).toEqual(
           digests.map(({ digest }) => digest),
         );
         if (!isAgreed) return;
         agreements++;
         expect(merged.scannedTo).toBe(page.scannedTo);
-        expect(merged.keys.every(({ whole }) => whole === wholeRecords)).toBe(true);
+        expect(merged.keys.every(({ isFullRecord }) => isFullRecord === wholeRecords)).toBe(true);
         expect(merged.keys.map(({ key, newest }) => ({ key, record: newest }))).toEqual(
           page.entries,
         );
@@ -82,5 +82,5 @@ test('digests match a page exactly when merging all the pages would give that sa
 
 test('a page without a digest matches no other page', () => {
   const page = pageOf({ held: [1, 1, 1, 1], looked: 4 });
-  expect(areDigestsOf(page, [page])).toBe(false);
+  expect(matchesDigests(page, [page])).toBe(false);
 });

@@ -102,19 +102,19 @@ test('a merge agrees with a simple reference, key by key, as far as all nodes ha
           },
         ];
       });
-      const told = merged.keys.map(({ key, newest, whole, agreed, corrupt }) => ({
+      const told = merged.keys.map(({ key, newest, isFullRecord, agreed, corrupt }) => ({
         key: Buffer.from(key).toString(),
         newest:
           newest === undefined
             ? undefined
             : [1, 2, 3, 4].find((v) => compareRecords(recordOf(key, v), newest) === 0),
-        whole,
+        whole: isFullRecord,
         agreed,
         corrupt,
       }));
       expect(told).toEqual(expected);
-      for (const { key, newest, whole } of merged.keys) {
-        if (whole && newest !== undefined) {
+      for (const { key, newest, isFullRecord } of merged.keys) {
+        if (isFullRecord && newest !== undefined) {
           expect([1, 2, 3, 4].some((v) => compareKeys(recordOf(key, v), newest) === 0)).toBe(true);
         }
       }

@@ -22,7 +22,7 @@ function begin(minVersion: Uint8Array = NO_HORIZON, needsAgreement = false): Rea
 }
 
 function whole(tally: ReadTally, slot: number, record: Uint8Array, horizon?: Uint8Array): void {
-  tally.found(slot, headerOf(record), record, horizon);
+  tally.onFound(slot, headerOf(record), record, horizon);
 }
 
 /** The steps until it has to wait or ends, such as `repair 1, wait`. */
@@ -37,7 +37,7 @@ describe('a read of three replicas that needs two', () => {
   function fetching(horizon?: Uint8Array): ReadTally {
     const tally = begin();
     whole(tally, 0, OLD);
-    tally.found(1, headerOf(NEW), undefined, horizon);
+    tally.onFound(1, headerOf(NEW), undefined, horizon);
     expect(steps(tally)).toBe('record 1, wait');
     return tally;
   }
@@ -46,7 +46,7 @@ describe('a read of three replicas that needs two', () => {
   function repairing(): ReadTally {
     const tally = begin();
     whole(tally, 0, NEW);
-    tally.absent(1, undefined);
+    tally.onAbsent(1, undefined);
     expect(steps(tally)).toBe('repair 1, wait');
     return tally;
   }
@@ -71,72 +71,75 @@ describe('a read of three replicas that needs two', () => {
     expect([tally.record, tally.recordHorizon]).toEqual([OLD, at(30)]);
   });
 
-  test.each(['lost', 'overdue'] as const)('does without a holder that is %s', (event) => {
+  test.each(['onFailed', 'onOverdue'] as const)('does without a holder after %s', (event) => {
     const tally = fetching(at(15));
     expect([tally.expected, tally.isRepairing]).toEqual([0b010, false]);
     tally[event](1);
     // The horizon of that replica would hide OLD.
-    expect([tally.newest, tally.answered]).toEqual([OLD, 1]);
+    expect([tally.newest, tally.responseCount]).toEqual([OLD, 1]);
     expect([steps(tally), tally.expected]).toEqual(['header 2, wait', 0b100]);
   });
 
-  test.each(['lost', 'overdue'] as const)('goes on fetching if another one is %s', (event) => {
-    const tally = fetching();
-    tally[event](2);
-    expect([steps(tally), tally.expected]).toEqual(['wait', 0b010]);
-  });
+  test.each(['onFailed', 'onOverdue'] as const)(
+    'goes on fetching after %s for another one',
+    (event) => {
+      const tally = fetching();
+      tally[event](2);
+      expect([steps(tally), tally.expected]).toEqual(['wait', 0b010]);
+    },
+  );
 
   test('counts on an overdue replica again once it has answered', () => {
     const tally = fetching();
-    tally.overdue(1);
+    tally.onOverdue(1);
     whole(tally, 1, NEW);
-    tally.overdue(0);
+    tally.onOverdue(0);
     whole(tally, 0, OLD);
     expect([steps(tally), tally.expected]).toEqual(['repair 0, wait', 0b001]);
   });
 
   test('waits for overdue replicas if it has no others, and asks once for a whole record', () => {
     const tally = begin();
-    tally.overdue(0);
-    tally.overdue(1);
+    tally.onOverdue(0);
+    tally.onOverdue(1);
     expect(steps(tally)).toBe('record 2, wait');
-    tally.lost(0);
+    tally.onFailed(0);
     expect(steps(tally)).toBe('wait');
-    tally.lost(1);
+    tally.onFailed(1);
     expect(steps(tally)).toBe('missed');
 
     const wide = new ReadTally(2, [0, 1, 2, 3], NO_HORIZON);
     wide.start();
-    wide.lost(0);
-    wide.lost(1);
+    wide.onFailed(0);
+    wide.onFailed(1);
     expect(steps(wide)).toBe('record 2, header 3, wait');
   });
 
   test('repairs another replica beside an overdue one, and still waits for that', () => {
     const tally = repairing();
-    expect([tally.expected, tally.answered, tally.isRepairing]).toEqual([0b010, 1, true]);
-    tally.overdue(1);
+    expect([tally.expected, tally.responseCount, tally.isRepairing]).toEqual([0b010, 1, true]);
+    tally.onOverdue(1);
     expect([steps(tally), tally.expected]).toEqual(['repair 2, wait', 0b100]);
-    tally.refused(2);
+    tally.onRepairRefused(2);
     expect([steps(tally), tally.expected]).toEqual(['wait', 0]);
-    tally.stored(1);
+    tally.onRepairStored(1);
     expect([steps(tally), tally.repaired]).toEqual(['answer', 0b010]);
   });
 
   test('keeps its answer once that is chosen, whatever is reported later', () => {
     const tally = repairing();
     whole(tally, 2, recordAt(30), at(40));
-    tally.absent(2, at(40));
-    tally.lost(0);
-    tally.stored(1);
+    tally.onAbsent(2, at(40));
+    tally.onFailed(0);
+    tally.onRepairStored(1);
     expect([steps(tally), tally.record, tally.expected]).toEqual(['answer', NEW, 0]);
   });
 
   test.each([true, false])('does not count the repair of a replica that forgot (%s)', (isDone) => {
     const tally = repairing();
-    if (isDone) tally.stored(1);
+    if (isDone) tally.onRepairStored(1);
     tally.discard(1);
-    expect([steps(tally), tally.repaired, tally.answered]).toEqual(['repair 2, wait', 0, 1]);
+    expect([steps(tally), tally.repaired, tally.responseCount]).toEqual(['repair 2, wait', 0, 1]);
   });
 
   test.each([
@@ -147,47 +150,47 @@ describe('a read of three replicas that needs two', () => {
   ])('lacks a minVersion of %i only if enough have answered below it', (ms, record, lacks) => {
     const tally = begin(at(ms));
     if (record) whole(tally, 0, record);
-    else tally.absent(0, at(20));
+    else tally.onAbsent(0, at(20));
     expect(tally.lacksMinVersion).toBe(false);
-    tally.absent(1, undefined);
+    tally.onAbsent(1, undefined);
     expect(tally.lacksMinVersion).toBe(lacks);
   });
 
   test.each(['overdue', 'absent', 'found'])('without repairs, and a third one %s', (third) => {
     const tally = begin(NO_HORIZON, true);
     whole(tally, 0, NEW);
-    tally.found(1, headerOf(OLD), undefined, undefined);
+    tally.onFound(1, headerOf(OLD), undefined, undefined);
     expect(steps(tally)).toBe('header 2, wait');
-    if (third === 'overdue') tally.overdue(2);
-    else if (third === 'absent') tally.absent(2, undefined);
-    else tally.found(2, headerOf(NEW), undefined, undefined);
+    if (third === 'overdue') tally.onOverdue(2);
+    else if (third === 'absent') tally.onAbsent(2, undefined);
+    else tally.onFound(2, headerOf(NEW), undefined, undefined);
     expect(steps(tally)).toBe(third === 'found' ? 'answer' : 'differ');
   });
 });
 
 describe('a write', () => {
   test.each([
-    ['stored', 'unknown'],
-    ['refused', 'none'],
+    ['recordStored', 'unknown'],
+    ['recordRefused', 'none'],
   ] as const)('that a replica %s before it forgot has the outcome %s', (event, outcome) => {
     const tally = new WriteTally(1, 0b11);
-    tally.sent(1);
+    tally.recordSent(1);
     tally[event](1);
     tally.discard(1);
-    expect([tally.verdict, tally.outcome, tally.answered]).toEqual(['missed', outcome, 0]);
+    expect([tally.verdict, tally.outcome, tally.responseCount]).toEqual(['missed', outcome, 0]);
   });
 
   test('keeps the answers of the replicas that did not forget', () => {
     const tally = new WriteTally(1, 0b11);
-    for (const slot of [0, 1]) tally.stored(slot);
+    for (const slot of [0, 1]) tally.recordStored(slot);
     tally.discard(1);
-    expect(tally.answered).toBe(1);
+    expect(tally.responseCount).toBe(1);
   });
 });
 
 function asked(): PrepareTally {
   const tally = new PrepareTally(2);
-  for (const slot of [0, 1, 2]) tally.asked(slot);
+  for (const slot of [0, 1, 2]) tally.recordSent(slot);
   return tally;
 }
 
@@ -200,21 +203,21 @@ describe('a prepare', () => {
     ['what a horizon has kept', [NEW, OLD], [19, 20], OLD, at(20)],
   ])('finds %s', (_, records, horizons, record, horizon) => {
     const tally = asked();
-    tally.promised(2, recordAt(99), at(98));
-    tally.lost(2);
+    tally.recordPromise(2, recordAt(99), at(98));
+    tally.recordFailed(2);
     for (const [slot, ms] of horizons.entries()) {
       expect(tally.verdict).toBe('pending');
-      tally.promised(slot, records[slot], ms === 0 ? undefined : at(ms));
+      tally.recordPromise(slot, records[slot], ms === 0 ? undefined : at(ms));
     }
     expect(tally).toMatchObject({ verdict: 'promised', record, horizon });
   });
 
   test('and an accept are missed if a majority is preempted, and name the highest version', () => {
     const accept = new AcceptTally(2, 0b111);
-    for (const slot of [0, 1, 2]) accept.sent(slot);
+    for (const slot of [0, 1, 2]) accept.recordSent(slot);
     for (const tally of [asked(), accept]) {
       const verdicts = [7, 9, 8].map((ms, slot) => {
-        tally.preempted(slot, at(ms));
+        tally.recordPreempted(slot, at(ms));
         return tally.verdict;
       });
       expect([verdicts, tally.preemptedBy]).toEqual([['pending', 'missed', 'missed'], at(9)]);

@@ -2,8 +2,8 @@ import fc from 'fast-check';
 import { expect, test } from 'vitest';
 import {
   ballotAbove,
-  isGiven,
-  joinVotes,
+  isGranted,
+  mergeVotes,
   NO_VOTES,
   voteOn,
   type IdentityVotes,
@@ -94,7 +94,7 @@ function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
         learn(voter.known, other.known);
         voter.known[voters.indexOf(other)] = other.incarnation;
       }
-      voter.votes = joinVotes(
+      voter.votes = mergeVotes(
         NO_VOTES,
         asked.map(({ votes }) => votes),
       );
@@ -111,10 +111,10 @@ function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
       if (!counted.has(at % members)) counted.set(at % members, voter.incarnation);
       // If a voter has forgotten its votes since it answered, the ballot is void.
       if ([...counted].some(([i, incarnation]) => incarnation < (known[i] ?? 0))) continue;
-      const given = [...answers.values()].filter((votes) => isGiven(votes, { ballot, identity }));
+      const given = [...answers.values()].filter((votes) => isGranted(votes, { ballot, identity }));
       if (given.length < majority(members)) continue;
       if (identity === '')
-        round.identity = joinVotes(NO_VOTES, given).identity || `drawn for ${ballot}`;
+        round.identity = mergeVotes(NO_VOTES, given).identity || `drawn for ${ballot}`;
       else decided.add(identity);
       answers.clear();
     }

@@ -33,24 +33,24 @@ test('a tally agrees with a simple reference after every answer, in any order', 
     fc.property(histories, ({ needed, counted, fates, order }) => {
       const tally = new WriteTally(needed, counted);
       const states: State[] = fates.map((fate) => (fate === 'unsent' ? 'unsent' : 'silent'));
-      for (const [slot, one] of states.entries()) if (one === 'silent') tally.sent(slot);
+      for (const [slot, one] of states.entries()) if (one === 'silent') tally.recordSent(slot);
 
       for (const slot of order) {
         const before = tally.verdict;
         const fate = fates[slot] as State;
-        if (fate === 'took') tally.stored(slot);
-        else if (fate === 'refused') tally.refused(slot);
-        else if (fate === 'failed') tally.failed(slot);
+        if (fate === 'took') tally.recordStored(slot);
+        else if (fate === 'refused') tally.recordRefused(slot);
+        else if (fate === 'failed') tally.recordFailed(slot);
         states[slot] = fate;
 
         expect(tally.verdict).toBe(simpleVerdict(needed, counted, states));
         if (before !== 'pending') expect(tally.verdict).toBe(before);
-        expect(tally.complete).toBe(!states.includes('silent'));
+        expect(tally.isComplete).toBe(!states.includes('silent'));
         const isStoredNowhere = states.every((one) => one === 'unsent' || one === 'refused');
         expect(tally.outcome).toBe(isStoredNowhere ? 'none' : 'unknown');
         const took = states.filter((one, i) => one === 'took' && hasSlot(counted, i));
-        expect(tally.answered).toBe(took.length);
-        expect(tally.answered).toBeLessThanOrEqual(countSlots(counted));
+        expect(tally.responseCount).toBe(took.length);
+        expect(tally.responseCount).toBeLessThanOrEqual(countSlots(counted));
       }
     }),
     { seed: 2, numRuns: 500 },

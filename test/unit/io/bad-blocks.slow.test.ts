@@ -3,9 +3,9 @@ import { join } from 'node:path';
 import { beforeAll, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { MAX_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { connect, KvError, type Kv } from '../../../src/index.js';
-import { withoutSuffix } from '../../../src/io/level/field-reader.js';
+import { stripKeySuffix } from '../../../src/io/level/field-reader.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
-import { visitBlocks, type Block } from '../../../src/io/level/level-table.js';
+import { visitBlocks, type TableBlock } from '../../../src/io/level/level-table.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 import { startNode } from '../../../src/node/embedded.js';
 import { recordKey, WHOLE_STORE } from '../../../src/replica/store/layout.js';
@@ -92,10 +92,10 @@ describe('a single node', () => {
   });
 
   test('with any one bad block serves no older value, and loses only the keys of that block', async () => {
-    const blocks: { name: string; block: Block; keys: Buffer[] }[] = [];
+    const blocks: { name: string; block: TableBlock; keys: Buffer[] }[] = [];
     for (const name of readdirSync(whole).filter((each) => each.endsWith('.ldb')))
       await visitBlocks(join(whole, name), WHOLE_STORE, (keys, block) =>
-        blocks.push({ name, block, keys: keys.map(withoutSuffix) }),
+        blocks.push({ name, block, keys: keys.map(stripKeySuffix) }),
       );
     // Of the blocks with nothing but saved trees, one stands for all.
     const firstOfTrees = blocks.find(({ keys }) => keys.every(isTree));

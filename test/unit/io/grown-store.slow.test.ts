@@ -4,9 +4,9 @@ import { join } from 'node:path';
 import { Level } from 'level';
 import { afterEach, beforeEach, describe, expect, test, vi } from 'vitest';
 import { LevelDB, type Database } from '../../../src/io/level/level-database.js';
-import { fileName } from '../../../src/io/level/level-files.js';
+import { formatFileName } from '../../../src/io/level/level-files.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
-import { tablesIn } from '../../../src/io/level/level-parts.js';
+import { parseTables } from '../../../src/io/level/table-listing.js';
 import { markOrdered } from '../../../src/io/level/version-order.js';
 import { StoreError, type ExpectedPrefix } from '../../../src/io/ports/store.js';
 import { anonymousMemoryBytes } from '../../../src/io/resources.js';
@@ -61,8 +61,8 @@ beforeEach(async () => {
   }
   await changes.write();
   await database.compactRange(BEYOND, BEYOND);
-  const [upper] = tablesIn(database.getProperty('leveldb.sstables'));
-  upperTable = join(folder, fileName(upper?.number as number, 'ldb'));
+  const [upper] = parseTables(database.getProperty('leveldb.sstables'));
+  upperTable = join(folder, formatFileName(upper?.number as number, 'ldb'));
   await database.close();
   await markOrdered(folder);
 });

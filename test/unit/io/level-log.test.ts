@@ -4,7 +4,7 @@ import * as fc from 'fast-check';
 import { beforeAll, describe, expect, test } from 'vitest';
 import { crc32c } from '../../../src/io/level/crc32c.js';
 import { inspectLog } from '../../../src/io/level/level-log.js';
-import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -31,7 +31,7 @@ describe('the log of a LevelDB', () => {
   beforeAll(async () => {
     folder = tempFolder();
     const random = seededRandom(7);
-    const store = await levelStoreOpener(folder).open();
+    const store = await createLevelStoreOpener(folder).open();
     const name = (await readdir(folder)).find((file) => file.endsWith('.log')) ?? '';
     logFile = join(folder, name);
     // Small batches, some that cross blocks, and one of several blocks.
@@ -131,7 +131,7 @@ describe('the log of a LevelDB', () => {
 
   describe('in a folder', () => {
     let copy = '';
-    const opener = () => levelStoreOpener(copy);
+    const opener = () => createLevelStoreOpener(copy);
     const copied = () => join(copy, logFile.slice(folder.length + 1));
 
     beforeAll(async () => {

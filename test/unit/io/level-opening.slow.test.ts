@@ -17,10 +17,10 @@ import { Level } from 'level';
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { correctTable } from '../../../src/io/level/bad-blocks.js';
 import { lockFolder } from '../../../src/io/level/folder-lock.js';
-import { keepLogs } from '../../../src/io/level/kept-logs.js';
-import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
-import { badBlocksOf } from '../../../src/io/level/level-table.js';
-import type { Replace } from '../../../src/io/ports/store.js';
+import { linkOrRestoreLogs } from '../../../src/io/level/wal-links.js';
+import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
+import { findBadBlocks } from '../../../src/io/level/level-table.js';
+import type { ReplaceLostEntries } from '../../../src/io/ports/store.js';
 import { builtUrl } from '../../support/paths.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -118,7 +118,7 @@ describe('a folder that a node has', () => {
 
 /** As if the process had died right after an opening that skipped the log. */
 async function skipLog(): Promise<void> {
-  await keepLogs(folder);
+  await linkOrRestoreLogs(folder);
   const log = await fileLike(/\.log$/);
   await rm(log);
   await writeFile(log, '');
@@ -151,7 +151,7 @@ test('a log that got its second name while another node had the store is not rep
     .batch()
     .put(KEYS[0] as Buffer, Buffer.from('old'))
     .commit({ sync: true });
-  await keepLogs(folder);
+  await linkOrRestoreLogs(folder);
   await store
     .batch()
     .put(KEYS[0] as Buffer, VALUES[0] as Buffer)
@@ -212,18 +212,19 @@ describe('a manifest', () => {
     await mkdir(folder);
     await writeFile(join(folder, 'CURRENT'), 'MANIFEST-000001\n');
     await writeFile(join(folder, 'MANIFEST-000001'), '');
-    expect(await levelStoreOpener(folder).verify()).toBe('intact');
+    expect(await createLevelStoreOpener(folder).verify()).toBe('intact');
     expect(await rightKeys()).toBe(0);
   });
 });
 
-const mend = (replace: Replace) => levelStoreOpener(folder).mend?.(replace);
+const mend = (replace: ReplaceLostEntries) =>
+  createLevelStoreOpener(folder).repairBlocks?.(replace);
 
 describe('a table', () => {
   const LOST = Buffer.from('lost');
 
   /** Writes LOST in place of each key that the store calls lost. */
-  const markLost: Replace = async (damage) => {
+  const markLost: ReplaceLostEntries = async (damage) => {
     const found = await Promise.all(KEYS.map((key) => damage.get(key)));
     return KEYS.filter((_, i) => found[i] === 'lost').map((key) => [key, LOST]);
   };
@@ -266,7 +267,7 @@ describe('a table', () => {
         bytes[at] = whole.readUInt8(at) ^ bits;
         await writeFile(table, bytes);
         // The padding of the footer is never read, and a bad filter is dropped instead.
-        const [bad] = await badBlocksOf(table);
+        const [bad] = await findBadBlocks(table);
         fc.pre(bad !== undefined && bad.kind !== 'filter');
         kinds.add(bad.kind);
         await correctTable(table, () => true);
@@ -281,7 +282,7 @@ describe('a table', () => {
     const table = await fileLike(/\.ldb$/);
     await change(table, (bytes) => flip(bytes, 80_000));
     expect(await correctTable(table, () => false)).toBe(false);
-    expect(await badBlocksOf(table)).toHaveLength(1);
+    expect(await findBadBlocks(table)).toHaveLength(1);
   });
 
   test('loses nothing with its filter, nor with a block whose keys have newer values', async () => {
@@ -290,7 +291,7 @@ describe('a table', () => {
       .sort();
     await change(join(folder, older), (bytes) => flip(bytes, 800));
     await change(join(folder, newer), (bytes) => flip(bytes, 8 * (bytes.length - 1_400)));
-    expect(await badBlocksOf(join(folder, newer))).toMatchObject([{ kind: 'filter' }]);
+    expect(await findBadBlocks(join(folder, newer))).toMatchObject([{ kind: 'filter' }]);
     await mend(markLost);
     expect(await lostKeys()).toBe(0);
   });
@@ -309,7 +310,7 @@ describe('a table', () => {
     }
     await expect(rightKeys()).rejects.toMatchObject({ reason: 'corrupt' });
     // What was noted first stands, because a later attempt may see less of the damage.
-    const markOld: Replace = async (damage) =>
+    const markOld: ReplaceLostEntries = async (damage) =>
       (await markLost(damage)).map(([key]) => [key, Buffer.from('old')]);
     await mend(isNoted ? markOld : markLost);
     expect(await lostKeys()).toBeGreaterThan(0);
@@ -338,7 +339,7 @@ describe('a table', () => {
       reason: 'corrupt',
       message: expect.stringContaining(table.slice(folder.length + 1)),
     });
-    await levelStoreOpener(folder).salvage();
+    await createLevelStoreOpener(folder).salvage();
     const kept = await rightKeys();
     expect(kept).toBeLessThan(600);
     expect(kept).toBeGreaterThanOrEqual(what.includes('data') ? 570 : 100);

@@ -2,9 +2,9 @@ import { randomBytes } from 'node:crypto';
 import { readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
-import { storeErrorOf } from '../../../src/io/level/level-error.js';
-import { newestLog } from '../../../src/io/level/level-files.js';
-import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
+import { toStoreError } from '../../../src/io/level/level-error.js';
+import { findNewestLog } from '../../../src/io/level/level-files.js';
+import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
 import { StoreError, type Store } from '../../../src/io/ports/store.js';
 import { anonymousMemoryBytes } from '../../../src/io/resources.js';
 import { tempFolder } from '../../support/temp-folder.js';
@@ -23,8 +23,8 @@ describe('the folder of a LevelDB store', () => {
   });
 
   test('keeps what was committed when it is opened again', async () => {
-    const opener = levelStoreOpener(folder);
-    expect(await opener.hasRoom()).toBe(true);
+    const opener = createLevelStoreOpener(folder);
+    expect(await opener.hasSpaceToOpen()).toBe(true);
     const store = await opener.open();
     await store.batch().put(KEY, VALUE).commit({ sync: true });
     await store.close();
@@ -66,7 +66,7 @@ describe('the folder of a LevelDB store', () => {
 
   test('that is small fills a large write buffer only with large values', async () => {
     const store = await openLevelStore(folder, { writeBufferBytes: 64 * MB });
-    const first = await newestLog(folder);
+    const first = await findNewestLog(folder);
     const write20MB = async (valueBytes: number): Promise<void> => {
       for (let i = 0; i < 20; i++) {
         const batch = store.batch();
@@ -75,9 +75,9 @@ describe('the folder of a LevelDB store', () => {
       }
     };
     await write20MB(MB);
-    expect(await newestLog(folder)).toBe(first);
+    expect(await findNewestLog(folder)).toBe(first);
     await write20MB(2_048);
-    expect(await newestLog(folder)).toBeGreaterThan(first);
+    expect(await findNewestLog(folder)).toBeGreaterThan(first);
     expect((await store.get(KEY))?.[0]).toBe(19);
     await store.close();
   });
@@ -137,16 +137,16 @@ describe('the folder of a LevelDB store', () => {
   );
 
   test('has no room where nothing can be written', async () => {
-    const opener = levelStoreOpener(join(folder, 'removed'));
+    const opener = createLevelStoreOpener(join(folder, 'removed'));
     const store = await opener.open();
-    expect(await opener.hasRoom()).toBe(true);
+    expect(await opener.hasSpaceToOpen()).toBe(true);
     await rm(join(folder, 'removed'), { recursive: true });
-    expect(await opener.hasRoom()).toBe(false);
+    expect(await opener.hasSpaceToOpen()).toBe(false);
     await store.close();
   });
 
   test('whose cursor passes over a damaged block says so at its close, and one that stops before does not', async () => {
-    const opener = levelStoreOpener(folder);
+    const opener = createLevelStoreOpener(folder);
     const store = await opener.open();
     const batch = store.batch();
     for (let i = 0; i < 2_000; i++) batch.put(keyOf(i), Buffer.alloc(200, i));
@@ -206,7 +206,7 @@ describe('the reason of a store error', () => {
     ['failed', 'IO error: data/000003.log: Input/output error'],
   ])('is %s for "%s"', (reason, message) => {
     const wrapped = new Error('Database is not open', { cause: new Error(message) });
-    const error = storeErrorOf(wrapped, 'cannot open data');
+    const error = toStoreError(wrapped, 'cannot open data');
     expect(error.reason).toBe(reason);
     expect(error.message).toContain(message);
     expect(error.cause).toBe(wrapped);
@@ -214,6 +214,6 @@ describe('the reason of a store error', () => {
 
   test('is given once: a StoreError stays as it is', () => {
     const error = new StoreError('full', 'no room');
-    expect(storeErrorOf(error, 'again')).toBe(error);
+    expect(toStoreError(error, 'again')).toBe(error);
   });
 });

@@ -1,8 +1,8 @@
 import { cp, readdir, readFile, rename, rm, truncate, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { beforeAll, beforeEach, describe, expect, test } from 'vitest';
-import { storeErrorOf } from '../../../src/io/level/level-error.js';
-import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
+import { toStoreError } from '../../../src/io/level/level-error.js';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { listSetAside } from '../../../src/io/level/set-aside.js';
 import { tempFolder } from '../../support/temp-folder.js';
 
@@ -20,12 +20,12 @@ const TABLE = /\.ldb$/;
 describe('a LevelDB store that a power failure has damaged', () => {
   let whole = '';
   let folder = '';
-  const opener = () => levelStoreOpener(folder, { writeBufferBytes: 64 * 1024 });
+  const opener = () => createLevelStoreOpener(folder, { writeBufferBytes: 64 * 1024 });
 
   beforeAll(async () => {
     whole = tempFolder();
     folder = tempFolder();
-    const store = await levelStoreOpener(whole, { writeBufferBytes: 64 * 1024 }).open();
+    const store = await createLevelStoreOpener(whole, { writeBufferBytes: 64 * 1024 }).open();
     for (let i = 0; i < KEYS; i++) {
       await store.batch().put(keyOf(i), Buffer.alloc(20_000, i)).commit({ sync: true });
     }
@@ -128,5 +128,5 @@ test.each([
   ['IO error: /x/000003.log: No space left on device', 'full'],
   ['IO error: /x/000005.ldb: Input/output error', 'failed'],
 ])('LevelDB saying "%s" means %s', (text, reason) => {
-  expect(storeErrorOf(new Error(text), 'cannot open /x').reason).toBe(reason);
+  expect(toStoreError(new Error(text), 'cannot open /x').reason).toBe(reason);
 });

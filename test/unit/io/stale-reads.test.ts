@@ -6,9 +6,9 @@ import { dirname, join } from 'node:path';
 import { setImmediate as turn } from 'node:timers/promises';
 import { beforeEach, describe, expect, onTestFinished, test, vi } from 'vitest';
 import { LevelDB, type Database } from '../../../src/io/level/level-database.js';
-import { newestLog } from '../../../src/io/level/level-files.js';
-import { rangesOfTables } from '../../../src/io/level/level-manifest.js';
-import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
+import { findNewestLog } from '../../../src/io/level/level-files.js';
+import { readTableRanges } from '../../../src/io/level/level-manifest.js';
+import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
 import { SnapshotGate } from '../../../src/io/level/snapshot-gate.js';
 import { unmarkOrdered } from '../../../src/io/level/version-order.js';
 import { silentLog } from '../../../src/io/ports/log.js';
@@ -43,16 +43,16 @@ describe('what the snapshot gate assumes of the library', () => {
 
   test('a write stays in the memtable, however large, until the next write or compaction', async () => {
     const database = await openLibrary(64 * 1024);
-    const first = await newestLog(folder);
+    const first = await findNewestLog(folder);
     await database.put(key('k'), value(1, MB), { sync: true });
     await database.get(key('k'));
     await database.iterator().all();
-    expect(await newestLog(folder)).toBe(first);
+    expect(await findNewestLog(folder)).toBe(first);
     await database.put(key('k'), value(2));
-    const second = await newestLog(folder);
+    const second = await findNewestLog(folder);
     expect(second).toBeGreaterThan(first);
     await compactAll(database);
-    expect(await newestLog(folder)).toBeGreaterThan(second);
+    expect(await findNewestLog(folder)).toBeGreaterThan(second);
     await database.close();
   });
 
@@ -169,7 +169,7 @@ describe('a store that was used without the gate', () => {
 
   test.each([2, undefined] as const)('does not become stale later (%s)', async (second) => {
     expect(await split('beside', second)).toBe(second);
-    expect((await rangesOfTables(folder)).map(([first]) => first)).toContainEqual(key(KEY));
+    expect((await readTableRanges(folder)).map(([first]) => first)).toContainEqual(key(KEY));
     await (await openLevelStore(folder, { fileBytes: MB })).close();
     // This would move the newer version below the older.
     const database = await openLibrary();
@@ -183,7 +183,7 @@ describe('a store that was used without the gate', () => {
 
   test('is mended once, and again after another program has opened it', async () => {
     const info = vi.fn<() => void>();
-    const opener = levelStoreOpener(folder, { log: { ...silentLog, info } });
+    const opener = createLevelStoreOpener(folder, { log: { ...silentLog, info } });
     const linesOfOpening = async () => {
       info.mockClear();
       await (await opener.open()).close();
@@ -226,7 +226,7 @@ describe('a store that was used without the gate', () => {
     expect((await salvaged.get(key(KEY)))[0]).toBe(1);
     await salvaged.close();
 
-    const opener = levelStoreOpener(folder);
+    const opener = createLevelStoreOpener(folder);
     await opener.salvage();
     const store = await opener.open();
     await expectRound(store, 2);

@@ -1,6 +1,6 @@
 import { createCipheriv } from 'node:crypto';
 import { expect } from 'vitest';
-import { rangesOfTables } from '../../../src/io/level/level-manifest.js';
+import { readTableRanges } from '../../../src/io/level/level-manifest.js';
 import { openLevelStore } from '../../../src/io/level/level-opener.js';
 import type { Store, StoreCursor, StoreEntry } from '../../../src/io/ports/store.js';
 import { seededRandom } from '../../support/seeded-random.js';
@@ -82,7 +82,7 @@ export async function runAgainstModel(
 
   /** Keys at which tables begin are those that a compaction may have split. */
   async function expectFirstKeys(): Promise<void> {
-    const ranges = (await rangesOfTables(folder)).slice(-30);
+    const ranges = (await readTableRanges(folder)).slice(-30);
     await expectGets(ranges.map(([first]) => first.toString('latin1')));
   }
 

@@ -1,8 +1,8 @@
 import { expect, test } from 'vitest';
-import type { Rumour } from '../../../src/core/cluster/membership.js';
+import type { GossipUpdate } from '../../../src/core/cluster/membership.js';
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { Layout } from '../../../src/core/members/layout.js';
-import { firstList } from '../../../src/core/members/member-list.js';
+import { createInitialList } from '../../../src/core/members/member-list.js';
 import { AddressBook } from '../../../src/maintenance/members/address-book.js';
 import type { LocalReplica } from '../../../src/replica/local-replica.js';
 
@@ -13,7 +13,7 @@ const NEW = { n1: 'new-1:7101', n2: 'new-2:7101', n3: 'new-3:7101' };
 
 const membersAt = (addresses: Addresses) =>
   Object.entries(addresses).map(([id, address]) => ({ id, address, zone: 'default' }));
-const rumoursOf = (addresses: Addresses): Rumour[] =>
+const rumoursOf = (addresses: Addresses): GossipUpdate[] =>
   membersAt(addresses).map(({ id, address }) => ({
     nodeId: id,
     address,
@@ -30,7 +30,7 @@ function folder(
   seeds?: string[],
   condition?: 'intact' | 'trusted' | 'damaged',
 ) => Promise<AddressBook> {
-  const layout = new Layout(firstList({ members: membersAt(OLD), replication: 3 }));
+  const layout = new Layout(createInitialList({ members: membersAt(OLD), replication: 3 }));
   let stored: Uint8Array | undefined;
   const replica = {
     list: { layout },
@@ -50,14 +50,14 @@ function folder(
       ...settings,
       trustFolder: condition === 'trusted',
     });
-    book.follow(layout);
+    book.applyLayout(layout);
     return book;
   };
 }
 
 test('a changed setting wins over the folder, and one that is only stale does not', async () => {
   const start = folder();
-  (await start(OLD)).moved('n2', NEW.n2);
+  (await start(OLD)).recordMove('n2', NEW.n2);
   const book = await start({ ...OLD, n3: NEW.n3 });
   expect([book.addressOf('n2'), book.addressOf('n3')]).toEqual([NEW.n2, NEW.n3]);
 });
@@ -76,7 +76,7 @@ test('a node that has only seeds believes them, also after it has found another 
   await start({}, OLD.n1);
   const book = await start({}, NEW.n1);
   expect(book.addressOf('n3')).toBe(NO_ADDRESS);
-  book.moved('n2', NEW.n2);
+  book.recordMove('n2', NEW.n2);
   expect(book.whyDistrusted(OLD.n3, rumoursOf(OLD))).toBeUndefined();
 });
 
@@ -97,7 +97,7 @@ async function usedFolder(seeds: string[]) {
   return start;
 }
 
-const rumourOfSelf = (status: Rumour['status'], generation: number): Rumour[] => [
+const rumourOfSelf = (status: GossipUpdate['status'], generation: number): GossipUpdate[] => [
   { nodeId: 'n1', address: OLD.n1, status, generation },
 ];
 
@@ -149,7 +149,7 @@ test.each(['trusted', 'damaged'] as const)(
 test('a copy that another copy has accepted forgets the original, and ignores its late answer', async () => {
   const start = await usedFolder([]);
   const book = await start({}, NEW.n1, []);
-  book.moved('n2', NEW.n2);
+  book.recordMove('n2', NEW.n2);
   book.confirm('n2');
   expect(book.whyDistrusted(OLD.n3, rumourOfSelf('dead', 5))).toBeDefined();
   expect(book.whyCutOff()).toBeUndefined();
@@ -159,8 +159,10 @@ test('a copy that another copy has accepted forgets the original, and ignores it
 test('a list gives the addresses of new members, unless it has this node elsewhere', async () => {
   const findN4 = async (listed: Addresses) => {
     const book = await folder()(OLD);
-    book.follow(
-      new Layout(firstList({ members: membersAt({ ...listed, n4: 'four:1' }), replication: 3 })),
+    book.applyLayout(
+      new Layout(
+        createInitialList({ members: membersAt({ ...listed, n4: 'four:1' }), replication: 3 }),
+      ),
     );
     return [book.addressOf('n4'), book.isConfirmed('n4')];
   };

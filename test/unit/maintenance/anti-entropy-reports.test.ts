@@ -1,10 +1,10 @@
 import { describe, expect, test, vi } from 'vitest';
 import { emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import { AntiEntropy } from '../../../src/maintenance/anti-entropy/anti-entropy.js';
-import { CatchUp } from '../../../src/maintenance/anti-entropy/catch-up.js';
-import { ExchangeTurns } from '../../../src/maintenance/anti-entropy/exchange-turns.js';
+import { HintCatchUpTracker } from '../../../src/maintenance/anti-entropy/hint-catch-up-tracker.js';
+import { ExchangeQueue } from '../../../src/maintenance/anti-entropy/exchange-queue.js';
 import type { ExchangeResult } from '../../../src/maintenance/anti-entropy/exchange.js';
 import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { recordLog } from '../../support/recorded-log.js';
@@ -18,7 +18,7 @@ const EQUAL: ExchangeResult = {
   partitionsLeft: 0,
   differences: [],
   durationMs: 4,
-  asks: 1,
+  requests: 1,
   bytesSent: 10,
   bytesReceived: 20,
   recordBytes: 0,
@@ -29,25 +29,25 @@ function createScripted(ids = ['n2', 'n9']) {
   const time = createVirtualTime(0);
   const { clock, timers } = time;
   const peers = ids.map((nodeId) => ({ nodeId, connected: true }) as Peer);
-  const turns = new ExchangeTurns({
+  const exchangeQueue = new ExchangeQueue({
     clock,
     timers,
     self: {} as Peer,
     placementVersion: () => 1,
     begin: () => () => {},
   });
-  const exchange = vi.spyOn(turns, 'exchange').mockResolvedValue(EQUAL);
+  const exchange = vi.spyOn(exchangeQueue, 'exchange').mockResolvedValue(EQUAL);
   const changes = { watched: undefined as object | undefined, compared: vi.fn<() => void>() };
   const log = recordLog();
   const antiEntropy = new AntiEntropy({
-    turns,
+    exchangeQueue,
     clock,
     timers,
     log,
     changes: changes as unknown as ChangeBuffer,
     peers: () => peers,
     sharedWith: (id) => (id === 'n9' ? emptyPartitionSet() : ALL_PARTITIONS),
-    tempo: { ...DEFAULT_TEMPO, antiEntropyMs: 1_000 },
+    timing: { ...DEFAULT_TIMING, antiEntropyMs: 1_000 },
     random: { ...seededRandom(1), fraction: () => 0.5 },
     serving: () => true,
     busy: () => false,
@@ -58,7 +58,7 @@ function createScripted(ids = ['n2', 'n9']) {
     return antiEntropy.repair(Infinity);
   };
   const listCompared = () => exchange.mock.calls.map(([{ nodeId }]) => nodeId).join(' ');
-  return { time, turns, exchange, changes, log, antiEntropy, repair, listCompared };
+  return { time, exchangeQueue, exchange, changes, log, antiEntropy, repair, listCompared };
 }
 
 describe('the result of a comparison', () => {
@@ -69,9 +69,9 @@ describe('the result of a comparison', () => {
       differing: 3,
       pulled: 1,
       pushed: 2,
-      keptOut: 0,
+      rejected: 0,
       corrupt: 0,
-      left: 0,
+      notPushed: 0,
       belowHorizon: 0,
     };
     await repair({});
@@ -140,7 +140,7 @@ describe('the order of comparisons', () => {
       'n4',
     ]);
     antiEntropy.start();
-    for (const id of ['n9', 'n5', 'n4']) antiEntropy.connected(id);
+    for (const id of ['n9', 'n5', 'n4']) antiEntropy.onConnected(id);
     await time.advance(1_000);
     expect(listCompared()).toBe('n5 n2 n4');
     await time.until(() => exchange.mock.calls.length === 7, 10_000);
@@ -163,20 +163,20 @@ describe('the order of comparisons', () => {
 });
 
 test('a comparison starts as aborted if its caller or the node stopped while it waited', async () => {
-  const { turns } = createScripted();
+  const { exchangeQueue } = createScripted();
   const isAborted = (caller?: AbortSignal) =>
-    turns.take(async (_, signal) => signal.aborted, caller);
+    exchangeQueue.enqueue(async (_, signal) => signal.aborted, caller);
   expect([await isAborted(), await isAborted(AbortSignal.abort())]).toEqual([false, true]);
-  await turns.stop();
+  await exchangeQueue.stop();
   expect(await isAborted()).toBe(true);
 });
 
 test('hint delivery counts as stuck after two seconds, until the hints are gone', async () => {
   const time = createVirtualTime();
   let hinted = 5;
-  const catchUp = new CatchUp(time.clock, () => hinted);
-  catchUp.isUnderWay('n2');
+  const catchUp = new HintCatchUpTracker(time.clock, () => hinted);
+  catchUp.isCatchingUp('n2');
   await time.advance(2_000);
-  const states = [5, 0, 9].map((count) => ((hinted = count), catchUp.isUnderWay('n2')));
+  const states = [5, 0, 9].map((count) => ((hinted = count), catchUp.isCatchingUp('n2')));
   expect(states).toEqual([false, false, true]);
 });

@@ -1,10 +1,10 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { AntiEntropy } from '../../../src/maintenance/anti-entropy/anti-entropy.js';
-import { CatchUp } from '../../../src/maintenance/anti-entropy/catch-up.js';
-import { watchForeground } from '../../../src/maintenance/foreground.js';
-import { ExchangeTurns } from '../../../src/maintenance/anti-entropy/exchange-turns.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { HintCatchUpTracker } from '../../../src/maintenance/anti-entropy/hint-catch-up-tracker.js';
+import { createBusyCheck } from '../../../src/maintenance/busy-check.js';
+import { ExchangeQueue } from '../../../src/maintenance/anti-entropy/exchange-queue.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import { seededRandom } from '../../support/seeded-random.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import type { FarPeer } from './far-peer.js';
@@ -13,7 +13,7 @@ import { ALL_PARTITIONS, merged, NODES, put, ThreeReplicas, type Held } from './
 interface Cluster {
   readonly three: ThreeReplicas;
   readonly antiEntropy: readonly AntiEntropy[];
-  readonly turns: readonly ExchangeTurns[];
+  readonly turns: readonly ExchangeQueue[];
   /** The peers from each node to the others. */
   readonly ways: readonly (readonly FarPeer[])[];
   /** Nodes that are receiving hints, or do not serve. */
@@ -34,18 +34,18 @@ async function createCluster(held: readonly (readonly Held[])[] = []): Promise<C
   );
   const turns = NODES.map(
     (_, node) =>
-      new ExchangeTurns({
+      new ExchangeQueue({
         ...three.ports(node),
-        begin: () => three.of(node).compared.beginExchange(),
+        begin: () => three.of(node).treeRpcs.beginExchange(),
       }),
   );
   const antiEntropy = NODES.map(
     (nodeId, node) =>
       new AntiEntropy({
-        turns: turns[node] as ExchangeTurns,
+        exchangeQueue: turns[node] as ExchangeQueue,
         peers: () => ways[node] as FarPeer[],
         sharedWith: () => ALL_PARTITIONS,
-        tempo: DEFAULT_TEMPO,
+        timing: DEFAULT_TIMING,
         clock,
         timers,
         random: seededRandom(node + 1),
@@ -100,7 +100,7 @@ test('a peer that has just connected is compared soon, and one that is not conne
   expect(toThird.asked).toEqual([]);
   expect(toSecond.asked.length).toBeGreaterThan(8);
   toThird.connected = true;
-  antiEntropy[0]?.connected('n3');
+  antiEntropy[0]?.onConnected('n3');
   await three.time.advance(350);
   expect(toThird.asked).toEqual(['digests']);
 });
@@ -108,7 +108,7 @@ test('a peer that has just connected is compared soon, and one that is not conne
 test('a busy peer is asked again soon', async () => {
   const { three, ways, antiEntropy } = await createCluster([some(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
-  const end = three.of(1).compared.beginExchange();
+  const end = three.of(1).treeRpcs.beginExchange();
   const [toSecond] = ways[0] as [FarPeer, FarPeer];
   await three.time.advance(5_000);
   expect(toSecond.asked.length).toBeGreaterThan(8);
@@ -121,7 +121,7 @@ test('a busy peer is asked again soon', async () => {
 test('a peer that is always busy does not keep a node from comparing with others', async () => {
   const { three, ways, antiEntropy } = await createCluster([some(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
-  three.of(1).compared.beginExchange();
+  three.of(1).treeRpcs.beginExchange();
   const [toSecond] = ways[0] as [FarPeer, FarPeer];
   await three.time.until(() => toSecond.asked.length > 0, 5_000);
   await three.hold(0, [put('late')]);
@@ -133,7 +133,7 @@ test('a peer is not compared while its hints are being delivered', async () => {
   const { three, ways, catchingUp } = await createCluster([some(50, 'missed')]);
   catchingUp.add('n2');
   for (const node of [0, 1, 2]) {
-    three.of(node).compared.isCatchingUp = (other) => catchingUp.has(other);
+    three.of(node).treeRpcs.isCatchingUp = (other) => catchingUp.has(other);
   }
   await three.time.advance(10_000);
   expect((await three.contents(1)).size).toBe(0);
@@ -170,7 +170,7 @@ test('stop ends a comparison in progress', async () => {
   const { three, ways, antiEntropy } = await createCluster([some(50, 'a')]);
   const [toSecond] = ways[0] as [FarPeer, FarPeer];
   toSecond.delayMs = 1e9;
-  antiEntropy[0]?.connected('n2');
+  antiEntropy[0]?.onConnected('n2');
   await three.time.until(() => toSecond.asked.length > 0, 1_000);
   const startedMs = three.time.clock.monotonicMs();
   await three.finish(antiEntropy[0]?.stop() as Promise<void>);
@@ -179,7 +179,7 @@ test('stop ends a comparison in progress', async () => {
 
 test('an operator repair compares with every peer now, waits for busy ones, and reports progress', async () => {
   const { three, antiEntropy, ways } = await createCluster([some(60, 'a'), some(60, 'b')]);
-  const busyUntil = three.of(2).compared.beginExchange();
+  const busyUntil = three.of(2).treeRpcs.beginExchange();
   three.time.timers.after(700, busyUntil);
   const told: string[] = [];
   const deadlineMs = three.time.clock.monotonicMs() + 10_000;
@@ -203,10 +203,10 @@ test('an operator repair compares with every peer now, waits for busy ones, and 
 test('comparisons that one node starts run one after another', async () => {
   const three = await ThreeReplicas.open();
   await three.hold(0, some(30, 'a'));
-  const turns = new ExchangeTurns({ ...three.ports(0), begin: () => () => {} });
+  const turns = new ExchangeQueue({ ...three.ports(0), begin: () => () => {} });
   const log: string[] = [];
   const compare = (name: string) =>
-    turns.take(async () => {
+    turns.enqueue(async () => {
       log.push(`${name} begins`);
       await new Promise<void>((resolve) => {
         three.time.timers.after(10, resolve);
@@ -223,7 +223,7 @@ test('comparisons that one node starts run one after another', async () => {
 test('a node counts as busy while requests are in flight, and for a moment afterwards', () => {
   const time = createVirtualTime();
   let [underWay, begun] = [0, 0];
-  const isBusy = watchForeground(
+  const isBusy = createBusyCheck(
     time.clock,
     () => underWay,
     () => begun,
@@ -239,24 +239,24 @@ test('a node counts as busy while requests are in flight, and for a moment after
 test('comparing waits while hints are delivered, but only for a bounded time', async () => {
   const time = createVirtualTime();
   let hinted = 0;
-  const catchUp = new CatchUp(time.clock, () => hinted);
-  expect(catchUp.isUnderWay('n2')).toBe(false);
+  const catchUp = new HintCatchUpTracker(time.clock, () => hinted);
+  expect(catchUp.isCatchingUp('n2')).toBe(false);
   hinted = 1_000;
-  expect(catchUp.isUnderWay('n2')).toBe(true);
+  expect(catchUp.isCatchingUp('n2')).toBe(true);
   await time.advance(1_900);
   hinted = 900;
-  expect(catchUp.isUnderWay('n2')).toBe(true);
+  expect(catchUp.isCatchingUp('n2')).toBe(true);
   await time.advance(1_900);
-  expect(catchUp.isUnderWay('n2')).toBe(true);
+  expect(catchUp.isCatchingUp('n2')).toBe(true);
   await time.advance(200);
-  expect(catchUp.isUnderWay('n2')).toBe(false);
-  catchUp.connected('n2');
+  expect(catchUp.isCatchingUp('n2')).toBe(false);
+  catchUp.onConnected('n2');
   for (let second = 0; second < 30; second++) {
-    expect(catchUp.isUnderWay('n2')).toBe(true);
+    expect(catchUp.isCatchingUp('n2')).toBe(true);
     hinted -= 1;
     await time.advance(1_000);
   }
-  expect(catchUp.isUnderWay('n2')).toBe(false);
+  expect(catchUp.isCatchingUp('n2')).toBe(false);
   hinted = 0;
-  expect(catchUp.isUnderWay('n2')).toBe(false);
+  expect(catchUp.isCatchingUp('n2')).toBe(false);
 });

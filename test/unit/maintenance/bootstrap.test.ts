@@ -78,7 +78,10 @@ describe('the first start', () => {
       await cluster.start(id, true);
       expect(cluster.servingState(id)).toBe('serving');
     }
-    await cluster.until(() => cluster.node('n1').connections.gossip.beliefs().length > 0, SECOND);
+    await cluster.until(
+      () => cluster.node('n1').connections.gossip.memberStatuses().length > 0,
+      SECOND,
+    );
     await cluster.advance(SECOND);
     expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
     // The late node counts as new, because nobody remembers it.
@@ -229,7 +232,7 @@ describe('a node that comes back', () => {
     const { replica } = cluster.node('n3');
     const why = { kind: 'refused', code: 'UNAVAILABLE', message: expect.stringContaining('n1') };
     const request = { partitions: new Uint8Array(32).fill(0xff), placementVersion: 1 };
-    expect(await replica.ask('horizons', request, Infinity)).toMatchObject(why);
+    expect(await replica.callRpc('horizons', request, Infinity)).toMatchObject(why);
     expect(cluster.servingState('n3')).toContain('its data folder was empty, and n1 remembers it');
     expect(replica.connected).toBe(false);
   });
@@ -327,7 +330,7 @@ test('a member that is sent to a copy by mistake does not stop the original of t
   cluster.misroute('n3', 'n1', staging);
   await cluster.start('n3');
   await cluster.advance(5 * SECOND);
-  expect(cluster.node('n1').refusalBy('n3')?.code).toBe('LOCKED');
+  expect(cluster.node('n1').refusalOf('n3')?.code).toBe('LOCKED');
   expect(cluster.servingState('n1')).toBe('serving');
   expect(await cluster.get('n1', 'k')).toBe('first');
 });

@@ -32,7 +32,7 @@ class ClockPeer {
   }
 }
 
-interface Stage {
+interface ClockFixture {
   readonly time: VirtualTime;
   readonly own: VirtualClock;
   readonly peers: readonly [ClockPeer, ClockPeer];
@@ -40,7 +40,7 @@ interface Stage {
   readonly changes: boolean[];
 }
 
-function createStage(): Stage {
+function createFixture(): ClockFixture {
   const time = createVirtualTime();
   const own = time.clockWithSkew(0);
   const peers = [new ClockPeer('n2', time), new ClockPeer('n3', time)] as const;
@@ -55,7 +55,7 @@ function createStage(): Stage {
     watch.evaluate();
     for (const peer of peers) {
       const sentAtMs = own.monotonicMs();
-      peer.ping((reading) => watch.heard(peer.nodeId, reading, sentAtMs));
+      peer.ping((reading) => watch.recordReading(peer.nodeId, reading, sentAtMs));
     }
   };
   time.timers.every(1_000, round);
@@ -64,7 +64,7 @@ function createStage(): Stage {
 }
 
 test('a node is quarantined within a second after its clock jumps, and recovers by itself', async () => {
-  const { time, own, watch, changes } = createStage();
+  const { time, own, watch, changes } = createFixture();
   await time.advance(5_000);
   expect(watch.quarantined()).toBe(false);
   own.skewMs = 800;
@@ -78,7 +78,7 @@ test('a node is quarantined within a second after its clock jumps, and recovers 
 });
 
 test('a jump of the own clock is noticed when it is next used, not at the next ping', async () => {
-  const { time, own, watch } = createStage();
+  const { time, own, watch } = createFixture();
   await time.advance(5_000);
   own.skewMs = 5_000;
   expect(watch.quarantined()).toBe(true);
@@ -87,7 +87,7 @@ test('a jump of the own clock is noticed when it is next used, not at the next p
 });
 
 test('a peer with a wrong clock quarantines only itself, and its offset is reported', async () => {
-  const { time, peers, watch } = createStage();
+  const { time, peers, watch } = createFixture();
   peers[0].clock.skewMs = 60_000;
   await time.advance(3_000);
   expect(watch.quarantined()).toBe(false);
@@ -96,7 +96,7 @@ test('a peer with a wrong clock quarantines only itself, and its offset is repor
 });
 
 test('the new time of a peer whose clock jumps is used from its next ping on', async () => {
-  const { time, peers, watch } = createStage();
+  const { time, peers, watch } = createFixture();
   await time.advance(8_000);
   peers[0].clock.skewMs = 700;
   peers[1].clock.skewMs = 700;
@@ -106,7 +106,7 @@ test('the new time of a peer whose clock jumps is used from its next ping on', a
 });
 
 test('the offset is taken from the recent ping with the shortest round trip', async () => {
-  const { time, peers, watch } = createStage();
+  const { time, peers, watch } = createFixture();
   const [n2] = peers;
   n2.backMs = 400;
   await time.advance(900);
@@ -122,7 +122,7 @@ test('the offset is taken from the recent ping with the shortest round trip', as
 });
 
 test('a delay in one direction does not make a clock count as wrong', async () => {
-  const { time, peers, watch } = createStage();
+  const { time, peers, watch } = createFixture();
   for (const peer of peers) peer.backMs = 1_200;
   await time.advance(5_000);
   expect(watch.peers()[0]?.offsetMs).toBeLessThan(-500);
@@ -130,7 +130,7 @@ test('a delay in one direction does not make a clock count as wrong', async () =
 });
 
 test('a peer that no longer answers is soon left out of the median', async () => {
-  const { time, own, peers, watch } = createStage();
+  const { time, own, peers, watch } = createFixture();
   await time.advance(2_000);
   for (const peer of peers) peer.connected = false;
   own.skewMs = 5_000;
@@ -149,7 +149,7 @@ test('half of 100 members confirm the time, although gossip reaches only a few e
   const startMs = clock.wallMs();
   for (const peer of peers.slice(0, 49)) {
     expect(watch.confirmedWallMs()).toBe(-Infinity);
-    watch.heard(peer, { wallMs: clock.wallMs(), quarantined: false }, clock.monotonicMs());
+    watch.recordReading(peer, { wallMs: clock.wallMs(), quarantined: false }, clock.monotonicMs());
     // Half of the eight probes of each second go to members that are down.
     await time.advance(250);
   }

@@ -2,8 +2,11 @@ import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { describe, expect, test, vi } from 'vitest';
 import type { Peer } from '../../../src/io/messages/peer.js';
-import { Dialogue, type DialogueOptions } from '../../../src/maintenance/anti-entropy/dialogue.js';
-import { Pace } from '../../../src/maintenance/pace.js';
+import {
+  ComparisonSession,
+  type ComparisonSessionOptions,
+} from '../../../src/maintenance/anti-entropy/comparison-session.js';
+import { Pacer } from '../../../src/maintenance/pace.js';
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
 
 /** Answers each `keys` request with a different key. */
@@ -14,13 +17,13 @@ function answering(nodeId: string, answer: () => object | Promise<object>): Peer
 function dialogueWith(
   peer: Peer,
   time: VirtualTime,
-  options: Partial<DialogueOptions> = {},
-): Dialogue {
+  options: Partial<ComparisonSessionOptions> = {},
+): ComparisonSession {
   const { clock, timers } = time;
-  const pace = new Pace(clock, timers, () => false, 0);
+  const pace = new Pacer(clock, timers, () => false, 0);
   const deadlineMs = clock.monotonicMs() + 1_000;
   const signal = undefined;
-  return new Dialogue({
+  return new ComparisonSession({
     placementVersion: 1,
     from: 'n1',
     self: peer,
@@ -44,7 +47,7 @@ test('a dialogue keeps no answers in memory, however long it lasts', async () =>
     return reply;
   });
   const dialogue = dialogueWith(peer, createVirtualTime());
-  for (let i = 0; i < 100; i++) await dialogue.askPeer('keys', KEYS);
+  for (let i = 0; i < 100; i++) await dialogue.callPeer('keys', KEYS);
   setFlagsFromString('--expose-gc');
   // An object that a WeakRef returned stays in memory until the turn ends.
   await new Promise((resolve) => {
@@ -52,7 +55,7 @@ test('a dialogue keeps no answers in memory, however long it lasts', async () =>
   });
   (runInNewContext('gc') as () => void)();
   const kept = answered.filter((reply) => reply.deref() !== undefined).length;
-  expect(dialogue.over).toBe(false);
+  expect(dialogue.hasEnded).toBe(false);
   expect(kept).toBeLessThan(10);
 });
 
@@ -60,14 +63,14 @@ test('the end of a dialogue releases all waiting calls', async () => {
   const time = createVirtualTime();
   const peer = answering('n2', () => new Promise(() => {}));
   const dialogue = dialogueWith(peer, time);
-  const asked = Promise.all([dialogue.askPeer('keys', KEYS), dialogue.wait(1e9)]);
-  const over = dialogue.whenOver();
+  const asked = Promise.all([dialogue.callPeer('keys', KEYS), dialogue.wait(1e9)]);
+  const over = dialogue.whenEnded();
   await time.advance(1_000);
   expect(await asked).toEqual([undefined, undefined]);
   await over;
-  await dialogue.whenOver();
+  await dialogue.whenEnded();
   await dialogue.wait(1e9);
-  expect(await dialogue.askPeer('keys', KEYS)).toBeUndefined();
+  expect(await dialogue.callPeer('keys', KEYS)).toBeUndefined();
   expect(dialogue.finish({ end: 'complete' }).end).toBe('late');
 });
 
@@ -78,7 +81,7 @@ test('only messages to and from the peer count as traffic', async () => {
   const dialogue = dialogueWith(HEALTHY, createVirtualTime());
   await dialogue.listBoth(KEYS);
   expect(dialogue.traffic).toEqual({
-    asks: 1,
+    requests: 1,
     bytesSent: 40 + 2,
     bytesReceived: 40 + 102 + 16,
     recordBytes: 0,
@@ -92,10 +95,10 @@ test.each([
   const time = createVirtualTime();
   const nowMs = time.clock.monotonicMs();
   const peer = answering('n2', () => REPLY);
-  const ask = vi.spyOn(peer, 'ask');
+  const ask = vi.spyOn(peer, 'callRpc');
   const dialogue = dialogueWith(peer, time, { deadlineMs: nowMs + leftMs });
-  await dialogue.askPeer('keys', KEYS);
-  await dialogue.askPeer('segments', { ...KEYS, groups: new Uint8Array(0), wide: false });
+  await dialogue.callPeer('keys', KEYS);
+  await dialogue.callPeer('segments', { ...KEYS, groups: new Uint8Array(0), wide: false });
   expect(ask.mock.calls.map((call) => call[2] - nowMs)).toEqual(timeoutsMs);
 });
 
@@ -103,7 +106,7 @@ test('a dialogue that begins late or aborted sends nothing', async () => {
   const time = createVirtualTime();
   const answer = vi.fn<() => object>(() => REPLY);
   for (const options of [{ deadlineMs: time.clock.monotonicMs() }, { signal: AbortSignal.abort() }])
-    await dialogueWith(answering('n2', answer), time, options).askPeer('keys', KEYS);
+    await dialogueWith(answering('n2', answer), time, options).callPeer('keys', KEYS);
   expect(answer).not.toHaveBeenCalled();
 });
 
@@ -114,7 +117,7 @@ describe.each(['self', 'peer'] as const)('if the replica "%s"', (side) => {
   test('never answers, the answer of the other one is not used', async () => {
     const time = createVirtualTime();
     const dialogue = createWith(() => new Promise(() => {}), time);
-    const answers = Promise.all([dialogue.listBoth(KEYS), dialogue.askBoth('keys', KEYS)]);
+    const answers = Promise.all([dialogue.listBoth(KEYS), dialogue.callBoth('keys', KEYS)]);
     await time.advance(1_000);
     expect(await answers).toEqual([undefined, undefined]);
   });
@@ -126,7 +129,7 @@ describe.each(['self', 'peer'] as const)('if the replica "%s"', (side) => {
     const dialogue = createWith(() => ({ kind, code, message: 'no' }));
     expect(await dialogue.listBoth(KEYS)).toBeUndefined();
     dialogue.fail('n2', { kind: 'failed', code: 'UNAVAILABLE', message: 'later' });
-    expect([dialogue.failed, dialogue.finish({ end: 'complete' }).reason]).toEqual([
+    expect([dialogue.failedNodeId, dialogue.finish({ end: 'complete' }).reason]).toEqual([
       'bad',
       'bad: no',
     ]);

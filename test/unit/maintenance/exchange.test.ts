@@ -6,7 +6,7 @@ import type { RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
 import type { ExchangeResult } from '../../../src/maintenance/anti-entropy/exchange.js';
 import { bytes } from '../replica/fixtures.js';
-import { rebuildAdvice } from '../../../src/core/rebuild-advice.js';
+import { formatRebuildAdvice } from '../../../src/core/rebuild-advice.js';
 import { merged, NODES, put, ThreeReplicas, type Held } from './three-replicas.js';
 
 const BUSY: ReplicaFailure = { kind: 'refused', code: 'OVERLOADED', message: 'too much to do' };
@@ -69,8 +69,8 @@ describe('an exchange', () => {
     for (const count of [0, 600]) {
       const three = await ThreeReplicas.open();
       for (const node of [0, 1]) await three.hold(node, many(count));
-      const { asks, bytesSent, bytesReceived, end } = await three.exchange(0, three.far(1));
-      expect({ asks, bytesSent, bytesReceived, end }).toEqual({
+      const { requests, bytesSent, bytesReceived, end } = await three.exchange(0, three.far(1));
+      expect({ asks: requests, bytesSent, bytesReceived, end }).toEqual({
         asks: 1,
         bytesSent: 80,
         bytesReceived: 40,
@@ -95,7 +95,7 @@ describe('an exchange', () => {
           expect(copies(result)).toEqual({ pulled: onlyTheirs, pushed: onlyOwn });
           // Two looks at all partitions, and for each one that differs its groups, segments, and a
           // list of keys.
-          expect(result.asks).toBeLessThanOrEqual(2 + 3 * differing);
+          expect(result.requests).toBeLessThanOrEqual(2 + 3 * differing);
           const traffic = result.bytesSent + result.bytesReceived;
           expect(result.recordBytes).toBe(differing * (25 + 100));
           expect(traffic).toBeLessThanOrEqual(6_000 + result.recordBytes + differing * 1_200);
@@ -171,11 +171,11 @@ describe('an exchange', () => {
       const torn = partitionOf(hash32(bytes('here/3')));
       const peer = three.far(1);
       const self = three.of(0);
-      const ask = self.ask.bind(self);
+      const ask = self.callRpc.bind(self);
       const isTorn = (kind: string, request: object): boolean =>
         kind === 'keys' && (request as RpcRequest<'keys'>).partition === torn;
       if (whose === 'own') {
-        self.ask = (kind, request, deadlineMs) =>
+        self.callRpc = (kind, request, deadlineMs) =>
           isTorn(kind, request) ? Promise.resolve(TORN) : ask(kind, request, deadlineMs);
       } else {
         peer.twist = (kind, request, reply) => (isTorn(kind, request) ? TORN : reply);
@@ -185,7 +185,7 @@ describe('an exchange', () => {
       expect(result).toMatchObject({
         end: 'complete',
         partitionsLeft: 1,
-        reason: `${node}: its keys of partition ${torn} cannot be read (a block is damaged); if this continues, and ${rebuildAdvice(node)}`,
+        reason: `${node}: its keys of partition ${torn} cannot be read (a block is damaged); if this continues, and ${formatRebuildAdvice(node)}`,
       });
       const found = result.differences.find(({ partition }) => partition === torn);
       expect(found).toMatchObject({ corrupt: 1, pulled: 0, pushed: 0 });
@@ -212,7 +212,7 @@ describe('an exchange', () => {
     peer.failing = (kind) => (kind === 'apply' ? BELOW_HORIZON : undefined);
     const result = await three.exchange(0, peer);
     expect(result).toMatchObject({ end: 'complete', partitionsLeft: 3 });
-    expect(result.differences.map(({ keptOut }) => keptOut)).toEqual([1, 1, 1]);
+    expect(result.differences.map(({ rejected }) => rejected)).toEqual([1, 1, 1]);
   });
 
   test('tries an overloaded replica again, with fewer copies at once', async () => {
@@ -313,7 +313,7 @@ describe('an exchange ends by itself', () => {
   test('when a replica is busy, has no hash trees, or sends malformed answers', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, [put('a')]);
-    const end = three.of(1).compared.beginExchange();
+    const end = three.of(1).treeRpcs.beginExchange();
     expect((await three.exchange(0, three.far(1))).end).toBe('busy');
     end();
     const first = three.far(1);
@@ -394,7 +394,7 @@ test('a record below the later horizon of the peer is not sent, and its partitio
   peer.twist = (kind, _, reply) => (kind === 'keys' ? { ...reply, committed } : reply);
   expect(await three.exchange(0, peer)).toMatchObject({
     partitionsLeft: 1,
-    differences: [{ keptOut: 1 }],
+    differences: [{ rejected: 1 }],
   });
   expect(peer.applies).toBe(0);
 });

@@ -17,11 +17,12 @@ function createPass() {
   const pass = new ExpiryPass({
     replica,
     log,
-    tempo: { horizonLagMs: 1_000, horizonEveryMs: 100 },
+    timing: { horizonLagMs: 1_000, horizonEveryMs: 100 },
     allMembersHave: () => true,
     confirmedWallMs: () => 8_000,
     placement: () => ({ members: ids.map((id) => ({ id })), preference: [[0], [1], [2], [1]] }),
-    beliefs: () => ids.map((nodeId) => ({ nodeId, status: nodeId === 'dead' ? 'dead' : 'alive' })),
+    memberStatuses: () =>
+      ids.map((nodeId) => ({ nodeId, status: nodeId === 'dead' ? 'dead' : 'alive' })),
     peerOf: (id: string) => ({ connected: id !== 'disconnected' }),
   } as unknown as ExpiryPassOptions);
   const run = async (signal = new AbortController().signal) => {

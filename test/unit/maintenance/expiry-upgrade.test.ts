@@ -1,17 +1,19 @@
 import { expect, test } from 'vitest';
-import { KNOWS } from '../../../src/io/messages/link.js';
-import { onStage, type Stage } from '../../sim/world/stage.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
+import { withSimCluster, type SimCluster } from '../../sim/world/sim-cluster.js';
 
-const OF_RELEASE_0_5 = KNOWS.filter((name) => !['watch-groups', 'nine-replicas'].includes(name));
+const OF_RELEASE_0_5 = KNOWN_FEATURES.filter(
+  (name) => !['watch-groups', 'nine-replicas'].includes(name),
+);
 const TEMPO = { horizonEveryMs: 500, horizonLagMs: 1_000 };
 
-async function restart(stage: Stage, id: string, knows = KNOWS): Promise<void> {
-  const machine = stage.machine(id);
+async function restart(sim: SimCluster, id: string, knows = KNOWN_FEATURES): Promise<void> {
+  const machine = sim.machine(id);
   machine.crash(false);
   machine.knows = knows;
   machine.start();
-  await stage.until(() => machine.node?.replica.connected === true);
-  await stage.sleep(2_000);
+  await sim.until(() => machine.node?.replica.connected === true);
+  await sim.sleep(2_000);
 }
 
 test.each([
@@ -21,14 +23,14 @@ test.each([
 ])(
   'if %s has release 0.5.0, a node that restarts during an outage replaces expired values accordingly',
   (_, old, replaced) =>
-    onStage(3, TEMPO, async (stage) => {
-      if (old !== '') await restart(stage, old, OF_RELEASE_0_5);
-      await (await stage.connect()).put('session', 'x', { ttlMs: 4_000, consistency: 'ALL' });
-      stage.machine('n3').crash(false);
-      await restart(stage, 'n1');
+    withSimCluster(3, TEMPO, async (sim) => {
+      if (old !== '') await restart(sim, old, OF_RELEASE_0_5);
+      await (await sim.connect()).put('session', 'x', { ttlMs: 4_000, consistency: 'ALL' });
+      sim.machine('n3').crash(false);
+      await restart(sim, 'n1');
       // Otherwise n2 could replace the value first, and copy its tombstone to n1.
-      stage.node('n2').replica.horizons.expired.replace = async () => {};
-      await stage.sleep(8_000);
-      expect(stage.node('n1').replica.horizons.expired.replaced).toBe(replaced);
+      sim.node('n2').replica.horizons.expired.replace = async () => {};
+      await sim.sleep(8_000);
+      expect(sim.node('n1').replica.horizons.expired.replaced).toBe(replaced);
     }),
 );

@@ -1,12 +1,12 @@
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   Peer,
-  ReadAnswer,
+  ReadResponse,
   ReadCall,
   ReplicaFailure,
 } from '../../../src/io/messages/peer.js';
-import type { RpcKind, RpcReply, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
+import type { RpcKind, RpcResponse, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
 import type { VirtualTime } from '../../support/virtual-time.js';
 
 const CUT_OFF: ReplicaFailure = { kind: 'failed', code: 'UNAVAILABLE', message: 'channel broken' };
@@ -46,7 +46,7 @@ export class FarPeer implements Peer {
     this.applies += 1;
     this.#travel(() => {
       const failure = this.#failure('apply');
-      const onApplied = (answer: ApplyAnswer): void => {
+      const onApplied = (answer: ApplyResponse): void => {
         this.#travel(() => call.onApplied(slot, this.cut ? CUT_OFF : answer));
       };
       if (this.dropsApplies) onApplied({ kind: 'applied' });
@@ -85,7 +85,7 @@ export class FarPeer implements Peer {
     }
     this.#travel(() => {
       const failure = this.#failure('read');
-      const onRead = (answer: ReadAnswer): void => {
+      const onRead = (answer: ReadResponse): void => {
         this.#travel(() => {
           this.readsAtOnce -= 1;
           call.onRead(slot, this.cut ? CUT_OFF : answer);
@@ -105,17 +105,17 @@ export class FarPeer implements Peer {
     });
   }
 
-  async ask<K extends RpcKind>(
+  async callRpc<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
     deadlineMs: number,
-  ): Promise<RpcReply<K> | ReplicaFailure> {
+  ): Promise<RpcResponse<K> | ReplicaFailure> {
     this.asked.push(kind);
     if (this.silent) return this.#lateAt(deadlineMs);
     await this.#wait();
     const failure = this.#failure(kind);
     if (failure !== undefined) return failure;
-    const reply = await this.replica.ask(kind, request, deadlineMs);
+    const reply = await this.replica.callRpc(kind, request, deadlineMs);
     await this.#wait();
     if (this.cut) return CUT_OFF;
     return this.twist(kind, request, reply) as typeof reply;

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import type { KvError } from '../../../src/core/errors.js';
-import { KNOWS } from '../../../src/io/messages/link.js';
+import { KNOWN_FEATURES } from '../../../src/io/messages/link.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import { refused } from '../../../src/replica/failure.js';
 import { FORMAT_KEY, unseal } from '../../../src/replica/store/meta.js';
@@ -16,7 +16,11 @@ async function clusterOf(...releases: (readonly string[])[]): Promise<ScriptedCl
   return cluster;
 }
 
-async function restart(cluster: ScriptedCluster, id: string, knows = KNOWS): Promise<void> {
+async function restart(
+  cluster: ScriptedCluster,
+  id: string,
+  knows = KNOWN_FEATURES,
+): Promise<void> {
   await cluster.stop(id);
   await cluster.start(id, false, knows);
   await cluster.advance(SETTLED_MS);
@@ -60,8 +64,10 @@ async function formatOf(cluster: ScriptedCluster, id: string): Promise<number | 
 
 describe('without an operator', () => {
   test('a new cluster finalizes', async () => {
-    expect(steps(await clusterOf(KNOWS))).toBe('final');
-    expect(steps(await clusterOf(KNOWS, KNOWS, KNOWS))).toBe('final final final');
+    expect(steps(await clusterOf(KNOWN_FEATURES))).toBe('final');
+    expect(steps(await clusterOf(KNOWN_FEATURES, KNOWN_FEATURES, KNOWN_FEATURES))).toBe(
+      'final final final',
+    );
   });
 
   test.each([
@@ -95,13 +101,13 @@ describe('without an operator', () => {
   test('a new cluster that loses a member too early names the command that makes it ready', async () => {
     const cluster = new ScriptedCluster(3);
     cluster.via = (_, link) => {
-      const ask = link.ask.bind(link);
-      const cutAtFinalize: Peer['ask'] = (kind, request, deadlineMs) => {
+      const ask = link.callRpc.bind(link);
+      const cutAtFinalize: Peer['callRpc'] = (kind, request, deadlineMs) => {
         if (kind === 'finalize' && cluster.node('n1').replica.clusterIdentity.known !== '')
           for (const id of ['n1', 'n2']) cluster.cut(id, 'n3');
         return ask(kind, request, deadlineMs);
       };
-      return Object.assign(link, { ask: cutAtFinalize });
+      return Object.assign(link, { callRpc: cutAtFinalize });
     };
     for (const id of cluster.ids) await cluster.start(id);
     await cluster.advance(3 * SETTLED_MS);
@@ -116,10 +122,10 @@ describe('without an operator', () => {
   test('a new cluster says which member refuses to finalize', async () => {
     const cluster = new ScriptedCluster(3);
     cluster.via = (_, link) => {
-      const ask = link.ask.bind(link);
-      const refuse: Peer['ask'] = async (kind, request, deadlineMs) =>
+      const ask = link.callRpc.bind(link);
+      const refuse: Peer['callRpc'] = async (kind, request, deadlineMs) =>
         kind === 'finalize' ? refused('STORE_FAILED', 'no space') : ask(kind, request, deadlineMs);
-      return Object.assign(link, { ask: refuse });
+      return Object.assign(link, { callRpc: refuse });
     };
     for (const id of cluster.ids) await cluster.start(id);
     await cluster.advance(SETTLED_MS);
@@ -127,12 +133,12 @@ describe('without an operator', () => {
   });
 
   test('nodes become ready in a new cluster that cannot finalize', async () => {
-    const cluster = await clusterOf(KNOWS, KNOWS, EARLIER);
+    const cluster = await clusterOf(KNOWN_FEATURES, KNOWN_FEATURES, EARLIER);
     for (const id of cluster.ids) expect(cluster.node(id).finalizer.whyNotReady()).toBeUndefined();
   });
 
   test('a cluster that began with one node of the earlier release does not', async () => {
-    const cluster = await clusterOf(KNOWS, KNOWS, EARLIER);
+    const cluster = await clusterOf(KNOWN_FEATURES, KNOWN_FEATURES, EARLIER);
     await restart(cluster, 'n3');
     expect(steps(cluster)).toBe('open open open');
   });
@@ -175,15 +181,15 @@ describe('finalizing', () => {
   test('makes nothing final if a member goes back after it was asked', async () => {
     const cluster = await upgraded('n2', 'n3');
     cluster.via = (_, link) => {
-      const ask = link.ask.bind(link);
-      const stopAfterCheck: Peer['ask'] = async (kind, request, deadlineMs) => {
+      const ask = link.callRpc.bind(link);
+      const stopAfterCheck: Peer['callRpc'] = async (kind, request, deadlineMs) => {
         const reply = await ask(kind, request, deadlineMs);
         if (kind === 'finalize' && link.nodeId === 'n3') {
           for (const id of ['n1', 'n2']) cluster.cut(id, 'n3');
         }
         return reply;
       };
-      return Object.assign(link, { ask: stopAfterCheck });
+      return Object.assign(link, { callRpc: stopAfterCheck });
     };
     await restart(cluster, 'n1');
     expect(await finalize(cluster)).toMatch(/^UNAVAILABLE, unknown: cannot finalize without n3/);
@@ -227,7 +233,7 @@ describe('a member that was declared dead', () => {
     await cluster.stop('n3');
     expect(await finalize(cluster, 'n3')).toContain('finalize');
     await restart(cluster, 'n3', EARLIER);
-    expect(cluster.node('n1').refusalBy('n3')?.message).toMatch(/upgrade n3$/);
+    expect(cluster.node('n1').refusalOf('n3')?.message).toMatch(/upgrade n3$/);
     expect(await cluster.put('n1', 'k', 'v')).toBe('stored');
     await cluster.advance(60_000);
     expect(await cluster.held('n3', 'k')).toBe('absent');
@@ -256,7 +262,13 @@ describe('a member that was declared dead', () => {
   });
 
   test('must not be a majority of the replicas of any key, together with other dead ones', async () => {
-    const cluster = await clusterOf(KNOWS, KNOWS, KNOWS, EARLIER, EARLIER);
+    const cluster = await clusterOf(
+      KNOWN_FEATURES,
+      KNOWN_FEATURES,
+      KNOWN_FEATURES,
+      EARLIER,
+      EARLIER,
+    );
     await cluster.stop('n4');
     await cluster.stop('n5');
     expect(await finalize(cluster, 'n4', 'n5')).toMatch(/^REFUSED, none: too few members/);

@@ -1,4 +1,4 @@
 import { testNarratives } from '../../support/golden.js';
-import { ClusterStage } from './narrative.js';
+import { ClusterRunner } from './narrative.js';
 
-testNarratives('unit/maintenance/golden', () => new ClusterStage());
+testNarratives('unit/maintenance/golden', () => new ClusterRunner());

@@ -1,9 +1,9 @@
-import type { MemberStatus, Rumour } from '../../../src/core/cluster/membership.js';
+import type { MemberStatus, GossipUpdate } from '../../../src/core/cluster/membership.js';
 import type { Member } from '../../../src/core/cluster/placement.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type {
   Peer,
-  PingAnswer,
+  PingResponse,
   PingRequest,
   ReplicaFailure,
 } from '../../../src/io/messages/peer.js';
@@ -206,14 +206,14 @@ export class Host {
       seeds: () => net.shape.seedsOf?.(id) ?? [],
       askSeed: async (address) => {
         const seed = net.at(address)?.gossip;
-        return seed === undefined ? NOT_CONNECTED : { kind: 'reply', members: seed.rumours };
+        return seed === undefined ? NOT_CONNECTED : { kind: 'reply', members: seed.updates };
       },
     });
     this.gossip = gossip;
     gossip.start();
     // As a real link does, it notices that the other side has come or gone.
     process.timers.every(net.intervalMs / (net.hosts.length > 20 ? 1 : 10), () => {
-      for (const peer of peers) peer.look(() => gossip.connected(peer.nodeId));
+      for (const peer of peers) peer.look(() => gossip.onConnected(peer.nodeId));
     });
   }
 
@@ -229,8 +229,8 @@ export class Host {
     this.process?.resume();
   }
 
-  belief(of: string): Rumour {
-    const belief = this.gossip?.rumours.find(({ nodeId }) => nodeId === of);
+  belief(of: string): GossipUpdate {
+    const belief = this.gossip?.updates.find(({ nodeId }) => nodeId === of);
     if (belief === undefined) throw new Error(`${this.id} knows no ${of}`);
     return belief;
   }
@@ -262,11 +262,11 @@ class NetPeer implements Peer {
     if (isNew) onConnected();
   }
 
-  ping(request: PingRequest, deadlineMs: number): Promise<PingAnswer | ReplicaFailure> {
+  ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
     return this.#call(
       bytesOf(request.rumours),
       deadlineMs,
-      ({ id, clock, gossip }): Promise<PingAnswer> =>
+      ({ id, clock, gossip }): Promise<PingResponse> =>
         Promise.resolve({
           kind: 'pong',
           nodeId: id,
@@ -276,18 +276,21 @@ class NetPeer implements Peer {
           commitCounter: 0,
           incarnation: NO_BYTES,
           placementVersion: 1,
-          rumours: gossip?.exchange(request) ?? [],
+          rumours: gossip?.handlePing(request) ?? [],
         }),
     );
   }
 
-  ask(kind: string, request: object, deadlineMs: number): Promise<never> {
+  callRpc(kind: string, request: object, deadlineMs: number): Promise<never> {
     const leftMs = deadlineMs - this.owner.clock.monotonicMs();
     const reply = async ({ gossip, clock }: Host): Promise<object> => {
       if (gossip === undefined) return NOT_CONNECTED;
-      if (kind === 'members') return { kind: 'reply', members: gossip.rumours };
+      if (kind === 'members') return { kind: 'reply', members: gossip.updates };
       const { target } = request as { readonly target: string };
-      return { kind: 'reply', reached: await gossip.reaches(target, clock.monotonicMs() + leftMs) };
+      return {
+        kind: 'reply',
+        reached: await gossip.probeOnBehalf(target, clock.monotonicMs() + leftMs),
+      };
     };
     return this.#call(40, deadlineMs, reply) as Promise<never>;
   }
@@ -324,7 +327,8 @@ class NetPeer implements Peer {
       if (net.loses(owner.id, nodeId)) return;
       const carryBack = (answer: T): void => {
         net.cost.messages++;
-        net.cost.bytes += 'rumours' in answer ? bytesOf(answer.rumours as readonly Rumour[]) : 40;
+        net.cost.bytes +=
+          'rumours' in answer ? bytesOf(answer.rumours as readonly GossipUpdate[]) : 40;
         if (net.loses(nodeId, owner.id)) return;
         process.post(WAY_MS, () => {
           late.action = undefined;
@@ -341,7 +345,7 @@ class NetPeer implements Peer {
 const NO_BYTES = new Uint8Array(0);
 
 /** Approximate size on the wire. */
-function bytesOf(rumours: readonly Rumour[]): number {
+function bytesOf(rumours: readonly GossipUpdate[]): number {
   let bytes = 24;
   for (const { nodeId, address } of rumours) bytes += nodeId.length + address.length + 14;
   return bytes;

@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { suspicionRoundsOf, type Rumour } from '../../../src/core/cluster/membership.js';
+import { computeSuspicionRounds, type GossipUpdate } from '../../../src/core/cluster/membership.js';
 import { GossipNet, type Cost, type Host } from './gossip-net.js';
 
 /**
@@ -69,7 +69,7 @@ describe('membership', () => {
       const net = new GossipNet({ nodes });
       return running(net, async (host) => {
         host('n2').kill();
-        const least = suspicionRoundsOf(nodes);
+        const least = computeSuspicionRounds(nodes);
         const rounds = await net.roundsUntil(
           () => net.opinions('n2').join() === 'dead',
           least + DETECTION_SLACK_ROUNDS,
@@ -206,7 +206,7 @@ describe('a node that comes back', () => {
       );
       n4.start();
       await net.roundsUntil(() => net.agrees, 5);
-      const addresses = (n4.gossip?.rumours ?? []).map(({ address }) => address).sort();
+      const addresses = (n4.gossip?.updates ?? []).map(({ address }) => address).sort();
       expect(addresses).toEqual(net.hosts.map(({ address }) => address).sort());
     });
   });
@@ -269,7 +269,7 @@ describe('what requests assume about a member', () => {
       net.isolate(['n2']);
       await net.roundsUntil(() => host('n1').servingStates.get('n2') === 'suspect', 3);
       net.heal();
-      host('n1').gossip?.heard('n2');
+      host('n1').gossip?.recordResponse('n2');
       expect(host('n1').servingStates.get('n2')).toBe('alive');
       expect(host('n1').belief('n2').status).toBe('suspect');
       // The next ping tells the node of the suspicion, and it refutes it.
@@ -281,8 +281,8 @@ describe('what requests assume about a member', () => {
   test('does not follow a rumour of its death while its link still works', () => {
     const net = new GossipNet({ nodes: 3 });
     return running(net, async (host) => {
-      const told: Rumour = { ...host('n1').belief('n2'), status: 'dead' };
-      host('n1').gossip?.exchange({ from: 'n3', rumours: [told] });
+      const told: GossipUpdate = { ...host('n1').belief('n2'), status: 'dead' };
+      host('n1').gossip?.handlePing({ from: 'n3', rumours: [told] });
       expect(host('n1').belief('n2').status).toBe('dead');
       expect(host('n1').servingStates.get('n2')).toBe('suspect');
       await net.pass(0.1);
@@ -295,12 +295,17 @@ describe('what requests assume about a member', () => {
 test('rumours about unknown nodes are not passed on', () => {
   const net = new GossipNet({ nodes: 3 });
   return running(net, async (host) => {
-    const stranger: Rumour = { nodeId: 'n9', address: 'n9:1', generation: 5, status: 'alive' };
+    const stranger: GossipUpdate = {
+      nodeId: 'n9',
+      address: 'n9:1',
+      generation: 5,
+      status: 'alive',
+    };
     const { gossip } = host('n1');
-    const answer = gossip?.exchange({ from: 'n2', rumours: [stranger] });
+    const answer = gossip?.handlePing({ from: 'n2', rumours: [stranger] });
     expect(answer?.map(({ nodeId }) => nodeId)).not.toContain('n9');
-    expect(gossip?.exchange({ from: 'n9', rumours: [stranger] })).toEqual([]);
-    expect(gossip?.beliefs().map(({ nodeId }) => nodeId)).toEqual(['n1', 'n2', 'n3']);
+    expect(gossip?.handlePing({ from: 'n9', rumours: [stranger] })).toEqual([]);
+    expect(gossip?.memberStatuses().map(({ nodeId }) => nodeId)).toEqual(['n1', 'n2', 'n3']);
   });
 });
 
@@ -309,7 +314,7 @@ test('beliefs report their age', () => {
   return running(net, async (host) => {
     const of = (id: string) =>
       host('n1')
-        .gossip?.beliefs()
+        .gossip?.memberStatuses()
         .find(({ nodeId }) => nodeId === id);
     expect(of('n1')).toMatchObject({ status: 'alive' });
     expect(of('n2')).toMatchObject({ status: 'alive' });

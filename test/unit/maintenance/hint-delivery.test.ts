@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
-import { latin1Of } from '../../../src/core/bytes.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type { ApplyCall, ReplicaFailure } from '../../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../../src/io/ports/store.js';
@@ -31,7 +31,7 @@ class Target extends MemoryPeer {
   refusal: ((key: string) => ReplicaFailure | undefined) | undefined;
 
   override apply(call: ApplyCall, slot: number): void {
-    const key = latin1Of(call.key);
+    const key = toLatin1(call.key);
     this.arrived.push(key);
     this.horizons.push(call.horizon);
     this.most = Math.max(this.most, ++this.underWay);
@@ -114,7 +114,7 @@ async function hintsOn({ time, replica }: World, opener: StoreOpener): Promise<n
 
 describe('a target that is back', () => {
   test('receives the present records, and no hints are left in memory or on disk', async () => {
-    const opener = memoryStoreOpener();
+    const opener = createMemoryStoreOpener();
     const world = await worldOn(opener);
     const { replica, target, time } = world;
     const keys = await miss(world, 300);
@@ -133,7 +133,7 @@ describe('a target that is back', () => {
   });
 
   test('keeps a record that is newer', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     await miss(world, 1);
     const newer = recordOf(bytes('key 0'), 50);
     world.target.hold(newer, 'key 0');
@@ -144,7 +144,7 @@ describe('a target that is back', () => {
   });
 
   test('receives a key again that it missed during a delivery', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, replica, time } = world;
     target.delayMs = () => 50;
     await miss(world, 1);
@@ -160,7 +160,7 @@ describe('a target that is back', () => {
   });
 
   test('also receives what it misses while it is connected', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     connect(world);
     await miss(world, 3);
     await world.time.advance(POLL_MS);
@@ -207,7 +207,7 @@ describe('the hint holder', () => {
   });
 
   test('drops hints for a node that is not a member', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     world.replica.hints.mark('n9', bytes('key'));
     await world.time.advance(POLL_MS);
     expect(world.replica.hints.status()).toEqual({ hinted: [], delivered: 0, dropped: 1 });
@@ -239,7 +239,7 @@ describe('a target that refuses', () => {
     'STORE_FAILED',
     'PLACEMENT_CHANGED',
   ] as const)('for a temporary reason, %s, gets everything later', async (code) => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, replica, time } = world;
     await miss(world, 100);
     target.refusal = () => ({ kind: 'refused', code, message: 'not now' });
@@ -258,7 +258,7 @@ describe('a target that refuses', () => {
   });
 
   test('because of a tombstone GC horizon loses its hint', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, replica, time } = world;
     await miss(world, 3);
     target.refusal = (key) =>
@@ -271,7 +271,7 @@ describe('a target that refuses', () => {
   });
 
   test('because its connection broke gets everything that was in flight later', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, replica, time } = world;
     await miss(world, 50);
     target.fate = () => 'is lost before';
@@ -290,7 +290,7 @@ describe('a target that refuses', () => {
 
 describe('the pace', () => {
   test('grows up to a bound if the target answers quickly', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, time, replica } = world;
     target.delayMs = () => 2;
     await miss(world, 2_000);
@@ -301,7 +301,7 @@ describe('the pace', () => {
   });
 
   test.each([false, true])('grows with the distance of the target; busy: %s', async (busy) => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, time, replica } = world;
     target.delayMs = () => 120;
     world.busy = busy;
@@ -312,7 +312,7 @@ describe('the pace', () => {
   });
 
   test('does not take a slow disk of a near target for distance', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, time, replica } = world;
     Object.assign(target, { roundTripMs: 1, delayMs: () => 150 });
     await miss(world, 200);
@@ -322,7 +322,7 @@ describe('the pace', () => {
   });
 
   test('stays at the minimum if the target answers more slowly than it can', async () => {
-    const world = await worldOn(memoryStoreOpener());
+    const world = await worldOn(createMemoryStoreOpener());
     const { target, time, replica } = world;
     let calls = 0;
     target.delayMs = () => (calls++ === 0 ? 2 : 300);
@@ -334,7 +334,10 @@ describe('the pace', () => {
   });
 
   test('includes rests and fewer records in flight while the node serves requests', async () => {
-    const worlds = [await worldOn(memoryStoreOpener()), await worldOn(memoryStoreOpener())];
+    const worlds = [
+      await worldOn(createMemoryStoreOpener()),
+      await worldOn(createMemoryStoreOpener()),
+    ];
     const took: number[] = [];
     for (const [i, world] of worlds.entries()) {
       const { target, time, replica } = world;
@@ -356,7 +359,7 @@ describe('the pace', () => {
 
 /** A copy of a disk, as a process finds it after a crash. */
 async function copyOf(store: { cursor: StoreCursorSource }): Promise<StoreOpener> {
-  const opener = memoryStoreOpener();
+  const opener = createMemoryStoreOpener();
   const copy = await opener.open();
   const cursor = store.cursor(WHOLE_STORE);
   const batch = copy.batch();

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
 import type { ErrorCode } from '../../../src/core/errors.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { ApplyCall, Peer, ReadCall, ReplicaFailure } from '../../../src/io/messages/peer.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { HintDelivery } from '../../../src/maintenance/hints/hint-delivery.js';
@@ -36,7 +36,7 @@ class Replica extends MemoryPeer {
 async function delivering(shares = true) {
   const time = createVirtualTime();
   const { clock, timers } = time;
-  const store = await memoryStoreOpener().open();
+  const store = await createMemoryStoreOpener().open();
   const hints = new Hints({ store, change: () => Promise.resolve(), timers, log: silentLog });
   const holder = Object.assign(new Replica('n1', time), { hints });
   const told: string[] = [];

@@ -1,8 +1,11 @@
 import { describe, expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { Peer, ReplicaFailure } from '../../../src/io/messages/peer.js';
-import { answerHintRequests, HintHolders } from '../../../src/maintenance/hints/hint-holders.js';
+import {
+  createStoreHintsHandler,
+  HintHolders,
+} from '../../../src/maintenance/hints/hint-holders.js';
 import { bytes, openTestReplica } from '../replica/fixtures.js';
 
 const UNREACHABLE: ReplicaFailure = {
@@ -12,10 +15,10 @@ const UNREACHABLE: ReplicaFailure = {
 };
 
 async function world() {
-  const { replica, time } = await openTestReplica(memoryStoreOpener());
-  replica.answer(
+  const { replica, time } = await openTestReplica(createMemoryStoreOpener());
+  replica.registerHandler(
     'store-hints',
-    answerHintRequests(
+    createStoreHintsHandler(
       replica.hints,
       DEFAULT_LIMITS,
       (nodeId) => nodeId === 'n2' || nodeId === 'n3',
@@ -23,10 +26,10 @@ async function world() {
   );
   let asked = 0;
   let connected = true;
-  const peer: Pick<Peer, 'ask'> = {
-    async ask(kind, request, deadlineMs) {
+  const peer: Pick<Peer, 'callRpc'> = {
+    async callRpc(kind, request, deadlineMs) {
       asked++;
-      return connected ? replica.ask(kind, request, deadlineMs) : UNREACHABLE;
+      return connected ? replica.callRpc(kind, request, deadlineMs) : UNREACHABLE;
     },
   };
   const holders = new HintHolders({
@@ -81,7 +84,11 @@ describe('a replica that is asked to keep hints', () => {
   test('refuses unknown targets and invalid keys', async () => {
     const { replica } = await world();
     const ask = (target: string, key: Uint8Array) =>
-      replica.ask('store-hints', { target, keys: [bytes('good'), key] }, Number.POSITIVE_INFINITY);
+      replica.callRpc(
+        'store-hints',
+        { target, keys: [bytes('good'), key] },
+        Number.POSITIVE_INFINITY,
+      );
     for (const [target, key] of [
       ['n1', bytes('a')],
       ['n9', bytes('a')],

@@ -1,10 +1,10 @@
 import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { PARTITIONS, partitionOf, type Placement } from '../../../src/core/cluster/placement.js';
-import { DEFAULT_TEMPO } from '../../../src/core/tempo.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
 import type { RpcKind } from '../../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
-import { ExchangeTurns } from '../../../src/maintenance/anti-entropy/exchange-turns.js';
+import { ExchangeQueue } from '../../../src/maintenance/anti-entropy/exchange-queue.js';
 import {
   HorizonRounds,
   type HorizonRoundReport,
@@ -62,22 +62,22 @@ async function createCluster(
   const log = recordLog();
   const rounds = new HorizonRounds({
     replica: self,
-    turns: new ExchangeTurns({
+    exchangeQueue: new ExchangeQueue({
       ...three.ports(0),
-      begin: () => self.compared.beginExchange(),
+      begin: () => self.treeRpcs.beginExchange(),
     }),
     peerOf: (id) => (id === 'n1' ? self : ways[Number(id.slice(1)) - 2]),
     placement: () => placement,
-    beliefs: () => [],
+    memberStatuses: () => [],
     allMembersHave: () => true,
     confirmedWallMs: () => clock.wallMs(),
-    tempo: { ...DEFAULT_TEMPO, horizonEveryMs: SELDOM_MS },
+    timing: { ...DEFAULT_TIMING, horizonEveryMs: SELDOM_MS },
     clock,
     timers,
     random: seededRandom(1),
     log,
     busy: () => false,
-    quarantined: () => cluster.quarantined,
+    isQuarantined: () => cluster.quarantined,
   });
   rounds.start();
   const cluster: Cluster = {
@@ -253,7 +253,7 @@ test('a busy replica is asked twenty times, with pauses, and the others are then
   };
   expect((await cluster.run()).moved).toBe(0);
   expect(askedMs).toHaveLength(20);
-  expect((Math.max(...askedMs) - Math.min(...askedMs)) / DEFAULT_TEMPO.antiEntropyMs).toBeCloseTo(
+  expect((Math.max(...askedMs) - Math.min(...askedMs)) / DEFAULT_TIMING.antiEntropyMs).toBeCloseTo(
     1.5,
     0,
   );

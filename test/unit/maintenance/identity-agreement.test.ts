@@ -8,7 +8,7 @@ const SECOND = 1_000;
 const MINUTE = 60 * SECOND;
 
 function identityOf(cluster: ScriptedCluster, id: string): string {
-  return cluster.node(id).welcome().clusterIdentity ?? '';
+  return cluster.node(id).buildWelcome().clusterIdentity ?? '';
 }
 
 function identities(cluster: ScriptedCluster, ids = cluster.ids): string[] {

@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import {
-  keyDifferences,
+  findKeyDifferences,
   type ListedKeys,
 } from '../../../src/maintenance/anti-entropy/key-difference.js';
 import { bytes, recordAt, versionAt } from '../coordinator/fixture.js';
@@ -18,7 +18,7 @@ function list(horizonMs: number, ...headers: Uint8Array[]): ListedKeys {
 
 describe.each(['own', 'theirs'] as const)('with the newer record on the side "%s"', (winner) => {
   const compare = (newer: ListedKeys, older: ListedKeys) =>
-    winner === 'own' ? keyDifferences(newer, older) : keyDifferences(older, newer);
+    winner === 'own' ? findKeyDifferences(newer, older) : findKeyDifferences(older, newer);
 
   test.each([
     ['a live value below the horizon that the other side lacks', value(5), []],
@@ -26,7 +26,7 @@ describe.each(['own', 'theirs'] as const)('with the newer record on the side "%s
     ['a tombstone below the horizon that replaces a value', tombstone(5), [value(4)]],
   ])('%s is a difference', (_, header, older) => {
     expect(compare(list(10, header), list(10, ...older)).keys).toMatchObject([
-      { key: KEY, winner, header, losing: older[0], keptOut: false },
+      { key: KEY, winner, header, olderHeader: older[0], wouldBeRejected: false },
     ]);
   });
 
@@ -35,8 +35,8 @@ describe.each(['own', 'theirs'] as const)('with the newer record on the side "%s
   });
 
   test('a later horizon keeps out only the records at or below it', () => {
-    expect(compare(list(0, value(10)), list(10)).keys).toMatchObject([{ keptOut: true }]);
-    expect(compare(list(0, value(11)), list(10)).keys).toMatchObject([{ keptOut: false }]);
+    expect(compare(list(0, value(10)), list(10)).keys).toMatchObject([{ wouldBeRejected: true }]);
+    expect(compare(list(0, value(11)), list(10)).keys).toMatchObject([{ wouldBeRejected: false }]);
   });
 
   test('a key that the other side cannot read is reported instead of compared', () => {

@@ -1,10 +1,10 @@
 import { hash32 } from '../../../src/core/records/hash.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { decodeRecord } from '../../../src/core/records/record.js';
-import type { RpcKind, RpcReply, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
-import { isReplicaFailure, type ApplyAnswer, type Peer } from '../../../src/io/messages/peer.js';
+import type { RpcKind, RpcResponse, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
+import { isReplicaFailure, type ApplyResponse, type Peer } from '../../../src/io/messages/peer.js';
 import { Conversation } from '../../support/conversation.js';
-import type { Stage } from '../../support/golden.js';
+import type { StepRunner } from '../../support/golden.js';
 import { termsOf, wrapPeer } from '../../sim/defects/wrap.js';
 import { ScriptedCluster } from '../../sim/world/scripted-cluster.js';
 
@@ -15,7 +15,7 @@ const TOMBSTONE = 'a tombstone';
 type Words = {
   readonly [K in RpcKind]?: {
     ask(request: RpcRequest<K>): string | undefined;
-    reply(reply: RpcReply<K>): string;
+    reply(reply: RpcResponse<K>): string;
   };
 };
 
@@ -72,7 +72,7 @@ const HORIZON_STEPS: ReadonlySet<RpcKind> = new Set([
  * disk city               what each node has on disk
  * ```
  */
-export class ClusterStage implements Stage {
+export class ClusterRunner implements StepRunner {
   readonly events: string[] = [];
   readonly #conversation = new Conversation(this.events);
   readonly #cluster = new ScriptedCluster(3);
@@ -149,7 +149,7 @@ export class ClusterStage implements Stage {
         const fields = decodeRecord(call.record);
         const value = Buffer.from(fields?.value ?? []).toString();
         this.#say(from, to, `${call.source} ${fields?.tombstone === true ? TOMBSTONE : value}`);
-        const onApplied = (_: number, answer: ApplyAnswer): void => {
+        const onApplied = (_: number, answer: ApplyResponse): void => {
           this.#say(to, from, isReplicaFailure(answer) ? answer.message : 'it is on disk');
           call.onApplied(slot, answer);
         };
@@ -165,11 +165,11 @@ export class ClusterStage implements Stage {
         );
         return page;
       },
-      ask: async (kind, request, deadlineMs) => {
+      callRpc: async (kind, request, deadlineMs) => {
         const words = this.#isWorthTelling(from, kind) ? WORDS[kind] : undefined;
         const asked = words?.ask(request);
         if (asked !== undefined) this.#say(from, to, asked);
-        const reply = await link.ask(kind, request, deadlineMs);
+        const reply = await link.callRpc(kind, request, deadlineMs);
         if (words !== undefined && asked !== undefined) {
           this.#say(to, from, isReplicaFailure(reply) ? reply.message : words.reply(reply));
         }

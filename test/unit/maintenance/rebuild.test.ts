@@ -7,10 +7,10 @@ import { encodeVersion } from '../../../src/core/records/version.js';
 import { isReplicaFailure, type Peer } from '../../../src/io/messages/peer.js';
 import { sleep } from '../../../src/io/ports/timers.js';
 import { Rebuild } from '../../../src/maintenance/bootstrap/rebuild.js';
-import { Pace } from '../../../src/maintenance/pace.js';
+import { Pacer } from '../../../src/maintenance/pace.js';
 import { segmentEntryKey } from '../../../src/replica/store/layout.js';
 import { createFaultyDisk } from '../replica/faulty-disk.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import {
   applyCall,
   applyOne,
@@ -34,7 +34,7 @@ const PARTITION = partitionOf(hash32(bytes(KEY)));
 /** A rebuild of the first replica. */
 function rebuildOf(
   three: ThreeReplicas,
-  pace?: Pace,
+  pace?: Pacer,
   begun: PartitionSet = ALL_PARTITIONS,
 ): Rebuild {
   const self = three.of(0);
@@ -71,10 +71,11 @@ describe('a rebuild', () => {
       const { clock, timers } = three.time;
       const far = three.far(1);
       const slow = wrapPeer(far, {
-        ask: (...call) => sleep(timers, call[0] === 'keys' ? 20 : 0).then(() => far.ask(...call)),
+        callRpc: (...call) =>
+          sleep(timers, call[0] === 'keys' ? 20 : 0).then(() => far.callRpc(...call)),
       });
       const beganMs = clock.monotonicMs();
-      const resumed = rebuildOf(three, new Pace(clock, timers, () => isBusy, 6));
+      const resumed = rebuildOf(three, new Pacer(clock, timers, () => isBusy, 6));
       expect(await three.finish(resumed.from(slow, ALL_PARTITIONS))).toBeUndefined();
       tookMs.push(clock.monotonicMs() - beganMs);
     }
@@ -95,14 +96,14 @@ describe('a rebuild', () => {
       // The page was read before all these writes.
       scan: () => sleep(timers, 20).then(() => ({ kind: 'page', entries: [], corrupt: [] })),
       // The end of resting must not cut a request short: its failure would end the whole pass.
-      async ask(kind, request, deadlineMs) {
+      async callRpc(kind, request, deadlineMs) {
         leastMs = Math.min(leastMs, deadlineMs - clock.monotonicMs());
         await sleep(timers, 20);
-        return far.ask(kind, request, deadlineMs);
+        return far.callRpc(kind, request, deadlineMs);
       },
     });
     const beganMs = clock.monotonicMs();
-    const copy = rebuildOf(three, new Pace(clock, timers, () => true, 6), emptyPartitionSet());
+    const copy = rebuildOf(three, new Pacer(clock, timers, () => true, 6), emptyPartitionSet());
     expect(await three.finish(copy.from(written, ALL_PARTITIONS))).toBeUndefined();
     expect(three.of(0).trees.totals().records).toBe(50);
     expect(clock.monotonicMs() - beganMs).toBeLessThan(1_000);
@@ -117,7 +118,7 @@ describe('a rebuild', () => {
     const horizon = encodeVersion({ wallMs, logical: 0, writerHi: 0, writerLo: 1 });
     const source = three.of(1);
     const request = { partition: PARTITION, horizon, placementVersion: 1 };
-    const promise = await three.finish(source.ask('promise-horizon', request, Infinity));
+    const promise = await three.finish(source.callRpc('promise-horizon', request, Infinity));
     if (isReplicaFailure(promise)) throw new Error(promise.message);
 
     const self = three.of(0);
@@ -128,8 +129,8 @@ describe('a rebuild', () => {
       async scan(scan, deadlineMs) {
         if (!isCommitted) {
           isCommitted = true;
-          await source.ask('seal-horizon', { ...request, mark: promise.mark }, Infinity);
-          await source.ask('commit-horizon', { ...request, promised: horizon }, Infinity);
+          await source.callRpc('seal-horizon', { ...request, mark: promise.mark }, Infinity);
+          await source.callRpc('commit-horizon', { ...request, promised: horizon }, Infinity);
         }
         return source.scan(scan, deadlineMs);
       },
@@ -158,17 +159,21 @@ describe('a rebuild', () => {
     const wallMs = START_WALL_MS + 1_000;
     const horizon = encodeVersion({ wallMs, logical: 0, writerHi: 0, writerLo: 1 });
     const request = { partition: PARTITION, horizon, placementVersion: 1 };
-    const promise = await three.finish(source.ask('promise-horizon', request, Infinity));
+    const promise = await three.finish(source.callRpc('promise-horizon', request, Infinity));
     if (isReplicaFailure(promise)) throw new Error(promise.message);
-    await three.finish(source.ask('seal-horizon', { ...request, mark: promise.mark }, Infinity));
-    await three.finish(source.ask('commit-horizon', { ...request, promised: horizon }, Infinity));
+    await three.finish(
+      source.callRpc('seal-horizon', { ...request, mark: promise.mark }, Infinity),
+    );
+    await three.finish(
+      source.callRpc('commit-horizon', { ...request, promised: horizon }, Infinity),
+    );
 
     await rebuild(three, [three.far(1)]);
     expect(await three.contents(0)).toEqual(new Map());
   });
 
   test('does not help to choose a copy that lies below a promise of another round', async () => {
-    const disk = memoryStoreOpener();
+    const disk = createMemoryStoreOpener();
     const three = await ThreeReplicas.open(disk);
     const [forgot, promiser, holder] = nodesOf(three);
     // A round whose ballot was promised by this replica and by the one that lost its data. Neither

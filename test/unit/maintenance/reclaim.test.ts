@@ -1,6 +1,6 @@
 import { expect, test } from 'vitest';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { Reclaim } from '../../../src/maintenance/tombstones/reclaim.js';
+import { SpaceReclaimer } from '../../../src/maintenance/tombstones/space-reclaimer.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import type { LocalReplica } from '../../../src/replica/local-replica.js';
 
@@ -31,7 +31,7 @@ function reclaiming(status: Partial<ReplicaStatus> = {}, meta: { saved?: Uint8Ar
       return part === 2 ? undefined : Uint8Array.of(part + 1);
     },
   };
-  const reclaim = new Reclaim({ replica, clock, timers, log: silentLog, everyMs: EVERY_MS });
+  const reclaim = new SpaceReclaimer({ replica, clock, timers, log: silentLog, everyMs: EVERY_MS });
   reclaim.start();
   return { time, replica, begun, reclaim };
 }

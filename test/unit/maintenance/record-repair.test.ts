@@ -1,20 +1,20 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { ACCESS_KEY } from '../../../src/core/access/access-record.js';
-import { lastOfLease } from '../../../src/core/paxos/ballot-lease.js';
+import { encodeLastLeasedBallot } from '../../../src/core/paxos/ballot-lease.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import {
   compareRecords,
   headerOf,
-  VERSION_AT,
+  VERSION_OFFSET,
   versionOf,
 } from '../../../src/core/records/record.js';
 import { encodeVersion, formatVersion, VERSION_BYTES } from '../../../src/core/records/version.js';
-import type { ReadAnswer, ReplicaFailure } from '../../../src/io/messages/peer.js';
+import type { ReadResponse, ReplicaFailure } from '../../../src/io/messages/peer.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import { createPlacement, partitionOf } from '../../../src/core/cluster/placement.js';
-import { choose, RecordRepair } from '../../../src/maintenance/record-repair.js';
-import { isUsableAnswer } from '../../../src/maintenance/repair-source.js';
+import { chooseReplacement, RecordRepair } from '../../../src/maintenance/record-repair.js';
+import { isUsableResponse } from '../../../src/maintenance/repair-source.js';
 import { Scrub } from '../../../src/maintenance/scrub.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { encodePlaceholder } from '../../../src/replica/store/lost-record.js';
@@ -45,17 +45,17 @@ const DOWN: ReplicaFailure = { kind: 'unreachable', code: 'UNAVAILABLE', message
 const IN_DOUBT = { kind: 'refused', code: 'REFUSED' };
 
 const ballotAt = (atMs: number) =>
-  recordOf(KEY, atMs).subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
+  recordOf(KEY, atMs).subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES);
 const horizonAt = (atMs: number) =>
   encodeVersion({ wallMs: START_WALL_MS + atMs, logical: 0xffff, writerHi: 0, writerLo: 0 });
 
-function found(atMs: number, horizonMs?: number): ReadAnswer {
+function found(atMs: number, horizonMs?: number): ReadResponse {
   const record = recordOf(KEY, atMs);
   const horizon = horizonMs === undefined ? {} : { horizon: horizonAt(horizonMs) };
   return { kind: 'found', header: headerOf(record), record, ...horizon };
 }
 
-function absent(horizonMs?: number): ReadAnswer {
+function absent(horizonMs?: number): ReadResponse {
   return { kind: 'absent', ...(horizonMs === undefined ? {} : { horizon: horizonAt(horizonMs) }) };
 }
 
@@ -70,7 +70,7 @@ describe('the replacement for a damaged record', () => {
     fc.assert(
       fc.property(fc.array(fc.nat(20), { minLength: 2, maxLength: 5 }), (stamps) => {
         const newest = recordOf(KEY, Math.max(...stamps));
-        const record = choose(stamps.map((atMs) => found(atMs)));
+        const record = chooseReplacement(stamps.map((atMs) => found(atMs)));
         expect(record !== undefined && compareRecords(record, newest)).toBe(0);
       }),
       { seed: 4, numRuns: 50 },
@@ -79,23 +79,24 @@ describe('the replacement for a damaged record', () => {
 
   test('is never taken from a failed read, or from a record that fails its checksum', () => {
     const damaged = damagedCopy(recordOf(KEY, 9));
-    const lie: ReadAnswer = { kind: 'found', header: headerOf(damaged), record: damaged };
-    const headerAlone: ReadAnswer = { kind: 'found', header: headerOf(recordOf(KEY, 1)) };
+    const lie: ReadResponse = { kind: 'found', header: headerOf(damaged), record: damaged };
+    const headerAlone: ReadResponse = { kind: 'found', header: headerOf(recordOf(KEY, 1)) };
     for (const other of [DOWN, lie, headerAlone])
-      expect(isUsableAnswer(other, KEY_HASH)).toBe(false);
-    for (const answer of [found(1), absent()]) expect(isUsableAnswer(answer, KEY_HASH)).toBe(true);
+      expect(isUsableResponse(other, KEY_HASH)).toBe(false);
+    for (const answer of [found(1), absent()])
+      expect(isUsableResponse(answer, KEY_HASH)).toBe(true);
   });
 
   test('is nothing if all other replicas have nothing', () => {
-    expect(choose([absent(), absent(5)])).toBeUndefined();
+    expect(chooseReplacement([absent(), absent(5)])).toBeUndefined();
   });
 
   test('is nothing if the record was deleted according to a tombstone GC horizon that its holder has not committed', () => {
-    expect(choose([found(4), absent(5)])).toBeUndefined();
-    expect(choose([found(4, 3), absent(5)])).toBeUndefined();
-    expect(choose([found(4, 5), absent(5)])).toEqual(recordOf(KEY, 4));
-    expect(choose([found(6), absent(5)])).toEqual(recordOf(KEY, 6));
-    expect(choose([found(4), found(3, 5)])).toEqual(recordOf(KEY, 4));
+    expect(chooseReplacement([found(4), absent(5)])).toBeUndefined();
+    expect(chooseReplacement([found(4, 3), absent(5)])).toBeUndefined();
+    expect(chooseReplacement([found(4, 5), absent(5)])).toEqual(recordOf(KEY, 4));
+    expect(chooseReplacement([found(6), absent(5)])).toEqual(recordOf(KEY, 6));
+    expect(chooseReplacement([found(4), found(3, 5)])).toEqual(recordOf(KEY, 4));
   });
 });
 
@@ -106,18 +107,18 @@ function membersIn(zones: string) {
 
 describe('a damaged record', () => {
   interface Choices {
-    /** In the format of {@link membersIn}. */
+    /** In the format of {@link filterByZone}. */
     readonly zones?: string;
     readonly longestRequestMs?: number;
   }
 
   /** Replicas of one key. The first repairs and scrubs; the others have a newer record than 1. */
-  async function open({ zones = 'zzz', longestRequestMs = 0 }: Choices = {}) {
+  async function open({ zones = 'zzz', longestRequestMs: maxRequestMs = 0 }: Choices = {}) {
     const time = createVirtualTime(START_WALL_MS);
     const disk = createFaultyDisk();
     const nodes: TestReplica[] = [];
     for (const member of membersIn(zones)) {
-      const choices = { identity: { ...IDENTITY, nodeId: member.id }, longestRequestMs };
+      const choices = { identity: { ...IDENTITY, nodeId: member.id }, maxRequestMs };
       const opener = nodes.length === 0 ? disk : createFaultyDisk();
       nodes.push(await openTestReplica(opener, choices, time));
     }
@@ -378,7 +379,7 @@ describe('a damaged record', () => {
   test('is replaced from a replica that is in doubt of it, since a round may need both', async () => {
     const { time, node, others, spoil, onDisk, isAbstaining } = await open({ zones: 'zz' });
     await prepareOne(others[0], KEY, ballotAt(5));
-    others[0].replica.promises.doubt(KEY, KEY_HASH);
+    others[0].replica.promises.markInDoubt(KEY, KEY_HASH);
     await applyOne(node, KEY, recordOf(KEY, 1));
     await spoil(recordOf(KEY, 1));
     expect(await isAbstaining()).toBe(true);
@@ -396,7 +397,10 @@ describe('a damaged record', () => {
     // Reads would find the record of a round in the cache.
     scrub();
     await time.advance(10 * 256 + 2_000);
-    expect(await readOne(node, KEY)).toMatchObject({ ...IN_DOUBT, promised: lastOfLease(leased) });
+    expect(await readOne(node, KEY)).toMatchObject({
+      ...IN_DOUBT,
+      promised: encodeLastLeasedBallot(leased),
+    });
   });
 });
 
@@ -413,7 +417,7 @@ test('records that cannot be repaired yet do not hold up others', async () => {
   const [ofThird] = all.filter((key) => isShared(key, 2)) as [Buffer];
   const disk = createFaultyDisk();
   const identity = { ...IDENTITY, nodeId: 'n1' };
-  const { replica } = await openTestReplica(disk, { identity, longestRequestMs: 0 }, time);
+  const { replica } = await openTestReplica(disk, { identity, maxRequestMs: 0 }, time);
   const third = await openTestReplica(
     createFaultyDisk(),
     { identity: { ...IDENTITY, nodeId: 'n3' } },

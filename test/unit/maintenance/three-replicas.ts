@@ -1,9 +1,9 @@
 import { compareRecords, encodeRecord } from '../../../src/core/records/record.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { Peer } from '../../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../../src/io/ports/store.js';
 import {
-  exchange,
+  runExchange,
   type ExchangeOptions,
   type ExchangePorts,
   type ExchangeResult,
@@ -60,11 +60,11 @@ export class ThreeReplicas {
   readonly #replicas: LocalReplica[] = [];
 
   /** `disk`: the disk of the first replica. */
-  static async open(disk: StoreOpener = memoryStoreOpener()): Promise<ThreeReplicas> {
+  static async open(disk: StoreOpener = createMemoryStoreOpener()): Promise<ThreeReplicas> {
     const three = new ThreeReplicas();
     for (const nodeId of NODES) {
       const identity = { ...IDENTITY, nodeId };
-      const opener = nodeId === 'n1' ? disk : memoryStoreOpener();
+      const opener = nodeId === 'n1' ? disk : createMemoryStoreOpener();
       const { replica } = await openTestReplica(opener, { identity }, three.time);
       three.#replicas.push(replica);
     }
@@ -124,16 +124,16 @@ export class ThreeReplicas {
   ): Promise<ExchangeResult> {
     const deadlineMs = this.time.clock.monotonicMs() + 60_000;
     const all = { deadlineMs, ...options };
-    const result = await this.finish(exchange(this.ports(node), peer, ALL_PARTITIONS, all));
+    const result = await this.finish(runExchange(this.ports(node), peer, ALL_PARTITIONS, all));
     await this.time.advance(1_000);
     return result;
   }
 
   /** Starts an exchange as a node does: others are told that it is busy until the end. */
   async begin(node: number, peer: Peer): Promise<ExchangeResult> {
-    const end = this.of(node).compared.beginExchange();
+    const end = this.of(node).treeRpcs.beginExchange();
     const deadlineMs = this.time.clock.monotonicMs() + 60_000;
-    const result = await exchange(this.ports(node), peer, ALL_PARTITIONS, { deadlineMs });
+    const result = await runExchange(this.ports(node), peer, ALL_PARTITIONS, { deadlineMs });
     end();
     return result;
   }

@@ -5,7 +5,7 @@ import { createPlacement, partitionOf } from '../../../src/core/cluster/placemen
 import { versionOf } from '../../../src/core/records/record.js';
 import type { RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
 import type { Peer, ReadCall } from '../../../src/io/messages/peer.js';
-import { ExchangeTurns } from '../../../src/maintenance/anti-entropy/exchange-turns.js';
+import { ExchangeQueue } from '../../../src/maintenance/anti-entropy/exchange-queue.js';
 import {
   verify,
   type VerifyOptions,
@@ -15,14 +15,14 @@ import { START_WALL_MS } from '../replica/fixtures.js';
 import type { FarPeer } from './far-peer.js';
 import { NODES, put, ThreeReplicas, type Held } from './three-replicas.js';
 
-interface Stage {
+interface VerifyFixture {
   readonly three: ThreeReplicas;
   readonly far: Map<string, FarPeer>;
   readonly run: (options?: Partial<VerifyOptions>) => Promise<VerifyReport>;
 }
 
 /** Runs the check on the first of three nodes, or on a node that has no replica. */
-async function createStage(nodeId: string = NODES[0], replication = 3): Promise<Stage> {
+async function createFixture(nodeId: string = NODES[0], replication = 3): Promise<VerifyFixture> {
   const three = await ThreeReplicas.open();
   const members = NODES.map((id) => ({ id, address: `${id}:1`, zone: 'z' }));
   const placement = createPlacement(members, replication);
@@ -30,8 +30,8 @@ async function createStage(nodeId: string = NODES[0], replication = 3): Promise<
   const peerOf = (id: string): Peer | undefined =>
     id === nodeId ? three.of(NODES.indexOf(id as (typeof NODES)[0])) : far.get(id);
   const { clock, timers } = three.time;
-  const turns = new ExchangeTurns({ ...three.ports(0), begin: () => () => {} });
-  const ports = { nodeId, turns, placement: () => placement, peerOf, clock, timers };
+  const exchangeQueue = new ExchangeQueue({ ...three.ports(0), begin: () => () => {} });
+  const ports = { nodeId, exchangeQueue, placement: () => placement, peerOf, clock, timers };
   return {
     three,
     far,
@@ -46,9 +46,11 @@ function told({ keys }: VerifyReport): Record<string, unknown> {
     keys.map(({ key, copies }) => [
       Buffer.from(key).toString(),
       copies
-        .map(({ node, answer }) => [
+        .map(({ node, response }) => [
           node,
-          answer.kind === 'found' ? versionOf(answer.header).wallMs - START_WALL_MS : answer.kind,
+          response.kind === 'found'
+            ? versionOf(response.header).wallMs - START_WALL_MS
+            : response.kind,
         ])
         .sort(([a], [b]) => String(a).localeCompare(String(b))),
     ]),
@@ -60,7 +62,7 @@ function some(count: number, name = 'key'): Held[] {
 }
 
 test('reports nothing if all replicas are equal, for a few bytes each', async () => {
-  const { three, far, run } = await createStage();
+  const { three, far, run } = await createFixture();
   for (const node of NODES.keys()) await three.hold(node, some(100));
   expect(await run()).toEqual({
     partitionsCompared: 256,
@@ -74,7 +76,7 @@ test('reports nothing if all replicas are equal, for a few bytes each', async ()
 
 test('reports every key on which replicas differ, and what each of them has, from any node', async () => {
   for (const from of ['n1', 'n3', 'n9']) {
-    const { three, run } = await createStage(from);
+    const { three, run } = await createFixture(from);
     for (const node of NODES.keys()) await three.hold(node, some(50));
     await three.hold(1, [put('newer', 5), put('key/1', 1)]);
     await three.hold(2, [put('newer', 3)]);
@@ -103,7 +105,7 @@ test('reports every key on which replicas differ, and what each of them has, fro
 });
 
 test('counts all differences, and lists no more than asked for', async () => {
-  const { three, run } = await createStage();
+  const { three, run } = await createFixture();
   await three.hold(1, some(150));
   const report = await run({ maxKeys: 10 });
   expect(report.differing).toBe(150);
@@ -111,7 +113,7 @@ test('counts all differences, and lists no more than asked for', async () => {
 });
 
 test('does not report a write in progress', async () => {
-  const { three, run } = await createStage();
+  const { three, run } = await createFixture();
   await three.hold(0, some(20));
   await three.hold(1, some(20));
   three.time.timers.after(500, () => void three.hold(2, some(20)));
@@ -119,7 +121,7 @@ test('does not report a write in progress', async () => {
 });
 
 test('reports which replica could not be compared, and compares the others', async () => {
-  const { three, far, run } = await createStage();
+  const { three, far, run } = await createFixture();
   await three.hold(0, [put('missing')]);
   await three.hold(2, [put('missing')]);
   const third = far.get('n3') as FarPeer;
@@ -141,7 +143,7 @@ test.each([2_000, 5_000])(
   'waits %i ms for a replica that nobody hears, once, and compares the others',
   async (timeoutMs) => {
     for (const from of ['n1', 'n9']) {
-      const { three, far, run } = await createStage(from);
+      const { three, far, run } = await createFixture(from);
       await three.hold(0, some(200));
       (far.get('n2') as FarPeer).silent = true;
       const { clock } = three.time;
@@ -158,7 +160,7 @@ test.each([2_000, 5_000])(
 );
 
 test('reports which partition cannot be read, and compares the others', async () => {
-  const { three, far, run } = await createStage();
+  const { three, far, run } = await createFixture();
   await three.hold(0, some(20));
   const torn = partitionOf(hash32(Buffer.from('key/3')));
   const second = far.get('n2') as FarPeer;
@@ -173,7 +175,7 @@ test('reports which partition cannot be read, and compares the others', async ()
 });
 
 test('does not report a replica as equal if it could not be read again', async () => {
-  const { three, far, run } = await createStage();
+  const { three, far, run } = await createFixture();
   await three.hold(0, some(10));
   for (const id of ['n2', 'n3']) {
     const peer = far.get(id) as FarPeer;
@@ -190,7 +192,7 @@ test('does not report a replica as equal if it could not be read again', async (
 });
 
 test('reads nothing again after it was cancelled', async () => {
-  const { three, far, run } = await createStage();
+  const { three, far, run } = await createFixture();
   await three.hold(0, some(300));
   const stop = new AbortController();
   const second = far.get('n2') as FarPeer;
@@ -204,12 +206,12 @@ test('reads nothing again after it was cancelled', async () => {
 });
 
 test('waits for a busy replica, and reports it if it stays busy', async () => {
-  const { three, run } = await createStage();
+  const { three, run } = await createFixture();
   await three.hold(0, [put('missing')]);
-  const end = three.of(1).compared.beginExchange();
+  const end = three.of(1).treeRpcs.beginExchange();
   three.time.timers.after(2_000, end);
   expect(await run()).toMatchObject({ differing: 1, uncompared: [] });
-  three.of(1).compared.beginExchange();
+  three.of(1).treeRpcs.beginExchange();
   const { uncompared } = await run({ deadlineMs: three.time.clock.monotonicMs() + 3_000 });
   expect(uncompared).toEqual([
     { nodeId: 'n2', partitions: 256, reason: 'n2: is comparing with another node' },
@@ -217,7 +219,7 @@ test('waits for a busy replica, and reports it if it stays busy', async () => {
 });
 
 test('reports a record that a replica cannot read', async () => {
-  const { three, far, run } = await createStage();
+  const { three, far, run } = await createFixture();
   for (const node of NODES.keys()) await three.hold(node, [put('torn')]);
   const second = far.get('n2') as FarPeer;
   second.twist = (kind, request, reply) => {
@@ -243,7 +245,7 @@ test('reports a record that a replica cannot read', async () => {
 });
 
 test('does not report a tombstone that a replica has dropped below its horizon', async () => {
-  const { three, far, run } = await createStage();
+  const { three, far, run } = await createFixture();
   const gone: Held = { ...put('gone', 3), tombstone: true };
   for (const node of [0, 1]) await three.hold(node, [gone]);
   expect((await run()).differing).toBe(1);
@@ -260,7 +262,7 @@ test('does not report a tombstone that a replica has dropped below its horizon',
 });
 
 test('compares only replicas of the same partition', async () => {
-  const { three, run } = await createStage('n1', 2);
+  const { three, run } = await createFixture('n1', 2);
   // Each node has two thirds of the partitions.
   for (const node of NODES.keys()) await three.hold(node, some(30));
   await three.hold(2, some(60, 'more'));
@@ -271,7 +273,7 @@ test('compares only replicas of the same partition', async () => {
 });
 
 test('reports its progress before each pair of replicas, and at the end', async () => {
-  const { three, run } = await createStage();
+  const { three, run } = await createFixture();
   await three.hold(0, some(3));
   const progress: object[] = [];
   await run({ onProgress: (step) => void progress.push(step) });

@@ -1,7 +1,7 @@
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
 import { expect, test } from 'vitest';
-import { Waits } from '../../../src/maintenance/waits.js';
+import { CancelableWaits } from '../../../src/maintenance/cancelable-waits.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
 setFlagsFromString('--expose-gc');
@@ -11,7 +11,7 @@ const collectGarbage = runInNewContext('gc') as () => void;
 async function waited(): Promise<WeakRef<object>> {
   const time = createVirtualTime(0);
   const clock = { ...time.clock };
-  const waits = new Waits(clock, time.timers);
+  const waits = new CancelableWaits(clock, time.timers);
   const moment = waits.until(clock.monotonicMs() + 10);
   await time.advance(10);
   expect(await moment).toBe(false);

@@ -5,15 +5,20 @@ import { headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
 import type { ApplySource } from '../../../src/io/messages/peer.js';
-import type { Space } from '../../../src/io/ports/store.js';
-import { answerTo, applyRecord } from '../../../src/replica/commit/apply.js';
+import type { StoreSpace } from '../../../src/io/ports/store.js';
+import { buildApplyResponse, applyRecord } from '../../../src/replica/commit/apply.js';
 import {
   ApplyQueue,
   DEFAULT_QUEUE_BOUNDS,
-  queueBoundsOf,
+  computeQueueBounds,
 } from '../../../src/replica/commit/apply-queue.js';
 import { CommitGroup } from '../../../src/replica/commit/commit-group.js';
-import { CORRUPT, DISK_FULL, LATE, NO_ROOM_FOR_REPAIR } from '../../../src/replica/failure.js';
+import {
+  CORRUPT,
+  DISK_FULL,
+  DEADLINE_PASSED,
+  DISK_FULL_FOR_REPAIR,
+} from '../../../src/replica/failure.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
 import { at, heldOf, intending, KEY, KEY_HASH, recordAt } from './commit-fixtures.js';
@@ -45,11 +50,11 @@ describe('a full disk', () => {
     for (const hasRoom of [true, false]) {
       const asked: unknown[] = [];
       const admit = (...request: unknown[]): boolean => asked.push(request) > 0 && hasRoom;
-      const space: Space = { isFull: true, reservedBytes: 0, admit };
+      const space: StoreSpace = { isFull: true, reservedBytes: 0, admit };
       const [held, call] = [heldOf(stored, undefined, key), applyCall(key, record, { source })];
       const decided = applyRecord(held, call, new HorizonTable(), new PromisedBallots(), space);
       expect(asked).toEqual([[2 * key.length + record.length, kind]]);
-      expect(decided).toBe(hasRoom ? 'taken' : kind === 'new' ? DISK_FULL : NO_ROOM_FOR_REPAIR);
+      expect(decided).toBe(hasRoom ? 'taken' : kind === 'new' ? DISK_FULL : DISK_FULL_FOR_REPAIR);
     }
   });
 });
@@ -72,14 +77,18 @@ describe('below a committed horizon', () => {
     const decided = applyRecord(held, call, horizons, new PromisedBallots());
     expect(typeof decided === 'string' ? decided : decided.kind).toBe(kind);
     expect(horizons.mark(partition)).toBe(Number(kind === 'taken'));
-    if (kind === 'kept') expect(answerTo(held, record)).toEqual({ kind, header: headerOf(record) });
+    if (kind === 'kept')
+      expect(buildApplyResponse(held, record)).toEqual({ kind, header: headerOf(record) });
   });
 });
 
 test('the answer for a lock has its age', () => {
   const held = heldOf(undefined, VALUE);
-  expect(answerTo(held, VALUE)).toStrictEqual({ kind: 'applied' });
-  expect(answerTo({ ...held, lockAgeMs: 5 }, VALUE)).toEqual({ kind: 'applied', lockAgeMs: 5 });
+  expect(buildApplyResponse(held, VALUE)).toStrictEqual({ kind: 'applied' });
+  expect(buildApplyResponse({ ...held, lockAgeMs: 5 }, VALUE)).toEqual({
+    kind: 'applied',
+    lockAgeMs: 5,
+  });
 });
 
 /** Writes of the keys a and b are stored. One of c finds a damaged record, one of d no room. */
@@ -91,7 +100,7 @@ function decidedGroup() {
   });
   const keys = calls.map((call, slot) => group.add(call, slot));
   keys[2]!.failure = CORRUPT;
-  const space: Space = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
+  const space: StoreSpace = { isFull: true, reservedBytes: 0, admit: (_, kind) => kind !== 'new' };
   const winners = group.decide(new HorizonTable(), new PromisedBallots(), space);
   return { group, calls, keys, winners };
 }
@@ -102,15 +111,21 @@ describe('a group', () => {
     expect(winners).toEqual(keys.slice(0, 2));
     expect(group.accepted()).toEqual([calls[0], calls[1], calls[4]]);
     const hashes = [calls[0]!.keyHash, KEY_HASH];
-    expect(hashes.map((keyHash) => group.mentions(keyHash))).toEqual([true, false]);
+    expect(hashes.map((keyHash) => group.hasKeyHash(keyHash))).toEqual([true, false]);
     expect(group.find(calls[0]!.key, calls[0]!.keyHash)).toBe(keys[0]);
-    expect(group.answer()).toEqual({ applied: 2, kept: 1 });
+    expect(group.respond()).toEqual({ applied: 2, kept: 1 });
   });
 
   test('that fails still tells refused calls that they have no effect', () => {
     const { group, calls } = decidedGroup();
-    group.answerFailure(LATE);
-    expect(calls.flatMap(({ answers }) => answers)).toEqual([LATE, LATE, CORRUPT, DISK_FULL, LATE]);
+    group.respondWithFailure(DEADLINE_PASSED);
+    expect(calls.flatMap(({ answers }) => answers)).toEqual([
+      DEADLINE_PASSED,
+      DEADLINE_PASSED,
+      CORRUPT,
+      DISK_FULL,
+      DEADLINE_PASSED,
+    ]);
   });
 });
 
@@ -126,7 +141,7 @@ describe('the queue of writes', () => {
   });
 
   test('has room for what the memory plan lets wait', () => {
-    const { queueBytes } = queueBoundsOf({ ...SMALL_MEMORY, backlogBytes: 20, callBytes: 10 });
-    expect([queueBytes, queueBoundsOf(undefined)]).toEqual([30, DEFAULT_QUEUE_BOUNDS]);
+    const { queueBytes } = computeQueueBounds({ ...SMALL_MEMORY, backlogBytes: 20, callBytes: 10 });
+    expect([queueBytes, computeQueueBounds(undefined)]).toEqual([30, DEFAULT_QUEUE_BOUNDS]);
   });
 });

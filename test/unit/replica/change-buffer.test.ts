@@ -13,11 +13,11 @@ const WRITE = [heldOf(undefined, recordAt(9))];
 
 function bufferOn(horizon: Uint8Array = NO_HORIZON) {
   const time = createVirtualTime();
-  const disk = { isSound: true, serves: true, reported: Promise.resolve() };
+  const disk = { isHealthy: true, serves: true, reported: Promise.resolve() };
   const buffer = new ChangeBuffer(
     { clock: time.clock, random: seededRandom(1) },
     {
-      isSound: () => disk.isSound,
+      isHealthy: () => disk.isHealthy,
       serves: () => disk.serves,
       horizonOf: () => horizon,
       whenReported: () => disk.reported,
@@ -35,54 +35,54 @@ describe('the change buffer', () => {
     const { buffer, told } = bufferOn();
     const heard: unknown[] = [];
     buffer.listeners.add((winners) => heard.push(winners));
-    buffer.wrote(WRITE);
+    buffer.onWritten(WRITE);
     expect([buffer.epoch, told, heard]).toEqual([undefined, [], [WRITE]]);
   });
 
   test('is not filled by a replica that does not know its disk', () => {
     const { buffer, disk, told } = bufferOn();
-    disk.isSound = false;
-    expect([buffer.keep(), buffer.watch(), told]).toEqual([undefined, undefined, []]);
+    disk.isHealthy = false;
+    expect([buffer.keepRecording(), buffer.watch(), told]).toEqual([undefined, undefined, []]);
   });
 
   test('tells of writes, repairs and its end', () => {
     const { buffer, told } = bufferOn();
-    const epoch = buffer.keep();
-    buffer.wrote([]);
-    buffer.wrote(WRITE);
-    buffer.repaired(KEY, KEY_HASH, undefined);
+    const epoch = buffer.keepRecording();
+    buffer.onWritten([]);
+    buffer.onWritten(WRITE);
+    buffer.onRepaired(KEY, KEY_HASH, undefined);
     buffer.end();
     expect([epoch?.position, buffer.epoch, told.length]).toEqual([2, undefined, 3]);
   });
 
   test('leaves out partitions that the replica does not serve yet', () => {
     const { buffer, disk } = bufferOn();
-    const epoch = buffer.keep();
+    const epoch = buffer.keepRecording();
     disk.serves = false;
-    buffer.wrote(WRITE);
+    buffer.onWritten(WRITE);
     expect(epoch?.position).toBe(0);
   });
 
   test('counts as watched for a minute after a watcher came', async () => {
     const { buffer, time, told } = bufferOn();
-    const epoch = buffer.keep();
-    expect(buffer.watched).toBeUndefined();
+    const epoch = buffer.keepRecording();
+    expect(buffer.watchedEpoch).toBeUndefined();
     buffer.watch();
     buffer.watch();
     await time.advance(MINUTE_MS - 1);
-    expect(buffer.watched).toBe(epoch);
+    expect(buffer.watchedEpoch).toBe(epoch);
     await time.advance(1);
-    expect([buffer.watched, told]).toEqual([undefined, ['watched']]);
+    expect([buffer.watchedEpoch, told]).toEqual([undefined, ['watched']]);
   });
 
   test('is filled for an hour after it was last needed', async () => {
     const { buffer, time } = bufferOn();
-    const epoch = buffer.keep();
+    const epoch = buffer.keepRecording();
     await time.advance(60 * MINUTE_MS);
-    buffer.wrote(WRITE);
+    buffer.onWritten(WRITE);
     expect(buffer.epoch).toBe(epoch);
     await time.advance(1);
-    buffer.wrote(WRITE);
+    buffer.onWritten(WRITE);
     expect(buffer.epoch).toBeUndefined();
   });
 
@@ -90,13 +90,15 @@ describe('the change buffer', () => {
     'notes a comparison after the batch, if that is synced: %s',
     async (is) => {
       const { buffer, disk } = bufferOn();
-      const epoch = buffer.keep() as Epoch;
+      const epoch = buffer.keepRecording() as Epoch;
       const theirs = { epoch: 'ab', position: 7 };
       disk.reported = is ? Promise.resolve() : Promise.reject(new Error('the disk failed'));
-      const compared = buffer.compared(epoch, 'n2', 0, theirs);
-      buffer.wrote(WRITE);
+      const compared = buffer.recordComparison(epoch, 'n2', 0, theirs);
+      buffer.onWritten(WRITE);
       await compared;
-      const positions = [0, 1].map((reached) => epoch.comparisons.positionOf('n2', reached));
+      const positions = [0, 1].map((reached) =>
+        epoch.comparisons.findResumePosition('n2', reached),
+      );
       expect(positions).toEqual([undefined, is ? theirs : undefined]);
     },
   );
@@ -121,8 +123,8 @@ describe('under a horizon at 5, a watcher sees', () => {
     ['one if a header cannot tell', headerOf(repeated), round(0), 1],
   ])('%s', (_, stored, winner, entries) => {
     const { buffer } = bufferOn(encodeVersion(at(5)));
-    const epoch = buffer.keep();
-    buffer.wrote([heldOf(stored, winner)]);
+    const epoch = buffer.keepRecording();
+    buffer.onWritten([heldOf(stored, winner)]);
     expect(epoch?.position).toBe(entries);
   });
 });

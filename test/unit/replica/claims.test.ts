@@ -1,9 +1,9 @@
 import { describe, expect, test } from 'vitest';
-import type { Peer, PingAnswer } from '../../../src/io/messages/peer.js';
+import type { Peer, PingResponse } from '../../../src/io/messages/peer.js';
 import type { Introduction } from '../../../src/io/messages/peer-rpcs.js';
-import { Claims } from '../../../src/replica/membership/claims.js';
+import { MemberClaims } from '../../../src/replica/membership/member-claims.js';
 import { PeerMemory } from '../../../src/replica/membership/peer-memory.js';
-import type { Recognition } from '../../../src/replica/membership/recognition.js';
+import type { PeerClassifier } from '../../../src/replica/membership/peer-classifier.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 
 const incarnation = (wallMs: number): Uint8Array => {
@@ -25,14 +25,14 @@ async function judgeOfN1() {
     get connected() {
       return answering !== undefined;
     },
-    ping: async () => ({ kind: 'pong', ...answering }) as PingAnswer,
+    ping: async () => ({ kind: 'pong', ...answering }) as PingResponse,
   } as unknown as Peer;
-  const claims = new Claims({
+  const claims = new MemberClaims({
     selfId: 'n2',
     rawPeerOf: () => raw,
     addressOf: () => 'n1:1',
     isNew: () => false,
-    recognition: { classify: () => 'member' } as unknown as Recognition,
+    recognition: { classify: () => 'member' } as unknown as PeerClassifier,
     memory,
     clock: time.clock,
     onCopy() {},

@@ -7,7 +7,7 @@ import { encodeIntent } from '../../../src/core/transactions/intent.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type { Store } from '../../../src/io/ports/store.js';
 import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
-import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
@@ -43,7 +43,11 @@ export function recordAt(
   return encodeRecord(key, { version: at(wallMs), tombstone: false, value: bytes('v'), ...fields });
 }
 
-export function heldOf(stored?: Uint8Array, winner?: Uint8Array, key: Uint8Array = KEY): HeldKey {
+export function heldOf(
+  stored?: Uint8Array,
+  winner?: Uint8Array,
+  key: Uint8Array = KEY,
+): GroupKeyState {
   const place = { key, keyHash: hash32(key), storeKey: recordKey(key), next: undefined };
   return { ...place, stored, winner, failure: undefined };
 }

@@ -16,7 +16,7 @@ test('keys with the same hash are told apart', () => {
   expect(first).toEqual([true, true, true, false, false, false]);
   const winners = round.decide(new HorizonTable(), new PromisedBallots());
   expect(winners.map((held) => userKeyOf(held.storeKey).toString())).toEqual(['a', 'b', 'ab']);
-  expect(round.answer()).toEqual({ applied: 3, kept: 3 });
+  expect(round.respond()).toEqual({ applied: 3, kept: 3 });
   const kinds = calls.map((call) => call.answers[0]?.kind);
   expect(kinds.join(' ')).toBe('kept kept kept applied applied applied');
 });

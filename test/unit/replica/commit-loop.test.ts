@@ -3,13 +3,13 @@ import { NO_BYTES } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
-import type { PrepareAnswer, ReplicaFailure } from '../../../src/io/messages/peer.js';
+import type { PrepareResponse, ReplicaFailure } from '../../../src/io/messages/peer.js';
 import type { DiskMeter } from '../../../src/io/observations.js';
 import { silentLog, type LogFields } from '../../../src/io/ports/log.js';
 import type { StoreBatch } from '../../../src/io/ports/store.js';
 import { DEFAULT_QUEUE_BOUNDS } from '../../../src/replica/commit/apply-queue.js';
 import { GroupCommit } from '../../../src/replica/commit/group-commit.js';
-import { CORRUPT, LATE, refused, STOPPING } from '../../../src/replica/failure.js';
+import { CORRUPT, DEADLINE_PASSED, refused, STOPPING } from '../../../src/replica/failure.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
 import type { Snapshots } from '../../../src/replica/snapshots/snapshots.js';
 import { recordKey, segmentEntryKey } from '../../../src/replica/store/layout.js';
@@ -38,7 +38,7 @@ async function started() {
     promises,
     horizons: new HorizonTable(),
     recheck: ({ placementVersion }) => (placementVersion === 2 ? MOVED : undefined),
-    checkHeld: () => undefined,
+    checkPlacement: () => undefined,
     clock: time.clock,
     timers: time.timers,
     log: { ...silentLog, info: log, warn: log, error: log },
@@ -54,10 +54,10 @@ async function started() {
     return refusal ? [refusal] : call.answers;
   }
 
-  function prepare(wallMs: number): (PrepareAnswer | ReplicaFailure)[] {
-    const answers: PrepareAnswer[] = [];
+  function prepare(wallMs: number): (PrepareResponse | ReplicaFailure)[] {
+    const answers: PrepareResponse[] = [];
     const ballots = { ballot: encodeVersion(at(wallMs)), above: NO_BYTES, known: NO_BYTES };
-    const onPrepared = (_: number, answer: PrepareAnswer): void => void answers.push(answer);
+    const onPrepared = (_: number, answer: PrepareResponse): void => void answers.push(answer);
     const refusal = commit.prepare({ ...applyCall(KEY, NO_BYTES), ...ballots, onPrepared }, 0);
     return refusal ? [refusal] : answers;
   }
@@ -91,7 +91,7 @@ describe('the group commit', () => {
       await time.runReady();
     }
     await disk.store.batch().put(recordKey(KEY), META).commit({ sync: true });
-    known.forget(KEY, KEY_HASH);
+    known.invalidate(KEY, KEY_HASH);
     const answers = write(3);
     await time.runReady();
     expect(answers).toEqual([CORRUPT]);
@@ -99,7 +99,7 @@ describe('the group commit', () => {
   });
 
   test.each([
-    [{ deadlineMs: 0 }, LATE],
+    [{ deadlineMs: 0 }, DEADLINE_PASSED],
     [{ placementVersion: 2 }, MOVED],
   ])('checks a call again when its turn comes: %j', async (choices, refusal) => {
     const { time, disk, write } = await started();
@@ -129,8 +129,19 @@ describe('the group commit', () => {
       (name: string) =>
       (value?: object | number | boolean): void =>
         void told.push(typeof value === 'object' ? name : `${name}(${String(value ?? '')})`);
-    const [queued, began, lookedUp, ended] = ['queued', 'began', 'lookedUp', 'ended'].map(tell);
-    store.meter = { queued, began, lookedUp, ended, read: (reading) => reading } as DiskMeter;
+    const [onWorkQueued, onCommitStarted, onLookupDone, onCommitEnded] = [
+      'queued',
+      'began',
+      'lookedUp',
+      'ended',
+    ].map(tell);
+    store.meter = {
+      onWorkQueued,
+      onCommitStarted,
+      onLookupDone,
+      onCommitEnded,
+      timeRead: (reading) => reading,
+    } as DiskMeter;
     known.snapshots = { beforeBatch: tell('snapshots') } as unknown as Snapshots;
     const open = closeGate(disk);
     write(2);
@@ -155,7 +166,7 @@ describe('the group commit', () => {
     expect(await endOf(stopped)).toBe('waits');
     open();
     expect([await stopped, accepted]).toEqual([true, [{ kind: 'applied' }]]);
-    expect(known.storedKeys.complete).toBe(false);
+    expect(known.indexLoader.isComplete).toBe(false);
   });
 });
 
@@ -188,7 +199,7 @@ describe('a task', () => {
     expect(await stored()).not.toContain(undefined);
     const open = closeGate(disk);
     const header = headerOf(recordAt(1));
-    const task = commit.alone(async (batch) => commit.remove(batch, KEY, KEY_HASH, header));
+    const task = commit.runExclusive(async (batch) => commit.remove(batch, KEY, KEY_HASH, header));
     expect([await endOf(task), known.isRemoving, known.mayHave(KEY)]).toEqual([
       'waits',
       true,
@@ -208,14 +219,18 @@ describe('a task', () => {
     ['throws', () => Promise.reject(new KvError('REFUSED', 'no')), 'REFUSED none'],
   ])('that %s writes nothing', async (_, run, end) => {
     const { disk, commit, endOf } = await started();
-    expect([await endOf(commit.alone(run)), disk.commits, disk.discarded]).toEqual([end, 0, 1]);
+    expect([await endOf(commit.runExclusive(run)), disk.commits, disk.discarded]).toEqual([
+      end,
+      0,
+      1,
+    ]);
   });
 
   test('whose sync fails does not update memory, and the change beside it has no effect', async () => {
     const { disk, commit, endsOf } = await started();
     const onDone = vi.fn();
     disk.failNextCommit = 'lost';
-    const task = commit.alone(async (batch) => {
+    const task = commit.runExclusive(async (batch) => {
       putMeta(batch);
       return onDone;
     });
@@ -235,7 +250,7 @@ describe('a failed sync', () => {
     await time.runReady();
     const waiting = [write(3), prepare(4)];
     const never = vi.fn(() => Promise.resolve());
-    const others = [commit.change(() => void never()), commit.alone(never)];
+    const others = [commit.change(() => void never()), commit.runExclusive(never)];
     open();
     const ends = await endsOf([ownChange, ...others]);
     expect(ends).toEqual(['STORE_FAILED unknown', 'STORE_FAILED none', 'STORE_FAILED none']);
@@ -248,7 +263,7 @@ describe('a failed sync', () => {
 
   test('is followed by an attempt to open the store every second, with each obstacle logged once', async () => {
     const { time, disk, known, logged, commit, write, prepare } = await started();
-    Object.assign(disk, { failNextCommit: 'lost', room: false, openFailures: 2 });
+    Object.assign(disk, { failNextCommit: 'lost', remainingEntries: false, openFailures: 2 });
     write(1);
     await time.advance(1_000);
     expect([write(2), prepare(3)].flat()).toMatchObject([

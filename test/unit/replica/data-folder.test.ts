@@ -1,10 +1,10 @@
 import { readdir, readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { beforeEach, describe, expect, test } from 'vitest';
-import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { SMALL_MEMORY } from '../../../src/core/memory-plan.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { StoreError, type StoreOpener } from '../../../src/io/ports/store.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
 import { closeDataFolder, openDataFolder } from '../../../src/replica/store/data-folder.js';
@@ -47,12 +47,12 @@ describe('a data folder', () => {
   let disk: StoreOpener;
 
   beforeEach(async () => {
-    disk = memoryStoreOpener();
+    disk = createMemoryStoreOpener();
     await closeDataFolder(await claim(disk), true);
   });
 
   test('is claimed when it is empty, and keeps its incarnation', async () => {
-    const fresh = await claim(memoryStoreOpener());
+    const fresh = await claim(createMemoryStoreOpener());
     expect(fresh).toMatchObject({ stoppedCleanly: true, commitCounter: 0, clockBoundMs: 0 });
     const first = await claim(disk);
     await closeDataFolder(first, true);
@@ -117,7 +117,7 @@ describe('a data folder', () => {
   });
 
   test("with another program's database is refused, and not changed", async () => {
-    const foreign = memoryStoreOpener();
+    const foreign = createMemoryStoreOpener();
     await put(foreign, Buffer.from('somebody'), Buffer.from('else'));
     await expect(claim(foreign)).rejects.toMatchObject({ code: 'INCOMPATIBLE' });
     const store = await foreign.open();
@@ -151,9 +151,9 @@ describe('a data folder', () => {
     ['failed', 'the disk failed'],
   ] as const)('on a disk that is %s is refused with that reason', async (reason, words) => {
     const sick: StoreOpener = {
-      ...memoryStoreOpener(),
+      ...createMemoryStoreOpener(),
       open: () => Promise.reject(new StoreError(reason, 'LevelDB says no')),
-      hasRoom: async () => false,
+      hasSpaceToOpen: async () => false,
     };
     await expect(claim(sick)).rejects.toMatchObject({
       code: 'STORE_FAILED',
@@ -171,9 +171,9 @@ describe('a data folder in LevelDB', () => {
   });
 
   test('is locked while it is open, and has its data and its owner afterwards', async () => {
-    const opener = levelStoreOpener(path);
+    const opener = createLevelStoreOpener(path);
     const folder = await claim(opener);
-    await expect(claim(levelStoreOpener(path))).rejects.toMatchObject({ code: 'LOCKED' });
+    await expect(claim(createLevelStoreOpener(path))).rejects.toMatchObject({ code: 'LOCKED' });
     await closeDataFolder(folder, true);
     const again = await claim(opener);
     expect(Buffer.compare(again.incarnation, folder.incarnation)).toBe(0);
@@ -182,7 +182,7 @@ describe('a data folder in LevelDB', () => {
   });
 
   test('whose block is damaged while it is open refuses pages that would lack keys of that block', async () => {
-    const opener = levelStoreOpener(path);
+    const opener = createLevelStoreOpener(path);
     const folder = await claim(opener);
     const batch = folder.store.batch();
     for (let i = 0; i < 2_000; i++) batch.put(recordKey(keyOf(i)), recordOf(keyOf(i), i));
@@ -199,7 +199,7 @@ describe('a data folder in LevelDB', () => {
     const { clock, timers } = createVirtualTime();
     const known = new KnownRecords(
       damaged.store,
-      { clock: clock, log: silentLog, random: seededRandom(1) },
+      { clock, log: silentLog, random: seededRandom(1) },
       SMALL_MEMORY,
       new Trees(),
       new CorruptKeys(clock, 0),

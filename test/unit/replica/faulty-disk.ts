@@ -1,4 +1,4 @@
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import {
   StoreError,
   type Store,
@@ -42,7 +42,7 @@ export interface FaultyDisk extends StoreOpener {
 }
 
 export function createFaultyDisk(): FaultyDisk {
-  const opener = memoryStoreOpener();
+  const opener = createMemoryStoreOpener();
   let open: Store | undefined;
   const disk = {
     failNextCommit: undefined as FaultyDisk['failNextCommit'],
@@ -70,7 +70,7 @@ export function createFaultyDisk(): FaultyDisk {
       open = await opener.open();
       return faulty(open);
     },
-    hasRoom: async () => disk.room,
+    hasSpaceToOpen: async () => disk.room,
     verify: () => opener.verify(),
     acceptDamage: () => opener.acceptDamage(),
     setAside: (reason: string) => opener.setAside(reason),

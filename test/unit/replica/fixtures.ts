@@ -5,12 +5,12 @@ import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { ZERO_VERSION } from '../../../src/core/records/version.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   ApplySource,
-  PrepareAnswer,
+  PrepareResponse,
   PrepareCall,
-  ReadAnswer,
+  ReadResponse,
   ReadCall,
   ReplicaScan,
 } from '../../../src/io/messages/peer.js';
@@ -61,16 +61,16 @@ export interface ApplyChoices {
 
 export interface TestApply extends ApplyCall {
   /** In the order in which they came. */
-  readonly answers: ApplyAnswer[];
+  readonly answers: ApplyResponse[];
 }
 
 export function applyCall(
   key: Uint8Array,
   record: Uint8Array,
   choices: ApplyChoices = {},
-  onAnswer: (answer: ApplyAnswer) => void = () => {},
+  onAnswer: (answer: ApplyResponse) => void = () => {},
 ): TestApply {
-  const answers: ApplyAnswer[] = [];
+  const answers: ApplyResponse[] = [];
   return {
     key,
     keyHash: hash32(key),
@@ -89,11 +89,11 @@ export function applyCall(
 }
 
 export interface TestRead extends ReadCall {
-  readonly answers: ReadAnswer[];
+  readonly answers: ReadResponse[];
 }
 
 export function readCall(key: Uint8Array, choices: ApplyChoices = {}): TestRead {
-  const answers: ReadAnswer[] = [];
+  const answers: ReadResponse[] = [];
   return {
     key,
     keyHash: hash32(key),
@@ -157,7 +157,7 @@ export async function applyOne(
   key: Uint8Array,
   record: Uint8Array,
   choices: ApplyChoices = {},
-): Promise<ApplyAnswer | undefined> {
+): Promise<ApplyResponse | undefined> {
   const call = applyCall(key, record, choices);
   replica.apply(call, 0);
   await time.runReady();
@@ -170,7 +170,7 @@ export async function readOne(
   key: Uint8Array,
   part: 'record' | 'header' = 'record',
   choices: ApplyChoices = {},
-): Promise<ReadAnswer | undefined> {
+): Promise<ReadResponse | undefined> {
   const call = readCall(key, choices);
   replica.read(call, 0, part);
   await time.runReady();
@@ -183,8 +183,8 @@ export async function prepareOne(
   key: Uint8Array,
   ballot: Uint8Array,
   named: Partial<Pick<PrepareCall, 'above' | 'known'>> = {},
-): Promise<PrepareAnswer | undefined> {
-  let given: PrepareAnswer | undefined;
+): Promise<PrepareResponse | undefined> {
+  let given: PrepareResponse | undefined;
   const call = {
     key,
     keyHash: hash32(key),
@@ -195,7 +195,7 @@ export async function prepareOne(
     deadlineMs: Number.POSITIVE_INFINITY,
     placementVersion: 1,
     traceparent: new Uint8Array(0),
-    onPrepared(_slot: number, answer: PrepareAnswer): void {
+    onPrepared(_slot: number, answer: PrepareResponse): void {
       given = answer;
     },
   };

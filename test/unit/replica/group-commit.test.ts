@@ -1,9 +1,9 @@
 import * as fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { compareRecords } from '../../../src/core/records/record.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import type { ApplyAnswer } from '../../../src/io/messages/peer.js';
+import type { ApplyResponse } from '../../../src/io/messages/peer.js';
 import type { StoreOpener } from '../../../src/io/ports/store.js';
 import { DEFAULT_QUEUE_BOUNDS } from '../../../src/replica/commit/apply-queue.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -26,7 +26,7 @@ const PING = { from: 'n9', rumours: [] };
 
 const KEY = bytes('key');
 
-function say(answer: ApplyAnswer | undefined): string {
+function say(answer: ApplyResponse | undefined): string {
   if (answer === undefined) return 'nothing yet';
   if (answer.kind === 'applied') return 'applied';
   if (answer.kind === 'kept') return `kept ${stampedAt(answer.header)}`;
@@ -332,8 +332,8 @@ describe('a commit that fails', () => {
     const disk = createFaultyDisk();
     let isGone = false;
     const opener: StoreOpener = {
-      open: () => (isGone ? memoryStoreOpener().open() : disk.open()),
-      hasRoom: () => disk.hasRoom(),
+      open: () => (isGone ? createMemoryStoreOpener().open() : disk.open()),
+      hasSpaceToOpen: () => disk.hasSpaceToOpen(),
       verify: () => disk.verify(),
       acceptDamage: () => disk.acceptDamage(),
       setAside: (reason) => disk.setAside(reason),
@@ -403,7 +403,7 @@ test('after any calls, failed commits and restarts, the newest accepted record i
         // The record on disk comes from a call that was not refused. No caller was told that a
         // newer one is on disk.
         for (const call of mine) {
-          const answer = call.answers[0] as ApplyAnswer;
+          const answer = call.answers[0] as ApplyResponse;
           if (answer.kind === 'applied') {
             expect(held !== undefined && compareRecords(held, call.record) >= 0).toBe(true);
           } else if (answer.kind === 'kept') {

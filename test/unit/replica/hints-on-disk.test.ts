@@ -1,5 +1,5 @@
 import { describe, expect, test } from 'vitest';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { silentLog, type LogFields } from '../../../src/io/ports/log.js';
 import type { Store, StoreBatch, StoreRange } from '../../../src/io/ports/store.js';
 import { Hints, type HintBounds } from '../../../src/replica/hints/hints.js';
@@ -13,7 +13,7 @@ const HINT_BYTES = 65;
 /** Hints over a disk that has one for n2 and the key `0`. Its first reads may fail. */
 async function opened(readFailures = 0, bounds: HintBounds = { marksPerTarget: 999, bytes: 1e6 }) {
   const time = createVirtualTime();
-  const store = await memoryStoreOpener().open();
+  const store = await createMemoryStoreOpener().open();
   await store
     .batch()
     .put(hintKey(bytes('n2'), bytes('0')), PRESENT)
@@ -60,7 +60,7 @@ describe('hints that cannot be read', () => {
   test('are tried again after a second, and none is delivered or dropped before', async () => {
     const { time, hints, logged, mark } = await opened(1);
     mark(1, 'n2', 1);
-    hints.forsake('n2');
+    hints.dropAllForNode('n2');
     expect([hints.take('n2'), hints.hinted]).toEqual([undefined, 1]);
     await time.advance(1_000);
     expect([hints.take('n2'), hints.hinted, logged]).toEqual(['1', 2, ['hints.unreadable']]);
@@ -81,7 +81,7 @@ describe('hints that cannot be read', () => {
 
   test('are not tried again if the replica stops during the read', async () => {
     const time = createVirtualTime();
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     await store.close();
     await new Hints({ store, change, timers: time.timers, log: silentLog }).stop();
     await time.runReady();
@@ -161,19 +161,22 @@ describe('hints are saved', () => {
 describe('the room of a hint', () => {
   const bounds = { marksPerTarget: 999, bytes: 2 * HINT_BYTES };
 
-  test.each(['confirm', 'drop', 'forsake'] as const)('is free again after %s', async (end) => {
-    const { hints, mark } = await opened(0, bounds);
-    mark(1, 'n2');
-    mark(2);
-    expect([hints.hintedTo('n3'), hints.isHinted('n4', bytes('0'))]).toEqual([1, false]);
-    hints[end]('n2', hints.take('n2') as string);
-    mark(3);
-    expect(hints.status()).toEqual({
-      hinted: [{ nodeId: 'n3', keys: 2 }],
-      delivered: end === 'confirm' ? 1 : 0,
-      dropped: end === 'confirm' ? 2 : 3,
-    });
-  });
+  test.each(['confirm', 'drop', 'dropAllForNode'] as const)(
+    'is free again after %s',
+    async (end) => {
+      const { hints, mark } = await opened(0, bounds);
+      mark(1, 'n2');
+      mark(2);
+      expect([hints.pendingCount('n3'), hints.isHinted('n4', bytes('0'))]).toEqual([1, false]);
+      hints[end]('n2', hints.take('n2') as string);
+      mark(3);
+      expect(hints.status()).toEqual({
+        hinted: [{ nodeId: 'n3', keys: 2 }],
+        delivered: end === 'confirm' ? 1 : 0,
+        dropped: end === 'confirm' ? 2 : 3,
+      });
+    },
+  );
 
   test('that is lacking is logged again only after the target has caught up', async () => {
     const { hints, logged, mark } = await opened(0, bounds);
@@ -189,7 +192,7 @@ describe('the room of a hint', () => {
 
 test('a hint that is missed again while it is being sent stays, without a write', async () => {
   const { time, hints, batches, mark } = await opened();
-  hints.giveBack('n2', 'never taken');
+  hints.requeue('n2', 'never taken');
   hints.drop('n2', 'never taken');
   hints.take('n2');
   mark(1, 'n2');

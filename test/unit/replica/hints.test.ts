@@ -1,12 +1,12 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { latin1Of } from '../../../src/core/bytes.js';
+import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { Store, StoreBatch } from '../../../src/io/ports/store.js';
 import { Hints, type HintBounds } from '../../../src/replica/hints/hints.js';
-import { ALL_HINTS, hintKey, partsOfHint, PRESENT } from '../../../src/replica/store/layout.js';
+import { ALL_HINTS, hintKey, parseHintKey, PRESENT } from '../../../src/replica/store/layout.js';
 import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.js';
 import { bytes } from './fixtures.js';
 
@@ -55,8 +55,8 @@ async function saved(store: Store): Promise<string[]> {
   const entries = await cursor.next(10_000);
   await cursor.close();
   return entries.map(([key]) => {
-    const { target, userKey } = partsOfHint(key) ?? { target: bytes('nobody'), userKey: key };
-    return `${latin1Of(target)} ${latin1Of(userKey)}`;
+    const { target, userKey } = parseHintKey(key) ?? { target: bytes('nobody'), userKey: key };
+    return `${toLatin1(target)} ${toLatin1(userKey)}`;
   });
 }
 
@@ -70,7 +70,7 @@ function takeAll(hints: Hints, nodeId: string): string[] {
 
 describe('hints', () => {
   test('exist once for each target and key, however often the key is missed', async () => {
-    const { hints, time, store } = await holderOver(await memoryStoreOpener().open());
+    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
     for (let i = 0; i < 50; i++) hints.mark('n2', bytes('a'));
     hints.mark('n3', bytes('a'));
     hints.mark('n2', bytes('b'));
@@ -83,7 +83,7 @@ describe('hints', () => {
   });
 
   test('survive a crash of the hint holder once they are on disk, even while they are being delivered', async () => {
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     const first = await holderOver(store);
     first.hints.mark('n2', bytes('sent'));
     first.hints.mark('n2', bytes('waits'));
@@ -94,7 +94,7 @@ describe('hints', () => {
   });
 
   test('are deleted from disk once they are delivered', async () => {
-    const { hints, time, store } = await holderOver(await memoryStoreOpener().open());
+    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
     for (let i = 0; i < 1_000; i++) hints.mark('n2', bytes(`key ${i}`));
     await time.advance(SAVED_MS);
     for (const mark of takeAll(hints, 'n2')) hints.confirm('n2', mark);
@@ -104,7 +104,7 @@ describe('hints', () => {
   });
 
   test('stay if the key is missed again during its delivery, and go with the next one', async () => {
-    const { hints, time, store } = await holderOver(await memoryStoreOpener().open());
+    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
     hints.mark('n2', bytes('a'));
     await time.advance(SAVED_MS);
     hints.take('n2');
@@ -120,14 +120,14 @@ describe('hints', () => {
   });
 
   test('are written in batches of bounded size', async () => {
-    const holder = await holderOver(await memoryStoreOpener().open());
+    const holder = await holderOver(await createMemoryStoreOpener().open());
     for (let i = 0; i < 1_000; i++) holder.hints.mark('n2', bytes(`key ${i}`));
     await holder.time.advance(SAVED_MS);
     expect(holder.batches).toBe(4);
   });
 
   test('wait in memory while the disk fails, and are written later', async () => {
-    const holder = await holderOver(await memoryStoreOpener().open());
+    const holder = await holderOver(await createMemoryStoreOpener().open());
     holder.fails = true;
     holder.hints.mark('n2', bytes('a'));
     await holder.time.advance(RETRIED_MS);
@@ -138,7 +138,7 @@ describe('hints', () => {
   });
 
   test('are synced before `markDurably` resolves', async () => {
-    const holder = await holderOver(await memoryStoreOpener().open());
+    const holder = await holderOver(await createMemoryStoreOpener().open());
     await holder.hints.markDurably('n2', [bytes('a'), bytes('b')]);
     expect(await saved(holder.store)).toEqual(['n2 a', 'n2 b']);
     holder.fails = true;
@@ -147,7 +147,7 @@ describe('hints', () => {
   });
 
   test('beyond the bounds are dropped and counted, on disk too', async () => {
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     const wide = await holderOver(store);
     for (let i = 0; i < 5; i++) wide.hints.mark('n2', bytes(`${i}`));
     await wide.time.advance(SAVED_MS);
@@ -166,18 +166,18 @@ describe('hints', () => {
   });
 
   test('for a node that is no longer a member are dropped and counted', async () => {
-    const { hints, time, store } = await holderOver(await memoryStoreOpener().open());
+    const { hints, time, store } = await holderOver(await createMemoryStoreOpener().open());
     hints.mark('gone', bytes('a'));
     hints.mark('n2', bytes('b'));
     await time.advance(SAVED_MS);
-    hints.forsake('gone');
+    hints.dropAllForNode('gone');
     await time.advance(SAVED_MS);
     expect(await saved(store)).toEqual(['n2 b']);
     expect(hints.status()).toMatchObject({ hinted: [{ nodeId: 'n2', keys: 1 }], dropped: 1 });
   });
 
   test('on disk that are invalid are ignored', async () => {
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     const batch = store.batch();
     batch.put(Uint8Array.of(4), PRESENT);
     batch.put(Uint8Array.of(4, 0, 65), PRESENT);
@@ -189,7 +189,7 @@ describe('hints', () => {
   });
 
   test('are written when the replica stops', async () => {
-    const { hints, store } = await holderOver(await memoryStoreOpener().open());
+    const { hints, store } = await holderOver(await createMemoryStoreOpener().open());
     hints.mark('n2', bytes('a'));
     await hints.stop();
     expect(await saved(store)).toEqual(['n2 a']);
@@ -198,12 +198,12 @@ describe('hints', () => {
   test('work for keys with any bytes', async () => {
     await fc.assert(
       fc.asyncProperty(fc.uint8Array({ minLength: 1, maxLength: 64 }), async (key) => {
-        const store = await memoryStoreOpener().open();
+        const store = await createMemoryStoreOpener().open();
         const first = await holderOver(store);
         first.hints.mark('n2', key);
         await first.time.advance(SAVED_MS);
         const { hints } = await holderOver(store);
-        expect(hints.take('n2')).toBe(latin1Of(key));
+        expect(hints.take('n2')).toBe(toLatin1(key));
         expect(hints.isHinted('n2', key)).toBe(true);
       }),
       { seed: 2, numRuns: 50 },
@@ -227,7 +227,7 @@ describe('hints', () => {
     });
     await fc.assert(
       fc.asyncProperty(fc.array(step, { maxLength: 60 }), async (steps) => {
-        const holder = await holderOver(await memoryStoreOpener().open());
+        const holder = await holderOver(await createMemoryStoreOpener().open());
         const { hints, time, store } = holder;
         /**
          * The hints that must exist: the key was missed, and has not been delivered by a copy
@@ -250,7 +250,7 @@ describe('hints', () => {
             if (sending.get(name) === false) hinted.delete(name);
             sending.delete(name);
           } else if (what === 'give back' && sending.has(name)) {
-            hints.giveBack(target, key);
+            hints.requeue(target, key);
             sending.delete(name);
           } else if (what === 'wait') {
             await time.advance(5);

@@ -12,7 +12,7 @@ import {
   encodeRecord,
   headerOf,
   isTombstone,
-  VERSION_AT,
+  VERSION_OFFSET,
 } from '../../../src/core/records/record.js';
 import { encodeVersion, VERSION_BYTES, type Version } from '../../../src/core/records/version.js';
 import { silentLog } from '../../../src/io/ports/log.js';
@@ -20,11 +20,11 @@ import type { ApplySource, Peer, ReplicaFailure } from '../../../src/io/messages
 import type { StoreBatch } from '../../../src/io/ports/store.js';
 import { HorizonVote } from '../../../src/maintenance/tombstones/horizon-vote.js';
 import {
-  keyDifferences,
+  findKeyDifferences,
   type ListedKeys,
 } from '../../../src/maintenance/anti-entropy/key-difference.js';
-import { answerTo, applyRecord } from '../../../src/replica/commit/apply.js';
-import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import { buildApplyResponse, applyRecord } from '../../../src/replica/commit/apply.js';
+import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import type { RpcHandlers } from '../../../src/replica/membership/rpc-dispatcher.js';
 import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
@@ -105,7 +105,7 @@ class ModelReplica {
   apply(source: ApplySource, record: Uint8Array, horizon: Uint8Array): 'took' | 'refused' {
     const { wrong } = this.world;
     const call = applyCall(KEY, record, { source, horizon });
-    const held: HeldKey = {
+    const held: GroupKeyState = {
       key: KEY,
       storeKey: recordKey(KEY),
       keyHash: KEY_HASH,
@@ -122,8 +122,8 @@ class ModelReplica {
       new PromisedBallots(),
     );
     if (typeof decided === 'object') return 'refused';
-    if (isFree === true && decided === 'taken') this.table.taken(call);
-    answerTo(held, record);
+    if (isFree === true && decided === 'taken') this.table.onWriteAccepted(call);
+    buildApplyResponse(held, record);
     this.stored = held.winner ?? held.stored;
     return 'took';
   }
@@ -345,12 +345,13 @@ export class HorizonWorld {
         const { visible, committed } = this.replicas[slot] as ModelReplica;
         const shown = this.wrong.readsTombstonesBack === true ? NO_HORIZON : committed;
         const horizon = shown.length === 0 ? undefined : shown;
-        if (visible === undefined) tally.absent(slot, horizon);
-        else tally.found(slot, headerOf(visible), part === 'record' ? visible : undefined, horizon);
+        if (visible === undefined) tally.onAbsent(slot, horizon);
+        else
+          tally.onFound(slot, headerOf(visible), part === 'record' ? visible : undefined, horizon);
         proceed();
       };
       this.later(answer, () => {
-        tally.lost(slot);
+        tally.onFailed(slot);
         proceed();
       });
     };
@@ -360,12 +361,12 @@ export class HorizonWorld {
       this.later(
         () => {
           const decided = (this.replicas[slot] as ModelReplica).apply('copy', record, horizon);
-          if (decided === 'took') tally.stored(slot);
-          else tally.refused(slot);
+          if (decided === 'took') tally.onRepairStored(slot);
+          else tally.onRepairRefused(slot);
           proceed();
         },
         () => {
-          tally.refused(slot);
+          tally.onRepairRefused(slot);
           proceed();
         },
       );
@@ -455,7 +456,7 @@ export class HorizonWorld {
         // An invariant of the vote prevents this defect, so the commit is sent directly.
         const request = { partition: PARTITION, horizon, promised: horizon, placementVersion: 1 };
         await Promise.all(
-          vote.replicas.map((peer) => peer.ask('commit-horizon', request, Infinity)),
+          vote.replicas.map((peer) => peer.callRpc('commit-horizon', request, Infinity)),
         );
         throw error;
       });
@@ -470,7 +471,7 @@ export class HorizonWorld {
   async #compare(own: ModelReplica, other: ModelReplica, horizon: Uint8Array): Promise<boolean> {
     const theirs = await this.#soon(() => other.listed());
     const mine = await this.#soon(() => own.listed());
-    for (const { winner, header, losing } of keyDifferences(mine, theirs).keys) {
+    for (const { winner, header, olderHeader } of findKeyDifferences(mine, theirs).keys) {
       const [from, to] = winner === 'own' ? [own, other] : [other, own];
       const took = await this.#soon(() => {
         const { visible, committed } = from;
@@ -478,7 +479,7 @@ export class HorizonWorld {
           visible === undefined || this.#soon(() => to.apply('copy', visible, committed) === 'took')
         );
       });
-      if (!took || isAtOrBelow(losing ?? header, horizon)) return false;
+      if (!took || isAtOrBelow(olderHeader ?? header, horizon)) return false;
     }
     return true;
   }
@@ -533,7 +534,7 @@ function recordAt(atMs: number, tombstone: boolean): Uint8Array {
 }
 
 function versionIn(record: Uint8Array): Uint8Array {
-  return record.subarray(VERSION_AT, VERSION_AT + VERSION_BYTES);
+  return record.subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES);
 }
 
 function nameOf(version: Uint8Array): string {

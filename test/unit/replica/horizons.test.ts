@@ -3,7 +3,12 @@ import { hash32 } from '../../../src/core/records/hash.js';
 import { addPartition, emptyPartitionSet } from '../../../src/core/cluster/partition-set.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
-import type { RpcBody, RpcKind, RpcReply, RpcRequest } from '../../../src/io/messages/peer-rpcs.js';
+import type {
+  RpcBody,
+  RpcKind,
+  RpcResponse,
+  RpcRequest,
+} from '../../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
 import { StoreError } from '../../../src/io/ports/store.js';
 import { encodeHorizonEntry } from '../../../src/replica/tombstones/horizon-table.js';
@@ -53,8 +58,12 @@ async function ask<K extends RpcKind>(
   { replica, time }: TestReplica,
   kind: K,
   request: RpcBody<K>,
-): Promise<RpcReply<K> | ReplicaFailure> {
-  const answer = replica.ask(kind, { ...request, placementVersion: 1 } as RpcRequest<K>, Infinity);
+): Promise<RpcResponse<K> | ReplicaFailure> {
+  const answer = replica.callRpc(
+    kind,
+    { ...request, placementVersion: 1 } as RpcRequest<K>,
+    Infinity,
+  );
   await time.runReady();
   return answer;
 }
@@ -360,7 +369,7 @@ describe('a committed horizon', () => {
       const { node, endRead } = await duringRemoval(disk);
       const later = recordFor({ key: DELETED, atMs: 100, kind });
       expect(await applyOne(node, DELETED, later)).toEqual({ kind: 'applied' });
-      if (!isIndexed) node.replica.index.leaveOut(DELETED);
+      if (!isIndexed) node.replica.index.markUnindexed(DELETED);
       expect(node.replica.horizons.hidden.dropped).toBe(0);
       endRead();
       await node.time.runReady();
@@ -492,7 +501,7 @@ describe('a committed horizon', () => {
     const damaged = byPartition.get(Math.min(...byPartition.keys())) as Buffer;
     disk.damagedKey = recordKey(damaged);
     // Otherwise it would not be read.
-    node.replica.index.leaveOut(damaged);
+    node.replica.index.markUnindexed(damaged);
     const dropped = node.replica.horizons.hidden.dropAll();
     await node.time.runReady();
     await dropped;
@@ -572,7 +581,7 @@ test('a rebuild that starts over keeps the horizon that it first set aside', asy
   const { horizons } = node.replica;
   for (const atMs of [20, 10]) {
     await promise(node, horizonAt(atMs));
-    horizons.setAside();
+    horizons.suspend();
   }
   await Promise.all([horizons.adopt(PARTITION, horizons.of(PARTITION)), node.time.runReady()]);
   expect(horizons.of(PARTITION).promised).toEqual(horizonAt(20));

@@ -1,6 +1,6 @@
 import { describe, expect, test } from 'vitest';
-import type { Peer, PeerEvents, ReadAnswer, ReadCall } from '../../../src/io/messages/peer.js';
-import type { Introduction, IntroductionReply } from '../../../src/io/messages/peer-rpcs.js';
+import type { Peer, PeerEvents, ReadResponse, ReadCall } from '../../../src/io/messages/peer.js';
+import type { Introduction, IntroductionResponse } from '../../../src/io/messages/peer-rpcs.js';
 import { IntroducedPeer } from '../../../src/replica/membership/introduced-peer.js';
 import { PeerMemory } from '../../../src/replica/membership/peer-memory.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
@@ -12,7 +12,7 @@ const incarnation = (wallMs: number): Uint8Array => {
 };
 
 /** The node `n1`, as another node sees it. It introduces itself with `reply`. */
-function checkFeatures(reply: { current: IntroductionReply }) {
+function checkFeatures(reply: { current: IntroductionResponse }) {
   const time = createVirtualTime();
   const memory = new PeerMemory('n2');
   const told: Introduction[] = [];
@@ -63,7 +63,7 @@ function checkFeatures(reply: { current: IntroductionReply }) {
 }
 
 async function read(peer: Peer, time: ReturnType<typeof createVirtualTime>): Promise<string> {
-  const answers: ReadAnswer[] = [];
+  const answers: ReadResponse[] = [];
   const call: ReadCall = {
     key: Buffer.from('k'),
     keyHash: 1,
@@ -79,7 +79,7 @@ async function read(peer: Peer, time: ReturnType<typeof createVirtualTime>): Pro
 
 describe('a peer', () => {
   test('gets no more requests once a third node reports a later incarnation of it, and is told so', async () => {
-    const reply: { current: IntroductionReply } = {
+    const reply: { current: IntroductionResponse } = {
       current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 9 },
     };
     const { time, memory, told, peer, connect } = checkFeatures(reply);
@@ -103,7 +103,7 @@ describe('a peer', () => {
   });
 
   test('has its commit counter remembered only after it was told the one remembered before', async () => {
-    const reply: { current: IntroductionReply } = {
+    const reply: { current: IntroductionResponse } = {
       current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 20 },
     };
     const { told, connect } = checkFeatures(reply);
@@ -116,7 +116,7 @@ describe('a peer', () => {
   });
 
   test('in an older incarnation than is known is never used', async () => {
-    const reply: { current: IntroductionReply } = {
+    const reply: { current: IntroductionResponse } = {
       current: { kind: 'reply', state: 'serving', incarnation: incarnation(5), commitCounter: 9 },
     };
     const { time, memory, peer, connect } = checkFeatures(reply);

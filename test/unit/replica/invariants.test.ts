@@ -2,7 +2,7 @@ import { expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { encodeVersion, ZERO_VERSION } from '../../../src/core/records/version.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { writeApplied } from '../../../src/replica/commit/apply.js';
 import { PageFiller } from '../../../src/replica/reads/page-filler.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -23,7 +23,7 @@ const DEFECT = expect.objectContaining({ code: 'INTERNAL' }) as Error;
 const KEY = bytes('k');
 
 test('a record is never replaced by an older one', async () => {
-  const store = await memoryStoreOpener().open();
+  const store = await createMemoryStoreOpener().open();
   const keyHash = hash32(KEY);
   const held = {
     key: KEY,
@@ -43,7 +43,7 @@ test('a record is never replaced by an older one', async () => {
 
 test('a key for which the store returns no answer does not count as absent', async () => {
   let isShort = false;
-  const opener = wrapStore(memoryStoreOpener(), (store) => ({
+  const opener = wrapStore(createMemoryStoreOpener(), (store) => ({
     getMany: async (keys) => (await store.getMany(keys)).slice(isShort ? 1 : 0),
   }));
   // Too long for the cache, so that it is read from the store.
@@ -58,9 +58,9 @@ test('a key for which the store returns no answer does not count as absent', asy
 
 test('a page that has looked at no key does not say that the range has ended', () => {
   const page = new PageFiller(scanOf(), new HorizonTable());
-  expect(() => page.stop()).toThrow(DEFECT);
-  page.pass(KEY);
-  expect(page.stop().scannedTo).toEqual(KEY);
+  expect(() => page.buildPartialPage()).toThrow(DEFECT);
+  page.skip(KEY);
+  expect(page.buildPartialPage().scannedTo).toEqual(KEY);
 });
 
 test('a tombstone GC horizon skips no step', () => {
@@ -72,7 +72,7 @@ test('a tombstone GC horizon skips no step', () => {
 });
 
 test('a folder whose replica is in an unknown state is not opened', async () => {
-  const disk = memoryStoreOpener();
+  const disk = createMemoryStoreOpener();
   await closeReplica(await openTestReplica(disk));
   const store = await disk.open();
   const servingState = bytes(JSON.stringify({ state: 'leaving', reason: '' }));

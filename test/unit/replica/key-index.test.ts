@@ -3,11 +3,11 @@ import { expect, test } from 'vitest';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { Fingerprint } from '../../../src/replica/cache/fingerprint.js';
-import { INDEX_BYTES_A_KEY, KeyIndex } from '../../../src/replica/cache/key-index.js';
+import { INDEX_BYTES_PER_KEY, KeyIndex } from '../../../src/replica/cache/key-index.js';
 import { bytes, recordOf, stampedAt } from './fixtures.js';
 
 const indexFor = (keys: number, seed = 'seed') =>
-  new KeyIndex(keys * INDEX_BYTES_A_KEY, bytes(seed));
+  new KeyIndex(keys * INDEX_BYTES_PER_KEY, bytes(seed));
 const longest = () => Buffer.alloc(DEFAULT_LIMITS.maxKeyBytes, 0xff);
 const keysOf = (name: string, length: number) =>
   Array.from({ length }, (_, i) => bytes(`${name}/${i}`));
@@ -15,7 +15,7 @@ const keysOf = (name: string, length: number) =>
 test('the index tells the size of a large record, never too low and at most a tenth too high', () => {
   const index = indexFor(4);
   const key = bytes('key');
-  expect(index.bytesOf(key)).toBeUndefined();
+  expect(index.recordSize(key)).toBeUndefined();
   fc.assert(
     fc.property(fc.integer({ min: 1_025, max: 4_194_304 }), (size) => {
       index.set(key, recordOf(key, 1), size);
@@ -30,8 +30,16 @@ test('the index tells the size of a large record, never too low and at most a te
 
 test('of each key the index has the last header, or says that it may have the key', () => {
   const keys = keysOf('key', 24);
-  const does = fc.constantFrom('set', 'set', 'set', 'get', 'offer', 'leaveOut', 'remove');
-  const step = fc.record({ does, key: fc.constantFrom(...keys), clears: fc.nat(60) });
+  const action = fc.constantFrom(
+    'set',
+    'set',
+    'set',
+    'get',
+    'setIfUnknown',
+    'markUnindexed',
+    'remove',
+  );
+  const step = fc.record({ action, key: fc.constantFrom(...keys), clears: fc.nat(60) });
   const steps = fc.array(step, { maxLength: 150, size: 'max' });
   fc.assert(
     fc.property(fc.integer({ min: 1, max: 30 }), fc.string(), steps, (capacity, seed, history) => {
@@ -40,12 +48,14 @@ test('of each key the index has the last header, or says that it may have the ke
       const model = new Map<Uint8Array, number | undefined>();
       for (const [atMs, { key, ...one }] of history.entries()) {
         if (one.clears === 30) [index, model].forEach((both) => both.clear());
-        if (one.does === 'set' || one.does === 'offer') index[one.does](key, recordOf(key, atMs));
-        else index[one.does](key);
-        if (one.does === 'set' || (one.does === 'offer' && !model.has(key))) model.set(key, atMs);
-        else if (one.does === 'leaveOut') model.set(key, undefined);
-        else if (one.does === 'remove') model.delete(key);
-        if (one.does === 'set' && index.get(key) === undefined) return false;
+        if (one.action === 'set' || one.action === 'setIfUnknown')
+          index[one.action](key, recordOf(key, atMs));
+        else index[one.action](key);
+        if (one.action === 'set' || (one.action === 'setIfUnknown' && !model.has(key)))
+          model.set(key, atMs);
+        else if (one.action === 'markUnindexed') model.set(key, undefined);
+        else if (one.action === 'remove') model.delete(key);
+        if (one.action === 'set' && index.get(key) === undefined) return false;
         if (![...model.keys()].every((known) => index.mayHave(known))) return false;
       }
       const held = keys.filter((key) => index.get(key) !== undefined);
@@ -85,7 +95,7 @@ test('keys that come once displace each other, but no key that is used often', (
 test('keys beyond the limit for keys are left out', () => {
   const index = indexFor(16);
   const [one, other] = [Buffer.alloc(5_000, 'a'), Buffer.alloc(5_000, 'b')];
-  index.offer(one, recordOf(one, 1));
+  index.setIfUnknown(one, recordOf(one, 1));
   index.set(other, recordOf(other, 1));
   expect([index.size, index.mayHave(one), index.mayHave(other)]).toEqual([0, true, true]);
 });
@@ -98,7 +108,7 @@ test('each part of a fingerprint depends on the seed, the length and every byte 
   const parts = ['one', 'other'].flatMap((seed) => {
     const fingerprint = new Fingerprint(bytes(seed));
     return keys.flatMap((key) => {
-      fingerprint.take(key);
+      fingerprint.compute(key);
       return [...fingerprint.parts];
     });
   });

@@ -2,10 +2,10 @@ import { describe, expect, test, vi } from 'vitest';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { decisionKey } from '../../../src/core/transactions/decision.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { ChangeBuffer } from '../../../src/replica/commit/change-buffer.js';
 import { ChangeTimes } from '../../../src/replica/commit/change-times.js';
-import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import type { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import type { Snapshots } from '../../../src/replica/snapshots/snapshots.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -33,22 +33,22 @@ function loadKeys(known: KnownRecords, keys: readonly Uint8Array[]): Promise<voi
 async function walked() {
   const time = createVirtualTime();
   const checkFiles = vi.fn(() => Promise.resolve());
-  const store = Object.assign(await memoryStoreOpener().open(), { checkFiles });
+  const store = Object.assign(await createMemoryStoreOpener().open(), { checkFiles });
   const buffer = { wrote: vi.fn(), repaired: vi.fn(), end: vi.fn() };
   const known = knownOver(store, time, buffer as unknown as ChangeBuffer);
-  known.walk();
+  known.reloadIndex();
   await time.runReady();
   return { known, time, buffer, checkFiles };
 }
 
-function begin(known: KnownRecords, held: HeldKey): void {
-  known.willCommit({ mentions: (keyHash) => keyHash === held.keyHash }, [held]);
+function begin(known: KnownRecords, held: GroupKeyState): void {
+  known.beforeCommit({ hasKeyHash: (keyHash) => keyHash === held.keyHash }, [held]);
 }
 
-function commit(known: KnownRecords, held: HeldKey): void {
+function commit(known: KnownRecords, held: GroupKeyState): void {
   begin(known, held);
-  known.wrote([held]);
-  known.remember([], [held]);
+  known.onSynced([held]);
+  known.finishCommit([], [held]);
 }
 
 /** As {@link walked}, with OLD as the record of KEY. */
@@ -61,7 +61,7 @@ async function withRecord() {
 /** What a write of KEY learns without a read. */
 function recalled(known: KnownRecords): Uint8Array | 'absent' | 'unknown' {
   const held = heldOf();
-  return known.recall(held) ? (held.stored ?? 'absent') : 'unknown';
+  return known.lookUpInMemory(held) ? (held.stored ?? 'absent') : 'unknown';
 }
 
 const countOf = ({ trees }: KnownRecords): number => trees.counts(partitionOf(KEY_HASH)).records;
@@ -73,29 +73,29 @@ describe('memory', () => {
     const held = heldOf(undefined, OLD);
     begin(known, held);
     expect([known.isAbsent(KEY, KEY_HASH), known.isAbsent(bytes('x'), 1)]).toEqual([false, true]);
-    expect(known.isUnchanged(KEY_HASH, known.moment)).toBe(false);
+    expect(known.isUnchanged(KEY_HASH, known.changeSeq)).toBe(false);
     commit(known, held);
     expect([recalled(known), countOf(known)]).toEqual([headerOf(OLD), 1]);
     expect(known.isAbsent(KEY, KEY_HASH)).toBe(false);
     expect(buffer.wrote).toHaveBeenCalledWith([held]);
-    const { moment } = known;
-    known.removed(KEY, KEY_HASH, headerOf(OLD));
+    const { changeSeq } = known;
+    known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
     expect([recalled(known), countOf(known)]).toEqual(['absent', 0]);
-    expect(known.isUnchanged(KEY_HASH, moment)).toBe(false);
+    expect(known.isUnchanged(KEY_HASH, changeSeq)).toBe(false);
   });
 
   test('does not let a walk bring back a record that was removed meanwhile', async () => {
     const { known } = await withRecord();
-    known.walk();
+    known.reloadIndex();
     expect(recalled(known)).toBe('unknown');
-    known.removed(KEY, KEY_HASH, headerOf(OLD));
-    known.index.offer(KEY, OLD);
+    known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
+    known.index.setIfUnknown(KEY, OLD);
     expect(known.header(KEY, KEY_HASH)).toBeUndefined();
   });
 
   test('keeps what a commit has only read', async () => {
     const { known } = await walked();
-    known.remember([heldOf(undefined, undefined, bytes('x')), heldOf(OLD)], []);
+    known.finishCommit([heldOf(undefined, undefined, bytes('x')), heldOf(OLD)], []);
     expect([recalled(known), known.index.size]).toEqual([headerOf(OLD), 1]);
   });
 
@@ -104,7 +104,7 @@ describe('memory', () => {
     await loadKeys(known, []);
     commit(known, heldOf(undefined, OLD));
     expect(known.sortedKeys.read(ALL_KEYS, 9)?.keys).toEqual([Uint8Array.from(KEY)]);
-    known.removed(KEY, KEY_HASH, headerOf(OLD));
+    known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
     expect(known.sortedKeys.read(ALL_KEYS, 9)?.keys).toEqual([]);
   });
 
@@ -122,9 +122,9 @@ describe('memory', () => {
 
   test('learns a record that was read, and keeps its successor', async () => {
     const { known } = await walked();
-    known.learn(KEY, KEY_HASH, OLD, known.moment);
+    known.cacheRead(KEY, KEY_HASH, OLD, known.changeSeq);
     const first = known.record(KEY, KEY_HASH);
-    known.learn(KEY, KEY_HASH, OLD, known.moment);
+    known.cacheRead(KEY, KEY_HASH, OLD, known.changeSeq);
     expect([first, known.record(KEY, KEY_HASH)?.byteOffset]).toEqual([OLD, first?.byteOffset]);
     commit(known, heldOf(OLD, NEW));
     expect(known.record(KEY, KEY_HASH)).toEqual(NEW);
@@ -132,10 +132,10 @@ describe('memory', () => {
 
   test('learns nothing from a read that a commit has overtaken', async () => {
     const { known } = await walked();
-    const { moment } = known;
+    const { changeSeq } = known;
     commit(known, heldOf(undefined, OLD));
-    known.forget(KEY, KEY_HASH);
-    known.learn(KEY, KEY_HASH, OLD, moment);
+    known.invalidate(KEY, KEY_HASH);
+    known.cacheRead(KEY, KEY_HASH, OLD, changeSeq);
     expect(recalled(known)).toBe('unknown');
   });
 
@@ -166,7 +166,7 @@ describe('memory', () => {
     }
     const [all, some] = [large.length - NEW.length, 3_000 - NEW.length];
     expect(released).toEqual([all, 0, some, some]);
-    known.removed(KEY, KEY_HASH, headerOf(large));
+    known.onRemoved(KEY, KEY_HASH, headerOf(large));
     expect(known.releasedBytes).toBeGreaterThanOrEqual(some + large.length);
   });
 
@@ -175,8 +175,8 @@ describe('memory', () => {
     const open = recordAt(1, intending(undefined));
     for (const end of [
       () => commit(known, heldOf(open, NEW)),
-      () => known.repaired(KEY, KEY_HASH, NEW),
-      () => known.removed(KEY, KEY_HASH, headerOf(open)),
+      () => known.onRepaired(KEY, KEY_HASH, NEW),
+      () => known.onRemoved(KEY, KEY_HASH, headerOf(open)),
     ]) {
       commit(known, heldOf(undefined, open));
       expect(known.open.size).toBe(1);
@@ -197,11 +197,11 @@ test.each([
   const { known } = await walked();
   // The keys a to e have records of 400 bytes, f may have any, and x and y have none.
   for (const name of 'abcde') known.index.set(bytes(name), OLD, 399);
-  known.index.leaveOut(bytes('f'));
+  known.index.markUnindexed(bytes('f'));
   const items = names.split('').map((name) => ({ key: bytes(name) }));
-  expect(known.endOfRead(items, start, items.length)).toBe(end);
-  known.walk();
-  expect(known.endOfRead(items, start, items.length)).toBe(start + 1);
+  expect(known.findReadEnd(items, start, items.length)).toBe(end);
+  known.reloadIndex();
+  expect(known.findReadEnd(items, start, items.length)).toBe(start + 1);
 });
 
 describe('a read', () => {
@@ -214,7 +214,7 @@ describe('a read', () => {
     ['nothing', undefined, false, true],
   ])('that finds %s is confirmed only if memory agrees', async (_, found, isSound, isHidden) => {
     const { known, checkFiles } = await withRecord();
-    expect(known.confirms(KEY, KEY_HASH, found, known.moment)).toBe(isSound);
+    expect(known.verifyRead(KEY, KEY_HASH, found, known.changeSeq)).toBe(isSound);
     expect([known.corrupt.size, known.corrupt.isHidden(KEY)]).toEqual([Number(!isSound), isHidden]);
     expect(recalled(known)).toEqual(isSound ? headerOf(OLD) : 'unknown');
     expect(checkFiles).toHaveBeenCalledTimes(Number(isHidden));
@@ -222,12 +222,12 @@ describe('a read', () => {
 
   test('that a removal or a commit may have overtaken shows no damage', async () => {
     const { known } = await withRecord();
-    const { moment } = known;
+    const { changeSeq } = known;
     known.isRemoving = true;
-    expect(known.confirms(KEY, KEY_HASH, undefined, moment)).toBe(true);
+    expect(known.verifyRead(KEY, KEY_HASH, undefined, changeSeq)).toBe(true);
     known.isRemoving = false;
     commit(known, heldOf(OLD, NEW));
-    expect(known.confirms(KEY, KEY_HASH, OLD, moment)).toBe(true);
+    expect(known.verifyRead(KEY, KEY_HASH, OLD, changeSeq)).toBe(true);
   });
 });
 
@@ -236,11 +236,11 @@ describe('when the disk may have changed', () => {
   const EVENTS = {
     lost(known: KnownRecords): void {
       begin(known, heldOf(OLD, NEW));
-      known.lost([heldOf(OLD, NEW)]);
+      known.onCommitFailed([heldOf(OLD, NEW)]);
     },
-    repaired: (known: KnownRecords) => known.repaired(KEY, KEY_HASH),
+    repaired: (known: KnownRecords) => known.onRepaired(KEY, KEY_HASH),
     clear: (known: KnownRecords) => known.clear(),
-    walk: (known: KnownRecords) => known.walk(),
+    walk: (known: KnownRecords) => known.reloadIndex(),
     rebuild: (known: KnownRecords) => known.rebuild(),
   };
 
@@ -252,15 +252,15 @@ describe('when the disk may have changed', () => {
     ['rebuild', 'any key', false],
   ] as const)('by %s, memory distrusts what it knew of %s', async (event, scope, keepsTrees) => {
     const { known } = await withRecord();
-    const { moment } = known;
+    const { changeSeq } = known;
     await loadKeys(known, [KEY]);
     EVENTS[event](known);
-    expect([recalled(known), known.isUnchanged(KEY_HASH, moment)]).toEqual(['unknown', false]);
-    expect(known.isUnchanged(KEY_HASH + 1, moment)).toBe(scope === 'one key');
+    expect([recalled(known), known.isUnchanged(KEY_HASH, changeSeq)]).toEqual(['unknown', false]);
+    expect(known.isUnchanged(KEY_HASH + 1, changeSeq)).toBe(scope === 'one key');
     expect(known.sortedKeys.read(ALL_KEYS, 1) === undefined).toBe(scope === 'any key');
     expect(known.trees.ready).toBe(keepsTrees);
     // After a failed commit, not even new reads are trusted until the store is opened again.
-    expect(known.isUnchanged(KEY_HASH, known.moment)).toBe(event !== 'clear');
+    expect(known.isUnchanged(KEY_HASH, known.changeSeq)).toBe(event !== 'clear');
   });
 
   test.each([
@@ -281,22 +281,23 @@ describe('when the disk may have changed', () => {
 
   test('a repaired record is looked at again when a horizon may drop it', async () => {
     const { known } = await withRecord();
-    const note = vi.spyOn(known.trees.dropTimes(partitionOf(KEY_HASH)), 'note');
-    for (const record of [undefined, NEW]) known.repaired(KEY, KEY_HASH, record);
+    const note = vi.spyOn(known.trees.dropTimes(partitionOf(KEY_HASH)), 'track');
+    for (const record of [undefined, NEW]) known.onRepaired(KEY, KEY_HASH, record);
     expect(note.mock.calls.map(([, record]) => record)).toEqual([NEW]);
   });
 
   test('snapshots and watches are told, and damage is looked for anew', async () => {
     const { known, buffer } = await withRecord();
-    const letGoAll = vi.fn();
-    known.snapshots = { letGoAll } as unknown as Snapshots;
+    const releaseAll = vi.fn();
+    known.snapshots = { releaseAll } as unknown as Snapshots;
     EVENTS.lost(known);
     for (const event of [EVENTS.repaired, EVENTS.clear]) {
-      known.foundCorrupt(KEY, KEY_HASH);
+      known.markCorrupt(KEY, KEY_HASH);
       event(known);
       expect(known.corrupt.size).toBe(0);
     }
-    for (const told of [letGoAll, buffer.repaired, buffer.end]) expect(told).toHaveBeenCalledOnce();
+    for (const told of [releaseAll, buffer.repaired, buffer.end])
+      expect(told).toHaveBeenCalledOnce();
   });
 });
 
@@ -304,7 +305,7 @@ test('a change of a key outdates earlier reads of it, and of no neighbour', () =
   const times = new ChangeTimes();
   const hashes = [0xffff_fffe, 0xffff_fffd, 0];
   const before = times.now;
-  times.changed(0xffff_fffe);
+  times.recordChange(0xffff_fffe);
   expect(hashes.map((hash) => times.isUnchanged(hash, before))).toEqual([false, true, true]);
   expect(times.isUnchanged(0xffff_fffe, times.now)).toBe(true);
 });
@@ -320,12 +321,12 @@ describe('the header that a read of the store expects', () => {
   test('is unknown for entries that are not records, and for keys that the index left out', async () => {
     const { known } = await withRecord();
     expect(known.expectedHeader(Uint8Array.of(1, ...KEY))).toBeUndefined();
-    known.forget(KEY, KEY_HASH);
+    known.invalidate(KEY, KEY_HASH);
     expect(known.expectedHeader(recordKey(KEY))).toBeUndefined();
   });
 
   test('reaches the store with the reads of a replica', async () => {
-    const opener = memoryStoreOpener();
+    const opener = createMemoryStoreOpener();
     const store = await opener.open();
     const getMany = vi.spyOn(store, 'getMany');
     const node = await openTestReplica({ ...opener, open: async () => store });

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { compareKeys } from '../../../src/core/scans/key-range.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
-import { firstList } from '../../../src/core/members/member-list.js';
+import { createInitialList } from '../../../src/core/members/member-list.js';
 import {
   encodeRecord,
   expiryOf,
@@ -11,12 +11,12 @@ import {
   headerOf,
   versionOf,
 } from '../../../src/core/records/record.js';
-import { digestOfRecords } from '../../../src/core/scans/scan-digest.js';
+import { computePageDigest } from '../../../src/core/scans/scan-digest.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
-import { levelStoreOpener } from '../../../src/io/level/level-opener.js';
+import { createLevelStoreOpener } from '../../../src/io/level/level-opener.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
-import type { ApplyAnswer, ReplicaPage, ReplicaScan } from '../../../src/io/messages/peer.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { ApplyResponse, ReplicaPage, ReplicaScan } from '../../../src/io/messages/peer.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers } from '../../../src/io/ports/timers.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -57,7 +57,7 @@ async function pageOf({ replica, time }: TestReplica, choices: Partial<ReplicaSc
 }
 
 async function filled(keys: readonly string[]): Promise<TestReplica> {
-  const node = await openTestReplica(memoryStoreOpener());
+  const node = await openTestReplica(createMemoryStoreOpener());
   for (const key of keys) node.replica.apply(applyCall(bytes(key), recordOf(bytes(key), 1)), 0);
   await node.time.runReady();
   return node;
@@ -71,7 +71,7 @@ function bitmapOf(...partitions: number[]): Uint8Array {
 
 describe('the request validation of a replica', () => {
   test('refuses a record that fails its checksum, or belongs to another key', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const flipped = Buffer.from(recordOf(KEY, 1));
     flipped.writeUInt8(flipped.readUInt8(26) ^ 1, 26);
     const refusal = {
@@ -86,7 +86,7 @@ describe('the request validation of a replica', () => {
   });
 
   test('refuses a write too far ahead, accepts the same record as a copy, and keeps its clock', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const farMs = 3 * MAX_DRIFT_MS + 1;
     const record = recordOf(KEY, farMs);
     expect(await applyOne(node, KEY, record)).toMatchObject({
@@ -102,7 +102,7 @@ describe('the request validation of a replica', () => {
   });
 
   test('observes accepted versions, so that its next stamp is above them', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     await applyOne(node, KEY, recordOf(KEY, MAX_DRIFT_MS));
     const stamping = node.replica.stamp();
     await node.time.runReady();
@@ -110,8 +110,11 @@ describe('the request validation of a replica', () => {
   });
 
   test('refuses requests with an older placement than its own, and never answers within the call', async () => {
-    const node = await openTestReplica(memoryStoreOpener(), {
-      firstList: firstList({ members: [{ id: 'n1', address: '', zone: '' }], replication: 1 }, 7),
+    const node = await openTestReplica(createMemoryStoreOpener(), {
+      firstList: createInitialList(
+        { members: [{ id: 'n1', address: '', zone: '' }], replication: 1 },
+        7,
+      ),
     });
     const old = { placementVersion: 6 };
     const apply = applyCall(KEY, recordOf(KEY, 1), old);
@@ -131,7 +134,7 @@ describe('the request validation of a replica', () => {
 
 describe('reads of a replica', () => {
   test('return the record, its header, or that there is none', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const record = recordOf(KEY, 1);
     await applyOne(node, KEY, record);
     const header = record.subarray(0, HEADER_BYTES);
@@ -197,7 +200,7 @@ describe('reads of a replica', () => {
   });
 
   test('are all answered, however many there are', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     await applyOne(node, KEY, recordOf(KEY, 1));
     const calls = Array.from({ length: 5_000 }, () => readCall(KEY));
     for (const call of calls) node.replica.read(call, 0, 'header');
@@ -244,7 +247,7 @@ describe('scans of a replica', () => {
     const node = await filled(['a', 'b', 'c', 'd']);
     for (const choices of [{}, { limit: 2 }, { maxBytes: 1 }, { reverse: true, limit: 3 }]) {
       const { entries, ...rest } = await pageOf(node, choices);
-      const digest = digestOfRecords(entries);
+      const digest = computePageDigest(entries);
       expect(await pageOf(node, { ...choices, asDigest: true })).toEqual({
         ...rest,
         entries: [],
@@ -349,7 +352,7 @@ describe('scans of a replica', () => {
 
 describe('a replica', () => {
   test('answers a ping with its clock and its state', async () => {
-    const node = await openTestReplica(memoryStoreOpener(), { quarantined: () => true });
+    const node = await openTestReplica(createMemoryStoreOpener(), { quarantined: () => true });
     await applyOne(node, KEY, recordOf(KEY, 3));
     const pong = await node.replica.ping(PING);
     expect(pong).toMatchObject({
@@ -365,7 +368,7 @@ describe('a replica', () => {
   });
 
   test('that is closed answers accepted calls, refuses later ones, and keeps all data', async () => {
-    const disk = memoryStoreOpener();
+    const disk = createMemoryStoreOpener();
     const node = await openTestReplica(disk);
     const apply = applyCall(KEY, recordOf(KEY, 1));
     const read = readCall(bytes('none'));
@@ -394,7 +397,7 @@ describe('a replica', () => {
     const folder = tempFolder();
     const open = () =>
       openLocalReplica({
-        opener: levelStoreOpener(folder),
+        opener: createLevelStoreOpener(folder),
         identity: IDENTITY,
         clock: systemClock,
         timers: systemTimers,
@@ -410,7 +413,7 @@ describe('a replica', () => {
     const answers = await Promise.all(
       keys.map(
         (key, i) =>
-          new Promise<ApplyAnswer>((resolve) => {
+          new Promise<ApplyResponse>((resolve) => {
             first.apply(applyCall(key, recordOf(key, i), {}, resolve), 0);
           }),
       ),

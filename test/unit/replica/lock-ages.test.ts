@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeRecord, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, ZERO_VERSION, type Version } from '../../../src/core/records/version.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import { LockAges } from '../../../src/replica/paxos/lock-ages.js';
 import { createVirtualTime } from '../../support/virtual-time.js';
 import {
@@ -53,20 +53,20 @@ describe('the age of a lock', () => {
           const key = bytes(`lock/${at}`);
           const held = disk.get(at);
           if (what === 'restart') ages = new LockAges(time.clock, 2);
-          if (what === 'read' && held !== undefined) ages.found(key, held.record);
+          if (what === 'read' && held !== undefined) ages.onRead(key, held.record);
           if (what === 'delete') {
             disk.delete(at);
-            expect(ages.stored(key, stored(key, ++version, undefined, ''))).toBeUndefined();
+            expect(ages.onStored(key, stored(key, ++version, undefined, ''))).toBeUndefined();
           }
           if (what === 'change') {
             const record = stored(key, ++version);
             disk.set(at, { record, changed: versionOf(record), cameMs: nowMs() });
-            expect(ages.stored(key, record)).toBeUndefined();
+            expect(ages.onStored(key, record)).toBeUndefined();
           }
           if (what === 'again' && held !== undefined) {
             const record = stored(key, ++version, held.changed);
             disk.set(at, { ...held, record });
-            expect(ages.stored(key, record) ?? 0).toBeLessThanOrEqual(nowMs() - held.cameMs);
+            expect(ages.onStored(key, record) ?? 0).toBeLessThanOrEqual(nowMs() - held.cameMs);
           }
         }
       }),
@@ -75,7 +75,7 @@ describe('the age of a lock', () => {
   });
 
   test('keeps growing when a round stores the lock again, and counts at most from the start of the process', async () => {
-    const opener = memoryStoreOpener();
+    const opener = createMemoryStoreOpener();
     const first = await openTestReplica(opener);
     const { time } = first;
     const taken = stored(KEY, 0);
@@ -99,7 +99,7 @@ describe('the age of a lock', () => {
   });
 
   test('is returned for locks only', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const value = stored(KEY, 0, undefined, 'a value');
     await applyOne(node, KEY, value, { source: 'accept' });
     await node.time.advance(100);

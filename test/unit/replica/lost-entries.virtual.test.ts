@@ -3,7 +3,7 @@ import { beforeEach, describe, expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { encodeRecord, isIntact } from '../../../src/core/records/record.js';
 import { readVersion } from '../../../src/core/records/version.js';
-import { levelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
+import { createLevelStoreOpener, openLevelStore } from '../../../src/io/level/level-opener.js';
 import { systemPorts } from '../../../src/io/ports/system-ports.js';
 import { silentLog } from '../../../src/io/ports/log.js';
 import type { StoreBatch } from '../../../src/io/ports/store.js';
@@ -37,7 +37,7 @@ let folder = '';
 function open(isAlone: boolean) {
   const identity = { clusterId: 'c', clusterName: 'test', nodeId: 'n1' };
   const options = { ...systemPorts, log: silentLog, identity, trustFolder: false };
-  return openOrReplaceFolder(levelStoreOpener(folder), {
+  return openOrReplaceFolder(createLevelStoreOpener(folder), {
     ...options,
     isAlone,
     hasCopies: !isAlone,
@@ -116,7 +116,9 @@ describe('a block with both copies of a key', () => {
     const { path, block } = await newestBlockOf(folder, entryOf(key));
     spoil(path, block);
     if (isInterrupted)
-      await expect(levelStoreOpener(folder).mend?.(interrupt)).rejects.toThrow('killed');
+      await expect(createLevelStoreOpener(folder).repairBlocks?.(interrupt)).rejects.toThrow(
+        'killed',
+      );
     const { store, servingState } = await open(false);
     const found = await store.getMany([layout.recordKey(key), entryOf(key)]);
     await store.close();
@@ -180,7 +182,7 @@ describe.each([
     );
     const { path, block } = await newestBlockOf(folder, layout.recordKey(updated[0] as Buffer));
     const table = await readFile(path);
-    damage(table.subarray(block.at, block.at + block.length));
+    damage(table.subarray(block.offset, block.offset + block.length));
     await writeFile(path, table);
     const { store } = await open(true);
     const stored = (await store.getMany(all.map(layout.recordKey))) as Uint8Array[];

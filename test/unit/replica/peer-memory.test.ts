@@ -1,9 +1,9 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { compareIncarnations, incarnationAfter } from '../../../src/core/cluster/incarnation.js';
+import { compareIncarnations, nextIncarnation } from '../../../src/core/cluster/incarnation.js';
 import { isAhead, PeerMemory } from '../../../src/replica/membership/peer-memory.js';
 
-const incarnationAt = (wallMs: number) => incarnationAfter(undefined, wallMs, new Uint8Array(2));
+const incarnationAt = (wallMs: number) => nextIncarnation(undefined, wallMs, new Uint8Array(2));
 
 const news = fc.array(
   fc.tuple(

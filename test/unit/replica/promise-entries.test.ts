@@ -3,8 +3,8 @@ import { describe, expect, test } from 'vitest';
 import { NO_HORIZON, type HorizonState } from '../../../src/core/records/horizon.js';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
-import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import { promisesKey, recordKey } from '../../../src/replica/store/layout.js';
 import { RECENT_ENTRIES } from '../../../src/replica/paxos/promise-entries.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
@@ -22,7 +22,7 @@ describe('entries of promises', () => {
     const commits = fc.array(commit, { minLength: 80, maxLength: 100 });
     await fc.assert(
       fc.asyncProperty(commits, fc.nat({ max: 40 }), async (wanted, restartAt) => {
-        const store = await memoryStoreOpener().open();
+        const store = await createMemoryStoreOpener().open();
         let promises = new PromisedBallots();
         let underWay: Buffer[] = [];
         let next = 0;
@@ -31,7 +31,7 @@ describe('entries of promises', () => {
           for (const key of fulfilled) batch.put(recordKey(key), recordOf(key, 10));
           promises.entries.write(batch);
           await batch.commit({ sync: true });
-          promises.entries.written();
+          promises.entries.onSynced();
           for (const key of fulfilled) promises.clearUpTo(heldOf(key), recordOf(key, 10));
         };
         const restart = async (): Promise<void> => {
@@ -74,7 +74,7 @@ describe('entries of promises', () => {
   });
 
   test('that a horizon passes while their batch is written are deleted by the next one', async () => {
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     const promises = new PromisedBallots();
     const [key] = KEYS as [Buffer];
     promises.raise(key, hash32(key), ballotAt(10));
@@ -83,7 +83,7 @@ describe('entries of promises', () => {
       promises.entries.write(batch);
       if (passed) promises.drop(partitionOf(hash32(key)), ballotAt(10));
       await batch.commit({ sync: true });
-      promises.entries.written();
+      promises.entries.onSynced();
       expect(await entriesIn(store)).toHaveLength(passed ? 1 : 0);
     }
   });
@@ -103,11 +103,11 @@ describe('entries of promises', () => {
     expect(atOf(fallen.of(key, keyHash))).toBe(20);
     expect(fallen.checkNotInDoubt({ key, keyHash })).toMatchObject({ kind: 'refused' });
     // A key in doubt needs a round at once.
-    expect([risen.unsettled(1).length, fallen.unsettled(1).length]).toEqual([0, 1]);
+    expect([risen.collectUnsettled(1).length, fallen.collectUnsettled(1).length]).toEqual([0, 1]);
   });
 
   test('are all found again if one commit has more promises than fit into an entry', async () => {
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     const promises = new PromisedBallots();
     const keys = Array.from({ length: 2_100 }, (_, i) => bytes(`key ${i}`));
     for (const key of keys) promises.raise(key, hash32(key), ballotAt(10));
@@ -121,7 +121,7 @@ describe('entries of promises', () => {
   });
 
   test('are not loaded if the record on disk or a committed horizon is at or above them', async () => {
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     const [held, belowHorizon, live, damaged] = KEYS as [Buffer, Buffer, Buffer, Buffer];
     const promises = KEYS.map((key) => ({ key, ballot: ballotAt(10) }));
     const broken = Buffer.from(recordOf(damaged, 10));
@@ -144,7 +144,7 @@ describe('entries of promises', () => {
   });
 
   test('that fail their checksum are reported, and keep the folder from being opened', async () => {
-    const store = await memoryStoreOpener().open();
+    const store = await createMemoryStoreOpener().open();
     const sealed = Buffer.from(sealPromises(1, [{ key: bytes('k'), ballot: ballotAt(10) }]));
     sealed[9] = (sealed[9] as number) ^ 1;
     await store.batch().put(promisesKey(1), sealed).commit({ sync: true });
@@ -155,7 +155,7 @@ describe('entries of promises', () => {
   });
 });
 
-function heldOf(key: Buffer): HeldKey {
+function heldOf(key: Buffer): GroupKeyState {
   const keyHash = hash32(key);
   const nothing = { next: undefined, stored: undefined, failure: undefined, winner: undefined };
   return { key, keyHash, storeKey: recordKey(key), ...nothing };

@@ -3,7 +3,7 @@ import { describe, expect, test } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { partitionOf } from '../../../src/core/cluster/placement.js';
 import { versionOf } from '../../../src/core/records/record.js';
-import type { PrepareAnswer, PrepareCall } from '../../../src/io/messages/peer.js';
+import type { PrepareResponse, PrepareCall } from '../../../src/io/messages/peer.js';
 import { closeGate, createFaultyDisk, type FaultyDisk } from './faulty-disk.js';
 import {
   applyCall,
@@ -19,12 +19,12 @@ import { atOf, ballotAt, entriesIn, KEYS } from './promise-fixtures.js';
 import { crash } from './tree-fixtures.js';
 
 interface TestPrepare extends PrepareCall {
-  readonly answers: PrepareAnswer[];
+  readonly answers: PrepareResponse[];
 }
 
 function prepareCall(key: Uint8Array, atMs: number): TestPrepare {
   const none = new Uint8Array(0);
-  const answers: PrepareAnswer[] = [];
+  const answers: PrepareResponse[] = [];
   return {
     key,
     keyHash: hash32(key),
@@ -100,7 +100,7 @@ async function commitHorizon(node: TestReplica, key: Uint8Array, atMs: number): 
 async function forget(node: TestReplica, key: Uint8Array, atMs: number): Promise<void> {
   const { replica, time } = node;
   const { promiseTransfer } = replica;
-  promiseTransfer.setAside();
+  promiseTransfer.suspend();
   await applyOne(node, key, recordOf(key, atMs - 1), { source: 'copy' });
   const adopted = promiseTransfer.adopt([{ key, ballot: ballotAt(atMs) }]).catch(() => {});
   await time.runReady();

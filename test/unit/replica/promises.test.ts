@@ -4,8 +4,8 @@ import { LEASE_MS } from '../../../src/core/paxos/ballot-lease.js';
 import { encodeDedupTable } from '../../../src/core/paxos/dedup-table.js';
 import { encodeRecord, headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion, readVersion, type Version } from '../../../src/core/records/version.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
-import type { ApplySource, PrepareAnswer } from '../../../src/io/messages/peer.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
+import type { ApplySource, PrepareResponse } from '../../../src/io/messages/peer.js';
 import {
   applyCall,
   applyOne,
@@ -37,14 +37,14 @@ function proposal(version: Version, leased = false): Uint8Array {
   return encodeRecord(KEY, { version, tombstone: false, value: bytes('v'), dedupTable, leased });
 }
 
-function promisedAt(answer: PrepareAnswer | { readonly kind: string } | undefined): number {
+function promisedAt(answer: PrepareResponse | { readonly kind: string } | undefined): number {
   const { promised } = answer as { promised?: Uint8Array };
   return promised === undefined ? Number.NaN : readVersion(promised, 0).wallMs - START_WALL_MS;
 }
 
 describe('a promised ballot', () => {
   test('is answered with the whole record on disk, if there is one', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     expect(await prepareOne(node, KEY, ballotAt(10))).toEqual({ kind: 'promised' });
     const record = Uint8Array.from(recordOf(bytes('other'), 1));
     await applyOne(node, bytes('other'), record);
@@ -61,7 +61,7 @@ describe('a promised ballot', () => {
       encodeRecord(KEY, { ...expiring, version: at(START_WALL_MS + 1) }),
     ];
     for (const record of records) {
-      const disk = memoryStoreOpener();
+      const disk = createMemoryStoreOpener();
       const before = await openTestReplica(disk);
       await applyOne(before, KEY, record);
       const header = headerOf(record);
@@ -81,7 +81,7 @@ describe('a promised ballot', () => {
 
   test('refuses every record below it, wherever it comes from, and accepts those above', async () => {
     for (const source of SOURCES) {
-      const node = await openTestReplica(memoryStoreOpener());
+      const node = await openTestReplica(createMemoryStoreOpener());
       await prepareOne(node, KEY, ballotAt(10));
       const below = await applyOne(node, KEY, recordOf(KEY, 9), { source });
       expect(below).toMatchObject({ kind: 'refused', code: 'REFUSED' });
@@ -95,7 +95,7 @@ describe('a promised ballot', () => {
   });
 
   test('is above earlier promises, and above the record on disk', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     await prepareOne(node, KEY, ballotAt(10));
     for (const atMs of [9, 10]) {
       const answer = await prepareOne(node, KEY, ballotAt(atMs));
@@ -109,14 +109,14 @@ describe('a promised ballot', () => {
   });
 
   test('is answered with a record that is written by the same batch', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const record = recordOf(KEY, 5);
     node.replica.apply(applyCall(KEY, record), 0);
     expect(await prepareOne(node, KEY, ballotAt(10))).toEqual({ kind: 'promised', record });
   });
 
   test('survives crashes until a record at or above it is on disk', async () => {
-    const disk = memoryStoreOpener();
+    const disk = createMemoryStoreOpener();
     const before = await openTestReplica(disk);
     await prepareOne(before, KEY, ballotAt(10));
     await prepareOne(before, bytes('other'), ballotAt(10));
@@ -135,7 +135,7 @@ describe('a promised ballot', () => {
 
 describe('a ballot far ahead of the clock', () => {
   test('is refused, unless the key already has a version that far ahead', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const far = 60_000;
     expect(await prepareOne(node, KEY, ballotAt(far))).toMatchObject({ code: 'CLOCK_DRIFT' });
     await applyOne(node, KEY, recordOf(KEY, far), { source: 'copy' });
@@ -145,7 +145,7 @@ describe('a ballot far ahead of the clock', () => {
   });
 
   test('is promised if it is next to a version that another replica has, and no further ahead', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const far = 60_000;
     const named = (atMs: number) => prepareOne(node, KEY, ballotAt(atMs), { above: ballotAt(far) });
     expect(await named(far + 2)).toMatchObject({ code: 'CLOCK_DRIFT' });
@@ -156,19 +156,19 @@ describe('a ballot far ahead of the clock', () => {
 
 describe('a replica that has lost its data', () => {
   test('accepts every copy until it adopts the promises of others, and then enforces these and its own', async () => {
-    const disk = memoryStoreOpener();
+    const disk = createMemoryStoreOpener();
     const [source, forgot] = [
-      await openTestReplica(memoryStoreOpener()),
+      await openTestReplica(createMemoryStoreOpener()),
       await openTestReplica(disk),
     ];
     for (const name of ['a', 'b', 'c']) await prepareOne(source, bytes(name), ballotAt(10));
     await prepareOne(forgot, KEY, ballotAt(20));
     const { promiseTransfer } = forgot.replica;
-    promiseTransfer.setAside();
+    promiseTransfer.suspend();
     const copy = await applyOne(forgot, KEY, recordOf(KEY, 5), { source: 'copy' });
     expect(copy).toEqual({ kind: 'applied' });
     const partitions = new Uint8Array(32).fill(0xff);
-    const told = await source.replica.ask(
+    const told = await source.replica.callRpc(
       'promises',
       { partitions, after: bytes('a'), placementVersion: 1 },
       Number.POSITIVE_INFINITY,
@@ -196,7 +196,7 @@ describe('a leased record', () => {
   const within = LEASE_START_MS + LEASE_MS - 1;
 
   async function holding(leased: boolean): Promise<TestReplica> {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     await applyOne(node, KEY, proposal(leasedAt, leased), { source: 'accept' });
     return node;
   }
@@ -230,7 +230,7 @@ describe('a leased record', () => {
   });
 
   test('from a clock far ahead still allows the first ballot after its lease', async () => {
-    const node = await openTestReplica(memoryStoreOpener());
+    const node = await openTestReplica(createMemoryStoreOpener());
     const far = LEASE_START_MS + 100 * LEASE_MS;
     await applyOne(node, KEY, proposal(at(far + 1), true), { source: 'copy' });
     const preempted = await prepareOne(node, KEY, encodeVersion(at(far + 2, 2)));

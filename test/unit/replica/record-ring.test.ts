@@ -1,6 +1,6 @@
 import * as fc from 'fast-check';
 import { expect, test } from 'vitest';
-import { NOWHERE, RecordRing } from '../../../src/replica/cache/record-ring.js';
+import { NOT_CACHED, RecordRing } from '../../../src/replica/cache/record-ring.js';
 import { bytes, recordOf } from './fixtures.js';
 
 const MIB = 1024 * 1024;
@@ -14,13 +14,13 @@ test('a record is unchanged or gone, and the last one is found by its header', (
       const added: { readonly place: number; readonly record: Uint8Array }[] = [];
       for (const [i, length] of valueLengths.entries()) {
         const record = recordAt(i, length);
-        expect(ring.find(record)).toBe(NOWHERE);
+        expect(ring.find(record)).toBe(NOT_CACHED);
         ring.add(record, 1);
         const place = ring.find(record);
         expect(ring.get(place)).toBeDefined();
         added.push({ place, record });
         for (const one of added) {
-          expect([one.place, NOWHERE]).toContain(ring.find(one.record));
+          expect([one.place, NOT_CACHED]).toContain(ring.find(one.record));
           expect(Buffer.compare(ring.get(one.place) ?? one.record, one.record)).toBe(0);
         }
       }
@@ -41,7 +41,7 @@ test('a header finds its own record or none, however records replace each other'
         if (!earlier || !ring.replace(earlier, record, 4)) ring.add(record, 4);
         latest.set(key, record);
         all.push(record);
-        expect(ring.find(record)).not.toBe(NOWHERE);
+        expect(ring.find(record)).not.toBe(NOT_CACHED);
         for (const one of all) expect(Buffer.compare(ring.get(ring.find(one)) ?? one, one)).toBe(0);
       }
     }),
@@ -55,15 +55,15 @@ test('a key that is written again and again pushes no other record out', () => {
   for (const record of [other, recordAt(1, 50)]) ring.add(record, 2);
   for (let i = 1; i < 1_000; i++)
     expect(ring.replace(recordAt(i, 50), recordAt(i + 1, 50), 2)).toBe(true);
-  expect(ring.find(other)).not.toBe(NOWHERE);
+  expect(ring.find(other)).not.toBe(NOT_CACHED);
 });
 
 test('an empty ring returns nothing, and a record that is too long is not kept', () => {
   const ring = new RecordRing(2 ** 16);
-  expect(ring.get(NOWHERE)).toBeUndefined();
+  expect(ring.get(NOT_CACHED)).toBeUndefined();
   const [longest, tooLong] = [recordAt(1, 4_071), recordAt(2, 4_072)];
   for (const record of [longest, tooLong]) ring.add(record, 2);
-  expect(ring.find(tooLong)).toBe(NOWHERE);
+  expect(ring.find(tooLong)).toBe(NOT_CACHED);
   expect(ring.get(ring.find(longest))).toHaveLength(4_096);
 });
 
@@ -76,6 +76,6 @@ test.each([
   ring.add(records[0] as Uint8Array, keys);
   const firstPlace = ring.find(records[0] as Uint8Array);
   for (const record of [...records, ...records]) ring.add(record, keys);
-  expect(records.every((record) => ring.find(record) !== NOWHERE)).toBe(grows);
+  expect(records.every((record) => ring.find(record) !== NOT_CACHED)).toBe(grows);
   expect(ring.get(firstPlace)).toBeUndefined();
 });

@@ -8,12 +8,12 @@ import { partitionOf, PARTITIONS } from '../../../src/core/cluster/placement.js'
 import { encodeRecord, headerOf } from '../../../src/core/records/record.js';
 import { encodeVersion, readVersion } from '../../../src/core/records/version.js';
 import { silentLog } from '../../../src/io/ports/log.js';
-import { memoryStoreOpener } from '../../../src/io/memory-store.js';
+import { createMemoryStoreOpener } from '../../../src/io/memory-store.js';
 import type { ReplicaFailure, ReplicaPage, ReplicaScan } from '../../../src/io/messages/peer.js';
 import { CorruptKeys } from '../../../src/replica/store/corrupt-keys.js';
 import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
-import { INDEX_BYTES_A_KEY } from '../../../src/replica/cache/key-index.js';
+import { INDEX_BYTES_PER_KEY } from '../../../src/replica/cache/key-index.js';
 import { KnownRecords } from '../../../src/replica/commit/known-records.js';
 import { RangeScans } from '../../../src/replica/reads/range-scan.js';
 import { Trees } from '../../../src/replica/merkle/trees.js';
@@ -70,7 +70,7 @@ async function recordRead(node: TestReplica, key: Uint8Array): Promise<unknown> 
 
 const { clock } = createVirtualTime();
 const FORGETFUL = new KnownRecords(
-  await memoryStoreOpener().open(),
+  await createMemoryStoreOpener().open(),
   { clock, log: silentLog, random: seededRandom(1) },
   SMALL_MEMORY,
   new Trees(),
@@ -302,7 +302,7 @@ describe('a range that has been scanned', () => {
   });
 
   test('is cached beyond the key index only if it is polled', async () => {
-    const memory = { ...SMALL_MEMORY, indexBytes: 50 * INDEX_BYTES_A_KEY };
+    const memory = { ...SMALL_MEMORY, indexBytes: 50 * INDEX_BYTES_PER_KEY };
     const { readsOf } = await withKeys(100, memory);
     expect(await readsOf(between(70, 80))).toBe(10);
     await readsOf(between(70, 80));
@@ -473,18 +473,21 @@ describe('after any writes, reads, horizons and losses', () => {
   );
   const kind = fc.constantFrom('put', 'put', 'delete', 'expire');
   const step = fc.oneof(
-    { weight: 4, arbitrary: fc.record({ does: fc.constant('write' as const), key, kind }) },
-    { weight: 3, arbitrary: fc.record({ does: fc.constant('read' as const), key }) },
-    { weight: 4, arbitrary: fc.record({ does: fc.constant('scan' as const), request: fc.nat(2) }) },
-    { weight: 1, arbitrary: fc.record({ does: fc.constant('horizon' as const), partition }) },
-    { weight: 1, arbitrary: fc.constant({ does: 'fail' as const }) },
-    { weight: 3, arbitrary: fc.constant({ does: 'wait' as const }) },
+    { weight: 4, arbitrary: fc.record({ action: fc.constant('write' as const), key, kind }) },
+    { weight: 3, arbitrary: fc.record({ action: fc.constant('read' as const), key }) },
+    {
+      weight: 4,
+      arbitrary: fc.record({ action: fc.constant('scan' as const), request: fc.nat(2) }),
+    },
+    { weight: 1, arbitrary: fc.record({ action: fc.constant('horizon' as const), partition }) },
+    { weight: 1, arbitrary: fc.constant({ action: 'fail' as const }) },
+    { weight: 3, arbitrary: fc.constant({ action: 'wait' as const }) },
   );
 
   test.each([2, 100])(
     'a replica whose index has room for %i keys answers with what is on its disk',
     async (room) => {
-      const memory = { ...SMALL_MEMORY, indexBytes: room * INDEX_BYTES_A_KEY };
+      const memory = { ...SMALL_MEMORY, indexBytes: room * INDEX_BYTES_PER_KEY };
       const requests = fc.array(request, { minLength: 3, maxLength: 3 });
       const steps = fc.array(step, { maxLength: 60 });
       await fc.assert(
@@ -495,16 +498,17 @@ describe('after any writes, reads, horizons and losses', () => {
           const scans: Promise<unknown>[] = [];
           for (const [i, one] of history.entries()) {
             const atMs = 2 * i + 1;
-            if (one.does === 'write') {
+            if (one.action === 'write') {
               replica.apply(applyCall(one.key, recordFor({ ...one, atMs })), 0);
-            } else if (one.does === 'read') replica.read(readCall(one.key), 0, 'record');
-            else if (one.does === 'scan') {
+            } else if (one.action === 'read') replica.read(readCall(one.key), 0, 'record');
+            else if (one.action === 'scan') {
               scans.push(replica.scan(scanOf(ranges[one.request]), Infinity));
-            } else if (one.does === 'horizon') {
+            } else if (one.action === 'horizon') {
               const horizon = horizonAt(atMs);
               const state = { promised: horizon, sealed: horizon, committed: horizon };
               scans.push(replica.horizons.adopt(one.partition, state).catch(() => undefined));
-            } else if (one.does === 'fail') disk.failNextCommit = i % 2 === 0 ? 'written' : 'lost';
+            } else if (one.action === 'fail')
+              disk.failNextCommit = i % 2 === 0 ? 'written' : 'lost';
             else await time.advance(1_100);
           }
           disk.failNextCommit = undefined;

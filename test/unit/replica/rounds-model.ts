@@ -1,4 +1,4 @@
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import { firstSlots, MAX_SLOTS } from '../../../src/core/quorums/slots.js';
 import { horizonVersion, NO_HORIZON } from '../../../src/core/records/horizon.js';
 import { hash32 } from '../../../src/core/records/hash.js';
@@ -7,9 +7,9 @@ import { decide } from '../../../src/core/paxos/linear-decision.js';
 import { compareRecords, decodeRecord, isLeased } from '../../../src/core/records/record.js';
 import { AcceptTally, PrepareTally } from '../../../src/core/paxos/round-tally.js';
 import { encodeVersion, readVersion, type Version } from '../../../src/core/records/version.js';
-import type { ApplyAnswer, PrepareAnswer } from '../../../src/io/messages/peer.js';
-import { applyRecord, answerTo } from '../../../src/replica/commit/apply.js';
-import type { HeldKey } from '../../../src/replica/commit/held-key.js';
+import type { ApplyResponse, PrepareResponse } from '../../../src/io/messages/peer.js';
+import { applyRecord, buildApplyResponse } from '../../../src/replica/commit/apply.js';
+import type { GroupKeyState } from '../../../src/replica/commit/group-key-state.js';
 import { HorizonTable } from '../../../src/replica/tombstones/horizon-table.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
 import { PromisedBallots } from '../../../src/replica/paxos/promised-ballots.js';
@@ -28,7 +28,7 @@ class Acceptor {
 
   constructor(readonly lapse: Lapse) {}
 
-  prepare(ballot: Uint8Array): PrepareAnswer {
+  prepare(ballot: Uint8Array): PrepareResponse {
     const call = {
       key: KEY,
       keyHash: KEY_HASH,
@@ -47,8 +47,8 @@ class Acceptor {
       : { kind: 'promised', record: this.record };
   }
 
-  apply(record: Uint8Array): ApplyAnswer {
-    const held: HeldKey = {
+  apply(record: Uint8Array): ApplyResponse {
+    const held: GroupKeyState = {
       key: KEY,
       storeKey: recordKey(KEY),
       keyHash: KEY_HASH,
@@ -66,7 +66,7 @@ class Acceptor {
       promises,
     );
     if (decided !== 'taken' && decided !== 'kept') return decided;
-    const answer = answerTo(held, record);
+    const answer = buildApplyResponse(held, record);
     if (held.winner !== undefined) {
       this.record = held.winner;
       this.promises.clearUpTo(held, held.winner);
@@ -96,7 +96,7 @@ interface Message {
   readonly to: number;
   readonly kind: 'prepare' | 'accept';
   readonly body: Uint8Array;
-  readonly answer: (answer: PrepareAnswer | ApplyAnswer) => void;
+  readonly answer: (answer: PrepareResponse | ApplyResponse) => void;
 }
 
 interface Attempt {
@@ -169,13 +169,13 @@ export class RoundsModel {
       return;
     }
     for (const to of this.#acceptors.keys()) {
-      attempt.prepared.asked(to);
+      attempt.prepared.recordSent(to);
       const body = encodeVersion(ballot);
       this.#messages.push({
         to,
         kind: 'prepare',
         body,
-        answer: (answer) => this.#onPrepared(coordinator, attempt, to, answer as PrepareAnswer),
+        answer: (answer) => this.#onPrepared(coordinator, attempt, to, answer as PrepareResponse),
       });
     }
   }
@@ -239,14 +239,14 @@ export class RoundsModel {
     return undefined;
   }
 
-  #onPrepared(coordinator: number, attempt: Attempt, slot: number, answer: PrepareAnswer): void {
+  #onPrepared(coordinator: number, attempt: Attempt, slot: number, answer: PrepareResponse): void {
     if (this.#attempts.get(coordinator) !== attempt || attempt.record !== undefined) return;
     const { prepared } = attempt;
     if (answer.kind === 'promised') {
-      prepared.promised(slot, answer.record);
-      if (this.lapse === 'counts twice') prepared.promised(slot + 10, answer.record);
-    } else if (answer.promised === undefined) prepared.lost(slot);
-    else prepared.preempted(slot, answer.promised);
+      prepared.recordPromise(slot, answer.record);
+      if (this.lapse === 'counts twice') prepared.recordPromise(slot + 10, answer.record);
+    } else if (answer.promised === undefined) prepared.recordFailed(slot);
+    else prepared.recordPreempted(slot, answer.promised);
     if (prepared.verdict === 'promised') this.#propose(coordinator, attempt, prepared.record);
     if (prepared.preemptedBy !== undefined) {
       // The next ballot must be above it.
@@ -265,31 +265,31 @@ export class RoundsModel {
         horizon: horizonVersion(NO_HORIZON),
         ballot: attempt.ballot,
         nowMs: attempt.ballot.wallMs,
-        reachMs: Infinity,
+        maxAcceptedWallMs: Infinity,
       },
     );
-    if (decision.kind !== 'propose' || decision.result.code !== ANSWERED.applied) return;
+    if (decision.kind !== 'propose' || decision.result.code !== RESULT_CODES.applied) return;
     attempt.append.list = list;
     const { record } = decision;
     attempt.record = record;
     for (const to of this.#acceptors.keys()) {
-      attempt.accepted.sent(to);
+      attempt.accepted.recordSent(to);
       this.#messages.push({
         to,
         kind: 'accept',
         body: record,
-        answer: (answer) => this.#onAccepted(coordinator, attempt, to, answer as ApplyAnswer),
+        answer: (answer) => this.#onAccepted(coordinator, attempt, to, answer as ApplyResponse),
       });
     }
   }
 
-  #onAccepted(coordinator: number, attempt: Attempt, slot: number, answer: ApplyAnswer): void {
+  #onAccepted(coordinator: number, attempt: Attempt, slot: number, answer: ApplyResponse): void {
     const { accepted, append, record } = attempt;
     const isTaken =
       answer.kind === 'applied' ||
       (answer.kind === 'kept' && compareRecords(answer.header, record as Uint8Array) === 0);
-    if (isTaken) accepted.stored(slot);
-    else accepted.refused(slot);
+    if (isTaken) accepted.recordStored(slot);
+    else accepted.recordRefused(slot);
     if (accepted.verdict !== 'met' || append.endedAt !== undefined) return;
     // The append has succeeded, even if its coordinator no longer waits for it.
     append.endedAt = this.#step;

@@ -57,11 +57,14 @@ test('after any loads, writes and removals, blocks list the keys of a sorted set
   const bound = fc.oneof(short, fc.constant(''));
   const range = fc.tuple(bound, bound, fc.boolean()).map((parts) => rangeOf(...parts));
   const count = fc.integer({ min: 1, max: 6 });
-  const does = fc.oneof(
+  const action = fc.oneof(
     { weight: 3, arbitrary: fc.constantFrom('load', 'load', 'arrive', 'arrive', 'write') },
     { weight: 1, arbitrary: fc.constantFrom('sync', 'remove', 'remove', 'invalidate', 'fail') },
   );
-  const steps = fc.array(fc.record({ does, key, range, count }), { minLength: 20, maxLength: 40 });
+  const steps = fc.array(fc.record({ action, key, range, count }), {
+    minLength: 20,
+    maxLength: 40,
+  });
   const maxBytes = fc.constantFrom(20_000, Infinity);
   let listed = 0;
 
@@ -79,27 +82,27 @@ test('after any loads, writes and removals, blocks list the keys of a sorted set
         let writing: string[] = [];
         const sync = () => {
           for (const written of writing.splice(0)) disk.add(written);
-          sorted.wrote();
+          sorted.afterWrite();
         };
         for (const step of history) {
-          if (step.does === 'load') {
+          if (step.action === 'load') {
             let arrive!: () => void;
             const arrival = new Promise<void>((resolve) => (arrive = resolve));
             const done = load(sorted, disk, step.range, step.count, arrival);
             loads.push(() => (arrive(), done));
-          } else if (step.does === 'arrive') {
+          } else if (step.action === 'arrive') {
             await loads.splice(step.count % loads.length, 1)[0]?.();
-          } else if (step.does === 'invalidate') {
+          } else if (step.action === 'invalidate') {
             sorted.invalidate(bytes(step.key));
-          } else if (step.does === 'fail') {
+          } else if (step.action === 'fail') {
             disk.add(step.key);
             writing = [];
             sorted.clear();
           } else sync();
-          if (step.does === 'write') {
+          if (step.action === 'write') {
             writing = [step.key];
-            sorted.willWrite(writing.map(bytes));
-          } else if (step.does === 'remove') {
+            sorted.beforeWrite(writing.map(bytes));
+          } else if (step.action === 'remove') {
             const removed = [...disk][step.count % disk.size] ?? step.key;
             disk.delete(removed);
             if (loads.length > 0) stale.add(removed);
@@ -128,7 +131,7 @@ test('a full cache drops a block that no scan has read', async () => {
   const isLoaded = (key: string) => sorted.read(rangeOf(key), 1) !== undefined;
   for (const key of ['a', 'b']) await load(sorted, disk, rangeOf(key), 1);
   maxBytes = sorted.bytes;
-  expect([isLoaded('a'), sorted.hasRoom]).toEqual([true, false]);
+  expect([isLoaded('a'), sorted.hasCapacity]).toEqual([true, false]);
   await load(sorted, disk, rangeOf('c'), 1);
   expect(disk.map(isLoaded)).toEqual([true, false, true]);
 });
@@ -137,7 +140,7 @@ test('a range that is written but no longer scanned gives up its memory', async 
   const sorted = new SortedKeys(() => Infinity);
   await load(sorted, [], rangeOf(''), 1);
   expect(sorted.bytes).toBeGreaterThan(0);
-  sorted.willWrite(Array.from({ length: 100 }, (_, i) => bytes(`${i}`)));
+  sorted.beforeWrite(Array.from({ length: 100 }, (_, i) => bytes(`${i}`)));
   expect(sorted.bytes).toBe(0);
 });
 

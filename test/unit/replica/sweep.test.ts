@@ -165,7 +165,7 @@ describe('a sweep', () => {
 
   test('finds records beyond the index that the disk has lost or gained by itself, and a rebuild corrects trees and index', async () => {
     const { disk, node } = await filled();
-    for (const key of [KEY, OTHER]) node.replica.index.leaveOut(key);
+    for (const key of [KEY, OTHER]) node.replica.index.markUnindexed(key);
     await edit(disk, recordKey(KEY), undefined);
     await edit(disk, recordKey(OTHER), recordFor({ key: OTHER, atMs: 0, kind: 'put' }));
     await edit(disk, segmentEntryKey(hash32(THIRD), THIRD), undefined);
@@ -291,7 +291,7 @@ describe('a damaged record', () => {
     const record = await disk.store.get(recordKey(KEY));
     await damage(disk, KEY);
     const openWalk = closeGate(disk, 'walkGate');
-    void node.replica.sweeper.walkAgain();
+    void node.replica.sweeper.reloadIndex();
     await node.time.runReady();
     await readOne(node, KEY);
     expect(await mend(node, record)).toBe(true);

@@ -7,9 +7,9 @@ import { headerOf } from '../../../src/core/records/record.js';
 import type {
   RpcBody,
   RpcKind,
-  RpcReply,
+  RpcResponse,
   RpcRequest,
-  KeysReply,
+  KeysResponse,
 } from '../../../src/io/messages/peer-rpcs.js';
 import type { ReplicaFailure } from '../../../src/io/messages/peer.js';
 import { recordKey } from '../../../src/replica/store/layout.js';
@@ -28,8 +28,8 @@ async function ask<K extends RpcKind>(
   { replica, time }: TestReplica,
   kind: K,
   request: RpcBody<K>,
-): Promise<RpcReply<K> | ReplicaFailure> {
-  const answer = replica.ask(
+): Promise<RpcResponse<K> | ReplicaFailure> {
+  const answer = replica.callRpc(
     kind,
     { ...request, placementVersion: 1 } as RpcRequest<K>,
     Number.POSITIVE_INFINITY,
@@ -50,7 +50,7 @@ const step = (node: TestReplica, from: string) =>
 const look = (node: TestReplica, from: string, combined = UNEQUAL) =>
   ask(node, 'digests', { from, partitions: ALL_PARTITIONS, combined });
 
-async function list(node: TestReplica, segments: readonly number[]): Promise<KeysReply> {
+async function list(node: TestReplica, segments: readonly number[]): Promise<KeysResponse> {
   const reply = await ask(node, 'keys', { from: 'n2', partition: PARTITION, segments });
   if (reply.kind !== 'reply') throw new Error(reply.message);
   return reply;
@@ -103,8 +103,8 @@ describe('a replica that another node compares with', () => {
   test('keeps all nodes waiting while it compares itself with another', async () => {
     const node = await openTestReplica(createFaultyDisk());
     await fill(node, KEYS.slice(0, 5));
-    const endFirst = node.replica.compared.beginExchange();
-    const endSecond = node.replica.compared.beginExchange();
+    const endFirst = node.replica.treeRpcs.beginExchange();
+    const endSecond = node.replica.treeRpcs.beginExchange();
     endFirst();
     endFirst();
     expect(await look(node, 'n2')).toMatchObject({ busy: true });

@@ -17,7 +17,7 @@ export async function treesOnDisk(store: Store): Promise<Trees> {
     if (isIntact(keyHash, record)) trees.replace(keyHash, undefined, record);
   }
   await cursor.close();
-  trees.complete();
+  trees.markReady();
   return trees;
 }
 

@@ -113,7 +113,7 @@ describe('the trees of a replica', () => {
     }
     const tree = new HashTree();
     for (let segment = 0; segment < SEGMENTS; segment++) tree.toggle(segment, record);
-    expect(trees.hasSegment(255, SEGMENTS - 1, tree)).toBe(true);
+    expect(trees.matchesSegment(255, SEGMENTS - 1, tree)).toBe(true);
     expect(trees.totals().records).toBe(256 * SEGMENTS);
     expect(trees.sizeBytes).toBeGreaterThan(4_000_000);
     expect(trees.sizeBytes).toBeLessThan(8_000_000);
@@ -121,7 +121,7 @@ describe('the trees of a replica', () => {
 
   test('know from when on a horizon could drop something, and never name too late a time', () => {
     const trees = new Trees();
-    trees.complete();
+    trees.markReady();
     const key = bytes('key');
     const keyHash = hash32(key);
     const partition = partitionOf(keyHash);

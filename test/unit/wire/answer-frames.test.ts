@@ -1,14 +1,14 @@
 import { expect, test } from 'vitest';
-import { fillFrame, type WaitingAnswer } from '../../../src/wire/channel/answer-frames.js';
+import { fillFrame, type QueuedResponse } from '../../../src/wire/channel/response-frames.js';
 import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
 
-function piecesOf(answers: readonly WaitingAnswer[]): Uint8Array[] {
+function piecesOf(answers: readonly QueuedResponse[]): Uint8Array[] {
   const frame = new FrameWriter();
   fillFrame(frame, answers, 0);
-  return frame.asMessage();
+  return frame.toGrpcChunks();
 }
 
-function answersWith(count: number, record: Uint8Array): WaitingAnswer[] {
+function answersWith(count: number, record: Uint8Array): QueuedResponse[] {
   return Array.from({ length: count }, (_, at) => ({ id: at + 1, record }));
 }
 

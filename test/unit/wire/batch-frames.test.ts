@@ -4,9 +4,9 @@ import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest'
 import { systemClock } from '../../../src/io/ports/clock.js';
 import {
   type Link,
-  type NodeAnswer,
+  type NodeResponse,
   type NodeCall,
-  PLAIN,
+  DEFAULT_CALL_OPTIONS,
   type CallOptions,
 } from '../../../src/io/messages/link.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
@@ -15,7 +15,7 @@ import { headerOf } from '../../../src/core/records/record.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { createGrpcLinker } from '../../../src/wire/links/node-link.js';
 import type { OutgoingCall } from '../../../src/wire/channel/outgoing-call.js';
-import { RestOfBatch } from '../../../src/wire/channel/batch-frame.js';
+import { BatchTail } from '../../../src/wire/channel/batch-frame.js';
 import { recordOf, startFakeNode, text, until, type FakeNode } from '../../support/fake-node.js';
 import { endOf, greet, openRaw, send } from './raw-client.js';
 import { startRawServer, type RawServer } from './raw-server.js';
@@ -36,7 +36,7 @@ class Put implements NodeCall {
   readonly record: Uint8Array;
   readonly options: CallOptions;
   readonly timeoutMs: number;
-  answer: NodeAnswer | undefined;
+  answer: NodeResponse | undefined;
 
   constructor(
     name: string,
@@ -44,11 +44,11 @@ class Put implements NodeCall {
   ) {
     this.key = text(name);
     this.record = recordOf(name, `value of ${name}`, 5);
-    this.options = { ...PLAIN, level: 'QUORUM', ...said };
+    this.options = { ...DEFAULT_CALL_OPTIONS, level: 'QUORUM', ...said };
     this.timeoutMs = timeoutMs;
   }
 
-  onAnswer(answer: NodeAnswer): void {
+  onResponse(answer: NodeResponse): void {
     expect(this.answer).toBeUndefined();
     this.answer = answer;
   }
@@ -72,7 +72,7 @@ describe('the further writes of a batch frame', () => {
     const bytes = fc.oneof(fc.uint8Array({ maxLength: 40 }), fc.constant(new Uint8Array(300)));
     fc.assert(
       fc.property(fc.array(fc.record({ key: bytes, record: bytes })), (writes) => {
-        const rest = new RestOfBatch();
+        const rest = new BatchTail();
         for (const write of writes) rest.add({ frameBytes: 1 } as OutgoingCall, write);
         const out = Buffer.alloc(rest.length + 2);
         rest.writeTo(out, 1);

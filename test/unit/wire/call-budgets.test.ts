@@ -25,7 +25,7 @@ const codesOf = ({ answers }: RawChannel) => answers.map(({ code }) => codeFromW
 const answered = ({ answers }: RawChannel) => answers.reduce((n, { more }) => n + 1 + more, 0);
 
 const KNOWN: RecordSizes = {
-  largest: VALUE_BYTES,
+  maxEntryBytes: VALUE_BYTES,
   sizeOf: ({ length }: Uint8Array) => (length > 1 ? VALUE_BYTES : 0),
 };
 
@@ -90,7 +90,7 @@ test('a call that is cancelled or times out while it waits is answered, and neve
   const channel = open();
   send(channel, getOf(1), getOf(2), getOf(3), { ...getOf(4), timeoutMs: 1 });
   const cancel = new FrameWriter();
-  cancel.cancelled([3]);
+  cancel.addCancelledIds([3]);
   channel.stream.write(cancel.finish());
   await until(() => channel.answers.length === 1);
   coordinator.release();

@@ -38,12 +38,12 @@ class TestCall extends OutgoingCall {
     return { id, kind: v1.CallKind.CALL_GET, timeoutMs, key: this.key };
   }
 
-  answered(answer: v1.Answer): void {
+  onResponse(answer: v1.Answer): void {
     this.endings++;
     this.answer = answer;
   }
 
-  failed(code: ErrorCode, message: string, sent: boolean): void {
+  onFailure(code: ErrorCode, message: string, sent: boolean): void {
     this.endings++;
     this.failure = { code, message, sent };
   }
@@ -271,7 +271,7 @@ describe('calls that fail while a stream pushes back', () => {
     await until(() => large.some(({ written }) => written));
     let ended = 0;
     class Countable extends TestCall {
-      override failed(): void {
+      override onFailure(): void {
         ended++;
       }
     }

@@ -11,7 +11,7 @@ import {
   type ChannelStream,
 } from '../../../src/wire/channel/channel-server.js';
 import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
-import { helloOfNode } from '../../../src/wire/messages/greeting.js';
+import { buildNodeHello } from '../../../src/wire/messages/handshake.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { RefusalLog } from '../../../src/wire/channel/refusal-log.js';
 import { widenReceiveWindow } from '../../../src/wire/channel/http2-streams.js';
@@ -123,20 +123,20 @@ describe('a channel of a node', () => {
     const timers: Timers = { ...systemTimers, turn: (action) => turns.push(action) };
     const channel = channelOn(Object.assign(stream, { write }), timers);
     const frame = new FrameWriter();
-    for (const id of [1, 2, 3]) frame.call({ ...GET, id });
+    for (const id of [1, 2, 3]) frame.addCall({ ...GET, id });
     stream.emit('data', new FrameWriter().hello(HELLO).finish());
     stream.emit('data', frame.finish());
     const answered = (): number[] =>
       frames.flatMap((bytes) => v1.AnswerFrame.decode(bytes).answers.map(({ id }) => id ?? 0));
 
-    channel.answer({ id: 1 });
-    channel.answer({ id: 2 });
+    channel.respond({ id: 1 });
+    channel.respond({ id: 2 });
     await callbackEnd();
     expect([answered(), turns.length]).toEqual([[], 1]);
     turns.pop()?.();
     expect(answered()).toEqual([1, 2]);
 
-    channel.answer({ id: 3 });
+    channel.respond({ id: 3 });
     await callbackEnd();
     expect([answered(), turns.length]).toEqual([[1, 2, 3], 0]);
   });
@@ -152,10 +152,10 @@ describe('a channel of a node', () => {
     const timers: Timers = { ...systemTimers, after: (_, action) => (due.push(action), () => {}) };
     channelOn(stream, timers);
     const receive = (bytes: Uint8Array) => http2.emit('data', bytes);
-    receive(Buffer.concat(new FrameWriter().hello(HELLO).asMessage()));
+    receive(Buffer.concat(new FrameWriter().hello(HELLO).toGrpcChunks()));
     const frame = new FrameWriter();
-    frame.call({ ...GET, id: 1 });
-    const message = Buffer.concat(frame.asMessage());
+    frame.addCall({ ...GET, id: 1 });
+    const message = Buffer.concat(frame.toGrpcChunks());
     const reportsAfter = (...parts: Uint8Array[]): number => {
       written.length = due.length = 0;
       parts.forEach(receive);
@@ -190,7 +190,7 @@ describe('a channel of a node', () => {
     send(channel, { ...GET, id: 1 }, { ...GET, id: 2 });
     await until(() => node.coordinator.held.length === 2);
     const frame = new FrameWriter();
-    frame.cancelled([1, 99]);
+    frame.addCancelledIds([1, 99]);
     channel.stream.write(frame.finish());
     await until(() => channel.answers.length === 1);
     expect(codeFromWire(channel.answers[0]?.code ?? 0)).toBe('CANCELLED');
@@ -306,7 +306,7 @@ describe('a greeting', () => {
   test('of another cluster is refused, saying what differs', async () => {
     const other = { ...facts, clusterName: 'other', clusterId: 'x', replicationFactor: 3 };
     const channel = openRaw(client, PEER_SERVICE.channel);
-    greet(channel, helloOfNode('n2', { ...other, members: MEMBERS.slice(0, 1) }));
+    greet(channel, buildNodeHello('n2', { ...other, members: MEMBERS.slice(0, 1) }));
     const error = await endOf(channel);
     expect(error.code).toBe('WRONG_CLUSTER');
     expect(error.message).toBe(
@@ -323,7 +323,7 @@ describe('a greeting', () => {
       ['n1', /calls itself n1 too/],
     ] as const) {
       const channel = openRaw(client, PEER_SERVICE.channel);
-      greet(channel, helloOfNode(nodeId, facts));
+      greet(channel, buildNodeHello(nodeId, facts));
       const error = await endOf(channel);
       expect(error.code).toBe('WRONG_CLUSTER');
       expect(error.message).toMatch(message);

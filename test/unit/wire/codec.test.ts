@@ -22,8 +22,8 @@ import {
   decodePageRequest,
   decodeReplicaPage,
   decodeReplicaScan,
-  nodePageBody,
-  replicaPageBody,
+  buildNodePageBody,
+  buildReplicaPageBody,
 } from '../../../src/wire/messages/range-codec.js';
 import { codeFromWire, codeToWire } from '../../../src/wire/messages/status.js';
 import { toGrpcStatus } from '../../../src/wire/server/grpc-status.js';
@@ -35,7 +35,7 @@ const OPTIONS = { numRuns: 200, seed: 11 };
 
 function pageWith(record: Uint8Array): Uint8Array {
   const entries = [{ key: text('k'), record }];
-  return written(nodePageBody({ kind: 'page', entries, token: new Uint8Array(0) }));
+  return written(buildNodePageBody({ kind: 'page', entries, token: new Uint8Array(0) }));
 }
 
 const versions: fc.Arbitrary<Version> = fc.record({
@@ -116,14 +116,14 @@ describe('a value is decoded as it was encoded:', () => {
         fc.array(keys),
         (rows, token, to, corrupt) => {
           const page: NodePage = { kind: 'page', entries: rows, token };
-          expect(plain(decodeNodePage(written(nodePageBody(page))))).toEqual(plain(page));
+          expect(plain(decodeNodePage(written(buildNodePageBody(page))))).toEqual(plain(page));
           const replicaPage: ReplicaPage = {
             kind: 'page',
             entries: rows,
             corrupt,
             ...(to === null ? {} : { scannedTo: to }),
           };
-          expect(plain(decodeReplicaPage(written(replicaPageBody(replicaPage))))).toEqual(
+          expect(plain(decodeReplicaPage(written(buildReplicaPageBody(replicaPage))))).toEqual(
             plain(replicaPage),
           );
         },

@@ -13,7 +13,11 @@ test.each([
   const value = Buffer.from('v');
   const record = encodeRecord(KEY, { version: VERSION, tombstone: false, value, ...more });
   const header = record.subarray(0, HEADER_BYTES);
-  const { replicas } = explain(hash32(KEY), [{ node: 'n1', answer: { kind: 'found', header } }], 0);
+  const { replicas } = explain(
+    hash32(KEY),
+    [{ node: 'n1', response: { kind: 'found', header } }],
+    0,
+  );
   expect(replicas).toMatchObject([
     { node: 'n1', result: 'found', version: VERSION, digest: formatDigest(record) },
   ]);

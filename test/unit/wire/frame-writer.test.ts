@@ -1,6 +1,6 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
-import { PLAIN, type RareOptions } from '../../../src/io/messages/link.js';
+import { DEFAULT_CALL_OPTIONS, type RareOptions } from '../../../src/io/messages/link.js';
 import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
 import { hasRareOptions } from '../../../src/wire/messages/call-options.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
@@ -79,8 +79,8 @@ describe('a frame', () => {
       fc.property(fc.array(call, { maxLength: 5 }), fc.nat(2_000), (calls, roomBytes) => {
         const frame = new FrameWriter(roomBytes);
         for (const one of calls) {
-          const rare = { ...PLAIN, ...one } as RareOptions;
-          frame.call({ ...one, rare: hasRareOptions(rare) ? rare : undefined });
+          const rare = { ...DEFAULT_CALL_OPTIONS, ...one } as RareOptions;
+          frame.addCall({ ...one, rare: hasRareOptions(rare) ? rare : undefined });
         }
         expect(frame.empty).toBe(calls.length === 0);
         const generated = v1.CallFrame.encode({ calls }).finish();
@@ -95,8 +95,8 @@ describe('a frame', () => {
     fc.assert(
       fc.property(fc.array(answer, { maxLength: 5 }), counter, (answers, commitCounter) => {
         const frame = new FrameWriter();
-        for (const one of answers) frame.answer(one);
-        frame.commitCounter(commitCounter);
+        for (const one of answers) frame.addResponse(one);
+        frame.addCommitCounter(commitCounter);
         const decoded = v1.AnswerFrame.decode(frame.finish());
         expect(decoded.commitCounter).toBe(commitCounter);
         const only = new FrameWriter();
@@ -106,7 +106,7 @@ describe('a frame', () => {
             length: body.length,
             writeTo: (out: Uint8Array, at: number) => out.set(body, at),
           };
-          only.answer({ ...rest, ...(late ? { body: late } : {}) });
+          only.addResponse({ ...rest, ...(late ? { body: late } : {}) });
         }
         const generated = v1.AnswerFrame.encode({ answers }).finish();
         expect(Buffer.compare(only.finish(), generated)).toBe(0);

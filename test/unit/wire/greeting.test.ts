@@ -1,5 +1,9 @@
 import { expect, test } from 'vitest';
-import { checkHello, helloOfClient, helloOfNode } from '../../../src/wire/messages/greeting.js';
+import {
+  checkHello,
+  buildClientHello,
+  buildNodeHello,
+} from '../../../src/wire/messages/handshake.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { welcomeOf } from '../../support/fake-node.js';
 
@@ -16,20 +20,20 @@ function judged(hello: v1.Hello.$Properties, facts = here): string | undefined {
 
 test('a greeting from another cluster with the same name and ids is refused', () => {
   const why = `both are called "test" (${OWN} here, ${OTHER} there)`;
-  expect(judged(helloOfNode('n2', here, () => OTHER))).toBe(
+  expect(judged(buildNodeHello('n2', here, () => OTHER))).toBe(
     `WRONG_CLUSTER: node n1 belongs to another cluster than node n2, though ${why}`,
   );
-  expect(judged(helloOfClient(() => OTHER))).toBe(
+  expect(judged(buildClientHello(() => OTHER))).toBe(
     `WRONG_CLUSTER: node n1 belongs to another cluster than the client, though ${why}`,
   );
 });
 
 test('a greeting is accepted if one side does not know its cluster identity yet', () => {
-  expect(judged(helloOfNode('n2', here))).toBeUndefined();
-  expect(judged(helloOfClient())).toBeUndefined();
+  expect(judged(buildNodeHello('n2', here))).toBeUndefined();
+  expect(judged(buildClientHello())).toBeUndefined();
   expect(
     judged(
-      helloOfNode('n2', here, () => OTHER),
+      buildNodeHello('n2', here, () => OTHER),
       { ...here, clusterIdentity: '' },
     ),
   ).toBeUndefined();
@@ -37,7 +41,7 @@ test('a greeting is accepted if one side does not know its cluster identity yet'
 
 test('a greeting has the identity that is known when it is sent', () => {
   let known = '';
-  const hello = helloOfNode('n2', here, () => known);
+  const hello = buildNodeHello('n2', here, () => known);
   expect(judged(hello)).toBeUndefined();
   known = OTHER;
   expect(judged(hello)).toContain('WRONG_CLUSTER');

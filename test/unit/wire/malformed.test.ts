@@ -3,7 +3,7 @@ import fc from 'fast-check';
 import { afterAll, beforeAll, describe, expect, test } from 'vitest';
 import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
-import { asIs, KV_SERVICE } from '../../../src/wire/messages/services.js';
+import { passThrough, KV_SERVICE } from '../../../src/wire/messages/services.js';
 import { fromGrpcStatus } from './grpc-status.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
 import { recordOf, startFakeNode, text, type FakeNode } from '../../support/fake-node.js';
@@ -54,8 +54,8 @@ describe('malformed input', () => {
 
   test('truncated and altered frames of real calls end at most their own channel', async () => {
     const writer = new FrameWriter();
-    writer.call({ ...GET, id: 1, record: recordOf('k', 'value', 5), zone: 'z', timeoutMs: 50 });
-    writer.call({ id: 2, kind: v1.CallKind.CALL_SCAN, body: text('body') });
+    writer.addCall({ ...GET, id: 1, record: recordOf('k', 'value', 5), zone: 'z', timeoutMs: 50 });
+    writer.addCall({ id: 2, kind: v1.CallKind.CALL_SCAN, body: text('body') });
     const real = writer.finish();
     await fc.assert(
       fc.asyncProperty(
@@ -102,7 +102,7 @@ describe('malformed input', () => {
   test('a malformed unary request is refused with the name of its message', async () => {
     const { path } = KV_SERVICE.get;
     const answer = new Promise<unknown>((resolve) => {
-      client.makeUnaryRequest(path, asIs, asIs, Buffer.from([0x0a, 0xff]), (error) =>
+      client.makeUnaryRequest(path, passThrough, passThrough, Buffer.from([0x0a, 0xff]), (error) =>
         resolve(error),
       );
     });

@@ -1,6 +1,6 @@
 import { afterAll, beforeAll, beforeEach, describe, expect, test } from 'vitest';
 import { encodeExpectation } from '../../../src/core/paxos/expectation.js';
-import { ANSWERED } from '../../../src/core/paxos/dedup-table.js';
+import { RESULT_CODES } from '../../../src/core/paxos/dedup-table.js';
 import type { Expectation } from '../../../src/core/paxos/linear-decision.js';
 import { decodeRecord, headerOf, versionOf } from '../../../src/core/records/record.js';
 import { encodeVersion } from '../../../src/core/records/version.js';
@@ -8,9 +8,9 @@ import { systemClock } from '../../../src/io/ports/clock.js';
 import {
   type Link,
   type LinkState,
-  type NodeAnswer,
+  type NodeResponse,
   type NodeCall,
-  PLAIN,
+  DEFAULT_CALL_OPTIONS,
   type CallOptions,
 } from '../../../src/io/messages/link.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
@@ -39,7 +39,7 @@ class Attempt implements NodeCall {
   readonly fresh = true;
   readonly timeoutMs: number = 5_000;
   readonly kind: NodeCall['kind'];
-  readonly answers: NodeAnswer[] = [];
+  readonly answers: NodeResponse[] = [];
 
   constructor(
     readonly key: Uint8Array,
@@ -49,16 +49,23 @@ class Attempt implements NodeCall {
   ) {
     this.kind = kind ?? (record.length === 0 ? 'get' : 'put');
     const zone = 'zürich';
-    this.options = { ...PLAIN, level: 'ALL', receipt: true, zone, minVersion, ...said };
+    this.options = {
+      ...DEFAULT_CALL_OPTIONS,
+      level: 'ALL',
+      receipt: true,
+      zone,
+      minVersion,
+      ...said,
+    };
   }
 
-  onAnswer(answer: NodeAnswer): void {
+  onResponse(answer: NodeResponse): void {
     this.answers.push(answer);
   }
 
-  async answer(): Promise<NodeAnswer> {
+  async answer(): Promise<NodeResponse> {
     await until(() => this.answers.length > 0);
-    return this.answers[0] as NodeAnswer;
+    return this.answers[0] as NodeResponse;
   }
 }
 
@@ -114,11 +121,11 @@ describe("the SDK's link to a node", () => {
   });
 
   test('carries compare-and-sets and questions about outcomes, with their results', async () => {
-    const send = async (attempt: Attempt): Promise<NodeAnswer> => {
+    const send = async (attempt: Attempt): Promise<NodeResponse> => {
       link.send(attempt);
       return attempt.answer();
     };
-    const swap = (value: string, id: number, expectation: Expectation): Promise<NodeAnswer> => {
+    const swap = (value: string, id: number, expectation: Expectation): Promise<NodeResponse> => {
       const record = recordOf('l', value, id);
       return send(
         new Attempt(text('l'), record, EMPTY, {
@@ -128,16 +135,16 @@ describe("the SDK's link to a node", () => {
       );
     };
     const done = await swap('first', 2_000, { kind: 'absent' });
-    expect(done).toMatchObject({ code: undefined, result: ANSWERED.applied });
+    expect(done).toMatchObject({ code: undefined, result: RESULT_CODES.applied });
     const lost = await swap('second', 2_001, { kind: 'value', value: text('other') });
-    expect(lost).toMatchObject({ result: ANSWERED.lost, version: done.version });
+    expect(lost).toMatchObject({ result: RESULT_CODES.lost, version: done.version });
     expect(decodeRecord(lost.record as Uint8Array)?.value).toEqual(Buffer.from('first'));
     const ask = new Attempt(text('l'), EMPTY, EMPTY, {
       requestId: encodeVersion(version(2_000)),
       kind: 'outcome',
       level: 'LINEARIZABLE',
     });
-    expect(await send(ask)).toMatchObject({ result: ANSWERED.applied, version: done.version });
+    expect(await send(ask)).toMatchObject({ result: RESULT_CODES.applied, version: done.version });
   });
 
   test('names what shadows a put', async () => {
@@ -161,7 +168,7 @@ describe("the SDK's link to a node", () => {
     const receipt = { coordinator: 'n1', needed: 2, answered: 1, replicas: [] };
     node.coordinator.held
       .splice(0)[0]
-      ?.onAnswer({ ...refusedWith('NO_QUORUM', 'too few', 'unknown'), receipt });
+      ?.onResponse({ ...refusedWith('NO_QUORUM', 'too few', 'unknown'), receipt });
     expect(await put.answer()).toMatchObject({
       code: 'NO_QUORUM',
       outcome: 'unknown',
@@ -198,7 +205,7 @@ describe("the SDK's link to a node", () => {
       timeoutMs: 5_000,
       traceparent: EMPTY,
     };
-    expect(await link.page(request)).toEqual(node.coordinator.nextPage);
+    expect(await link.fetchPage(request)).toEqual(node.coordinator.nextPage);
     expect(node.coordinator.scans.at(-1)).toMatchObject({
       gte: text('a'),
       limit: 5,
@@ -206,7 +213,7 @@ describe("the SDK's link to a node", () => {
       token: text('s'),
       level: 'QUORUM',
     });
-    expect(await link.page(request, AbortSignal.abort())).toMatchObject({
+    expect(await link.fetchPage(request, AbortSignal.abort())).toMatchObject({
       kind: 'failure',
       code: 'CANCELLED',
       outcome: 'none',

@@ -1,8 +1,8 @@
 import { Client, credentials } from '@grpc/grpc-js';
 import { afterEach, beforeEach, describe, expect, test } from 'vitest';
-import { rumoursFromWire } from '../../../src/wire/messages/rpc-fields.js';
+import { gossipUpdatesFromWire } from '../../../src/wire/messages/rpc-fields.js';
 import { receiptFromWire } from '../../../src/wire/messages/codec.js';
-import { checkWelcome, helloOfNode } from '../../../src/wire/messages/greeting.js';
+import { checkWelcome, buildNodeHello } from '../../../src/wire/messages/handshake.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { statusFromWire, statusToWire } from '../../../src/wire/messages/reports.js';
 import { PEER_SERVICE } from '../../../src/wire/messages/services.js';
@@ -32,7 +32,7 @@ afterEach(async () => {
 
 function peerThatSays(hello: v1.Hello.$Properties): RawChannel {
   const channel = openRaw(client, PEER_SERVICE.channel);
-  greet(channel, { ...helloOfNode('n2', welcomeOf()), ...hello });
+  greet(channel, { ...buildNodeHello('n2', welcomeOf()), ...hello });
   return channel;
 }
 
@@ -76,9 +76,9 @@ describe('a node of a later release', () => {
     expect(statusFromWire(v1.NodeStatus.decode(status)).state).toBe('later');
     expect(receiptFromWire({ replicas: [{ result: 'later' }] }).replicas[0]?.result).toBe('later');
     const rumour = { nodeId: 'n3', address: 'n3:1', generation: 1 };
-    expect(rumoursFromWire([{ ...rumour, status: UNKNOWN_NUMBER }, rumour], 'rumours')).toEqual([
-      { ...rumour, status: 'alive' },
-    ]);
+    expect(
+      gossipUpdatesFromWire([{ ...rumour, status: UNKNOWN_NUMBER }, rumour], 'rumours'),
+    ).toEqual([{ ...rumour, status: 'alive' }]);
   });
 });
 

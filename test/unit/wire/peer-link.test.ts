@@ -1,17 +1,17 @@
 import { afterEach, describe, expect, test, vi } from 'vitest';
 import { hash32 } from '../../../src/core/records/hash.js';
 import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
-import type { Rumour } from '../../../src/core/cluster/membership.js';
+import type { GossipUpdate } from '../../../src/core/cluster/membership.js';
 import { headerOf } from '../../../src/core/records/record.js';
 import { systemClock } from '../../../src/io/ports/clock.js';
 import type {
-  ApplyAnswer,
+  ApplyResponse,
   ApplyCall,
   ApplySource,
   Incarnations,
-  PrepareAnswer,
+  PrepareResponse,
   PrepareCall,
-  ReadAnswer,
+  ReadResponse,
   ReadCall,
   ReplicaScan,
 } from '../../../src/io/messages/peer.js';
@@ -19,7 +19,7 @@ import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers, type Timers } from '../../../src/io/ports/timers.js';
 import { InjectedFaults } from '../../../src/wire/links/link-faults.js';
 import { PeerLink, type PeerLinkOptions } from '../../../src/wire/links/peer-link.js';
-import { askSeed } from '../../../src/wire/links/seed.js';
+import { querySeed } from '../../../src/wire/links/seed.js';
 import {
   recordOf,
   startFakeNode,
@@ -40,8 +40,8 @@ class Attempt implements ApplyCall, ReadCall {
   readonly keyHash: number;
   readonly placementVersion = 7;
   readonly traceparent = new Uint8Array(25);
-  readonly applied: [number, ApplyAnswer][] = [];
-  readonly reads: [number, ReadAnswer][] = [];
+  readonly applied: [number, ApplyResponse][] = [];
+  readonly reads: [number, ReadResponse][] = [];
 
   constructor(
     readonly key: Uint8Array,
@@ -54,11 +54,11 @@ class Attempt implements ApplyCall, ReadCall {
     this.keyHash = hash32(key);
   }
 
-  onApplied(slot: number, answer: ApplyAnswer): void {
+  onApplied(slot: number, answer: ApplyResponse): void {
     this.applied.push([slot, answer]);
   }
 
-  onRead(slot: number, answer: ReadAnswer): void {
+  onRead(slot: number, answer: ReadResponse): void {
     this.reads.push([slot, answer]);
   }
 }
@@ -113,7 +113,7 @@ test('a node that is stopping asks no seed, and starts no timer for it', async (
     timers: { ...systemTimers, after },
     random: systemRandom,
   };
-  const answer = await askSeed(options, systemClock.monotonicMs() + 5_000, AbortSignal.abort());
+  const answer = await querySeed(options, systemClock.monotonicMs() + 5_000, AbortSignal.abort());
   expect(after).not.toHaveBeenCalled();
   expect(answer).toMatchObject({ kind: 'unreachable' });
 });
@@ -237,8 +237,13 @@ describe('a replica over the wire', () => {
 
   test('exchanges gossip with pings', async () => {
     const { peer, remote } = await pair();
-    const told: Rumour = { nodeId: 'n3', address: 'h:3', generation: 2 ** 45, status: 'suspect' };
-    const heard: Rumour = { nodeId: 'n4', address: 'h:4', generation: 7, status: 'dead' };
+    const told: GossipUpdate = {
+      nodeId: 'n3',
+      address: 'h:3',
+      generation: 2 ** 45,
+      status: 'suspect',
+    };
+    const heard: GossipUpdate = { nodeId: 'n4', address: 'h:4', generation: 7, status: 'dead' };
     remote.replica.rumours = [heard];
     const deadlineMs = systemClock.monotonicMs() + 5_000;
     expect(await peer.ping({ from: 'n2', rumours: [told] }, deadlineMs)).toMatchObject({
@@ -286,10 +291,10 @@ describe('a replica over the wire', () => {
       key: string,
       asked: Uint8Array,
       named: Partial<Pick<PrepareCall, 'above' | 'known'>> = {},
-    ): Promise<PrepareAnswer> =>
+    ): Promise<PrepareResponse> =>
       new Promise((resolve) => {
         const { keyHash, deadlineMs, placementVersion, traceparent } = attempt;
-        const onPrepared = (_: number, answer: PrepareAnswer): void => resolve(answer);
+        const onPrepared = (_: number, answer: PrepareResponse): void => resolve(answer);
         const call = { keyHash, deadlineMs, placementVersion, traceparent, onPrepared };
         const facts = { ...call, above: EMPTY, known: EMPTY, ...named };
         peer.prepare({ ...facts, key: text(key), ballot: asked }, 0);
@@ -337,11 +342,11 @@ describe('a replica over the wire', () => {
     const { peer, remote } = await pair();
     const deadlineMs = systemClock.monotonicMs() + 5_000;
     const self = { incarnation: Uint8Array.from(text('12345678')), commitCounter: 5 };
-    expect(await peer.ask('introduce', { nodeId: 'n2', ...self }, deadlineMs)).toEqual(
+    expect(await peer.callRpc('introduce', { nodeId: 'n2', ...self }, deadlineMs)).toEqual(
       remote.replica.reply,
     );
     remote.replica.reply = { kind: 'reply', state: 'refilling', ...self, remembers: self };
-    expect(await peer.ask('introduce', { nodeId: 'n2', ...self }, deadlineMs)).toEqual(
+    expect(await peer.callRpc('introduce', { nodeId: 'n2', ...self }, deadlineMs)).toEqual(
       remote.replica.reply,
     );
     expect(remote.replica.asked[1]).toEqual({
@@ -349,7 +354,7 @@ describe('a replica over the wire', () => {
       request: { nodeId: 'n2', ...self },
     });
     const probe = { target: 'n'.repeat(301) };
-    expect(await peer.ask('probe', probe, deadlineMs)).toEqual({
+    expect(await peer.callRpc('probe', probe, deadlineMs)).toEqual({
       kind: 'refused',
       code: 'INVALID_ARGUMENT',
       message: 'target: 301 characters, it must have 1 to 300',
@@ -363,7 +368,7 @@ describe('a replica over the wire', () => {
       committed: EMPTY,
     };
     const keys = { from: 'n2', partition: 0, segments: [1], placementVersion: 1 };
-    expect(await peer.ask('keys', keys, deadlineMs)).toMatchObject({
+    expect(await peer.callRpc('keys', keys, deadlineMs)).toMatchObject({
       kind: 'refused',
       code: 'INTERNAL',
       message: expect.stringMatching(/^the reply to "keys" has 42\d+ bytes, the limit is /),

@@ -4,7 +4,7 @@ import { createServer, type AddressInfo, type Server } from 'node:net';
 import { expect, onTestFinished, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
 import { connect } from '../../../src/index.js';
-import { PLAIN, type LinkState } from '../../../src/io/messages/link.js';
+import { DEFAULT_CALL_OPTIONS, type LinkState } from '../../../src/io/messages/link.js';
 import { systemClock as clock } from '../../../src/io/ports/clock.js';
 import { systemRandom as random } from '../../../src/io/ports/random.js';
 import { systemTimers as timers } from '../../../src/io/ports/timers.js';
@@ -89,7 +89,7 @@ test('to a client that has been connected, HTTP 404 is an outage, which its watc
     const members = [{ id: 'n1', address: endpoint, zone: 'z1' }];
     const welcome = { ...welcomeOf('test', members), replicationFactor: 1, wallMs: Date.now() };
     const frame = new FrameWriter().welcome(welcomeToWire(welcome, '0.4.0'));
-    stream.write(Buffer.concat(frame.asMessage()));
+    stream.write(Buffer.concat(frame.toGrpcChunks()));
   });
   await using kv = await connect({ endpoints: [endpoint], timeoutMs: 30_000 });
   const hasty = kv.with({ timeoutMs: 50 });
@@ -134,7 +134,7 @@ test('a proxy that cuts the channel after 1 MiB is named, with its setting', asy
   const endpoint = await proxyThat((stream) => {
     stream.respond({ 'content-type': 'application/grpc', server: NGINX });
     const welcome = new FrameWriter().welcome({ protocol: PROTOCOL_VERSION, nodeId: 'n1' });
-    for (const piece of welcome.asMessage()) stream.write(piece);
+    for (const piece of welcome.toGrpcChunks()) stream.write(piece);
     let bytes = 0;
     stream.on('data', ({ length }: Buffer) => {
       if ((bytes += length) > 1024 * 1024) stream.close(constants.NGHTTP2_INTERNAL_ERROR);
@@ -143,9 +143,9 @@ test('a proxy that cuts the channel after 1 MiB is named, with its setting', asy
   const { link } = linkTo(endpoint);
   await until(() => link.welcome !== undefined);
   const put = { kind: 'put', key: NO_BYTES, record: new Uint8Array(1024 * 1024) } as const;
-  const options = { ...PLAIN, level: 'ONE' } as const;
-  const answer = await new Promise((onAnswer) => {
-    link.send({ ...put, options, fresh: true, timeoutMs: 30_000, onAnswer });
+  const options = { ...DEFAULT_CALL_OPTIONS, level: 'ONE' } as const;
+  const answer = await new Promise((onResponse) => {
+    link.send({ ...put, options, fresh: true, timeoutMs: 30_000, onResponse });
   });
   expect(answer).toMatchObject({
     outcome: 'unknown',

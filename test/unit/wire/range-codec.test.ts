@@ -3,8 +3,8 @@ import { expect, test } from 'vitest';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import {
   decodePageRequest,
-  nodePageBody,
-  replicaPageBody,
+  buildNodePageBody,
+  buildReplicaPageBody,
 } from '../../../src/wire/messages/range-codec.js';
 import { written } from './written.js';
 
@@ -36,7 +36,7 @@ test('a page is encoded as by the generated encoder', () => {
         expect(
           Buffer.compare(
             written(
-              replicaPageBody({
+              buildReplicaPageBody({
                 kind: 'page',
                 entries: rows,
                 corrupt: unread,
@@ -49,7 +49,10 @@ test('a page is encoded as by the generated encoder', () => {
         ).toBe(0);
         const ofNode = v1.RangePage.encode({ ...columns, token }).finish();
         expect(
-          Buffer.compare(written(nodePageBody({ kind: 'page', entries: rows, token })), ofNode),
+          Buffer.compare(
+            written(buildNodePageBody({ kind: 'page', entries: rows, token })),
+            ofNode,
+          ),
         ).toBe(0);
       },
     ),

@@ -2,7 +2,7 @@ import type { Client, ClientDuplexStream, StatusObject } from '@grpc/grpc-js';
 import type { KvError } from '../../../src/core/errors.js';
 import { FrameWriter } from '../../../src/wire/channel/frame-writer.js';
 import { PROTOCOL_VERSION, v1 } from '../../../src/wire/messages/messages.js';
-import { asIs, KV_SERVICE, type RawMethod } from '../../../src/wire/messages/services.js';
+import { passThrough, KV_SERVICE, type RawMethod } from '../../../src/wire/messages/services.js';
 import { fromGrpcStatus } from './grpc-status.js';
 import { text, until } from '../../support/fake-node.js';
 
@@ -15,7 +15,11 @@ export interface RawChannel {
 }
 
 export function openRaw(client: Client, method: RawMethod = KV_SERVICE.channel): RawChannel {
-  const stream = client.makeBidiStreamRequest<Buffer, Buffer>(method.path, asIs, asIs);
+  const stream = client.makeBidiStreamRequest<Buffer, Buffer>(
+    method.path,
+    passThrough,
+    passThrough,
+  );
   const channel: RawChannel = { stream, frames: [], answers: [], status: undefined };
   stream.on('data', (bytes: Buffer) => {
     const frame = v1.AnswerFrame.decode(bytes);
@@ -37,7 +41,7 @@ export function greet(channel: RawChannel, hello: v1.Hello.$Properties = HELLO):
 
 export function send(channel: RawChannel, ...calls: v1.Call.$Properties[]): void {
   const frame = new FrameWriter();
-  for (const call of calls) frame.call(call);
+  for (const call of calls) frame.addCall(call);
   channel.stream.write(frame.finish());
 }
 

@@ -45,7 +45,7 @@ export async function startRawServer(options: RawServerOptions = {}): Promise<Ra
         answer.welcome({ protocol: options.protocol ?? PROTOCOL_VERSION, nodeId: 'n1' });
       }
       if (options.echo === true)
-        for (const call of frame.calls) answer.answer({ id: call.id ?? 0 });
+        for (const call of frame.calls) answer.addResponse({ id: call.id ?? 0 });
       if (!answer.empty) stream.write(answer.finish());
     });
   };
@@ -69,7 +69,7 @@ export async function startRawServer(options: RawServerOptions = {}): Promise<Ra
     calls: () => frames.flatMap((frame) => frame.calls as v1.Call[]),
     answer(...answers) {
       const frame = new FrameWriter();
-      for (const answer of answers) frame.answer(answer);
+      for (const answer of answers) frame.addResponse(answer);
       streams.at(-1)?.write(frame.finish());
     },
     close: () => server.forceShutdown(),

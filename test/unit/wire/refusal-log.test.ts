@@ -9,14 +9,14 @@ test('a client that is refused repeatedly is logged once, and again after a paus
   const log = { ...silentLog, warn: (_: object, message: string) => void lines.push(message) };
   const refusals = new RefusalLog(log, time.timers);
   for (let i = 0; i < 100; i++) {
-    refusals.refused('WRONG_CLUSTER', `127.0.0.1:${40_000 + i}`, 'another cluster');
+    refusals.record('WRONG_CLUSTER', `127.0.0.1:${40_000 + i}`, 'another cluster');
     await time.advance(5_000);
   }
   expect(lines).toEqual(['another cluster']);
-  refusals.refused('WRONG_CLUSTER', '127.0.0.2:40000', 'another cluster');
+  refusals.record('WRONG_CLUSTER', '127.0.0.2:40000', 'another cluster');
   expect(lines).toHaveLength(2);
   await time.advance(121_000);
-  refusals.refused('WRONG_CLUSTER', '127.0.0.1:40000', 'another cluster');
+  refusals.record('WRONG_CLUSTER', '127.0.0.1:40000', 'another cluster');
   expect(lines).toHaveLength(3);
   refusals.stop();
 });

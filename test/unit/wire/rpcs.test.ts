@@ -1,23 +1,23 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import { KvError } from '../../../src/core/errors.js';
-import type { Rumour } from '../../../src/core/cluster/membership.js';
+import type { GossipUpdate } from '../../../src/core/cluster/membership.js';
 import { countPartitions } from '../../../src/core/cluster/partition-set.js';
-import { firstList, NO_LIST_VOTES } from '../../../src/core/members/member-list.js';
+import { createInitialList, NO_LIST_VOTES } from '../../../src/core/members/member-list.js';
 import { PARTITION_STATES } from '../../../src/core/members/partition-states.js';
 import {
   DONE,
   type RpcBody,
   type RpcKind,
-  type RpcReply,
+  type RpcResponse,
   type RpcRequest,
   type CommitProgress,
 } from '../../../src/io/messages/peer-rpcs.js';
 import {
   decodeRpc,
-  decodeRpcReply,
+  decodeRpcResponse,
   encodeRpc,
-  encodeRpcReply,
+  encodeRpcResponse,
 } from '../../../src/wire/messages/rpc-codecs.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import { text } from '../../support/fake-node.js';
@@ -37,7 +37,7 @@ const progress: fc.Arbitrary<CommitProgress> = fc.record({
   incarnation: incarnations,
   commitCounter: counts,
 });
-const rumours: fc.Arbitrary<Rumour> = fc.record({
+const rumours: fc.Arbitrary<GossipUpdate> = fc.record({
   nodeId: names,
   address: names,
   generation: counts,
@@ -66,7 +66,10 @@ const ofCluster = fc.oneof(
   hex(16).map((clusterIdentity) => ({ clusterIdentity })),
 );
 const list = {
-  ...firstList({ members: [{ id: 'n1', address: 'a:1', zone: 'z', seat: 'n0' }], replication: 3 }),
+  ...createInitialList({
+    members: [{ id: 'n1', address: 'a:1', zone: 'z', seat: 'n0' }],
+    replication: 3,
+  }),
   ofLaterRelease: true,
 };
 const news = { clusterIdentity: 'ab', version: 1, list };
@@ -86,7 +89,7 @@ const ballots = fc.oneof(fc.constant(''), hex(12));
 const ASKS: {
   readonly [K in RpcKind]: {
     readonly request: fc.Arbitrary<RpcRequest<K>>;
-    readonly replyTo: (request: RpcRequest<K>) => fc.Arbitrary<RpcReply<K>>;
+    readonly replyTo: (request: RpcRequest<K>) => fc.Arbitrary<RpcResponse<K>>;
   };
 } = {
   introduce: {
@@ -274,7 +277,7 @@ const KINDS = Object.keys(ASKS) as RpcKind[];
 /** A request with a reply that fits it. */
 function exchanges<K extends RpcKind>(
   kind: K,
-): fc.Arbitrary<{ readonly request: RpcRequest<K>; readonly answer: RpcReply<K> }> {
+): fc.Arbitrary<{ readonly request: RpcRequest<K>; readonly answer: RpcResponse<K> }> {
   const { request, replyTo } = ASKS[kind];
   return request.chain((what) => replyTo(what).map((answer) => ({ request: what, answer })));
 }
@@ -294,7 +297,7 @@ describe.each(KINDS)('%s', (kind) => {
         const arrived = decodeRpc(encodeRpc(kind, request), 'n2');
         expect(arrived.kind).toBe(kind);
         expect(plain(arrived.request)).toEqual(plain(request));
-        const reread = decodeRpcReply(kind, request, encodeRpcReply(kind, answer));
+        const reread = decodeRpcResponse(kind, request, encodeRpcResponse(kind, answer));
         expect(plain(reread)).toEqual(plain(answer));
       }),
       OPTIONS,
@@ -315,7 +318,9 @@ describe.each(KINDS)('%s', (kind) => {
             return damaged.subarray(0, length % (damaged.length + 1));
           };
           refusesOrReads(() => decodeRpc(damage(encodeRpc(kind, request)), 'n2'));
-          refusesOrReads(() => decodeRpcReply(kind, request, damage(encodeRpcReply(kind, answer))));
+          refusesOrReads(() =>
+            decodeRpcResponse(kind, request, damage(encodeRpcResponse(kind, answer))),
+          );
         },
       ),
       OPTIONS,
@@ -330,7 +335,7 @@ test("random bytes are decoded or refused with the field's name", () => {
       fc.constantFrom(...KINDS).chain((kind) => fc.tuple(fc.constant(kind), exchanges(kind))),
       (garbage, [kind, { request }]) => {
         refusesOrReads(() => decodeRpc(garbage, 'n2'));
-        refusesOrReads(() => decodeRpcReply(kind, request, garbage));
+        refusesOrReads(() => decodeRpcResponse(kind, request, garbage));
       },
     ),
     OPTIONS,
@@ -360,7 +365,7 @@ function answered<K extends RpcKind>(
   request: RpcBody<K>,
   body: v1.AskReply.$Properties,
 ): () => unknown {
-  return () => decodeRpcReply(kind, request as RpcRequest<K>, v1.AskReply.encode(body).finish());
+  return () => decodeRpcResponse(kind, request as RpcRequest<K>, v1.AskReply.encode(body).finish());
 }
 
 test('malformed requests and replies are refused with the field and the bound', () => {

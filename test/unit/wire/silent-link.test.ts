@@ -6,7 +6,7 @@ import { DEFAULT_LIMITS } from '../../../src/core/limits.js';
 import { systemRandom } from '../../../src/io/ports/random.js';
 import { systemTimers } from '../../../src/io/ports/timers.js';
 import { openUnaryClient } from '../../../src/wire/client/unary-client.js';
-import { LinkLife } from '../../../src/wire/connection/link-life.js';
+import { ConnectionManager } from '../../../src/wire/connection/connection-manager.js';
 import { PeerLink, type PeerLinkState } from '../../../src/wire/links/peer-link.js';
 import { startFakeNode, text, until, welcomeOf, type FakeNode } from '../../support/fake-node.js';
 import { TcpProxy } from '../../support/tcp-proxy.js';
@@ -112,7 +112,7 @@ describe('a call of a tool that nobody would repeat', () => {
     const server = createServer();
     await once(server.listen(0, '127.0.0.1'), 'listening');
     onTestFinished(() => void server.close());
-    const closing = vi.spyOn(LinkLife.prototype, 'accept');
+    const closing = vi.spyOn(ConnectionManager.prototype, 'accept');
     onTestFinished(() => closing.mockRestore());
     const client = openTool(`127.0.0.1:${(server.address() as AddressInfo).port}`);
     const repaired = client.repair({ onProgress() {}, onPeer() {} });

@@ -3,7 +3,7 @@ import { connect, createServer, type AddressInfo, type Socket } from 'node:net';
 import { Transform } from 'node:stream';
 import { expect, onTestFinished, test } from 'vitest';
 import { NO_BYTES } from '../../../src/core/bytes.js';
-import { PLAIN, type NodeAnswer } from '../../../src/io/messages/link.js';
+import { DEFAULT_CALL_OPTIONS, type NodeResponse } from '../../../src/io/messages/link.js';
 import { systemClock as clock } from '../../../src/io/ports/clock.js';
 import { systemRandom as random } from '../../../src/io/ports/random.js';
 import { systemTimers as timers } from '../../../src/io/ports/timers.js';
@@ -48,15 +48,15 @@ test('a link says that it is transferring while a large value trickles up or dow
   ] as const) {
     expect(link.isTransferring).toBe(false);
     isSlow = true;
-    const answer = new Promise<NodeAnswer>((onAnswer) => {
+    const answer = new Promise<NodeResponse>((onResponse) => {
       link.send({
         kind,
         key: text('k'),
         record,
-        options: { ...PLAIN, level: 'ONE' },
+        options: { ...DEFAULT_CALL_OPTIONS, level: 'ONE' },
         fresh: true,
         timeoutMs: 50_000,
-        onAnswer,
+        onResponse,
       });
     });
     await until(() => link.isTransferring === true);

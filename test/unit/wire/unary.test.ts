@@ -209,7 +209,7 @@ describe('the unary calls of Kv', () => {
       ],
       shadowedBy: version(9),
     };
-    node.coordinator.held.splice(0)[0]?.onAnswer({
+    node.coordinator.held.splice(0)[0]?.onResponse({
       ...refusedWith('NO_QUORUM', 'QUORUM needs 2 of 2 – ünicode', 'unknown'),
       receipt,
     });
@@ -459,10 +459,10 @@ describe('what operators ask of a node', () => {
     const older = recordOf('k', 'old', 1);
     const newer = recordOf('k', 'newer', 2);
     node.coordinator.copies = [
-      { node: 'n1', answer: { kind: 'found', header: older.subarray(0, 25), record: older } },
-      { node: 'n2', answer: { kind: 'found', header: newer.subarray(0, 25), record: newer } },
-      { node: 'n3', answer: { kind: 'absent' } },
-      { node: 'n4', answer: { kind: 'unreachable', code: 'UNAVAILABLE', message: 'down' } },
+      { node: 'n1', response: { kind: 'found', header: older.subarray(0, 25), record: older } },
+      { node: 'n2', response: { kind: 'found', header: newer.subarray(0, 25), record: newer } },
+      { node: 'n3', response: { kind: 'absent' } },
+      { node: 'n4', response: { kind: 'unreachable', code: 'UNAVAILABLE', message: 'down' } },
     ];
     const report = await client.explain(text('k'));
     expect(report.winner).toBe('n2');
@@ -476,16 +476,19 @@ describe('what operators ask of a node', () => {
   });
 
   test.each([
-    { asked: 20_000, mostMs: 20_000 },
-    { asked: undefined, mostMs: 48_000 },
-    { asked: 90_000, mostMs: 48_000 },
-  ])('explain waits $mostMs ms of a minute if $asked are asked for', async ({ asked, mostMs }) => {
-    const patient = openUnaryClient(node.endpoint, { timeoutMs: 60_000 });
-    await patient.explain(text('k'), asked);
-    patient.close();
-    expect(node.coordinator.explainWaitMs).toBeLessThanOrEqual(mostMs);
-    expect(node.coordinator.explainWaitMs).toBeGreaterThan(mostMs / 2);
-  });
+    { asked: 20_000, maxTimeoutMs: 20_000 },
+    { asked: undefined, maxTimeoutMs: 48_000 },
+    { asked: 90_000, maxTimeoutMs: 48_000 },
+  ])(
+    'explain waits $mostMs ms of a minute if $asked are asked for',
+    async ({ asked, maxTimeoutMs }) => {
+      const patient = openUnaryClient(node.endpoint, { timeoutMs: 60_000 });
+      await patient.explain(text('k'), asked);
+      patient.close();
+      expect(node.coordinator.explainWaitMs).toBeLessThanOrEqual(maxTimeoutMs);
+      expect(node.coordinator.explainWaitMs).toBeGreaterThan(maxTimeoutMs / 2);
+    },
+  );
 
   test('explain with `local` shows what one node knows of a key', async () => {
     const local = {
@@ -570,10 +573,10 @@ describe('what operators ask of a node', () => {
     const found = { kind: 'found', header: tombstone.subarray(0, 25), record: tombstone } as const;
     const hiddenWith = async (...horizons: number[]): Promise<boolean | undefined> => {
       node.coordinator.copies = [
-        { node: 'n1', answer: found },
+        { node: 'n1', response: found },
         ...horizons.map((wallMs, at) => ({
           node: `n${at + 2}`,
-          answer: { kind: 'absent', horizon: encodeVersion(version(wallMs)) } as const,
+          response: { kind: 'absent', horizon: encodeVersion(version(wallMs)) } as const,
         })),
       ];
       return (await client.explain(text('k'))).replicas[0]?.hidden;

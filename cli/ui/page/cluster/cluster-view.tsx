@@ -4,12 +4,12 @@
 import { formatBytes, formatItems } from '../../../output/format.js';
 import type { ClusterOverview, NodeRow } from '../../api.js';
 import type { ToleranceRow } from '../../../admin/view-types.js';
-import type { ViewProps } from '../address.js';
-import { count, ms, NONE, offset } from '../format.js';
-import { Card, Mark, Notice, Status, Table, type TableColumn } from '../parts.js';
+import type { ViewProps } from '../router.js';
+import { displayCount, displayMs, NONE, displayOffset } from '../format.js';
+import { Card, StatusIcon, Notice, StatusBadge, Table, type TableColumn } from '../components.js';
 import { Charts } from './charts.js';
 import { ClusterFaults, NodeFaults } from './faults.js';
-import { countOf, healthOf, nodeHealth } from './health.js';
+import { countPartitions, clusterHealth, nodeHealth } from './health.js';
 import { PartitionMap } from './partition-map.js';
 import { Topology } from './topology.js';
 
@@ -25,27 +25,33 @@ const TOLERANCE_COLUMNS: readonly TableColumn<ToleranceRow>[] = [
 
 export function ClusterView({ cluster, params }: ViewProps) {
   const { nodes, findings, local, readOnly } = cluster;
-  const chosen = nodes.find(({ id }) => id === params.node) ?? nodes.at(-1);
-  const hasFaults = local !== undefined && !readOnly;
+  const selected = nodes.find(({ id }) => id === params.node) ?? nodes.at(-1);
+  const canInjectFaults = local !== undefined && !readOnly;
   const zones = new Set(nodes.map(({ zone }) => zone)).size;
-  const shape = `${formatItems(nodes.length, 'node')} in ${formatItems(zones, 'zone')}, ${formatItems(cluster.replication, 'replica')} of each key`;
+  const sizeSummary = `${formatItems(nodes.length, 'node')} in ${formatItems(zones, 'zone')}, ${formatItems(cluster.replication, 'replica')} of each key`;
   return (
     <>
       <div class="headline">
-        <Mark tone={healthOf(cluster).tone} />
+        <StatusIcon tone={clusterHealth(cluster).tone} />
         <div>
           <h1 aria-live="polite">{cluster.verdict}</h1>
-          <p class="clipped">{summaryOf(cluster)}</p>
+          <p class="clipped">{summarizeHealth(cluster)}</p>
         </div>
-        {hasFaults && <ClusterFaults cluster={cluster} />}
+        {canInjectFaults && <ClusterFaults cluster={cluster} />}
       </div>
-      {cluster.underWay.length > 0 && <Notice tone="warn">{cluster.underWay.join(' ')}</Notice>}
+      {cluster.changesInProgress.length > 0 && (
+        <Notice tone="warn">{cluster.changesInProgress.join(' ')}</Notice>
+      )}
       <div class="overview">
-        <Card title="Nodes" note={shape}>
-          <Topology nodes={nodes} chosen={chosen} />
-          {chosen && (
+        <Card title="Nodes" note={sizeSummary}>
+          <Topology nodes={nodes} selected={selected} />
+          {selected && (
             <footer>
-              {hasFaults ? <NodeFaults key={chosen.id} node={chosen} /> : <About node={chosen} />}
+              {canInjectFaults ? (
+                <NodeFaults key={selected.id} node={selected} />
+              ) : (
+                <NodeDetails node={selected} />
+              )}
             </footer>
           )}
         </Card>
@@ -55,9 +61,11 @@ export function ClusterView({ cluster, params }: ViewProps) {
       {findings.length > 0 && (
         <Card title="Findings" note="in a terminal: kvctl doctor">
           <ul class="findings">
-            {findings.slice(0, MAX_FINDINGS).map(({ fails, sentence, advice }, at) => (
-              <li key={at}>
-                <Status tone={fails ? 'bad' : 'warn'}>{fails ? 'Fails' : 'Warning'}</Status>
+            {findings.slice(0, MAX_FINDINGS).map(({ fails, sentence, advice }, index) => (
+              <li key={index}>
+                <StatusBadge tone={fails ? 'bad' : 'warn'}>
+                  {fails ? 'Fails' : 'Warning'}
+                </StatusBadge>
                 <div>
                   {sentence} <span class="muted">{advice}</span>
                 </div>
@@ -75,21 +83,21 @@ export function ClusterView({ cluster, params }: ViewProps) {
         <Table columns={TOLERANCE_COLUMNS} rows={cluster.tolerance} />
       </Card>
       <Card title="Load by node" class="flush">
-        <Table columns={columnsOf(nodes)} rows={nodes} />
+        <Table columns={buildNodeColumns(nodes)} rows={nodes} />
       </Card>
     </>
   );
 }
 
-function summaryOf(cluster: ClusterOverview): string {
+function summarizeHealth(cluster: ClusterOverview): string {
   const [first, second] = cluster.findings;
   if (first) return `${first.sentence}${second?.fails ? ' More fails: see Findings.' : ''}`;
-  const differing = countOf(cluster, 'differs');
+  const differing = countPartitions(cluster, 'differs');
   if (differing === 0) return 'Nothing needs your attention.';
   return `Replicas differ in ${formatItems(differing, 'partition')}. The nodes repair that by themselves.`;
 }
 
-function About({ node: { id, address, release, reason, faults } }: { node: NodeRow }) {
+function NodeDetails({ node: { id, address, release, reason, faults } }: { node: NodeRow }) {
   const facts = [address, release && `release ${release}`, reason, ...faults].filter(Boolean);
   return (
     <p>
@@ -98,22 +106,22 @@ function About({ node: { id, address, release, reason, faults } }: { node: NodeR
   );
 }
 
-function columnsOf(nodes: readonly NodeRow[]): TableColumn<NodeRow>[] {
+function buildNodeColumns(nodes: readonly NodeRow[]): TableColumn<NodeRow>[] {
   const state = (node: NodeRow) => {
-    const { tone, word } = nodeHealth(node, nodes);
-    return <Status tone={tone}>{word}</Status>;
+    const { tone, label } = nodeHealth(node, nodes);
+    return <StatusBadge tone={tone}>{label}</StatusBadge>;
   };
   return [
     ['Node', ({ id }) => <strong>{id}</strong>],
     ['State', state],
     ['Address', ({ address }) => address, 'muted'],
-    ['Clock', ({ offsetMs }) => offset(offsetMs), 'figure'],
-    ['Keys', ({ keys }) => count(keys), 'figure'],
-    ['Requests/s', ({ requestsPerSecond }) => count(requestsPerSecond), 'figure'],
-    ['Errors/s', ({ errorsPerSecond }) => count(errorsPerSecond), 'figure'],
-    ['Get p99', ({ getP99Ms }) => ms(getP99Ms), 'figure'],
-    ['Put p99', ({ putP99Ms }) => ms(putP99Ms), 'figure'],
-    ['Hints', ({ hints }) => count(hints), 'figure'],
+    ['Clock', ({ offsetMs }) => displayOffset(offsetMs), 'figure'],
+    ['Keys', ({ keys }) => displayCount(keys), 'figure'],
+    ['Requests/s', ({ requestsPerSecond }) => displayCount(requestsPerSecond), 'figure'],
+    ['Errors/s', ({ errorsPerSecond }) => displayCount(errorsPerSecond), 'figure'],
+    ['Get p99', ({ getP99Ms }) => displayMs(getP99Ms), 'figure'],
+    ['Put p99', ({ putP99Ms }) => displayMs(putP99Ms), 'figure'],
+    ['Hints', ({ hints }) => displayCount(hints), 'figure'],
     ['Memory', ({ memoryBytes }) => (memoryBytes ? formatBytes(memoryBytes) : NONE), 'figure'],
   ];
 }

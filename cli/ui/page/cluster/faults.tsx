@@ -2,36 +2,36 @@
 // development cluster.
 
 import type { ClusterOverview, Fault, NodeRow } from '../../api.js';
-import { useAct } from '../calls.js';
-import { FailureNotice } from '../parts.js';
+import { useAction } from '../calls.js';
+import { FailureNotice } from '../components.js';
 
 const DELAYS_MS = [0, 10, 50, 200, 1_000];
 const SKEWS_MS = [-2_000, -300, 0, 300, 2_000];
 
-const hasEnded = ({ state }: NodeRow) => ['killed', 'died', 'stopped'].includes(state);
+const hasExited = ({ state }: NodeRow) => ['killed', 'died', 'stopped'].includes(state);
 
 /** Provides helpers that inject faults, and a toast that shows the last error. */
 function useFaults() {
-  const { act, isBusy, failure, setFailure } = useAct();
+  const { act, isBusy, failure, setFailure } = useAction();
   const inject = (fault: Fault) => void act('fault', { fault });
-  const button = (label: string, fault: Fault, isPossible = true) => (
-    <button disabled={!isPossible} aria-busy={isBusy} onClick={() => inject(fault)}>
+  const button = (label: string, fault: Fault, isEnabled = true) => (
+    <button disabled={!isEnabled} aria-busy={isBusy} onClick={() => inject(fault)}>
       {label}
     </button>
   );
-  const problem = failure && (
+  const errorToast = failure && (
     <div class="toast">
       <FailureNotice failure={failure}>
         <button onClick={() => setFailure(undefined)}>Dismiss</button>
       </FailureNotice>
     </div>
   );
-  return { act, inject, button, problem };
+  return { act, inject, button, errorToast };
 }
 
 /** The cluster-wide controls: demo traffic, starting all nodes, and healing the network. */
 export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterOverview }) {
-  const { act, button, problem } = useFaults();
+  const { act, button, errorToast } = useFaults();
   const isLoaded = local?.isLoaded === true;
   return (
     <div class="row">
@@ -43,22 +43,26 @@ export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterO
         />
         Light load
       </label>
-      {nodes.filter(hasEnded).length > 1 && button('Start all', { kind: 'up' })}
+      {nodes.filter(hasExited).length > 1 && button('Start all', { kind: 'up' })}
       {button('Heal', { kind: 'heal' })}
-      {problem}
+      {errorToast}
     </div>
   );
 }
 
 /** The controls for the selected node: isolate, pause, kill, network delay and clock skew. */
-export function NodeFaults({ node: { id: node, state, answers, faults } }: { node: NodeRow }) {
-  const { inject, button, problem } = useFaults();
+export function NodeFaults({
+  node: { id: node, state, isResponding: responses, faults },
+}: {
+  node: NodeRow;
+}) {
+  const { inject, button, errorToast } = useFaults();
   const isPaused = state === 'paused';
-  const isThere = answers || isPaused || state === 'unreachable';
+  const hasProcess = responses || isPaused || state === 'unreachable';
   const menu = (label: string, kind: 'delay' | 'skew', amounts: readonly number[]) => (
     <select
       aria-label={label}
-      disabled={!answers}
+      disabled={!responses}
       value=""
       onChange={({ currentTarget: select }) => {
         inject({ kind, node, ms: Number(select.value) });
@@ -80,19 +84,19 @@ export function NodeFaults({ node: { id: node, state, answers, faults } }: { nod
       <p class="grow">
         <strong>{node}</strong>{' '}
         <span class="muted">
-          {answers ? (faults.length > 0 ? `is ${faults.join(', ')}` : 'has no fault') : state}
+          {responses ? (faults.length > 0 ? `is ${faults.join(', ')}` : 'has no fault') : state}
         </span>
       </p>
-      {button('Cut off', { kind: 'cut', node }, answers)}
+      {button('Cut off', { kind: 'cut', node }, responses)}
       {button(
         isPaused ? 'Resume' : 'Pause',
         { kind: isPaused ? 'resume' : 'pause', node },
-        isThere,
+        hasProcess,
       )}
-      {button(isThere ? 'Kill' : 'Start', { kind: isThere ? 'kill' : 'start', node })}
+      {button(hasProcess ? 'Kill' : 'Start', { kind: hasProcess ? 'kill' : 'start', node })}
       {menu('Delay', 'delay', DELAYS_MS)}
       {menu('Skew', 'skew', SKEWS_MS)}
-      {problem}
+      {errorToast}
     </div>
   );
 }

@@ -4,16 +4,16 @@
 import { useState } from 'preact/hooks';
 import { formatNames } from '../../../output/format.js';
 import type { ClusterOverview, Partition } from '../../api.js';
-import { Card } from '../parts.js';
-import { countOf } from './health.js';
+import { Card } from '../components.js';
+import { countPartitions } from './health.js';
 
-const SIDE = 16;
+const GRID_COLUMNS = 16;
 /** How far each arrow key moves the highlight, in cells. */
-const STEPS: Readonly<Record<string, number>> = {
+const ARROW_KEY_STEPS: Readonly<Record<string, number>> = {
   ArrowLeft: -1,
   ArrowRight: 1,
-  ArrowUp: -SIDE,
-  ArrowDown: SIDE,
+  ArrowUp: -GRID_COLUMNS,
+  ArrowDown: GRID_COLUMNS,
 };
 const LEGEND = [
   ['equal', 'equal'],
@@ -24,42 +24,45 @@ const LEGEND = [
 
 export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
   const { partitions } = cluster;
-  const [pointed, setPointed] = useState<number>();
-  const partition = partitions[pointed ?? -1];
-  const silent = [...new Set(partitions.flatMap((each) => each.silent))].sort();
-  const move = (event: KeyboardEvent) => {
-    const step = STEPS[event.key];
+  const [highlighted, setHighlighted] = useState<number>();
+  const partition = partitions[highlighted ?? -1];
+  const notCompared = [...new Set(partitions.flatMap((each) => each.notCompared))].sort();
+  const onKeyDown = (event: KeyboardEvent) => {
+    const step = ARROW_KEY_STEPS[event.key];
     if (step === undefined) return;
     event.preventDefault();
-    setPointed(((pointed ?? 0) + step + partitions.length) % partitions.length);
+    setHighlighted(((highlighted ?? 0) + step + partitions.length) % partitions.length);
   };
   return (
-    <Card title="Partitions" note={notCompared(silent) || 'do their replicas hold the same?'}>
+    <Card
+      title="Partitions"
+      note={formatNotCompared(notCompared) || 'do their replicas hold the same?'}
+    >
       <div
         class="map"
         role="group"
         tabIndex={0}
         aria-label="Map of the partitions. Arrow keys choose one."
-        onKeyDown={move}
-        onFocus={() => setPointed(pointed ?? 0)}
-        onBlur={() => setPointed(undefined)}
-        onMouseLeave={() => setPointed(undefined)}
+        onKeyDown={onKeyDown}
+        onFocus={() => setHighlighted(highlighted ?? 0)}
+        onBlur={() => setHighlighted(undefined)}
+        onMouseLeave={() => setHighlighted(undefined)}
       >
-        {partitions.map(({ state }, at) => (
+        {partitions.map(({ state }, index) => (
           <i
-            class={`cell ${state} ${at === pointed ? 'pointed' : ''}`}
-            onMouseEnter={() => setPointed(at)}
+            class={`cell ${state} ${index === highlighted ? 'pointed' : ''}`}
+            onMouseEnter={() => setHighlighted(index)}
           />
         ))}
       </div>
       <footer>
         <p class="legend" aria-live={partition ? 'polite' : 'off'}>
           {partition
-            ? `Partition ${pointed}: ${describe(partition)}`
-            : LEGEND.map(([state, word]) => (
+            ? `Partition ${highlighted}: ${describe(partition)}`
+            : LEGEND.map(([state, label]) => (
                 <span key={state}>
                   <i class={`cell ${state}`} />
-                  {countOf(cluster, state)} {word}
+                  {countPartitions(cluster, state)} {label}
                 </span>
               ))}
         </p>
@@ -68,11 +71,11 @@ export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
   );
 }
 
-const notCompared = (ids: readonly string[]) =>
+const formatNotCompared = (ids: readonly string[]) =>
   ids.length > 0 && `not compared: ${formatNames(ids)}`;
 
 /** Formats the comparison of a partition's replicas, as in `n1 = n2 ≠ n3`. */
-function describe({ groups, silent }: Partition): string {
+function describe({ groups, notCompared }: Partition): string {
   const compared = groups.map((ids) => ids.join(' = ')).join(' ≠ ');
-  return [compared, notCompared(silent)].filter(Boolean).join('; ');
+  return [compared, formatNotCompared(notCompared)].filter(Boolean).join('; ');
 }

@@ -1,36 +1,38 @@
 // Draws the nodes and the network links between them in the web console's Cluster view.
 
 import type { NodeRow } from '../../api.js';
-import { amend } from '../address.js';
-import { ms, offset } from '../format.js';
-import { Mark, Status } from '../parts.js';
+import { replaceParams } from '../router.js';
+import { displayMs, displayOffset } from '../format.js';
+import { StatusIcon, StatusBadge } from '../components.js';
 import { nodeHealth } from './health.js';
 
 /** Larger clusters are listed by zone instead, with the links of the selected node only. */
-const MAX_DRAWN = 6;
+const MAX_RING_NODES = 6;
 
 interface Props {
   readonly nodes: readonly NodeRow[];
-  readonly chosen: NodeRow | undefined;
+  readonly selected: NodeRow | undefined;
 }
 
 /** A node and its position, in percent of the drawing's width and height. */
-type Placed = { readonly node: NodeRow; readonly x: number; readonly y: number };
+type PlacedNode = { readonly node: NodeRow; readonly x: number; readonly y: number };
 
 export function Topology(props: Props) {
-  return props.nodes.length > MAX_DRAWN ? <ZoneList {...props} /> : <Ring {...props} />;
+  return props.nodes.length > MAX_RING_NODES ? <ZoneList {...props} /> : <Ring {...props} />;
 }
 
 /** Describes the link between two nodes. It is `gone` if either node does not respond. */
-function linkOf(a: NodeRow, b: NodeRow): { state: 'up' | 'cut' | 'gone'; label: string } {
-  if (!a.answers || !b.answers) return { state: 'gone', label: '' };
-  const [there, back] = [a.links[b.id], b.links[a.id]];
-  if (there === undefined && back === undefined) return { state: 'cut', label: '✕ no link' };
-  if (there === undefined || back === undefined) return { state: 'cut', label: '✕ one way' };
-  return { state: 'up', label: ms((there + back) / 2) };
+function describeLink(a: NodeRow, b: NodeRow): { state: 'up' | 'cut' | 'gone'; label: string } {
+  if (!a.isResponding || !b.isResponding) return { state: 'gone', label: '' };
+  const [outboundMs, inboundMs] = [a.links[b.id], b.links[a.id]];
+  if (outboundMs === undefined && inboundMs === undefined)
+    return { state: 'cut', label: '✕ no link' };
+  if (outboundMs === undefined || inboundMs === undefined)
+    return { state: 'cut', label: '✕ one way' };
+  return { state: 'up', label: displayMs((outboundMs + inboundMs) / 2) };
 }
 
-const ends = (a: Placed, b: Placed) => ({
+const lineEndpoints = (a: PlacedNode, b: PlacedNode) => ({
   x1: `${a.x}%`,
   y1: `${a.y}%`,
   x2: `${b.x}%`,
@@ -38,21 +40,22 @@ const ends = (a: Placed, b: Placed) => ({
 });
 
 /** Draws the nodes on a ring. Nodes of one zone are adjacent, and a band joins them. */
-function Ring({ nodes, chosen }: Props) {
-  const placed = onRing(nodes.toSorted((a, b) => a.zone.localeCompare(b.zone)));
-  const pairs = placed.flatMap((a, at) => placed.slice(at + 1).map((b) => ({ a, b })));
-  const links = pairs.map(({ a, b }) => ({ a, b, ...linkOf(a.node, b.node) }));
+function Ring({ nodes, selected }: Props) {
+  const placed = layOutRing(nodes.toSorted((a, b) => a.zone.localeCompare(b.zone)));
+  const pairs = placed.flatMap((a, index) => placed.slice(index + 1).map((b) => ({ a, b })));
+  const links = pairs.map(({ a, b }) => ({ a, b, ...describeLink(a.node, b.node) }));
   const labelled = links.filter(
-    ({ a, b, label }) => label && (nodes.length <= 3 || a.node === chosen || b.node === chosen),
+    ({ a, b, label }) => label && (nodes.length <= 3 || a.node === selected || b.node === selected),
   );
   return (
     <div class="ring">
       <svg aria-hidden="true">
         {pairs.map(
-          ({ a, b }) => a.node.zone === b.node.zone && <line class="zone" {...ends(a, b)} />,
+          ({ a, b }) =>
+            a.node.zone === b.node.zone && <line class="zone" {...lineEndpoints(a, b)} />,
         )}
         {links.map(({ a, b, state }) => (
-          <line class={`link ${state}`} {...ends(a, b)} />
+          <line class={`link ${state}`} {...lineEndpoints(a, b)} />
         ))}
       </svg>
       {labelled.map(({ a, b, state, label }) => (
@@ -65,22 +68,22 @@ function Ring({ nodes, chosen }: Props) {
         </span>
       ))}
       {placed.map(({ node, x, y }) => {
-        const { tone, word } = nodeHealth(node, nodes);
+        const { tone, label } = nodeHealth(node, nodes);
         return (
           <button
             key={node.id}
             class={`node ${tone}`}
             style={{ left: `${x}%`, top: `${y}%` }}
-            aria-pressed={node === chosen}
+            aria-pressed={node === selected}
             title={node.reason}
-            onClick={() => amend({ node: node.id })}
+            onClick={() => replaceParams({ node: node.id })}
           >
             <span class="row">
               <strong class="grow clipped">{node.id}</strong>
               <span class="muted clipped">{node.zone}</span>
             </span>
-            <Status tone={tone}>{word}</Status>
-            <span class="muted">clock {offset(node.offsetMs)}</span>
+            <StatusBadge tone={tone}>{label}</StatusBadge>
+            <span class="muted">clock {displayOffset(node.offsetMs)}</span>
           </button>
         );
       })}
@@ -89,38 +92,44 @@ function Ring({ nodes, chosen }: Props) {
 }
 
 /** Scales coordinates linearly to the range from `margin` to `100 - margin` percent. */
-function spread(all: number[], margin: number): number[] {
+function scaleToPercent(all: number[], margin: number): number[] {
   const [low, high] = [Math.min(...all), Math.max(...all)];
   const share = (one: number) => (high - low < 0.01 ? 0.5 : (one - low) / (high - low));
   return all.map((one) => margin + (100 - 2 * margin) * share(one));
 }
 
 /** Spaces the nodes evenly on a circle, and stretches the circle to fill the drawing. */
-function onRing(nodes: readonly NodeRow[]): Placed[] {
+function layOutRing(nodes: readonly NodeRow[]): PlacedNode[] {
   const first = nodes.length % 2 === 0 ? -0.5 : 0;
-  const angles = nodes.map((_, at) => (2 * Math.PI * (at + first)) / nodes.length);
-  const along = (wave: (angle: number) => number) => angles.map((angle) => -wave(angle));
-  const xs = spread(along(Math.sin), nodes.length > 4 ? 13 : 21);
-  const ys = spread(along(Math.cos), 16);
-  return nodes.map((node, at) => ({ node, x: xs[at] ?? 0, y: ys[at] ?? 0 }));
+  const angles = nodes.map((_, index) => (2 * Math.PI * (index + first)) / nodes.length);
+  const project = (trig: (angle: number) => number) => angles.map((angle) => -trig(angle));
+  const xs = scaleToPercent(project(Math.sin), nodes.length > 4 ? 13 : 21);
+  const ys = scaleToPercent(project(Math.cos), 16);
+  return nodes.map((node, index) => ({ node, x: xs[index] ?? 0, y: ys[index] ?? 0 }));
 }
 
-function ZoneList({ nodes, chosen }: Props) {
+function ZoneList({ nodes, selected }: Props) {
   const zones = [...new Set(nodes.map(({ zone }) => zone))].sort();
   const chip = (node: NodeRow) => {
-    const { tone, word } = nodeHealth(node, nodes);
-    const link = chosen && node !== chosen ? linkOf(chosen, node).label : '';
+    const { tone, label } = nodeHealth(node, nodes);
+    const link = selected && node !== selected ? describeLink(selected, node).label : '';
     return (
-      <button key={node.id} aria-pressed={node === chosen} onClick={() => amend({ node: node.id })}>
-        <Mark tone={tone} />
+      <button
+        key={node.id}
+        aria-pressed={node === selected}
+        onClick={() => replaceParams({ node: node.id })}
+      >
+        <StatusIcon tone={tone} />
         <strong>{node.id}</strong>
-        <span class="muted">{tone === 'good' ? link : word}</span>
+        <span class="muted">{tone === 'good' ? link : label}</span>
       </button>
     );
   };
   return (
     <div class="zones">
-      <p class="muted">Round trips are from {chosen?.id}. Choose another node to see its links.</p>
+      <p class="muted">
+        Round trips are from {selected?.id}. Choose another node to see its links.
+      </p>
       {zones.map((zone) => (
         <section key={zone} aria-label={`Zone ${zone}`}>
           <h3>{zone}</h3>

@@ -16,17 +16,17 @@ export function toBase64(bytes: Uint8Array): string {
 }
 
 /** Returns undefined for invalid UTF-8. If `isTruncated`, the last character may be incomplete. */
-export function textOf(bytes: Uint8Array, isCut = false): string | undefined {
+export function decodeUtf8(bytes: Uint8Array, isTruncated = false): string | undefined {
   try {
     return new TextDecoder('utf-8', { fatal: true, ignoreBOM: true }).decode(bytes, {
-      stream: isCut,
+      stream: isTruncated,
     });
   } catch {
     return undefined;
   }
 }
 
-export function hexOf(bytes: Uint8Array): string {
+export function toHex(bytes: Uint8Array): string {
   return Array.from(bytes, (byte) => byte.toString(16).padStart(2, '0')).join(' ');
 }
 
@@ -40,10 +40,10 @@ export function fromHex(text: string): Uint8Array | undefined {
 /** Formats bytes as `hexdump -C` does. */
 export function hexDump(bytes: Uint8Array): string {
   return Array.from({ length: Math.ceil(bytes.length / HEX_LINE_BYTES) }, (_, line) => {
-    const at = line * HEX_LINE_BYTES;
-    const part = bytes.subarray(at, at + HEX_LINE_BYTES);
+    const offset = line * HEX_LINE_BYTES;
+    const part = bytes.subarray(offset, offset + HEX_LINE_BYTES);
     const letters = String.fromCharCode(...part).replaceAll(/[^ -~]/g, '.');
-    return `${at.toString(16).padStart(6, '0')}  ${hexOf(part).padEnd(3 * HEX_LINE_BYTES)} ${letters}`;
+    return `${offset.toString(16).padStart(6, '0')}  ${toHex(part).padEnd(3 * HEX_LINE_BYTES)} ${letters}`;
   }).join('\n');
 }
 
@@ -54,11 +54,12 @@ export const isJson = (text: string): boolean => parseJson(text).ok;
  */
 export function indentJson(json: string): string {
   let depth = 0;
-  const line = (deeper: number) => `\n${'  '.repeat(Math.min((depth += deeper), MAX_INDENT))}`;
+  const newline = (depthChange: number) =>
+    `\n${'  '.repeat(Math.min((depth += depthChange), MAX_INDENT))}`;
   return json.replaceAll(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
-    if (token === '{' || token === '[') return token + line(1);
-    if (token === '}' || token === ']') return line(-1) + token;
-    if (token === ',') return token + line(0);
+    if (token === '{' || token === '[') return token + newline(1);
+    if (token === '}' || token === ']') return newline(-1) + token;
+    if (token === ',') return token + newline(0);
     return token === ':' ? ': ' : token.trim();
   });
 }

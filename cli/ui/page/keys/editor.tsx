@@ -4,13 +4,13 @@
 import type { ComponentChildren } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
 import type { RequestResult, SeenValue, KeyTarget } from '../../api.js';
-import { useAct } from '../calls.js';
-import { FailureNotice, Segments, submitting } from '../parts.js';
-import { fromHex, hexOf, isJson, textOf, toBase64 } from './bytes.js';
-import { promiseOf } from './request.js';
+import { useAction } from '../calls.js';
+import { FailureNotice, SegmentedControl, handleSubmit } from '../components.js';
+import { fromHex, toHex, isJson, decodeUtf8, toBase64 } from './bytes.js';
+import { describeWriteGuarantee } from './request.js';
 
 /** A value as it was displayed, with its version. */
-export interface Shown {
+export interface DisplayedValue {
   readonly seen: SeenValue;
   readonly bytes: Uint8Array;
 }
@@ -18,7 +18,7 @@ export interface Shown {
 interface Props {
   readonly target: KeyTarget;
   /** The value that editing started from. */
-  readonly start: Shown;
+  readonly initial: DisplayedValue;
   /** The value that is displayed now. After a conflict, the user may choose to overwrite it. */
   readonly newest?: SeenValue | undefined;
   readonly onOutcome: (outcome: RequestResult) => void;
@@ -28,15 +28,15 @@ interface Props {
 
 interface Draft {
   readonly format: 'Text' | 'Bytes';
-  readonly typed: string;
+  readonly content: string;
 }
 
 /** A text area would turn each carriage return into a line feed, so such text is edited as bytes. */
-function draftOf(bytes: Uint8Array, wanted: Draft['format'] = 'Text'): Draft {
-  const text = wanted === 'Text' ? textOf(bytes) : undefined;
+function toDraft(bytes: Uint8Array, preferredFormat: Draft['format'] = 'Text'): Draft {
+  const text = preferredFormat === 'Text' ? decodeUtf8(bytes) : undefined;
   return text === undefined || text.includes('\r')
-    ? { format: 'Bytes', typed: hexOf(bytes) }
-    : { format: 'Text', typed: text };
+    ? { format: 'Bytes', content: toHex(bytes) }
+    : { format: 'Text', content: text };
 }
 
 /**
@@ -44,61 +44,66 @@ function draftOf(bytes: Uint8Array, wanted: Draft['format'] = 'Text'): Draft {
  * text such as `7` may not be meant as JSON.
  */
 function breaksJson(before: Uint8Array, after: Uint8Array): boolean {
-  const text = textOf(before) ?? '';
-  return /^\s*["[{]/.test(text) && isJson(text) && !isJson(textOf(after) ?? '');
+  const text = decodeUtf8(before) ?? '';
+  return /^\s*["[{]/.test(text) && isJson(text) && !isJson(decodeUtf8(after) ?? '');
 }
 
-export function Editor({ target, start, newest, onOutcome, onCancel, children }: Props) {
-  const { act, isBusy, failure, setFailure } = useAct();
+export function Editor({ target, initial, newest, onOutcome, onCancel, children }: Props) {
+  const { act, isBusy, failure, setFailure } = useAction();
   const form = useRef<HTMLFormElement>(null);
-  const [draft, setDraft] = useState(() => draftOf(start.bytes));
+  const [draft, setDraft] = useState(() => toDraft(initial.bytes));
   const [ttl, setTtl] = useState('');
   /** While a save waits for confirmation: the value that it would replace. */
-  const [askedFor, setAskedFor] = useState(start.seen);
+  const [pendingSeen, setPendingSeen] = useState(initial.seen);
   useLayoutEffect(() => {
-    setDraft(draftOf(start.bytes));
+    setDraft(toDraft(initial.bytes));
     form.current?.querySelector<HTMLElement>('input, textarea')?.focus();
-  }, [start.seen.version, start.bytes.length > 0 && start.bytes]);
-  const refuse = (message: string, code = 'USAGE', advice = '') =>
+  }, [initial.seen.version, initial.bytes.length > 0 && initial.bytes]);
+  const showError = (message: string, code = 'USAGE', advice = '') =>
     setFailure({ code, message, advice, outcome: 'none' });
-  const typedBytes = () => {
+  const parseDraft = () => {
     const bytes =
-      draft.format === 'Text' ? new TextEncoder().encode(draft.typed) : fromHex(draft.typed);
-    if (bytes === undefined) refuse('bytes must be pairs of hexadecimal digits');
+      draft.format === 'Text' ? new TextEncoder().encode(draft.content) : fromHex(draft.content);
+    if (bytes === undefined) showError('bytes must be pairs of hexadecimal digits');
     else setFailure(undefined);
     return bytes;
   };
   const convert = (format: Draft['format']) => {
-    const bytes = typedBytes();
+    const bytes = parseDraft();
     if (bytes === undefined) return;
-    const converted = draftOf(bytes, format);
-    if (converted.format !== format) refuse('these bytes cannot be edited as text');
+    const converted = toDraft(bytes, format);
+    if (converted.format !== format) showError('these bytes cannot be edited as text');
     setDraft(converted);
   };
-  const save = async (seen: SeenValue, isSure = false) => {
-    const bytes = typedBytes();
+  const save = async (seen: SeenValue, isConfirmed = false) => {
+    const bytes = parseDraft();
     if (bytes === undefined || isBusy) return;
-    if (!isSure && breaksJson(start.bytes, bytes)) {
-      setAskedFor(seen);
+    if (!isConfirmed && breaksJson(initial.bytes, bytes)) {
+      setPendingSeen(seen);
       const advice = 'Programs that read it as JSON would fail. Nothing was saved.';
-      refuse('the value is no longer JSON', 'NOT_JSON', advice);
+      showError('the value is no longer JSON', 'NOT_JSON', advice);
       return;
     }
-    const answer = await act('put', { ...target, seen, base64: toBase64(bytes), ttl: ttl.trim() });
-    if (answer.data) onOutcome(answer.data);
+    const response = await act('put', {
+      ...target,
+      seen,
+      base64: toBase64(bytes),
+      ttl: ttl.trim(),
+    });
+    if (response.data) onOutcome(response.data);
   };
   return (
-    <form class="editor" ref={form} onSubmit={submitting(() => save(start.seen))}>
+    <form class="editor" ref={form} onSubmit={handleSubmit(() => save(initial.seen))}>
       {children}
       <label class="field above">
         <span>Value</span>
         <textarea
           class="mono"
           aria-label="Value to save"
-          rows={start.bytes.length > 200 ? 10 : 3}
+          rows={initial.bytes.length > 200 ? 10 : 3}
           spellcheck={false}
-          value={draft.typed}
-          onInput={(event) => setDraft({ ...draft, typed: event.currentTarget.value })}
+          value={draft.content}
+          onInput={(event) => setDraft({ ...draft, content: event.currentTarget.value })}
         />
       </label>
       <FailureNotice failure={failure}>
@@ -108,13 +113,13 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
           </button>
         )}
         {failure?.code === 'NOT_JSON' && (
-          <button type="button" onClick={() => void save(askedFor, true)}>
+          <button type="button" onClick={() => void save(pendingSeen, true)}>
             Save it anyway
           </button>
         )}
       </FailureNotice>
       <div class="row">
-        <Segments
+        <SegmentedControl
           label="Format"
           value={draft.format}
           options={['Text', 'Bytes']}
@@ -124,7 +129,7 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
           <span>Expires in</span>
           <input
             size={9}
-            placeholder={start.seen.expiresAtMs ? 'as before' : 'never'}
+            placeholder={initial.seen.expiresAtMs ? 'as before' : 'never'}
             title="For example 30s, 12h, 7d or never"
             value={ttl}
             onInput={(event) => setTtl(event.currentTarget.value)}
@@ -137,7 +142,7 @@ export function Editor({ target, start, newest, onOutcome, onCancel, children }:
           Save at {target.level}
         </button>
       </div>
-      <p class="muted small">{promiseOf(target.level)}</p>
+      <p class="muted small">{describeWriteGuarantee(target.level)}</p>
     </form>
   );
 }

@@ -2,27 +2,46 @@
 // replica's copy, and lets the user get, edit or delete the key.
 
 import { useEffect, useLayoutEffect, useMemo, useRef, useState } from 'preact/hooks';
-import type { Copies, HeldCopy, KeyText, RequestResult, SeenValue, KeyTarget } from '../../api.js';
-import { keyBytes, typedOf } from '../../key-text.js';
-import { amend, type ViewProps } from '../address.js';
-import { useAct, useLive } from '../calls.js';
-import { Await, Blank, Card, FailureNotice, Loading, Trouble } from '../parts.js';
+import type {
+  KeyCopiesView,
+  ReplicaCopyView,
+  KeyText,
+  RequestResult,
+  SeenValue,
+  KeyTarget,
+} from '../../api.js';
+import { decodeKeyText, toDisplayKey } from '../../key-text.js';
+import { replaceParams, type ViewProps } from '../router.js';
+import { useAction, useLiveQuery } from '../calls.js';
+import {
+  QueryResult,
+  EmptyState,
+  Card,
+  FailureNotice,
+  Loading,
+  FailureState,
+} from '../components.js';
 import { fromBase64 } from './bytes.js';
-import { Editor, type Shown } from './editor.js';
-import { untilExpiry } from './key-list.js';
+import { Editor, type DisplayedValue } from './editor.js';
+import { msUntilExpiry } from './key-list.js';
 import { Replicas } from './replicas.js';
-import { promiseOf, Receipt, RouteChoice, routeOf } from './request.js';
+import {
+  describeWriteGuarantee,
+  Receipt,
+  RequestOptionsPicker,
+  parseRequestOptions,
+} from './request.js';
 import { Value } from './value.js';
 
 /** How often to poll while a replica does not respond. Nothing notifies the page when it does. */
-const UNKNOWN_AGAIN_MS = 1_000;
+const UNKNOWN_COPY_POLL_MS = 1_000;
 
-const isUnknown = ({ holds }: HeldCopy) => holds === 'unknown';
+const isUnknown = ({ holds }: ReplicaCopyView) => holds === 'unknown';
 
 /** Returns the delay until the copies should be fetched again, or undefined if they need not be. */
-function untilChange({ copies }: Copies): number | undefined {
-  if (copies.some(isUnknown)) return UNKNOWN_AGAIN_MS;
-  return untilExpiry(copies.filter(({ holds }) => holds === 'value'));
+function refreshDelayMs({ copies }: KeyCopiesView): number | undefined {
+  if (copies.some(isUnknown)) return UNKNOWN_COPY_POLL_MS;
+  return msUntilExpiry(copies.filter(({ holds }) => holds === 'value'));
 }
 
 interface Props extends ViewProps {
@@ -36,51 +55,57 @@ interface Props extends ViewProps {
 export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Props) {
   const [partition, setPartition] = useState(-1);
   const fingerprint = cluster.partitions[partition]?.fingerprint;
-  const live = useLive('copies', { key }, { fingerprint, everyMs: untilChange });
+  const live = useLiveQuery('copies', { key }, { fingerprint, everyMs: refreshDelayMs });
   useEffect(() => setPartition(live.data?.partition ?? -1), [live.data]);
-  const { act, isBusy, failure } = useAct();
-  const [loaded, setLoaded] = useState<Shown>();
-  const [editing, setEditing] = useState<Shown>();
+  const { act, isBusy, failure } = useAction();
+  const [loaded, setLoaded] = useState<DisplayedValue>();
+  const [editing, setEditing] = useState<DisplayedValue>();
   const [deleting, setDeleting] = useState<SeenValue>();
-  const target = { key, ...routeOf(params) };
+  const target = { key, ...parseRequestOptions(params) };
   const winner = live.data?.copies.find(({ wins }) => wins);
   const hasValue = winner?.holds === 'value';
   const absent = {
     seen: { found: false, version: winner?.version?.text },
     bytes: new Uint8Array(),
   };
-  const shown = hasValue ? loaded : live.data && absent;
-  const show = ({ data }: { data?: RequestResult | undefined }) => onOutcome(data);
-  const edit = (from: Shown) => {
+  const displayed = hasValue ? loaded : live.data && absent;
+  const showResult = ({ data }: { data?: RequestResult | undefined }) => onOutcome(data);
+  const startEditing = (from: DisplayedValue) => {
     setEditing(from);
     onOutcome(undefined);
   };
   // The `draft` URL parameter opens the editor with a prefilled value. That must wait until the
   // user's last write is displayed, or the save would conflict with that write.
-  const isCurrent = shown && (shown.seen.version ?? '') >= (outcome?.version?.text ?? '');
+  const isCurrent = displayed && (displayed.seen.version ?? '') >= (outcome?.version?.text ?? '');
   useEffect(() => {
     if (params.draft === undefined || !isCurrent || cluster.readOnly) return;
-    edit({ ...shown, bytes: keyBytes(params.draft) });
-    amend({ draft: '' });
+    startEditing({ ...displayed, bytes: decodeKeyText(params.draft) });
+    replaceParams({ draft: '' });
   }, [params.draft, isCurrent]);
   return (
     <>
       <section class="card" aria-label="Key">
         <h1 class="key-name mono">
-          <bdi>{typedOf(key)}</bdi>
+          <bdi>{toDisplayKey(key)}</bdi>
         </h1>
         <div class="row wrap">
-          <RouteChoice cluster={cluster} params={params} />
+          <RequestOptionsPicker cluster={cluster} params={params} />
           <span class="grow" />
-          <button aria-busy={isBusy} onClick={() => void act('get', target).then(show)}>
+          <button aria-busy={isBusy} onClick={() => void act('get', target).then(showResult)}>
             Get
           </button>
           {!cluster.readOnly && (
             <>
-              <button disabled={!shown || !!editing} onClick={() => shown && edit(shown)}>
+              <button
+                disabled={!displayed || !!editing}
+                onClick={() => displayed && startEditing(displayed)}
+              >
                 Edit
               </button>
-              <button disabled={!shown?.seen.found} onClick={() => setDeleting(shown?.seen)}>
+              <button
+                disabled={!displayed?.seen.found}
+                onClick={() => setDeleting(displayed?.seen)}
+              >
                 Delete
               </button>
             </>
@@ -90,10 +115,10 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
         {editing && (
           <Editor
             target={target}
-            start={editing}
-            newest={shown?.seen}
+            initial={editing}
+            newest={displayed?.seen}
             onOutcome={(data) => {
-              show({ data });
+              showResult({ data });
               if (!data.failure) setEditing(undefined);
             }}
             onCancel={() => setEditing(undefined)}
@@ -102,20 +127,22 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
       </section>
       {outcome && <Receipt outcome={outcome} />}
       <Card title="Replicas" note={live.data && `partition ${live.data.partition}`}>
-        <Await live={live}>{(copies) => <Replicas name={key} {...copies} />}</Await>
+        <QueryResult live={live}>{(copies) => <Replicas name={key} {...copies} />}</QueryResult>
       </Card>
       {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoaded} />}
       {live.data && !hasValue && !editing && (
         <div class="card">
-          <Blank title={ABSENCES[winner?.holds ?? ''] ?? noRecordIn(live.data.copies)} />
+          <EmptyState
+            title={ABSENCE_TITLES[winner?.holds ?? ''] ?? describeMissingRecord(live.data.copies)}
+          />
         </div>
       )}
       {deleting && (
         <ConfirmDelete
           target={target}
-          onAnswer={(isSure) => {
+          onClose={(isConfirmed) => {
             setDeleting(undefined);
-            if (isSure) void act('delete', { ...target, seen: deleting }).then(show);
+            if (isConfirmed) void act('delete', { ...target, seen: deleting }).then(showResult);
           }}
         />
       )}
@@ -123,12 +150,12 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
   );
 }
 
-const ABSENCES: Readonly<Record<string, string>> = {
+const ABSENCE_TITLES: Readonly<Record<string, string>> = {
   tombstone: 'This key was deleted',
   expired: 'This value has expired',
 };
 
-function noRecordIn(copies: readonly HeldCopy[]): string {
+function describeMissingRecord(copies: readonly ReplicaCopyView[]): string {
   if (copies.every(isUnknown)) return 'No replica has answered';
   return copies.some(isUnknown)
     ? 'No replica that answered has this key'
@@ -138,10 +165,14 @@ function noRecordIn(copies: readonly HeldCopy[]): string {
 /**
  * Shows the newest value. It may be large, so it is fetched again only when its version changes.
  */
-function WinningValue(props: { name: KeyText; copy: HeldCopy; onLoaded: (shown?: Shown) => void }) {
+function WinningValue(props: {
+  name: KeyText;
+  copy: ReplicaCopyView;
+  onLoaded: (displayed?: DisplayedValue) => void;
+}) {
   const { name: key, copy, onLoaded } = props;
   const fingerprint = copy.version?.text;
-  const { data, failure } = useLive('value', { key, node: copy.node }, { fingerprint });
+  const { data, failure } = useLiveQuery('value', { key, node: copy.node }, { fingerprint });
   const { base64 = '', ...seen } = data ?? { found: false };
   const bytes = useMemo(() => fromBase64(base64), [base64]);
   // Runs before the value is painted, so that a click always acts on the version that is shown.
@@ -150,10 +181,10 @@ function WinningValue(props: { name: KeyText; copy: HeldCopy; onLoaded: (shown?:
     return onLoaded;
   }, [data]);
   if (data && !failure) return <Value bytes={bytes} copy={copy} />;
-  return <Card title="Value">{failure ? <Trouble failure={failure} /> : <Loading />}</Card>;
+  return <Card title="Value">{failure ? <FailureState failure={failure} /> : <Loading />}</Card>;
 }
 
-function ConfirmDelete(props: { target: KeyTarget; onAnswer: (isSure: boolean) => void }) {
+function ConfirmDelete(props: { target: KeyTarget; onClose: (isConfirmed: boolean) => void }) {
   const { key, level } = props.target;
   const dialog = useRef<HTMLDialogElement>(null);
   useEffect(() => dialog.current?.showModal(), []);
@@ -162,12 +193,12 @@ function ConfirmDelete(props: { target: KeyTarget; onAnswer: (isSure: boolean) =
       ref={dialog}
       class="card"
       aria-label="Delete this key?"
-      onClose={() => props.onAnswer(dialog.current?.returnValue === 'delete')}
+      onClose={() => props.onClose(dialog.current?.returnValue === 'delete')}
     >
       <h1>Delete this key?</h1>
-      <bdi class="key-name mono">{typedOf(key)}</bdi>
+      <bdi class="key-name mono">{toDisplayKey(key)}</bdi>
       <p>It is deleted at {level}. That cannot be undone.</p>
-      <p class="muted small">{promiseOf(level)}</p>
+      <p class="muted small">{describeWriteGuarantee(level)}</p>
       <div class="row">
         <span class="grow" />
         <button onClick={() => dialog.current?.close()}>Cancel</button>

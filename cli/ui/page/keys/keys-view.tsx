@@ -3,30 +3,30 @@
 
 import { useState } from 'preact/hooks';
 import type { KeyText, RequestResult } from '../../api.js';
-import { addressWith, type ViewProps } from '../address.js';
-import { Blank, KeyInput } from '../parts.js';
+import { urlWithParams, type ViewProps } from '../router.js';
+import { EmptyState, KeyInput } from '../components.js';
 import { Editor } from './editor.js';
 import { KeyDetail } from './key-detail.js';
 import { KeyList } from './key-list.js';
-import { Receipt, RouteChoice, routeOf } from './request.js';
+import { Receipt, RequestOptionsPicker, parseRequestOptions } from './request.js';
 
 export function KeysView({ cluster, params }: ViewProps) {
   const [last, setLast] = useState<{ key: KeyText; outcome: RequestResult | undefined }>();
   const { key } = params;
-  const detail = () => {
+  const renderDetail = () => {
     if (params.new && !cluster.readOnly) {
-      const created = (made: KeyText, outcome: RequestResult) => {
-        setLast({ key: made, outcome });
-        location.hash = addressWith({ new: undefined, key: made });
+      const onCreated = (newKey: KeyText, outcome: RequestResult) => {
+        setLast({ key: newKey, outcome });
+        location.hash = urlWithParams({ new: undefined, key: newKey });
       };
-      return <NewKey cluster={cluster} params={params} onCreated={created} />;
+      return <NewKey cluster={cluster} params={params} onCreated={onCreated} />;
     }
     if (key === undefined) {
       return (
         <div class="card">
-          <Blank title="Choose a key">
+          <EmptyState title="Choose a key">
             You will see its value, its version, and what each replica holds.
-          </Blank>
+          </EmptyState>
         </div>
       );
     }
@@ -44,7 +44,7 @@ export function KeysView({ cluster, params }: ViewProps) {
   return (
     <div class="keys">
       <KeyList cluster={cluster} params={params} />
-      <div class="stack">{detail()}</div>
+      <div class="stack">{renderDetail()}</div>
     </div>
   );
 }
@@ -58,15 +58,15 @@ function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: RequestR
       <section class="card" aria-label="New key">
         <div class="row">
           <h1 class="grow">New key</h1>
-          <RouteChoice cluster={cluster} params={params} />
+          <RequestOptionsPicker cluster={cluster} params={params} />
         </div>
         <Editor
-          target={{ key, ...routeOf(params) }}
-          start={{ seen: { found: false }, bytes: new Uint8Array() }}
+          target={{ key, ...parseRequestOptions(params) }}
+          initial={{ seen: { found: false }, bytes: new Uint8Array() }}
           onOutcome={(outcome) =>
             outcome.failure ? setFailed(outcome) : props.onCreated(key, outcome)
           }
-          onCancel={() => (location.hash = addressWith({ new: undefined }))}
+          onCancel={() => (location.hash = urlWithParams({ new: undefined }))}
         >
           <label class="field above">
             <span>Key</span>

@@ -6,35 +6,40 @@ import {
   DEFAULT_CONSISTENCY,
 } from '../../../../src/core/quorums/consistency.js';
 import type { RequestResult, ReceiptRows, KeyTarget } from '../../api.js';
-import { addressOf, amend, type Params, type ViewProps } from '../address.js';
-import { ms, sentence, time } from '../format.js';
-import { Choice, Mark, Status, type Tone } from '../parts.js';
+import { buildUrl, replaceParams, type RouteParams, type ViewProps } from '../router.js';
+import { displayMs, toSentence, displayTime } from '../format.js';
+import { Dropdown, StatusIcon, StatusBadge, type Tone } from '../components.js';
 
 const OPERATIONS = { get: 'Get', put: 'Put', delete: 'Delete' };
 
 /** Reads the consistency level and the coordinator (`via`) from the URL parameters. */
-export function routeOf({ level, via = '' }: Params): Omit<KeyTarget, 'key'> {
+export function parseRequestOptions({ level, via = '' }: RouteParams): Omit<KeyTarget, 'key'> {
   return { level: LEVELS.find((known) => known === level) ?? DEFAULT_CONSISTENCY, via };
 }
 
-export function RouteChoice({ cluster, params }: ViewProps) {
-  const { level, via } = routeOf(params);
+export function RequestOptionsPicker({ cluster, params }: ViewProps) {
+  const { level, via } = parseRequestOptions(params);
   const nodes = ['', ...cluster.nodes.map(({ id }) => id)];
   return (
     <>
-      <Choice
+      <Dropdown
         label="Level"
         value={level}
         options={LEVELS}
-        onChange={(to) => amend({ level: to })}
+        onChange={(to) => replaceParams({ level: to })}
       />
-      <Choice label="Through" value={via} options={nodes} onChange={(to) => amend({ via: to })} />
+      <Dropdown
+        label="Through"
+        value={via}
+        options={nodes}
+        onChange={(to) => replaceParams({ via: to })}
+      />
     </>
   );
 }
 
 /** Describes how well a write at this level is protected against concurrent writes. */
-export function promiseOf(level: KeyTarget['level']): string {
+export function describeWriteGuarantee(level: KeyTarget['level']): string {
   return level === 'LINEARIZABLE'
     ? 'The check of the version and the write are one step, a compare-and-set.'
     : 'The version is checked just before the write. A write that comes in between, or is only on replicas out of reach, can still be lost. LINEARIZABLE does both in one step.';
@@ -47,32 +52,32 @@ export function Receipt({ outcome }: { outcome: RequestResult }) {
   return (
     <section class={`card receipt ${tone}`} aria-label="Receipt" aria-live="polite">
       <header>
-        <Mark tone={tone} />
+        <StatusIcon tone={tone} />
         <h2 class="grow">
           {OPERATIONS[operation]} at {level} through {via} {failure ? 'failed after' : 'took'}{' '}
-          {ms(tookMs)}
+          {displayMs(tookMs)}
         </h2>
         {receipt && (
           <span class="muted">
             {receipt.answered} answered, {receipt.needed} needed
           </span>
         )}
-        {traceId && <a href={addressOf('requests', { tab: 'trace', id: traceId })}>Trace</a>}
+        {traceId && <a href={buildUrl('requests', { tab: 'trace', id: traceId })}>Trace</a>}
       </header>
       <p class="lines">
-        {failure && <span class="chip">{failure.code}</span>} {resultOf(outcome)}{' '}
+        {failure && <span class="chip">{failure.code}</span>} {describeResult(outcome)}{' '}
         <bdi class="mono">{outcome.preview}</bdi>
       </p>
       {receipt && (
         <ul>
           {receipt.replicas.map((replica) => {
-            const [mark, word, more] = standingOf(replica, outcome);
+            const [mark, label, detail] = describeReplicaResult(replica, outcome);
             return (
               <li key={replica.node}>
                 <strong>{replica.node}</strong>
-                <Status tone={mark}>{word}</Status>
+                <StatusBadge tone={mark}>{label}</StatusBadge>
                 <span class="muted">
-                  {replica.tookMs === undefined ? more : ms(replica.tookMs)}
+                  {replica.tookMs === undefined ? detail : displayMs(replica.tookMs)}
                 </span>
               </li>
             );
@@ -83,7 +88,7 @@ export function Receipt({ outcome }: { outcome: RequestResult }) {
   );
 }
 
-function standingOf(
+function describeReplicaResult(
   { result, reason = '' }: ReceiptRows['replicas'][number],
   { failure, via }: RequestResult,
 ): readonly [Tone, word: string, more?: string] {
@@ -94,13 +99,19 @@ function standingOf(
   return ['bad', result, result === 'unreachable' ? `from ${via}: ${reason}` : reason];
 }
 
-function resultOf({ operation, failure, version, preview, isShadowed }: RequestResult): string {
+function describeResult({
+  operation,
+  failure,
+  version,
+  preview,
+  isShadowed,
+}: RequestResult): string {
   if (failure) {
     const effect =
       failure.outcome === 'unknown' ? 'It may take effect even so.' : 'It had no effect.';
-    return `${sentence(failure.message)} ${operation === 'get' ? '' : effect}`;
+    return `${toSentence(failure.message)} ${operation === 'get' ? '' : effect}`;
   }
   if (operation === 'get') return preview === undefined ? 'It found no value.' : 'It read';
   const hidden = isShadowed ? ' A newer version hides this write.' : '';
-  return `Its version has the time ${version && time(version.wallMs)}.${hidden}`;
+  return `Its version has the time ${version && displayTime(version.wallMs)}.${hidden}`;
 }

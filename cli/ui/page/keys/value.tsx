@@ -2,46 +2,53 @@
 
 import { useMemo, useState } from 'preact/hooks';
 import { formatBytes, formatDuration } from '../../../output/format.js';
-import type { HeldCopy } from '../../api.js';
-import { time } from '../format.js';
-import { Card, Segments } from '../parts.js';
-import { hexDump, indentJson, isJson, textOf } from './bytes.js';
+import type { ReplicaCopyView } from '../../api.js';
+import { displayTime } from '../format.js';
+import { Card, SegmentedControl } from '../components.js';
+import { hexDump, indentJson, isJson, decodeUtf8 } from './bytes.js';
 
 /** Browsers are slow to lay out a megabyte of text, so more than this is shown only on request. */
-const FIRST_PART = 16_384;
+const INITIAL_LENGTH = 16_384;
 
 type Format = 'JSON' | 'Text' | 'Bytes';
 
-export function Value({ bytes, copy }: { bytes: Uint8Array; copy: HeldCopy }) {
-  const [wanted, setWanted] = useState<Format>();
-  const [isWhole, setWhole] = useState(false);
-  const text = useMemo(() => textOf(bytes), [bytes]);
+export function Value({ bytes, copy }: { bytes: Uint8Array; copy: ReplicaCopyView }) {
+  const [preferredFormat, setPreferredFormat] = useState<Format>();
+  const [showsAll, setShowsAll] = useState(false);
+  const text = useMemo(() => decodeUtf8(bytes), [bytes]);
   const formats = useMemo((): Format[] => {
     if (text === undefined) return ['Bytes'];
     return isJson(text) ? ['JSON', 'Text', 'Bytes'] : ['Text', 'Bytes'];
   }, [text]);
-  const format = formats.find((each) => each === wanted) ?? formats[0] ?? 'Bytes';
-  const end = isWhole ? undefined : FIRST_PART;
+  const format = formats.find((each) => each === preferredFormat) ?? formats[0] ?? 'Bytes';
+  const end = showsAll ? undefined : INITIAL_LENGTH;
   const shown = useMemo(() => {
     if (format === 'Bytes' || text === undefined) return hexDump(bytes.subarray(0, end));
     return format === 'JSON' ? indentJson(text).slice(0, end && 4 * end) : text.slice(0, end);
   }, [bytes, format, end]);
   const expiry =
     copy.expiresAtMs &&
-    `expires in ${formatDuration(Math.max(copy.expiresAtMs - Date.now(), 0))}, at ${time(copy.expiresAtMs).slice(0, -4)}`;
+    `expires in ${formatDuration(Math.max(copy.expiresAtMs - Date.now(), 0))}, at ${displayTime(copy.expiresAtMs).slice(0, -4)}`;
   return (
     <Card
       title="Value"
       note={`${formatBytes(bytes.length)}, ${expiry ?? 'does not expire'}`}
-      aside={<Segments label="Show as" value={format} options={formats} onChange={setWanted} />}
+      actions={
+        <SegmentedControl
+          label="Show as"
+          value={format}
+          options={formats}
+          onChange={setPreferredFormat}
+        />
+      }
     >
       <pre class={`value ${format === 'Bytes' ? 'dump' : ''}`} tabIndex={0}>
         {shown}
       </pre>
-      {!isWhole && bytes.length > FIRST_PART && (
+      {!showsAll && bytes.length > INITIAL_LENGTH && (
         <p class="row">
           <span class="grow muted">This is the beginning of the value.</span>
-          <button onClick={() => setWhole(true)}>Show all</button>
+          <button onClick={() => setShowsAll(true)}>Show all</button>
         </p>
       )}
     </Card>

@@ -6,25 +6,25 @@
 import { KvError } from '../../../core/errors.js';
 import {
   MAX_TRANSACTION_KEYS,
-  type PartWrite,
+  type ItemWrite,
   type ValueWithExpiry,
 } from '../../../core/transactions/transaction.js';
 import { nextTurn } from '../../../io/ports/timers.js';
 import type { RetryContext } from '../../ordering/retry-context.js';
-import { abortWith, releaseFrom } from '../../requests/signals.js';
-import type { Insert } from '../commit.js';
-import type { Effects, PendingCommit } from './pending-commit.js';
+import { linkToSignal, unlinkFromSignal } from '../../requests/signals.js';
+import type { PatternInsert } from '../commit.js';
+import type { CallbackEffects, PendingCommit } from './pending-commit.js';
 
-type Held = ValueWithExpiry | undefined;
+type StoredValue = ValueWithExpiry | undefined;
 
 /** Starts the callback on construction, and tracks its reads, writes and result. */
-export class CallbackRun<T> implements Effects {
-  readonly reads = new Map<string, Held>();
-  readonly writes = new Map<string, PartWrite>();
+export class CallbackRun<T> implements CallbackEffects {
+  readonly reads = new Map<string, StoredValue>();
+  readonly writes = new Map<string, ItemWrite>();
   /** The queue jobs and stream appends. */
-  readonly inserts: Insert[] = [];
+  readonly inserts: PatternInsert[] = [];
   /** The number of keys that `inserts` will use. */
-  insertKeys = 0;
+  insertKeyCount = 0;
   /** Resolves when the callback has ended, or when `failure` is set. Never rejects. */
   readonly ended: Promise<void>;
   hasEnded = false;
@@ -36,7 +36,7 @@ export class CallbackRun<T> implements Effects {
   /** What the callback returned or threw. Undefined while it is running. */
   #outcome: PromiseSettledResult<T> | undefined;
   readonly #names = new Set<string>();
-  readonly #startedReads = new Map<string, Promise<Held>>();
+  readonly #startedReads = new Map<string, Promise<StoredValue>>();
   #readsInFlight = 0;
   #resolveEnded: () => void = () => undefined;
   readonly #cancelTimer: () => void;
@@ -48,11 +48,11 @@ export class CallbackRun<T> implements Effects {
   ) {
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
     // A read in flight fails at the same deadline, with a more informative error.
-    this.#cancelTimer = retry.connection.deadlines.after(retry.leftMs, () => {
+    this.#cancelTimer = retry.connection.deadlines.after(retry.remainingMs, () => {
       if (this.#readsInFlight === 0) this.abort();
     });
-    if (retry.signal !== undefined) abortWith(retry.signal, this);
-    if (retry.isOver()) this.#end(retry.failure());
+    if (retry.signal !== undefined) linkToSignal(retry.signal, this);
+    if (retry.mustStop()) this.#end(retry.buildError());
     else void this.#run(callback);
   }
 
@@ -70,7 +70,7 @@ export class CallbackRun<T> implements Effects {
   /** Ends the run on timeout or cancellation. The callback may continue, but cannot use `tx`. */
   abort(): void {
     const { retry } = this;
-    if (retry.conflicts > 0 || retry.signal?.aborted === true) return this.#end(retry.failure());
+    if (retry.conflicts > 0 || retry.signal?.aborted === true) return this.#end(retry.buildError());
     const message = `the callback had not returned after ${retry.plan.timeoutMs} ms; nothing was written`;
     const advice =
       'Move slow work, and updates that do not use tx, out of the callback. Or raise timeoutMs.';
@@ -81,31 +81,31 @@ export class CallbackRun<T> implements Effects {
    * Counts keys toward the transaction's limit. Throws if they exceed it, or if the callback has
    * ended.
    */
-  reserve(names: readonly string[], insertKeys = 0): void {
-    if (this.#outcome !== undefined || this.hasEnded) throw this.failure ?? this.#usedTooLate();
-    const count = new Set([...this.#names, ...names]).size + this.insertKeys + insertKeys;
+  reserve(names: readonly string[], insertKeyCount = 0): void {
+    if (this.#outcome !== undefined || this.hasEnded) throw this.failure ?? this.#failUseAfterEnd();
+    const count = new Set([...this.#names, ...names]).size + this.insertKeyCount + insertKeyCount;
     if (count > MAX_TRANSACTION_KEYS) {
       const problem = `a transaction can use ${MAX_TRANSACTION_KEYS} keys, but this one needs at least ${count}`;
       const advice = 'Split the transaction. Reads, writes, jobs and appends all count as keys.';
       throw new KvError('INVALID_ARGUMENT', `keys: ${problem}`, { advice });
     }
     for (const name of names) this.#names.add(name);
-    this.insertKeys += insertKeys;
+    this.insertKeyCount += insertKeyCount;
   }
 
   /** Returns the value that a key had before this run. Each key is read only once. */
-  read(name: string): Promise<Held> {
+  read(name: string): Promise<StoredValue> {
     const reading = this.#startedReads.get(name) ?? this.#read(name);
     this.#startedReads.set(name, reading);
     return reading;
   }
 
-  async #read(name: string): Promise<Held> {
+  async #read(name: string): Promise<StoredValue> {
     this.#readsInFlight++;
     try {
-      const held = await this.source.read(this.retry, name);
-      if (this.#outcome === undefined) this.reads.set(name, held);
-      return held;
+      const value = await this.source.read(this.retry, name);
+      if (this.#outcome === undefined) this.reads.set(name, value);
+      return value;
     } catch (error) {
       // End the run. Otherwise the callback could catch the error and commit a decision that no
       // version check protects.
@@ -113,7 +113,7 @@ export class CallbackRun<T> implements Effects {
       throw error;
     } finally {
       this.#readsInFlight--;
-      if (this.retry.isOver()) this.#end(this.retry.failure());
+      if (this.retry.mustStop()) this.#end(this.retry.buildError());
     }
   }
 
@@ -123,7 +123,7 @@ export class CallbackRun<T> implements Effects {
     } catch (reason) {
       this.#outcome = { status: 'rejected', reason };
       this.writes.clear();
-      this.inserts.length = this.insertKeys = 0;
+      this.inserts.length = this.insertKeyCount = 0;
       return this.#end();
     }
     // Code that the callback did not await, as in `forEach(async ...)`, would write after its read
@@ -135,7 +135,7 @@ export class CallbackRun<T> implements Effects {
     this.#end();
   }
 
-  #usedTooLate(): KvError {
+  #failUseAfterEnd(): KvError {
     const error = new KvError('INVALID_ARGUMENT', 'tx: was used after its callback had ended', {
       advice: 'Await every use of tx inside the callback, and do not keep tx for later.',
     });
@@ -148,7 +148,7 @@ export class CallbackRun<T> implements Effects {
     this.hasEnded = true;
     this.failure = failure;
     this.#cancelTimer();
-    if (this.retry.signal !== undefined) releaseFrom(this.retry.signal, this);
+    if (this.retry.signal !== undefined) unlinkFromSignal(this.retry.signal, this);
     this.#resolveEnded();
   }
 }

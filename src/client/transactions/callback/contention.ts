@@ -30,7 +30,7 @@ export class Contention {
 
   private constructor(private readonly connection: Connection) {}
 
-  static of(connection: Connection): Contention {
+  static forConnection(connection: Connection): Contention {
     const contention = byConnection.get(connection) ?? new Contention(connection);
     byConnection.set(connection, contention);
     return contention;
@@ -41,7 +41,7 @@ export class Contention {
    * `conflicts` the waiting call has had, the shorter the pause, which favors older calls.
    */
   pauseAfterConflict(names: readonly string[], conflicts: number): number {
-    const inherited = Math.max(0, ...this.#contended(names).map(({ boundMs }) => boundMs));
+    const inherited = Math.max(0, ...this.#findContended(names).map(({ boundMs }) => boundMs));
     const boundMs = Math.min(Math.max(2 * inherited, CONFLICT_BACKOFF.baseMs), LONG_SILENCE_MS);
     const untilMs = this.connection.nowMs() + LONG_SILENCE_MS;
     for (const name of names) {
@@ -56,13 +56,13 @@ export class Contention {
    * then on average long enough for another connection's commit.
    */
   pauseAfterCommit(names: readonly string[], commitMs: number): number {
-    const contended = this.#contended(names);
+    const contended = this.#findContended(names);
     for (const key of contended) key.boundMs /= 2;
     return contended.length === 0 ? 0 : this.#randomUpTo(Math.min(2 * commitMs, LONG_SILENCE_MS));
   }
 
   /** Drops the expired keys, and returns the state of those among `names` that remain. */
-  #contended(names: readonly string[]): ContendedKey[] {
+  #findContended(names: readonly string[]): ContendedKey[] {
     const nowMs = this.connection.nowMs();
     for (const [name, { untilMs }] of this.#keys) {
       if (untilMs > nowMs) break;

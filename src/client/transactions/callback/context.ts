@@ -3,18 +3,18 @@
 // is written until the commit. The methods are documented on the public `TransactionContext`
 // interface.
 
-import { latin1Of } from '../../../core/bytes.js';
+import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
-import { asPut, type PartWrite } from '../../../core/transactions/transaction.js';
+import { asPut, type ItemWrite } from '../../../core/transactions/transaction.js';
 import { jsonFormatOf } from '../../lossy-json.js';
 import type { Key } from '../../options.js';
 import type { AddOptions, Queue } from '../../queues/queue-types.js';
-import { iterable, named } from '../../requests/items.js';
-import { checkOptions, KNOWN, reportExtra } from '../../requests/known-options.js';
+import { checkIterable, withErrorPath } from '../../requests/items.js';
+import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../../requests/known-options.js';
 import { checkFlag } from '../../requests/request-options.js';
 import type { Stream } from '../../streams/stream-types.js';
-import { expires, ValueEditor, type Original } from '../../updates/value-editor.js';
-import { insertInto } from '../inserts.js';
+import { isExpiring, ValueEditor, type OriginalValue } from '../../updates/value-editor.js';
+import { createInsert } from '../inserts.js';
 import type { KvOf, TransactionContext, TransactionPutOptions } from '../transaction-types.js';
 import type { Transactor } from '../transactor.js';
 import type { CallbackRun } from './callback-run.js';
@@ -23,10 +23,10 @@ import type { CallbackRun } from './callback-run.js';
  * A value that `get` has returned. A later `put` is compared with it, so that only the callback's
  * changes are stored.
  */
-interface Received {
-  readonly original: Original;
+interface ReturnedValue {
+  readonly original: OriginalValue;
   /** The earlier write in this transaction that the value came from, if any. */
-  readonly write: PartWrite | undefined;
+  readonly write: ItemWrite | undefined;
 }
 
 /** The `tx` for one Kv's namespace and codec. All contexts of one run share their state. */
@@ -35,66 +35,66 @@ export class CallbackContext<V> implements TransactionContext<V> {
   readonly #run: CallbackRun<unknown>;
   readonly #editor: ValueEditor;
   /** The values that `get` has returned, by stored key as a Latin-1 string. */
-  readonly #received: Map<string, Received[]>;
+  readonly #returnedValues: Map<string, ReturnedValue[]>;
 
   /** `parent` is the context whose `in()` created this one. */
   constructor(kv: Transactor<V>, run: CallbackRun<unknown>, parent?: CallbackContext<unknown>) {
     this.#kv = kv;
     this.#run = run;
     this.#editor = parent ? parent.#editor : new ValueEditor(kv.parts.connection);
-    this.#received = parent ? parent.#received : new Map<string, Received[]>();
+    this.#returnedValues = parent ? parent.#returnedValues : new Map<string, ReturnedValue[]>();
   }
 
   in<T>(kv: KvOf<T>): TransactionContext<T> {
     // Reserves nothing, but throws if the callback has already ended.
     this.#run.reserve([]);
-    return new CallbackContext(this.#kv.of(kv), this.#run, this);
+    return new CallbackContext(this.#kv.forKv(kv), this.#run, this);
   }
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {
     reportExtra(this.#kv.parts.connection, 'tx.get', extra);
     const stored = this.#kv.storedKey(key);
-    this.#run.reserve([latin1Of(stored)]);
+    this.#run.reserve([toLatin1(stored)]);
     return this.#get(stored);
   }
 
   async getMany(keys: Iterable<Key>, extra?: unknown): Promise<(V | undefined)[]> {
     reportExtra(this.#kv.parts.connection, 'tx.getMany', extra);
-    const stored = Array.from(iterable('keys', keys), (key, at) =>
-      named(`keys[${at}]`, () => this.#kv.storedKey(key)),
+    const stored = Array.from(checkIterable('keys', keys), (key, index) =>
+      withErrorPath(`keys[${index}]`, () => this.#kv.storedKey(key)),
     );
-    this.#run.reserve(stored.map(latin1Of));
+    this.#run.reserve(stored.map(toLatin1));
     return Promise.all(stored.map((key) => this.#get(key)));
   }
 
   put(key: Key, value: V, options?: TransactionPutOptions): void {
     const { connection, codec } = this.#kv.parts;
-    checkOptions(connection, 'tx.put', KNOWN.transactionPut, options);
+    checkOptions(connection, 'tx.put', KNOWN_OPTIONS.transactionPut, options);
     const stored = this.#kv.storedKey(key);
-    const name = latin1Of(stored);
+    const name = toLatin1(stored);
     this.#run.reserve([name]);
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
-    const received = this.#findReceived(name, value);
+    const returned = this.#findReturned(name, value);
     const original =
-      (received?.original as Original<V>) ?? this.#editor.read(codec, stored, undefined);
-    const write = this.#editor.write(original, value, this.#lifetime(name, options ?? {}));
+      (returned?.original as OriginalValue<V>) ?? this.#editor.read(codec, stored, undefined);
+    const write = this.#editor.write(original, value, this.#resolveLifetime(name, options ?? {}));
     // No write is needed if the value is unchanged. Keep the write that it came from, if any.
-    this.#setWrite(name, write ?? received?.write);
+    this.#setWrite(name, write ?? returned?.write);
   }
 
   delete(key: Key, extra?: unknown): void {
     reportExtra(this.#kv.parts.connection, 'tx.delete', extra);
-    const name = latin1Of(this.#kv.storedKey(key));
+    const name = toLatin1(this.#kv.storedKey(key));
     const { reads } = this.#run;
     this.#run.reserve([name]);
-    this.#received.delete(name);
+    this.#returnedValues.delete(name);
     const isAbsent = reads.has(name) && reads.get(name) === undefined;
     this.#setWrite(name, isAbsent ? undefined : { kind: 'delete' });
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
-    const insert = insertInto(this.#kv, 'queue', queue, data, options);
+    const insert = createInsert(this.#kv, 'queue', queue, data, options);
     // A job with an id uses two keys.
     this.#run.reserve([], options.id === undefined ? 1 : 2);
     this.#run.inserts.push(insert);
@@ -105,7 +105,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
       const advice = 'For expected, use the conditional form, kv.transaction().append(...)';
       throw invalidArgument('options', `tx.append takes none. ${advice}`);
     }
-    const insert = insertInto(this.#kv, 'stream', stream, events, {});
+    const insert = createInsert(this.#kv, 'stream', stream, events, {});
     this.#run.reserve([], 1);
     this.#run.inserts.push(insert);
   }
@@ -117,13 +117,13 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   async #get(key: Uint8Array): Promise<V | undefined> {
-    const name = latin1Of(key);
+    const name = toLatin1(key);
     const write = this.#run.writes.get(name);
-    const held = write === undefined ? await this.#run.read(name) : asPut(write);
-    const original = this.#editor.read(this.#kv.parts.codec, key, held);
-    const received = { original: original as Original, write };
-    if (this.#received.get(name)?.push(received) === undefined)
-      this.#received.set(name, [received]);
+    const current = write === undefined ? await this.#run.read(name) : asPut(write);
+    const original = this.#editor.read(this.#kv.parts.codec, key, current);
+    const returned = { original: original as OriginalValue, write };
+    if (this.#returnedValues.get(name)?.push(returned) === undefined)
+      this.#returnedValues.set(name, [returned]);
     return original.value;
   }
 
@@ -132,17 +132,17 @@ export class CallbackContext<V> implements TransactionContext<V> {
    * otherwise the latest. Results from another codec do not count, so such a put replaces the
    * value.
    */
-  #findReceived(name: string, value: V): Received | undefined {
+  #findReturned(name: string, value: V): ReturnedValue | undefined {
     const { codec } = this.#kv.parts;
     const format = jsonFormatOf(codec) ?? codec;
-    const candidates = this.#received
+    const candidates = this.#returnedValues
       .get(name)
       ?.filter(({ original }) => (jsonFormatOf(original.codec) ?? original.codec) === format);
     return candidates?.findLast(({ original }) => original.value === value) ?? candidates?.at(-1);
   }
 
   /** Validates a put's expiry options, and resolves `keepTtl` to the key's current expiry. */
-  #lifetime(name: string, options: TransactionPutOptions): TransactionPutOptions {
+  #resolveLifetime(name: string, options: TransactionPutOptions): TransactionPutOptions {
     const { keepTtl = false } = options;
     const lifetime = this.#kv.checkLifetime(options);
     checkFlag('keepTtl', keepTtl);
@@ -150,13 +150,13 @@ export class CallbackContext<V> implements TransactionContext<V> {
     const { reads, writes } = this.#run;
     if (!reads.has(name) && !writes.has(name))
       throw invalidArgument('keepTtl', 'needs the current expiry. Read the key with tx.get first');
-    const held = writes.has(name) ? asPut(writes.get(name)) : reads.get(name);
-    if (!expires(held)) return lifetime;
+    const current = writes.has(name) ? asPut(writes.get(name)) : reads.get(name);
+    if (!isExpiring(current)) return lifetime;
     // After an earlier write, the expiry to keep is no longer that of the value that was read.
-    return { keepTtl: !writes.has(name), ttlMs: held?.ttlMs, expiresAtMs: held?.expiresAtMs };
+    return { keepTtl: !writes.has(name), ttlMs: current?.ttlMs, expiresAtMs: current?.expiresAtMs };
   }
 
-  #setWrite(name: string, write: PartWrite | undefined): void {
+  #setWrite(name: string, write: ItemWrite | undefined): void {
     if (write === undefined) this.#run.writes.delete(name);
     else this.#run.writes.set(name, write);
   }

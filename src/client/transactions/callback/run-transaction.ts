@@ -11,9 +11,9 @@ import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
 import { enqueue, isQueued } from '../../ordering/key-queues.js';
 import type { RetryContext } from '../../ordering/retry-context.js';
 import type { RequestOutcome } from '../../linearizable.js';
-import { checkOptions, KNOWN } from '../../requests/known-options.js';
-import { OutcomeQuestion, PromisedResult } from '../../requests/requests.js';
-import { throwIfFired } from '../../requests/signals.js';
+import { checkOptions, KNOWN_OPTIONS } from '../../requests/known-options.js';
+import { OutcomeQuery, PromisedResult } from '../../requests/requests.js';
+import { throwIfCancelled } from '../../requests/signals.js';
 import type { TransactionCallback, TransactionOptions } from '../transaction-types.js';
 import type { Transactor } from '../transactor.js';
 import { CallbackRun } from './callback-run.js';
@@ -30,7 +30,7 @@ export async function runTransaction<V, T>(
   callback: TransactionCallback<V, T>,
   options: TransactionOptions = {},
 ): Promise<T> {
-  checkOptions(kv.parts.connection, 'transaction', KNOWN.deadline, options);
+  checkOptions(kv.parts.connection, 'transaction', KNOWN_OPTIONS.deadline, options);
   return kv.call(options, async (retry) => {
     const startRun = (source: PendingCommit) =>
       new CallbackRun<T>(retry, source, (run) => callback(new CallbackContext(kv, run)));
@@ -40,14 +40,15 @@ export async function runTransaction<V, T>(
     if (run.failure) throw run.failure;
     if (!run.hasWrites) {
       const { reads } = run;
-      if (reads.size <= 1 || (await firstReads.isCurrent(retry, reads.keys()))) return run.result();
+      if (reads.size <= 1 || (await firstReads.validateReads(retry, reads.keys())))
+        return run.result();
       retry.conflicts++;
     }
     // The first run's reads can be reused, unless queued calls are about to change those keys.
-    const isFresh = run.hasWrites && !isQueued(retry.connection, [...run.reads.keys()]);
-    const transaction = { run, firstReads: isFresh ? firstReads : undefined, startRun };
+    const canReuseReads = run.hasWrites && !isQueued(retry.connection, [...run.reads.keys()]);
+    const transaction = { run, firstReads: canReuseReads ? firstReads : undefined, startRun };
     for (;;) {
-      const isDone = await takeTurn(retry, transaction);
+      const isDone = await tryCommit(retry, transaction);
       if (isDone) return transaction.run.result();
     }
   });
@@ -57,18 +58,18 @@ export async function runTransaction<V, T>(
  * Waits in the key queues, and tries to commit or validate the transaction's latest run. Returns
  * false if that had no effect and the transaction must try again.
  */
-async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
+async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
   const { reads, writes, inserts } = transaction.run;
   const names = [...reads.keys(), ...writes.keys()];
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
   // Every call needs a queue, so one without keys gets a private one.
   if (names.length === 0) names.push(retry.connection.randomId());
-  const cluster = retry.connection.map.identity;
+  const clusterIdentity = retry.connection.map.identity;
   try {
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
-    if (error.outcome === 'unknown') return resolveUnknown(retry, error, cluster);
+    if (error.outcome === 'unknown') return resolveUnknown(retry, error, clusterIdentity);
     if (error.code !== 'TIMED_OUT' || retry.conflicts === 0) throw error;
     throw new KvError(error.code, error.message, { advice: CONFLICT_ADVICE, cause: error });
   }
@@ -82,26 +83,26 @@ async function takeTurn(retry: RetryContext, transaction: QueuedTransaction): Pr
 async function resolveUnknown(
   retry: RetryContext,
   error: KvError,
-  cluster: string,
+  clusterIdentity: string,
 ): Promise<boolean> {
   if (error.code === 'WRONG_CLUSTER' || error.requestId === undefined) throw error;
-  const outcome = await askOutcome(retry, error.requestId).catch(() => undefined);
+  const outcome = await queryOutcome(retry, error.requestId).catch(() => undefined);
   // A replacement cluster never saw the commit, and would wrongly report that it had no effect.
-  const isReplaced = cluster !== '' && cluster !== retry.connection.map.identity;
+  const isReplaced = clusterIdentity !== '' && clusterIdentity !== retry.connection.map.identity;
   if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
   if (outcome.result === 'applied') return true;
   await retry.backOff();
-  if (!retry.isOver()) return false;
+  if (!retry.mustStop()) return false;
   throw new KvError(error.code, `${error.message} (nothing was written)`, { cause: error });
 }
 
-async function askOutcome(retry: RetryContext, requestId: string): Promise<RequestOutcome> {
-  const { connection, plan, leftMs } = retry;
+async function queryOutcome(retry: RetryContext, requestId: string): Promise<RequestOutcome> {
+  const { connection, plan, remainingMs } = retry;
   connection.checkOpen(true);
-  throwIfFired(plan.signal);
+  throwIfCancelled(plan.signal);
   // Most outcomes become unknown at the deadline, so the query is allowed to run past it.
-  const timeoutMs = Math.max(leftMs, Math.min(plan.timeoutMs, LONG_SILENCE_MS));
+  const timeoutMs = Math.max(remainingMs, Math.min(plan.timeoutMs, LONG_SILENCE_MS));
   const result = new PromisedResult<RequestOutcome>();
-  connection.start(new OutcomeQuestion(connection, requestId, { ...plan, timeoutMs }, result));
+  connection.start(new OutcomeQuery(connection, requestId, { ...plan, timeoutMs }, result));
   return result.promise;
 }

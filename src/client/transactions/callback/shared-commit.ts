@@ -2,11 +2,11 @@
 // waits in its connection's queue for each key that it used. The transactions at the front of those
 // queues are executed as a group, which shares one commit.
 
-import { latin1Of } from '../../../core/bytes.js';
+import { toLatin1 } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
-import type { BatchStrategy, Call, Group } from '../../ordering/group.js';
-import { FUNCTIONS_MS } from '../../tuning.js';
-import { Commit, type CommitOutcome } from '../commit.js';
+import type { BatchStrategy, QueuedCall, CallGroup } from '../../ordering/call-group.js';
+import { CALLBACK_SLICE_MS } from '../../tuning.js';
+import { ClientCommit, type CommitOutcome } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
 import { Contention } from './contention.js';
 import { PendingCommit } from './pending-commit.js';
@@ -25,17 +25,17 @@ export interface QueuedTransaction<T = unknown> {
  * `done` if the latest run was committed or validated. `requeue` if it has used other keys, whose
  * queues it must join first.
  */
-export type TurnResult = 'done' | 'requeue';
+export type SharedCommitResult = 'done' | 'requeue';
 
-type TransactionCall = Call<QueuedTransaction, TurnResult>;
-type TransactionGroup = Group<QueuedTransaction, TurnResult>;
+type TransactionCall = QueuedCall<QueuedTransaction, SharedCommitResult>;
+type TransactionGroup = CallGroup<QueuedTransaction, SharedCommitResult>;
 
 /**
  * Executes a group of transactions. Each one's reads are compared with the current values,
  * including the writes of those before it, and its callback runs again if they differ. Then all
  * share one commit, which checks the version of every key that they read.
  */
-export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, TurnResult> = {
+export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, SharedCommitResult> = {
   isCommit: true,
   startBatch(first) {
     const reads = new Set<string>();
@@ -45,7 +45,7 @@ export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, TurnResult> = {
       // Count a write-only key again for every call. It is often computed from a read, such as a
       // sequence number, and so will differ once the callbacks run again.
       for (const name of run.writes.keys()) if (!run.reads.has(name)) otherKeys++;
-      otherKeys += run.insertKeys;
+      otherKeys += run.insertKeyCount;
       return reads.size + otherKeys <= MAX_TRANSACTION_KEYS;
     };
     fits(first);
@@ -56,8 +56,8 @@ export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, TurnResult> = {
     const calls = await addCalls(group, pending);
     if (calls.length === 0) return;
     if (pending.hasWrites) return commit(group, pending, calls);
-    if (await pending.isCurrent(group.retry)) for (const call of calls) call.done('done');
-    else group.lost();
+    if (await pending.validateReads(group.retry)) for (const call of calls) call.done('done');
+    else group.recordConflict();
   },
 };
 
@@ -86,7 +86,7 @@ async function addCalls(
 ): Promise<TransactionCall[]> {
   const { connection } = group.retry;
   const added: TransactionCall[] = [];
-  const untilMs = connection.nowMs() + Math.min(FUNCTIONS_MS, group.first.functionsMs);
+  const untilMs = connection.nowMs() + Math.min(CALLBACK_SLICE_MS, group.first.maxCallbackMs);
   // Only the first call is awaited without a limit, so that a slow callback cannot delay the commit
   // of those before it.
   const waitFor = ({ ended }: CallbackRun<unknown>): Promise<void> =>
@@ -101,15 +101,15 @@ async function addCalls(
         });
   for (const call of group.calls) {
     const { task } = call;
-    if (call.isOver) continue;
+    if (call.hasEnded) continue;
     if (!task.run.hasEnded) await waitFor(task.run);
-    if (task.run.hasEnded && !task.run.failure && !pending.agreesWith(task.run)) {
+    if (task.run.hasEnded && !task.run.failure && !pending.matchesReads(task.run)) {
       task.run = call.scope.runInAsyncScope(() => task.startRun(pending));
       await waitFor(task.run);
     }
     const { run } = task;
     if (run.failure) call.fail(run.failure);
-    else if (!run.hasEnded || !pending.hasRoomFor(run)) break;
+    else if (!run.hasEnded || !pending.canFit(run)) break;
     else if (!run.hasWrites && pending.isFromSnapshot(run)) call.done('done');
     else {
       pending.add(run);
@@ -127,31 +127,31 @@ async function commit(
   calls: readonly TransactionCall[],
 ): Promise<void> {
   const { retry } = group;
-  const parts = pending.parts();
+  const items = pending.buildItems();
   for (const insert of pending.inserts) {
-    const { timeoutMs, signal } = retry.next();
-    parts.push(...(await insert.parts(parts, { timeoutMs, signal })));
+    const { timeoutMs, signal } = retry.nextPlan();
+    items.push(...(await insert.items(items, { timeoutMs, signal })));
   }
   const { connection } = retry;
   const sentMs = connection.nowMs();
   const outcome = await group.write<CommitOutcome>(
     calls.filter(({ task }) => task.run.hasWrites),
-    (plan, outlet) => new Commit(retry, parts, plan, outlet),
+    (plan, sink) => new ClientCommit(retry, items, plan, sink),
   );
   if (outcome === undefined) return;
-  const contention = Contention.of(connection);
+  const contention = Contention.forConnection(connection);
   const names = [...new Set(calls.flatMap((call) => call.names))];
   if (outcome.kind === 'committed') {
     for (const call of calls) call.done('done');
     const pauseMs = contention.pauseAfterCommit(names, connection.nowMs() - sentMs);
     return pauseMs > 0 ? group.pause(pauseMs) : undefined;
   }
-  group.lost();
+  group.recordConflict();
   await group.pause(contention.pauseAfterConflict(names, group.first.retry.conflicts));
 
   // A rerun may have read a key whose queue the call is not in. Other calls of this connection
   // could then change that key before every commit, so the call must queue again with its new keys.
-  const failed = outcome.kind === 'check-failed' && outcome.part && latin1Of(outcome.part.key);
-  if (!failed || names.includes(failed)) return;
-  for (const call of calls) if (call.task.run.reads.has(failed)) call.done('requeue');
+  const failedKey = outcome.kind === 'check-failed' && outcome.item && toLatin1(outcome.item.key);
+  if (!failedKey || names.includes(failedKey)) return;
+  for (const call of calls) if (call.task.run.reads.has(failedKey)) call.done('requeue');
 }

@@ -6,7 +6,7 @@ import { ACCESS_KEY } from '../../../../src/core/access/access-record.js';
 import { connect } from '../../../../src/index.js';
 import { openUnaryClient } from '../../../../src/wire/client/unary-client.js';
 import { IdentitySource } from '../../../../src/wire/tls/identity-source.js';
-import { forEachAtOnce } from '../../../../src/maintenance/loop.js';
+import { forEachConcurrently } from '../../../../src/maintenance/loop.js';
 import { eventually } from '../../../support/eventually.js';
 import { TestCa } from '../../../support/identities.js';
 import { freePorts } from '../../../support/ports.js';
@@ -72,7 +72,7 @@ const openAll = async (pem: string) => {
   const clients = times(2_048, () => openUnaryClient(node.endpoint, options));
   onTestFinished(() => clients.forEach((client) => client.close()));
   // Unary clients do not retry, so they stay below the limit of handshakes from one address.
-  await forEachAtOnce(clients, 32, async (client) => void (await client.describe()));
+  await forEachConcurrently(clients, 32, async (client) => void (await client.describe()));
   return clients;
 };
 
@@ -85,7 +85,7 @@ test('a node serves 4,096 connections, 2,048 for one name, and refuses the next 
   expect(await describeAs(nodeIdentity)).toMatchObject({ nodeId: 'n1' });
 
   // One process plays all clients, and must keep answering the node's keepalive pings.
-  await forEachAtOnce([...clients.entries()], 256, async ([n, client]) => {
+  await forEachConcurrently([...clients.entries()], 256, async ([n, client]) => {
     await client.put(Buffer.from(`key/${n}`), Buffer.from('v'));
   });
   await expectRefusal(() => describeAs(late), 4_096, 'OVERLOADED');

@@ -1,0 +1,145 @@
+// The client side of a membership change, used by `kvctl cluster add`, `remove` and related
+// commands. It asks a member to begin the change and follows the progress. The cluster itself
+// carries out the change.
+
+import { setTimeout as sleep } from 'node:timers/promises';
+import { KvError } from '../../src/core/errors.js';
+import { includesChange, type MemberChange } from '../../src/core/members/member-change.js';
+import { createInitialList, MEMBER_LIST_FEATURE } from '../../src/core/members/member-list.js';
+import type { MemberChangeStarted, ChangeProgress } from '../../src/io/messages/member-rpcs.js';
+import type { UnaryClient } from '../../src/wire/client/unary-client.js';
+import { withNode } from './node-reports.js';
+import type { Settings } from '../options/settings.js';
+
+const RETRY_DELAY_MS = 100;
+/** Nodes may restart during a change. If none responds for this long, the command gives up. */
+const GIVE_UP_MS = 30_000;
+/**
+ * The minimum call timeout, because a node waits for unresponsive members and new nodes before it
+ * responds.
+ */
+const MIN_TIMEOUT_MS = 10_000;
+
+type ConnectionSettings = Pick<Settings, 'endpoints' | 'timeoutMs' | 'identity'>;
+
+export interface ChangeWatcher {
+  /** Awaited before each request to begin the change. */
+  beforeBegin?(): Promise<unknown>;
+  onBegun?(begun: MemberChangeStarted): void;
+  onProgress?(progress: ChangeProgress): void;
+}
+
+/**
+ * Sends membership calls to whichever member responds, and learns new addresses as members join.
+ */
+export class ChangeClient {
+  readonly #endpoints: Set<string>;
+
+  constructor(private readonly settings: ConnectionSettings) {
+    this.#endpoints = new Set(settings.endpoints);
+  }
+
+  /** Asks the cluster to begin the change, or with `dryRun` only to validate it. */
+  begin(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
+    return this.#callAnyMember((node) => node.changeMembers(change, dryRun));
+  }
+
+  /**
+   * Begins the change, and resolves when it is complete. Rejects with a KvError if it fails or is
+   * aborted.
+   */
+  async execute(change: MemberChange, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
+    for (;;) {
+      await watcher.beforeBegin?.();
+      const begun = await this.begin(change);
+      watcher.onBegun?.(begun);
+      const end = await this.waitUntilComplete(begun.listVersion, watcher);
+      // `again` means that the call only declared a node dead for an earlier change, so the
+      // requested change has yet to begin.
+      if (begun.again) continue;
+      if (includesChange(createInitialList(end), change)) return end;
+      throw new KvError('REFUSED', 'the change was aborted, or undone by a later one', {
+        advice: 'See `kvctl cluster members`.',
+      });
+    }
+  }
+
+  /**
+   * With `once`, returns a member's current progress report. Otherwise streams reports to
+   * `watcher`, and returns the last.
+   */
+  async fetchProgress(once: boolean, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
+    let last: ChangeProgress | undefined;
+    await this.#callAnyMember((node) =>
+      node.followChange((fetchProgress) => {
+        last = fetchProgress;
+        for (const { address } of fetchProgress.members) this.#endpoints.add(address);
+        watcher.onProgress?.(fetchProgress);
+      }, once),
+    );
+    return last as ChangeProgress;
+  }
+
+  /** Waits until the member list has at least this version, and no change is in progress. */
+  async waitUntilComplete(
+    listVersion: number,
+    watcher: ChangeWatcher = {},
+  ): Promise<ChangeProgress> {
+    let lastResponseMs = performance.now();
+    const onProgress = (fetchProgress: ChangeProgress): void => {
+      lastResponseMs = performance.now();
+      watcher.onProgress?.(fetchProgress);
+    };
+    for (;;) {
+      try {
+        const last = await this.fetchProgress(false, { onProgress });
+        if (last.listVersion >= listVersion && last.step === 'none') return last;
+      } catch (error) {
+        if (!(error instanceof KvError)) throw error;
+        if (!error.retryable || performance.now() - lastResponseMs > GIVE_UP_MS) {
+          throw new KvError(error.code, error.message, {
+            outcome: 'unknown',
+            advice: 'The change continues without this command. See `kvctl cluster changes`.',
+          });
+        }
+      }
+      await sleep(RETRY_DELAY_MS);
+    }
+  }
+
+  /**
+   * Tries `use` on each known endpoint in turn, until it succeeds or fails with a non-retryable
+   * error.
+   */
+  async #callAnyMember<T>(use: (node: UnaryClient) => Promise<T>): Promise<T> {
+    const longTimeoutSettings = {
+      ...this.settings,
+      timeoutMs: Math.max(this.settings.timeoutMs, MIN_TIMEOUT_MS),
+    };
+    let failure: KvError | undefined;
+    for (const endpoint of this.#endpoints) {
+      try {
+        await withNode(endpoint, this.settings, async (node) => {
+          const { members, knows = [], nodeId } = await node.describe();
+          for (const { address } of members) this.#endpoints.add(address);
+          if (knows.includes(MEMBER_LIST_FEATURE)) return;
+          throw new KvError(
+            'NOT_SUPPORTED',
+            `the release on ${nodeId} cannot follow a member change`,
+            { advice: `Nothing was changed. Upgrade ${nodeId} first.` },
+          );
+        });
+        return await withNode(endpoint, longTimeoutSettings, use);
+      } catch (error) {
+        if (!(error instanceof KvError) || !error.retryable) throw error;
+        if (failure === undefined || rankFailure(error) > rankFailure(failure)) failure = error;
+      }
+    }
+    throw failure as KvError;
+  }
+}
+
+/** Ranks failures for the report: an unknown outcome first, then no quorum, then all others. */
+function rankFailure({ outcome, code }: KvError): number {
+  return outcome === 'unknown' ? 2 : Number(code === 'NO_QUORUM');
+}

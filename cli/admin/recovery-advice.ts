@@ -1,0 +1,90 @@
+// Recovery advice that `cluster status` and `doctor` share, so that they never recommend different
+// steps. It covers a lost majority and stale copies. A stale copy is a process that runs under a
+// member's id on an old data folder, and that the members therefore refuse.
+
+import { NO_ADDRESS } from '../../src/core/members/addresses.js';
+import { idsOf } from '../../src/core/members/member-list.js';
+import { majority } from '../../src/core/quorums/consistency.js';
+import { REPLACED_NODE_ADVICE } from '../../src/io/observations.js';
+import { formatNames } from '../output/format.js';
+import {
+  stripForwardTarget,
+  listReplicaIdSets,
+  listResponding,
+  type ClusterStatus,
+  type ObservedMember,
+} from './cluster-status.js';
+import { listNodesInContactWith, type Finding } from './verdict.js';
+
+/**
+ * Splits the reason for a node's state into what happened (the first sentence) and what to do (the
+ * rest, if any).
+ */
+export function splitReason(reason: string): { what: string; step: string | undefined } {
+  const end = reason.indexOf('. ');
+  return end < 0
+    ? { what: reason, step: undefined }
+    : { what: reason.slice(0, end), step: `${reason.slice(end + 2)}.` };
+}
+
+/**
+ * Returns `advice`. If the cluster or a partition has lost its majority, adds a pointer to `cluster
+ * rescue`, the forced removal of lost members.
+ */
+export function appendRescueAdvice(advice: string, status: ClusterStatus): string {
+  const unresponsive = idsOf(
+    status.nodes.filter(
+      ({ id, report }) => !report && listNodesInContactWith(status, id).length === 0,
+    ),
+  );
+  const lacksMajority = (ids: readonly string[]): boolean =>
+    ids.filter((id) => !unresponsive.includes(id)).length < majority(ids.length);
+  // If a node's reason already tells the operator what to do, that step takes precedence.
+  const hasOtherStep = listResponding(status).some(({ report }) => splitReason(report.reason).step);
+  if (hasOtherStep || ![idsOf(status.nodes), ...listReplicaIdSets(status)].some(lacksMajority))
+    return advice;
+  const are = unresponsive.length === 1 ? 'is' : 'are';
+  return `${advice} If ${formatNames(unresponsive)} ${are} gone for good, \`kvctl cluster rescue --lost ${unresponsive.join(',')}\` shows what a rescue would lose.`;
+}
+
+/** Whether a stale copy has responded in place of the member. */
+export function isStaleCopy({ report }: ObservedMember): boolean {
+  return report?.reason.endsWith(REPLACED_NODE_ADVICE) === true;
+}
+
+/**
+ * Returns the address of the process that sent the report. For a stale copy, that may not be the
+ * member's address.
+ */
+export function reporterAddressOf(node: ObservedMember): string {
+  // No member forwards to a copy that it refuses, so the endpoint is the copy's own.
+  return isStaleCopy(node) ? stripForwardTarget(node.endpoint) : node.address;
+}
+
+/**
+ * Returns a finding for each stale copy, whether members reported it or it responded to kvctl
+ * itself.
+ */
+export function checkStaleCopies(status: ClusterStatus): Finding[] {
+  const refused = listResponding(status)
+    .flatMap(({ report }) => report.conditions?.refusedCopies ?? [])
+    .map(({ nodeId, address }) => buildStaleCopyFinding(nodeId, address));
+  const responding = status.nodes.filter(isStaleCopy).map((node) => {
+    const { id, address } = node;
+    const finding = buildStaleCopyFinding(id, reporterAddressOf(node));
+    const next = [NO_ADDRESS, reporterAddressOf(node)].includes(address)
+      ? 'For a staging cluster, give every copy --members with the new addresses.'
+      : `Then start ${id} at ${address} with the folder that it has there, unless it runs.`;
+    return { ...finding, fails: true, advice: `${finding.advice} ${next}` };
+  });
+  return [...new Map([...refused, ...responding].map((each) => [each.sentence, each])).values()];
+}
+
+function buildStaleCopyFinding(node: string, address: string): Finding {
+  return {
+    trouble: 'old-copy',
+    node,
+    sentence: `The process at ${address} runs on an old data folder of ${node}, and is refused.`,
+    advice: 'Stop it: it is a copy, or a machine that has been replaced.',
+  };
+}

@@ -1,0 +1,79 @@
+// Splits the input of commands such as `kvctl import` into lines, for the CSV and JSON Lines
+// parsers.
+
+import { BoundedText, MAX_RECORD_BYTES, type CollectedText } from './bounded-text.js';
+
+export interface TextLine extends CollectedText {
+  /** Line number, from 1. */
+  readonly number: number;
+  /** Offset of the next line in the input, in bytes. */
+  readonly endByte: number;
+  /** The line's terminator: LF, CR or CRLF. It is empty if the input ends without one. */
+  readonly lineBreak: string;
+}
+
+const LF = 0x0a;
+const CR = 0x0d;
+
+/** Splits a stream of bytes into lines, which may span chunks. It buffers at most one line. */
+export class LineSplitter {
+  readonly #line: BoundedText;
+  #lineNumber = 1;
+  /** The offset of the current chunk in the input, in bytes. */
+  #chunkOffset = 0;
+  /** The last chunk ended with CR. An LF at the start of the next chunk belongs to it. */
+  #endsInCr = false;
+
+  constructor(maxBytes = MAX_RECORD_BYTES) {
+    this.#line = new BoundedText(maxBytes);
+  }
+
+  /** Consumes the next chunk of the input, and returns the lines that end in it. */
+  push(chunk: Uint8Array): TextLine[] {
+    const lines: TextLine[] = [];
+    if (chunk.length === 0) return lines;
+    let from = 0;
+    if (this.#endsInCr) {
+      from = chunk[0] === LF ? 1 : 0;
+      lines.push(this.#finishLine(this.#chunkOffset + from, from === 1 ? '\r\n' : '\r'));
+      this.#endsInCr = false;
+    }
+    // The positions of the next LF and CR are cached, and each is searched for again only after it
+    // has been passed. A chunk without any CR is thus scanned for it once, not once per line.
+    let lf = chunk.indexOf(LF, from);
+    let cr = chunk.indexOf(CR, from);
+    while (lf !== -1 || cr !== -1) {
+      const isCr = cr !== -1 && (lf === -1 || cr < lf);
+      const breakIndex = isCr ? cr : lf;
+      this.#line.add(chunk, from, breakIndex);
+      if (isCr && breakIndex === chunk.length - 1) {
+        this.#endsInCr = true;
+        from = chunk.length;
+        break;
+      }
+      const isCrLf = isCr && lf === breakIndex + 1;
+      from = breakIndex + (isCrLf ? 2 : 1);
+      lines.push(this.#finishLine(this.#chunkOffset + from, isCrLf ? '\r\n' : isCr ? '\r' : '\n'));
+      if (lf !== -1 && lf < from) lf = chunk.indexOf(LF, from);
+      if (isCr) cr = chunk.indexOf(CR, from);
+    }
+    this.#line.add(chunk, from, chunk.length);
+    this.#chunkOffset += chunk.length;
+    return lines;
+  }
+
+  /** Call this at the end of the input. Returns the last line, if it is still buffered. */
+  end(): TextLine[] {
+    if (this.#endsInCr) return [this.#finishLine(this.#chunkOffset, '\r')];
+    return this.#line.isEmpty ? [] : [this.#finishLine(this.#chunkOffset, '')];
+  }
+
+  #finishLine(endByte: number, lineBreak: string): TextLine {
+    const number = this.#lineNumber++;
+    const { text, problem } = this.#line.take();
+    const hasByteOrderMark = number === 1 && text.charCodeAt(0) === BYTE_ORDER_MARK;
+    return { number, endByte, text: hasByteOrderMark ? text.slice(1) : text, lineBreak, problem };
+  }
+}
+
+const BYTE_ORDER_MARK = 0xfeff;

@@ -1,0 +1,196 @@
+import { setTimeout as sleep } from 'node:timers/promises';
+import { KvError } from '../../src/core/errors.js';
+import type { Welcome } from '../../src/io/messages/link.js';
+import { usageError } from '../output/failure.js';
+import {
+  listResponding,
+  preferServing,
+  type ClusterStatus,
+  type ObservedMember,
+} from '../admin/cluster-status.js';
+import { MemberSearch, toFailedResponse, type StatusResponse } from '../admin/member-search.js';
+import { describeCluster, withNode } from '../admin/node-reports.js';
+import type { Settings } from '../options/settings.js';
+import { POLL_INTERVAL_MS, type Partition, type Sample } from './api.js';
+import { computeSample } from './cluster-overview.js';
+import { comparePartitions } from './partition-map.js';
+import { listReachablePeers } from '../admin/peers.js';
+
+/** If a node takes longer to respond, its previous status is used, so it delays no others. */
+const SLOW_NODE_WAIT_MS = 200;
+/** How often to fetch what rarely changes: a node's member list, limits and hot keys. */
+const DESCRIBE_INTERVAL_MS = 10_000;
+const HISTORY_MS = 180_000;
+
+/** The result of one poll, plus what is derived from earlier polls. */
+interface PollResult extends ClusterStatus {
+  /** When the poll started, on the monotonic clock. */
+  readonly atMs: number;
+  readonly partitions: readonly Partition[];
+  readonly history: readonly Sample[];
+}
+
+/**
+ * A node's latest status, plus its cluster description (`welcome`) and its slow requests and hot
+ * keys (`slow`). Those two were fetched at `describedAtMs`.
+ */
+type NodeResponse = StatusResponse &
+  Pick<ObservedMember, 'welcome' | 'slow'> & { readonly describedAtMs?: number };
+
+/**
+ * Polls the status of all members for the web console's server. It has no timer: it polls only when
+ * a page requests data, and all open pages share the results.
+ */
+export class ClusterPoller {
+  #last: PollResult | undefined;
+  #pollInFlight: Promise<PollResult> | undefined;
+  #isInvalidated = false;
+  /** The latest response from each node, by endpoint. */
+  readonly #lastResponses = new Map<string, NodeResponse>();
+  /** The status calls in flight, by endpoint. */
+  readonly #callsInFlight = new Map<string, Promise<NodeResponse>>();
+
+  constructor(readonly settings: Settings) {}
+
+  /** The latest result, or undefined if no page has polled recently. */
+  get current(): PollResult | undefined {
+    const last = this.#last;
+    return last && performance.now() - last.atMs < 5 * POLL_INTERVAL_MS ? last : undefined;
+  }
+
+  /** Returns a status that is recent enough for choosing nodes, and polls only if there is none. */
+  async recentStatus(): Promise<PollResult> {
+    return this.current ?? this.poll();
+  }
+
+  /**
+   * Polls all members, unless that was just done. Rejects if no node has ever responded, or if all
+   * reject the console's identity.
+   */
+  async poll(): Promise<PollResult> {
+    const last = this.#last;
+    if (last && !this.#isInvalidated && performance.now() - last.atMs < 0.8 * POLL_INTERVAL_MS)
+      return last;
+    return (this.#pollInFlight ??= this.#pollMembers().finally(
+      () => (this.#pollInFlight = undefined),
+    ));
+  }
+
+  /** Makes the next `poll` query the nodes again. Called after the user has changed something. */
+  invalidate(): void {
+    this.#isInvalidated = true;
+  }
+
+  async #pollMembers(): Promise<PollResult> {
+    this.#isInvalidated = false;
+    const atMs = performance.now();
+    const previous = this.current;
+    if (previous === undefined) this.#lastResponses.clear();
+    const known = this.#newestMemberList() ?? (await describeCluster(this.settings));
+    const queried = new Map<string, Promise<NodeResponse>>();
+    const find = (cluster: Welcome) => {
+      const search = new MemberSearch(cluster, this.settings, (endpoint) => {
+        const response = queried.get(endpoint) ?? this.#queryNode(endpoint);
+        queried.set(endpoint, response);
+        return response;
+      });
+      return Promise.all(cluster.members.map((member) => search.find(member)));
+    };
+    const found = await find(known);
+    // The responses may contain a newer member list.
+    const newest = this.#newestMemberList() ?? known;
+    const nodes = newest === known ? found : await find(newest);
+    for (const endpoint of this.#lastResponses.keys())
+      if (!queried.has(endpoint)) this.#lastResponses.delete(endpoint);
+    const status = { cluster: { ...newest, wallMs: Date.now() }, nodes };
+    if (listResponding(status).length === 0) {
+      const refused = status.nodes.find(
+        ({ failure }) => failure instanceof KvError && !failure.retryable,
+      );
+      if (refused) throw refused.failure;
+    }
+    const partitions = comparePartitions(status, previous);
+    const sample = computeSample(status, partitions);
+    const history = this.#last?.history.filter((old) => old.atMs > sample.atMs - HISTORY_MS) ?? [];
+    return (this.#last = { ...status, atMs, partitions, history: [...history, sample] });
+  }
+
+  /**
+   * Returns the newest member list. A node of another cluster counts only if no node of this one
+   * responds.
+   */
+  #newestMemberList(): Welcome | undefined {
+    const last = this.#last?.cluster;
+    const lists = [...this.#lastResponses.values()].flatMap(({ welcome }) => welcome ?? []);
+    const own = lists.filter(({ clusterId }) => clusterId === last?.clusterId);
+    const newestFirst = (own.length > 0 ? own : last ? lists : []).sort(
+      (a, b) => b.placementVersion - a.placementVersion,
+    );
+    return newestFirst[0] ?? last;
+  }
+
+  /** Queries a node, or joins the call in flight. Falls back to its last response if it is slow. */
+  #queryNode(endpoint: string): Promise<NodeResponse> {
+    const call =
+      this.#callsInFlight.get(endpoint) ??
+      this.#fetchStatus(endpoint)
+        .then((response) => {
+          this.#lastResponses.set(endpoint, response);
+          return response;
+        })
+        .finally(() => this.#callsInFlight.delete(endpoint));
+    this.#callsInFlight.set(endpoint, call);
+    const old = this.#lastResponses.get(endpoint);
+    return old ? Promise.race([call, sleep(SLOW_NODE_WAIT_MS, old)]) : call;
+  }
+
+  async #fetchStatus(endpoint: string): Promise<NodeResponse> {
+    const old = this.#lastResponses.get(endpoint);
+    const nowMs = performance.now();
+    try {
+      return await withNode(endpoint, this.settings, async (node) => {
+        const report = await node.status({ partitionDigests: true, brief: true });
+        // The writer id changes when a node restarts, which makes its previous report obsolete.
+        const before = old?.report?.writer === report.writer ? old.report : undefined;
+        const response = {
+          ...(before && old),
+          endpoint,
+          report,
+          before,
+          roundTripMs: performance.now() - nowMs,
+        };
+        const isSameMemberList =
+          before?.clusterIdentity === report.clusterIdentity &&
+          before.memberChange?.listVersion === report.memberChange?.listVersion;
+        if (isSameMemberList && nowMs - (old?.describedAtMs ?? 0) < DESCRIBE_INTERVAL_MS)
+          return response;
+        // Only an admin may read hot keys. The findings can be computed without them.
+        const [welcome, slow] = await Promise.all([
+          node.describe(),
+          old?.report?.load && node.slow().catch(() => undefined),
+        ]);
+        return { ...response, welcome, slow, describedAtMs: nowMs };
+      });
+    } catch (error) {
+      return toFailedResponse(endpoint, error);
+    }
+  }
+}
+
+/**
+ * Returns the member with the given id. If `id` is empty, returns the serving candidate that is
+ * connected to the most other nodes. The page names nodes only by id, so it cannot make the console
+ * connect anywhere else.
+ */
+export function chooseNode(
+  { nodes }: ClusterStatus,
+  id: string,
+  candidates = nodes,
+): ObservedMember {
+  const matching = id === '' ? preferServing(candidates) : nodes.filter((each) => each.id === id);
+  const [node] = matching.toSorted(
+    (a, b) => listReachablePeers(b).size - listReachablePeers(a).size,
+  );
+  if (node === undefined) throw usageError(`there is no node "${id}"`, 'Choose another one.');
+  return node;
+}

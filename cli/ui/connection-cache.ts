@@ -1,0 +1,37 @@
+import { openUnaryClient, type UnaryClient } from '../../src/wire/client/unary-client.js';
+import type { Settings } from '../options/settings.js';
+
+const IDLE_TIMEOUT_MS = 5_000;
+
+/**
+ * Caches the web console's connections to the nodes, because a handshake costs a node more than a
+ * status call. An open connection is pinged, so idle ones are closed.
+ */
+export class ConnectionCache {
+  readonly #open = new Map<string, { client: UnaryClient; idleTimer: NodeJS.Timeout }>();
+
+  constructor(private readonly identity: Settings['identity']) {}
+
+  /** Returns a connection to use immediately. Do not store it, because it is closed when idle. */
+  readonly get = (endpoint: string, timeoutMs: number): UnaryClient => {
+    const name = `${endpoint} ${timeoutMs}`;
+    const cached = this.#open.get(name) ?? {
+      client: openUnaryClient(endpoint, { timeoutMs, identity: this.identity }),
+      idleTimer: setTimeout(() => this.#close(name), timeoutMs + IDLE_TIMEOUT_MS).unref(),
+    };
+    this.#open.set(name, cached);
+    cached.idleTimer.refresh();
+    return cached.client;
+  };
+
+  close(): void {
+    for (const name of this.#open.keys()) this.#close(name);
+  }
+
+  #close(name: string): void {
+    const cached = this.#open.get(name);
+    clearTimeout(cached?.idleTimer);
+    cached?.client.close();
+    this.#open.delete(name);
+  }
+}

@@ -1,0 +1,79 @@
+// The web console's `requests`, `log` and `trace` calls. They return the same data as `kvctl slow`,
+// `events` and `trace show`, as table rows.
+
+import { readEvents, type EventCache } from '../admin/node-events.js';
+import type { ClusterStatus } from '../admin/cluster-status.js';
+import { formatSlowRequestDetails, fetchSlowRequests } from '../admin/slow-requests.js';
+import { formatSpanLabel, placeSpans } from '../admin/trace-view.js';
+import { readSpans } from '../admin/trace-spans.js';
+import { printable } from '../output/byte-text.js';
+import { formatNames } from '../output/format.js';
+import type { Settings } from '../options/settings.js';
+import type { CallInput } from './api.js';
+import type { ClusterPoller } from './cluster-poller.js';
+import { encodeKeyText } from './key-text.js';
+
+const MAX_REQUESTS = 50;
+const MAX_LINES = 200;
+const MAX_SPANS = 500;
+
+export function fetchRequestRows(poller: ClusterPoller, { failed }: CallInput<'requests'>) {
+  return collectWithWarnings(poller, async (settings, status) => {
+    const options = { limit: MAX_REQUESTS, withoutLog: true, ...(failed && { failed }) } as const;
+    const { rows, notes } = await fetchSlowRequests(settings, status, options);
+    const shown = rows.map((row) => ({
+      ...row,
+      key: encodeKeyText(row.key),
+      details: formatSlowRequestDetails({ ...row, traceId: '' }),
+    }));
+    return { rows: shown, warnings: notes };
+  });
+}
+
+/** Returns the matching log lines, newest first. `cache` holds the lines fetched earlier. */
+export function fetchLogRows(poller: ClusterPoller, filter: CallInput<'log'>, cache: EventCache) {
+  return collectWithWarnings(poller, async (settings, status) => {
+    const text = filter.text.toLowerCase();
+    const rows = (await readEvents(settings, status, cache))
+      .filter(({ node }) => filter.node === '' || node === filter.node)
+      .filter(({ level }) => !filter.warningsOnly || level !== 'info')
+      .filter(({ event, message }) => `${event} ${message}`.toLowerCase().includes(text))
+      .slice(-MAX_LINES)
+      .reverse()
+      .map((line) => ({ ...line, message: printable(line.message) }));
+    return { rows };
+  });
+}
+
+export function fetchTraceRows(poller: ClusterPoller, { id }: CallInput<'trace'>) {
+  return collectWithWarnings(poller, async (settings, status) => {
+    const { rows, wholeMs } = placeSpans(await readSpans(settings, status, id.toLowerCase()));
+    const shown = rows.slice(0, MAX_SPANS).map(({ span, ...place }) => {
+      const { node, tookMs, error, kind } = span;
+      return {
+        ...place,
+        label: formatSpanLabel(span),
+        node,
+        tookMs,
+        error,
+        isCall: kind === 'CLIENT',
+      };
+    });
+    return { rows: shown, wholeMs };
+  });
+}
+
+/** Runs `read`, and adds a warning that names the nodes whose data is missing from the result. */
+async function collectWithWarnings<T extends { rows: unknown; warnings?: string[] }>(
+  poller: ClusterPoller,
+  read: (settings: Settings, status: ClusterStatus) => Promise<T>,
+): Promise<T & { warnings: string[] }> {
+  const skippedNodes = new Map<string, string>();
+  const onMemberOmitted = (id: string, reason: string) => void skippedNodes.set(id, reason);
+  const found = await read({ ...poller.settings, onMemberOmitted }, await poller.recentStatus());
+  const [reason] = skippedNodes.values();
+  const skippedWarning = reason
+    ? [`Left out: ${formatNames([...skippedNodes.keys()])} (${reason}).`]
+    : [];
+  return { ...found, warnings: [...skippedWarning, ...(found.warnings ?? [])] };
+}

@@ -1,0 +1,252 @@
+// The UI components that all views of the web console share.
+
+import type { ComponentChildren, InputHTMLAttributes } from 'preact';
+import { useState } from 'preact/hooks';
+import type { Failure, CollectedRows, KeyText, CallName, CallOutput } from '../api.js';
+import { fromDisplayKey, toDisplayKey } from '../key-text.js';
+import type { LiveQuery } from './calls.js';
+import { toSentence } from './format.js';
+
+/** The severity of a status, which determines its color and icon. */
+export type Tone = 'good' | 'warn' | 'bad' | 'idle';
+
+type Children = { children?: ComponentChildren };
+
+/** Each tone has its own SVG shape, so that color is never the only signal. */
+const SHAPES: Record<Tone, string> = {
+  good: 'M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13M5.2 8.2l2 2 3.6-4',
+  warn: 'M8 2l6.5 11.5h-13zM8 6.5v3M8 11.4v.1',
+  bad: 'M5.3 1.5h5.4l3.8 3.8v5.4l-3.8 3.8H5.3l-3.8-3.8V5.3zM5.8 5.8l4.4 4.4M10.2 5.8l-4.4 4.4',
+  idle: 'M8 1.5a6.5 6.5 0 1 0 0 13a6.5 6.5 0 0 0 0-13M5.5 8h5',
+};
+
+export function StatusIcon({ tone }: { tone: Tone }) {
+  return (
+    <svg class={`mark ${tone}`} viewBox="0 0 16 16" aria-hidden="true">
+      <path d={SHAPES[tone]} />
+    </svg>
+  );
+}
+
+export function StatusBadge({ tone, children }: { tone: Tone } & Children) {
+  return (
+    <span class={`status ${tone}`}>
+      <StatusIcon tone={tone} />
+      {children}
+    </span>
+  );
+}
+
+interface CardProps extends Children {
+  readonly title: string;
+  /** The name of the card for screen readers, if the title is long. */
+  readonly label?: string;
+  readonly note?: string | undefined;
+  /** Controls to show in the header, after the title. */
+  readonly actions?: ComponentChildren;
+  readonly class?: string;
+}
+
+export function Card(props: CardProps) {
+  return (
+    <section class={`card ${props.class ?? ''}`} aria-label={props.label ?? props.title}>
+      <header>
+        <h2>{props.title}</h2>
+        {props.note && <span class="muted clipped">{props.note}</span>}
+        {props.actions}
+      </header>
+      {props.children}
+    </section>
+  );
+}
+
+export function Notice({ tone, children }: { tone: Tone } & Children) {
+  return (
+    <div class={`notice ${tone}`} role={tone === 'bad' ? 'alert' : 'status'}>
+      <StatusIcon tone={tone} />
+      <div>{children}</div>
+    </div>
+  );
+}
+
+export function FailureNotice({ failure, children }: { failure: Failure | undefined } & Children) {
+  if (failure === undefined) return null;
+  return (
+    <Notice tone="bad">
+      <strong>{toSentence(failure.message)}</strong> {failure.advice} {children}
+    </Notice>
+  );
+}
+
+/** A placeholder for missing content. */
+export function EmptyState(props: { tone?: Tone; title: string } & Children) {
+  return (
+    <div class="blank" role="status">
+      <StatusIcon tone={props.tone ?? 'idle'} />
+      <h3>{props.title}</h3>
+      <p class="lines">{props.children}</p>
+    </div>
+  );
+}
+
+export function Loading() {
+  return (
+    <div class="blank loading" role="status">
+      <span class="spinner" />
+      <p>Asking the nodes…</p>
+    </div>
+  );
+}
+
+/** How failures are shown, by code. An entry without advice uses the failure's own. */
+const FAILURE_DISPLAYS: Readonly<Record<string, readonly [Tone, title: string, advice?: string]>> =
+  {
+    FORBIDDEN: ['idle', 'Your role does not allow this', 'For more, use another --identity.'],
+    UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],
+    OTHER_SITE: ['warn', 'The console does not work at this address'],
+    NO_TOKEN: ['idle', 'This page needs its token'],
+    NO_CONSOLE: ['bad', 'The console has stopped'],
+    NOT_SUPPORTED: ['idle', 'These nodes are too old for this'],
+    USAGE: ['warn', 'This cannot be shown'],
+    INVALID_ARGUMENT: ['warn', 'This cannot be shown'],
+    INTERNAL: ['bad', 'Something went wrong'],
+  };
+const NO_RESPONSE = ['bad', 'No answer from the cluster', 'This page keeps trying.'] as const;
+
+export function FailureState({
+  failure,
+}: {
+  failure: Pick<Failure, 'code' | 'message' | 'advice'>;
+}) {
+  const [tone, title, advice = failure.advice] = FAILURE_DISPLAYS[failure.code] ?? NO_RESPONSE;
+  return (
+    <EmptyState tone={tone} title={title}>{`${toSentence(failure.message)}\n${advice}`}</EmptyState>
+  );
+}
+
+/** Renders a query's data, or else its failure or a spinner. */
+export function QueryResult<N extends CallName>(props: {
+  live: LiveQuery<N>;
+  children: (data: CallOutput<N>) => ComponentChildren;
+}) {
+  const { data, failure } = props.live;
+  if (failure) return <FailureState failure={failure} />;
+  return data ? <>{props.children(data)}</> : <Loading />;
+}
+
+interface ChoiceProps<T> {
+  label: string;
+  value: T;
+  options: readonly T[];
+  onChange: (value: T) => void;
+}
+
+export function Dropdown<T extends string>(props: ChoiceProps<T>) {
+  return (
+    <label class="field">
+      <span>{props.label}</span>
+      <select
+        aria-label={props.label}
+        value={props.value}
+        onChange={(event) => props.onChange(event.currentTarget.value as T)}
+      >
+        {props.options.map((option) => (
+          <option key={option} value={option}>
+            {option || 'any'}
+          </option>
+        ))}
+      </select>
+    </label>
+  );
+}
+
+type KeyInputProps = InputHTMLAttributes & { name: KeyText; onKey: (key: KeyText) => void };
+
+/** A text field for a key. A key has several spellings, so the user's own is kept while typing. */
+export function KeyInput({ name, onKey, ...rest }: KeyInputProps) {
+  const [typed, setTyped] = useState('');
+  return (
+    <input
+      class="mono"
+      title="Write \xff for a byte that is not text"
+      spellcheck={false}
+      value={fromDisplayKey(typed) === name ? typed : toDisplayKey(name)}
+      onInput={({ currentTarget: { value } }) => {
+        setTyped(value);
+        onKey(fromDisplayKey(value));
+      }}
+      {...rest}
+    />
+  );
+}
+
+/** A row of buttons of which exactly one is selected. */
+export function SegmentedControl<T extends string>(props: ChoiceProps<T>) {
+  return (
+    <div class="segments" role="group" aria-label={props.label}>
+      {props.options.map((option) => (
+        <button
+          key={option}
+          type="button"
+          aria-pressed={option === props.value}
+          onClick={() => props.onChange(option)}
+        >
+          {option}
+        </button>
+      ))}
+    </div>
+  );
+}
+
+export type TableColumn<Row> = readonly [
+  title: string,
+  cell: (row: Row) => ComponentChildren,
+  style?: string,
+];
+
+export function Table<Row>(props: { columns: readonly TableColumn<Row>[]; rows: readonly Row[] }) {
+  return (
+    <table>
+      <thead>
+        <tr>
+          {props.columns.map(([title, , style]) => (
+            <th key={title} scope="col" class={style}>
+              {title}
+            </th>
+          ))}
+        </tr>
+      </thead>
+      <tbody>
+        {props.rows.map((row, index) => (
+          <tr key={index}>
+            {props.columns.map(([title, cell, style]) => (
+              <td key={title} class={style}>
+                {cell(row)}
+              </td>
+            ))}
+          </tr>
+        ))}
+      </tbody>
+    </table>
+  );
+}
+
+/** A table of rows from the nodes, with any warnings. Shows `children` if there are no rows. */
+export function ResultTable<Row>(
+  props: CollectedRows<Row> & { columns: readonly TableColumn<Row>[] } & Children,
+) {
+  return (
+    <>
+      {props.warnings.length > 0 && <Notice tone="warn">{props.warnings.join(' ')}</Notice>}
+      {props.rows.length > 0 ? <Table {...props} /> : props.children}
+    </>
+  );
+}
+
+/** Wraps an `onSubmit` handler so that the browser does not submit the form itself. */
+export function handleSubmit(handle: () => unknown) {
+  return (event: Event) => {
+    event.preventDefault();
+    handle();
+  };
+}

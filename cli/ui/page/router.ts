@@ -1,0 +1,62 @@
+// The web console's router. The URL fragment selects the view and its parameters, as in
+// `#/keys?prefix=user/&key=user/1`.
+
+import { useEffect, useState } from 'preact/hooks';
+import type { ClusterOverview, KeyText } from '../api.js';
+import { decodeKeyText, encodeKeyText } from '../key-text.js';
+
+/**
+ * The parameters in the URL. Values stay percent-encoded, because keys need not be UTF-8. An empty
+ * value counts as absent.
+ */
+export type RouteParams = Partial<
+  Record<
+    'token' | 'node' | 'prefix' | 'from' | 'key' | 'via' | 'level' | 'draft' | 'new' | 'tab' | 'id',
+    KeyText | undefined
+  >
+>;
+
+export interface ViewProps {
+  readonly cluster: ClusterOverview;
+  readonly params: RouteParams;
+}
+
+export function currentRoute(): { view: string; params: RouteParams } {
+  const [, view = '', query = ''] = /^#\/?([^?]*)\??(.*)$/.exec(location.hash) ?? [];
+  const params = Array.from(query.matchAll(/(\w+)=([^&]+)/g), ([, name, value = '']) => [
+    name,
+    encodeKeyText(decodeKeyText(value)),
+  ]);
+  return { view: view || 'cluster', params: Object.fromEntries(params) as RouteParams };
+}
+
+export function buildUrl(view: string, params: RouteParams = {}): string {
+  const pairs = Object.entries(params).flatMap(([name, value]) =>
+    value ? `${name}=${value}` : [],
+  );
+  return `#/${view}${pairs.length > 0 ? '?' : ''}${pairs.join('&')}`;
+}
+
+/** Returns the current URL fragment with some parameters changed. */
+export function urlWithParams(changes: RouteParams): string {
+  const { view, params } = currentRoute();
+  return buildUrl(view, { ...params, ...changes });
+}
+
+/** Changes parameters without adding an entry to the browser's history. */
+export function replaceParams(changes: RouteParams): void {
+  history.replaceState(null, '', urlWithParams(changes));
+  dispatchEvent(new Event('hashchange'));
+}
+
+/** Returns the current view and parameters, and re-renders the component when they change. */
+export function useRoute() {
+  const [route, setRoute] = useState(currentRoute);
+  useEffect(() => {
+    const onHashChange = () => setRoute(currentRoute());
+    addEventListener('hashchange', onHashChange);
+    onHashChange();
+    return () => removeEventListener('hashchange', onHashChange);
+  }, []);
+  return route;
+}

@@ -1,0 +1,293 @@
+// Acquires a lock or leadership. Both are a lease: one key that names its holder.
+//
+// 1. Wait for a local permit, which limits how many callers of this connection compete for the key.
+// 2. Try to write the holder's record with a compare-and-set.
+// 3. If the lease is held, wait in a replica's queue of waiters until it grants a turn or the lease
+//    expires, and go back to step 2. Poll if no queue is available.
+
+import { toLatin1 } from '../../core/bytes.js';
+import { KvError } from '../../core/errors.js';
+import { MAX_TIMEOUT_MS } from '../../core/limits.js';
+import type { LockTurn } from '../../core/watch/lock-ticket.js';
+import type { Entry } from '../options.js';
+import { HOLD_TTL_FRACTION, isEvictedRequest, Lease, type LeaseConfig } from './lease.js';
+import { QueuePlace } from './queue-place.js';
+import { storageTtlOf, HANDOVER_RECORD, type LeaseKv, type LeaseRecord } from './lease-record.js';
+import { LEASE_POLL_MS } from './lease-fairness.js';
+import { LeaseObserver } from './lease-observer.js';
+import type { Expect } from '../linearizable.js';
+import type { Connection } from '../connection.js';
+import { Permit } from '../../core/load/window.js';
+import { CombinedSignal } from '../requests/signals.js';
+
+/** An acquired lease is used only if the response arrived within this fraction of its TTL. */
+const MAX_RESPONSE_TTL_FRACTION = 0.5;
+/**
+ * The minimum timeout of the compare-and-set, so that a short `waitMs` can still acquire a free
+ * lease.
+ */
+const MIN_ACQUIRE_TIMEOUT_MS = 500;
+/** The minimum timeout for reading a lease that another client holds. */
+const MIN_READ_TIMEOUT_MS = 50;
+/**
+ * The replica that keeps the queue may miss a release, so a waiter reads the key itself this often.
+ */
+const MAX_QUEUE_WAIT_MS = 10_000;
+
+const WAIT_ADVICE = 'Wait for longer, or try again later.';
+const TOO_SLOW_MESSAGE =
+  'Responses take more than half of its time to live, so it needs a longer ttlMs.';
+
+/**
+ * Thrown if other clients hold or are queued for the lease for longer than the caller is willing to
+ * wait.
+ */
+export class LeaseHeldError extends KvError {}
+
+/**
+ * Waits until the lease is free or expired, and acquires it. Rejects with TIMED_OUT, with
+ * CANCELLED, with UNAVAILABLE if the connection is closed, or with any error that retrying cannot
+ * fix.
+ */
+export function acquireLease(
+  kv: LeaseKv,
+  connection: Connection,
+  config: LeaseConfig,
+): Promise<Lease> {
+  connection.checkOpen();
+  return connection.window.trackTask(async () => {
+    const cancellation = new CombinedSignal(connection.closingSignal, config.signal);
+    const acquirer = new LeaseAcquirer(kv, connection, config, cancellation.signal);
+    try {
+      return await acquirer.acquire();
+    } catch (error) {
+      connection.window.trackTask(() => acquirer.releaseIfAcquired()).catch(() => undefined);
+      connection.checkOpen();
+      if (cancellation.signal.aborted) throw createCancelledError(config);
+      throw error;
+    } finally {
+      cancellation.release();
+    }
+  });
+}
+
+/** The state of one call to {@link acquireLease}. */
+class LeaseAcquirer {
+  readonly #record: LeaseRecord;
+  readonly #observer: LeaseObserver;
+  readonly #startMs: number;
+  /**
+   * The id of the last request that may have acquired the lease without the caller receiving it.
+   */
+  #unknownRequestId: string | undefined;
+  /** The place in the replica's queue. Undefined until this caller has to wait. */
+  #place: QueuePlace | undefined;
+  #turn: LockTurn | undefined;
+
+  constructor(
+    private readonly kv: LeaseKv,
+    private readonly connection: Connection,
+    private readonly config: LeaseConfig,
+    private readonly cancellation: AbortSignal,
+  ) {
+    const { key, ttlMs, value } = config;
+    this.#record = { holder: connection.randomId(), ttlMs, value };
+    this.#observer = new LeaseObserver(kv, connection, key);
+    this.#startMs = connection.nowMs();
+  }
+
+  /**
+   * Waits for a local permit, and then acquires the lease. Each waiter in the replica's queue keeps
+   * a call open and starts with a failed Paxos round, so a large number of them would slow down the
+   * holder. Most of a connection's waiters therefore wait locally.
+   */
+  async acquire(): Promise<Lease> {
+    const { connection } = this;
+    const { key, label, waitMs } = this.config;
+    if (waitMs === 0) return this.#retryUntilAcquired();
+    const permit = new Permit(this.#startMs, this.#startMs + waitMs);
+    const windowKey = toLatin1(this.kv.storedKey(key));
+    connection.lockWindows.enter(windowKey, permit, this.#startMs);
+    try {
+      if (permit.state === 'waiting') {
+        // Take a queue ticket now, so that later waiters of other connections do not overtake this
+        // one.
+        this.#place = new QueuePlace(connection, this.kv.storedKey(key));
+        await connection.waitForPermit(permit, permit.deadlineMs, this.cancellation);
+      }
+      if (permit.state === 'outside') {
+        const message = `The ${label} has too many waiters: more keep coming than get it.`;
+        throw new LeaseHeldError('TIMED_OUT', message, { advice: WAIT_ADVICE });
+      }
+      return await this.#retryUntilAcquired();
+    } finally {
+      connection.lockWindows.leave(windowKey, permit, connection.nowMs());
+    }
+  }
+
+  async #retryUntilAcquired(): Promise<Lease> {
+    const { key, maxStreakMs } = this.config;
+    const { leaseTurns } = this.connection;
+    await this.#pause(leaseTurns.reacquireDelayMs(key, maxStreakMs, this.#startMs));
+    // The lease is probably free, so start with a compare-and-set. Later tries read first, which is
+    // cheaper: the key's deduplication table records even a failed compare-and-set.
+    let expect: Expect<LeaseRecord> | undefined = 'absent';
+    if (this.#place !== undefined || leaseTurns.mustQueue(key, this.connection.nowMs()))
+      expect = (await this.#waitForTurn(0)) ?? expect;
+    for (;;) {
+      let failure: KvError | undefined;
+      try {
+        expect ??= this.#chooseExpectation(
+          await this.#observer.read(this.#buildRequestOptions(MIN_READ_TIMEOUT_MS)),
+        );
+        const lease = expect === undefined ? undefined : await this.#tryAcquire(expect);
+        if (lease !== undefined) return lease;
+      } catch (error) {
+        if (!(error instanceof KvError)) throw error;
+        if (!error.retryable && !isEvictedRequest(error) && error.code !== 'WRONG_CLUSTER')
+          throw error;
+        // Try again until the wait is over, as if others held the lease.
+        failure = error;
+      }
+      expect = undefined;
+      if (this.#remainingWaitMs <= 0) throw this.#timeoutError(failure);
+      const pollMs = this.connection.jitterMs(LEASE_POLL_MS);
+      if (failure === undefined) expect = await this.#waitForTurn(pollMs);
+      else await this.#pause(pollMs);
+    }
+  }
+
+  /**
+   * Waits for a turn in the replica's queue, and returns what the key probably holds at that point.
+   * Returns undefined if no turn was granted and the caller should read the key. Without a queue,
+   * that happens after `pollMs`.
+   */
+  async #waitForTurn(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
+    this.#place ??= new QueuePlace(this.connection, this.kv.storedKey(this.config.key));
+    const expiresInMs = this.#observer.expiresAtMs - this.connection.nowMs();
+    const maxMs = Math.min(this.#remainingWaitMs, expiresInMs, MAX_QUEUE_WAIT_MS);
+    const turn = await this.#place.waitForTurn(maxMs, this.cancellation);
+    await this.#pause(turn === 'no queue' ? Math.min(pollMs, Math.ceil(expiresInMs)) : 0);
+    this.#turn = turn === 'no queue' ? undefined : turn;
+    if (this.#turn === undefined) return undefined;
+    return this.#turn.isHandedOver ? { value: HANDOVER_RECORD } : 'absent';
+  }
+
+  /**
+   * Releases the lease if a request acquired it but the caller never received it. Otherwise other
+   * clients would have to wait for its full TTL. Resolving the request's outcome first ensures that
+   * the request cannot acquire the lease later.
+   */
+  async releaseIfAcquired(): Promise<void> {
+    if (this.#unknownRequestId === undefined) return;
+    const { key } = this.config;
+    await this.kv.outcome(this.#unknownRequestId);
+    const found = await this.kv.getEntry(key, { consistency: 'LINEARIZABLE' });
+    if (found === undefined || !this.#isOwn(found)) return;
+    await this.kv.cas(key, { expect: { version: found.version } }, undefined);
+  }
+
+  /**
+   * Tries to acquire the lease with compare-and-set. Returns undefined if another client holds it.
+   */
+  async #tryAcquire(first: Expect<LeaseRecord>): Promise<Lease | undefined> {
+    const { key, ttlMs, minRequestMs = 0 } = this.config;
+    const minMs = Math.max(minRequestMs, MIN_ACQUIRE_TIMEOUT_MS);
+    let expect: Expect<LeaseRecord> | undefined = first;
+    let wasLate = false;
+    while (expect !== undefined) {
+      const sentAtMs = this.connection.nowMs();
+      const confirmedAtMs = this.connection.sleepClock.nowMs();
+      const options = {
+        ...this.#buildRequestOptions(minMs),
+        ...storageTtlOf(this.#record),
+        expect,
+      };
+      const result = await this.kv.cas(key, options, this.#record).catch((error: unknown) => {
+        if (error instanceof KvError)
+          this.#unknownRequestId = error.requestId ?? this.#unknownRequestId;
+        throw error;
+      });
+      if (!result.swapped) {
+        expect = this.#chooseExpectation(result.found);
+      } else if (
+        this.connection.sleepClock.nowMs() - confirmedAtMs <
+        ttlMs * MAX_RESPONSE_TTL_FRACTION
+      ) {
+        const { version } = result;
+        const acquisition = { sentAtMs, confirmedAtMs, turn: this.#turn };
+        return new Lease(this.kv, this.connection, this.config, this.#record, version, acquisition);
+      } else {
+        // The response arrived so late that little of the TTL remains. Write the record again.
+        this.#unknownRequestId = result.requestId;
+        if (wasLate && this.#remainingWaitMs <= 0) throw new KvError('TIMED_OUT', TOO_SLOW_MESSAGE);
+        wasLate = true;
+        expect = { version: result.version };
+      }
+    }
+    this.#unknownRequestId = undefined;
+    return undefined;
+  }
+
+  /**
+   * Returns what a compare-and-set must expect to acquire the lease, or undefined if the caller
+   * must wait.
+   */
+  #chooseExpectation(found: Entry<LeaseRecord> | undefined): Expect<LeaseRecord> | undefined {
+    if (found === undefined) return 'absent';
+    // A handover record means that the lease was released to a queued waiter, so join the queue. A
+    // caller that has no time to queue acquires the lease anyway.
+    const canQueue = this.#place === undefined && this.#remainingWaitMs > MIN_READ_TIMEOUT_MS;
+    if (canQueue && found.value.holder === HANDOVER_RECORD.holder) return undefined;
+    // If the record is this caller's own, an earlier request succeeded although it appeared to
+    // fail. Write it again, so that the start of its TTL is known.
+    return this.#isOwn(found) || this.#observer.checkExpired(found)
+      ? { version: found.version }
+      : undefined;
+  }
+
+  #isOwn(found: Entry<LeaseRecord>): boolean {
+    return found.value.holder === this.#record.holder;
+  }
+
+  get #remainingWaitMs(): number {
+    return this.#startMs + this.config.waitMs - this.connection.nowMs();
+  }
+
+  /**
+   * Returns options that end a request with the wait, but no sooner than `minTimeoutMs`. The
+   * timeout never exceeds the time for which the lease could be relied on.
+   */
+  #buildRequestOptions(minTimeoutMs: number): {
+    readonly signal: AbortSignal;
+    readonly timeoutMs: number;
+  } {
+    const maxMs = Math.min(this.config.ttlMs * HOLD_TTL_FRACTION, MAX_TIMEOUT_MS);
+    return {
+      signal: this.cancellation,
+      timeoutMs: Math.min(Math.max(this.#remainingWaitMs, minTimeoutMs), maxMs),
+    };
+  }
+
+  async #pause(delayMs: number): Promise<void> {
+    const pauseMs = Math.min(delayMs, this.#remainingWaitMs);
+    if (pauseMs > 0) await this.connection.pause(pauseMs, this.cancellation);
+    if (this.cancellation.aborted) throw createCancelledError(this.config);
+  }
+
+  #timeoutError(failure: KvError | undefined): KvError {
+    const { label, waitMs } = this.config;
+    const waitedMs = Math.round(this.connection.nowMs() - this.#startMs);
+    if (failure === undefined) {
+      const held = waitMs === 0 ? 'is held by others' : `was held by others for ${waitedMs} ms`;
+      return new LeaseHeldError('TIMED_OUT', `The ${label} ${held}.`, { advice: WAIT_ADVICE });
+    }
+    const message = `The ${label} could not be acquired within ${waitedMs} ms: ${failure.message}`;
+    return new KvError(failure.code, message, { cause: failure });
+  }
+}
+
+function createCancelledError({ label, signal }: LeaseConfig): KvError {
+  const cause: unknown = signal?.reason;
+  return new KvError('CANCELLED', `The caller gave up waiting for the ${label}.`, { cause });
+}

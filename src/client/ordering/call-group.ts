@@ -1,0 +1,382 @@
+// Write coalescing. Calls such as `atomic` and transactions wait in per-key queues (key-queues.ts),
+// and adjacent compatible calls are taken off as a group that shares its reads and one write.
+// `QueuedCall` tracks one caller's deadline, cancellation and result. `CallGroup` runs the shared
+// requests, and a `BatchStrategy` supplies the logic for each kind of call.
+
+import { AsyncResource } from 'node:async_hooks';
+import { KvError } from '../../core/errors.js';
+import { LONG_SILENCE_MS } from '../../core/load/tuning.js';
+import { createOverloadedError, type Waiter } from '../../core/load/wait-queue.js';
+import { Permit } from '../../core/load/window.js';
+import { hash32 } from '../../core/records/hash.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
+import { isTransient } from '../pattern-context.js';
+import type { ClientOperation } from '../requests/operation.js';
+import { BASE_PROFILE, type RequestPlan } from '../requests/request-options.js';
+import { PromisedResult } from '../requests/requests.js';
+import { linkToSignal, unlinkFromSignal, type Abortable } from '../requests/signals.js';
+import { LazyAbort, RetryContext } from './retry-context.js';
+import { SWEEP_MS } from '../tuning.js';
+
+const OVERLOAD_ADVICE =
+  'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.';
+
+/**
+ * Defines which calls can be grouped, and how to execute a group. `T` is the task that describes a
+ * call's work, and `R` is its result.
+ */
+export interface BatchStrategy<T, R> {
+  /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
+  readonly isCommit?: boolean;
+  /**
+   * Starts a group with `first`. The returned function is called for each following task. If the
+   * task fits, the function accounts for it and returns true.
+   */
+  startBatch(first: T): (next: T) => boolean;
+  /**
+   * Executes a group and completes its calls, or throws. Calls that it does not complete stay in
+   * their queues and are retried in the next group.
+   */
+  run(group: CallGroup<T, R>): Promise<void>;
+}
+
+/**
+ * One application call. It waits in the queue of each of its `names` (usually keys, as Latin-1
+ * strings), and has its own deadline and abort signal even while it is in a group.
+ */
+export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
+  readonly result = new PromisedResult<R>();
+  /** The caller's AsyncLocalStorage and active span. */
+  readonly scope = new AsyncResource('QuorateCall');
+  hasEnded = false;
+  /** Whether the call must run in a group by itself. */
+  mustRunAlone = false;
+  /**
+   * How long application callbacks may run in a group that starts with this call. It shrinks after
+   * a conflict; see {@link CallGroup.recordConflict}.
+   */
+  maxCallbackMs = Infinity;
+  readonly arrivedMs: number;
+  readonly deadlineMs: number;
+  group: CallGroup<T, R> | undefined;
+  /** The request that carries this call's change, unless it is known to have had no effect. */
+  write: ClientOperation | undefined;
+  readonly #cancelTimer: CancelTimer;
+
+  constructor(
+    readonly retry: RetryContext,
+    readonly names: readonly string[],
+    readonly strategy: BatchStrategy<T, R>,
+    readonly task: T,
+    private readonly onEnded: () => void,
+  ) {
+    const { connection, signal, remainingMs } = retry;
+    this.arrivedMs = connection.nowMs();
+    this.deadlineMs = retry.deadlineMs;
+    this.#cancelTimer = connection.deadlines.after(remainingMs, () => {
+      // If the group's request is about to time out too, wait for its more informative error.
+      if (this.group?.retry.mustStop(2 * SWEEP_MS) !== true) this.stopWaiting();
+    });
+    if (signal !== undefined) linkToSignal(signal, this);
+  }
+
+  /**
+   * Cancels the call. If it is the last one in its group, cancels the shared request instead, whose
+   * error reports the outcome more precisely.
+   */
+  abort(cause: unknown): void {
+    if (this.group?.pendingCount === 1) this.group.cancel(cause);
+    else this.stopWaiting();
+  }
+
+  done(result: R): void {
+    if (this.#end()) this.result.onSuccess(0, result);
+  }
+
+  fail(error: unknown): void {
+    if (this.#end()) this.result.onFailure(0, error as KvError, true);
+  }
+
+  /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
+  refuse(): void {
+    const keys = this.names.map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString()));
+    const overloadedResource = this.group
+      ? 'transactions than the cluster'
+      : `calls for ${keys.join(', ')} than one key`;
+    const waitedMs = Math.round(this.retry.connection.nowMs() - this.arrivedMs);
+    const message = `this connection keeps getting more ${overloadedResource} can take; this one waited ${waitedMs} ms, and nothing was written`;
+    this.fail(createOverloadedError(message, OVERLOAD_ADVICE));
+  }
+
+  /** Fails the call with TIMED_OUT or CANCELLED. A shared write continues for the other calls. */
+  stopWaiting(): void {
+    const { write, group, retry } = this;
+    // The error reveals the write's request id, and the caller may query its outcome. So the write
+    // must keep its version, and later requests must not evict it from the key's history.
+    if (write !== undefined && !write.isVersionPinned) {
+      write.isVersionPinned = true;
+      retry.connection.changeWriter();
+    }
+    this.fail(retry.buildError(write && { version: write.version, requestId: write.requestId }));
+    group?.stopIfUnwanted();
+  }
+
+  #end(): boolean {
+    if (this.hasEnded) return false;
+    this.hasEnded = true;
+    this.#cancelTimer();
+    const { signal } = this.retry;
+    if (signal !== undefined) unlinkFromSignal(signal, this);
+    if (this.group !== undefined) this.group.pendingCount--;
+    this.onEnded();
+    return true;
+  }
+}
+
+/** Calls that are executed together. The shared requests use the latest of the calls' deadlines. */
+export class CallGroup<T = unknown, R = unknown> {
+  readonly retry: RetryContext;
+  readonly first: QueuedCall<T, R>;
+  /** The number of calls that have not ended. */
+  pendingCount: number;
+  readonly #allCalls: readonly QueuedCall<T, R>[];
+  readonly #cancelled = new LazyAbort();
+  /**
+   * The latest write. It is canceled directly, so a group that only writes needs no AbortSignal.
+   */
+  #write: ClientOperation | undefined;
+  /** The calls whose changes are being written; undefined while the group reads. */
+  #writers: readonly QueuedCall<T, R>[] | undefined;
+  #writtenAtMs = 0;
+  #permit: Permit | undefined;
+  #isStopped = false;
+
+  constructor(calls: readonly QueuedCall<T, R>[]) {
+    this.#allCalls = calls;
+    this.first = calls[0] as QueuedCall<T, R>;
+    this.pendingCount = calls.length;
+    let last = this.first.retry;
+    for (const call of calls) {
+      call.group = this;
+      if (call.retry.deadlineMs > last.deadlineMs) last = call.retry;
+    }
+    const { connection, startedWallMs, conflicts } = this.first.retry;
+    // One call's options must not change what the shared requests do. The zone is harmless, because
+    // it only affects which node is chosen.
+    const plan: RequestPlan = {
+      ...BASE_PROFILE.write,
+      level: 'LINEARIZABLE',
+      zone: last.plan.zone,
+      timeoutMs: last.plan.timeoutMs,
+      onStuck: (hasNoQuorum) => {
+        this.#releasePermit();
+        if (hasNoQuorum) this.#split();
+      },
+    };
+    this.retry = new RetryContext(
+      connection,
+      plan,
+      startedWallMs,
+      last.deadlineMs,
+      this.#cancelled,
+    );
+    this.retry.conflicts = conflicts;
+  }
+
+  /** The calls that have not ended, in arrival order. */
+  get calls(): QueuedCall<T, R>[] {
+    return this.#allCalls.filter(({ hasEnded }) => !hasEnded);
+  }
+
+  cancel(cause: unknown): void {
+    this.#write?.abort(cause);
+    this.#cancelled.abort(cause);
+  }
+
+  /**
+   * Stops the group if nobody needs its request: a read once all calls have ended, or a write once
+   * all the calls that contributed to it have.
+   */
+  stopIfUnwanted(): void {
+    // Search from the end, because the oldest calls end first.
+    if ((this.#writers ?? this.#allCalls).findLast(({ hasEnded }) => !hasEnded) === undefined)
+      this.#stop();
+  }
+
+  /** Ends the group without failing its calls. Unfinished calls stay in their queues. */
+  #stop(): void {
+    this.#isStopped = true;
+    this.cancel(undefined);
+  }
+
+  /** Executes the group with its strategy. Never rejects: errors are passed to the calls. */
+  async run(): Promise<void> {
+    const { first } = this;
+    const work = () => first.scope.runInAsyncScope(() => first.strategy.run(this));
+    try {
+      const earlierWrites = this.#waitForEarlierWrites();
+      if (earlierWrites !== undefined) await earlierWrites;
+      await (first.strategy.isCommit === true ? this.#runWithCommitPermit(work) : work());
+    } catch (error) {
+      if (!this.#isStopped) this.#handleFailure(error);
+    }
+    for (const call of this.calls) {
+      call.group = call.write = undefined;
+      if (call.retry.mustStop()) call.stopWaiting();
+    }
+  }
+
+  /**
+   * Returns a promise that resolves when the connection's earlier puts and deletes of the group's
+   * keys have ended, or undefined if there are none.
+   */
+  #waitForEarlierWrites(): Promise<void> | undefined {
+    const { connection } = this.retry;
+    const { order, backlog } = connection;
+    if (order.isEmpty && backlog.isEmpty) return undefined;
+    const ended = new AbortController();
+    let pendingCount = 0;
+    const follower = {
+      onWritesEnded: () => void (--pendingCount === 0 && ended.abort(pendingCount)),
+    };
+    for (const name of new Set(this.#allCalls.flatMap(({ names }) => names))) {
+      const key = Buffer.from(name, 'latin1');
+      backlog.startBefore(key);
+      if (order.follow(key, hash32(key), follower) !== undefined) pendingCount++;
+    }
+    if (pendingCount === 0) return undefined;
+    // `nextTimeoutMs` is called only to throw if the group has timed out or been canceled.
+    return connection
+      .pause(this.retry.remainingMs, this.#cancelled.signal, ended.signal)
+      .then(() => void this.retry.nextTimeoutMs());
+  }
+
+  /**
+   * Runs `work` with a permit from the connection's commit window. The group's priority is the
+   * arrival time of its oldest call, so neither waiting for its keys nor a conflict sends it to the
+   * back of the queue.
+   */
+  async #runWithCommitPermit(work: () => Promise<void>): Promise<void> {
+    const { connection, deadlineMs } = this.retry;
+    const permit = (this.#permit = new Permit(
+      connection.nowMs(),
+      deadlineMs,
+      this.first.arrivedMs,
+    ));
+    connection.commits.enter(permit, permit.arrivedMs);
+    if (permit.state === 'waiting')
+      await connection.waitForPermit(permit, deadlineMs, this.#cancelled.signal);
+    // The state 'outside' means that the window refused the permit because of overload.
+    if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
+    // A slow commit frees its permit early, and a group is split after half of its remaining time.
+    const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#releasePermit())];
+    if (this.#allCalls.length > 1)
+      timers.push(connection.timers.after(this.retry.remainingMs / 2, () => this.#split()));
+    try {
+      this.retry.nextTimeoutMs();
+      await work();
+    } finally {
+      for (const cancel of timers) cancel();
+      this.#releasePermit();
+    }
+  }
+
+  #releasePermit(): void {
+    const { connection } = this.retry;
+    if (this.#permit !== undefined) connection.commits.leave(this.#permit, connection.nowMs());
+  }
+
+  /**
+   * Stops a group that is stuck reading, so that each call retries by itself. An unavailable key
+   * then does not delay the calls that do not use it. Does nothing if all calls use all the keys.
+   */
+  #split(): void {
+    const { calls } = this;
+    // Include the calls that have ended, because their keys are still being read.
+    const names = new Set(this.#allCalls.flatMap((call) => call.names));
+    if (this.#writers !== undefined || calls.every((call) => call.names.length === names.size))
+      return;
+    for (const call of calls) call.mustRunAlone = true;
+    this.#stop();
+  }
+
+  /**
+   * Sends one write that contains the changes of `writers`. If any of them has already ended, its
+   * change must not be written, so nothing is sent and the result is undefined.
+   */
+  async write<A>(
+    writers: readonly QueuedCall<T, R>[],
+    createRequest: (plan: RequestPlan, result: PromisedResult<A>) => ClientOperation,
+  ): Promise<A | undefined> {
+    const { connection, plan } = this.retry;
+    for (const call of writers) if (!call.hasEnded && call.retry.mustStop()) call.stopWaiting();
+    if (writers.some(({ hasEnded }) => hasEnded)) return undefined;
+    this.#writers = writers;
+    this.#writtenAtMs = connection.nowMs();
+    const result = new PromisedResult<A>();
+    const timeoutMs = this.retry.nextTimeoutMs();
+    const writePlan = { ...plan, timeoutMs, callTimeoutMs: plan.timeoutMs, skipsKeyOrder: true };
+    this.#write = createRequest(writePlan, result);
+    for (const call of writers) call.write = this.#write;
+    connection.start(this.#write);
+    return result.promise;
+  }
+
+  /**
+   * Records that the write had no effect because another client changed a key first. Slow callbacks
+   * make that more likely, so the next attempt limits them to half the time that this write took.
+   */
+  recordConflict(): void {
+    const maxCallbackMs = (this.retry.connection.nowMs() - this.#writtenAtMs) / 2;
+    this.#writers = undefined;
+    for (const call of this.#allCalls) {
+      call.write = undefined;
+      call.retry.conflicts++;
+      call.maxCallbackMs = maxCallbackMs;
+    }
+  }
+
+  /** Records a conflict and then pauses. Does nothing if no write was sent. */
+  async backOff(): Promise<void> {
+    if (this.#writers === undefined) return;
+    this.recordConflict();
+    this.#releasePermit();
+    await this.retry.backOff();
+  }
+
+  /** Pauses while still blocking the group's key queues, but frees its commit permit for others. */
+  async pause(delayMs: number): Promise<void> {
+    const { connection, remainingMs, signal } = this.retry;
+    this.#releasePermit();
+    await connection.pause(Math.min(delayMs, remainingMs), signal);
+  }
+
+  /** Fails the calls that an error affects, or leaves them queued for a retry. */
+  #handleFailure(error: unknown): void {
+    const affected = this.#writers ?? this.calls;
+    const { outcome } = error as Partial<KvError>;
+    // Callers may query this outcome. A later request with the same writer id would evict it from
+    // the key's history (`SERIAL` in core/paxos/dedup-table.ts), so switch to a new id.
+    if (outcome === 'unknown') this.retry.connection.changeWriter();
+    // A caller that stopped waiting may have blocked the write by querying its outcome. The other
+    // calls are then retried.
+    else if (affected[0]?.write?.isVersionPinned === true) return;
+    // A single call may have caused this error, for example with a key that it may not write. Retry
+    // each call by itself, so that only that one fails.
+    const retryIndividually =
+      outcome === 'none' &&
+      !isTransient(error) &&
+      affected.length > 1 &&
+      this.first.strategy.isCommit === true;
+    for (const call of affected) {
+      if (retryIndividually) call.mustRunAlone = true;
+      else if (call.hasEnded) continue;
+      else call.fail(affected.length > 1 && error instanceof KvError ? copyError(error) : error);
+    }
+  }
+}
+
+/** Copies an error, so that each caller gets one with its own stack trace. */
+function copyError(error: KvError): KvError {
+  return Object.assign(new KvError(error.code, error.message, { cause: error.cause }), error);
+}

@@ -1,0 +1,109 @@
+import { CombinedSignal } from '../requests/signals.js';
+import type { QueueKeys } from './job-record.js';
+import { JobRanges } from './job-ranges.js';
+import { JobView, SWEEP_MS, type NextJob } from './job-view.js';
+import { JobWatch } from './job-watch.js';
+import type { JobSharding } from './job-sharding.js';
+
+/** A fast worker switches to claiming ranges when at least this many jobs are due. */
+const MIN_JOBS_FOR_RANGES = 128;
+
+/**
+ * Selects the job that a queue worker should try to claim next, using one of two strategies:
+ *
+ * - By default, `JobWatch` watches the queue to see new jobs and other workers' claims.
+ * - With a backlog of short jobs, the watch would cost more than the jobs themselves. A fast worker
+ *   (one with a high job rate) then stops it and uses `JobRanges`, which divides the backlog into
+ *   ranges of consecutive jobs.
+ */
+export class JobSelector<T> {
+  readonly #view: JobView<T>;
+  readonly #watch: JobWatch<T>;
+  /** Set while the worker claims ranges. */
+  #ranges: JobRanges<T> | undefined;
+  /** Fires when `#ranges` is set or cleared. */
+  #switched = new AbortController();
+  /**
+   * Ranges are not used again before this time, so that a borderline worker does not switch
+   * strategies with every job.
+   */
+  #slowUntilMs = 0;
+
+  constructor(
+    private readonly keys: QueueKeys<T>,
+    sharding: JobSharding,
+  ) {
+    this.#view = new JobView(keys);
+    this.#watch = new JobWatch(keys, this.#view, sharding);
+  }
+
+  /**
+   * Returns a due job, or the milliseconds to wait before calling again. Slow workers never use
+   * ranges, which would keep old jobs waiting and save little.
+   */
+  async next(isFast: boolean, signal: AbortSignal): Promise<NextJob<T>> {
+    const { connection } = this.keys;
+    if (this.#ranges !== undefined && !isFast) {
+      this.#switchTo(undefined);
+      this.#slowUntilMs = connection.nowMs() + SWEEP_MS;
+      this.#view.reset();
+    }
+    if (this.#ranges === undefined) {
+      await this.#watch.refresh(isFast, signal);
+      if (
+        isFast &&
+        connection.nowMs() >= this.#slowUntilMs &&
+        this.#view.hasDue(MIN_JOBS_FOR_RANGES)
+      )
+        this.#switchTo(new JobRanges(connection, this.#view));
+    }
+    if (this.#ranges !== undefined) {
+      const job = await this.#ranges.next(signal);
+      if (job !== undefined) return job;
+      this.#switchTo(undefined);
+    }
+    return this.#watch.next(signal);
+  }
+
+  onClaimResult(name: string, hasWon: boolean): void {
+    this.#ranges?.onClaimResult(name, hasWon);
+    this.#watch.onClaimResult(hasWon);
+  }
+
+  /**
+   * Records that the worker has postponed its claim of this job. `onJobEnded` must still be called
+   * later.
+   */
+  onJobDeferred(name: string): void {
+    this.#ranges?.onJobEnded(name);
+  }
+
+  /** Must be called for each job that `next` returned, once the worker is done with it. */
+  onJobEnded(name: string, isDeleted = false): void {
+    this.#view.onJobEnded(name, isDeleted);
+    this.#ranges?.onJobEnded(name);
+  }
+
+  /**
+   * Runs the watch, or sleeps while ranges are in use. Call it repeatedly until `stopping` fires.
+   */
+  async runWatch(stopping: AbortSignal, onChange: () => void): Promise<void> {
+    const switched = this.#switched.signal;
+    if (this.#ranges !== undefined) return this.keys.connection.pause(SWEEP_MS, stopping, switched);
+    const ending = new CombinedSignal(stopping, switched);
+    try {
+      await this.#watch.runWatch(ending.signal, onChange);
+    } catch (error) {
+      if (!switched.aborted) throw error;
+    } finally {
+      ending.release();
+    }
+  }
+
+  #switchTo(ranges: JobRanges<T> | undefined): void {
+    this.#ranges = ranges;
+    this.#watch.onInterrupted();
+    this.#switched.abort();
+    this.#switched = new AbortController();
+  }
+}

@@ -1,0 +1,87 @@
+// Keeps a job that crashes its queue worker (a poison job) from using up the attempts of other
+// jobs. A suspect is a job whose lease has expired, which means that it may have caused a crash.
+
+import type { JobSelector } from './job-selector.js';
+import type { JobAttempt } from './job-attempt.js';
+import { stateOf, jobKeyToText, type FoundJob, type QueueKeys } from './job-record.js';
+import type { JobValue } from './job-view.js';
+
+/**
+ * A handler may take hours, so a running suspect blocks the next one only for a limited time: a
+ * minute in its own worker, and 5 seconds in the connection's other workers.
+ */
+const BLOCK_OWN_WORKER_MS = 60_000;
+const BLOCK_OTHER_WORKERS_MS = 5_000;
+
+/** For each connection, maps the running suspects to the `SuspectJobs` of their workers. */
+const runningByConnection = new WeakMap<
+  object,
+  Map<Pick<JobAttempt<unknown>, 'startedAtMs'>, object>
+>();
+
+/**
+ * Makes a worker run suspects one at a time. If all jobs of a crashed worker ran together again,
+ * one of them could use up the attempts of all. Other jobs still run alongside a suspect. If one is
+ * caught in a crash, it loses an attempt and becomes a suspect itself.
+ */
+export class SuspectJobs<T> {
+  /**
+   * The keys of the waiting suspects, oldest first. They are not claimed, so any worker may run
+   * them.
+   */
+  readonly #deferred = new Map<string, Uint8Array>();
+  readonly #running: Map<Pick<JobAttempt<T>, 'startedAtMs'>, object>;
+
+  constructor(
+    private readonly keys: QueueKeys<T>,
+    private readonly selector: JobSelector<T>,
+  ) {
+    this.#running = runningByConnection.get(keys.connection) ?? new Map();
+    runningByConnection.set(keys.connection, this.#running);
+  }
+
+  get mayStart(): boolean {
+    const nowMs = this.keys.connection.nowMs();
+    for (const [{ startedAtMs }, owner] of this.#running)
+      if (nowMs - startedAtMs < (owner === this ? BLOCK_OWN_WORKER_MS : BLOCK_OTHER_WORKERS_MS))
+        return false;
+    return true;
+  }
+
+  get hasDeferred(): boolean {
+    return this.#deferred.size > 0;
+  }
+
+  /** Whether a deferred suspect may start now. */
+  get hasNext(): boolean {
+    return this.hasDeferred && this.mayStart;
+  }
+
+  defer(key: Uint8Array): void {
+    this.#deferred.set(jobKeyToText(key), key);
+    this.selector.onJobDeferred(jobKeyToText(key));
+  }
+
+  /**
+   * Rereads and returns the oldest deferred job, or undefined if another worker has taken it in the
+   * meantime.
+   */
+  async next(signal: AbortSignal): Promise<FoundJob<JobValue<T>> | undefined> {
+    const { jobs, connection } = this.keys;
+    const [name, key] = this.#deferred.entries().next().value as [string, Uint8Array];
+    const found = await jobs.getEntry(key, { signal });
+    this.#deferred.delete(name);
+    if (found && stateOf(found.value, connection.stamp().wallMs) === 'waiting') return found;
+    this.selector.onJobEnded(name);
+    return undefined;
+  }
+
+  onAttemptStarted(attempt: JobAttempt<T>): void {
+    this.#running.set(attempt, this);
+  }
+
+  /** Does nothing if the attempt's job was not a suspect. */
+  onAttemptEnded(attempt: JobAttempt<T>): void {
+    this.#running.delete(attempt);
+  }
+}

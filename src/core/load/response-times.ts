@@ -1,0 +1,88 @@
+import { LONG_SILENCE_MS, MIN_SILENCE_MS, SILENCE_FACTOR, RESPONSE_TIME_WEIGHT } from './tuning.js';
+
+/**
+ * A response time above the p99 estimate multiplies it by P99_STEP_UP, and any other by
+ * P99_STEP_DOWN. 99 steps down cancel one step up.
+ */
+const P99_STEP_UP = 1.1;
+const P99_STEP_DOWN = P99_STEP_UP ** (-1 / 99);
+
+/**
+ * Tracks how long a node usually takes for one class of calls, and whether it is *silent*: it has
+ * calls in flight but has responded to none for unusually long. Callers use this to choose nodes
+ * and to hedge requests. A frozen node, a broken link and a hung disk report no error, so silence
+ * is the only sign of them. All times are from a monotonic clock.
+ */
+export class ResponseTimes {
+  /**
+   * An exponentially weighted mean. It is 0 before the first response, so that a new peer is tried.
+   */
+  typicalMs = 0;
+  /**
+   * An estimate that is used only for metrics ("Frugal Streaming for Estimating Quantiles": Ma et
+   * al. 2013).
+   */
+  p99Ms = 10;
+  /** When the node last responded. */
+  lastResponseMs = -Infinity;
+  #inFlight = 0;
+  /** Since when calls have waited without any response, or Infinity if none count as waiting. */
+  #waitingSinceMs = Infinity;
+  #lastSentMs = -Infinity;
+
+  /** Returns how long the node may go without responding before it counts as silent. */
+  silenceThresholdMs(minMs = MIN_SILENCE_MS): number {
+    return Math.max(SILENCE_FACTOR * this.typicalMs, minMs);
+  }
+
+  recordSent(nowMs: number): void {
+    this.#inFlight++;
+    this.#lastSentMs = nowMs;
+    if (this.#waitingSinceMs === Infinity) this.#waitingSinceMs = nowMs;
+  }
+
+  /**
+   * Records a successful call. If no later call was sent, earlier calls that are still in flight
+   * may be lost, and do not count as silence.
+   */
+  recordResponse(sentAtMs: number, nowMs: number): void {
+    this.recordLatency(nowMs - sentAtMs, nowMs);
+    this.#waitingSinceMs = sentAtMs >= this.#lastSentMs ? Infinity : nowMs;
+    this.recordEnd();
+  }
+
+  /**
+   * Records the end of a call. A rejected or failed call does not show that the node is healthy,
+   * because a node with a hung disk rejects calls immediately. So this resets the silence only if
+   * no calls remain.
+   */
+  recordEnd(): void {
+    if (--this.#inFlight === 0) this.#waitingSinceMs = Infinity;
+  }
+
+  recordLatency(elapsedMs: number, nowMs: number): void {
+    const weight = this.lastResponseMs === -Infinity ? 1 : RESPONSE_TIME_WEIGHT;
+    this.typicalMs += (elapsedMs - this.typicalMs) * weight;
+    this.p99Ms = Math.max(
+      this.p99Ms * (elapsedMs > this.p99Ms ? P99_STEP_UP : P99_STEP_DOWN),
+      0.01,
+    );
+    this.lastResponseMs = nowMs;
+  }
+
+  /**
+   * Whether calls are in flight, and none has had a response for longer than both usual and
+   * `minMs`.
+   */
+  isSilent(nowMs: number, minMs = MIN_SILENCE_MS): boolean {
+    return nowMs - this.#waitingSinceMs >= this.silenceThresholdMs(minMs);
+  }
+
+  /**
+   * Whether new calls should avoid the node: it is silent, and was sent a call recently. Older
+   * calls may just be lost.
+   */
+  isAvoided(nowMs: number): boolean {
+    return this.isSilent(nowMs) && nowMs - this.#lastSentMs < LONG_SILENCE_MS;
+  }
+}

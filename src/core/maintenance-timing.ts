@@ -1,0 +1,37 @@
+import { MAX_RETRY_AGE_MS, MAX_TIMEOUT_MS } from './limits.js';
+
+/**
+ * The intervals and delays of a node's background tasks. Tests and simulations use shorter times.
+ */
+export interface MaintenanceTiming {
+  /** The interval between gossip rounds. Each round pings a bounded number of peers. */
+  readonly gossipMs: number;
+  /** The interval between anti-entropy comparisons, each with one peer. */
+  readonly antiEntropyMs: number;
+  /** The interval between attempts to garbage collect tombstones. */
+  readonly horizonEveryMs: number;
+  /**
+   * How far the tombstone GC horizon stays behind the clock. It must be longer than any write is
+   * retried.
+   */
+  readonly horizonLagMs: number;
+  /**
+   * The interval between partitions in the scrub, which reads all records to find corrupt ones. A
+   * pass over all partitions takes 256 times as long.
+   */
+  readonly scrubMs: number;
+  /**
+   * The maximum time that a request can be in flight. A replica that has lost writes waits this
+   * long, because coordinators may still count its earlier responses.
+   */
+  readonly maxRequestMs: number;
+}
+
+export const DEFAULT_TIMING: MaintenanceTiming = {
+  gossipMs: 1_000,
+  antiEntropyMs: 1_000,
+  horizonEveryMs: 60_000,
+  horizonLagMs: 2 * MAX_RETRY_AGE_MS,
+  scrubMs: 5 * 60_000,
+  maxRequestMs: MAX_TIMEOUT_MS,
+};

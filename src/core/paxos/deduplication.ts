@@ -1,0 +1,275 @@
+// Looks up and records request results in a key's deduplication table, so that a retried
+// LINEARIZABLE request gets its original result instead of taking effect twice. A request's id is a
+// version: a timestamp plus the writer id of its client. dedup-table.ts has the encoding.
+
+import { invariant } from '../invariant.js';
+import {
+  RESULT_CODES,
+  floorOf,
+  SERIAL_FLAG,
+  MAX_DEDUP_ENTRIES,
+  UNKNOWN_RESULT,
+  DedupTableBuilder,
+  DedupTableReader,
+  withOverflow,
+  type DedupEntry,
+} from './dedup-table.js';
+import { DedupOverflow } from './dedup-overflow.js';
+import { maxAcceptedWallMs } from '../clocks/hlc.js';
+import { MAX_RETRY_AGE_MS, REPLICA_DRIFT_FACTOR } from '../limits.js';
+import { compareVersions, higherVersion, type Version } from '../records/version.js';
+
+// A table holds only a few requests. If an evicted request looked new, its retry would take effect
+// twice. So the table's *floor* rises to the highest evicted id, and an unlisted id at or below the
+// floor counts as forgotten. Evicted requests that may still be retried move to the *overflow*,
+// which has a small table for each writer (dedup-overflow.ts).
+//
+// For example, with a capacity of three, and ids that consist of a writer and a time:
+//
+//   event                        floor  listed        overflow  a retry of a1 is
+//   a1, b2 and b3 complete       0      a1 b2 b3                found in the table
+//   b4 completes                 a1     b2 b3 b4      a1        found in the overflow
+//   a5 says that a1 has ended    b2     b3 b4 a5      b2        forgotten
+//
+// A node with a wrong clock can push the floor into the future, where it says nothing about current
+// requests. A *floor mark* then substitutes for it: an entry just above the highest current request
+// that was evicted.
+
+/** The result of looking up a request. The kind `answered` means that its result is recorded. */
+export type DedupLookup =
+  | { readonly kind: 'answered'; readonly result: number; readonly version: Version }
+  /**
+   * The request never completed: it is not listed, and is above all evicted requests of its writer.
+   */
+  | { readonly kind: 'new' }
+  /** The request may have completed and been evicted from the table, so it must not be applied. */
+  | { readonly kind: 'forgotten' };
+
+/**
+ * Describes a floor that is in the future. This happens when a node with a wrong clock has written
+ * the key. Every new request is then below the floor, and would be rejected as forgotten.
+ */
+export interface FutureFloor {
+  /**
+   * The highest future request id, whether evicted or listed. It only rises, and only when a node
+   * with a wrong clock writes the key again.
+   */
+  readonly highest: Version;
+  /**
+   * Requests above this wall time are in the future. Those up to it may come from a correct clock.
+   */
+  readonly thresholdMs: number;
+  /** The number of listed requests that are in the future. */
+  readonly listedCount: number;
+}
+
+/** Returns undefined unless the table's floor is in the future for a clock that shows `nowMs`. */
+export function findFutureFloor(
+  dedupTable: Uint8Array,
+  nowMs: number,
+  maxDriftMs: number,
+): FutureFloor | undefined {
+  let highest = floorOf(dedupTable);
+  if (highest.wallMs <= maxAcceptedWallMs(nowMs, maxDriftMs)) return undefined;
+  const thresholdMs = nowMs + REPLICA_DRIFT_FACTOR * maxDriftMs;
+  let listedCount = 0;
+  for (const reader = new DedupTableReader(dedupTable); reader.next();) {
+    if (reader.id.wallMs <= thresholdMs) continue;
+    listedCount += 1;
+    if (compareVersions(reader.id, highest) > 0) highest = { ...reader.id };
+  }
+  return { highest, thresholdMs, listedCount };
+}
+
+/**
+ * Looks up a request. `isSerial` means that its client has no other serial request in flight for
+ * the key. Pass `futureFloor` if the floor is in the future, and so says nothing about the request.
+ */
+export function lookUpRequest(
+  dedupTable: Uint8Array,
+  id: Version,
+  isSerial = false,
+  futureFloor?: FutureFloor,
+): DedupLookup {
+  const reader = new DedupTableReader(dedupTable);
+  let isForgotten = false;
+  while (reader.next()) {
+    const order = compareVersions(reader.id, id);
+    if (order === 0) {
+      return {
+        kind: 'answered',
+        result: reader.result & ~SERIAL_FLAG,
+        version: { ...reader.version },
+      };
+    }
+    if (order < 0) continue;
+    // This entry is newer than `id`. It may have replaced the request, or be a floor mark above it.
+    if (isSerial && isSerialOfWriter(reader, id)) isForgotten = true;
+    const isCurrent = futureFloor !== undefined && reader.id.wallMs <= futureFloor.thresholdMs;
+    if (isCurrent && reader.result === UNKNOWN_RESULT) isForgotten = true;
+  }
+  if (isForgotten) return { kind: 'forgotten' };
+  const floor = floorOf(dedupTable);
+  if (futureFloor !== undefined || compareVersions(id, floor) > 0) return { kind: 'new' };
+  const overflow = new DedupOverflow(reader.overflow, floor);
+  const writerTable = overflow.findTable(id);
+  const known: DedupLookup =
+    writerTable === undefined ? { kind: 'new' } : lookUpRequest(writerTable, id, isSerial);
+  const mayBeEvicted = known.kind === 'new' && compareVersions(id, overflow.floor) <= 0;
+  return mayBeEvicted ? { kind: 'forgotten' } : known;
+}
+
+/** Whether a request stamped after `id`, and no later than `untilMs`, has changed the key. */
+export function hasChangedAfter(dedupTable: Uint8Array, id: Version, untilMs: number): boolean {
+  for (const reader = new DedupTableReader(dedupTable); reader.next();) {
+    if (reader.id.wallMs > untilMs || compareVersions(reader.id, id) <= 0) continue;
+    const code = reader.result & ~SERIAL_FLAG;
+    if (code === RESULT_CODES.applied || code === RESULT_CODES.added) return true;
+  }
+  return false;
+}
+
+/** Whether the listed request is a serial one of the client that sent request `id`. */
+function isSerialOfWriter(
+  { id: { writerHi, writerLo }, result }: DedupEntry,
+  id: Version,
+): boolean {
+  return (result & SERIAL_FLAG) !== 0 && writerHi === id.writerHi && writerLo === id.writerLo;
+}
+
+/**
+ * Adds a request that the table does not list yet, and returns the new table.
+ *
+ * `maxDriftMs` is how far a healthy clock may be from the median. The request's writer has no
+ * request in flight that is more than `openMs` older than this one.
+ */
+export function recordRequest(
+  dedupTable: Uint8Array,
+  completed: DedupEntry,
+  nowMs: number,
+  maxDriftMs = 0,
+  openMs = 0,
+): Uint8Array {
+  const update = new TableUpdate(dedupTable, nowMs, maxDriftMs);
+  update.evictOldest();
+  return update.moveEvictedToOverflow(update.insert(completed), completed.id, openMs);
+}
+
+/**
+ * One pass over a table, from its oldest request to its newest, in the three steps of
+ * `recordRequest`.
+ */
+class TableUpdate {
+  readonly #reader: DedupTableReader;
+  readonly #futureFloor: FutureFloor | undefined;
+  /** Requests before this wall time can no longer be retried. */
+  readonly #oldestMs: number;
+  /**
+   * Requests after this wall time are in the future. They are evicted to make space for current
+   * ones.
+   */
+  readonly #endMs: number;
+  readonly #evicted: DedupEntry[] = [];
+  #floor: Version;
+  /**
+   * The highest evicted current request, if the floor may be in the future. It gets a floor mark.
+   */
+  #toMark: Version | undefined;
+  /** Whether the reader is positioned at a request. */
+  #hasRequest = false;
+
+  constructor(
+    private readonly table: Uint8Array,
+    private readonly nowMs: number,
+    private readonly maxDriftMs: number,
+  ) {
+    this.#reader = new DedupTableReader(table);
+    this.#futureFloor = findFutureFloor(table, nowMs, maxDriftMs);
+    this.#oldestMs = nowMs - MAX_RETRY_AGE_MS;
+    this.#endMs = this.#futureFloor?.thresholdMs ?? Infinity;
+    this.#floor = this.#futureFloor?.highest ?? floorOf(table);
+    this.#advance();
+  }
+
+  /**
+   * Evicts requests that are too old to be retried, and then the oldest ones until there is space.
+   */
+  evictOldest(): void {
+    const reader = this.#reader;
+    for (; this.#hasRequest; this.#advance()) {
+      const added = this.#toMark === undefined ? 1 : 2;
+      const hasCapacity =
+        reader.remaining - (this.#futureFloor?.listedCount ?? 0) + added < MAX_DEDUP_ENTRIES;
+      if (hasCapacity && reader.id.wallMs >= this.#oldestMs) return;
+      const { result } = reader;
+      const id = { ...reader.id };
+      if (result !== UNKNOWN_RESULT)
+        this.#evicted.push({ id, result, version: { ...reader.version } });
+      this.#raiseFloor(id);
+    }
+  }
+
+  #raiseFloor(id: Version): void {
+    const isHigher = compareVersions(id, this.#floor) > 0;
+    const lower = isHigher ? this.#floor : id;
+    if (isHigher) this.#floor = id;
+    // Another node's clock may be up to 2 * maxDriftMs behind this one. That node may consider the
+    // floor to be in the future when this one does not, and then it needs the floor mark.
+    const mayBeInFuture = this.#floor.wallMs > this.nowMs - 2 * this.maxDriftMs;
+    const isCurrent = lower.wallMs >= this.#oldestMs && lower.wallMs <= this.#endMs;
+    if (mayBeInFuture && isCurrent) this.#toMark = lower;
+  }
+
+  /**
+   * Builds the table from the remaining requests, with `completed` and the floor mark in id order.
+   * A serial request replaces the previous serial request of the same client.
+   */
+  insert(completed: DedupEntry): Uint8Array {
+    const reader = this.#reader;
+    const builder = new DedupTableBuilder(this.#floor);
+    const mark = this.#toMark && createFloorMark(this.#toMark);
+    const isMarkFirst = mark !== undefined && compareVersions(mark.id, completed.id) < 0;
+    if (isMarkFirst) builder.add(mark);
+    const isSerial = (completed.result & SERIAL_FLAG) !== 0;
+    for (; this.#hasRequest && compareVersions(reader.id, completed.id) < 0; this.#advance()) {
+      if (!isSerial || !isSerialOfWriter(reader, completed.id)) builder.add(reader);
+    }
+    builder.add(completed);
+    if (mark !== undefined && !isMarkFirst) builder.add(mark);
+    for (; this.#hasRequest; this.#advance()) builder.add(reader);
+    return builder.finish();
+  }
+
+  /**
+   * Moves evicted requests that may still be retried to the overflow. Also removes those that the
+   * writer of `id` no longer has in flight.
+   */
+  moveEvictedToOverflow(table: Uint8Array, id: Version, openMs: number): Uint8Array {
+    const stored = this.#reader.overflow;
+    // Future requests were evicted without being tracked, so an overflow would be incomplete.
+    if (this.#futureFloor !== undefined) return table;
+    if (this.#evicted.length === 0 && stored.length === 0) return table;
+    const oldestMs = this.#oldestMs;
+    const overflow = new DedupOverflow(stored, floorOf(this.table));
+    for (const request of this.#evicted) {
+      invariant(compareVersions(request.id, this.#floor) <= 0, 'a dropped request would look new');
+      if (request.id.wallMs >= oldestMs) overflow.update(request.id, oldestMs, request);
+      else overflow.floor = higherVersion(overflow.floor, request.id);
+    }
+    overflow.update(id, id.wallMs - openMs);
+    return withOverflow(table, overflow.encode(oldestMs));
+  }
+
+  #advance(): void {
+    this.#hasRequest = this.#reader.next() && this.#reader.id.wallMs <= this.#endMs;
+  }
+}
+
+/**
+ * Creates a floor mark: an entry that reports {@link UNKNOWN_RESULT} for all requests up to this
+ * one. Its id belongs to no request, because no writer has this writer id.
+ */
+function createFloorMark(forgotten: Version): DedupEntry {
+  const id = { ...forgotten, writerHi: 0xffffffff, writerLo: 0xffffffff };
+  return { id, result: UNKNOWN_RESULT, version: id };
+}

@@ -1,0 +1,32 @@
+// Timing rules for cluster-wide snapshots, which backups read. A snapshot is the state of all keys
+// as of one wall-clock millisecond, called its *moment*.
+
+import { changedVersionOf, expiryOf, isExpiryTombstone } from '../records/record.js';
+
+/** A replica releases a snapshot that has received no requests for this long. */
+export const SNAPSHOT_IDLE_MS = 60_000;
+
+/** Leaves time for the request to reach the replicas, however little clock drift is allowed. */
+const MIN_MARGIN_MS = 300;
+
+/**
+ * Returns how far in the future a new snapshot's moment is set, which is also how long after the
+ * moment a replica closes the snapshot. Two healthy clocks differ by at most twice `maxDriftMs`,
+ * and a write's timestamp may be another `maxDriftMs` ahead.
+ */
+export function momentMarginMs(maxDriftMs: number): number {
+  return Math.max(3 * maxDriftMs, MIN_MARGIN_MS);
+}
+
+/**
+ * Whether a record's value changed after the moment. Takes a record or its leading metadata (its
+ * head).
+ *
+ * This uses the version of the last change rather than the Paxos ballot, because a later round may
+ * only complete an earlier change. A tombstone that replaced an expired value counts as a change at
+ * the expiry time, because an earlier snapshot needs the value.
+ */
+export function isChangedAfter(head: Uint8Array, momentMs: number): boolean {
+  if (isExpiryTombstone(head) && (expiryOf(head) as number) > momentMs) return true;
+  return changedVersionOf(head).wallMs > momentMs;
+}

@@ -1,0 +1,132 @@
+import { link, readdir, readFile, stat, unlink } from 'node:fs/promises';
+import { join } from 'node:path';
+import { syncFolder } from '../sync-folder.js';
+import {
+  formatFileName,
+  filterLogs,
+  filterNumberedFiles,
+  type NumberedFile,
+} from './level-files.js';
+import { parseLog } from './level-log.js';
+import { readLiveFiles } from './level-manifest.js';
+
+// Protects LevelDB's write-ahead logs while a store is being opened. If LevelDB cannot open or read
+// a log, it skips the log, deletes it, and reports success.
+//
+// To prevent that data loss, each log gets a backup hard link (a `.kept` file), which stays until
+// the log is known to have been replayed. If it was not replayed, the logs are restored from their
+// links before the next open. Replaying a log twice is harmless, as long as all later logs are
+// replayed after it and nothing was written in between.
+
+/**
+ * Matches `LOG-SEQUENCE.kept`: the log's number, and the manifest's last sequence number when the
+ * link was made.
+ */
+const LINK_NAME = /^\d+-(\d+)\.kept$/;
+/** The error codes with which a file system reports that it does not support hard links. */
+const LINKS_UNSUPPORTED_CODES = new Set(['EPERM', 'ENOTSUP', 'ENOSYS']);
+
+/** The logs that LevelDB must replay when it opens the store. */
+export interface PendingLogs {
+  readonly logs: readonly NumberedFile[];
+  /**
+   * Whether the logs have backup links. It is false if the file system does not support hard links.
+   */
+  readonly areLinked: boolean;
+}
+
+/**
+ * Creates a backup link for each log, or restores the logs if an earlier open skipped them. Call
+ * this before LevelDB opens the store. LevelDB syncs the folder, and with it the new links, before
+ * it deletes a log.
+ */
+export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
+  const { firstLog, lastSequence } = await readLiveFiles(folder);
+  const names = await readdir(folder);
+  const links = await readInodes(folder, filterNumberedFiles(names, LINK_NAME));
+  const logs = await readInodes(
+    folder,
+    filterLogs(names).filter(({ number }) => number >= firstLog),
+  );
+  const areAllLinked = logs.every((log) => links.some(({ inode }) => inode === log.inode));
+  if (areAllLinked && logs.length === links.length) return { logs, areLinked: true };
+  // If links outnumber logs, LevelDB has deleted a log. Restore the logs, unless another program
+  // has since written to the store, either to a log of its own or to a table.
+  if (areAllLinked && lastSequence <= (await readLastSequence(folder, links))) {
+    // Remove the existing logs first, because an earlier restore may have been interrupted.
+    for (const { name } of logs) await unlink(join(folder, name));
+    const next =
+      Math.max(...filterNumberedFiles(names, /^\d/).map(({ number }) => number), firstLog) + 1;
+    const restored = links.map((_, i) => ({
+      number: next + i,
+      name: formatFileName(next + i, 'log'),
+    }));
+    for (const [i, { name }] of links.entries())
+      await link(join(folder, name), join(folder, (restored[i] as NumberedFile).name));
+    return { logs: restored, areLinked: true };
+  }
+  await removeLogLinks(folder);
+  try {
+    for (const { name, number } of logs)
+      await link(join(folder, name), join(folder, `${number}-${lastSequence}.kept`));
+  } catch (error) {
+    if (LINKS_UNSUPPORTED_CODES.has((error as NodeJS.ErrnoException).code ?? ''))
+      return { logs, areLinked: false };
+    throw error;
+  }
+  return { logs, areLinked: true };
+}
+
+/**
+ * Checks whether LevelDB read these logs completely when it just opened the store. The only
+ * evidence is its diagnostic file LOG. Writing that file may have failed too, so the absence of
+ * errors is not enough: the lines about each log must be present.
+ */
+export async function wereReplayed(folder: string, { logs }: PendingLogs): Promise<boolean> {
+  const text = await readFile(join(folder, 'LOG'), 'latin1').catch(() => '');
+  const isReportedReplayed = ({ number }: NumberedFile): boolean =>
+    text.includes(`Recovering log #${number}\n`) && text.includes(`Delete type=0 #${number}\n`);
+  return logs.every(isReportedReplayed) && !/ignoring error.*IO error/i.test(text);
+}
+
+/**
+ * Removes the backup links, oldest first, because a log must never be restored without the later
+ * ones.
+ */
+export async function removeLogLinks(folder: string): Promise<void> {
+  for (const { name } of filterNumberedFiles(await readdir(folder), LINK_NAME)) {
+    await unlink(join(folder, name));
+    await syncFolder(folder);
+  }
+}
+
+/**
+ * Returns the store's highest sequence number at the time when these links were made. A failed
+ * write also consumes sequence numbers, so the manifest may have been ahead of the logs.
+ */
+async function readLastSequence(folder: string, logs: readonly NumberedFile[]): Promise<number> {
+  let last = 0;
+  for (const { name } of logs) {
+    last = Math.max(last, Number(LINK_NAME.exec(name)?.[1]));
+    for (const { pieces } of parseLog(await readFile(join(folder, name)))) {
+      // A batch begins with the sequence number of its first entry, and the number of its entries.
+      const start = Buffer.concat(pieces, 12);
+      last = Math.max(last, start.readUIntLE(0, 6) + start.readUInt32LE(8) - 1);
+    }
+  }
+  return last;
+}
+
+/** Adds each file's inode, and omits empty files. */
+async function readInodes(
+  folder: string,
+  files: readonly NumberedFile[],
+): Promise<(NumberedFile & { inode: bigint })[]> {
+  const found = await Promise.all(
+    files.map(async (file) => {
+      const { ino, size } = await stat(join(folder, file.name), { bigint: true });
+      return size > 0 ? [{ ...file, inode: ino }] : [];
+    }),
+  );
+  return found.flat();
+}

@@ -1,0 +1,47 @@
+import { statSync } from 'node:fs';
+import { join } from 'node:path';
+import { StoreError } from '../ports/store.js';
+import { syncFolder } from '../sync-folder.js';
+import { formatFileName, findNewestLog } from './level-files.js';
+
+/**
+ * Makes each new write-ahead log (WAL) of LevelDB durable. LevelDB creates a log without syncing
+ * the folder, so a power failure could lose the file, along with all writes that were synced to it.
+ * The store therefore calls this after each write, and the first write to a new log also syncs the
+ * folder.
+ *
+ * If the known log has not grown, the write went to a new log. The same check detects a deleted
+ * log, which happens when someone mistakes the `.log` file for diagnostic output.
+ */
+export class WalMonitor {
+  /** The file number, path and last seen size of the known log. */
+  #number = 0;
+  #path = '';
+  #bytes = 0;
+
+  constructor(private readonly folder: string) {}
+
+  /**
+   * Call this after each nonempty write. If it returns a promise, the write is durable only once
+   * that resolves.
+   */
+  afterWrite(): Promise<void> | undefined {
+    const before = this.#bytes;
+    this.#bytes = this.#readSize();
+    return this.#bytes > before ? undefined : this.#switchToNewestLog();
+  }
+
+  async #switchToNewestLog(): Promise<void> {
+    const number = await findNewestLog(this.folder);
+    if (number < Math.max(this.#number, 1))
+      throw new StoreError('failed', `the .log file in ${this.folder} has been deleted`);
+    await syncFolder(this.folder);
+    this.#number = number;
+    this.#path = join(this.folder, formatFileName(number, 'log'));
+    this.#bytes = this.#readSize();
+  }
+
+  #readSize(): number {
+    return statSync(this.#path, { throwIfNoEntry: false })?.size ?? 0;
+  }
+}

@@ -1,0 +1,55 @@
+// Builds the status messages that tell an operator why a node that has lost its data cannot finish
+// copying it back, and what to do about it. The bootstrap and partition transfers use them.
+
+const REMOUNT_ADVICE =
+  'If their folders still exist, such as on volumes that were not mounted, restart them with those';
+
+/**
+ * Explains why no member can supply the data, and what an operator can do.
+ *
+ * `lostData` lists those of the `missing` members that have also lost data. `isRecorded` means that
+ * other members have recorded this node's data loss, so that its previous folder counts as
+ * outdated. That folder still holds its writes, but the operator must tell the node to trust it.
+ */
+export function describeBlockedRebuild(
+  nodeId: string,
+  missing: readonly string[],
+  lostData: readonly string[],
+  isRecorded: boolean,
+): string {
+  const unreachable = missing.filter((id) => !lostData.includes(id));
+  // All nodes that wait for each other must recommend the same node. If two were started with
+  // --trust-folder, their empty folders would outvote one that has data.
+  const [trusted] = [nodeId, ...lostData].sort();
+  const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
+  const needs = `to be rebuilt it needs ${describeMissing(missing, lostData)}`;
+  if (unreachable.length > 0) {
+    const mount = `If the folder of ${[nodeId, ...lostData].sort().join(' or ')} still exists, such as on a volume that was not mounted, restart that node with it first`;
+    return `${needs}. ${mount}. Should ${unreachable.join(', ')} never come back, ${trust}: what only the nodes that are gone or empty knew is then lost`;
+  }
+  const remount = `${needs}. ${REMOUNT_ADVICE}`;
+  const lost = 'If not, what only they knew is lost';
+  return isRecorded
+    ? `${remount} first. ${lost}. In either case, if this message remains, ${trust}`
+    : `${remount}. ${lost}. To continue without it, ${trust}`;
+}
+
+/**
+ * Describes a node that is copying from `source`, but cannot finish without the `missing` members.
+ * The message does not suggest --trust-folder, because the folder does not yet hold all the
+ * surviving data.
+ */
+export function describeCopyAhead(
+  source: string,
+  missing: readonly string[],
+  lostData: readonly string[],
+): string {
+  const state = `it is being rebuilt from ${source}, but to finish it needs ${describeMissing(missing, lostData)}`;
+  return lostData.length === missing.length ? `${state}. ${REMOUNT_ADVICE}` : state;
+}
+
+function describeMissing(missing: readonly string[], lostData: readonly string[]): string {
+  const names = missing.join(', ');
+  if (lostData.length === 0) return names;
+  return `${names}, and ${lostData.join(', ')} ${lostData.length === 1 ? 'has' : 'have'} also lost data`;
+}

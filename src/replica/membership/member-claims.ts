@@ -1,0 +1,180 @@
+// Guards against two processes that use the same node id. When a process introduces itself as a
+// member (a *claim*), this node checks the claim here before it trusts the process. An
+// *incarnation* is an id that a node changes whenever it loses data.
+
+import { toHex } from '../../core/bytes.js';
+import { compareIncarnations } from '../../core/cluster/incarnation.js';
+import type { Clock } from '../../io/ports/clock.js';
+import type { Peer, PingResponse, ReplicaFailure } from '../../io/messages/peer.js';
+import type { Introduction } from '../../io/messages/peer-rpcs.js';
+import { refused } from '../failure.js';
+import { hasLostCommits, type PeerMemory } from './peer-memory.js';
+import type { PeerClassifier } from './peer-classifier.js';
+
+/** How long a claim waits for a ping response from the member's known address. */
+const PING_TIMEOUT_MS = 1_000;
+/** After a member restarts, the connection to it is reestablished within this time. */
+const RECONNECT_MS = 2_500;
+/**
+ * A process that was rejected for its outdated folder retries within this time, as long as it runs.
+ */
+const COPY_RETRY_MS = 5_000;
+
+/** A process that runs at another address on an outdated copy of a member's data folder. */
+export interface RefusedCopy {
+  readonly nodeId: string;
+  readonly address: string;
+}
+
+export interface ClaimPorts {
+  readonly selfId: string;
+  /** Returns the connection to that member's known address, usable without a handshake. */
+  readonly rawPeerOf: (nodeId: string) => Peer | undefined;
+  readonly addressOf: (nodeId: string) => string;
+  /**
+   * Returns whether this node started with an empty folder and has not served yet. It then knows
+   * other members only by their addresses.
+   */
+  readonly isNew: () => boolean;
+  readonly recognition: PeerClassifier;
+  readonly memory: PeerMemory;
+  readonly clock: Clock;
+  /** Called when a copy is rejected, unless a copy of that member was rejected recently. */
+  readonly onCopy: (copy: RefusedCopy) => void;
+}
+
+/**
+ * A member may legitimately move to another address, or lose its disk. But a second process may
+ * also have its name by mistake, through a copied unit file or data folder. If other nodes accepted
+ * that process, they would conclude that the real member has lost its data. A claim is therefore
+ * accepted only if no other process responds under that name at the known address.
+ *
+ * That is not enough while the member is briefly down. A folder that lacks commits which the member
+ * has made is a copy, or comes from a machine that was replaced. Its process is therefore accepted
+ * only at the known address.
+ */
+export class MemberClaims {
+  readonly #startedMs: number;
+  /**
+   * For each member, the process that claims to be it without having its folder, and since when.
+   */
+  readonly #newcomers = new Map<string, { readonly start: string; readonly sinceMs: number }>();
+  /** For each member, the last copy that was rejected, and when. */
+  readonly #copies = new Map<string, { readonly address: string; readonly atMs: number }>();
+
+  constructor(private readonly ports: ClaimPorts) {
+    this.#startedMs = ports.clock.monotonicMs();
+  }
+
+  /** The rejected copies that are still running. */
+  get copies(): RefusedCopy[] {
+    const sinceMs = this.ports.clock.monotonicMs() - COPY_RETRY_MS;
+    return [...this.#copies]
+      .filter(([, { atMs }]) => atMs > sinceMs)
+      .map(([nodeId, { address }]) => ({ nodeId, address }));
+  }
+
+  /**
+   * Returns undefined if the claim is accepted, or else a rejection. LOCKED means that another
+   * process serves under that name. STALE means that the member has made commits which this
+   * process's folder lacks.
+   */
+  async check(claim: Introduction): Promise<ReplicaFailure | undefined> {
+    const { recognition, selfId, isNew, addressOf } = this.ports;
+    const { nodeId } = claim;
+    const identity = { ...claim, remembers: claim.remembers?.incarnation };
+    if (recognition.classify(identity) === 'foreign') {
+      return refused('WRONG_CLUSTER', `${selfId} belongs to another cluster than this ${nodeId}`);
+    }
+    const incumbent = await this.#pingKnownAddress(nodeId);
+    if (incumbent === undefined) {
+      if (this.#hasOldFolder(claim)) {
+        const where = `${nodeId} was last at ${addressOf(nodeId)}`;
+        return this.#refuseCopy(claim, `${where}, with later data than this folder has`);
+      }
+      return isNew() || !this.#isGone(claim) ? this.#refuseAsNotReached(nodeId) : undefined;
+    }
+    this.#newcomers.delete(nodeId);
+    if (isSameProcess(incumbent, claim)) return undefined;
+    if (isNew()) return this.#refuseAsNotReached(nodeId);
+    if (this.#isSuperseded(incumbent, claim)) return undefined;
+    const clash = `${nodeId} serves at ${addressOf(nodeId)} already`;
+    // Older releases, which send no address, refrain from serving only if they get LOCKED.
+    return claim.address !== undefined && this.#hasOldFolder(claim)
+      ? this.#refuseCopy(claim, clash)
+      : refused('LOCKED', clash);
+  }
+
+  #hasOldFolder(claim: Introduction): boolean {
+    const remembered = this.ports.memory.of(claim.nodeId);
+    return remembered !== undefined && hasLostCommits(remembered, claim, claim.starts ?? []);
+  }
+
+  #refuseCopy({ nodeId, address }: Introduction, reason: string): ReplicaFailure {
+    const { addressOf, clock, onCopy } = this.ports;
+    if (address !== undefined && address !== addressOf(nodeId)) {
+      if (!this.copies.some((copy) => copy.nodeId === nodeId)) onCopy({ nodeId, address });
+      this.#copies.set(nodeId, { address, atMs: clock.monotonicMs() });
+    }
+    return refused('STALE', reason);
+  }
+
+  async #pingKnownAddress(nodeId: string): Promise<PingResponse | undefined> {
+    const { rawPeerOf, selfId, clock } = this.ports;
+    const raw = rawPeerOf(nodeId);
+    if (raw?.connected !== true) return undefined;
+    // Ping now rather than rely on earlier contact: only a current response shows whether another
+    // process than the claimant is running.
+    const response = await raw.ping(
+      { from: selfId, rumours: [] },
+      clock.monotonicMs() + PING_TIMEOUT_MS,
+    );
+    return response.kind === 'pong' ? response : undefined;
+  }
+
+  /**
+   * Returns whether the member at the known address can be considered gone. It does not respond,
+   * but it may just have restarted and not reconnected yet. A newcomer that was accepted then would
+   * receive the member's data and take its place. A process without the member's folder must
+   * therefore keep repeating its claim for RECONNECT_MS.
+   */
+  #isGone({ nodeId, incarnation, start = toHex(incarnation) }: Introduction): boolean {
+    const { clock, memory } = this.ports;
+    const nowMs = clock.monotonicMs();
+    const remembered = memory.of(nodeId)?.incarnation;
+    if (remembered !== undefined && compareIncarnations(remembered, incarnation) === 0) {
+      return nowMs - this.#startedMs > PING_TIMEOUT_MS;
+    }
+    const newcomer = this.#newcomers.get(nodeId);
+    if (newcomer?.start === start) return nowMs - newcomer.sinceMs > RECONNECT_MS;
+    this.#newcomers.set(nodeId, { start, sinceMs: nowMs });
+    return false;
+  }
+
+  /**
+   * Returns whether the claimant has the member's remembered incarnation while the process at the
+   * known address does not, which makes that process the newcomer.
+   */
+  #isSuperseded(incumbent: PingResponse, { nodeId, incarnation }: Introduction): boolean {
+    const remembered = this.ports.memory.of(nodeId)?.incarnation;
+    return (
+      remembered !== undefined &&
+      compareIncarnations(remembered, incarnation) === 0 &&
+      compareIncarnations(remembered, incumbent.incarnation) !== 0
+    );
+  }
+
+  #refuseAsNotReached(nodeId: string): ReplicaFailure {
+    const { selfId, addressOf } = this.ports;
+    return refused(
+      'UNAVAILABLE',
+      `${selfId} has not reached ${nodeId} yet at ${addressOf(nodeId)}, its address in the member list`,
+    );
+  }
+}
+
+function isSameProcess(incumbent: PingResponse, claim: Introduction): boolean {
+  return incumbent.start !== undefined && claim.start !== undefined
+    ? incumbent.start === claim.start
+    : compareIncarnations(incumbent.incarnation, claim.incarnation) === 0;
+}

@@ -1,0 +1,284 @@
+// Persists this node's membership state: the cluster's member list, the node's Paxos votes on the
+// next list, and its state for each partition (for example 'held' if it serves the partition, or
+// 'lacking' if it has lost the data). A *rescue* is a forced membership change without a majority.
+
+import { mergeVotes, voteOn } from '../../core/cluster/votes.js';
+import { KvError } from '../../core/errors.js';
+import { Layout } from '../../core/members/layout.js';
+import {
+  descendsFrom,
+  createInitialList,
+  isLostSince,
+  NO_LIST_VOTES,
+  type ListBallot,
+  type ListVotes,
+  type MemberList,
+} from '../../core/members/member-list.js';
+import {
+  isUnfilled,
+  advancePartitionStates,
+  buildPartitionStates,
+  type PartitionState,
+} from '../../core/members/partition-states.js';
+import type { ChangeBuffer } from '../commit/change-buffer.js';
+import type { GroupCommit } from '../commit/group-commit.js';
+import type { LocalReplicaOptions } from '../replica-options.js';
+import type { ServingState } from '../serving-state.js';
+import type { DataFolder } from '../store/data-folder.js';
+import { MEMBER_LIST_KEY, sealJson } from '../store/meta.js';
+import type { ClusterIdentity } from './cluster-identity.js';
+
+/** The membership state is stored as a single entry, so that its fields change atomically. */
+export interface StoredList {
+  readonly list: MemberList;
+  /** The state of each partition on this node. */
+  readonly places: readonly PartitionState[];
+  /** This node's votes on the list that will follow `list`. */
+  readonly votes: ListVotes;
+  /**
+   * Set if a rescue has continued the cluster without this node: that cluster's latest list. The
+   * other fields then no longer change.
+   */
+  readonly rescuedList?: MemberList;
+}
+
+interface OwnReplica {
+  readonly nodeId: string;
+  readonly servingState: ServingState;
+  readonly clusterIdentity: ClusterIdentity;
+  readonly changes: ChangeBuffer;
+}
+
+/**
+ * The state changes between two group commits, and takes effect only once it is on disk. When a
+ * node reports that it has a list, it has therefore finished storing every write that it accepted
+ * under the previous list.
+ */
+export class MemberListStore {
+  /** Called when the list, the partition states or the votes have changed. */
+  onChange: () => void = () => {};
+  #stored: StoredList;
+  #isOnDisk = true;
+  #layout: Layout;
+  #states: readonly PartitionState[];
+  /** Cached, because every scan needs it. */
+  #hasAllPartitions: boolean;
+  /**
+   * Set by {@link recover}. A node that has lost its votes may vote only on this list's successor.
+   */
+  #recovered: { readonly list: MemberList; readonly incarnation: Uint8Array } | undefined;
+
+  constructor(
+    private readonly replica: OwnReplica,
+    private readonly commit: GroupCommit,
+    { memberList }: DataFolder,
+    options: Pick<LocalReplicaOptions, 'firstList' | 'trustFolder'>,
+  ) {
+    const stored = memberList && (JSON.parse(String(memberList)) as StoredList);
+    const singleNode = { members: [{ id: replica.nodeId, address: '', zone: '' }], replication: 1 };
+    const list = stored?.list ?? options.firstList ?? createInitialList(singleNode);
+    this.#layout = this.#buildLayout({ list, ...stored });
+    this.#stored = stored ?? {
+      list,
+      places: buildPartitionStates(
+        this.#layout,
+        replica.nodeId,
+        list.version === 0 ? 'none' : 'held',
+      ),
+      votes: NO_LIST_VOTES,
+    };
+    this.#states = toEffectiveStates(this.#stored);
+    this.#hasAllPartitions = !this.#states.some(isUnfilled);
+    if (options.trustFolder !== true || !this.#states.includes('lacking')) return;
+    // The operator vouches for the folder, so serve the partitions that lack data. If the disk
+    // fails, they stay as they are, which the status shows.
+    const lacking = this.partitions((state) => state === 'lacking');
+    this.setPartitionStates(this.#layout, lacking, 'held').catch(() => {});
+  }
+
+  /** The partition placement for the current list. It is a new object for each list. */
+  get layout(): Layout {
+    return this.#layout;
+  }
+
+  get states(): readonly PartitionState[] {
+    return this.#states;
+  }
+
+  /**
+   * Whether a rescue has excluded this node. Its folder may have writes that the cluster lacks, and
+   * lacks the cluster's deletes. The node therefore keeps its records, but never serves them again.
+   * It still follows the cluster's lists, so that it can inform clients and the other lost nodes.
+   */
+  get isLost(): boolean {
+    return this.#stored.rescuedList !== undefined;
+  }
+
+  get votes(): ListVotes {
+    return this.#stored.votes;
+  }
+
+  /**
+   * Whether the list of the cluster's first start may be outdated, or the node has to assume so.
+   */
+  get mayHaveChanged(): boolean {
+    return (
+      this.#stored.list.version !== 1 ||
+      this.votes.promised !== '' ||
+      !this.#layout.has(this.replica.nodeId) ||
+      !this.hasAllPartitions
+    );
+  }
+
+  /** Whether the node has the data of all partitions that the list assigns to it. */
+  get hasAllPartitions(): boolean {
+    return this.#hasAllPartitions;
+  }
+
+  serves(partition: number): boolean {
+    return this.#states[partition] === 'held';
+  }
+
+  partitions(matches: (state: PartitionState, partition: number) => boolean): number[] {
+    return this.states.flatMap((state, index) => (matches(state, index) ? [index] : []));
+  }
+
+  /** Adopts an agreed list if it is newer than the current one. Rejects with a KvError. */
+  async learn(list: MemberList): Promise<void> {
+    if (list.version <= this.#layout.list.version) return;
+    const { nodeId, servingState } = this.replica;
+    await this.#update((own) => {
+      if (list.version <= this.#layout.list.version) return own;
+      const hasData = this.isLost || (!servingState.isNew && servingState.state !== 'refilling');
+      if (hasData && !descendsFrom(list, own.list)) {
+        throw new KvError(
+          'WRONG_CLUSTER',
+          `${nodeId} and the other node have gone on after different rescues, and are two clusters now; stop one of them`,
+        );
+      }
+      if (hasData && isLostSince(own.list, list, nodeId)) return { ...own, rescuedList: list };
+      return {
+        list,
+        places: advancePartitionStates(own.places, own.list, new Layout(list), nodeId),
+        votes: NO_LIST_VOTES,
+      };
+    });
+  }
+
+  /**
+   * Saves a list that was learned before the node knew its cluster identity. Rejects with a
+   * KvError.
+   */
+  async persist(): Promise<void> {
+    if (!this.#isOnDisk) await this.#update((own) => ({ ...own }));
+  }
+
+  /**
+   * Returns whether the node may vote on the successor of list `version`, which requires that it
+   * still has every vote that it has cast on it.
+   */
+  mayVote(version: number): boolean {
+    const { state, incarnation } = this.replica.servingState;
+    const { list } = this.#stored;
+    const isRecovered =
+      this.#recovered?.list === list && this.#recovered.incarnation === incarnation;
+    return !this.isLost && list.version === version && (state === 'serving' || isRecovered);
+  }
+
+  /**
+   * Votes on the successor of list `version`. Returns undefined if it may not. Rejects with a
+   * KvError.
+   */
+  async vote(version: number, { ballot, proposal }: ListBallot): Promise<ListVotes | undefined> {
+    let votes: ListVotes | undefined;
+    const isDone = await this.#update((own) => {
+      if (!this.mayVote(version)) return own;
+      votes = voteOn(own.votes, ballot, proposal && { proposal });
+      return votes === own.votes ? own : { ...own, votes };
+    });
+    return isDone ? votes : undefined;
+  }
+
+  /**
+   * After a data loss, adopts the other nodes' votes and marks all of this node's partitions as
+   * lacking. Returns false if the list has changed, or data was lost again, in the meantime.
+   */
+  async recover(layout: Layout, others: readonly ListVotes[]): Promise<boolean> {
+    const { nodeId, servingState } = this.replica;
+    const { incarnation } = servingState;
+    const { list } = layout;
+    const places = buildPartitionStates(layout, nodeId, 'lacking');
+    const isDone = await this.#update((own) =>
+      own.list === list ? { list, places, votes: mergeVotes(own.votes, others) } : own,
+    );
+    this.#recovered = { list, incarnation };
+    return isDone && this.#layout === layout;
+  }
+
+  /**
+   * Sets the state of these partitions, unless the list or the incarnation has changed in the
+   * meantime.
+   */
+  async setPartitionStates(
+    layout: Layout,
+    partitions: readonly number[],
+    state: PartitionState,
+  ): Promise<void> {
+    await this.#update((own) =>
+      own.list === layout.list
+        ? {
+            ...own,
+            places: own.places.map((previous, index) =>
+              partitions.includes(index) ? state : previous,
+            ),
+          }
+        : own,
+    );
+  }
+
+  /**
+   * Applies and persists `change` between group commits. Returns false if the node's incarnation
+   * has changed in the meantime, which means that it has lost data.
+   */
+  async #update(change: (own: StoredList) => StoredList): Promise<boolean> {
+    const { servingState, clusterIdentity } = this.replica;
+    const { incarnation } = servingState;
+    await this.commit.runExclusive(async (batch) => {
+      const stored = servingState.incarnation === incarnation ? change(this.#stored) : this.#stored;
+      if (stored === this.#stored) return undefined;
+      // Until the node knows its cluster identity, the list may have come from a wrong address.
+      const isWritten = clusterIdentity.known !== '';
+      if (isWritten) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
+      return () => {
+        this.#isOnDisk = isWritten;
+        this.#adopt(stored);
+      };
+    });
+    return servingState.incarnation === incarnation;
+  }
+
+  /** Makes `stored` the current state, and updates the change buffer that watches read. */
+  #adopt(stored: StoredList): void {
+    const { epoch } = this.replica.changes;
+    const places = toEffectiveStates(stored);
+    epoch?.recordGainedPartitions(
+      this.partitions((previous, index) => previous !== 'held' && places[index] === 'held'),
+    );
+    if ((stored.rescuedList ?? stored.list) !== this.#layout.list) {
+      this.#layout = this.#buildLayout(stored);
+      epoch?.comparisons.clear();
+    }
+    this.#stored = stored;
+    this.#states = places;
+    this.#hasAllPartitions = !places.some(isUnfilled);
+    this.onChange();
+  }
+
+  #buildLayout({ list, rescuedList }: Pick<StoredList, 'list' | 'rescuedList'>): Layout {
+    return rescuedList ? new Layout(rescuedList, this.replica.nodeId) : new Layout(list);
+  }
+}
+
+function toEffectiveStates({ places, rescuedList }: StoredList): readonly PartitionState[] {
+  return rescuedList ? places.map(() => 'none') : places;
+}

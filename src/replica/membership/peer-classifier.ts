@@ -1,0 +1,59 @@
+// Decides during the handshake whether another node belongs to this cluster, or to a different one
+// that uses the same names. It compares the random cluster identities. While either node does not
+// know its identity yet, it compares *incarnations* instead: random ids that nodes remember of each
+// other's data folders.
+
+import { compareIncarnations } from '../../core/cluster/incarnation.js';
+import type { ClusterIdentity } from './cluster-identity.js';
+import type { PeerMemory } from './peer-memory.js';
+
+/** What another node has reported about itself so far. */
+export interface PeerIdentity {
+  readonly nodeId: string;
+  readonly incarnation: Uint8Array;
+  /** The incarnation of this node that the other remembers, if any. */
+  readonly remembers: Uint8Array | undefined;
+  /** Empty or absent if the other node has reported none. */
+  readonly clusterIdentity?: string | undefined;
+}
+
+/**
+ * `unsure` means that the other node belongs to a cluster, but this node does not know yet whether
+ * it is the same one. Nothing that the other node reports may then be trusted or recorded.
+ */
+export type ClusterAffiliation = 'member' | 'unsure' | 'foreign';
+
+export class PeerClassifier {
+  constructor(
+    private readonly identity: ClusterIdentity,
+    private readonly memory: PeerMemory,
+  ) {}
+
+  /**
+   * Classifies the other node. As a side effect, this node adopts the cluster identity if only the
+   * other node knows it, and either node remembers the other's incarnation.
+   */
+  classify({
+    nodeId,
+    incarnation,
+    remembers,
+    clusterIdentity = '',
+  }: PeerIdentity): ClusterAffiliation {
+    const own = this.identity.known;
+    if (own !== '' && clusterIdentity !== '') return own === clusterIdentity ? 'member' : 'foreign';
+    // Incarnations are random, so a node never remembers one from another cluster.
+    const remembered = this.memory.of(nodeId)?.incarnation;
+    const haveMet =
+      this.identity.incarnations.some((one) => isSame(one, remembers)) ||
+      isSame(incarnation, remembered);
+    if (!haveMet && remembers !== undefined && remembered !== undefined) return 'foreign';
+    if (own !== '' || clusterIdentity === '') return 'member';
+    if (!haveMet) return 'unsure';
+    this.identity.learn(clusterIdentity);
+    return 'member';
+  }
+}
+
+function isSame(incarnation: Uint8Array, remembered: Uint8Array | undefined): boolean {
+  return remembered !== undefined && compareIncarnations(incarnation, remembered) === 0;
+}

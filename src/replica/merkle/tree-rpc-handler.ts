@@ -1,0 +1,221 @@
+// The responding side of anti-entropy. Another node narrows down how its records differ from this
+// replica's by descending the Merkle trees in three RPCs: `digests` (which partitions differ),
+// `segments` (which groups of leaves, and which leaves, called segments) and `keys` (the keys and
+// record headers in those segments).
+
+import { NO_BYTES } from '../../core/bytes.js';
+import { GROUPS, SEGMENTS } from '../../core/hash-tree.js';
+import { isHidden } from '../../core/records/horizon.js';
+import { PARTITION_SET_BYTES } from '../../core/cluster/partition-set.js';
+import { PARTITIONS } from '../../core/cluster/placement.js';
+import { headerOf, isIntact } from '../../core/records/record.js';
+import type { Clock } from '../../io/ports/clock.js';
+import type { RpcResponse, RpcBody, KeysResponse } from '../../io/messages/peer-rpcs.js';
+import type { ReplicaFailure } from '../../io/messages/peer.js';
+import { StoreError, type Store } from '../../io/ports/store.js';
+import type { RpcServer } from '../membership/rpc-dispatcher.js';
+import { describeStoreError, refused, outOfBounds } from '../failure.js';
+import type { HorizonTable } from '../tombstones/horizon-table.js';
+import type { KnownRecords } from '../commit/known-records.js';
+import { segmentOfEntry } from '../store/layout.js';
+import { readIndexedRecords, readScattered } from '../store/segment-index.js';
+
+/** For this long after each step of a comparison, other nodes get the response `busy`. */
+const LEASE_MS = 1_000;
+/**
+ * The maximum number and total size of the keys in a response. A single segment may exceed them.
+ */
+const MAX_KEYS = 4_096;
+const MAX_KEY_BYTES = 192 * 1024;
+/** The maximum bytes of records that are read for one response, which bounds its latency. */
+const MAX_READ_BYTES = 16 * 1024 * 1024;
+
+const REBUILDING = refused('UNAVAILABLE', 'the hash trees of this replica are being rebuilt');
+
+export interface TreeRpcHandlerOptions {
+  readonly replica: RpcServer & { readonly nodeId: string };
+  readonly store: Store;
+  readonly known: KnownRecords;
+  readonly horizons: HorizonTable;
+  readonly clock: Clock;
+}
+
+/**
+ * Handles the three RPCs. Only one node may compare with this replica at a time, and holds a short
+ * lease while it does. Two concurrent comparisons would both send the replica the same records.
+ */
+export class TreeRpcHandler {
+  /** Returns whether hinted handoff is bringing that node up to date. If so, it gets `busy`. */
+  isCatchingUp: (nodeId: string) => boolean = () => false;
+  #leasedTo = '';
+  #leaseEndsMs = 0;
+  /** The number of comparisons in flight that this node has started itself. */
+  #exchanges = 0;
+
+  constructor(private readonly options: TreeRpcHandlerOptions) {
+    const { replica } = options;
+    replica.registerHandler('digests', (request) => this.digests(request));
+    replica.registerHandler('segments', (request) => this.segments(request));
+    replica.registerHandler('keys', (request) => this.keys(request));
+  }
+
+  /**
+   * Records that this node has started a comparison of its own, which lasts until the returned
+   * function is called. Other nodes get `busy` in the meantime.
+   */
+  beginExchange(): () => void {
+    this.#exchanges += 1;
+    let ended = false;
+    return () => {
+      if (!ended) this.#exchanges -= 1;
+      ended = true;
+    };
+  }
+
+  /**
+   * Compares the combined digest of the requested partitions. Equality is always reported. On a
+   * mismatch, the response has each partition's digest, or is `busy` if another node is comparing.
+   * A caller that sets `takes` only pulls records, so it need not wait. This node also sends this
+   * request to its own replica.
+   */
+  async digests(request: RpcBody<'digests'>): Promise<RpcResponse<'digests'> | ReplicaFailure> {
+    const { from, partitions, combined, takes = false } = request;
+    if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
+    const { trees } = this.options.known;
+    const epoch =
+      request.watched === true ? this.options.known.changeBuffer?.keepRecording() : undefined;
+    const watchFields = epoch && { changes: { epoch: epoch.id, position: epoch.position } };
+    const baseResponse = {
+      kind: 'reply',
+      ready: trees.ready,
+      equal: false,
+      busy: false,
+      ...watchFields,
+    } as const;
+    if (!trees.ready) return { ...baseResponse, digests: NO_BYTES };
+    if (Buffer.compare(trees.combined(partitions), combined) === 0) {
+      return { ...baseResponse, equal: true, digests: NO_BYTES };
+    }
+    if (!takes && this.#isBusyFor(from)) return { ...baseResponse, busy: true, digests: NO_BYTES };
+    return { ...baseResponse, digests: trees.digests(partitions) };
+  }
+
+  /** Returns the digests of the segments in `groups`, or of all groups if `groups` is empty. */
+  async segments(request: RpcBody<'segments'>): Promise<RpcResponse<'segments'> | ReplicaFailure> {
+    const { from, partition, groups, wide } = request;
+    if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
+    if (groups.length > GROUPS || groups.some((group) => group >= GROUPS)) {
+      return outOfBounds('groups');
+    }
+    const { trees } = this.options.known;
+    if (!trees.ready) return REBUILDING;
+    this.#extendLease(from);
+    const digests =
+      groups.length === 0
+        ? trees.groupDigests(partition, wide)
+        : trees.segmentDigests(partition, groups, wide);
+    const { promised, committed } = this.options.horizons.of(partition);
+    return { kind: 'reply', digests, promised, committed };
+  }
+
+  /**
+   * Lists the keys and record headers in these segments. If they do not all fit, `listed` says how
+   * many segments the response covers.
+   */
+  async keys(request: RpcBody<'keys'>): Promise<KeysResponse | ReplicaFailure> {
+    const { from, partition, segments } = request;
+    if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
+    const isAscending = segments.every(
+      (one, i) => isBelow(one, SEGMENTS) && one > (segments[i - 1] ?? -1),
+    );
+    if (segments.length === 0 || !isAscending) return outOfBounds('segments');
+    if (!this.options.known.trees.ready) return REBUILDING;
+    this.#extendLease(from);
+    try {
+      return await this.#listKeys(partition, segments);
+    } catch (error) {
+      if (!(error instanceof StoreError)) throw error;
+      return refused('STORE_FAILED', describeStoreError(error));
+    }
+  }
+
+  async #listKeys(partition: number, segments: readonly number[]): Promise<KeysResponse> {
+    const { committed } = this.options.horizons.of(partition);
+    const keysPerSegment = this.options.known.trees.counts(partition).records / SEGMENTS;
+    const listed: Uint8Array[] = [];
+    let bytes = 0;
+    let segmentsListed = 0;
+    for await (const entries of readScattered(
+      this.options.store,
+      partition,
+      segments,
+      keysPerSegment,
+    )) {
+      bytes = entries.reduce((sum, entryKey) => sum + entryKey.length, bytes);
+      const isFull = listed.length + entries.length > MAX_KEYS || bytes > MAX_KEY_BYTES;
+      if (segmentsListed > 0 && isFull) break;
+      for (const entryKey of entries) listed.push(entryKey);
+      segmentsListed += 1;
+    }
+    const { unread, ...found } = await this.#readHeaders(listed, committed);
+    if (unread !== undefined) segmentsListed = segments.indexOf(unread);
+    return { kind: 'reply', ...found, listed: segmentsListed, committed };
+  }
+
+  /**
+   * Reads the headers for these index entries. `unread` is the first segment beyond the read limit.
+   */
+  async #readHeaders(
+    entries: readonly Uint8Array[],
+    committed: Uint8Array,
+  ): Promise<Pick<KeysResponse, 'keys' | 'headers' | 'corrupt'> & { readonly unread?: number }> {
+    const keys: Uint8Array[] = [];
+    const headers: Uint8Array[] = [];
+    const corrupt: Uint8Array[] = [];
+    let bytes = 0;
+    let segment: number | undefined;
+    const { store, known } = this.options;
+    for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
+      if (segmentOfEntry(entryKey) !== segment && bytes > MAX_READ_BYTES) {
+        return { keys, headers, corrupt, unread: segmentOfEntry(entryKey) };
+      }
+      segment = segmentOfEntry(entryKey);
+      if (record instanceof Uint8Array) bytes += record.length;
+      // The record was deleted after the index was read.
+      if (record === undefined) continue;
+      if (record instanceof StoreError) {
+        corrupt.push(key);
+      } else if (!isIntact(keyHash, record)) {
+        known.markCorrupt(key, keyHash);
+        corrupt.push(key);
+      } else if (!isHidden(record, committed)) {
+        keys.push(key);
+        // Copy the header, because a view would keep the whole record in memory.
+        headers.push(Uint8Array.prototype.slice.call(headerOf(record)));
+      }
+    }
+    return { keys, headers, corrupt };
+  }
+
+  #isBusyFor(from: string): boolean {
+    // The lease holder may continue. All others must wait, including this node's own comparison.
+    if (this.options.clock.monotonicMs() < this.#leaseEndsMs) return from !== this.#leasedTo;
+    if (from === this.options.replica.nodeId) return false;
+    return this.#exchanges > 0 || this.isCatchingUp(from);
+  }
+
+  #extendLease(from: string): void {
+    // This node's own comparison needs no lease, because it ends explicitly: see
+    // {@link beginExchange}.
+    if (from === this.options.replica.nodeId) return;
+    // A rebuild that is waiting for a corrupt record compares repeatedly, and would lock others
+    // out.
+    if (this.options.known.corrupt.size > 0) return;
+    this.#leasedTo = from;
+    this.#leaseEndsMs = this.options.clock.monotonicMs() + LEASE_MS;
+  }
+}
+
+function isBelow(value: number, bound: number): boolean {
+  return Number.isInteger(value) && value >= 0 && value < bound;
+}

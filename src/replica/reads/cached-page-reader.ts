@@ -1,0 +1,133 @@
+// Fills a scan page from memory, given the keys that come next. range-scan.ts tries this before it
+// falls back to iterating over the records in LevelDB.
+
+import { hash32 } from '../../core/records/hash.js';
+import { HEADER_BYTES } from '../../core/records/record.js';
+import type { Store } from '../../io/ports/store.js';
+import { MAX_RECORD_BYTES } from '../cache/record-ring.js';
+import type { KnownRecords } from '../commit/known-records.js';
+import { recordKey } from '../store/layout.js';
+import type { PageFiller } from './page-filler.js';
+
+/** The maximum number of uncached records in one batch of point reads. This bounds their memory. */
+const MAX_POINT_READS = 32;
+/**
+ * A point read costs twice as much as an iterator step. The scan therefore falls back to an
+ * iterator if more than this many records are missing, and they are more than one key in four.
+ */
+const POINT_READ_THRESHOLD = 8;
+const KEYS_PER_POINT_READ = 4;
+
+/** Records by the position of their key in the list. Undefined for a key that has no record. */
+type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
+
+/**
+ * Supplies each key's record header from the key index where that is enough, and otherwise its
+ * cached record. A few missing records are fetched with point reads.
+ */
+export class CachedPageReader {
+  /** The header and the rounded size of the record that `#find` found last. */
+  readonly #header = new Uint8Array(HEADER_BYTES);
+  #size: number | undefined;
+
+  constructor(
+    private readonly store: Store,
+    private readonly known: KnownRecords,
+  ) {}
+
+  /**
+   * Adds `keys`, which must be the page's next keys, until the page is `full` or the keys are
+   * `exhausted`. After `missing`, the caller must continue the page with an iterator over the
+   * store. Records that are read are cached only if `isRepeated`, meaning that the same page was
+   * requested recently.
+   */
+  async fill(
+    page: PageFiller,
+    keys: readonly Uint8Array[],
+    isRepeated: boolean,
+  ): Promise<'full' | 'exhausted' | 'missing'> {
+    let read: ReadRecords | undefined;
+    for (let position = 0; position < keys.length; position++) {
+      if (page.isFull) return 'full';
+      const key = keys[position] as Uint8Array;
+      const keyHash = hash32(key);
+      if (!page.covers(keyHash)) {
+        page.skip(key);
+        continue;
+      }
+      const cached = this.#find(page, key, keyHash);
+      const size = cached && this.#size;
+      if (cached === undefined && read?.has(position) !== true) {
+        // Point reads trigger compactions, which is too high a price for values that are read only
+        // once.
+        if (!isRepeated && page.needsValue(keyHash)) return 'missing';
+        read = await this.#readMissing(page, keys, position, isRepeated);
+        if (read === undefined) return 'missing';
+      }
+      const record = cached ?? read?.get(position);
+      if (record === undefined) page.skip(key);
+      else if (!page.add(key, keyHash, record, cached !== undefined, size)) return 'full';
+    }
+    return page.examineBudget === 0 ? 'full' : 'exhausted';
+  }
+
+  /**
+   * Returns the header if that is all the page needs, or else the cached record. Both are views.
+   */
+  #find(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
+    const header = this.#header;
+    this.#size = this.known.copyHeader(key, keyHash, header);
+    if (this.#size === undefined) return undefined;
+    const isEnough = !page.needsValue(keyHash) && page.acceptsHeader(keyHash, header);
+    return isEnough ? header : this.known.findRecord(header);
+  }
+
+  /**
+   * Reads the next uncached records, beginning at position `from`. Returns undefined if they are
+   * too many or too large, or if one is corrupt or unexpectedly absent.
+   */
+  async #readMissing(
+    page: PageFiller,
+    keys: readonly Uint8Array[],
+    from: number,
+    isRepeated: boolean,
+  ): Promise<ReadRecords | undefined> {
+    const { known } = this;
+    const positions: number[] = [];
+    const limit = Math.min(MAX_POINT_READS, page.remainingEntries);
+    let position = from;
+    for (; position < keys.length && positions.length < limit; position++) {
+      const key = keys[position] as Uint8Array;
+      const keyHash = hash32(key);
+      if (!page.covers(keyHash) || this.#find(page, key, keyHash) !== undefined) continue;
+      if (known.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;
+      positions.push(position);
+    }
+    if (
+      positions.length > POINT_READ_THRESHOLD &&
+      positions.length * KEYS_PER_POINT_READ > position - from
+    )
+      return undefined;
+    const { changeSeq } = known;
+    const records = await this.store.getMany(
+      positions.map((keyIndex) => recordKey(keys[keyIndex] as Uint8Array)),
+    );
+    const read = new Map<number, Uint8Array | undefined>();
+    for (const [i, keyIndex] of positions.entries()) {
+      const key = keys[keyIndex] as Uint8Array;
+      const [keyHash, record] = [hash32(key), records[i]];
+      // The iterator that takes over will report the corrupt key.
+      if (!known.verifyRead(key, keyHash, record, changeSeq)) return undefined;
+      read.set(keyIndex, record);
+      if (record === undefined) {
+        // A key that is being added or removed may have no record. Any other should not be listed.
+        if (!known.isUnchanged(keyHash, changeSeq)) continue;
+        known.sortedKeys.invalidate(key);
+        return undefined;
+      }
+      if (record.length > MAX_RECORD_BYTES) return undefined;
+      if (isRepeated) known.cacheRead(key, keyHash, record, changeSeq);
+    }
+    return read;
+  }
+}

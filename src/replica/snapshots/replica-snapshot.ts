@@ -1,0 +1,208 @@
+import { partitionOf } from '../../core/cluster/placement.js';
+import { hash32 } from '../../core/records/hash.js';
+import { KeyRecord } from '../../core/records/key-record.js';
+import { compareRecords, encodeRecord, hasIntent, isIntact } from '../../core/records/record.js';
+import { compareKeys, lowerBound, keyAfter } from '../../core/scans/key-range.js';
+import { isChangedAfter } from '../../core/scans/snapshot-moment.js';
+import type { ApplyCall, ReplicaPage, ReplicaScan } from '../../io/messages/peer.js';
+import { readFirstPage, type StoreCursor, type StoreView } from '../../io/ports/store.js';
+import { PageFiller } from '../reads/page-filler.js';
+import { recordRange, userKeyOf } from '../store/layout.js';
+import { HorizonTable } from '../tombstones/horizon-table.js';
+import {
+  decodeIntent,
+  resolveIntent,
+  type AttemptOutcome,
+  type Intent,
+} from '../../core/transactions/intent.js';
+import { higherVersion, successorOf } from '../../core/records/version.js';
+import { KnownChanges } from './known-changes.js';
+import { toLatin1 } from '../../core/bytes.js';
+
+const MAX_LATE_BYTES = 64 * 1024 * 1024;
+/** The memory that a late record takes in addition to its bytes. */
+const LATE_OVERHEAD_BYTES = 300;
+/** The entries per read. This is small, because writes wait while the entries are checked. */
+const ENTRIES_PER_READ = 256;
+/**
+ * Snapshots ignore tombstone GC horizons, which could hide values that expired only after the
+ * moment.
+ */
+const NO_HORIZONS = new HorizonTable();
+
+/**
+ * One replica's part of a backup snapshot: its records as of the wall time `momentMs`, called the
+ * *moment*. snapshots.ts manages these objects, and README.md explains why the result is
+ * consistent.
+ *
+ * A view (a LevelDB snapshot) is taken before the first change after the moment is written. But
+ * writes with versions from before the moment may still arrive after that. These *late* records are
+ * kept in memory, and each page merges them with the view.
+ *
+ * The lifecycle is {@link beforeBatch} for every batch, then {@link close}, {@link complete}, and
+ * any number of {@link page} calls.
+ */
+export class ReplicaSnapshot {
+  #view: StoreView | undefined;
+  /** The newest late record of each key, until the snapshot is complete. */
+  readonly #lateByKey = new Map<string, KeyRecord>();
+  readonly #knownChanges = new KnownChanges();
+  #lateBytes = 0;
+  /** The records with transaction intents that may have committed at or before the moment. */
+  readonly #intents: KeyRecord[] = [];
+  isClosed = false;
+  /** The late records in key order. Undefined until the snapshot is complete. */
+  #late: readonly KeyRecord[] | undefined;
+
+  constructor(
+    readonly momentMs: number,
+    /** For each partition, whether the replica served it when the snapshot was requested. */
+    readonly served: readonly boolean[],
+    private readonly takeView: () => StoreView,
+  ) {}
+
+  get isReadable(): boolean {
+    return this.#late !== undefined;
+  }
+
+  /**
+   * Call this with the accepted calls of each batch, before it is written. A record is collected
+   * even if it loses to the one on disk, because the winner may be from after the moment. Throws if
+   * the view cannot be taken, or the memory limit is exceeded.
+   */
+  beforeBatch(calls: readonly ApplyCall[], wallMs: number): void {
+    const { momentMs } = this;
+    if (this.#view === undefined) {
+      if (wallMs <= momentMs && !calls.some(({ record }) => isChangedAfter(record, momentMs)))
+        return;
+      this.#view = this.takeView();
+    }
+    for (const { key, keyHash, record } of calls) {
+      if (this.served[partitionOf(keyHash)] !== true) continue;
+      if (isChangedAfter(record, momentMs)) {
+        this.#knownChanges.collect(key, record, momentMs);
+        continue;
+      }
+      if (hasIntent(record)) this.#collectIntent(key, record);
+      this.#collectLate(key, record);
+    }
+  }
+
+  #collectIntent(key: Uint8Array, record: Uint8Array): void {
+    if ((decodeIntent(record)?.placedAt.wallMs ?? Infinity) > this.momentMs) return;
+    this.#intents.push(this.#copy(key, record));
+  }
+
+  #collectLate(key: Uint8Array, record: Uint8Array): void {
+    const name = toLatin1(key);
+    const before = this.#lateByKey.get(name);
+    if (before !== undefined && compareRecords(record, before.record) <= 0) return;
+    this.#lateByKey.set(name, this.#copy(key, record));
+  }
+
+  #copy(key: Uint8Array, record: Uint8Array): KeyRecord {
+    this.#lateBytes += 2 * key.length + record.length + LATE_OVERHEAD_BYTES;
+    if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records came late');
+    // Copy both, because views would keep whole messages in memory.
+    return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
+  }
+
+  /** Stops collecting late records. No batch may be in flight. */
+  close(): void {
+    this.#view ??= this.takeView();
+    this.isClosed = true;
+  }
+
+  /**
+   * Makes the closed snapshot readable. A transaction that committed at or before the moment may
+   * have left intents in place of its values, so each such intent is turned into a late record with
+   * its value. `intentKeys` are the keys that have intents in the view.
+   */
+  async complete(
+    intentKeys: readonly Uint8Array[],
+    fetchOutcome: (intent: Intent) => Promise<AttemptOutcome>,
+  ): Promise<void> {
+    for (const key of intentKeys) {
+      const cursor = (this.#view as StoreView).cursor(recordRange(key, keyAfter(key)));
+      const [entry] = await readFirstPage(cursor, 1);
+      const isServed = this.served[partitionOf(hash32(key))] === true;
+      if (entry && isServed && isIntact(hash32(key), entry[1])) this.#collectIntent(key, entry[1]);
+    }
+    const resolving = this.#intents.splice(0).map(async ({ key, record }) => {
+      const outcome = await fetchOutcome(decodeIntent(record) as Intent);
+      if (outcome.kind === 'aborted' || outcome.version.wallMs > this.momentMs) return;
+      const fields = resolveIntent(record, outcome);
+      // The transaction only read the key, or a newer plain write supersedes its value.
+      if (fields.changed !== outcome.version) return;
+      // The value must win over the intent, which a read may have stored again at a higher ballot.
+      const version = higherVersion(outcome.version, successorOf(fields.version));
+      this.#collectLate(key, encodeRecord(key, { ...fields, version }));
+    });
+    await Promise.all(resolving);
+    this.#late = [...this.#lateByKey.values()].sort((a, b) => compareKeys(a.key, b.key));
+    this.#lateByKey.clear();
+  }
+
+  /** Reads one page of a complete snapshot, in ascending order. Rejects with a StoreError. */
+  async page(request: ReplicaScan): Promise<ReplicaPage> {
+    const page = new PageFiller(request, NO_HORIZONS);
+    const all = this.#late ?? [];
+    const indexOf = (bound: Uint8Array): number => lowerBound(all, bound, ({ key }) => key);
+    const from = indexOf(request.gte);
+    const to = request.lt.length === 0 ? all.length : indexOf(request.lt);
+    const late = all.slice(from, Math.min(to, from + page.examineBudget + 1));
+    const cursor = (this.#view as StoreView).cursor(recordRange(request.gte, request.lt));
+    try {
+      const filled = (await fill(page, cursor, late))
+        ? page.buildFinalPage()
+        : page.buildPartialPage();
+      return this.#knownChanges.flagMissingChanges(filled, request);
+    } finally {
+      await cursor.close();
+    }
+  }
+
+  async release(): Promise<void> {
+    await this.#view?.close();
+  }
+}
+
+/** Merges stored and late records into the page. Returns whether all of them fit. */
+async function fill(
+  page: PageFiller,
+  cursor: StoreCursor,
+  late: readonly KeyRecord[],
+): Promise<boolean> {
+  let lateIndex = 0;
+  for (;;) {
+    const entries = await cursor.next(Math.min(page.remainingEntries + 1, ENTRIES_PER_READ));
+    if (entries.length === 0)
+      return late.slice(lateIndex).every(({ key, record }) => addNewest(page, key, record));
+    for (const [storeKey, stored] of entries) {
+      const key = userKeyOf(storeKey);
+      let lateRecord: Uint8Array | undefined;
+      for (let next = late[lateIndex]; next !== undefined; next = late[++lateIndex]) {
+        const order = compareKeys(next.key, key);
+        if (order > 0) break;
+        if (order === 0) lateRecord = next.record;
+        else if (!addNewest(page, next.key, next.record)) return false;
+      }
+      if (!addNewest(page, key, stored, lateRecord)) return false;
+    }
+  }
+}
+
+/** Adds the newer of a key's stored and late record. Returns false if the page is full. */
+function addNewest(
+  page: PageFiller,
+  key: Uint8Array,
+  record: Uint8Array,
+  late?: Uint8Array,
+): boolean {
+  if (page.isFull) return false;
+  const keyHash = hash32(key);
+  if (!page.covers(keyHash)) page.skip(key);
+  else if (!isIntact(keyHash, record)) page.addCorrupt(key);
+  else return page.add(key, keyHash, late && compareRecords(late, record) > 0 ? late : record);
+  return true;
+}

@@ -1,0 +1,115 @@
+import { hash32 } from '../../core/records/hash.js';
+import { isIntact } from '../../core/records/record.js';
+import type { Log } from '../../io/ports/log.js';
+import type { Store, StoreEntry } from '../../io/ports/store.js';
+import type { KeyIndex } from '../cache/key-index.js';
+import type { CorruptKeys } from './corrupt-keys.js';
+import { ALL_RECORDS, userKeyOf } from './layout.js';
+import type { Trees } from '../merkle/trees.js';
+import type { OpenRecords } from '../paxos/open-records.js';
+import { formatRebuildAdvice } from '../../core/rebuild-advice.js';
+
+/** The records to read and verify in one turn of the event loop: about a millisecond of work. */
+const RECORDS_PER_TURN = 250;
+
+/**
+ * Loads the in-memory key index by scanning all records in the background, at startup and whenever
+ * the index has been discarded. Until the load is complete, a key that is missing from the index
+ * may still be on disk. The same scan rebuilds the Merkle trees if they are not ready.
+ */
+export class KeyIndexLoader {
+  /** Counts the calls of {@link clear}. A load stops when this changes. */
+  #generation = 0;
+  /** Whether every key on disk has been offered to the index. */
+  isComplete = false;
+  /** Whether the last load could not read everything, so that another one is needed. */
+  loadFailed = false;
+  #loading: Promise<unknown> = Promise.resolve();
+  /** How many records had been repaired when the load began. */
+  #repairedAtStart = 0;
+
+  /** `onCorrupt` is called for each corrupt record that a load finds. */
+  constructor(
+    private readonly store: Store,
+    private readonly log: Log,
+    private readonly index: KeyIndex,
+    private readonly trees: Trees,
+    private readonly open: OpenRecords,
+    private readonly corrupt: Pick<CorruptKeys, 'repaired'>,
+    private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
+  ) {}
+
+  /** Empties the index, and stops any load in flight. */
+  clear(): void {
+    this.index.clear();
+    this.#generation += 1;
+    this.isComplete = false;
+    this.loadFailed = false;
+  }
+
+  /**
+   * Starts a load from a store snapshot, which is taken synchronously. No batch may be in flight.
+   * The snapshot thus has every earlier write, and writers add every later one to the index
+   * themselves.
+   */
+  startLoad(): void {
+    this.clear();
+    this.#repairedAtStart = this.corrupt.repaired;
+    const rebuildTrees = !this.trees.ready;
+    if (rebuildTrees) this.trees.clear();
+    // A load that was stopped still uses its snapshot briefly, so `stop` must wait for it too.
+    this.#loading = Promise.all([this.#loading, this.#addStored(this.#generation, rebuildTrees)]);
+  }
+
+  /** Stops loading, and resolves when the store is no longer in use. */
+  async stop(): Promise<void> {
+    this.clear();
+    await this.#loading;
+  }
+
+  async #addStored(generation: number, rebuildTrees: boolean): Promise<void> {
+    try {
+      // A plain cursor skips an unreadable block, returns the older records that it masked, and
+      // fails only at the end. A view fails before it returns them.
+      const view = this.store.view();
+      try {
+        const cursor = view.cursor(ALL_RECORDS);
+        for (;;) {
+          const entries = await cursor.next(RECORDS_PER_TURN);
+          if (entries.length === 0 || this.#generation !== generation) break;
+          for (const entry of entries) this.#add(entry, rebuildTrees);
+        }
+        await cursor.close();
+      } finally {
+        await view.close();
+      }
+      if (this.#generation !== generation) return;
+      this.isComplete = true;
+      if (rebuildTrees) this.trees.markReady();
+    } catch (error) {
+      if (this.#generation === generation) {
+        this.loadFailed = true;
+        this.log.warn(
+          { event: 'disk.unreadable', err: error },
+          `the walk over all records failed and will be tried again. Until it succeeds, writes are slower, and anti-entropy may be off. If it keeps failing, and ${formatRebuildAdvice('NODE')}`,
+        );
+      }
+    }
+  }
+
+  #add([storeKey, record]: StoreEntry, rebuildTrees: boolean): void {
+    const key = userKeyOf(storeKey);
+    const keyHash = hash32(key);
+    if (!isIntact(keyHash, record)) {
+      // If any record was repaired since the snapshot, it may have been this one. If it was not, a
+      // read or the scrub will find the corruption.
+      if (this.corrupt.repaired === this.#repairedAtStart) this.onCorrupt(key, keyHash);
+      else this.index.markUnindexed(key);
+      return;
+    }
+    this.index.setIfUnknown(key, record);
+    if (!rebuildTrees) return;
+    this.trees.replace(keyHash, undefined, record);
+    this.open.addIfOpen(key, record);
+  }
+}

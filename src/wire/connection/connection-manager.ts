@@ -1,0 +1,360 @@
+import type { KvError } from '../../core/errors.js';
+import { backoffMs, type Backoff } from '../../core/load/backoff.js';
+import type { ConnectStep } from '../../io/messages/link.js';
+import type { Clock } from '../../io/ports/clock.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
+import { NodeConnection, type DialTarget } from './node-connection.js';
+
+/**
+ * The steps of connecting, each with its own timeout. A DNS lookup takes 5 s for each name server
+ * that is down.
+ */
+const STEPS = {
+  lookup: { timeoutMs: 30_000, failure: 'has a name whose lookup did not end' },
+  dial: { timeoutMs: 5_000, failure: 'did not accept a connection' },
+  greeting: { timeoutMs: 5_000, failure: 'sent no greeting' },
+} as const satisfies Record<ConnectStep, object>;
+
+const DEFAULT_BACKOFF: Backoff = { baseMs: 50, maxMs: 2_000 };
+/**
+ * The backoff when the node is at its connection limit. Each attempt costs the node a handshake, so
+ * fast retries would keep it overloaded.
+ */
+const OVERLOADED_BACKOFF: Backoff = { baseMs: 2_000, maxMs: 8_000 };
+/**
+ * A node of another cluster or protocol is retried rarely. It may be reconfigured in the meantime.
+ */
+const FOREIGN_RETRY_MS = 5_000;
+
+/**
+ * Silence is checked once per round trip, within these bounds. Two checks outlast a TCP
+ * retransmission.
+ */
+const CHECK_INTERVAL_MS = { min: 125, max: 1_000 };
+/**
+ * The number of silent checks before a second connection is dialed. The first of them sends a ping.
+ */
+const SILENT_CHECKS = 3;
+/**
+ * The same while a write is blocked. Node.js reads nothing then, and a slow link drains its buffer
+ * in large steps.
+ */
+const SILENT_CHECKS_IF_BLOCKED = 12;
+/** A connection that is silent for this long is closed, even if there is no replacement. */
+const MAX_SILENT_MS = 7_000;
+const KEEPALIVE_MS = 5_000;
+
+export interface ConnectionManagerOptions extends DialTarget {
+  readonly clock: Clock;
+  /**
+   * When to reconnect after a failure. A foreign node belongs to another cluster or has an
+   * incompatible protocol. `on-demand` waits for the next `connect()`.
+   */
+  readonly redials: 'always' | 'unless-foreign' | 'on-demand';
+  /** A lower bound on the timeout of each connection step. */
+  readonly minStepTimeoutMs?: number;
+}
+
+/** The client that sends calls over the managed connection. */
+export interface ConnectionUser {
+  /** Returns whether any calls are waiting for a response. */
+  hasCallsInFlight(): boolean;
+  /**
+   * Returns whether a call is in flight that nobody would retry. Its connection is then not
+   * replaced because of a short silence.
+   */
+  hasNonRetryableCall?(): boolean;
+  /**
+   * Must either call {@link ConnectionManager.accept}, after the handshake if there is one, or end
+   * the connection.
+   */
+  onConnected(connection: NodeConnection): void;
+  /**
+   * Called when the active connection has ended, or when there is none and an attempt has failed.
+   */
+  onDown(reason: KvError): void;
+}
+
+/**
+ * Maintains the connection to one endpoint: it dials, reconnects with backoff, and replaces a
+ * connection that has gone silent. The SDK, peers and operator tools all use it.
+ *
+ * ```
+ * backoff ──► connecting ──accepted──► open ──no response to a ping──► silent, dialing a second
+ *    ▲            │ failed              │ ▲                              │
+ *    └────────────┴───────── ended ─────┘ └── the first to respond wins ─┘
+ * ```
+ *
+ * Silence may mean a busy, distant or frozen node, or a connection that a NAT has dropped. No
+ * timeout can distinguish these cases, but a second connection can: only in the last case does it
+ * complete its handshake while the old one stays silent. There is at most one attempt at a time,
+ * and none after `stop`.
+ */
+export class ConnectionManager {
+  /** The step that the latest connection attempt has reached. */
+  step: ConnectStep = 'lookup';
+  #active: NodeConnection | undefined;
+  #attempt: NodeConnection | undefined;
+  /** All open connections, including those that are only finishing their calls after a GOAWAY. */
+  readonly #all = new Set<NodeConnection>();
+  #isStopped = false;
+  /**
+   * Whether the last attempt failed to reach the node, as opposed to being refused or disconnected
+   * later.
+   */
+  #isDown = false;
+  #failures = 0;
+  #openedAtMs = 0;
+  /** Cancels the timeout of the attempt's current step, or the backoff before the next attempt. */
+  #cancelWait: CancelTimer | undefined;
+
+  #cancelCheck: CancelTimer | undefined;
+  #stopKeepalive: CancelTimer | undefined;
+  /** The connection's byte counters (this field and the next) at the last silence check. */
+  #receivedBytes = 0;
+  #blockedBytes = 0;
+  #silentChecks = 0;
+  #roundTripMs = 0;
+  #checkIntervalMs = CHECK_INTERVAL_MS.min;
+
+  constructor(
+    private readonly options: ConnectionManagerOptions,
+    private readonly user: ConnectionUser,
+  ) {}
+
+  get resolvedAddress(): string | undefined {
+    return this.#active?.resolvedAddress;
+  }
+
+  /**
+   * Returns the connection for a new call. If there is none, it starts dialing, and notifies the
+   * user of the result.
+   */
+  connect(): NodeConnection | undefined {
+    const session = this.#active?.session;
+    if (session?.closed === true || session?.destroyed === true) this.#release();
+    if (this.#active === undefined) this.#dial();
+    return this.#active;
+  }
+
+  /**
+   * Called when the node is known to be running again. Skips the backoff if the last attempt failed
+   * to reach it.
+   */
+  reconnectNow(): void {
+    if (!this.#isDown || this.#attempt !== undefined) return;
+    this.#endWait();
+    this.connect();
+  }
+
+  /**
+   * Called when the handshake on a connection has completed. Returns whether that connection is now
+   * the active one.
+   */
+  accept(connection: NodeConnection, roundTripMs: number): boolean {
+    if (this.#active !== undefined && !this.#checkProgress()) {
+      if (!this.#isReplaceable) this.#endAttempt();
+      else this.#active.end('was silent on one connection, and has answered on a new one');
+    }
+    if (connection !== this.#attempt) return false;
+    const { clock, timers } = this.options;
+    this.#endWait();
+    this.#attempt = undefined;
+    this.#active = connection;
+    this.#isDown = false;
+    this.#openedAtMs = clock.monotonicMs();
+    this.#roundTripMs = 0;
+    this.#recordRoundTrip(roundTripMs);
+    this.#stopKeepalive = timers.every(KEEPALIVE_MS, () => {
+      this.expectResponse();
+      this.#ping(connection);
+    });
+    return true;
+  }
+
+  /**
+   * Starts the silence checks, which run only while a response is expected. Call this after a
+   * write.
+   */
+  expectResponse(): void {
+    if (this.#cancelCheck !== undefined || this.#active === undefined) return;
+    this.#receivedBytes = this.#active.receivedBytes;
+    this.#cancelCheck = this.options.timers.after(this.#checkIntervalMs, this.#checkSilence);
+  }
+
+  /** Stops dialing. The active connection stays open. */
+  stop(): void {
+    this.#isStopped = true;
+    this.#endAttempt();
+  }
+
+  close(reason: KvError): void {
+    this.stop();
+    for (const connection of this.#all) connection.end(reason);
+  }
+
+  #dial(): void {
+    if (this.#isStopped || this.#cancelWait !== undefined) return;
+    const connection: NodeConnection = new NodeConnection(this.options, {
+      onStep: (step) => this.#startStep(connection, step),
+      onConnected: () => this.user.onConnected(connection),
+      onEnd: (reason) => this.#onEnd(connection, reason),
+    });
+    this.#attempt = connection;
+    this.#all.add(connection);
+    this.#startStep(connection, 'lookup');
+  }
+
+  #startStep(attempt: NodeConnection, step: ConnectStep): void {
+    const { timers, minStepTimeoutMs = 0 } = this.options;
+    const timeoutMs = Math.max(STEPS[step].timeoutMs, minStepTimeoutMs);
+    this.step = step;
+    this.#cancelWait?.();
+    this.#cancelWait = timers.after(timeoutMs, () => {
+      attempt.end(`${STEPS[step].failure} within ${timeoutMs} ms`);
+    });
+  }
+
+  #onEnd(connection: NodeConnection, reason: KvError): void {
+    this.#all.delete(connection);
+    const wasActive = connection === this.#active;
+    if (wasActive) {
+      // A connection that breaks right after opening does not reset the backoff.
+      const wasStable = this.options.clock.monotonicMs() - this.#openedAtMs > DEFAULT_BACKOFF.maxMs;
+      this.#failures = wasStable ? 0 : this.#failures + 1;
+      this.#release();
+    } else if (connection === this.#attempt) {
+      this.#failures++;
+      this.#attempt = undefined;
+      this.#endWait();
+    } else return;
+    this.#isDown = !wasActive && reason.code === 'UNAVAILABLE';
+    if (this.#attempt === undefined) this.#scheduleReconnect(reason, wasActive);
+    if (this.#active === undefined) this.user.onDown(reason);
+  }
+
+  #scheduleReconnect(reason: KvError, wasOpen: boolean): void {
+    const { redials, timers, random } = this.options;
+    this.#endWait();
+    const mayRedial = redials === 'always' || (redials === 'unless-foreign' && !isForeign(reason));
+    if (this.#isStopped || (this.#active === undefined && !mayRedial)) return;
+    const delayMs = isForeign(reason)
+      ? FOREIGN_RETRY_MS
+      : reconnectDelayMs(
+          this.#failures,
+          reason.code === 'OVERLOADED' && !wasOpen,
+          random.fraction(),
+        );
+    this.#cancelWait = timers.after(delayMs, () => {
+      this.#cancelWait = undefined;
+      // While there is an active connection, the next silence check does the dialing.
+      if (this.#active === undefined) this.#dial();
+    });
+  }
+
+  /**
+   * Counts checks rather than elapsed time, because this process can receive nothing while it is
+   * stalled.
+   */
+  readonly #checkSilence = (): void => {
+    const connection = this.#active as NodeConnection;
+    this.#cancelCheck = undefined;
+    // The last calls on a closed session have their own deadlines, and the next call dials anyway.
+    if (connection.session.closed && this.options.redials === 'on-demand') return this.#release();
+    if (!this.#checkProgress()) {
+      const checks = ++this.#silentChecks;
+      if (checks * this.#checkIntervalMs >= MAX_SILENT_MS)
+        return connection.end(`has been silent for ${MAX_SILENT_MS} ms`);
+      if (checks === 1) this.#ping(connection);
+      const checksBeforeRedial = this.#blockedBytes > 0 ? SILENT_CHECKS_IF_BLOCKED : SILENT_CHECKS;
+      if (checks >= checksBeforeRedial && this.#isReplaceable) this.#dial();
+    } else if (!this.user.hasCallsInFlight()) return;
+    this.#cancelCheck = this.options.timers.after(this.#checkIntervalMs, this.#checkSilence);
+  };
+
+  /**
+   * Whether a silent connection may be replaced. After a GOAWAY, Node.js sends no pings, so silence
+   * is no evidence that the calls in flight are lost.
+   */
+  get #isReplaceable(): boolean {
+    if (this.#active?.session.closed === true) return !this.user.hasCallsInFlight();
+    return this.user.hasNonRetryableCall?.() !== true;
+  }
+
+  /**
+   * Returns whether the active connection has transferred data since the last check. If so, it also
+   * abandons any attempt to replace that connection.
+   */
+  #checkProgress(): boolean {
+    const { receivedBytes, blockedBytes } = this.#active as NodeConnection;
+    const hasProgressed = receivedBytes > this.#receivedBytes || blockedBytes < this.#blockedBytes;
+    this.#receivedBytes = receivedBytes;
+    this.#blockedBytes = blockedBytes;
+    if (!hasProgressed) return false;
+    this.#silentChecks = 0;
+    this.#endAttempt();
+    return true;
+  }
+
+  /** Sends an HTTP/2 ping. The node acknowledges it even while it has paused reading calls. */
+  #ping({ session }: NodeConnection): void {
+    if (session.destroyed) return;
+    session.ping((error, roundTripMs) => {
+      if (error === null) this.#recordRoundTrip(roundTripMs);
+    });
+  }
+
+  /**
+   * Adapts the check interval. It uses the shorter of the last two round trips, because a single
+   * long one may be a stall.
+   */
+  #recordRoundTrip(roundTripMs: number): void {
+    const latencyMs = Math.min(
+      roundTripMs,
+      this.#roundTripMs || roundTripMs,
+      CHECK_INTERVAL_MS.max,
+    );
+    this.#checkIntervalMs = Math.max(latencyMs, CHECK_INTERVAL_MS.min);
+    this.#roundTripMs = roundTripMs;
+  }
+
+  #release(): void {
+    this.#cancelCheck?.();
+    this.#stopKeepalive?.();
+    this.#active = this.#cancelCheck = undefined;
+    this.#silentChecks = this.#blockedBytes = 0;
+  }
+
+  #endAttempt(): void {
+    const attempt = this.#attempt;
+    this.#attempt = undefined;
+    this.#endWait();
+    attempt?.end('is no longer needed');
+  }
+
+  #endWait(): void {
+    this.#cancelWait?.();
+    this.#cancelWait = undefined;
+  }
+}
+
+/**
+ * Returns whether the error comes from a node of another cluster or protocol. A rejected TLS
+ * identity does not count, because its file may be replaced at any time.
+ */
+export function isForeign({ code }: Pick<KvError, 'code'>): boolean {
+  return code === 'WRONG_CLUSTER' || code === 'INCOMPATIBLE';
+}
+
+/**
+ * Returns the delay after this many consecutive failures. `fraction` is a random number from 0 to
+ * 1.
+ */
+export function reconnectDelayMs(
+  failures: number,
+  isOverloaded: boolean,
+  fraction: number,
+): number {
+  if (isOverloaded) return backoffMs(OVERLOADED_BACKOFF, failures, fraction);
+  return backoffMs(DEFAULT_BACKOFF, failures, 0.5 + fraction / 2);
+}

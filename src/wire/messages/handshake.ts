@@ -1,0 +1,140 @@
+// The handshake that opens a channel, the gRPC stream that multiplexes calls. The client sends a
+// `Hello`, and the node responds with a `Welcome`. This file builds the hello, and checks that both
+// sides belong to the same cluster and are compatible.
+//
+// `knows` lists the features that a node's release supports, and `needs` lists those that it
+// requires of other nodes. `clusterIdentity` is a random id that is chosen when the cluster first
+// starts.
+
+import { toHex } from '../../core/bytes.js';
+import { KvError, type ErrorCode } from '../../core/errors.js';
+import type { Member } from '../../core/cluster/placement.js';
+import type { ClusterFacts } from '../../io/messages/link.js';
+import { membersFromWire } from './codec.js';
+import { hexToWire, PROTOCOLS, type v1 } from './messages.js';
+import { explainTooOld } from '../../core/cluster/features.js';
+
+/**
+ * Builds a node's hello. The object is reused for every reconnect, so fields that can change are
+ * getters.
+ */
+export function buildNodeHello(
+  nodeId: string,
+  facts: ClusterFacts,
+  clusterIdentity = (): string => '',
+): v1.Hello.$Properties {
+  return {
+    get clusterIdentity() {
+      return hexToWire(clusterIdentity());
+    },
+    ...PROTOCOLS,
+    knows: [...(facts.knows ?? [])],
+    get needs() {
+      return [...(facts.needs ?? [])];
+    },
+    nodeId,
+    clusterId: facts.clusterId,
+    clusterName: facts.clusterName,
+    members: facts.members.map(({ id, address, zone }) => ({ id, address, zone })),
+    replicationFactor: facts.replicationFactor,
+  };
+}
+
+export function buildClientHello(clusterIdentity = (): string => ''): v1.Hello.$Properties {
+  return {
+    ...PROTOCOLS,
+    get clusterIdentity() {
+      return hexToWire(clusterIdentity());
+    },
+  };
+}
+
+/** Checks a hello on the receiving node. Returns the error that refuses it, or undefined. */
+export function checkHello(
+  hello: v1.Hello,
+  nodeId: string,
+  facts: ClusterFacts,
+): KvError | undefined {
+  const sender = hello.nodeId === '' ? 'the client' : `node ${hello.nodeId}`;
+  const refuse = (code: ErrorCode, reason: string) => new KvError(code, reason, { node: nodeId });
+  const receiver = `node ${nodeId}`;
+  if (!sharesProtocol(hello)) {
+    const reason = `${receiver} speaks protocol ${formatProtocolRange(PROTOCOLS)}, ${sender} speaks ${formatProtocolRange(hello)}`;
+    return refuse('INCOMPATIBLE', reason);
+  }
+  if (hello.clusterId !== '' && hello.clusterId !== facts.clusterId) {
+    const reason = `${receiver} belongs to cluster "${facts.clusterName}", ${sender} to "${hello.clusterName || hello.clusterId}"`;
+    return refuse('WRONG_CLUSTER', `${reason}: ${describeDifferences(hello, facts)}`);
+  }
+  const identity = toHex(hello.clusterIdentity);
+  const ownIdentity = facts.clusterIdentity ?? '';
+  if (identity !== '' && ownIdentity !== '' && identity !== ownIdentity) {
+    const reason = `${receiver} belongs to another cluster than ${sender}, though both are called "${facts.clusterName}"`;
+    return refuse('WRONG_CLUSTER', `${reason} (${ownIdentity} here, ${identity} there)`);
+  }
+  // Clients store no data, so they need not support the features that the cluster has finalized.
+  if (hello.nodeId === '') return undefined;
+  const tooOld =
+    explainTooOld(hello.nodeId, hello.knows, facts.needs ?? []) ??
+    explainTooOld(nodeId, facts.knows ?? [], hello.needs);
+  return tooOld === undefined ? undefined : refuse('INCOMPATIBLE', tooOld);
+}
+
+/** Checks a welcome on the client. Returns the error that refuses it, or undefined. */
+export function checkWelcome(
+  welcome: v1.Welcome.$Properties,
+  endpoint: string,
+): KvError | undefined {
+  if (sharesProtocol(welcome)) return undefined;
+  return new KvError(
+    'INCOMPATIBLE',
+    `${endpoint} speaks protocol ${formatProtocolRange(welcome)}, this side speaks ${formatProtocolRange(PROTOCOLS)}`,
+    { node: endpoint },
+  );
+}
+
+type Protocols = Pick<v1.Hello.$Properties, 'protocol' | 'highestProtocol'>;
+
+function protocolRangeOf({
+  protocol,
+  highestProtocol,
+}: Protocols): [lowest: number, highest: number] {
+  return [protocol ?? 0, Math.max(protocol ?? 0, highestProtocol ?? 0)];
+}
+
+function sharesProtocol(other: Protocols): boolean {
+  const [lowest, highest] = protocolRangeOf(other);
+  return lowest <= PROTOCOLS.highestProtocol && highest >= PROTOCOLS.protocol;
+}
+
+function formatProtocolRange(protocols: Protocols): string {
+  return [...new Set(protocolRangeOf(protocols))].join(' to ');
+}
+
+/** Describes how two clusters differ, to help the operator find the wrong configuration. */
+function describeDifferences(hello: v1.Hello, facts: ClusterFacts): string {
+  const differences: string[] = [];
+  if (hello.clusterName !== '' && hello.clusterName !== facts.clusterName) {
+    differences.push(`the names differ ("${facts.clusterName}" here)`);
+  }
+  if (hello.nodeId !== '') {
+    const here = formatMembers(facts.members);
+    const there = formatMembers(membersFromWire(hello.members));
+    if (here !== there) differences.push(`the members differ (${here} here, ${there} there)`);
+    if (hello.replicationFactor !== facts.replicationFactor) {
+      differences.push(
+        `the replication factors differ (${facts.replicationFactor} here, ${hello.replicationFactor} there)`,
+      );
+    }
+  }
+  return differences.length === 0
+    ? `the cluster ids differ (${facts.clusterId} here, ${hello.clusterId} there)`
+    : differences.join('; ');
+}
+
+function formatMembers(members: readonly Member[]): string {
+  return members
+    .map(({ id, zone }) => `${id}/${zone}`)
+    .sort()
+    .join(', ');
+}

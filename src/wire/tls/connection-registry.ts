@@ -1,0 +1,183 @@
+import type { Socket } from 'node:net';
+import type { Caller } from '../../core/access/caller.js';
+import type { Revocations } from '../../core/access/revocations.js';
+import type { AuditLog } from '../../io/audit-log.js';
+import type { Clock } from '../../io/ports/clock.js';
+import type { SystemPorts } from '../../io/ports/system-ports.js';
+import type { CancelTimer } from '../../io/ports/timers.js';
+import { expiresSoon, NODE_ROLE, type CertificateHolder } from './certificate.js';
+import type { ConnectionLimits } from './connection-limits.js';
+import type { Refusal } from './refusal.js';
+
+export interface SecurityPorts extends Omit<SystemPorts, 'clock'> {
+  readonly limits: ConnectionLimits;
+  readonly revocations: Revocations;
+  readonly audit: AuditLog;
+  /** A clock without injected skew, because OpenSSL checks dates against the machine's clock. */
+  readonly clock: Clock;
+}
+
+/** An open connection of this node, in either direction. */
+export interface OpenConnection extends Caller {
+  readonly principal: CertificateHolder | undefined;
+  /** Whether this node opened the connection. */
+  readonly outgoing: boolean;
+  /** Stops accepting new calls, and closes when those in flight have completed. */
+  drain(): void;
+  destroy(): void;
+}
+
+interface ConnectionState {
+  readonly openedAtMs: number;
+  cancelRetiring?: CancelTimer;
+}
+
+/**
+ * Tracks a node's open connections and their certificates, and enforces the limits on clients. TLS
+ * checks a certificate only during the handshake. So when that check is out of date, the connection
+ * is retired: it is drained after a random delay, and the other side reconnects.
+ */
+export class ConnectionRegistry {
+  readonly #open = new Map<OpenConnection, ConnectionState>();
+  /**
+   * The latest certificate that each node has presented. Its older connections may have used
+   * another.
+   */
+  readonly #nodeCertificates = new Map<string, CertificateHolder>();
+  readonly #nodeAddresses = new Map<string, string>();
+  #knownAddresses = new Set<string>();
+
+  constructor(private readonly ports: SecurityPorts) {}
+
+  /**
+   * Returns why this certificate's holder may not open another connection, or undefined if it may.
+   */
+  checkAdmission(holder: CertificateHolder): Refusal | undefined {
+    const { revocations, limits } = this.ports;
+    const revoked = revocations.findRejectionReason(holder);
+    if (revoked !== undefined) return { kind: 'refused', reason: revoked };
+    if (holder.role === NODE_ROLE) return undefined;
+    const clients = this.holders().filter(({ role }) => role !== NODE_ROLE);
+    const sameNameCount = clients.filter(({ name }) => name === holder.name).length;
+    if (sameNameCount >= limits.clients / 2) {
+      return {
+        kind: 'is full',
+        reason: `${holder.name} has ${sameNameCount} connections, the limit for one name`,
+      };
+    }
+    if (clients.length < limits.clients) return undefined;
+    return { kind: 'is full', reason: `clients have ${clients.length} connections, the limit` };
+  }
+
+  add(connection: OpenConnection): void {
+    this.#open.set(connection, { openedAtMs: this.ports.clock.monotonicMs() });
+    const { principal } = connection;
+    if (principal?.role !== NODE_ROLE) return;
+    this.#nodeCertificates.set(principal.name, principal);
+    this.#nodeAddresses.set(principal.name, ipAddressOf(connection));
+    this.#knownAddresses = new Set(this.#nodeAddresses.values());
+  }
+
+  remove(connection: OpenConnection): void {
+    this.#open.get(connection)?.cancelRetiring?.();
+    this.#open.delete(connection);
+  }
+
+  /** Returns whether a node was last seen at this IP address. */
+  isNode(address: string): boolean {
+    return this.#knownAddresses.has(address);
+  }
+
+  /** Returns the other side's current certificate for each TLS connection. */
+  holders(): CertificateHolder[] {
+    return [...this.#open.keys()].flatMap(({ principal }) =>
+      principal === undefined ? [] : this.#latestCertificate(principal),
+    );
+  }
+
+  /** Returns the remote IP address of each connection without TLS. */
+  plainAddresses(): string[] {
+    return [...this.#open.keys()]
+      .filter(({ principal }) => principal === undefined)
+      .map(ipAddressOf);
+  }
+
+  destroyRevoked(): void {
+    for (const connection of this.#open.keys()) {
+      const { principal, from } = connection;
+      const message = principal && this.ports.revocations.findRejectionReason(principal);
+      if (message === undefined) continue;
+      this.ports.audit.record({ audit: 'refused', principal, from, message });
+      connection.destroy();
+    }
+  }
+
+  /**
+   * Retires the connections of clients whose certificates have expired or expire soon. Nodes stay
+   * connected, because an expired certificate is not evidence of an attack, and must not cause a
+   * loss of quorum.
+   */
+  retireExpiring(): void {
+    const { clock, limits } = this.ports;
+    const nowMs = clock.wallMs();
+    this.#retire((holder, _, { openedAtMs }) => {
+      if (holder.role === NODE_ROLE || !expiresSoon(holder, nowMs)) return false;
+      return nowMs >= holder.notAfterMs || clock.monotonicMs() - openedAtMs >= limits.recheckMs;
+    });
+  }
+
+  /**
+   * Makes other nodes reconnect, so that they see this node's new certificate. A node stays
+   * connected if its own certificate expires too soon for another handshake.
+   */
+  retireNodes(): void {
+    const { clock, limits } = this.ports;
+    const reconnectByMs = clock.wallMs() + limits.retireWithinMs + limits.retireGraceMs;
+    this.#retire(
+      (holder, { outgoing }) =>
+        !outgoing &&
+        holder.role === NODE_ROLE &&
+        this.#latestCertificate(holder).notAfterMs > reconnectByMs,
+    );
+  }
+
+  /** Makes all TLS connections authenticate again, because a CA is no longer trusted. */
+  retireAll(): void {
+    this.#retire(() => true);
+  }
+
+  #latestCertificate(holder: CertificateHolder): CertificateHolder {
+    return holder.role === NODE_ROLE ? (this.#nodeCertificates.get(holder.name) ?? holder) : holder;
+  }
+
+  #retire(
+    isDue: (
+      holder: CertificateHolder,
+      connection: OpenConnection,
+      state: ConnectionState,
+    ) => boolean,
+  ): void {
+    const { timers, random, limits } = this.ports;
+    for (const [connection, state] of this.#open) {
+      if (connection.principal === undefined || !isDue(connection.principal, connection, state))
+        continue;
+      state.cancelRetiring ??= timers.after(random.fraction() * limits.retireWithinMs, () => {
+        state.cancelRetiring = timers.after(limits.retireGraceMs, () => connection.destroy());
+        connection.drain();
+      });
+    }
+  }
+}
+
+/** Returns the remote `ADDRESS:PORT`, in the format of gRPC's `getPeer`. */
+export function remoteEndpointOf({ remoteAddress, remotePort }: Socket): string {
+  return `${remoteAddress}:${remotePort}`;
+}
+
+/**
+ * Returns the IP address without the port, and without the prefix that a socket listening on `::`
+ * adds to IPv4 addresses.
+ */
+export function ipAddressOf({ from }: Pick<Caller, 'from'>): string {
+  return from.replace(/^::ffff:(?=\d+\.)|:\d+$/g, '');
+}

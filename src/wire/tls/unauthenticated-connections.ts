@@ -1,0 +1,132 @@
+import type { CancelTimer, Timers } from '../../io/ports/timers.js';
+import type { ConnectionLimits } from './connection-limits.js';
+
+/** An incoming connection that has not authenticated yet. */
+export interface UnauthenticatedConnection {
+  /** The remote IP address. */
+  readonly address: string;
+  /** Called before `close` if the connection is evicted because of a limit. */
+  notifyOverloaded?(): void;
+  close(reason: string): void;
+}
+
+/** Handshakes are started in batches, one per interval, so that requests are served in between. */
+const HANDSHAKE_INTERVAL_MS = 100;
+
+/**
+ * Limits the sockets, time and CPU that unauthenticated connections can take from a node. It gives
+ * each a deadline, evicts one when there are too many, and rate-limits TLS handshakes.
+ * `TlsListener` registers every new connection here until it is accepted or closed.
+ */
+export class UnauthenticatedConnections {
+  /** The connections, oldest first, each with the timer of its deadline. */
+  readonly #connections = new Map<UnauthenticatedConnection, CancelTimer>();
+  /**
+   * Handshakes that are never evicted. Without them, a flood of new connections would evict every
+   * handshake before it completes. They are few, so that stalled ones cannot use up the whole
+   * limit.
+   */
+  readonly #protected = new Set<UnauthenticatedConnection>();
+  readonly #perAddress = new Map<string, number>();
+  readonly #waiting = new Map<UnauthenticatedConnection, () => void>();
+  #startedInInterval = 0;
+  #cancelInterval: CancelTimer | undefined;
+
+  constructor(
+    private readonly limits: ConnectionLimits,
+    private readonly timers: Timers,
+    private readonly isNode: (address: string) => boolean,
+  ) {}
+
+  /**
+   * Registers a new connection and starts its deadline. If a limit is exceeded, evicts one
+   * connection.
+   */
+  add(connection: UnauthenticatedConnection): void {
+    const { unauthenticated, unauthenticatedPerAddress, authenticateWithinMs } = this.limits;
+    const cancelDeadline = this.timers.after(authenticateWithinMs, () =>
+      this.#close(connection, `it proved no identity within ${authenticateWithinMs} ms`),
+    );
+    this.#connections.set(connection, cancelDeadline);
+    if (this.#adjustCount(connection.address, 1) > unauthenticatedPerAddress) {
+      this.#evictOne(connection, (address) => (address === connection.address ? 1 : 0));
+    } else if (this.#connections.size > unauthenticated) {
+      // Evict from the address with the most connections. The addresses of known nodes rank last.
+      this.#evictOne(
+        connection,
+        (address) =>
+          (this.#perAddress.get(address) ?? 0) + (this.isNode(address) ? 0 : unauthenticated),
+      );
+    }
+  }
+
+  /** Calls `begin` when the rate limit allows this connection's handshake. */
+  queue(connection: UnauthenticatedConnection, begin: () => void): void {
+    if (!this.#connections.has(connection)) return;
+    this.#waiting.set(connection, begin);
+    this.#startHandshakes();
+  }
+
+  remove(connection: UnauthenticatedConnection): void {
+    const cancelDeadline = this.#connections.get(connection);
+    if (cancelDeadline === undefined) return;
+    cancelDeadline();
+    this.#protected.delete(connection);
+    this.#connections.delete(connection);
+    this.#waiting.delete(connection);
+    this.#adjustCount(connection.address, -1);
+  }
+
+  stop(): void {
+    this.#cancelInterval?.();
+    for (const connection of this.#connections.keys())
+      this.#close(connection, 'the node is stopping');
+  }
+
+  #startHandshakes(): void {
+    for (const [connection, begin] of this.#waiting) {
+      if (
+        this.#startedInInterval >=
+        (this.limits.handshakesPerSecond * HANDSHAKE_INTERVAL_MS) / 1_000
+      )
+        return;
+      if (this.#startedInInterval++ === 0) {
+        this.#cancelInterval = this.timers.after(HANDSHAKE_INTERVAL_MS, () => {
+          this.#startedInInterval = 0;
+          this.#startHandshakes();
+        });
+      }
+      if (this.#protected.size < this.limits.unauthenticatedPerAddress / 2)
+        this.#protected.add(connection);
+      this.#waiting.delete(connection);
+      begin();
+    }
+  }
+
+  /**
+   * Closes the oldest connection among those whose address has the highest rank. If all have rank
+   * 0, closes the newcomer.
+   */
+  #evictOne(newcomer: UnauthenticatedConnection, rankOf: (address: string) => number): void {
+    let chosen = newcomer;
+    let highest = 0;
+    for (const connection of this.#connections.keys()) {
+      const rank = this.#protected.has(connection) ? 0 : rankOf(connection.address);
+      if (rank > highest) [chosen, highest] = [connection, rank];
+    }
+    chosen.notifyOverloaded?.();
+    this.#close(chosen, 'too many connections have not proved an identity yet');
+  }
+
+  #close(connection: UnauthenticatedConnection, reason: string): void {
+    this.remove(connection);
+    connection.close(reason);
+  }
+
+  #adjustCount(address: string, change: number): number {
+    const count = (this.#perAddress.get(address) ?? 0) + change;
+    if (count === 0) this.#perAddress.delete(address);
+    else this.#perAddress.set(address, count);
+    return count;
+  }
+}

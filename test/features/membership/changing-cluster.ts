@@ -1,0 +1,151 @@
+import { partitionOf } from '../../../src/core/cluster/placement.js';
+import type { MemberChange } from '../../../src/core/members/member-change.js';
+import type { MemberList } from '../../../src/core/members/member-list.js';
+import { hash32 } from '../../../src/core/records/hash.js';
+import { encodeRecord } from '../../../src/core/records/record.js';
+import { DEFAULT_TIMING } from '../../../src/core/maintenance-timing.js';
+import type { MemberChangeStarted } from '../../../src/io/messages/member-rpcs.js';
+import { isReplicaFailure, type ReplicaFailure } from '../../../src/io/messages/peer.js';
+import type { Node } from '../../../src/node/create-node.js';
+import { recordKey } from '../../../src/replica/store/layout.js';
+import { drawShape } from '../../sim/world/shape.js';
+import { SortedEntries } from '../../sim/world/sorted-entries.js';
+import { Trace } from '../../sim/world/trace.js';
+import { World } from '../../sim/world/world.js';
+import { SimCluster } from '../../sim/world/sim-cluster.js';
+import { buildCopyCall } from '../../../src/maintenance/bootstrap/rebuild.js';
+export const KEY = Buffer.from('key');
+export const PARTITION = partitionOf(hash32(KEY));
+
+export interface Setting {
+  readonly zones?: readonly string[];
+  readonly replication?: number;
+  readonly spares?: number;
+  readonly antiEntropyMs?: number;
+}
+export type Patch = (node: Node) => void;
+
+/** Plays a scene on simulated nodes, one for each of `zones`, and two spare ones. */
+export function withChangingCluster(
+  setting: Setting,
+  scene: (sim: ChangingCluster) => Promise<void>,
+  defect?: Patch,
+): Promise<void> {
+  // By default only member changes copy records, so that nothing makes up for their mistakes.
+  const { zones = ['a', 'b', 'c'], replication = 3, antiEntropyMs = 86_400_000 } = setting;
+  const drawn = drawShape({ seed: 1, nodes: zones.length, clients: 1 });
+  const shape = {
+    ...drawn,
+    members: drawn.members.map((member, at) => ({ ...member, zone: zones[at] ?? '' })),
+    spares: setting.spares ?? 2,
+    replication,
+    tempo: { delayMs: 0.3, grainMs: 0, tailChance: 0 },
+    disk: { syncMs: 1, readMs: 0.05, walkMs: 0.2, openMs: 20 },
+    skewMs: 0,
+    driftRate: 0,
+    upkeep: { ...DEFAULT_TIMING, maxRequestMs: 5_000, antiEntropyMs },
+  };
+  const world = new World(shape, new Trace(0), [], defect && { name: '', node: defect });
+  return world.kernel.run(async () => {
+    const sim = new ChangingCluster(world);
+    for (const node of world.nodes) node.start();
+    await sim.until(() =>
+      world.members.nodes.every(({ node }) => node?.replica.features.own.final.length),
+    );
+    await sim.until(() => world.nodes.every(({ node }) => node));
+    await scene(sim);
+    const [broken] = world.broken;
+    if (broken !== undefined) throw new Error(`${broken.law}: ${broken.problem}`);
+  });
+}
+
+export class ChangingCluster extends SimCluster {
+  get list(): MemberList {
+    return this.world.members.layout.list;
+  }
+
+  begin(change: MemberChange, on = 'n1'): Promise<MemberChangeStarted> {
+    return this.node(on).members.begin(change, this.deadlineOn(on));
+  }
+
+  async change(change: MemberChange, on = 'n1'): Promise<void> {
+    await this.begin(change, on);
+    await this.over();
+  }
+
+  over(): Promise<number> {
+    return this.until(
+      () =>
+        !this.world.members.layout.isChanging &&
+        this.world.members.nodes.every(
+          ({ node }) =>
+            node === undefined || node.replica.list.layout.list.version === this.list.version,
+        ),
+    );
+  }
+
+  /** Goes as far as the switch, and keeps the change from ending. `behind` does not record it. */
+  async switchTo(change: MemberChange, behind?: string): Promise<void> {
+    this.node('n1').reconfiguration.finalSync.run = async () => ({
+      blocked: 'the scene holds it up',
+    });
+    if (behind !== undefined) {
+      const { list } = this.node(behind).replica;
+      const learn = list.learn.bind(list);
+      list.learn = async (later) => (later.before ? undefined : learn(later));
+    }
+    await this.begin(change);
+    await this.until(() => this.list.before !== undefined);
+    await this.sleep(300);
+  }
+
+  serves(id: string): boolean {
+    const replica = this.machine(id).node?.replica;
+    return replica?.connected === true && replica.list.serves(PARTITION);
+  }
+
+  has(id: string): boolean {
+    return this.machine(id).disk.holds(recordKey(KEY)) !== undefined;
+  }
+
+  wipe(id: string): void {
+    const machine = this.machine(id);
+    machine.crash(true);
+    machine.disk.restore(new SortedEntries(), 'intact');
+    machine.start();
+  }
+
+  /** Writes the key to one replica. */
+  write(id: string, placementVersion: number): Promise<ReplicaFailure | undefined> {
+    const version = { wallMs: this.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
+    const record = encodeRecord(KEY, { version, tombstone: false, value: KEY });
+    return new Promise((resolve) => {
+      const call = buildCopyCall(KEY, hash32(KEY), record, {
+        deadlineMs: this.deadlineOn(id),
+        placementVersion,
+        onApplied: (_, answer) => resolve(isReplicaFailure(answer) ? answer : undefined),
+      });
+      this.node(id).replica.apply(call, 0);
+    });
+  }
+}
+
+export function adding(ids: string, zone = ''): MemberChange {
+  return {
+    kind: 'add',
+    nodes: ids.split(' ').map((id) => ({ id, address: '', zone })),
+    absent: [],
+  };
+}
+
+export function replicating(replication: number, ...absent: string[]): MemberChange {
+  return { kind: 'replication', replication, absent };
+}
+
+export function removing(id: string, ...absent: string[]): MemberChange {
+  return { kind: 'remove', id, absent };
+}
+
+export function replacing(id: string, by: string, ...absent: string[]): MemberChange {
+  return { kind: 'replace', id, by: { id: by, address: '', zone: '' }, absent };
+}

@@ -1,0 +1,40 @@
+import type { Clock } from '../../../src/io/ports/clock.js';
+import type { Link, LinkState, Welcome } from '../../../src/io/messages/link.js';
+import type { Peer, PeerEvents } from '../../../src/io/messages/peer.js';
+import type { ChannelBounds } from '../../../src/wire/channel/call-table.js';
+import { welcomeOf, type FakeCoordinator, type FakeReplica } from '../../support/fake-node.js';
+
+/** The cluster identity of the fake node. */
+export const CLUSTER_IDENTITY = '00112233445566778899aabbccddeeff';
+/** The greeting of the fake node. */
+export const WELCOME: Welcome = { ...welcomeOf(), clusterIdentity: CLUSTER_IDENTITY };
+
+/** A fake node, its caller, and a network between them that the test can break. */
+export interface ContractFixture {
+  /** Takes what comes over links. */
+  readonly coordinator: FakeCoordinator;
+  /** Takes what comes over peers. */
+  readonly replica: FakeReplica;
+  readonly callerClock: Clock;
+  /** The node's monotonic time need not be comparable with the caller's. */
+  readonly nodeClock: Clock;
+  /** Connections made so far, refused ones included. */
+  readonly connections: number;
+  openPeer(events: PeerEvents, bounds?: ChannelBounds): Peer;
+  openLink(
+    onState: (state: LinkState) => void,
+    clusterIdentity?: () => string,
+    bounds?: ChannelBounds,
+  ): Link;
+  /** Lets time pass until it holds. */
+  until(holds: () => boolean): Promise<void>;
+  /** Breaks all connections. The node keeps running, and can be reached again. */
+  cut(): void;
+  /** Fires the timers that would wait for several seconds. */
+  skipAhead(): Promise<void>;
+}
+
+/** Acts on a new stage, or on several one after another. */
+export type WithContractFixture = (
+  act: (fixture: ContractFixture) => Promise<void>,
+) => Promise<void>;
