@@ -71,10 +71,10 @@ export class ChangeClient {
   async fetchProgress(once: boolean, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
     let last: ChangeProgress | undefined;
     await this.#callAnyMember((node) =>
-      node.followChange((fetchProgress) => {
-        last = fetchProgress;
-        for (const { address } of fetchProgress.members) this.#endpoints.add(address);
-        watcher.onProgress?.(fetchProgress);
+      node.followChange((progress) => {
+        last = progress;
+        for (const { address } of progress.members) this.#endpoints.add(address);
+        watcher.onProgress?.(progress);
       }, once),
     );
     return last as ChangeProgress;
@@ -86,9 +86,9 @@ export class ChangeClient {
     watcher: ChangeWatcher = {},
   ): Promise<ChangeProgress> {
     let lastResponseMs = performance.now();
-    const onProgress = (fetchProgress: ChangeProgress): void => {
+    const onProgress = (progress: ChangeProgress): void => {
       lastResponseMs = performance.now();
-      watcher.onProgress?.(fetchProgress);
+      watcher.onProgress?.(progress);
     };
     for (;;) {
       try {

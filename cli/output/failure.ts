@@ -17,14 +17,14 @@ export const EXIT = {
   ok: 0,
   error: 1,
   usage: 2,
-  notFoundError: 3,
+  notFound: 3,
   conflict: 4,
-  unavailableError: 5,
+  unavailable: 5,
   timedOut: 6,
   /** Access was denied, or the node belongs to another cluster or runs an incompatible release. */
   refusedIdentity: 7,
   /** The replicas of a key differ. */
-  replicasDifferError: 8,
+  differs: 8,
   /** A lock or a leadership was lost while the command still needed it. */
   lost: 9,
   /** By convention 128 + 2: ended by SIGINT. */
@@ -33,12 +33,12 @@ export const EXIT = {
 
 const EXIT_CODE_BY_ERROR_CODE: Partial<Record<ErrorCode, number>> = {
   INVALID_ARGUMENT: EXIT.usage,
-  NO_QUORUM: EXIT.unavailableError,
-  UNAVAILABLE: EXIT.unavailableError,
-  OVERLOADED: EXIT.unavailableError,
-  QUARANTINED: EXIT.unavailableError,
-  DISK_FULL: EXIT.unavailableError,
-  STALE: EXIT.unavailableError,
+  NO_QUORUM: EXIT.unavailable,
+  UNAVAILABLE: EXIT.unavailable,
+  OVERLOADED: EXIT.unavailable,
+  QUARANTINED: EXIT.unavailable,
+  DISK_FULL: EXIT.unavailable,
+  STALE: EXIT.unavailable,
   TIMED_OUT: EXIT.timedOut,
   WRONG_CLUSTER: EXIT.refusedIdentity,
   INCOMPATIBLE: EXIT.refusedIdentity,
@@ -76,17 +76,17 @@ export function refusalError(code: string, message: string, advice = ''): Comman
 }
 
 export function notFoundError(message: string, advice = ''): CommandFailure {
-  return new CommandFailure(EXIT.notFoundError, 'NOT_FOUND', message, advice);
+  return new CommandFailure(EXIT.notFound, 'NOT_FOUND', message, advice);
 }
 
 /** Creates the error for a required node that is not responding or not serving requests. */
 export function unavailableError(message: string, advice: string): CommandFailure {
-  return new CommandFailure(EXIT.unavailableError, 'UNAVAILABLE', message, advice);
+  return new CommandFailure(EXIT.unavailable, 'UNAVAILABLE', message, advice);
 }
 
 /** Creates the error for replicas that hold different data. */
 export function replicasDifferError(message: string, advice: string): CommandFailure {
-  return new CommandFailure(EXIT.replicasDifferError, 'DIFFERS', message, advice);
+  return new CommandFailure(EXIT.differs, 'DIFFERS', message, advice);
 }
 
 export function exitCodeOf(error: unknown): number {

@@ -73,9 +73,9 @@ export abstract class PlainOperation extends InFlightRequest {
   /** Responds with an error that explains why the consistency level was not met. */
   protected fail(code: ErrorCode, outcome: Outcome = 'none'): void {
     if (this.isInFlight) this.context.inFlight.remove(this);
-    const buildReceipt = this.buildReceipt();
+    const receipt = this.buildReceipt();
     const { operation, responses, target } = this;
-    const message = describeUnmetLevel(operation.options, buildReceipt, responses, target.counted);
-    operation.onResponse(buildFailureResponse(code, outcome, message, buildReceipt));
+    const message = describeUnmetLevel(operation.options, receipt, responses, target.counted);
+    operation.onResponse(buildFailureResponse(code, outcome, message, receipt));
   }
 }

@@ -116,7 +116,7 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
   if (pending.length === 0) return;
   const pendingLines = pending.map(({ id, reason }) => `\n  ${id}: ${reason}`).join('');
   throw new CommandFailure(
-    EXIT.unavailableError,
+    EXIT.unavailable,
     'NOT_IN_FORCE',
     `the change is stored, but not known to be in force on every node${pendingLines}`,
     'There is no need to repeat it. A node follows as soon as it reaches a quorum.',

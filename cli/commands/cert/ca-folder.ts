@@ -87,8 +87,8 @@ export class CaFolder {
     validForMs?: number,
   ): Promise<IssuedFile[]> {
     // Some file systems are case-insensitive.
-    const listNames = ['ca', 'admin', ...members.map(({ id }) => id.toLowerCase())];
-    const duplicate = listNames.find((name, index) => listNames.indexOf(name) !== index);
+    const names = ['ca', 'admin', ...members.map(({ id }) => id.toLowerCase())];
+    const duplicate = names.find((name, index) => names.indexOf(name) !== index);
     if (duplicate !== undefined)
       throw usageError(`--members: two files would be named ${duplicate}.pem`);
     if (existsSync(folder)) {
@@ -283,8 +283,8 @@ export class CaFolder {
   }
 
   /** Reads and checks all identities first, so that a bad file leaves the folder unchanged. */
-  async #loadIdentities(listNames?: readonly string[]): Promise<IdentitySource[]> {
-    return (listNames ?? (await this.listNames())).map((name) => this.#loadIdentity(name));
+  async #loadIdentities(names?: readonly string[]): Promise<IdentitySource[]> {
+    return (names ?? (await this.listNames())).map((name) => this.#loadIdentity(name));
   }
 
   #loadIdentity(name: string): IdentitySource {

@@ -12,7 +12,7 @@ import { KvCommand } from '../../options/kv-command.js';
 const RESULTS = {
   applied: [EXIT.ok, 'it took effect'],
   lost: [EXIT.conflict, 'the key did not hold what was expected, so nothing was written'],
-  never: [EXIT.notFoundError, 'it has not taken effect, and never will'],
+  never: [EXIT.notFound, 'it has not taken effect, and never will'],
   forgotten: [EXIT.error, 'too old to know whether it took effect; if it has not, it never will'],
 } as const;
 

@@ -67,7 +67,7 @@ export function doctorCommand(): KvCommand {
       );
       const diagnosis = { ...unfiltered, findings };
       if (findings.length > 0) {
-        process.exitCode = findings.some(({ fails }) => fails) ? EXIT.unavailableError : EXIT.error;
+        process.exitCode = findings.some(({ fails }) => fails) ? EXIT.unavailable : EXIT.error;
       } else if (options.quiet) return;
       await printView(output, diagnosis, formatDiagnosis(diagnosis));
       if (!isJson(output)) for (const line of diagnosis.notes) note(printable(line));

@@ -108,10 +108,10 @@ export class ServerClock {
    */
   detectJump(): boolean {
     const wallLeadMs = this.#readWallLeadMs();
-    const detectJump = Math.abs(wallLeadMs - this.#lastWallLeadMs) > CLOCK_JUMP_THRESHOLD_MS;
+    const hasJumped = Math.abs(wallLeadMs - this.#lastWallLeadMs) > CLOCK_JUMP_THRESHOLD_MS;
     this.offsetMs += this.#backwardJumpMs(wallLeadMs);
     this.#lastWallLeadMs = wallLeadMs;
-    return detectJump;
+    return hasJumped;
   }
 
   /**

@@ -151,12 +151,12 @@ export class Draft<T extends QueuedUpdate> {
       if (write !== undefined) this.#latestWrites.set(name, { write, writer });
       return this.#latestWrites.get(name);
     });
-    this.#completions.push((completeCalls) => {
+    this.#completions.push((storedVersion) => {
       const versions = names.map((name, index) => {
         const draftWrite = draftWrites[index];
         if (draftWrite === undefined) return this.read.get(name)?.version;
         if (draftWrite.write.kind === 'delete' && writes[index] === undefined) return undefined;
-        return this.#reportedVersion(name, draftWrite, completeCalls as Version);
+        return this.#reportedVersion(name, draftWrite, storedVersion as Version);
       });
       const changed = versions.filter((_, index) => writes[index] !== undefined) as Version[];
       call.done({ version: changed.sort(compareVersions)[0], versions });
@@ -169,9 +169,9 @@ export class Draft<T extends QueuedUpdate> {
    * the stored version, because a compare-and-set that expects that version would undo the later
    * change. It gets a version just below, which the key never actually has.
    */
-  #reportedVersion(name: string, draftWrite: DraftWrite, completeCalls: Version): Version {
-    if (draftWrite === this.#latestWrites.get(name)) return completeCalls;
-    return versionBelow(completeCalls, this.writers.length - 1 - draftWrite.writer);
+  #reportedVersion(name: string, draftWrite: DraftWrite, storedVersion: Version): Version {
+    if (draftWrite === this.#latestWrites.get(name)) return storedVersion;
+    return versionBelow(storedVersion, this.writers.length - 1 - draftWrite.writer);
   }
 
   /** Returns the total size of the draft's new values if `writes` were added. */

@@ -41,6 +41,7 @@ export const TRANSACTOR = Symbol.for('quorate.transactor');
  * *stored key* is a key with that prefix.
  */
 export class Transactor<V> {
+  // The adapters of other releases in the same process read `parts`, so it keeps that name.
   constructor(readonly parts: KeyspaceDeps<V>) {}
 
   /**

@@ -65,10 +65,10 @@ export class KeyLatches<T extends LatchWaiter> {
 
   /** Returns up to `maxCount` requests that are queued behind `request`, which holds the latch. */
   listWaiters(request: T, maxCount: number): readonly T[] {
-    const listWaiters: T[] = [];
+    const waiters: T[] = [];
     for (const other of this.#findQueue(request)?.waiting?.values() ?? [])
-      if (listWaiters.push(other) === maxCount) break;
-    return listWaiters;
+      if (waiters.push(other) === maxCount) break;
+    return waiters;
   }
 
   #findQueue({ keyHash, keyName }: T): LatchQueue<T> | undefined {

@@ -190,10 +190,10 @@ export class PromisedBallots {
    */
   collectUnsettled(limit: number): readonly UnsettledKey[] {
     const keys: UnsettledKey[] = [];
-    for (const [name, collectUnsettled] of this.#refusedCopies) {
+    for (const [name, unsettled] of this.#refusedCopies) {
       if (keys.length === limit) return keys;
       this.#refusedCopies.delete(name);
-      keys.push(collectUnsettled);
+      keys.push(unsettled);
     }
     for (const promise of this.#promised) {
       if (promise.isStale && keys.length < limit)

@@ -34,7 +34,7 @@ async function walked() {
   const time = createVirtualTime();
   const checkFiles = vi.fn(() => Promise.resolve());
   const store = Object.assign(await createMemoryStoreOpener().open(), { checkFiles });
-  const buffer = { wrote: vi.fn(), repaired: vi.fn(), end: vi.fn() };
+  const buffer = { onWritten: vi.fn(), onRepaired: vi.fn(), end: vi.fn() };
   const known = knownOver(store, time, buffer as unknown as ChangeBuffer);
   known.reloadIndex();
   await time.runReady();
@@ -77,7 +77,7 @@ describe('memory', () => {
     commit(known, held);
     expect([recalled(known), countOf(known)]).toEqual([headerOf(OLD), 1]);
     expect(known.isAbsent(KEY, KEY_HASH)).toBe(false);
-    expect(buffer.wrote).toHaveBeenCalledWith([held]);
+    expect(buffer.onWritten).toHaveBeenCalledWith([held]);
     const { changeSeq } = known;
     known.onRemoved(KEY, KEY_HASH, headerOf(OLD));
     expect([recalled(known), countOf(known)]).toEqual(['absent', 0]);
@@ -296,7 +296,7 @@ describe('when the disk may have changed', () => {
       event(known);
       expect(known.corrupt.size).toBe(0);
     }
-    for (const told of [releaseAll, buffer.repaired, buffer.end])
+    for (const told of [releaseAll, buffer.onRepaired, buffer.end])
       expect(told).toHaveBeenCalledOnce();
   });
 });
