@@ -18,7 +18,7 @@ import {
   checkLag,
   checkOutcome,
   checkPut,
-  checkScan,
+  checkPageRequest,
   checkStamp,
   resolveTarget,
 } from './validation.js';
@@ -90,7 +90,8 @@ export class NodeCoordinator implements Coordinator {
   page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     const { context } = this;
     const rejection =
-      this.#admit(0, deadlineMs, context.clock.monotonicMs()) ?? checkScan(request, context.limits);
+      this.#admit(0, deadlineMs, context.clock.monotonicMs()) ??
+      checkPageRequest(request, context.limits);
     if (rejection !== undefined) return Promise.resolve(toPageFailure(rejection));
     if (request.kind === 'scan') return this.#scan(request, deadlineMs, signal);
     const page =

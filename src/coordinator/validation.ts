@@ -23,7 +23,7 @@ import {
 } from '../core/records/record.js';
 import { countSlots, type Slots } from '../core/quorums/slots.js';
 import { VERSION_BYTES, type Version } from '../core/records/version.js';
-import type { CallOptions, RangeCall } from '../io/messages/link.js';
+import type { CallOptions, PageRequest } from '../io/messages/link.js';
 import type { Operation } from './request.js';
 import { routeOf, type Route, type RouteTable } from './routes.js';
 
@@ -125,18 +125,28 @@ export function checkLag(
   return new KvError('CLOCK_DRIFT', message);
 }
 
-/** Validates a scan. Its token is checked later. */
-export function checkScan(request: RangeCall, limits: Limits): KvError | undefined {
+/** Returns an error if a bound of a key range is too long. */
+function checkBound(field: string, { length }: Uint8Array, limits: Limits): KvError | undefined {
+  const maxBytes = limits.maxKeyBytes + EXTRA_BOUND_BYTES;
+  if (length <= maxBytes) return undefined;
+  return invalidArgument(field, `${length} bytes, the limit is ${maxBytes}`);
+}
+
+/** Validates the size of a page and its key range. Errors name the fields as they are on the wire. */
+function checkPageExtent(request: PageRequest, limits: Limits): KvError | undefined {
+  if (request.kind === 'lock-wait') return checkBound('gte', request.lockKey, limits);
   const { limit } = request;
   if (!Number.isInteger(limit) || limit < 1 || limit > MAX_SCAN_LIMIT) {
     return invalidArgument('limit', `${limit}, must be 1 to ${MAX_SCAN_LIMIT}`);
   }
-  const maxBoundBytes = limits.maxKeyBytes + EXTRA_BOUND_BYTES;
-  for (const field of ['gte', 'lt'] as const) {
-    const { length } = request[field];
-    if (length > maxBoundBytes)
-      return invalidArgument(field, `${length} bytes, the limit is ${maxBoundBytes}`);
-  }
+  if (request.kind === 'group-poll') return undefined;
+  return checkBound('gte', request.gte, limits) ?? checkBound('lt', request.lt, limits);
+}
+
+/** Validates a scan, or any other request for a page. Its token is checked later. */
+export function checkPageRequest(request: PageRequest, limits: Limits): KvError | undefined {
+  const error = checkPageExtent(request, limits);
+  if (error !== undefined) return error;
   if (request.level === 'LINEARIZABLE') {
     return new KvError(
       'NOT_SUPPORTED',

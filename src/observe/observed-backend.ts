@@ -1,3 +1,4 @@
+import { NO_BYTES } from '../core/bytes.js';
 import type { CallSignal } from '../core/cancellation.js';
 import type { Version } from '../core/records/version.js';
 import { formatMethodName } from '../core/traceparent.js';
@@ -67,7 +68,11 @@ export class ObservedBackend implements KvBackend {
     let bytes = 0;
     if (page.kind === 'page') for (const { record } of page.entries) bytes += record.length;
     span?.end(code);
-    requests.add({ kind, key: request.gte, options: request }, { code, bytes }, startedAtMs);
+    requests.add(
+      { kind, key: firstKeyOf(request), options: request },
+      { code, bytes },
+      startedAtMs,
+    );
     return page;
   }
 
@@ -111,4 +116,10 @@ export class ObservedBackend implements KvBackend {
     operation.delegate = traced;
     return traced;
   }
+}
+
+/** The key under which a paged request is listed among the slow and failed requests. */
+function firstKeyOf(request: PageRequest): Uint8Array {
+  if (request.kind === 'group-poll') return NO_BYTES;
+  return request.kind === 'lock-wait' ? request.lockKey : request.gte;
 }

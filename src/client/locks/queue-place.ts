@@ -1,6 +1,5 @@
 import { NO_BYTES } from '../../core/bytes.js';
 import { hash32 } from '../../core/records/hash.js';
-import { keyAfter } from '../../core/scans/key-range.js';
 import { decodeTurn, encodeTicket, type LockTurn } from '../../core/watch/lock-ticket.js';
 import type { NodeLockWait } from '../../io/messages/link.js';
 import type { NodeState } from '../routing/node-state.js';
@@ -58,8 +57,8 @@ export class QueuePlace {
           connection.watchLinks.getLink(node).fetchPage(this.#buildRequest(timeoutMs), callSignal),
       );
       if (response.kind === 'page') {
-        const waitForTurn = decodeTurn(response.token);
-        if (waitForTurn !== undefined) return waitForTurn;
+        const turn = decodeTurn(response.token);
+        if (turn !== undefined) return turn;
       } else if (response.code === 'TIMED_OUT' && timeoutMs < POLL_TIMEOUT_MS) break;
       else if (!node.lagging) this.#failedNodes.add(node);
     }
@@ -79,15 +78,11 @@ export class QueuePlace {
   #buildRequest(timeoutMs: number): NodeLockWait {
     return {
       kind: 'lock-wait',
-      gte: this.storedKey,
-      lt: keyAfter(this.storedKey),
-      token: this.#ticket,
+      lockKey: this.storedKey,
+      ticket: this.#ticket,
       waitMs: Math.min(timeoutMs, POLL_WAIT_MS),
       timeoutMs,
       level: 'QUORUM',
-      keysOnly: true,
-      limit: 1,
-      reverse: false,
       zone: '',
       traceparent: NO_BYTES,
     };

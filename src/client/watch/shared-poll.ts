@@ -232,10 +232,6 @@ export class SharedPoll {
       keysOnly: this.plan.keysOnly,
       timeoutMs: POLL_TIMEOUT_MS,
       limit: WATCH_PAGE_SIZE,
-      gte: NO_BYTES,
-      lt: NO_BYTES,
-      token: NO_BYTES,
-      reverse: false,
       zone: '',
       traceparent: NO_BYTES,
     };

@@ -32,6 +32,7 @@ export function parseWatchCursor(
 ): WatchCursor {
   const { token } = watch;
   checkOptions(watch);
+  if (watch.reverse) throw invalidArgument('reverse', 'does not go with a watch');
   const partitions = watch.partitions.length === 0 ? ALL_PARTITIONS : watch.partitions;
   checkPartitions(partitions);
   if (!isSubset(partitions, localPartitions)) {
@@ -59,8 +60,6 @@ export function parseWatchCursor(
 export function checkPoll(poll: NodeGroupPoll): void {
   const { id, added } = poll.group;
   checkOptions(poll);
-  if (poll.gte.length + poll.lt.length + poll.token.length > 0)
-    throw invalidArgument('group', 'does not go with a range or a token');
   if (id.length > MAX_GROUP_ID_LENGTH)
     throw invalidArgument(
       'group.id',
@@ -69,10 +68,9 @@ export function checkPoll(poll: NodeGroupPoll): void {
   for (const { partitions } of added) checkPartitions(partitions);
 }
 
-function checkOptions({ level, reverse, waitMs }: NodeWatch | NodeGroupPoll): void {
+function checkOptions({ level, waitMs }: NodeWatch | NodeGroupPoll): void {
   if (level !== 'QUORUM' && level !== 'ONE')
     throw invalidArgument('consistency', `a watch reads at QUORUM or ONE, not at ${level}`);
-  if (reverse) throw invalidArgument('reverse', 'does not go with a watch');
   if (waitMs > MAX_WAIT_MS)
     throw invalidArgument('wait_ms', `${waitMs}, the limit is ${MAX_WAIT_MS}`);
 }

@@ -156,23 +156,20 @@ export class Feeder {
     this.#locks?.failAll(this.#stopError);
   }
 
-  /**
-   * Waits until it is the client's turn to try the lock whose key is `gte`. `token` is the client's
-   * ticket in the lock's queue. This does not read the change buffer.
-   */
+  /** Waits until it is the client's turn to try the lock. This does not read the change buffer. */
   async #waitForLockTurn(
-    { gte, token, waitMs }: NodeLockWait,
+    { lockKey, ticket, waitMs }: NodeLockWait,
     signal?: CallSignal,
   ): Promise<NodePage> {
-    const partition = partitionOf(hash32(gte));
+    const partition = partitionOf(hash32(lockKey));
     if (this.#locks === undefined || this.context.changes?.serves(partition) !== true)
       throw new KvError('UNAVAILABLE', `${this.context.nodeId} does not serve this lock`);
     this.#checkHealth(
       this.#topology.groups.filter((group) => hasPartition(group.partitions, partition)),
     );
     const turn = await this.#locks.wait(
-      gte,
-      token,
+      lockKey,
+      ticket,
       Math.min(waitMs, HEALTH_CHECK_INTERVAL_MS),
       signal,
     );
@@ -211,7 +208,7 @@ export class Feeder {
       // Only a scan at QUORUM finds every write that was acknowledged before it began, so only such
       // a scan proves a resolved timestamp.
       provenMs = request.level === 'QUORUM' ? scan.resolvedMs : 0;
-      const token = await this.#scans.addPage(call, scan.token);
+      const token = await this.#scans.addPage(call, { ...request, token: scan.token });
       scan = token.length === 0 ? undefined : { resolvedMs: provenMs, token };
     } else if (!isFirst) wakeup = await this.#wait(call, localPosition.position, request.waitMs);
 
@@ -377,8 +374,9 @@ export class Feeder {
       );
     }
     this.#checkHealth(groups);
-    const gte = toKeyString(request.gte);
-    const lt = toKeyString(request.lt);
+    // The ranges of a group are filtered later, so its call covers all keys.
+    const gte = request.kind === 'watch' ? toKeyString(request.gte) : '';
+    const lt = request.kind === 'watch' ? toKeyString(request.lt) : '';
     return { gte, lt, partitions, request, deadlineMs, signal, groups, epoch, entries: [] };
   }
 

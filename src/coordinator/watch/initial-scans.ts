@@ -2,6 +2,7 @@ import type { PartitionSet } from '../../core/cluster/partition-set.js';
 import { KvError } from '../../core/errors.js';
 import { Window, type WindowTicket } from '../../core/load/window.js';
 import { toKeyString } from '../../core/watch/range-table.js';
+import type { RangeCall } from '../../io/messages/link.js';
 import type { CoordinatorContext } from '../context.js';
 import { ScanOperation } from '../scan-operation.js';
 import { ScanPlans } from '../scan-plan.js';
@@ -38,12 +39,12 @@ export class InitialScans {
   ) {}
 
   /**
-   * Adds one page of the scan to `call.entries`. Returns the token of the next page, which is empty
-   * after the last.
+   * Adds the page at `request.token` to `call.entries`. Returns the token of the next page, which is
+   * empty after the last.
    */
-  async addPage(call: WatchCall, token: Uint8Array): Promise<Uint8Array> {
+  async addPage(call: WatchCall, request: RangeCall): Promise<Uint8Array> {
     const { clock, nodeId } = this.context;
-    const { request, deadlineMs } = call;
+    const { deadlineMs } = call;
     const arrivedMs = clock.monotonicMs();
     // Wait until the concurrency limiter (`#window`) either admits or rejects this scan.
     let decide!: () => void;
@@ -62,12 +63,8 @@ export class InitialScans {
       if (ticket.state !== 'running' || clock.monotonicMs() >= deadlineMs)
         throw new KvError('OVERLOADED', `too many watches are starting on ${nodeId}`);
       const plans = this.#getPlans(call.partitions);
-      const scan = new ScanOperation(
-        this.context,
-        plans,
-        { ...request, token },
-        deadlineMs,
-        (response) => this.reads.rejectUnsafeStale(response),
+      const scan = new ScanOperation(this.context, plans, request, deadlineMs, (response) =>
+        this.reads.rejectUnsafeStale(response),
       );
       scan.start();
       const page = await scan.response;

@@ -7,7 +7,7 @@ import { KvError } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { encodeRecord } from '../../core/records/record.js';
 import { ZERO_VERSION } from '../../core/records/version.js';
-import type { NodeResponse, RangeCall } from '../../io/messages/link.js';
+import type { NodeResponse, PageCall } from '../../io/messages/link.js';
 import type { CoordinatorContext } from '../context.js';
 import { readKey } from '../read-operation.js';
 import type { ChangedKey } from './changed-keys.js';
@@ -50,7 +50,7 @@ export class KeyReads {
    * prevented the read.
    */
   readNewest(
-    request: RangeCall,
+    request: PageCall,
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
@@ -84,7 +84,7 @@ export class KeyReads {
   }
 
   async #read(
-    request: RangeCall,
+    request: PageCall,
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {

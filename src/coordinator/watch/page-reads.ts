@@ -11,7 +11,7 @@ import type { RecordSizes } from '../../core/record-sizes.js';
 import { headOf } from '../../core/records/record.js';
 import type { Epoch } from '../../core/watch/epoch.js';
 import type { Clock } from '../../io/ports/clock.js';
-import type { GroupPage, RangeCall } from '../../io/messages/link.js';
+import type { GroupPage, EntriesCall } from '../../io/messages/link.js';
 import {
   findChangedKeys,
   type ChangedKey,
@@ -34,7 +34,7 @@ export const PAGE_RESERVE_MS = 1_000;
 
 /** One watch poll, and the page that is being built for it in `entries`. */
 export interface WatchCall extends WatchedRange {
-  readonly request: RangeCall;
+  readonly request: EntriesCall;
   readonly deadlineMs: number;
   readonly signal: CallSignal | undefined;
   readonly groups: readonly ReplicaGroup[];

@@ -284,17 +284,25 @@ export const SUCCESS_RESPONSE: NodeResponse = Object.freeze({
 /** The calls whose response is a {@link NodePage}. */
 export type PageRequest = NodeScan | NodeWatch | NodeGroupPoll | NodeSnapshot | NodeLockWait;
 
+/** The options of every {@link PageRequest}. */
+export interface PageCall extends Pick<CallOptions, 'level' | 'zone' | 'traceparent'> {
+  readonly timeoutMs: number;
+}
+
+/** A call that returns a page of at most `limit` entries. */
+export interface EntriesCall extends PageCall {
+  readonly limit: number;
+  readonly keysOnly: boolean;
+}
+
 /**
  * A call for the keys from `gte` (inclusive) to `lt` (exclusive). An empty `lt` means no upper
  * bound.
  */
-export interface RangeCall extends Pick<CallOptions, 'level' | 'zone' | 'traceparent'> {
-  readonly timeoutMs: number;
+export interface RangeCall extends EntriesCall {
   readonly gte: Uint8Array;
   readonly lt: Uint8Array;
   readonly reverse: boolean;
-  readonly limit: number;
-  readonly keysOnly: boolean;
   /**
    * The previous page's continuation token, or empty. It is valid only for the same cluster and
    * range.
@@ -331,12 +339,12 @@ export interface NodeSnapshot extends RangeCall {
   readonly lacksRoles?: boolean;
 }
 
-/**
- * Waits in the queue of the lock whose key is `gte`. `token` is a ticket
- * (`core/watch/lock-ticket.ts`).
- */
-export interface NodeLockWait extends RangeCall {
+/** Waits in a lock's queue until it is the client's turn to try the lock. */
+export interface NodeLockWait extends PageCall {
   readonly kind: 'lock-wait';
+  readonly lockKey: Uint8Array;
+  /** The client's place in the queue (`core/watch/lock-ticket.ts`). */
+  readonly ticket: Uint8Array;
   readonly waitMs: number;
 }
 
@@ -353,10 +361,9 @@ export interface NodeWatch extends RangeCall {
 
 /**
  * Polls for the changes in all ranges of a watch group, which lets many watches share one call
- * (coordinator/watch/README.md). The call itself has no range and no token. Requires the feature
- * `watch-groups`.
+ * (coordinator/watch/README.md). Requires the feature `watch-groups`.
  */
-export interface NodeGroupPoll extends RangeCall {
+export interface NodeGroupPoll extends EntriesCall {
   readonly kind: 'group-poll';
   readonly group: GroupUpdate;
   readonly waitMs: number;

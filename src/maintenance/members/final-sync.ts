@@ -124,7 +124,7 @@ export class FinalSync {
       if (corrupt + rejected === 0) continue;
       // The result only counts the copies that failed, so each newer key is checked.
       const keys = newer.filter(({ keyHash }) => partitionOf(keyHash) === partition);
-      const arePresent = await Promise.all(keys.map((key) => this.#checkOrSettle(layout, key)));
+      const arePresent = await Promise.all(keys.map((key) => this.#settleIfMissing(layout, key)));
       if (corrupt > 0 || newer.length === MAX_NEWER_KEYS || arePresent.includes(false))
         done.delete(partition);
     }
@@ -132,17 +132,29 @@ export class FinalSync {
   }
 
   /**
+   * Returns whether this replica has the source's record. If it does not, a Paxos promise here has
+   * rejected the copy, or the source withholds its record because of one. Only a Paxos round can
+   * decide such a key, so this runs one. The next comparison sees the result.
+   */
+  async #settleIfMissing(layout: Layout, difference: KeyDifference): Promise<boolean> {
+    const deadlineMs = this.ports.clock.monotonicMs() + KEY_TIMEOUT_MS;
+    if (await this.#hasRecord(layout, difference, deadlineMs)) return true;
+    const { key, header } = difference;
+    await this.ports.settle(key, encodeVersion(versionOf(header)), deadlineMs);
+    return false;
+  }
+
+  /**
    * Returns true if this replica has the source's record or a newer one. Also returns true at or
    * below a sealed tombstone GC horizon, where all replicas were already found equal.
-   *
-   * Otherwise a Paxos promise here has rejected the copy, or the source withholds its record
-   * because of one. Only a Paxos round can decide such a key, so this runs one and returns false.
-   * The next comparison sees the result.
    */
-  async #checkOrSettle(layout: Layout, { key, keyHash, header }: KeyDifference): Promise<boolean> {
-    const { replica, clock, settle } = this.ports;
+  async #hasRecord(
+    layout: Layout,
+    { key, keyHash, header }: KeyDifference,
+    deadlineMs: number,
+  ): Promise<boolean> {
+    const { replica } = this.ports;
     if (isAtOrBelow(header, replica.horizons.of(partitionOf(keyHash)).sealed)) return true;
-    const deadlineMs = clock.monotonicMs() + KEY_TIMEOUT_MS;
     const placementVersion = layout.placement.version;
     const own = await readFromPeer(replica, 'header', {
       key,
@@ -150,8 +162,6 @@ export class FinalSync {
       deadlineMs,
       placementVersion,
     });
-    if (own.kind === 'found' && compareRecords(own.header, header) >= 0) return true;
-    await settle(key, encodeVersion(versionOf(header)), deadlineMs);
-    return false;
+    return own.kind === 'found' && compareRecords(own.header, header) >= 0;
   }
 }

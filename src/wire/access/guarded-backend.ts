@@ -18,6 +18,7 @@ import { toKvError } from '../messages/status.js';
 import type { KvBackend, KvOperation } from '../server/kv-backend.js';
 import { checkAccessChange } from './access-change.js';
 import type { Guard } from './guard.js';
+import { keyAfter } from '../../core/scans/key-range.js';
 import { decodeTransaction } from '../../core/transactions/transaction.js';
 
 /**
@@ -54,15 +55,18 @@ export class GuardedBackend implements KvBackend {
   async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     if (request.kind === 'group-poll') return this.#poll(request, deadlineMs, signal);
     const { guard } = this;
+    const isLockWait = request.kind === 'lock-wait';
+    const gte = isLockWait ? request.lockKey : request.gte;
+    const lt = isLockWait ? keyAfter(gte) : request.lt;
     const refusal =
-      guard.checkRange('scan', request.gte, request.lt) ??
+      guard.checkRange('scan', gte, lt) ??
       // Waiting in a lock's queue delays other clients, so it requires write permission.
-      (request.kind === 'lock-wait' ? guard.checkKey('scan', request.gte, 'write') : undefined) ??
+      (isLockWait ? guard.checkKey('scan', request.lockKey, 'write') : undefined) ??
       guard.checkRate();
     if (refusal !== undefined) return toNodeFailure(refusal);
     const page = await this.backend.page(request, deadlineMs, signal);
     // A watch may have waited a long time for its page, so check again in case the rules changed.
-    const laterRefusal = guard.checkRange('scan', request.gte, request.lt);
+    const laterRefusal = guard.checkRange('scan', gte, lt);
     return laterRefusal === undefined ? page : toNodeFailure(laterRefusal);
   }
 

@@ -8,10 +8,12 @@ import { invalidArgument, messageOf } from '../../core/errors.js';
 import { KeyRecord } from '../../core/records/key-record.js';
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { DIGEST_BYTES, isHead } from '../../core/records/record.js';
+import { keyAfter } from '../../core/scans/key-range.js';
 import { isTicket } from '../../core/watch/lock-ticket.js';
 import type {
   GroupPage,
   GroupUpdate,
+  NodeGroupPoll,
   NodePage,
   NodeScan,
   PageRequest,
@@ -55,11 +57,16 @@ export const PAGE_CALL_KINDS: Readonly<Record<PageRequest['kind'], v1.CallKind>>
  * call itself.
  */
 export function encodePageRequest(request: PageRequest): Uint8Array {
-  const fields =
-    request.kind === 'snapshot'
-      ? { ...request, step: SNAPSHOT_STEPS.indexOf(request.step) }
-      : request;
-  return v1.RangeRequest.encode(fields).finish();
+  return v1.RangeRequest.encode(toRangeFields(request)).finish();
+}
+
+/** On the wire, every kind of page request is a `RangeRequest`. */
+function toRangeFields(request: PageRequest): v1.RangeRequest.$Properties {
+  if (request.kind === 'snapshot')
+    return { ...request, step: SNAPSHOT_STEPS.indexOf(request.step) };
+  if (request.kind !== 'lock-wait') return request;
+  const { lockKey, ticket, waitMs } = request;
+  return { gte: lockKey, lt: keyAfter(lockKey), token: ticket, waitMs, limit: 1, keysOnly: true };
 }
 
 /** Throws INVALID_ARGUMENT, naming the invalid field. */
@@ -84,11 +91,19 @@ export function decodePageRequest(call: v1.Call): PageRequest {
       isBackedUp: request.isBackedUp,
       lacksRoles: request.lacksRoles,
     };
-  const { group, waitMs } = request;
-  if (kind === PAGE_CALL_KINDS.watch && group)
-    return { ...scan, kind: 'group-poll', group: toPlainGroupUpdate(group as GroupUpdate), waitMs };
+  if (kind === PAGE_CALL_KINDS.watch && request.group)
+    return groupPollFromWire(scan, request.group as GroupUpdate, request.waitMs);
   if (kind === PAGE_CALL_KINDS.watch) return changesFromWire(scan, request);
   return request.countOnly ? { ...scan, countOnly: true } : scan;
+}
+
+/** Decodes the poll of a watch group. Its ranges are in `group`, so `range` must not have one. */
+function groupPollFromWire(range: RangeCall, group: GroupUpdate, waitMs: number): NodeGroupPoll {
+  const { gte, lt, token, reverse, ...call } = range;
+  if (reverse) throw invalidArgument('reverse', 'does not go with a watch');
+  if (gte.length + lt.length + token.length > 0)
+    throw invalidArgument('group', 'does not go with a range or a token');
+  return { ...call, kind: 'group-poll', group: toPlainGroupUpdate(group), waitMs };
 }
 
 /**
@@ -114,9 +129,9 @@ export function changesFromWire(
   range: RangeCall,
   { fromNow, waitMs, partitions }: v1.RangeRequest | v1.ChangesRequest,
 ): PageRequest {
-  return isTicket(range.token)
-    ? { ...range, kind: 'lock-wait', waitMs }
-    : { ...range, kind: 'watch', fromNow, waitMs, partitions };
+  if (!isTicket(range.token)) return { ...range, kind: 'watch', fromNow, waitMs, partitions };
+  const { level, zone, timeoutMs, traceparent, gte: lockKey, token: ticket } = range;
+  return { kind: 'lock-wait', level, zone, timeoutMs, traceparent, lockKey, ticket, waitMs };
 }
 
 export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {

@@ -161,6 +161,7 @@ const RULES: readonly Rule[] = [
     }),
     breakIt: (sim) =>
       replace(Feeder, 'page', (right) => (request, ...rest) => {
+        if (request.kind !== 'watch') return right(request, ...rest);
         const { clusterId, replica } = sim.node('n1');
         const scope = { ...request, clusterId };
         const cursor = decodeResumeToken(scope, request.token) as WatchCursor;

@@ -40,7 +40,7 @@ function users(count: number): WatchOptions[] {
 
 /** The ranges that made calls of their own. */
 function loners(calls: readonly PageRequest[]): string[] {
-  const own = calls.filter(({ kind }) => kind === 'watch');
+  const own = calls.filter((call) => call.kind === 'watch');
   return [...new Set(own.map(({ gte }) => Buffer.from(gte).toString()))];
 }
 

@@ -136,7 +136,7 @@ export class SimWatcher implements WatchLog {
     request: PageRequest,
     signal?: CallSignal,
   ): ReturnType<Link['fetchPage']> {
-    if (request.kind === 'scan' || request.kind === 'snapshot')
+    if (request.kind !== 'watch' && request.kind !== 'group-poll')
       return link.fetchPage(request, signal);
     let { limit } = request;
     if (!this.#isHealed) {
@@ -155,10 +155,10 @@ export class SimWatcher implements WatchLog {
    */
   #trueTimeOf({ resolvedMs = 0, clockErrorMs = 0, reset }: SimPage, request: PageRequest): number {
     if (resolvedMs === 0) return 0;
-    const cursor = decodeResumeToken(
-      { ...request, clusterId: this.#kv.cluster().id },
-      request.token,
-    );
+    const cursor =
+      request.kind === 'watch'
+        ? decodeResumeToken({ ...request, clusterId: this.#kv.cluster().id }, request.token)
+        : undefined;
     // The time of a scan was taken earlier, perhaps on another node.
     const atMs = resolvedMs - (reset === true || cursor?.scan ? this.#worstErrorMs : clockErrorMs);
     return Math.floor(

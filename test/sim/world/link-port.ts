@@ -157,12 +157,7 @@ class SimLink implements Link {
 
   fetchPage(request: PageRequest, signal?: CallSignal): Promise<NodePage | NodeFailure> {
     return new Promise((resolve) => {
-      const scan: PageRequest = {
-        ...request,
-        gte: Uint8Array.from(request.gte),
-        lt: Uint8Array.from(request.lt),
-        token: Uint8Array.from(request.token),
-      };
+      const scan = copyOfRequest(request);
       const onAbort = () => this.channel.cancel(id);
       const message: NodeMessage = { kind: 'scan', scan };
       const id = this.channel.call(message, CALL_BYTES, request.timeoutMs, (reply, none) => {
@@ -217,6 +212,14 @@ export function serveNodeCall(node: ServingNode, process: SimProcess, call: Inco
       call.reply({ kind: 'pong', wallMs, quarantined, placementVersion }, CALL_BYTES);
     }
   }
+}
+
+function copyOfRequest(request: PageRequest): PageRequest {
+  const copy = (bytes: Uint8Array) => Uint8Array.from(bytes);
+  if (request.kind === 'group-poll') return { ...request };
+  if (request.kind === 'lock-wait')
+    return { ...request, lockKey: copy(request.lockKey), ticket: copy(request.ticket) };
+  return { ...request, gte: copy(request.gte), lt: copy(request.lt), token: copy(request.token) };
 }
 
 async function answerScan(

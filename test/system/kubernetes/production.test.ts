@@ -166,7 +166,7 @@ test.concurrent(
         ({ command }) => command.includes('kubectl'),
       );
       await operator.follow([...recreate, ...withFlags(reinstall, noIds)]);
-      expect(await operator.exitCode(kvctlAs('shop', 'get orders/1'))).toBe(EXIT.notFoundError);
+      expect(await operator.exitCode(kvctlAs('shop', 'get orders/1'))).toBe(EXIT.notFound);
       await operator.follow(restoreWith('restore.download=true,backup.upload.remote=$REMOTE'));
       expect(await operator.exitCode(kvctlAs('shop', 'put orders/1 free'))).toBe(
         EXIT.refusedIdentity,

@@ -17,6 +17,7 @@ import {
   type NodePage,
   type NodePong,
   type PageRequest,
+  type RangeCall,
   type Welcome,
 } from '../../../src/io/messages/link.js';
 import { connectThrough } from '../../../src/client/connect-through.js';
@@ -113,7 +114,7 @@ export class FakeCluster implements Linker {
   readonly records = new Map<string, Uint8Array>();
   readonly sent: SentCall[] = [];
   readonly cancelled: string[] = [];
-  readonly scans: { readonly node: string; readonly request: PageRequest }[] = [];
+  readonly scans: { readonly node: string; readonly request: RangeCall }[] = [];
   readonly opened: string[] = [];
   /** The maximum length of a page, whatever the request says. */
   pageLimit = Infinity;
@@ -346,7 +347,7 @@ export class FakeLink implements Link {
     if (node === undefined || this.#welcome === undefined) {
       return { kind: 'failure', code: 'UNAVAILABLE', outcome: 'none', message: 'not open' };
     }
-    if (request.kind === 'watch' || request.kind === 'lock-wait') {
+    if (request.kind !== 'scan' && request.kind !== 'snapshot') {
       return { kind: 'failure', code: 'NOT_SUPPORTED', outcome: 'none', message: 'no watches' };
     }
     cluster.scans.push({ node: node.member.id, request });
@@ -418,7 +419,7 @@ export class FakeLink implements Link {
   }
 
   /** The token is the key at which the next page begins. */
-  #page(request: PageRequest): NodePage {
+  #page(request: RangeCall): NodePage {
     const { gte, lt, reverse, limit, token, keysOnly } = request;
     const inRange = [...this.cluster.records]
       .map(([name, record]) => ({ key: Buffer.from(name, 'hex'), record }))

@@ -1,8 +1,11 @@
 import fc from 'fast-check';
 import { expect, test } from 'vitest';
+import { NO_BYTES } from '../../../src/core/bytes.js';
+import { encodeTicket } from '../../../src/core/watch/lock-ticket.js';
 import { v1 } from '../../../src/wire/messages/messages.js';
 import {
   decodePageRequest,
+  encodePageRequest,
   buildNodePageBody,
   buildReplicaPageBody,
 } from '../../../src/wire/messages/range-codec.js';
@@ -65,4 +68,25 @@ test('the poll of a watch group keeps the fields that are not sent because they 
   const body = v1.RangeRequest.encode({ limit: 1, group }).finish();
   const request = decodePageRequest(new v1.Call({ kind: v1.CallKind.CALL_CHANGES, body }));
   expect(request.kind === 'group-poll' && { ...request.group }).toEqual(group);
+});
+
+test.each([
+  [{ gte: Uint8Array.of(1) }, /^group:/],
+  [{ token: Uint8Array.of(1) }, /^group:/],
+  [{ reverse: true }, /^reverse:/],
+])('the poll of a watch group is rejected with %o', (fields, message) => {
+  const body = v1.RangeRequest.encode({ limit: 1, group: { id: 'g' }, ...fields }).finish();
+  const call = new v1.Call({ kind: v1.CallKind.CALL_CHANGES, body });
+  expect(() => decodePageRequest(call)).toThrow(message);
+});
+
+test('a wait for a lock travels as a range of one key, with its ticket as the token', () => {
+  const lockKey = Buffer.from('a');
+  const ticket = Buffer.from(encodeTicket({ wallMs: 1, logical: 0, writerHi: 0, writerLo: 1 }));
+  const options = { level: 'QUORUM', zone: '', timeoutMs: 0, traceparent: NO_BYTES } as const;
+  const body = encodePageRequest({ kind: 'lock-wait', lockKey, ticket, waitMs: 5, ...options });
+  const range = { gte: lockKey, lt: Buffer.from('a\0'), token: ticket, limit: 1, keysOnly: true };
+  expect(body).toEqual(v1.RangeRequest.encode({ ...range, waitMs: 5 }).finish());
+  const request = decodePageRequest(new v1.Call({ kind: v1.CallKind.CALL_CHANGES, body }));
+  expect(request).toMatchObject({ kind: 'lock-wait', lockKey, ticket, waitMs: 5 });
 });
