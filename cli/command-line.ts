@@ -28,6 +28,6 @@ async function runAndExit(): Promise<never> {
  */
 function exitOnOutputError(error: NodeJS.ErrnoException): void {
   if (error.code === 'EPIPE') process.exit(EXIT.ok);
-  note(`error: the output is not complete: ${error.message} [${error.code ?? 'INTERNAL'}]`);
+  note(`error: the output is incomplete: ${error.message} [${error.code ?? 'INTERNAL'}]`);
   process.exit(EXIT.error);
 }

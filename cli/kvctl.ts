@@ -21,10 +21,13 @@ const UNBUNDLED_COMMANDS = new Set([
 ]);
 
 // The kernel does not terminate PID 1, as in a container, on a signal that has no handler. Exit
-// explicitly, unless the command has installed its own handler.
+// explicitly, with the usual code of 128 plus the signal's number. If the signal has more than this
+// one listener, the command has installed its own handler, which takes over.
 if (process.pid === 1) {
   for (const [signal, code] of Object.entries({ SIGINT: 130, SIGTERM: 143 }))
-    process.on(signal, () => process.listenerCount(signal) === 1 && process.exit(code));
+    process.on(signal, () => {
+      if (process.listenerCount(signal) === 1) process.exit(code);
+    });
 }
 
 // Both branches run the command and exit the process. An error reaches the `catch` only if the code

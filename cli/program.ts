@@ -108,6 +108,7 @@ export function createProgram(): Command {
   const program = addGlobalOptions(new Command('kvctl'))
     .description('Command-line client and administration tool for Quorate.')
     .hook('preAction', refuseUrlsAsPaths)
+    // Commander emits this event before it prints the version. Reject `kvctl put key -V` here.
     .on('option:version', () => refuseVersionAfterCommand(program, process.argv.slice(2)))
     .version(RELEASE, '-V, --version', 'print the version')
     .addHelpText(
@@ -131,6 +132,8 @@ Examples:
   }
   program.commandsGroup('Other:').helpCommand('help [command]', 'show help for a command');
   program.addCommand(completionCommand()).addCommand(versionCommand());
+  // Hidden commands: the callback for shell completion, and the server that `bench` compares
+  // against.
   program.addCommand(completeCommand(program), { hidden: true });
   program.addCommand(echoServerCommand(), { hidden: true });
   configureCommandTree(program, program.options);
@@ -173,6 +176,8 @@ function configureCommandTree(command: Command, globalOptions: readonly Option[]
     // `run-command.ts` prints errors, in the format of --output.
     .configureOutput({ outputError: () => undefined });
   for (const sub of command.commands) {
+    // `names` are the global options that the subcommand's help lists. If it is undefined, the
+    // subcommand lists the same ones as its parent.
     const hasBasicOptionsOnly =
       command.parent === null && !COMMANDS_WITH_ALL_OPTIONS.has(sub.name());
     const names =

@@ -24,7 +24,8 @@ export function runBundle(bundle: URL): void {
     ...(cachedData && { cachedData }),
   });
   let hasConnected = false;
-  // This is undefined if there was no cache, and true if V8 rejected it.
+  // `cachedDataRejected` is false only if a cache was used. It is undefined if there was none, and
+  // true if V8 rejected it. In those two cases, save a new cache.
   if (script.cachedDataRejected !== false) {
     // V8 compiles a function on its first call. The cache is therefore saved only after a run that
     // has made a request, because other runs compile too little.
@@ -46,6 +47,7 @@ export function runBundle(bundle: URL): void {
  * Writes the cache atomically through a temporary file, because V8 may crash on a partial cache.
  */
 function saveCodeCache(cacheUrl: URL, script: InstanceType<typeof Script>): void {
+  // In a read-only directory, throw before spending time on creating the cache.
   fs.accessSync(new URL('.', cacheUrl), fs.constants.W_OK);
   const tempUrl = new URL(`${cacheUrl.href}.${process.pid}`);
   try {

@@ -39,6 +39,7 @@ function handleCommanderError(
   format: string | undefined,
 ): number {
   if (code === 'commander.helpDisplayed' || code === 'commander.version') return EXIT.ok;
+  // Commander printed the help in place of an error, as it does when the command name is missing.
   if (code === 'commander.help') return EXIT.usage;
   const problem = message.replace(/^error: /, '').replaceAll('\n', ' ');
   const unknownCommand = /^unknown command '([^']*)'/.exec(problem);
@@ -51,6 +52,7 @@ function handleCommanderError(
       usageError(`${unknownCommand?.[0]}`, `The command is: kvctl ${equivalent}`),
       format,
     );
+  // The option that the message complains about, such as `-x` in "unknown option '-x'".
   const option = /^(?:unknown option|option) '(-[^', ]*)/.exec(problem)?.[1];
   // A key or value that begins with a dash is mistaken for an unknown option, or matches a short
   // option such as -o by accident. In those cases, advise using `--`. A known long option was

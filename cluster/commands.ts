@@ -4,6 +4,7 @@
 import { relative, resolve } from 'node:path';
 import { createInterface } from 'node:readline/promises';
 import { Command, Option } from 'commander';
+import { EXIT } from '../cli/output/failure.js';
 import { refuseUrlsAsPaths } from '../cli/options/path-arguments.js';
 import { writeData } from '../cli/output/output.js';
 import { countArgument } from '../cli/options/settings.js';
@@ -53,18 +54,21 @@ interface UpOptions {
 
 const DEFAULT_STATE_FOLDER = '.quorate';
 const EXAMPLES = `
-Without a command: up. Examples:
+The default command is up. Examples:
   ${SCRIPT} up                       three nodes on 127.0.0.1:7101 to 7103
-  ${SCRIPT} ui                       watch it in a browser, and make it fail
+  ${SCRIPT} ui                       watch it in a browser and inject faults
   ${SCRIPT} demo                     see what happens in a network partition
-  ${SCRIPT} kill n2                  end n2 as a crash would
+  ${SCRIPT} kill n2                  simulate a crash of n2
   ${SCRIPT} partition n1 --one-way   n1 receives nothing from the others
   ${SCRIPT} up --regions 2           three nodes in the east, and three in the west
   ${SCRIPT} partition west           cut that region off
   ${SCRIPT} logs -f n2
   ${SCRIPT} wipe`;
 
-/** Defines the command line. Actions throw `Problem` or `KvError`, or set the exit code. */
+/**
+ * Defines the command line. Actions throw `KvError` or `Problem` (an error that the user can fix),
+ * or set the exit code.
+ */
 export function createClusterProgram(): Command {
   const program = new Command(SCRIPT)
     .description('run a local cluster, with fault injection')
@@ -177,8 +181,9 @@ function addInspectionCommands(program: Command): void {
     )
     .action(async (options: { watch?: true; output: 'table' | 'json' }) => {
       const context = createContext(program);
+      // `watchStatus` never returns.
       if (options.watch === true) await watchStatus(context);
-      if (!(await showStatus(context, options.output))) process.exitCode = 5;
+      if (!(await showStatus(context, options.output))) process.exitCode = EXIT.unavailable;
     });
   defineCommand(program, 'logs', 'show node logs, merged in time order')
     .argument('[nodes...]', 'node ids, such as n2 (default: all)')
@@ -199,11 +204,13 @@ function addInspectionCommands(program: Command): void {
         ? runGrowthDemo(context)
         : withStateLock(context.stateFolder, () => runPartitionDemo(context)));
     });
+  // `npm run -s` keeps npm's own output out of the text that the shell evaluates.
   const usage = `eval "$(${SCRIPT.replace('run', 'run -s')} env)"`;
   const description = `print the variables that point kvctl at this cluster: ${usage}`;
   defineCommand(program, 'env', description).action(async () => {
     const state = requireState(createContext(program));
     await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state).join()}\n`);
+    // Escapes single quotes for the shell.
     const quoted = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
     if (quoted !== undefined) await writeData(`export QUORATE_IDENTITY='${quoted}'\n`);
   });
@@ -260,7 +267,7 @@ function createContext(command: Command): ClusterContext {
 /** Runs `work` while holding the cluster's state lock. Throws if there is no cluster. */
 function withLockedCluster(
   command: Command,
-  work: (at: ClusterContext) => Promise<void>,
+  work: (context: ClusterContext) => Promise<void>,
 ): Promise<void> {
   const context = createContext(command);
   // Checked before locking, which would create files in a folder without a cluster.
@@ -270,19 +277,19 @@ function withLockedCluster(
 
 /** Like `withLockedCluster`, but only prints a message if there is no cluster. */
 async function withLockedClusterIfExists(
-  at: ClusterContext,
+  context: ClusterContext,
   work: (context: ClusterContext) => Promise<void>,
 ): Promise<void> {
-  if (readState(at.stateFolder) === undefined)
-    at.print(`There is no cluster in ${at.displayFolder}.`);
-  else await withStateLock(at.stateFolder, () => work(at));
+  if (readState(context.stateFolder) === undefined)
+    context.print(`There is no cluster in ${context.displayFolder}.`);
+  else await withStateLock(context.stateFolder, () => work(context));
 }
 
 async function confirmWipe({ displayFolder }: ClusterContext): Promise<void> {
   if (!process.stdin.isTTY) {
     throw new Problem(
       `Nothing was deleted. This would delete all data in ${displayFolder}. To confirm, add --yes.`,
-      2,
+      EXIT.usage,
     );
   }
   const terminal = createInterface({ input: process.stdin, output: process.stderr });

@@ -1,6 +1,7 @@
 // Pure helpers for the local cluster's fault injection. They compute the fault settings for network
 // partitions, and parse the arguments of `skew` and `delay`. network.ts applies the settings.
 
+import { EXIT } from '../cli/output/failure.js';
 import { parseDurationMs } from '../cli/output/format.js';
 import type { FaultSettings } from '../src/wire/messages/reports.js';
 import { Problem } from './problem.js';
@@ -12,9 +13,9 @@ const MAX_SKEW_MS = 24 * 60 * 60 * 1_000;
 const MAX_DELAY_MS = 60_000;
 
 /**
- * Computes each node's drop rules for a network partition between two groups. If it is one-way,
- * only messages to the `isolated` nodes are lost. Both sides drop messages, because a node forgets
- * its faults when it restarts.
+ * Computes each node's drop rules for a network partition that cuts the `isolated` nodes off from
+ * the nodes in `from`. If it is one-way, only messages to the `isolated` nodes are lost. Both sides
+ * get rules, so that the partition persists if one node restarts and forgets its faults.
  */
 export function computeDropRules(
   isolated: readonly string[],
@@ -46,7 +47,10 @@ export function parseSkewMs(text: string): number {
   const match = /^([+-]?)(.+)$/.exec(text);
   const amountMs = match?.[2] === '0' ? 0 : parseDurationMs(match?.[2] ?? '');
   if (amountMs === undefined || amountMs > MAX_SKEW_MS) {
-    throw new Problem(`skew: "${text}" must be like +800ms, -2s or 0ms, at most 24h.`, 2);
+    throw new Problem(
+      `skew: "${text}" must be an offset such as +800ms, -2s or 0ms, at most 24h.`,
+      EXIT.usage,
+    );
   }
   return match?.[1] === '-' && amountMs > 0 ? -amountMs : amountMs;
 }
@@ -55,7 +59,10 @@ export function parseSkewMs(text: string): number {
 export function parseDelayMs(text: string): number {
   const amountMs = text === '0' ? 0 : parseDurationMs(text);
   if (amountMs === undefined || amountMs > MAX_DELAY_MS) {
-    throw new Problem(`delay: "${text}" must be like 50ms or 1s, at most 60s; 0ms ends it.`, 2);
+    throw new Problem(
+      `delay: "${text}" must be a duration such as 50ms or 1s, at most 60s; 0ms removes the delay.`,
+      EXIT.usage,
+    );
   }
   return amountMs;
 }

@@ -2,6 +2,7 @@
 // process is recorded in the cluster's state file, so that later runs of the script can find it.
 
 import { existsSync, rmSync } from 'node:fs';
+import { EXIT } from '../cli/output/failure.js';
 import {
   CLUSTER_NAME,
   dataFolder,
@@ -52,9 +53,7 @@ export async function up(
   assertSameLayout(context, state, requested);
   for (const { id } of listNodeSpecs(state)) {
     if (readProcessState(state, id) === 'paused') {
-      context.print(
-        `${id} is paused, and stays paused. To continue it: \`${context.script} resume ${id}\`.`,
-      );
+      context.print(`${id} is still paused. To resume it: \`${context.script} resume ${id}\`.`);
     }
   }
   if (listNodeSpecs(state).every(({ id }) => hasLiveProcess(state, id)))
@@ -74,7 +73,7 @@ export async function start(
     const process = readProcessState(state, id);
     if (process === 'running') context.print(`${id} is already running.`);
     if (process === 'paused') {
-      throw new Problem(`${id} is paused. To continue it: \`${context.script} resume ${id}\`.`);
+      throw new Problem(`${id} is paused. To resume it: \`${context.script} resume ${id}\`.`);
     }
   }
   await startMissing(context, state, places, wait);
@@ -134,20 +133,24 @@ function assertSameLayout(
   const advice = `Delete it first (\`${context.script} wipe\`), or use another folder (\`--state-dir\`).`;
   if (requested.identities !== undefined && state.identities === undefined)
     throw new Problem(
-      `The cluster in ${context.displayFolder} was made without --secure. ${advice}`,
+      `The cluster in ${context.displayFolder} was created without --secure. ${advice}`,
     );
   if (requested.regions !== undefined && requested.regions !== state.regions)
     throw new Problem(
-      `The cluster in ${context.displayFolder} was not made with --regions ${requested.regions}. ${advice}`,
+      `The cluster in ${context.displayFolder} was not created with --regions ${requested.regions}. ${advice}`,
     );
   const currentCount = listNodeSpecs(state).length;
   const { nodeCount = currentCount, basePort = state.basePort } = requested;
   if (nodeCount === currentCount && basePort === state.basePort) return;
   throw new Problem(
-    `The cluster in ${context.displayFolder} has ${currentCount} node(s) from port ${state.basePort}. \`add\` and \`remove\` change its nodes; for other ports it must be re-created. ${advice}`,
+    `The cluster in ${context.displayFolder} has ${currentCount} node(s), starting at port ${state.basePort}. Use \`add\` and \`remove\` to change its nodes. To change its ports, re-create it. ${advice}`,
   );
 }
 
+/**
+ * Starts those of the given nodes that have no process, and returns the updated state. With `wait`,
+ * also waits until the cluster is ready.
+ */
 async function startMissing(
   context: ClusterContext,
   before: ClusterState,
@@ -160,7 +163,7 @@ async function startMissing(
   if (taken !== undefined) {
     throw new Problem(
       `Port ${taken.port} of ${taken.host}, which ${taken.id} needs, is in use by another process. ` +
-        `Find it with \`ss -ltnp\` or \`lsof -i :${taken.port}\` and end it, or use other ports: ` +
+        `Find it with \`ss -ltnp\` or \`lsof -i :${taken.port}\` and stop it, or use other ports: ` +
         `\`${SCRIPT} up --base-port 7201 --state-dir .quorate/other\`.`,
     );
   }
@@ -175,11 +178,11 @@ async function startMissing(
   }
   const views = wait ? await waitUntilReady(state, context, started) : [];
   for (const { spec, identity } of started) {
-    context.print(`${spec.id} runs at ${spec.endpoint} (process ${identity.pid}).`);
+    context.print(`${spec.id} is running at ${spec.endpoint} (process ${identity.pid}).`);
   }
   for (const view of views) {
     const reason = notServingReason(view);
-    if (reason !== undefined) context.print(`${view.spec.id} does not serve yet. It is ${reason}.`);
+    if (reason !== undefined) context.print(`${view.spec.id} is not serving yet. It is ${reason}.`);
   }
   return state;
 }
@@ -195,6 +198,7 @@ async function issueIdentities(layout: LocalLayout): Promise<void> {
   await CaFolder.init(layout.identities, CLUSTER_NAME, members, 3_650 * 86_400_000);
 }
 
+/** Kills or gracefully stops nodes, depending on `ended`, and records that in the state file. */
 async function terminateNodes(
   context: ClusterContext,
   ids: readonly string[],
@@ -213,7 +217,7 @@ async function terminateNodes(
     const timeoutNote =
       outcome === 'killed' && ended === 'stopped' ? ', because it did not stop in time' : '';
     context.print(
-      outcome === 'was gone' ? `${id} had already ended.` : `${id} ${outcome}${timeoutNote}.`,
+      outcome === 'was gone' ? `${id} had already exited.` : `${id} ${outcome}${timeoutNote}.`,
     );
   });
   // Wait for all nodes before reporting a failure of one.
@@ -231,7 +235,10 @@ function signalNodes(
   for (const { id } of selectNodeSpecs(state, ids)) {
     const { process } = nodeRecordOf(state, id);
     if (process === null || signalOwnProcess(process, signal) === 'gone') {
-      throw new Problem(`${id} is not running. Start it: \`${context.script} start ${id}\`.`, 5);
+      throw new Problem(
+        `${id} is not running. Start it: \`${context.script} start ${id}\`.`,
+        EXIT.unavailable,
+      );
     }
     context.print(`${id} ${pastTenseVerb}.`);
   }
@@ -241,8 +248,9 @@ function signalNodes(
  * Restarts one node at a time, and stops a node only when all running nodes are ready. Nodes that
  * are down or paused go first, because stopping a second node could lose the majority.
  *
- * During the pause between two nodes, hints are delivered, and watches obtain a position on the
- * restarted node. A watch without a position on any running node would have to start over.
+ * The pause between two nodes lets the restarted node receive the writes that it missed (hints). It
+ * also lets each client's watch obtain a position in that node's list of recent changes. A watch
+ * without a position on any running node would have to start over.
  */
 export async function restartRolling(
   context: ClusterContext,
@@ -255,13 +263,14 @@ export async function restartRolling(
     (id) => readProcessState(state, id) !== 'running',
   );
   for (const id of unavailable.filter((one) => !chosen.includes(one))) {
-    context.print(`${id} does not run, so requests may fail while another node restarts.`);
+    context.print(`${id} is not running, so requests may fail while another node restarts.`);
   }
   const first = unavailable.filter((id) => chosen.includes(id));
   if (first.length > 0) await restart(context, first);
   for (const [index, id] of chosen.filter((one) => !unavailable.includes(one)).entries()) {
-    if (pauseMs > 0 && index + first.length > 0) {
-      context.print(`Waiting ${pauseMs / 1_000} s before ${id} is stopped (--pause).`);
+    const followsAnotherRestart = index + first.length > 0;
+    if (pauseMs > 0 && followsAnotherRestart) {
+      context.print(`Waiting ${pauseMs / 1_000} s before stopping ${id} (--pause).`);
       await sleep(pauseMs);
     }
     await waitUntilReady(requireState(context), context, []);

@@ -2,6 +2,7 @@
 // membership change in the cluster with starting or deleting the node's local process.
 
 import { existsSync } from 'node:fs';
+import { EXIT } from '../cli/output/failure.js';
 import { ChangeClient } from '../cli/admin/change-client.js';
 import type { Member } from '../src/core/cluster/placement.js';
 import type { MemberChange } from '../src/core/members/member-change.js';
@@ -25,10 +26,15 @@ import { pollUntil } from '../cli/process/system.js';
 
 const START_TIMEOUT_MS = 30_000;
 const TARGET_REPLICATION = 3;
+/** Ten years, because nobody renews the certificates of a local cluster. */
+const CERTIFICATE_LIFETIME_MS = 3_650 * 86_400_000;
+/** Makes `waitUntilComplete` wait only for the change in progress, if there is one. */
+const ANY_LIST_VERSION = 0;
 
 /**
- * Starts nodes and adds them in one membership change. If the cluster was created with fewer than
- * three nodes, its replication factor is then raised to three.
+ * Starts nodes and adds them in one membership change. A cluster that was created with fewer than
+ * three nodes has a replication factor equal to that initial count (`nodeCount`). If it still does,
+ * the factor is then raised to three.
  */
 export async function addNodes(context: ClusterContext, count: number): Promise<void> {
   const { replication } = await changeWithNewNodes(context, count, (nodes) => ({
@@ -52,9 +58,10 @@ export async function removeNodes(context: ClusterContext, ids: readonly string[
   for (const { id } of selectNodeSpecs(requireState(context), ids)) {
     // With `true`, this returns the current report instead of following a change.
     const { members } = await createChangeClient(context).fetchProgress(true);
+    // A node that is no longer a member needs no change, but its removal may still be in progress.
     if (idsOf(members).includes(id))
       await runMemberChange(context, { kind: 'remove', id, absent: absentIfDown(context, id) });
-    else await createChangeClient(context).waitUntilComplete(0);
+    else await createChangeClient(context).waitUntilComplete(ANY_LIST_VERSION);
     await deleteNode(context, id);
   }
 }
@@ -71,6 +78,7 @@ export async function replaceNodes(context: ClusterContext, ids: readonly string
   }
 }
 
+/** Creates a client that starts and follows membership changes through any member that responds. */
 export function createChangeClient(context: ClusterContext): ChangeClient {
   return new ChangeClient({ ...adminConnectionOptions(requireState(context)), timeoutMs: 2_000 });
 }
@@ -82,17 +90,19 @@ export async function startSpares(context: ClusterContext, count: number): Promi
   const free = Array.from({ length: MAX_NODES }, (_, index) => index + 1).filter(
     (n) => !used.includes(n),
   );
-  if (free.length < count) throw new Problem(`A local cluster has at most ${MAX_NODES} nodes.`, 2);
+  if (free.length < count)
+    throw new Problem(`A local cluster has at most ${MAX_NODES} nodes.`, EXIT.usage);
   const numbers = free.slice(0, count);
   const places = listNodeSpecs({ ...state, numbers });
   const taken = await findTakenPort(places);
   if (taken !== undefined)
     throw new Problem(`Port ${taken.port}, which ${taken.id} needs, is in use by another process.`);
   const nodes = places.map(toMember);
+  // In a cluster with TLS, each new node needs a certificate.
   for (const node of nodes) {
     if (state.identities === undefined || existsSync(identityFile(state, node.id) ?? '')) continue;
     const { CaFolder } = await import('../cli/commands/cert/ca-folder.js');
-    await CaFolder.open(state.identities).add(node.id, 'node', 3_650 * 86_400_000, node);
+    await CaFolder.open(state.identities).add(node.id, 'node', CERTIFICATE_LIFETIME_MS, node);
   }
   writeState(context.stateFolder, {
     ...state,
@@ -102,7 +112,10 @@ export async function startSpares(context: ClusterContext, count: number): Promi
   const allRespond = async () =>
     (await inspectNodes(requireState(context), places)).every(({ report }) => report !== undefined);
   if (await pollUntil(START_TIMEOUT_MS, 100, allRespond)) return nodes;
-  throw new Problem(`A new node does not answer. See \`${context.script} logs\`.`, 5);
+  throw new Problem(
+    `A new node is not responding. See \`${context.script} logs\`.`,
+    EXIT.unavailable,
+  );
 }
 
 /** Starts new nodes, and runs the membership change that `buildChange` returns for them. */
@@ -133,8 +146,9 @@ async function runMemberChange(
 ): Promise<ChangeProgress> {
   const progress = new WaitProgressLine();
   const changing = createChangeClient(context).execute(change, {
-    onBegun: (begun) => context.print(`Changing: ${begun.change}.`),
+    onBegun: (begun) => context.print(`Membership change started: ${begun.change}.`),
     onProgress({ waits }) {
+      // `waits` lists the nodes that the change waits for. Only unresponsive ones are shown.
       const silent = waits.filter((wait) => wait.silent).map(({ node }) => node);
       if (silent.length > 0) progress.show(`waiting for ${silent.join(', ')}`);
     },
@@ -142,7 +156,7 @@ async function runMemberChange(
   const result = await changing.finally(() => progress[Symbol.dispose]());
   const zones = Object.fromEntries(result.members.map(({ id, zone }) => [id, zone]));
   writeState(context.stateFolder, { ...requireState(context), zones });
-  context.print('The change is over.');
+  context.print('Membership change complete.');
   return result;
 }
 

@@ -1,6 +1,7 @@
 // The fault injection commands of the local cluster script: `partition`, `heal`, `skew` and
 // `delay`. They send fault settings to the running nodes, which simulate the faults themselves.
 
+import { EXIT } from '../cli/output/failure.js';
 import type { FaultSettings } from '../src/wire/messages/reports.js';
 import { formatSkew, withoutNetworkFaults, computeDropRules, withDropRules } from './faults.js';
 import { listNodeSpecs, selectNodeSpecs } from './state/layout.js';
@@ -25,12 +26,15 @@ export async function partition(
 ): Promise<void> {
   const state = requireState(context);
   const isolated = idsOf(selectNodeSpecs(state, ids));
+  // An empty `from` selects all nodes, so the isolated ones must be taken out. An explicit list is
+  // kept as it is, so that an overlap is reported below.
   const others = idsOf(selectNodeSpecs(state, from)).filter(
     (id) => from.length > 0 || !isolated.includes(id),
   );
   const both = isolated.find((id) => others.includes(id));
-  if (both !== undefined) throw new Problem(`${both} cannot be cut off from itself.`, 2);
-  if (others.length === 0) throw new Problem('There is no other node to be cut off from.', 2);
+  if (both !== undefined) throw new Problem(`${both} cannot be cut off from itself.`, EXIT.usage);
+  if (others.length === 0)
+    throw new Problem('There are no other nodes to disconnect from.', EXIT.usage);
   const changes = new Map<string, FaultChange>();
   for (const [id, rules] of computeDropRules(isolated, others, oneWay)) {
     changes.set(id, (faults) => withDropRules(faults, rules));
@@ -43,7 +47,9 @@ export async function partition(
       ? `${names} receives nothing from ${rest}. The other direction works.`
       : `${names} and ${rest} cannot reach each other.`,
   );
-  context.print(`To end it: \`${context.script} heal\`. Restarting a node does not end it.`);
+  context.print(
+    `To remove the partition: \`${context.script} heal\`. Restarting a node does not remove it.`,
+  );
 }
 
 /** Ends every network partition and delay. Clocks stay as they are. */
@@ -51,8 +57,9 @@ export async function heal(context: ClusterContext): Promise<void> {
   const changes = new Map(
     listNodeSpecs(requireState(context)).map(({ id }) => [id, withoutNetworkFaults]),
   );
+  // No node is required to be running.
   const current = await changeFaults(context, changes, []);
-  context.print('All partitions and delays are ended.');
+  context.print('Removed all network partitions and delays.');
   for (const [id, { skewMs }] of current) {
     if (skewMs === 0) continue;
     context.print(
@@ -66,8 +73,8 @@ export async function skew(context: ClusterContext, nodeId: string, skewMs: numb
   await setFaults(context, nodeId, { skewMs });
   context.print(
     skewMs === 0
-      ? `The clock of ${nodeId} is right again.`
-      : `The clock of ${nodeId} is ${formatSkew(skewMs)} off, until it starts again. See \`npx kvctl clock\`.`,
+      ? `The clock of ${nodeId} is no longer skewed.`
+      : `The clock of ${nodeId} is ${formatSkew(skewMs)} off until the node restarts. See \`npx kvctl clock\`.`,
   );
 }
 
@@ -81,7 +88,7 @@ export async function delay(
   context.print(
     delayMs === 0
       ? `${nodeId} is no longer delayed.`
-      : `All messages of ${nodeId} are delayed by ${delayMs} ms, until \`${context.script} heal\` or its next start.`,
+      : `All messages of ${nodeId} are delayed by ${delayMs} ms until it restarts or you run \`${context.script} heal\`.`,
   );
 }
 
@@ -111,9 +118,9 @@ async function changeFaults(
     if (process === 'running') return true;
     const message =
       process === 'paused'
-        ? `${id} is paused, so its faults cannot be changed. First continue it: \`${context.script} resume ${id}\`.`
+        ? `${id} is paused, so its faults cannot be changed. Resume it first: \`${context.script} resume ${id}\`.`
         : `${id} is not running. Start it first: \`${context.script} start ${id}\`.`;
-    if (required.includes(id)) throw new Problem(message, 5);
+    if (required.includes(id)) throw new Problem(message, EXIT.unavailable);
     // A paused node keeps its faults, so the user must be warned. One that exited has lost them.
     if (process === 'paused') context.print(message);
     return false;

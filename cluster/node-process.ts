@@ -34,6 +34,7 @@ const POLL_INTERVAL_MS = 25;
 
 export interface StartedNode {
   readonly spec: LocalNodeSpec;
+  /** The process id, start time and token by which later runs recognize the process. */
   readonly identity: ProcessIdentity;
   readonly child: ChildProcess;
   /** Offset in the log file at which the log of this run begins. */
@@ -47,6 +48,7 @@ export function startNodeProcess(
   stateFolder: string,
   kvctl = KVCTL_PATH,
 ): StartedNode {
+  // The token in its environment distinguishes this process from a later one with the same id.
   const token = randomBytes(16).toString('hex');
   const file = logFile(stateFolder, spec.id);
   mkdirSync(stateFolder, { recursive: true });
@@ -57,7 +59,8 @@ export function startNodeProcess(
     const child = spawn(process.execPath, args, {
       detached: true,
       stdio: ['ignore', log, log],
-      // The shell may have set a user's identity, which a node must not inherit.
+      // QUORATE_IDENTITY names the TLS identity file. It is always overridden, because the shell
+      // may have set a user's identity, which a node must not inherit.
       env: {
         ...process.env,
         QUORATE_IDENTITY: identityFile(layout, spec.id),
@@ -96,7 +99,7 @@ export async function killProcess(identity: ProcessIdentity): Promise<'killed' |
   if (signalOwnProcess(identity, 'SIGKILL') === 'gone') return 'was gone';
   if (await waitForExit(identity, KILL_GRACE_MS)) return 'killed';
   throw new Problem(
-    `Process ${identity.pid} is still there ${KILL_GRACE_MS / 1_000} s after SIGKILL. Usually this means that it waits for a disk that hangs; see \`dmesg\`.`,
+    `Process ${identity.pid} still exists ${KILL_GRACE_MS / 1_000} s after SIGKILL. This usually means that it is blocked on a hung disk; see \`dmesg\`.`,
   );
 }
 
@@ -127,7 +130,7 @@ function isPortTaken({ host, port }: LocalNodeSpec): Promise<boolean> {
     const server = createServer();
     server.once('error', (error: NodeJS.ErrnoException) => {
       if (error.code === 'EADDRINUSE') resolve(true);
-      else reject(new Problem(`Port ${port} of ${host} cannot be listened on: ${error.message}.`));
+      else reject(new Problem(`Cannot listen on port ${port} of ${host}: ${error.message}.`));
     });
     server.listen(port, host, () => server.close(() => resolve(false)));
   });

@@ -57,6 +57,7 @@ export function inspectNodes(
 async function queryNode(spec: LocalNodeSpec): Promise<Pick<NodeView, 'isHealthy' | 'report'>> {
   return withClient(spec, async (client) => {
     const [health, report] = await Promise.all([
+      // The standard gRPC health check, for the key-value service.
       client.health('quorate.v1.Kv').catch(() => 'UNKNOWN' as const),
       client.status().catch(() => undefined),
     ]);
@@ -111,12 +112,13 @@ export function unreadyReason(view: NodeView, all: readonly NodeView[]): string 
   if (!view.isHealthy) return view.report.reason || view.report.state;
   if (all.some(({ report }) => report !== undefined && report.faults.length > 0)) return undefined;
   const { state: nodeState } = view.report;
-  // A rebuild needs the other nodes. If one of them does not run, the rebuild may never end.
+  // A node that has lost writes is `waiting`, then `refilling` while it copies them back. That
+  // rebuild needs the other nodes. If one of them does not run, the rebuild may never end.
   const canRebuild = all.every(({ process }) => process === 'running');
   if (canRebuild && (nodeState === 'waiting' || nodeState === 'refilling')) return nodeState;
   const disconnected = view.report.peers
     .filter((peer) => peer.state !== 'connected')
     .filter(({ nodeId }) => all.some((o) => o.spec.id === nodeId && o.process === 'running'))
     .map(({ nodeId, state, reason }) => (state === 'refused' ? `${nodeId} (${reason})` : nodeId));
-  return disconnected.length === 0 ? undefined : `waits for ${disconnected.join(', ')}`;
+  return disconnected.length === 0 ? undefined : `waiting for ${disconnected.join(', ')}`;
 }

@@ -5,7 +5,10 @@
 export class Problem extends Error {
   override readonly name = 'Problem';
 
-  /** Exit codes as in kvctl: 1 error, 2 wrong usage, 5 a node that is needed is not running. */
+  /**
+   * The exit code is one of kvctl's: `EXIT.error` (1), `EXIT.usage` (2), or `EXIT.unavailable` (5)
+   * if a node that is needed is not running.
+   */
   constructor(
     message: string,
     readonly exitCode: 1 | 2 | 5 = 1,

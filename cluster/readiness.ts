@@ -1,4 +1,5 @@
 import { setTimeout as sleep } from 'node:timers/promises';
+import { EXIT } from '../cli/output/failure.js';
 import { logFile } from './state/layout.js';
 import { LogReader } from './log-reader.js';
 import { isListening, type StartedNode } from './node-process.js';
@@ -13,8 +14,9 @@ const POLL_INTERVAL_MS = 200;
 const SHOWN_LOG_LINES = 15;
 
 /**
- * Waits until all running nodes of the local cluster are ready, and shows progress. Throws after a
- * minute, or if a node in `started` exits. In that case the error includes the end of its log.
+ * Waits until all running nodes of the local cluster are ready (healthy, rebuilt and connected to
+ * each other), and shows progress. Throws after a minute, or if a node in `started` exits. In that
+ * case the error includes the end of its log.
  */
 export async function waitUntilReady(
   state: ClusterState,
@@ -40,7 +42,9 @@ export async function waitUntilReady(
       .map((view) => ({
         id: view.spec.id,
         reportedState: view.report?.state,
+        // The node's own explanation of its state, which only the timeout error shows.
         detail: notServingReason(view),
+        // A short text for the progress line. Undefined once the node is ready.
         reason: unreadyReason(view, views),
       }));
     progress.show(
@@ -56,8 +60,8 @@ export async function waitUntilReady(
     if (performance.now() > deadlineMs) {
       throw new Problem(
         `Some nodes are not ready after ${READY_TIMEOUT_MS / 1_000} s: ${unready.map(({ id, detail, reason }) => `${id} ${detail ?? reason ?? ''}`).join('; ')}. ` +
-          `They keep running; see \`${context.script} logs ${unready.map(({ id }) => id).join(' ')}\`.`,
-        5,
+          `They are still running; see \`${context.script} logs ${unready.map(({ id }) => id).join(' ')}\`.`,
+        EXIT.unavailable,
       );
     }
     await sleep(POLL_INTERVAL_MS);
@@ -70,7 +74,7 @@ function startupFailure({ spec, child, logOffset }: StartedNode, context: Cluste
   const exitStatus = child.signalCode ?? `exit code ${child.exitCode ?? 'unknown'}`;
   const logTail = lines.map(({ text }) => `\n  ${text}`).join('');
   return new Problem(
-    `${spec.id} ended while it was starting (${exitStatus}). The end of its log, ${file}:${logTail}\n` +
-      `Solve the problem, and run \`${context.script} up\` again. The other nodes keep running.`,
+    `${spec.id} exited during startup (${exitStatus}). Last lines of its log, ${file}:${logTail}\n` +
+      `Fix the problem and run \`${context.script} up\` again. The other nodes are still running.`,
   );
 }

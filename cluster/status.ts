@@ -53,7 +53,7 @@ export async function watchStatus(context: ClusterContext): Promise<never> {
 
 function stateOf({ process, report }: NodeView): string {
   if (process !== 'running') return process;
-  return report?.state ?? 'no answer';
+  return report?.state ?? 'no response';
 }
 
 function toJson(view: NodeView): unknown {

@@ -46,6 +46,7 @@ function createLocalCluster(context: ClusterContext): LocalCluster {
       queue = done.catch(() => {});
       return done;
     },
+    // Maps each node that is not running to its process state, such as `paused`.
     haltedNodes() {
       const state = readState(context.stateFolder);
       const all = state

@@ -5,11 +5,13 @@ import { IdentitySource } from '../../src/wire/tls/identity-source.js';
 import { tryOrUndefined } from '../process/system.js';
 
 /**
- * Returns the address and zone recorded for node `id` when its certificate was issued, or undefined
- * if no identity file lists that node. Access commands use this to recognize node names.
+ * Looks up node `id` in the identity files on this machine, and returns its address and zone, or
+ * undefined if no file lists it. Access commands use this to recognize node names.
  *
- * `ownIdentity` is the identity file that kvctl runs with. The member list in `<id>.pem` in the
- * same directory is tried first, and then the one in `ownIdentity`.
+ * An identity file holds a private key, a certificate (described by `holder`), and the cluster's
+ * member list as of when it was issued. `ownIdentity` is the file that kvctl runs with. The file
+ * `<id>.pem` in the same directory is tried first, and then `ownIdentity`. A file that is
+ * unreadable or belongs to another cluster is ignored.
  */
 export function findCertifiedMember(
   ownIdentity: IdentitySource | undefined,
@@ -20,6 +22,7 @@ export function findCertifiedMember(
     tryOrUndefined(() => {
       const { holder, members } = open().identity;
       if (holder.cluster !== ownIdentity.identity.holder.cluster) return undefined;
+      // The list has the same syntax as a node's `members` setting.
       return parseSetting('members', members, 'members').find((member) => member.id === id);
     });
   return (

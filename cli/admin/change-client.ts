@@ -54,9 +54,11 @@ export class ChangeClient {
       const begun = await this.begin(change);
       watcher.onBegun?.(begun);
       const end = await this.waitUntilComplete(begun.listVersion, watcher);
-      // `again` means that the call only declared a node dead for an earlier change, so the
-      // requested change has yet to begin.
+      // `again` means that an earlier change was in progress, and the request only declared a node
+      // dead so that it could finish. The requested change has yet to begin.
       if (begun.again) continue;
+      // A change also ends if it is aborted, so check that the final members reflect it.
+      // `createInitialList` only wraps them in the type that `includesChange` takes.
       if (includesChange(createInitialList(end), change)) return end;
       throw new KvError('REFUSED', 'the change was aborted, or undone by a later one', {
         advice: 'See `kvctl cluster members`.',
@@ -65,8 +67,8 @@ export class ChangeClient {
   }
 
   /**
-   * With `once`, returns a member's current progress report. Otherwise streams reports to
-   * `watcher`, and returns the last.
+   * If `once` is true, returns a member's current progress report. Otherwise passes each report to
+   * `watcher` until the member ends the stream, and returns the last report.
    */
   async fetchProgress(once: boolean, watcher: ChangeWatcher = {}): Promise<ChangeProgress> {
     let last: ChangeProgress | undefined;
@@ -109,7 +111,7 @@ export class ChangeClient {
 
   /**
    * Tries `use` on each known endpoint in turn, until it succeeds or fails with a non-retryable
-   * error.
+   * error. If all endpoints fail, throws the most informative failure.
    */
   async #callAnyMember<T>(use: (node: UnaryClient) => Promise<T>): Promise<T> {
     const longTimeoutSettings = {
@@ -119,13 +121,15 @@ export class ChangeClient {
     let failure: KvError | undefined;
     for (const endpoint of this.#endpoints) {
       try {
+        // First check, with the normal timeout, that the node responds and that the features of its
+        // release (`knows`) include membership changes.
         await withNode(endpoint, this.settings, async (node) => {
           const { members, knows = [], nodeId } = await node.describe();
           for (const { address } of members) this.#endpoints.add(address);
           if (knows.includes(MEMBER_LIST_FEATURE)) return;
           throw new KvError(
             'NOT_SUPPORTED',
-            `the release on ${nodeId} cannot follow a member change`,
+            `the release on ${nodeId} does not support membership changes`,
             { advice: `Nothing was changed. Upgrade ${nodeId} first.` },
           );
         });
@@ -141,5 +145,6 @@ export class ChangeClient {
 
 /** Ranks failures for the report: an unknown outcome first, then no quorum, then all others. */
 function rankFailure({ outcome, code }: KvError): number {
-  return outcome === 'unknown' ? 2 : Number(code === 'NO_QUORUM');
+  if (outcome === 'unknown') return 2;
+  return code === 'NO_QUORUM' ? 1 : 0;
 }

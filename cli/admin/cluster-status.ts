@@ -32,7 +32,7 @@ export interface ObservedMember extends NodeReport {
 export type RespondingMember = ObservedMember & { readonly report: NodeStatusReport };
 
 export interface ClusterStatus {
-  /** One node's description of the cluster, including the member list. */
+  /** One node's handshake response, which describes the cluster and includes the member list. */
   readonly cluster: Welcome;
   readonly nodes: readonly ObservedMember[];
 }
@@ -103,7 +103,8 @@ export async function queryAllNodesSettled<T>(
   const queryOne = async ({ id, endpoint, report, reason }: ObservedMember): Promise<void> => {
     try {
       if (report === undefined) throw new KvError('UNAVAILABLE', reason ?? 'no answer');
-      if (!report.load) throw new KvError('NOT_SUPPORTED', `release ${report.release} cannot tell`);
+      if (!report.load)
+        throw new KvError('NOT_SUPPORTED', `release ${report.release} does not report this`);
       results.answers.set(id, await withNode(endpoint, settings, (client) => query(client, id)));
     } catch (error) {
       results.failures.set(id, asKvError(error));
@@ -125,7 +126,8 @@ export async function queryAllNodes<T>(
   const { answers: responses, failures } = await queryAllNodesSettled(settings, status, query);
   const errors = [...failures.values()];
   if (responses.size === 0) throw errors.find(({ retryable }) => !retryable) ?? errors[0];
-  const { onMemberOmitted = (id, why) => note(`warning: ${id} is left out: ${why}`) } = settings;
+  // The caller may supply its own handler for omitted members. The default prints a warning.
+  const { onMemberOmitted = (id, why) => note(`warning: ${id} is omitted: ${why}`) } = settings;
   for (const [id, { message }] of failures) onMemberOmitted(id, message);
   return responses;
 }

@@ -1,6 +1,6 @@
 // Builds the warnings about security that `kvctl cluster status` and `kvctl cert` print: nodes that
-// accept unauthenticated clients, identity files that cannot be reloaded, and certificates that
-// expire soon.
+// accept unauthenticated clients, identity files (a node's private key and certificate) that cannot
+// be reloaded, and certificates that expire soon.
 
 import type { CertificateReport, IdentityReport } from '../../src/wire/messages/reports.js';
 import { formatDuration, formatItems } from '../output/format.js';
@@ -17,6 +17,7 @@ export function listIdentityWarnings(
   nodes: readonly NodeIdentityReport[],
   nowMs: number,
 ): string[] {
+  // A node sets `soon` once a certificate is in the last fifth of its lifetime.
   const expiring = listCertificatesInUse(nodes).filter(({ soon }) => soon);
   return [
     ...nodes.flatMap(describeInsecureNode),
@@ -47,7 +48,7 @@ export function describeExpiringCertificates(
   const list = expiring
     .map(({ name, endsAtMs }) => `${name} ${formatRelativeTime(endsAtMs - nowMs)}`)
     .join(', ');
-  const [end, them] = expiring.length === 1 ? ['ends', 'it'] : ['end', 'them'];
+  const [end, them] = expiring.length === 1 ? ['expires', 'it'] : ['expire', 'them'];
   return [
     `${formatItems(expiring.length, 'certificate')} ${end} soon: ${list}. Renew ${them}: kvctl cert renew`,
   ];
@@ -60,7 +61,9 @@ export function describeExpiringCertificates(
 export function describeStaleIdentities(nodes: readonly NodeIdentityReport[]): string[] {
   return nodes.flatMap(({ id, report }) => {
     const why = report?.identity?.stale ?? '';
-    return why === '' ? [] : `${id} cannot take its identity file, and uses the one before: ${why}`;
+    return why === ''
+      ? []
+      : `${id} cannot load its identity file, and still uses the previous one: ${why}`;
   });
 }
 
@@ -74,7 +77,7 @@ export function formatRelativeTime(leftMs: number): string {
 function describeInsecureNode({ id, report }: NodeIdentityReport): string[] {
   if (report?.identity?.insecure !== true) return [];
   const { tls, plainClients } = report.identity;
-  const open = `${id} is open: whoever reaches it can read and write`;
+  const open = `${id} is open: anyone who can reach it can read and write`;
   if (!tls) return [`${open}. Give it --identity (kvctl cert init makes one)`];
   const list = plainClients.map(({ address, connections }) => `${connections} from ${address}`);
   return [`${open} (--insecure). Connections without TLS: ${list.join(', ') || 'none'}`];

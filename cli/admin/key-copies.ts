@@ -17,8 +17,8 @@ import { queryMostComplete, withMembers } from './node-reports.js';
 import type { Settings } from '../options/settings.js';
 
 /**
- * A replica's repair state for the key: pending hints, tombstone GC horizons and recent
- * comparisons.
+ * A replica's repair state for the key: its pending hints, the version up to which it drops
+ * tombstones, and its recent anti-entropy comparisons.
  */
 export interface KeyState {
   readonly node: string;
@@ -28,14 +28,17 @@ export interface KeyState {
 }
 
 /**
- * Has one node read all copies, and then queries each replica for its own repair state. A hung node
- * delays both steps, so the first gets half of the timeout, and the second the remainder.
+ * Has one node read all copies of the key, and then queries each replica for its own repair state.
+ * A hung replica delays both steps, so they share the timeout: the first gets half of it, and the
+ * second gets the remainder if a replica did not respond.
  */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let deadlineMs = Infinity;
+  // Queries all endpoints, and takes the response with the fewest unresponsive replicas.
   const [report, cluster] = await queryMostComplete(
     settings,
     async (node) => {
+      // The timeout starts with the first of these calls.
       deadlineMs = Math.min(deadlineMs, performance.now() + settings.timeoutMs);
       return Promise.all([node.explain(key, settings.timeoutMs / 2), node.describe()]);
     },
@@ -44,6 +47,7 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
   const leftMs = Math.max(Math.floor(deadlineMs - performance.now()), 1);
   const timeoutMs = countUnresponsive(report) > 0 ? leftMs : settings.timeoutMs;
   const ids = report.replicas.map(({ node }) => node);
+  // Connects to each replica. `reason` is set if that fails.
   const states = await withMembers(
     { ...settings, timeoutMs },
     cluster,

@@ -78,29 +78,36 @@ export class MemberSearch {
     private readonly fetchStatus: (endpoint: string) => Promise<StatusResponse>,
   ) {
     const endpoints = [...cluster.members.map(({ address }) => address), ...settings.endpoints];
+    // Starts a status call to every known address. Both timers below also wait for the first
+    // successful response, or for all calls to fail.
     const first = firstDefined(endpoints.map(async (each) => (await this.#fetchOnce(each)).report));
     this.#headStart = first.then(() => sleepUnref(HEAD_START_MS));
     this.#statusTimeout = Promise.all([first, sleepUnref(settings.statusTimeoutMs)]);
   }
 
+  /** Resolves with the member's status from the first route that works, or with why none did. */
   async find(member: Member): Promise<NodeReport> {
     const { id, address, zone } = member;
     let isFinished = false;
     const direct = this.#queryMember(address, id);
     const tryOtherRoutes = async (): Promise<SuccessfulResponse | undefined> => {
+      // Skip the other routes if the member's own address responds within the head start.
       if (await Promise.race([direct, this.#headStart])) return direct;
       const viaEndpoints = firstDefined(
         this.settings.endpoints.map((each) => this.#queryMember(each, id)),
       );
       await Promise.race([viaEndpoints, this.#headStart]);
-      // The call names the member even at the member's own endpoint, because a load balancer may
-      // pick another node next time.
+      // Prefer to forward through the member itself, then through a node in contact with it, then
+      // through any node. Forwarding makes sense even at an endpoint where the member has
+      // responded: that may be a load balancer, which picks another node next time.
       const forwarder =
         this.#findDirectResponse(id) ?? this.#findNodeInContactWith(id) ?? this.#directResponses[0];
       if (isFinished || forwarder === undefined) return viaEndpoints;
       return (await this.#queryMember(`${forwarder.endpoint}/${id}`, id)) ?? viaEndpoints;
     };
     const search = firstDefined([direct, tryOtherRoutes()]);
+    // At the timeout, give up (with undefined), unless a node is in contact with the member. In
+    // that case, keep waiting for the search.
     const afterTimeout = this.#statusTimeout.then(() => this.#findNodeInContactWith(id) && search);
     const found = (await Promise.race([search, afterTimeout])) ?? this.#findDirectResponse(id);
     isFinished = true;
@@ -143,8 +150,8 @@ export class MemberSearch {
   }
 
   /**
-   * Two clusters may have the same id, so the random cluster identity decides. Old releases report
-   * none.
+   * Two clusters may have the same `clusterId`, so this also compares `clusterIdentity`, a random
+   * id chosen when a cluster first starts. Old releases report it as empty, which matches any.
    */
   #isFromThisCluster(response: StatusResponse): response is SuccessfulResponse {
     const { clusterId, clusterIdentity = '' } = this.cluster;
@@ -155,6 +162,7 @@ export class MemberSearch {
     );
   }
 
+  /** Builds the result for a member that no route reached, with the most useful reason. */
   #explainNotFound({ id, address }: Member): Omit<NodeReport, keyof Member> {
     const direct = this.#describeFailureAt(address);
     const forwarded = [...this.#responses.values()].find((each) =>
@@ -175,11 +183,12 @@ export class MemberSearch {
     const observer = this.#directResponses[0]?.report;
     if ((canUseMemberAddresses && address !== NO_ADDRESS) || observer === undefined) return direct;
     const link = observer.peers.find(({ nodeId }) => nodeId === id);
-    const why =
-      link?.reason || (codeOf(forwarded) === 'UNAVAILABLE' && forwarded?.reason) || 'no answer';
+    const forwardingReason = codeOf(forwarded) === 'UNAVAILABLE' ? forwarded?.reason : undefined;
+    const why = link?.reason || forwardingReason || 'no answer';
     return { ...direct, reason: `as ${observer.nodeId} sees it: ${why}`, failure: undefined };
   }
 
+  /** Explains a failed direct call: it is still pending, it failed, or the wrong node responded. */
   #describeFailureAt(address: string): StatusResponse {
     const waited = formatDuration(this.settings.statusTimeoutMs);
     const response =

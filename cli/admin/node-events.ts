@@ -10,7 +10,10 @@ import { queryAllNodes, toClusterTime, type ClusterStatus } from './cluster-stat
 
 export type NodeEvent = LoggedEvent & { readonly node: string };
 
-/** Events that were already fetched, by the node's writer id, which changes at each restart. */
+/**
+ * Events that were already fetched, by the node's writer id: a random id that is new at each start
+ * of the node, so a restart invalidates the entry.
+ */
 export type EventCache = Map<string | undefined, LoggedEvent[]>;
 
 /**
@@ -28,8 +31,9 @@ export async function readEvents(
   const responses = await queryAllNodes(settings, status, async (client, id) => {
     const old = cache.get(writers.get(id)) ?? [];
     const after = old.at(-1)?.sequence ?? 0;
-    // Nodes of earlier releases send all their lines.
+    // Nodes of earlier releases ignore the argument and send all their lines, so filter here too.
     const later = (await client.events(after)).events.filter(({ sequence }) => sequence > after);
+    // Keep only the newest lines, as many as the node itself retains.
     const events = [...old, ...later].slice(-MAX_RETAINED_LOG_LINES);
     cache.set(writers.get(id), events);
     return { events };
@@ -42,6 +46,7 @@ export function mergeEventsByTime(
   status: ClusterStatus,
   responses: Map<string, { events: LoggedEvent[] }>,
 ): NodeEvent[] {
+  // Converting time 0 gives the amount to add to a node's times to get the cluster's median clock.
   const offsets = new Map(status.nodes.map(({ id }) => [id, toClusterTime(status, id, 0)]));
   const timeOf = ({ node, atMs }: NodeEvent) => atMs + (offsets.get(node) ?? 0);
   return [...responses]

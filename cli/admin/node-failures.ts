@@ -33,6 +33,6 @@ export function checkAllServing(
   if (states.length === 0) return undefined;
   return unavailableError(
     `${states.join(', ')}: some requests to such a node fail`,
-    'The reason above says what the node waits for, and what to do.',
+    'The reason above says what the node is waiting for, and what to do.',
   );
 }

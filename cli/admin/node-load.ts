@@ -15,6 +15,8 @@ const selectLatencies = (name: string) => (status: LoadStatus) =>
 
 /**
  * Computes rates and latencies over the interval between the node's previous and current status.
+ * The callbacks select a cumulative counter or histogram, which is read from both statuses and
+ * subtracted.
  */
 export function computeNodeLoad(node: ObservedMember) {
   const { id, report } = node;
@@ -28,12 +30,14 @@ export function computeNodeLoad(node: ObservedMember) {
     id,
     state: report?.state ?? 'unreachable',
     requestsPerSecond: computeRequestRate(() => true),
+    // Benign result codes, such as OK and INVALID_ARGUMENT, indicate no problem with the cluster.
     errorsPerSecond: computeRequestRate((code) => !BENIGN_CODES.has(code)),
     getP99Ms: computeP99(selectLatencies('get')),
     putP99Ms: computeP99(selectLatencies('put')),
     syncP99Ms: computeP99(({ disk }) => [disk.sync]),
     // The fraction of the time for which the event loop was busy.
     busyShare: computeRatePerSecond(node, ({ resources }) => resources.loopBusyMs / 1_000),
+    // The number of keys for which this node holds hints, over all target nodes.
     hints: report && sum(report.hints.owed.map(({ keys }) => keys)),
     memoryBytes: report?.memoryBytes,
   };

@@ -61,6 +61,7 @@ export function queryMostComplete<T>(
     if (best === undefined || countMissing(response) < countMissing(best)) best = response;
     if (countMissing(response) > 0)
       await sleep(Math.min(BETTER_RESPONSE_WAIT_MS, settings.timeoutMs / 4));
+    // A better response may have arrived during the sleep.
     return best;
   };
   const queries = settings.endpoints.map((endpoint) => withNode(endpoint, settings, query));
@@ -97,6 +98,7 @@ export async function findBestConnectedEndpoint(settings: Settings): Promise<str
   return endpoint;
 }
 
+/** Counts the peers that have no open connection, or that gossip does not consider alive. */
 function countUnreachablePeers({ peers, members }: NodeStatusReport): number {
   const isAlive = (id: string): boolean =>
     !members.some(({ nodeId, status }) => nodeId === id && status !== 'alive');
@@ -104,8 +106,9 @@ function countUnreachablePeers({ peers, members }: NodeStatusReport): number {
 }
 
 /**
- * Fetches the member list and cluster settings. A process that the members refuse as a stale copy
- * withholds their addresses, so other responses are preferred.
+ * Fetches the member list and cluster settings. A process that runs on an outdated data folder is
+ * refused by the cluster, and reports `NO_ADDRESS` for members. The response with the fewest such
+ * placeholders is therefore preferred.
  */
 export function describeCluster(settings: Settings): Promise<Welcome> {
   return queryMostComplete(
@@ -116,9 +119,9 @@ export function describeCluster(settings: Settings): Promise<Welcome> {
 }
 
 /**
- * Finds the members with these ids, and runs `use` for each as soon as its search succeeds or
- * fails. Handshakes are slow under load, so `node` reuses the connection on which the member
- * responded.
+ * Finds a route to each of these members, and calls `use` for each as soon as its search ends. If
+ * the search failed, `found.report` is undefined and `found.reason` says why. Handshakes are slow
+ * under load, so `node` reuses the connection on which the member responded.
  */
 export async function withMembers<T>(
   settings: Settings,
@@ -174,7 +177,8 @@ export async function fetchClusterStatus(
       // The first call included the time to connect, so the round trip is measured on a second one.
       const sentAtMs = performance.now();
       const report = await node.status();
-      // A different writer id means that the node has restarted between the calls.
+      // A node gets a new random `writer` id at each start. If it has restarted between the calls,
+      // its counters were reset, so the first status is dropped.
       const earlier = between && first.writer === report.writer && { before: first };
       return { ...found, report, ...earlier, roundTripMs: performance.now() - sentAtMs };
     } catch (error) {
@@ -200,6 +204,7 @@ export async function fetchNodeStatus(name: string, settings: Settings) {
   const fullTimeoutSettings = { ...settings, statusTimeoutMs: settings.timeoutMs };
   const [found] = await withMembers(fullTimeoutSettings, cluster, [name], (each) => each);
   const { endpoint, address, report, failure, reason, isOutOfReach } = found as NodeReport;
+  // An endpoint of the form `HOST:PORT/ID` forwards to the member. Keep only `HOST:PORT`.
   const through = endpoint === address ? undefined : endpoint.replace(/\/.*/, '');
   if (report !== undefined) return { endpoint: address, address, through, status: report };
   if (failure instanceof KvError) throw failure;
@@ -208,7 +213,7 @@ export async function fetchNodeStatus(name: string, settings: Settings) {
 }
 
 const OUT_OF_REACH_ADVICE =
-  'The cluster works with such a node. Add a way to it to --endpoints, run kvctl beside the nodes, or upgrade them.';
+  'The cluster can reach the node, but kvctl cannot. Add a reachable address for it to --endpoints, run kvctl on the same network as the nodes, or upgrade them.';
 
 /**
  * Returns `advice`, unless the unresponsive nodes are healthy and only this machine cannot reach
@@ -221,7 +226,10 @@ export function chooseUnresponsiveAdvice(nodes: readonly NodeReport[], advice: s
   return isHealthy ? OUT_OF_REACH_ADVICE : advice;
 }
 
-/** Builds a table column from a field of each node's report. A missing value is shown as a dash. */
+/**
+ * Builds a table column from a field of each node's report. A missing value is shown as a dash.
+ * Passing `formatFigure` makes it a right-aligned, numeric column.
+ */
 export function reportColumn<T>(
   title: string,
   pick: (report: NodeStatusReport) => T | undefined,

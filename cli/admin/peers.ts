@@ -6,8 +6,9 @@ import { majority } from '../../src/core/quorums/consistency.js';
 import { maxRoundsBetweenPings } from '../../src/maintenance/gossip/gossip.js';
 import type { NodeStatusReport } from '../../src/wire/messages/reports.js';
 
-/** Members send a round of pings every second. A lost packet adds round trips to that. */
+/** Members send a round of gossip pings every second. */
 const PING_ROUND_MS = 1_000;
+/** How late a ping may be. Two round trips are allowed on top of this, for a lost packet. */
 const PING_SLACK_MS = 400;
 
 type WithReport = { readonly report: NodeStatusReport };
@@ -27,8 +28,8 @@ export function msSinceLastPing({ report }: WithReport, peerId: string): number 
 const reachableCache = new WeakMap<object, ReadonlySet<string>>();
 
 /**
- * Returns the ids of the node's connected peers. Links with an injected fault are excluded at once,
- * because the node takes seconds to notice a broken link.
+ * Returns the ids of the node's connected peers. A peer whose messages are dropped by fault
+ * injection is excluded at once, although the node takes seconds to notice the broken link.
  */
 export function listReachablePeers({ report }: WithOptionalReport): ReadonlySet<string> {
   if (report === undefined) return new Set();
@@ -51,6 +52,7 @@ export function reaches(node: WithOptionalReport, peerId: string): boolean {
 export function isInContactWith(node: WithReport, peerId: string): boolean {
   const { roundTripMs = 0 } = node.report.peers.find(({ nodeId }) => nodeId === peerId) ?? {};
   const agoMs = msSinceLastPing(node, peerId) ?? 0;
+  // In a large cluster, each round pings only some of the members.
   const maxPingIntervalMs = maxRoundsBetweenPings(node.report.peers.length) * PING_ROUND_MS;
   return (
     listReachablePeers(node).has(peerId) &&
@@ -61,6 +63,7 @@ export function isInContactWith(node: WithReport, peerId: string): boolean {
 /** Whether the node has live connections to a majority of the members, itself included. */
 export function reachesMajority(report: NodeStatusReport): boolean {
   const { peers, memberChange } = report;
+  // The 1 is the node itself. The size of the member list is used if the node reports it.
   return listLivePeers(report).length + 1 >= majority(memberChange?.members ?? peers.length + 1);
 }
 
@@ -70,7 +73,7 @@ export function describeLostMajority(report: NodeStatusReport): string {
   const missing = report.peers
     .filter((peer) => !live.includes(peer))
     .map(({ nodeId, address }) => `${nodeId} at ${address}`);
-  return `${report.nodeId} reaches no majority of the members; it cannot reach ${missing.join(', ')}`;
+  return `${report.nodeId} cannot reach a majority of the members; unreachable: ${missing.join(', ')}`;
 }
 
 function listLivePeers({ peers, members }: NodeStatusReport): NodeStatusReport['peers'] {

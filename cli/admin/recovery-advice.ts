@@ -39,15 +39,20 @@ export function appendRescueAdvice(advice: string, status: ClusterStatus): strin
   );
   const lacksMajority = (ids: readonly string[]): boolean =>
     ids.filter((id) => !unresponsive.includes(id)).length < majority(ids.length);
-  // If a node's reason already tells the operator what to do, that step takes precedence.
+  // A node's `reason` explains its state. If one already tells the operator what to do, that step
+  // takes precedence over a rescue.
   const hasOtherStep = listResponding(status).some(({ report }) => splitReason(report.reason).step);
-  if (hasOtherStep || ![idsOf(status.nodes), ...listReplicaIdSets(status)].some(lacksMajority))
-    return advice;
+  if (hasOtherStep) return advice;
+  const hasLostMajority = [idsOf(status.nodes), ...listReplicaIdSets(status)].some(lacksMajority);
+  if (!hasLostMajority) return advice;
   const are = unresponsive.length === 1 ? 'is' : 'are';
   return `${advice} If ${formatNames(unresponsive)} ${are} gone for good, \`kvctl cluster rescue --lost ${unresponsive.join(',')}\` shows what a rescue would lose.`;
 }
 
-/** Whether a stale copy has responded in place of the member. */
+/**
+ * Whether a stale copy has responded in place of the member. It is recognized by the fixed advice
+ * that ends its status reason.
+ */
 export function isStaleCopy({ report }: ObservedMember): boolean {
   return report?.reason.endsWith(REPLACED_NODE_ADVICE) === true;
 }
@@ -72,11 +77,13 @@ export function checkStaleCopies(status: ClusterStatus): Finding[] {
   const responding = status.nodes.filter(isStaleCopy).map((node) => {
     const { id, address } = node;
     const finding = buildStaleCopyFinding(id, reporterAddressOf(node));
+    // Without a member address that differs from the copy's, there is no original to point to.
     const next = [NO_ADDRESS, reporterAddressOf(node)].includes(address)
       ? 'For a staging cluster, give every copy --members with the new addresses.'
-      : `Then start ${id} at ${address} with the folder that it has there, unless it runs.`;
+      : `Then start ${id} at ${address} with its data folder on that machine, unless it is already running.`;
     return { ...finding, fails: true, advice: `${finding.advice} ${next}` };
   });
+  // If both sources report the same copy, the later finding, which has more advice, wins.
   return [...new Map([...refused, ...responding].map((each) => [each.sentence, each])).values()];
 }
 

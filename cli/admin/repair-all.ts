@@ -1,7 +1,7 @@
 // Runs anti-entropy on demand, for `kvctl repair` and `kvctl cluster catch-up`: each given node
 // compares its data with its peers, and copies the differences.
 
-import { KvError } from '../../src/core/errors.js';
+import type { KvError } from '../../src/core/errors.js';
 import type { PeerRepairReport } from '../../src/wire/messages/reports.js';
 import { asKvError } from '../output/failure.js';
 import { withNode, type NodeReport } from './node-reports.js';
@@ -29,6 +29,7 @@ export async function repairAll(
 ): Promise<RepairRow[]> {
   using progress = new Progress({ verb: 'copied', items: 'records' });
   const rows: RepairRow[] = [];
+  // Records copied by finished comparisons. `onProgress` counts only the current one.
   let copiedBefore = 0;
   for (const { id: node, endpoint, reason } of nodes) {
     const fail = (error: KvError) =>
@@ -41,6 +42,7 @@ export async function repairAll(
           rows.push({ node, unreachable: false, ...result });
         },
       });
+    // A `reason` means that the node did not even return its status.
     if (reason !== undefined) rows.push({ node, unreachable: true, reason });
     else await withNode(endpoint, settings, repair).catch((error) => fail(asKvError(error)));
   }

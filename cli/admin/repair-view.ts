@@ -8,14 +8,26 @@ import type {
 } from '../../src/wire/messages/reports.js';
 import { formatBytes, formatCount, formatDuration, formatItems } from '../output/format.js';
 import { reportColumn, type NodeReport } from './node-reports.js';
-import type { Column } from '../output/output.js';
+import type { ListColumn } from '../output/fitted-table.js';
 
-export const REPAIR_COLUMNS: readonly Column<NodeReport>[] = [
+/**
+ * `cell` is a column's text on one line. If the table is too wide, `items` is printed instead, one
+ * per line. `reportColumn` takes its value from the node's status, and shows a dash without one.
+ */
+export const REPAIR_COLUMNS: readonly ListColumn<NodeReport>[] = [
   { title: 'NODE', cell: ({ id }) => id },
-  reportColumn('HINTS OWED', ({ hints }) => formatPendingHints(hints)),
+  {
+    ...reportColumn('PENDING HINTS', ({ hints }) => formatPendingHints(hints)),
+    items: ({ report }) => (report ? listPendingHints(report.hints) : ['-']),
+  },
   reportColumn('DIFFERING', ({ repair }) => repair, formatDifferingPartitions),
   reportColumn('REPAIRED', ({ repair }) => repair.bytes, formatBytes),
-  reportColumn('LAST COMPARED', ({ repair }) => repair.rounds.map(formatRepairRound).join('; ')),
+  {
+    ...reportColumn('LAST COMPARED', ({ repair }) =>
+      repair.rounds.map(formatRepairRound).join('; '),
+    ),
+    items: ({ report }) => report?.repair.rounds.map(formatRepairRound) ?? ['-'],
+  },
 ];
 
 /**
@@ -34,14 +46,15 @@ export function listRepairNotes({ id, report }: NodeReport): string[] {
   if (repair.corruptKeys > 0) {
     const keys = formatItems(repair.corruptKeys, 'key');
     notes.push(
-      `${id} has damaged records of ${keys} (checksums fail). Start all replicas, and wait for the repair. Only if the records stay damaged then, \`kvctl repair --node ${id} --accept-loss\` gives them up`,
+      `${id} has damaged records for ${keys} (checksum mismatch). Start all replicas, and wait for the repair. Only if the records are still damaged after that, discard them with \`kvctl repair --node ${id} --accept-loss\``,
     );
   }
+  // `owed` has the number of pending hints for each target node.
   for (const { target, keys } of hints.owed) {
     const isReached =
       report.peers.some(({ nodeId, state }) => nodeId === target && state === 'connected') &&
       report.members.some(({ nodeId, status }) => nodeId === target && status === 'alive');
-    const pendingText = `${id} owes ${formatItems(keys, 'key')} to ${target}`;
+    const pendingText = `${id} has ${formatItems(keys, 'pending hint')} for ${target}`;
     const them = keys === 1 ? 'it' : 'them';
     if (isReached) notes.push(`${pendingText}, and is delivering ${them} now`);
     else notes.push(`${pendingText}, and will deliver ${them} once ${target} is reachable again`);
@@ -50,9 +63,13 @@ export function listRepairNotes({ id, report }: NodeReport): string[] {
 }
 
 /** Formats the number of pending hints for each target node. */
-export function formatPendingHints({ owed }: HintsReport): string {
-  if (owed.length === 0) return 'none';
-  return owed.map(({ target, keys }) => `${formatCount(keys)} to ${target}`).join(', ');
+export function formatPendingHints(hints: HintsReport): string {
+  return listPendingHints(hints).join(', ');
+}
+
+function listPendingHints({ owed }: HintsReport): string[] {
+  if (owed.length === 0) return ['none'];
+  return owed.map(({ target, keys }) => `${formatCount(keys)} to ${target}`);
 }
 
 function formatDifferingPartitions({

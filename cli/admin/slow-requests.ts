@@ -45,11 +45,14 @@ export async function fetchSlowRequests(
     ...(await client.slow()),
     ...(withoutLog ? { events: [] } : await client.events()),
   }));
+  // Adds the related commit and log events. `through` is the coordinator. `waitedFor` is the last
+  // replica to respond or, if the request failed, those that did not respond.
   const explain = (request: LoggedRequest & { through: string }): SlowRequestRow => {
     const { through, waitedFor, tookMs } = request;
     const startedAtMs = toClusterTime(status, through, request.atMs);
     const msSinceStart = (node: string, atMs: number) =>
       toClusterTime(status, node, atMs) - startedAtMs;
+    // A commit is related if its disk sync began and ended during the request. The slowest is used.
     const commits = (request.operation === 'put' ? waitedFor : []).flatMap((node) =>
       (responses.get(node)?.commits ?? [])
         .filter((commit) => {

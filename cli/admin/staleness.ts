@@ -12,7 +12,10 @@ import { Latencies } from './latencies.js';
 const LEVELS = ['ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'] as const;
 /** The delays between a write and its read, which trials cycle through. */
 export const DELAYS_MS = [0, 1, 10, 100];
-/** The maximum time for which a trial makes the next one wait. */
+/**
+ * Trials take turns, so that they run one at a time. A turn ends after this long at the latest, so
+ * that a slow trial cannot hold up the others.
+ */
 const MAX_TURN_MS = 10;
 const ERROR_BACKOFF_MS = 50;
 /** Makes the keys expire if the probe is killed before it deletes them. */
@@ -21,7 +24,11 @@ const VALUE = Buffer.from('probe');
 /** Errors that no retry can fix. */
 const FATAL_CODES = new Set(['FORBIDDEN', 'UNAUTHENTICATED', 'INVALID_ARGUMENT']);
 
-/** The key and the measurements for one combination of write level and read level. */
+/**
+ * The key and the measurements for one combination of write level and read level. `overlaps` says
+ * whether their quorums must intersect, and `after` counts all reads and stale reads for each
+ * delay.
+ */
 interface PairState extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> {
   readonly key: Uint8Array;
   readonly endpoints: readonly string[];
@@ -44,8 +51,10 @@ export class StalenessProbe {
   readonly #pairs: readonly PairState[];
   readonly #clients = new Map<string, UnaryClient>();
   readonly #startedAtMs = performance.now();
+  /** Resolves when the most recently queued trial ends its turn. */
   #turn: Promise<unknown> = Promise.resolve();
   #isStopped = false;
+  /** The number of keys that could not be deleted afterwards. */
   #keysLeft = 0;
 
   constructor(

@@ -42,6 +42,7 @@ export function placeSpans(spans: readonly Span[]): { rows: PlacedSpan[]; wholeM
 /** Draws spans as a tree with bars. Unless `all` is set, short phases are left out. */
 export function renderTrace(spans: readonly Span[], all: boolean): string {
   const { rows, wholeMs } = placeSpans(spans);
+  // `|| 0` replaces the NaN that results from a trace of zero duration.
   const toBarWidth = (ms: number): number => Math.round((ms / wholeMs) * BAR_WIDTH) || 0;
   return renderTable<PlacedSpan>(
     [
@@ -68,6 +69,7 @@ export function renderTrace(spans: readonly Span[], all: boolean): string {
 export function formatSpanLabel({ name, texts }: Span): string {
   const { 'server.address': host, 'server.port': port } = texts;
   const called = texts['quorate.peer'] ?? (host && `${host}:${port}`);
+  // A name of the form `Service/Method` is shortened to `method`.
   const label = called ? `call ${called}` : (name.split('/')[1]?.toLowerCase() ?? name);
   const remark = texts['quorate.reason'] ?? texts['quorate.read.from'];
   return remark === undefined ? label : `${label} (${remark})`;

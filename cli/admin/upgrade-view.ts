@@ -17,6 +17,7 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   const unresponsive = nodes.filter(({ report }) => report === undefined);
   if (responding.length === 0) return [];
   const allFeatures = [...new Set(responding.flatMap((node) => featuresOf(node).knows))].sort();
+  // `listMissing(present, wanted)` returns the names in `wanted` that are not in `present`.
   const older = responding.filter(
     (node) => listMissing(featuresOf(node).knows, allFeatures).length > 0,
   );
@@ -30,17 +31,23 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   const when = unresponsive.length === 0 ? '' : ` when ${joinIds(unresponsive)} can be reached`;
   if (older.length > 0) {
     const lacking = listMissing(shared, allFeatures).join(', ');
-    const noDowngradeText = listMissing(shared, needs).length > 0 ? ' There is no way back.' : '';
+    // Some node's data already needs a feature that the older release lacks.
+    const noDowngradeText =
+      listMissing(shared, needs).length > 0 ? ' A downgrade is no longer possible.' : '';
     lines.push(
-      `Upgrade: waits for the new release on ${joinIds(older)} (for ${lacking}).${noDowngradeText}`,
+      `Upgrade: waiting for the new release on ${joinIds(older)} (for ${lacking}).${noDowngradeText}`,
     );
   } else if (needs.some((name) => pending.includes(name))) {
-    lines.push(`Upgrade: partly final, with no way back. Run \`kvctl cluster finalize\`${when}.`);
+    lines.push(
+      `Upgrade: partly finalized, so a downgrade is no longer possible. Run \`kvctl cluster finalize\`${when}.`,
+    );
   } else if (pending.length > 0) {
     // An unresponsive node may be the only one that an interrupted `finalize` has reached.
     const state =
-      unresponsive.length === 0 ? 'not final, so nodes can still go back' : `not final on ${who}`;
-    lines.push(`Upgrade: ${state}. To end it, run \`kvctl cluster finalize\`${when}.`);
+      unresponsive.length === 0
+        ? 'not finalized, so nodes can still be downgraded'
+        : `not finalized on ${who}`;
+    lines.push(`Upgrade: ${state}. To complete it, run \`kvctl cluster finalize\`${when}.`);
   }
   return lines;
 }

@@ -35,14 +35,16 @@ export interface Finding {
 }
 
 /**
- * Whether a disk commit hangs, not counting pauses of the process. Such a node still reports
- * `serving`.
+ * Whether the commit in progress has been running for too long. The longest recent event loop pause
+ * (`loop.worstMs`) is not blamed on the disk. A node with a hung disk still reports `serving`.
  */
 export function isDiskHung({ load }: RespondingMember['report']): boolean {
   return load !== undefined && load.disk.committingMs > HUNG_COMMIT_MS + load.loop.worstMs;
 }
 
-/** Returns the ids of the members that are currently in contact with member `id`. */
+/**
+ * Returns the ids of the members that are connected to member `id`, and were recently pinged by it.
+ */
 export function listNodesInContactWith(status: ClusterStatus, id: string): string[] {
   return idsOf(listResponding(status).filter((node) => isInContactWith(node, id)));
 }
@@ -52,13 +54,16 @@ export function listNodesInContactWith(status: ClusterStatus, id: string): strin
  * one more failure.
  */
 export function computeVerdict(status: ClusterStatus): string {
+  // A node that is quarantined for its clock still serves as a replica. A node that did not respond
+  // to kvctl counts if other members are in contact with it.
   const serves = ({ id, report }: ObservedMember): boolean =>
     report
       ? ['serving', 'quarantined'].includes(report.state) && !isDiskHung(report)
       : listNodesInContactWith(status, id).length > 0;
   const serving = new Set(idsOf(status.nodes.filter(serves)));
   const replicaIdSets = listReplicaIdSets(status);
-  // Counts the most serving replicas of a partition that any single coordinator can reach.
+  // For one partition's replicas: tries each node as the coordinator, and returns the highest
+  // number of serving replicas that one of them reaches.
   const countReachableReplicas = (ids: string[]): number => {
     const usable = ids.filter((id) => serving.has(id));
     let max = 0;
@@ -70,15 +75,15 @@ export function computeVerdict(status: ClusterStatus): string {
   };
   const minReachable = Math.min(...replicaIdSets.map(countReachableReplicas));
   const replicas = replicaIdSets[0]?.length ?? 0;
-  const count = `${minReachable} of ${replicas} replicas ${minReachable === 1 ? 'serves' : 'serve'}`;
+  const count = `${minReachable} of ${replicas} replicas ${minReachable === 1 ? 'is serving' : 'are serving'}`;
   const hasFullDisk = listResponding(status).some(
     ({ report }) => report.reason === FULL_DISK_REASON,
   );
   if (minReachable < majority(replicas) && hasFullDisk)
-    return `Puts at QUORUM fail: ${minReachable} of ${replicas} replicas take new data. Full ones still serve reads and deletes.`;
+    return `Puts at QUORUM fail: ${minReachable} of ${replicas} replicas accept new data. Replicas with a full disk still serve reads and deletes.`;
   if (minReachable < majority(replicas)) return `Requests at QUORUM fail: ${count}.`;
   if (listResponding(status).some(({ report }) => report.repair.corruptKeys > 0))
     return `Requests at QUORUM work, but may fail for keys with damaged records: ${count}.`;
-  const conjunction = minReachable > majority(replicas) ? 'also' : 'but not';
-  return `Requests at QUORUM work, ${conjunction} after one more failure: ${count}.`;
+  const conjunction = minReachable > majority(replicas) ? 'and can' : 'but cannot';
+  return `Requests at QUORUM work, ${conjunction} tolerate one more node failure: ${count}.`;
 }

@@ -20,8 +20,8 @@ export interface ArraySplitterOptions {
    */
   readonly isDecoded?: boolean;
   /**
-   * A pattern for the text that may follow the array, with white space removed. By default, no text
-   * may follow.
+   * A pattern for the text that may follow the array, with white space removed. An etcd export, for
+   * example, continues with `,"count":3}`. By default, no text may follow.
    */
   readonly tail?: RegExp;
 }
@@ -37,7 +37,7 @@ const CLOSE_OBJECT = 0x7d;
 
 const MAX_TAIL_LENGTH = 1_000;
 
-const TRAILING_TEXT_MESSAGE = 'something follows the end of the array';
+const TRAILING_TEXT_MESSAGE = 'unexpected data after the end of the array';
 
 /**
  * What the splitter expects next:
@@ -102,17 +102,19 @@ export class ArraySplitter {
       return;
     }
     if (this.#expecting === 'array') {
-      this.#throwSyntaxError(0, 'the input is empty, where a JSON array was expected');
+      this.#throwSyntaxError(0, 'expected a JSON array, but the input is empty');
     }
     const last =
-      this.#expecting === 'inside' ? `; the last record is from line ${this.#startLine}` : '';
+      this.#expecting === 'inside' ? `; the last record starts on line ${this.#startLine}` : '';
     this.#throwSyntaxError(
       0,
-      `the input ends before its ${this.#isBare ? 'last record' : 'array'} does${last}`,
+      `the input ends in the middle of its ${this.#isBare ? 'last record' : 'array'}${last}`,
     );
   }
 
+  /** Scans one chunk, and appends the elements that end in it to `records`. */
   #read(chunk: Uint8Array, records: RawRecord[]): void {
+    // Where the current element starts in this chunk. It stays 0 if it began in an earlier chunk.
     let from = 0;
     for (let index = 0; index < chunk.length; index++) {
       const code = chunk[index] as number;
@@ -132,7 +134,7 @@ export class ArraySplitter {
         this.#expecting = code === COMMA ? 'element' : 'nothing';
       } else if (code === CLOSE_ARRAY || code === CLOSE_OBJECT) {
         if (this.#depth === 0)
-          this.#throwSyntaxError(index, `a ${String.fromCharCode(code)} that nothing opened`);
+          this.#throwSyntaxError(index, `unmatched ${String.fromCharCode(code)}`);
         this.#depth--;
         if (this.#isBare && this.#depth === 0) {
           records.push(this.#finishRecord(chunk, from, index + 1));
@@ -182,6 +184,9 @@ export class ArraySplitter {
     return true;
   }
 
+  /**
+   * `index` is the position in the current chunk. After the last chunk, 0 is the end of the input.
+   */
   #throwSyntaxError(index: number, problem: string): never {
     const byte = this.options.isDecoded === true ? '' : ` (byte ${this.#chunkOffset + index})`;
     throw new UnreadableInputError(`line ${this.#line}${byte}: ${problem}`);
@@ -192,6 +197,7 @@ function isWhitespace(code: number): boolean {
   return code === 0x20 || code === NEWLINE || code === 0x0d || code === 0x09;
 }
 
+/** Whether the byte is one of the three that make up the UTF-8 byte order mark. */
 function isByteOrderMark(code: number): boolean {
   return code === 0xef || code === 0xbb || code === 0xbf;
 }

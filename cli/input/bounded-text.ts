@@ -49,6 +49,8 @@ export class BoundedText {
       return { text: '', problem: `is ${bytes} bytes long, the limit is ${this.maxBytes}` };
     }
     const buffer = asBuffer(joined as Uint8Array);
+    // Invalid UTF-8 is decoded as Latin-1, which accepts any bytes, so that the text can be
+    // reported.
     return isUtf8(buffer)
       ? { text: buffer.toString('utf8') }
       : { text: buffer.toString('latin1'), problem: NOT_UTF8 };

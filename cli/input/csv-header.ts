@@ -11,7 +11,8 @@ export interface CsvHeader {
   readonly columns: readonly string[];
   /**
    * Required fields that match a column only if case and surrounding white space are ignored, each
-   * with the index of that column.
+   * with the index of that column. For the field `id` and the header `Name,ID`, it is `[['id',
+   * 1]]`.
    */
   readonly aliases: readonly (readonly [field: string, column: number])[];
 }
@@ -70,6 +71,8 @@ export class CsvHeaderSearch {
       return undefined;
     }
     const rowText = this.#pendingText + text;
+    // Try each separator. Cells are trimmed (`true`), and the whole row is parsed again from its
+    // start.
     let isOpen = false;
     for (const separator of this.#separators) {
       const row = new CsvRow(separator, true);
@@ -81,7 +84,8 @@ export class CsvHeaderSearch {
     }
     if (isOpen) {
       this.#pendingText = rowText + lineBreak;
-      return ++this.#pendingLineBreaks > MAX_HEADER_LINE_BREAKS ? 'fault' : 'open';
+      this.#pendingLineBreaks++;
+      return this.#pendingLineBreaks > MAX_HEADER_LINE_BREAKS ? 'fault' : 'open';
     }
     this.discardPending();
     if (text.trim() !== '') this.#hasSkippedText = true;
@@ -111,7 +115,8 @@ export class CsvHeaderSearch {
     separator: string,
   ): CsvHeader | undefined {
     const columns = row.cells;
-    // Spreadsheets may add separators at the end of a line. They are not columns.
+    // Spreadsheets may add separators at the end of a line. Drop the empty column after each of
+    // them.
     for (let end = text.replace(/ +$/, ''); end.endsWith(separator); end = end.slice(0, -1)) {
       columns.pop();
     }
@@ -127,7 +132,7 @@ export class CsvHeaderSearch {
       );
       if (matches.length === 0) return undefined;
       if (matches.length > 1)
-        throw columnError(line, `more than one column is like "${field}"`, columns);
+        throw columnError(line, `more than one column matches "${field}"`, columns);
       aliases.push([field, matches[0] as number]);
     }
     const duplicate = columns.find((name, index) => columns.indexOf(name) !== index);
@@ -139,7 +144,7 @@ export class CsvHeaderSearch {
     const { note } = this.options;
     if (this.#hasSkippedText) note(`The header is line ${line}. The lines above it are ignored.`);
     if (row.hadPadding)
-      note('Blanks around cells are removed, because the header has blanks around its names.');
+      note('Spaces around cells are trimmed, because the header has spaces around its names.');
     return { separator, isPadded: row.hadPadding, columns, aliases };
   }
 
@@ -157,11 +162,12 @@ function columnError(
   problem: string,
   columns: readonly string[],
 ): UnreadableInputError {
+  // Keep the message short: at most 30 names, of 60 characters each.
   const shown = columns.slice(0, 30).map((name) => printable(name).slice(0, 60));
   const more = columns.length > shown.length ? ', …' : '';
   return new UnreadableInputError(
     `line ${line}: ${problem}; the columns are: ${shown.join(', ')}${more}`,
-    'Check the names of fields in --key and the other options. If the columns above are not split correctly, give --separator.',
+    'Check the field names in --key and the other options. If the columns above are not split correctly, specify --separator.',
   );
 }
 

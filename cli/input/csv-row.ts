@@ -30,6 +30,7 @@ export class CsvRow {
    */
   add(line: string, lineBreak: string): 'open' | 'ended' | 'fault' {
     let position = 0;
+    // Each iteration reads one unquoted cell, or a quoted cell up to its next quote.
     for (;;) {
       if (this.#quoted === undefined) {
         const start = this.isPadded ? this.#skipBlanks(line, position) : position;
@@ -55,6 +56,7 @@ export class CsvRow {
         position = quote + 2;
         continue;
       }
+      // This quote closes the cell, so only a separator or the end of the line may follow.
       const end = this.#skipBlanks(line, quote + 1);
       if (end < line.length && line[end] !== this.separator) return 'fault';
       this.cells.push(this.#quoted);
@@ -70,6 +72,7 @@ export class CsvRow {
     this.cells.push(cell);
   }
 
+  /** Returns the position after any spaces and tabs. It stops at a tab that is the separator. */
   #skipBlanks(line: string, from: number): number {
     let position = from;
     while ((line[position] === ' ' || line[position] === '\t') && line[position] !== this.separator)

@@ -18,11 +18,17 @@ export class CsvRows implements LineRecordParser {
     this.#headerSearch = new CsvHeaderSearch(options);
   }
 
+  /**
+   * Returns a record (`value` and `json`), `nothing` for a line without a record, or `open` if a
+   * quoted cell continues on the next line. A `problem` rejects the whole row. A `fault` rejects
+   * only the row's first line, and the caller parses the other lines again.
+   */
   parseLine({ number, text, lineBreak }: TextLine): LineParseResult {
     if (this.#header === undefined) {
       const found = this.#headerSearch.parseLine(number, text, lineBreak);
       if (found === 'open') return 'open';
       if (found === 'fault') return { fault: this.discardPending() };
+      // `found` is undefined for a line above the header, so the search then continues.
       this.#header = found;
       return 'nothing';
     }
@@ -41,10 +47,11 @@ export class CsvRows implements LineRecordParser {
     return buildRecord(header, row.cells);
   }
 
+  /** Discards the incomplete row, and returns what is wrong with it, to follow "line N". */
   discardPending(): string {
     this.#pendingRow = undefined;
     if (this.#header === undefined) this.#headerSearch.discardPending();
-    return 'is not CSV: a cell begins with a quote, and no quote ends it';
+    return 'is not CSV: a quoted cell has no closing quote';
   }
 
   end(): void {
@@ -69,6 +76,7 @@ function buildRecord({ columns, aliases }: CsvHeader, cells: string[]): LinePars
   for (let index = 0; index < columns.length; index++)
     record[columns[index] as string] = cells[index] as string;
   const json = JSON.stringify(record);
+  // An alias is a required field whose column is spelled differently, such as `id` for `ID`.
   // Aliases are added after serializing, so that the JSON has only the file's own column names.
   for (const [field, column] of aliases) record[field] = cells[column] as string;
   return { value: record, json };

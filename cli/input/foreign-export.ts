@@ -35,8 +35,9 @@ export function detectForeignStore(start: Uint8Array): ForeignStore | undefined 
 }
 
 /**
- * Converts the export of another store to entries in the format of `kvctl export`. `note` prints a
- * warning for the user.
+ * Converts the export of another store to entries in the format of `kvctl export`, and yields them
+ * in batches. `start` is a preview of the first bytes, and `chunks` is the entire text. `isDecoded`
+ * says that the text was converted from another encoding. `note` prints a warning for the user.
  */
 export async function* readForeignExport(
   store: ForeignStore,
@@ -57,6 +58,9 @@ export async function* readForeignExport(
       );
     return;
   }
+  // An etcd export wraps its array of keys in an object. Match and skip the text before the array,
+  // stream its elements, and let the splitter check the text after it (the tail). Latin-1 has one
+  // character per byte, so the lengths of the matches are byte counts.
   const [header = ''] = ETCD_START.exec(toLatin1(start)) ?? [];
   const rest = toLatin1(start).slice(header.length);
   const arrayPrefix = ETCD_KEYS.exec(rest)?.[0];
@@ -69,6 +73,7 @@ export async function* readForeignExport(
   // For a range without keys, etcdctl prints only the header.
   if (arrayPrefix === undefined) return;
   const splitter = new ArraySplitter({ isDecoded, tail: ETCD_TAIL });
+  // `etcd-keys` accepts an export without values, so it starts as if one had been seen.
   let hasValue = store === 'etcd-keys';
   // etcdctl omits empty values, and with --keys-only it omits all values. Importing the latter as
   // empty values would lose data. Records are therefore buffered until one has a value, and the
@@ -85,9 +90,7 @@ export async function* readForeignExport(
   }
   if (buffered.length > 0) throw noValuesError();
   if (splitter.tail.includes('"more":true')) {
-    note(
-      'warning: the export is not complete: etcdctl was run with --limit, and etcd has more keys',
-    );
+    note('warning: the export is incomplete: etcdctl was run with --limit, and etcd has more keys');
   }
 }
 
@@ -100,6 +103,9 @@ function noValuesError(): UnreadableInputError {
 
 type Fields = Readonly<Record<string, unknown>>;
 
+/**
+ * Whether any valid record has a truthy field `name`. `Object()` makes a JSON null safe to index.
+ */
 function anyHasField(records: readonly InputRecord[], name: string): boolean {
   return records.some((record) => 'value' in record && (Object(record.value) as Fields)[name]);
 }
@@ -112,6 +118,10 @@ function convertEtcdRecord(record: InputRecord): InputRecord {
   return { ...record, value: entry, isLeased: Number(lease) !== 0 };
 }
 
+/**
+ * Replaces the record's parsed value with an entry. An invalid record (`problem`) is passed
+ * through.
+ */
 function convertRecord(record: InputRecord, toEntry: (fields: Fields) => unknown): InputRecord {
   return 'problem' in record ? record : { ...record, value: toEntry(Object(record.value)) };
 }

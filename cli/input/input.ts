@@ -53,7 +53,7 @@ export async function readEntireInput(input: Input, maxBytes: number): Promise<U
     bytes += part.length;
     if (bytes > maxBytes) {
       throw usageError(
-        `value: longer than ${maxBytes} bytes, which no node stores`,
+        `value: longer than ${maxBytes} bytes, the maximum that any node can store`,
         `Nodes store up to ${DEFAULT_LIMITS.maxValueBytes} bytes, unless started with another --max-value-bytes.`,
       );
     }
@@ -86,7 +86,9 @@ export async function readPipedValue(maxBytes: number): Promise<Uint8Array | und
   // Standard input is a terminal or /dev/null. Node.js also opens /dev/null in place of a closed
   // standard input.
   if (stats.isCharacterDevice()) return undefined;
+  // Both checks read /proc. Where that fails, assume that nobody else has read the input.
   if (tryOrUndefined(stats.isFile() ? isPartlyRead : isReadByShell)) return undefined;
+  // The message for missing input is never needed, because the path `-` is given.
   const value = await readEntireInput(openInput('-', ''), maxBytes);
   return value.length === 0 ? undefined : value;
 }

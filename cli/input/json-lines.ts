@@ -20,6 +20,7 @@ const MAX_DEPTH = 100;
 export class JsonLines implements LineRecordParser {
   /** The text so far of an incomplete value. */
   #pendingText = '';
+  /** The number of open brackets. It is above 0 while a value is incomplete. */
   #depth = 0;
   /**
    * A value inside an object or array has just ended, so a comma, colon or closing bracket must
@@ -31,6 +32,11 @@ export class JsonLines implements LineRecordParser {
    */
   #firstLineError = '';
 
+  /**
+   * Returns a record (`value` and `json`), `nothing` for a blank line, `open` if the value
+   * continues on the next line, or a `fault` that rejects the value's first line. If another value
+   * follows on the same line, its text is returned as `rest`, which the caller passes in again.
+   */
   parseLine({ text: line }: TextLine): LineParseResult {
     if (this.#depth > 0) return this.#continueValue(line);
     const text = line.trim();
@@ -41,6 +47,9 @@ export class JsonLines implements LineRecordParser {
     return STARTS_WITH_BRACKET.test(text) ? this.#continueValue(text) : { fault: parsed.reason };
   }
 
+  /**
+   * Resets the parser, and returns the error to report if the discarded text was not a valid value.
+   */
   discardPending(): string {
     this.#pendingText = '';
     this.#depth = 0;
@@ -59,6 +68,7 @@ export class JsonLines implements LineRecordParser {
     const text = this.#pendingText + line.slice(0, end);
     const rest = line.slice(end).trim();
     const parsed = parseJson(text);
+    // The state is reset in either case. `fault` is used only if the value is invalid.
     const fault = this.discardPending();
     if (!parsed.ok || (rest !== '' && !STARTS_WITH_BRACKET.test(rest))) return { fault };
     const record = { value: parsed.value, json: compactJson(text) };
@@ -79,6 +89,7 @@ export class JsonLines implements LineRecordParser {
         this.#isAfterValue = true;
         if (this.#depth === 0) return index + 1;
       } else {
+        // Two values in a row are invalid, and so is a lone quote, which is an unterminated string.
         if (this.#isAfterValue || token === '"') return 'fault';
         const isOpeningBracket = token === '{' || token === '[';
         if (isOpeningBracket) this.#depth++;

@@ -25,6 +25,7 @@ export function compactJson(text: string): string {
       else if (code === QUOTE) inString = false;
     } else if (code === QUOTE) {
       inString = true;
+      // In valid JSON, a character up to the space (0x20) can only be white space.
     } else if (code <= 0x20) {
       compacted += text.slice(from, index);
       from = index + 1;
@@ -47,7 +48,7 @@ export function parseJson(text: string): JsonParseResult {
 
 /**
  * Returns the source text of the field at `path` in compact JSON, which preserves all digits of
- * numbers. It finds the same field that `fieldOf` finds in the parsed record.
+ * numbers. For `{"a":{"b":1.50}}` and the path `['a', 'b']`, it returns `1.50`.
  */
 export function findFieldText(json: string, path: readonly string[]): string | undefined {
   return findAtPath(json, path, (text, name) => splitJsonMembers(text).get(name));
@@ -80,6 +81,7 @@ export function splitJsonMembers(json: string): Map<string, string> {
   let name = '';
   // The offset at which the current member's value starts, or 0 while its name is being read.
   let from = 0;
+  // Depth 1 is directly inside the object. A value ends at a comma there, or at the closing brace.
   for (const { 0: token, index } of json.matchAll(JSON_TOKEN)) {
     if (token === '}' || token === ']') depth--;
     if (from > 0 && ((depth === 1 && token === ',') || depth === 0)) {
@@ -95,15 +97,15 @@ export function splitJsonMembers(json: string): Map<string, string> {
 }
 
 /**
- * A fast check of whether the text may contain a number that JSON.parse would round. It can return
- * false positives.
+ * A fast check of whether the text may contain a number that JSON.parse would round: one of 16 or
+ * more characters, or one with an exponent. It can return false positives.
  */
 export function mayLoseDigits(json: string): boolean {
   return /\d[\d.]{15}|\d[eE][-+\d]/.test(json);
 }
 
 /**
- * Formats a number for use in a key. `written` is the source text of `value`.
+ * Formats a number for use in a key. `sourceText` is how the input spelled `value`.
  *
  * 1, 1.0 and 1e0 must give the same key, so the result is normally JavaScript's form of the number.
  * If that form loses digits, two records could share a key, so the source text is used instead.
@@ -122,6 +124,7 @@ function normalizeNumber(number: string): string {
   if (match === null) return number;
   const [, sign, integer = '', fraction = '', exponent = '0'] = match;
   const digits = (integer + fraction).replace(/0+$/, '');
+  // Each digit after the point lowers the power by one, and each removed trailing zero raises it.
   const power = Number(exponent) - fraction.length + (integer + fraction).length - digits.length;
   const significant = digits.replace(/^0+/, '');
   return significant === '' ? '0' : `${sign}${significant}e${power}`;

@@ -46,6 +46,7 @@ export class LineSplitter {
       const isCr = cr !== -1 && (lf === -1 || cr < lf);
       const breakIndex = isCr ? cr : lf;
       this.#line.add(chunk, from, breakIndex);
+      // A CR at the end of the chunk may be half of a CRLF, so the next chunk finishes this line.
       if (isCr && breakIndex === chunk.length - 1) {
         this.#endsInCr = true;
         from = chunk.length;

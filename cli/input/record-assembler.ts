@@ -76,6 +76,7 @@ export class RecordAssembler {
     private readonly maxBytes = MAX_MULTILINE_RECORD_BYTES,
   ) {}
 
+  /** Consumes the next lines, and returns the valid and rejected records that they complete. */
   push(lines: readonly TextLine[]): InputRecord[] {
     const records: InputRecord[] = [];
     for (const line of lines) {
@@ -85,6 +86,9 @@ export class RecordAssembler {
     return records;
   }
 
+  /**
+   * Call this at the end of the input. Rejects any incomplete record, and returns the last records.
+   */
   end(): InputRecord[] {
     const records: InputRecord[] = [];
     while (this.#pendingLines.length > 0) {
@@ -96,17 +100,16 @@ export class RecordAssembler {
   }
 
   #reparseLines(records: InputRecord[]): void {
-    for (
-      let line = this.#linesToReparse.pop();
-      line !== undefined;
-      line = this.#linesToReparse.pop()
-    ) {
-      this.#processLine(line, records);
+    while (this.#linesToReparse.length > 0) {
+      this.#processLine(this.#linesToReparse.pop() as TextLine, records);
     }
   }
 
   #processLine(line: TextLine, records: InputRecord[]): void {
-    const [first = line] = this.#pendingLines;
+    // The first line of the current record. It is this line if no record is incomplete.
+    const first = this.#pendingLines[0] ?? line;
+    // The line is too long or is not UTF-8. If it continues a record, that record is rejected
+    // first, and this line is rejected when it is parsed again.
     if (line.problem !== undefined) {
       const fault = first === line ? line.problem : this.parser.discardPending();
       this.#pendingLines.push(line);

@@ -35,9 +35,11 @@ export function detectFormat(fileName: string, start: Uint8Array): RecordFormat 
     // In such a file, an array that fits on the first line is a record. An array that spans lines
     // is the whole file.
     const lineEnd = text.search(/[\r\n]/);
-    return isArray && lineEnd !== -1 && !parseJson(text.slice(0, lineEnd)).ok ? 'json' : 'jsonl';
+    const isMultilineArray = isArray && lineEnd !== -1 && !parseJson(text.slice(0, lineEnd)).ok;
+    return isMultilineArray ? 'json' : 'jsonl';
   }
   if (isArray) return 'json';
+  // A .json file that is not an array holds one or more values, which the `jsonl` reader accepts.
   return text.startsWith('{') || extension === 'json' ? 'jsonl' : 'csv';
 }
 

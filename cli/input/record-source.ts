@@ -58,6 +58,8 @@ export async function openRecords(
 ): Promise<RecordSource> {
   const { encoding, separator, from, fields } = options;
   const text = await openText(input.chunks, encoding);
+  // `chunks` is the entire text in UTF-8, and `start` is a preview of its first bytes. `isDecoded`
+  // says that it was converted from another encoding.
   const { chunks, start, isDecoded } = text;
   const toSource = (batches: RecordBatches) => ({ batches, hasFileOffsets: !isDecoded });
   if (from !== undefined) return toSource(readForeignExport(from, text, note));
@@ -66,6 +68,7 @@ export async function openRecords(
     options.format ?? (separator === undefined ? detectFormat(input.path, start) : 'csv');
   if (format !== 'csv') return toSource(readJson(text, format === 'json'));
   const isUtf8 = isDecoded || encoding !== undefined;
+  // Only a regular file has `stats`, and only such a file can be read twice.
   if (!isUtf8 && input.stats !== undefined) await checkUtf8(createReadStream(input.path));
   return toSource(readCsv(chunks, { fields, separator, isUtf8, note }));
 }
@@ -74,7 +77,8 @@ export async function openRecords(
 export function readJson({ start, chunks, isDecoded }: TextInput, isArray: boolean): RecordBatches {
   if (isArray) return readArray(chunks, new ArraySplitter({ isDecoded }));
   // Values with no line breaks between them form a single line, which may be too long to buffer.
-  // Such input is split by counting brackets instead.
+  // Such input is split by counting brackets instead. `isBare` means that no array encloses the
+  // values.
   const isOneLine =
     start.length >= LONG_LINE_BYTES && !/[\r\n]/.test(Buffer.from(start).toString());
   return isOneLine

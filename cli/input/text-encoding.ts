@@ -37,6 +37,7 @@ export async function openText(
     rejectBinary(input.start);
     return { ...input, isDecoded: false };
   }
+  // Read ahead again, so that `start` holds converted text.
   return { ...(await peek(convertToUtf8(input.chunks, sourceEncoding), 1)), isDecoded: true };
 }
 
@@ -48,6 +49,7 @@ export function decodeFile(bytes: Uint8Array): string {
   try {
     return new TextDecoder(encoding, { fatal: true }).decode(bytes);
   } catch {
+    // Find the first line that is not UTF-8, for the message. If there is none, report line 1.
     const lines = toLatin1(bytes).split('\n');
     const index = lines.findIndex((line) => !isUtf8(Buffer.from(line, 'latin1')));
     const line = Math.max(index, 0) + 1;
@@ -63,8 +65,9 @@ export function normalizeEncodingName(label: string): string | undefined {
 function detectEncoding(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
   if (start[0] === 0xff && start[1] === 0xfe) return 'utf-16le';
   if (start[0] === 0xfe && start[1] === 0xff) return 'utf-16be';
-  // There is no byte order mark. In UTF-16, each ASCII character has a zero byte, which comes
-  // second in little-endian order and first in big-endian order. Check the first line feed for it.
+  // There is no byte order mark. A first line without control bytes is UTF-8. Otherwise, check how
+  // its line feed is encoded: as `0A 00` in little-endian UTF-16, or as `00 0A` in big-endian, in
+  // both cases starting at an even offset.
   const lineFeed = start.indexOf(LF);
   const line = lineFeed === -1 ? start : start.subarray(0, lineFeed);
   if (!line.some((byte) => byte < MIN_TEXT_BYTE)) return 'utf-8';
@@ -85,11 +88,12 @@ const LF = 0x0a;
 /** The tab character. Lower bytes do not occur in UTF-8 text, but are common in UTF-16. */
 const MIN_TEXT_BYTE = 0x09;
 
+/** Throws if the input begins with the magic number of gzip or ZIP. */
 function rejectArchive(start: Uint8Array): void {
   if (start[0] === 0x1f && start[1] === 0x8b) {
     throw new UnreadableInputError(
       'the input is compressed with gzip',
-      'Unpack it first: gunzip -c FILE | kvctl import',
+      'Decompress it first: gunzip -c FILE | kvctl import',
     );
   }
   if (Buffer.from(start.subarray(0, 4)).toString('latin1') === 'PK\u0003\u0004') {
@@ -111,7 +115,7 @@ function rejectBinary(start: Uint8Array): void {
   if (line.includes(0) || !isUtf8(line)) {
     throw new UnreadableInputError(
       'the input is binary, not text',
-      'If it is text in another encoding, name that with --encoding.',
+      'If it is text in another encoding, specify it with --encoding.',
     );
   }
 }
@@ -125,6 +129,7 @@ async function* convertToUtf8(
 ): AsyncGenerator<Uint8Array> {
   const decoder = new TextDecoder(encoding, { fatal: true });
   let line = 1;
+  // A call without a chunk flushes the decoder at the end of the input.
   const decode = (chunk?: Uint8Array): Uint8Array => {
     try {
       const text =
@@ -136,8 +141,8 @@ async function* convertToUtf8(
       return Buffer.from(text, 'utf8');
     } catch {
       throw new UnreadableInputError(
-        `the text is not ${encoding}, from about line ${line} on`,
-        'Name the right encoding with --encoding.',
+        `the text is not ${encoding}, starting near line ${line}`,
+        'Specify the correct encoding with --encoding.',
       );
     }
   };

@@ -8,7 +8,7 @@ import { CommandFailure } from '../output/failure.js';
 export class UnreadableInputError extends CommandFailure {
   constructor(
     message: string,
-    advice = 'Correct the input. If import has detected the wrong format, give the right one with --format.',
+    advice = 'Correct the input. If the wrong format was detected, specify the correct one with --format.',
   ) {
     super(1, 'BROKEN_INPUT', message, advice);
   }
@@ -16,4 +16,4 @@ export class UnreadableInputError extends CommandFailure {
 
 /** A warning that is appended to any advice to repeat an import with different options. */
 export const REIMPORT_WARNING =
-  'Importing again overwrites the keys, also those that have changed since.';
+  'Importing again overwrites the keys, including those that have changed since.';

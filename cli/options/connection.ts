@@ -21,6 +21,7 @@ export async function withKv<T>(
   const { bytesCodec, connect } = await import('../../src/index.js');
   const kv = await connect({
     endpoints,
+    // The path or PEM text of the client's TLS key and certificate. Empty means no TLS.
     identity: settings.identity?.pathOrPem ?? '',
     timeoutMs,
     connectTimeoutMs: timeoutMs,
@@ -36,6 +37,7 @@ export async function withKv<T>(
       note(`warning: ${endpoint} was not used: ${message}`);
     }
     await kv.close();
+    // `kvctl trace` sets `tracing`. This prints the trace of the requests that were made.
     await settings.tracing?.show(settings);
   }
 }

@@ -28,14 +28,18 @@ export function refuseUrlsAsPaths(_program: Command, command: Command): void {
   const advice = pipe && `Give a path on this machine, or use a pipe: \`${pipe}\`.`;
   for (const [index, argument] of command.registeredArguments.entries()) {
     if (PATH_PLACEHOLDER.test(argument.name()))
+      // `checkLocalPath` throws, with the advice, if the value is a URL.
       checkLocalPath(argument.name(), command.args[index] ?? '', advice);
   }
+  // Check the options of this command and of all its parents, which include the global options.
   for (let owner: Command | null = command; owner !== null; owner = owner.parent) {
     for (const option of owner.options) {
       const { flags, long = flags } = option;
       const value: unknown = owner.getOptionValue(option.attributeName());
       // The global --identity is checked where it is opened, since many commands ignore it.
       if (long !== '--identity' && PATH_PLACEHOLDER.test(flags) && typeof value === 'string')
+        // A pipe can replace only the command's data, so the advice fits no option other than
+        // --file.
         checkLocalPath(long, value, long === '--file' ? advice : undefined);
     }
   }

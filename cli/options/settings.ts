@@ -17,6 +17,7 @@ import { parseMemberEndpoints } from '../../src/wire/tls/identity.js';
 import type { TraceApi } from '../../src/client/options.js';
 import { openIdentityFile } from '../../src/node/identity-file.js';
 
+/** The default for {@link Settings.statusTimeoutMs}. */
 export const STATUS_TIMEOUT_MS = 1_500;
 const DEFAULT_ENDPOINTS = '127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103';
 
@@ -117,6 +118,10 @@ export function resolveSettings(command: Command): Settings {
   };
 }
 
+/**
+ * Opens the TLS key and certificate in a file, or in ~/.quorate/NAME.pem. Failures are usage
+ * errors.
+ */
 export const openIdentity = (nameOrPath: string): IdentitySource =>
   openIdentityFile(nameOrPath, usageError);
 
@@ -142,8 +147,11 @@ export function parseEndpoints(list: string): readonly string[] {
 
 /** The options that the commands for single keys share. Each command has only some of them. */
 export interface KeyFlags {
+  /** --key-hex: keys are given in hexadecimal. */
   readonly keyHex?: true;
+  /** --receipt: also print how each replica responded. */
   readonly receipt?: true;
+  /** --ttl, in milliseconds. */
   readonly ttl?: number;
 }
 
@@ -162,7 +170,7 @@ export const encodingOption = (): Option =>
   ).argParser((text) => {
     const name = normalizeEncodingName(text);
     if (name !== undefined) return name;
-    throw new InvalidArgumentError('It must be an encoding that TextDecoder of Node.js knows.');
+    throw new InvalidArgumentError('It must be an encoding that the Node.js TextDecoder supports.');
   });
 
 export const keyHexOption = (): Option =>
@@ -174,6 +182,7 @@ export const keyHexOption = (): Option =>
  */
 export function createDurationParser(minMs: number, maxMs: number, rule: string) {
   return (text: string): number => {
+    // Text that is not a duration counts as 0, which is below the minimum.
     const durationMs = parseDurationMs(text) ?? 0;
     if (durationMs >= minMs && durationMs <= maxMs) return durationMs;
     throw new InvalidArgumentError(`It must be ${rule}.`);
@@ -200,10 +209,11 @@ export function parseTtlMs(text: string): number | undefined {
   return ttlMs !== undefined && ttlMs >= 1 && ttlMs <= MAX_TTL_MS ? ttlMs : undefined;
 }
 
-export const TTL_RULE = `a duration of 1ms to ${MAX_TTL_MS / 86_400_000}d with its unit, as in 500ms, 30s, 12h or 7d`;
+export const TTL_RULE = `a duration from 1ms to ${MAX_TTL_MS / 86_400_000}d with a unit, such as 500ms, 30s, 12h or 7d`;
 
 export const ttlArgument = createDurationParser(1, MAX_TTL_MS, TTL_RULE);
 
+/** The --grace option of the commands that run a child command. */
 export const graceOption = (): Option =>
   durationOption(
     '--grace',

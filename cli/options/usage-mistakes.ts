@@ -47,13 +47,14 @@ export function refuseInvalidUtf8(words: readonly string[]): void {
     return;
   throw usageError(
     `the argument "${printable(suspectWord)}" is not UTF-8`,
-    'Give the key in hexadecimal digits with --key-hex; give - as the value, and pipe the value in.',
+    'For a key, use --key-hex and hexadecimal digits. For a value, pass - and pipe the value in.',
   );
 }
 
 /**
- * Rejects `-V` or `--version` after a command name, where it was probably meant as a value. It
- * prints the version only before a command name.
+ * Rejects `-V` or `--version` after a command name, as in `kvctl put key -V`, where it was probably
+ * meant as a value. It is called when commander has found that flag among `words`, the arguments.
+ * If no command name precedes the flag, it returns, and commander prints the version.
  */
 export function refuseVersionAfterCommand(program: Command, words: readonly string[]): void {
   const flagIndex = words.findIndex((word) => word.startsWith('-V') || word === '--version');

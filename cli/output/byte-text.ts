@@ -25,6 +25,7 @@ export function jsonToBytes(value: unknown): Uint8Array | undefined {
   const base64 = (value as { base64?: unknown }).base64;
   if (names.length !== 1 || typeof base64 !== 'string') return undefined;
   const bytes = Buffer.from(base64, 'base64');
+  // `Buffer.from` ignores invalid characters, so encode the result again to validate the input.
   return bytes.toString('base64') === base64 ? bytes : undefined;
 }
 

@@ -124,8 +124,9 @@ export interface ErrorView {
 export type ReceiptView = ReturnType<typeof receiptView>;
 
 /**
- * Converts a request's receipt, which lists each replica's response, for JSON output. `shadowedBy`
- * is a newer version of the key that hides this write.
+ * Converts a request's receipt, which lists each replica's response, for JSON output. `coordinator`
+ * is the node that executed the request. `needed` and `answered` count the replicas that had to
+ * respond and that did. `shadowedBy` is a newer version of the key that hides this write.
  */
 export function receiptView({ coordinator, needed, answered, replicas, shadowedBy }: Receipt) {
   return {
@@ -155,10 +156,11 @@ export function errorView(error: unknown): ErrorView {
   if (isOutOfHandles(error))
     return noEffectView('EMFILE', describeHandleExhaustion(), HANDLE_LIMIT_ADVICE);
   if (isSystemError(error)) {
+    // Prefer "PATH: no such file or directory" to Node.js's message, which names the system call.
     const { code, message, path, errno = 0 } = error;
     const problem = getSystemErrorMap().get(errno)?.[1];
     const text = path === undefined || problem === undefined ? message : `${path}: ${problem}`;
-    const advice = 'Check that the path exists, its permissions, and the free disk space.';
+    const advice = 'Check the path, its permissions, and the free disk space.';
     return noEffectView(code, text, advice);
   }
   return {
@@ -183,8 +185,8 @@ export function formatErrorLines(view: ErrorView): string[] {
   if (view.outcome === 'unknown') lines.push('  It may have taken effect, or may still do so.');
   if (view.requestId !== undefined)
     lines.push(`  To find out, run: kvctl outcome ${view.requestId}`);
-  // Before retrying, the user needs to know that nothing happened. Errors that are not retryable
-  // say so in their advice, where it matters.
+  // Before retrying, the user needs to know that nothing happened. An error that is not retryable
+  // omits this line, because its advice mentions the lack of an effect where that matters.
   if (view.outcome !== 'unknown' && view.retryable) lines.push('  It had no effect.');
   for (const replica of view.receipt?.replicas ?? []) lines.push(`  ${formatReplicaLine(replica)}`);
   if (view.advice !== '') lines.push(`  ${view.advice}`);

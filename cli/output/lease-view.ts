@@ -35,12 +35,15 @@ export function formatWaitingMessage(
 ): string {
   if (entry === undefined) return `waiting for ${label}`;
   const { value, ttlMs, token } = parseLease(entry.value);
-  // The lock was released, and is being handed to the next waiter in its queue.
+  // A TTL of 0 marks a lock that was released, and is being handed to the next waiter in its queue.
   if (ttlMs === 0) return `waiting for ${label}`;
   const by = value === undefined ? '' : ` by ${value}`;
+  // A version includes the time of its write. The token is the version that acquired the lock, and
+  // the entry's own version is that of the last renewal.
   const since = writtenAt(token ?? entry.version);
   const renewed = formatDuration(Math.max(0, nowMs - entry.version.wallMs));
-  const free = ttlMs === undefined ? '' : `, free ${formatDuration(ttlMs)} after its last renewal`;
+  const free =
+    ttlMs === undefined ? '' : `, expires ${formatDuration(ttlMs)} after its last renewal`;
   return `waiting for ${label}: held${by} since ${since}, renewed ${renewed} ago${free}`;
 }
 

@@ -40,6 +40,7 @@ export class Preview {
 
   constructor(private readonly format: Format) {}
 
+  /** Counts and prints changes. */
   async add(changes: readonly KeyChange[]): Promise<void> {
     for (const { change } of changes) this.#counts[change]++;
     await writeData(changes.map((keyChange) => this.#formatChange(keyChange)).join(''));
@@ -53,6 +54,7 @@ export class Preview {
     const { maxValueBytes } = kv.cluster().limits;
     if (value !== undefined && value.length > maxValueBytes)
       throw invalidArgument('value', `${value.length} bytes, the limit is ${maxValueBytes}`);
+    // The read starts at once, but its change is printed only after those of all earlier calls.
     const printed = Promise.all([kv.get(key), this.#previousSimulations]).then(([found]) =>
       this.add(predictChanges(type, key, found !== undefined)),
     );
@@ -63,6 +65,7 @@ export class Preview {
     await printed;
   }
 
+  /** Closes the JSON array, if there is one, and prints the totals. */
   async end(): Promise<void> {
     if (this.format === 'json') await writeData(this.#array.end());
     const { create, overwrite, delete: deletes } = this.#counts;
@@ -74,6 +77,7 @@ export class Preview {
   #formatChange(keyChange: KeyChange): string {
     if (this.format === 'json') return this.#array.entry(keyChange);
     if (this.format === 'jsonl') return `${serializeChange(keyChange)}\n`;
+    // In a table, the keys are aligned two spaces after the longest word, `overwrite`.
     const start = this.format === 'raw' ? `${keyChange.change}\t` : keyChange.change.padEnd(11);
     return `${start}${bytesToDisplay(keyChange.key)}\n`;
   }

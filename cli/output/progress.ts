@@ -15,15 +15,17 @@ export interface ProgressOptions {
    */
   readonly total?: number | undefined;
   /**
-   * The work (in the unit of `total`) and the items that earlier runs completed. They do not count
-   * toward the rate.
+   * For a resumed command: the work, in the unit of `total`, that earlier runs completed. It does
+   * not count toward the rate.
    */
   readonly startDone?: number;
+  /** The number of items that earlier runs completed. */
   readonly startItems?: number;
 }
 
 const BAR_INTERVAL_MS = 200;
 const BAR_LENGTH = 24;
+/** A carriage return, and the ANSI sequence that erases the line. */
 const CLEAR_LINE = '\r\u001b[2K';
 /** Width of a terminal that does not report one. */
 const DEFAULT_COLUMNS = 80;
@@ -51,6 +53,7 @@ export class RateMeter {
     this.#items = items;
   }
 
+  /** Formats a line such as `imported 1,200 records (40 %), 600/s, 3 s left`. */
   formatLine(nowMs: number): string {
     const { verb, items, total, startDone = 0, startItems = 0 } = this.options;
     const seconds = Math.max(nowMs - this.startedMs, 1) / 1_000;

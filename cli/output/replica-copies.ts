@@ -34,6 +34,8 @@ export const COPY_COLUMNS: readonly Column<CopyRow>[] = [
 
 /** Builds one table row for each replica of a differing key. */
 export function buildCopyRows({ key, partition, replicas }: DifferenceReport): CopyRow[] {
+  // A sort key is a string that orders copies as replicas do, by version first, so the last one
+  // wins.
   const newest = replicas.map(toSortKey).sort().at(-1);
   return replicas.map((replica, index) => ({
     key: index === 0 ? bytesToDisplay(key) : '',
@@ -43,7 +45,12 @@ export function buildCopyRows({ key, partition, replicas }: DifferenceReport): C
   }));
 }
 
-/** Converts a replica's copy for JSON output. The fields are documented in cli/README.md. */
+/**
+ * Converts a replica's copy for JSON output. `result` is `found`, `absent` or a kind of failure,
+ * which `reason` explains. `digest` is the record's checksum. `hidden` marks a record that counts
+ * as absent, because the replicas that lack it have already dropped all tombstones up to its
+ * version.
+ */
 export function copyView(replica: ExplainedReplica) {
   const { node, result, version, digest, recordBytes, valueBytes, tombstone, hidden } = replica;
   return {

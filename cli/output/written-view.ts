@@ -10,7 +10,10 @@ import { versionAndTimesView } from './entry-view.js';
 
 type WrittenView = ReturnType<typeof writtenView>;
 
-/** Converts an acknowledged write for JSON output. The fields are documented in cli/README.md. */
+/**
+ * Converts an acknowledged write to its "view", the plain object that is printed as JSON.
+ * `requestId` identifies a LINEARIZABLE write, and `receipt` lists each replica's response.
+ */
 export function writtenView(key: Uint8Array, written: Written) {
   const { shadowedBy, requestId, receipt } = written;
   return {
@@ -45,6 +48,7 @@ const COLUMNS: readonly Column<WrittenView>[] = [
  */
 export async function printWritten(format: Format, written: readonly WrittenView[]): Promise<void> {
   const versions = written.map(({ version }) => `${version}\n`).join('');
+  // `printView` prints its second argument for `json`, and its third for `raw`.
   if (format === 'raw' || (format === 'json' && written.length === 1))
     return printView(format, written[0], versions);
   const isUsed = (column: Column<WrittenView>) => written.some((view) => column.cell(view) !== '');
@@ -53,15 +57,15 @@ export async function printWritten(format: Format, written: readonly WrittenView
 
 /** Throws if any write was shadowed by a newer version of its key. */
 export function failIfShadowed(written: readonly Written[]): void {
-  const { length } = written.filter(({ shadowedBy }) => shadowedBy !== undefined);
-  if (length === 0) return;
+  const shadowedCount = written.filter(({ shadowedBy }) => shadowedBy !== undefined).length;
+  if (shadowedCount === 0) return;
   throw new CommandFailure(
     EXIT.conflict,
     'SHADOWED',
-    length === 1
+    shadowedCount === 1
       ? 'the write has no effect: the key has a newer version'
-      : `${length} of the writes have no effect: their keys have newer versions`,
-    'Either somebody else wrote at the same time, or a clock is wrong. See `kvctl explain KEY` and `kvctl clock`.',
+      : `${shadowedCount} of the writes have no effect: their keys have newer versions`,
+    'Either another client wrote at the same time, or a clock is wrong. See `kvctl explain KEY` and `kvctl clock`.',
   );
 }
 

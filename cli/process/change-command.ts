@@ -39,12 +39,15 @@ export class ChangeCommand {
     // A `resolved` event only reports the watch's progress, and changes no key.
     if (change.type === 'resolved') return;
     signal.throwIfAborted();
+    // A `reset` event, which tells the consumer to discard its state, has no key and no version.
     const key = Buffer.from(change.type === 'reset' ? [] : change.key);
     const group = await CommandGroup.start(this.script, {
       guard: this.#guard,
       input: (change.type === 'put' && change.value) || Buffer.alloc(0),
       environment: {
         QUORATE_CHANGE: change.type,
+        // An environment variable cannot hold NUL or invalid UTF-8. Such a key is passed only in
+        // hex.
         QUORATE_KEY: isUtf8(key) && !key.includes(0) ? key.toString() : '',
         QUORATE_KEY_HEX: key.toString('hex'),
         QUORATE_VERSION: change.type === 'reset' ? '' : formatVersion(change.version),
@@ -57,8 +60,8 @@ export class ChangeCommand {
     const { code, problem = `exited with ${code}`, interruptedBy } = await group.ended;
     signal.removeEventListener('abort', end);
     this.#removeIfExited(group);
-    // The terminal sent Ctrl-C only to the command. Repeat it for kvctl's own process group (PID
-    // 0).
+    // The script runs in its own process group, so the terminal sent Ctrl-C only to the script.
+    // Repeat the signal for kvctl's own process group (PID 0).
     if (interruptedBy !== undefined) process.kill(0, interruptedBy);
     // A command that was terminated may exit with 0 without having handled the change.
     signal.throwIfAborted();

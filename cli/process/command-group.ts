@@ -74,6 +74,7 @@ export class CommandGroup {
     this.#id = id;
     this.ended = ended;
     this.#guard = guard;
+    // As in kill(2), a negative id denotes the whole process group.
     if (id !== undefined) guard.add(-id);
     // A command need not read its input.
     stdin?.on('error', () => {}).end(input);
@@ -133,7 +134,8 @@ export class CommandGroup {
 
   /**
    * Whether any process of the group is running. Zombies do not count, because a container may have
-   * no init process to reap them.
+   * no init process to reap them. Once the group is empty, this also forgets its id, and
+   * unregisters it from the orphan guard.
    */
   isRunning(): boolean {
     const id = this.#id;
@@ -214,6 +216,7 @@ async function startInTerminal(
   // Perl has no process id if it could not be started.
   if (job.on('error', () => {}).pid === undefined) return undefined;
   const exited = once(job, 'exit');
+  // File descriptor 3 carries the helper's messages and kvctl's responses.
   const channel = job.stdio[3] as Duplex;
   const lines = createInterface({ input: channel })[Symbol.asyncIterator]();
   const first = await lines.next();
@@ -239,6 +242,7 @@ async function handleHelperMessages(
   for await (const line of lines) {
     const [messageType, number, hadTerminal] = line.split(' ');
     if (messageType === 'failed') {
+      // Node.js lists system errors under their negated errno.
       const [code, message] = getSystemErrorMap().get(-Number(number)) ?? ['', 'unknown reason'];
       failure = describeStartFailure(file, code, message);
     } else if (messageType === 'stopped') {
@@ -277,10 +281,12 @@ function describeStartFailure(file: string, errno: string, message: string): Com
   return { code: 126, problem: `${file}: ${reason}` };
 }
 
+/** Returns whether the signal could be sent. Signal 0 only tests whether the group exists. */
 function signalGroup(group: number, signal: NodeJS.Signals | 0): boolean {
   return tryOrUndefined(() => process.kill(HAS_GROUPS ? -group : group, signal)) === true;
 }
 
+/** Whether the group has a live process. Zombies can be excluded only on Linux, through /proc. */
 function hasProcesses(group: number): boolean {
   if (!signalGroup(group, 0)) return false;
   // /proc may be missing, or show another PID namespace, in which the ids mean other processes.

@@ -2,9 +2,11 @@ import { CommandFailure, EXIT } from '../output/failure.js';
 
 /**
  * Lets a kvctl command shut down cleanly on Ctrl-C. Returns an AbortSignal that SIGINT and SIGTERM
- * abort, until the result is disposed. `toReason` converts the name of the process signal to the
- * abort reason, which by default is the name itself. With `once`, repeating the process signal
- * terminates the process as usual.
+ * abort, until the result is disposed.
+ *
+ * If `listenMethod` is `once`, a second Ctrl-C terminates the process as usual. With `on`, it is
+ * ignored. `toReason` converts the name of the process signal to the abort reason, which by default
+ * is the name itself.
  */
 export function listenForInterrupt(
   listen: 'on' | 'once' = 'on',
@@ -12,7 +14,8 @@ export function listenForInterrupt(
 ): Disposable & { signal: AbortSignal } {
   const controller = new AbortController();
   const abort = (signal: NodeJS.Signals): void => controller.abort(toReason(signal));
-  process[listen]('SIGINT', abort)[listen]('SIGTERM', abort);
+  process[listen]('SIGINT', abort);
+  process[listen]('SIGTERM', abort);
   return {
     signal: controller.signal,
     [Symbol.dispose]: () => void process.off('SIGINT', abort).off('SIGTERM', abort),

@@ -6,8 +6,10 @@ import type { Socket } from 'node:net';
 
 /**
  * The watchdog script. It reads lines until its input closes, which happens when kvctl exits for
- * any reason, and then acts on the last line only. That line holds the grace period between SIGTERM
- * and SIGKILL in tenths of a second, followed by the ids of the processes to terminate.
+ * any reason, and then acts on the last line only. That line holds the grace period in tenths of a
+ * second, followed by the ids of the processes to terminate. For example, `50 -1234` sends SIGTERM
+ * to process group 1234, and SIGKILL after at most 5 s. SIGCONT lets a stopped process handle
+ * SIGTERM.
  */
 const WATCHDOG_SCRIPT = `
 while read -r line; do set -- $line; done
@@ -34,6 +36,7 @@ export class OrphanGuard {
       stdio: ['pipe', 'ignore', 'ignore'],
       detached: true,
     });
+    // The watchdog is optional and must not keep kvctl alive, so ignore its errors and unref it.
     shell.on('error', () => {}).unref();
     this.#input = (shell.stdin as Socket | undefined)?.on('error', () => {}).unref();
   }

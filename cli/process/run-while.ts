@@ -52,12 +52,13 @@ export async function runWhileHeld(
   environment: NodeJS.ProcessEnv,
   graceMs: number,
 ): Promise<number> {
+  // These handlers use `groupPromise`, which is declared below, before any of them can run.
   const terminate = (): void => void starting.then((group) => group.terminate(graceMs));
   const forwardSignal = (signal: NodeJS.Signals): void =>
     void starting.then((group) => group.signal(signal));
   const onLost = (): void => {
     const what = held.signal.reason instanceof Error ? held.signal.reason.message : held.what;
-    note(`error: ${what} The command is being ended.`);
+    note(`error: ${what} The command is being terminated.`);
     terminate();
   };
   for (const signal of FORWARDED_SIGNALS) process.on(signal, forwardSignal);
@@ -67,10 +68,13 @@ export async function runWhileHeld(
   // leave the command running.
   const starting: Promise<CommandGroup> = CommandGroup.start(words, {
     environment,
+    // A watchdog process, which terminates the command if kvctl is killed.
     guard: new OrphanGuard(graceMs),
     // The lease may have expired while the command was stopped by Ctrl-Z. If so, the command must
     // not continue.
-    onContinue: () => held.isHeld() || terminate(),
+    onContinue: () => {
+      if (!held.isHeld()) terminate();
+    },
   });
   if (held.signal.aborted) onLost();
   try {
@@ -78,7 +82,7 @@ export async function runWhileHeld(
     const { code, problem, interruptedBy } = await group.ended;
     if (problem !== undefined) note(`error: ${problem}`);
     if (await group.terminateLeftovers(graceMs))
-      note(`warning: ended processes that ${words[0]} had left running`);
+      note(`warning: terminated processes that ${words[0]} had left running`);
     const wasHeldThroughout = await releaseLease(held);
     // Without kvctl in between, Ctrl-C would also have interrupted the calling script. The terminal
     // sent it only to the command, so repeat it for kvctl's own process group (PID 0).
@@ -116,6 +120,7 @@ export async function acquireAndRun(
   const held = await acquire(signal)
     .then((lease) => toHeldLease(what, lease))
     .catch((error: unknown) => {
+      // An interrupt is not rethrown. It leaves `held` undefined, and is reported below.
       if (!signal.aborted) throw error;
     })
     .finally(() => {
@@ -139,7 +144,7 @@ export async function releaseLease(held: HeldLease): Promise<boolean> {
     if (!(error instanceof KvError)) throw error;
     if (!held.signal.aborted)
       note(
-        `warning: ${held.what} could not be released, and stays taken until --ttl is over: ${error.message}`,
+        `warning: ${held.what} could not be released, and remains held until --ttl expires: ${error.message}`,
       );
     return !held.signal.aborted;
   }

@@ -23,7 +23,7 @@ const WAIT_STATUS = '${^CHILD_ERROR_NATIVE}';
  *   it was in the foreground.
  *
  * In the script, `$own` is kvctl's process group, and `has(GROUP)` tests whether a group is in the
- * foreground.
+ * foreground. `kill(SIGNAL, 0)` signals kvctl's process group, which includes the script itself.
  */
 export const TERMINAL_JOB_SCRIPT = String.raw`
 use strict;

@@ -12,10 +12,16 @@ export const POLL_INTERVAL_MS = 800;
 
 /** The input and output of each call, by name. */
 export interface Calls {
+  /** Returns the cluster's health, nodes and metrics. Every visible page polls this call. */
   cluster: (input: object) => ClusterOverview;
+  /** Injects or removes a fault. Only the local development cluster supports this. */
   fault: (input: { fault: Fault }) => void;
   /** Turns the demo traffic on or off. */
   load: (input: { on: boolean }) => void;
+  /**
+   * Lists one page of keys, starting at `from`. `via` is the id of the node to query, or empty for
+   * any node.
+   */
   keys: (input: { prefix: KeyText; from: KeyText; via: string }) => KeyPage;
   /** Compares the record that each replica stores for a key. */
   copies: (input: { key: KeyText }) => KeyCopiesView;
@@ -26,7 +32,10 @@ export interface Calls {
     maxBytes?: number | undefined;
   }) => SeenValue & { base64: string };
   get: (input: KeyTarget) => RequestResult;
-  /** `ttl` is a duration or `never`. If it is empty, the key keeps the expiry in `seen`. */
+  /**
+   * Writes a value, unless the key has changed since the user loaded `seen`. `ttl` is a duration or
+   * `never`. If it is empty, the key keeps the expiry in `seen`.
+   */
   put: (input: KeyTarget & { seen: SeenValue; base64: string; ttl: string }) => RequestResult;
   delete: (input: KeyTarget & { seen: SeenValue }) => RequestResult;
   /** Returns the state of the staleness probe, which measures how often reads are stale. */
@@ -35,6 +44,7 @@ export interface Calls {
   stopProbe: (input: object) => ProbeState;
   /** Lists the slowest recent requests, or the failed ones. */
   requests: (input: { failed: boolean }) => CollectedRows<RequestRow>;
+  /** Lists recent log lines that contain `text`. An empty `node` selects all nodes. */
   log: (input: { node: string; text: string; warningsOnly: boolean }) => CollectedRows<LogRow>;
   /** Returns the spans of a trace, and its total duration as `wholeMs`. */
   trace: (input: { id: string }) => CollectedRows<SpanRow> & { wholeMs: number };
@@ -44,7 +54,7 @@ export type CallName = keyof Calls;
 export type CallInput<N extends CallName> = Parameters<Calls[N]>[0];
 export type CallOutput<N extends CallName> = ReturnType<Calls[N]>;
 
-/** The bytes of a key or prefix, percent-encoded: see key-text.ts. */
+/** The bytes of a key or prefix, percent-encoded, as in `user/%ff`. Keys need not be UTF-8. */
 export type KeyText = string;
 
 /** The body of every error response. */
@@ -66,9 +76,13 @@ export interface CollectedRows<Row> {
 export interface ClusterOverview {
   readonly name: string;
   readonly replication: number;
+  /** For each consistency level, the share of keys that stays available if a node or zone fails. */
   readonly tolerance: readonly ToleranceRow[];
   readonly readOnly: boolean;
-  /** Is set only for the local development cluster, which supports fault injection. */
+  /**
+   * Is set only for the local development cluster, which supports fault injection. `isLoaded` says
+   * whether the demo traffic is on.
+   */
   readonly local: { readonly isLoaded: boolean } | undefined;
   /** A one-line summary of the cluster's health. */
   readonly verdict: string;
@@ -87,6 +101,7 @@ export interface NodeRow {
   readonly address: string;
   /** The state that the node reports, `unreachable`, or a local process state such as `killed`. */
   readonly state: string;
+  /** The explanation of `state`, or empty. */
   readonly reason: string;
   readonly isResponding: boolean;
   readonly release: string | undefined;
@@ -97,6 +112,7 @@ export interface NodeRow {
   readonly errorsPerSecond: number | undefined;
   readonly getP99Ms: number | undefined;
   readonly putP99Ms: number | undefined;
+  /** The number of pending hints: writes that other replicas missed and this node must deliver. */
   readonly hints: number | undefined;
   readonly memoryBytes: number | undefined;
   /** Descriptions of the injected faults, such as `cut off from n1 and n2`. */
@@ -109,7 +125,10 @@ export interface NodeRow {
 export interface Partition {
   /** `changing`: the replicas differ, but writes in flight may explain that. */
   readonly state: 'equal' | 'changing' | 'differs' | 'unknown';
-  /** The ids of the replicas that were compared, grouped by identical data. */
+  /**
+   * The ids of the replicas that were compared, grouped by identical data. `[['n1', 'n2'], ['n3']]`
+   * means that n3 differs from the other two.
+   */
   readonly groups: readonly (readonly string[])[];
   /** The ids of the replicas that reported no digest, and so were not compared. */
   readonly notCompared: readonly string[];
@@ -120,6 +139,7 @@ export interface Partition {
 /** Cluster-wide metrics at one point in time, for the charts. Null means unknown. */
 export interface Sample {
   readonly atMs: number;
+  /** Requests per second. `errors` is a rate too. */
   readonly requests: number | null;
   readonly errors: number | null;
   readonly p99Ms: number | null;
@@ -183,13 +203,17 @@ export interface ReplicaCopyView {
   readonly bytes: number;
 }
 
-/** The value that the user last saw. A write is rejected if a replica stores a newer one. */
+/**
+ * Identifies the value that the user last saw, without its bytes. The page sends it with a put or
+ * delete, which is rejected if a replica stores a newer version.
+ */
 export interface SeenValue {
   readonly found: boolean;
   readonly version?: string | undefined;
   readonly expiresAtMs?: number | undefined;
 }
 
+/** The key of a get, put or delete, and how to send the request. */
 export interface KeyTarget {
   key: KeyText;
   level: Consistency;
@@ -210,6 +234,7 @@ export interface RequestResult {
   readonly preview?: string | undefined;
   /** Whether a newer version hides this write. */
   readonly isShadowed?: boolean | undefined;
+  /** The coordinator's account of which replicas responded. */
   readonly receipt?: ReceiptRows | undefined;
   /** Is set if the nodes let the console's identity read the request's trace. */
   readonly traceId?: string | undefined;

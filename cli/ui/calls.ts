@@ -40,6 +40,7 @@ type Handler<N extends CallName> = readonly [
   answer: (input: CallInput<N>) => CallOutput<N> | Promise<CallOutput<N>>,
 ];
 
+// The Valibot (`v`) schemas of the input fields. Each is named after the field that it validates.
 const text = v.pipe(v.string(), v.maxLength(256));
 const key = v.pipe(
   v.string(),
@@ -51,7 +52,7 @@ const integerBetween = (min: number, max: number) =>
 const target = { key, level: v.picklist(CONSISTENCY_LEVELS), via: text };
 const version = v.pipe(
   text,
-  v.check((value) => parseVersion(value) !== undefined, 'is no version'),
+  v.check((value) => parseVersion(value) !== undefined, 'is not a valid version'),
 );
 const seen = v.strictObject({
   found: v.boolean(),
@@ -80,7 +81,10 @@ const traceId = v.pipe(text, v.regex(/^[\da-f]{32}$/i, 'must be 32 hexadecimal d
 export function createDispatcher({ poller, load, probe, local, readOnly }: CallDeps): Dispatch {
   const requireLocalCluster = (): LocalCluster => {
     if (local !== undefined) return local;
-    throw refusalError('FORBIDDEN', 'only the console of the local cluster has faults and load');
+    throw refusalError(
+      'FORBIDDEN',
+      'fault injection and generated load are available only for the local cluster',
+    );
   };
   // Log lines that were already fetched are cached between calls.
   const cachedLogLines: EventCache = new Map();
@@ -115,7 +119,7 @@ export function createDispatcher({ poller, load, probe, local, readOnly }: CallD
     trace: ['reads', { id: traceId }, (args) => fetchTraceRows(poller, args)],
   };
   return async (name, input) => {
-    if (!Object.hasOwn(handlers, name)) throw refusalError('NOT_FOUND', 'there is no such call');
+    if (!Object.hasOwn(handlers, name)) throw refusalError('NOT_FOUND', 'unknown API call');
     const [effect, fields, handle] = handlers[name as CallName] as Handler<CallName>;
     if (readOnly && effect === 'changes') {
       throw refusalError('READ_ONLY', 'this console is read-only', 'Start it without --read-only.');
@@ -127,6 +131,7 @@ export function createDispatcher({ poller, load, probe, local, readOnly }: CallD
     try {
       return (await handle(output)) ?? {};
     } finally {
+      // The page polls again after a change, and must not get the status that was cached before it.
       if (effect === 'changes') poller.invalidate();
     }
   };

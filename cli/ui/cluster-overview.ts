@@ -32,7 +32,7 @@ export function buildOverview(
   const haltedFindings = Array.from(halted, ([id, state]) => ({
     fails: true,
     sentence: `${id} ${state === 'died' ? 'has' : state === 'paused' ? 'is' : 'was'} ${state}.`,
-    advice: `Choose it above, and press ${state === 'paused' ? 'Resume' : 'Start'}.`,
+    advice: `Select it above and press ${state === 'paused' ? 'Resume' : 'Start'}.`,
   }));
   return {
     name: cluster.clusterName,
@@ -43,6 +43,7 @@ export function buildOverview(
       ...haltedFindings,
       ...collectFindings(status).filter(({ node }) => !halted.has(node)),
     ],
+    // The first line of `describeUpgrade` only lists the nodes' features, so it is dropped.
     changesInProgress: [...describeMemberChange(status), ...describeUpgrade(status.nodes).slice(1)],
     nodes: status.nodes.map((node) => buildNodeRow(node, halted.get(node.id))),
     partitions,
@@ -50,7 +51,10 @@ export function buildOverview(
   };
 }
 
-/** Returns the node's status as it will be once all nodes have noticed the halted processes. */
+/**
+ * Returns the node's status as it will be once all nodes have noticed the halted processes: a
+ * halted node has no report, and is missing from the other nodes' peer lists.
+ */
 function excludeHaltedNodes(
   halted: ReadonlyMap<string, string>,
   node: ObservedMember,
@@ -80,6 +84,7 @@ function buildNodeRow(node: ObservedMember, halted: string | undefined): NodeRow
 }
 
 function describeFaults({ report }: ObservedMember): readonly string[] {
+  // A report without structured `conditions` offers only the node's own descriptions.
   if (report?.conditions === undefined) return report?.faults ?? [];
   const { dropTo, dropFrom, delayMs, skewMs } = report.conditions.injected;
   const cut = [...new Set([...dropTo, ...dropFrom])].sort();
@@ -97,12 +102,15 @@ function describeMemberChange(status: ClusterStatus): string[] {
   );
   if (changing[0] === undefined) return [];
   const waits = changing.flatMap(({ id, obstacle, partitionsArriving }) => {
+    // `obstacle` is the reason why the change is blocked on this node, or empty.
     if (obstacle !== '') return `${id}: ${obstacle}.`;
     return partitionsArriving > 0
-      ? `${id} awaits ${formatItems(partitionsArriving, 'partition')}.`
+      ? `${id} is waiting for ${formatItems(partitionsArriving, 'partition')}.`
       : [];
   });
-  return [[`Members are changing: ${changing[0].change}.`, ...waits.slice(0, 3)].join(' ')];
+  return [
+    [`Membership change in progress: ${changing[0].change}.`, ...waits.slice(0, 3)].join(' '),
+  ];
 }
 
 /** Computes one point of the charts: the metrics of `kvctl top`, for the whole cluster. */
@@ -117,6 +125,7 @@ export function computeSample({ nodes }: ClusterStatus, partitions: readonly Par
       durations.flatMap((each) => (['get', 'put'].includes(each.operation) ? each.took : [])),
     ),
   );
+  // With nothing to subtract, this adds up the nodes' histograms.
   const p99Ms = quantileMs(subtractHistograms([], latencies), 0.99);
   const isKnown = partitions.some(({ state }) => state !== 'unknown');
   return {

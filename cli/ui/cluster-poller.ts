@@ -20,7 +20,12 @@ import { listReachablePeers } from '../admin/peers.js';
 const SLOW_NODE_WAIT_MS = 200;
 /** How often to fetch what rarely changes: a node's member list, limits and hot keys. */
 const DESCRIBE_INTERVAL_MS = 10_000;
+/** How far back the charts' samples are kept. */
 const HISTORY_MS = 180_000;
+/** If the last result is older than this, no page is polling any more. */
+const MAX_RESULT_AGE_MS = 5 * POLL_INTERVAL_MS;
+/** How long `poll` reuses a result. Is below the interval, so that a page's next poll is fresh. */
+const REUSE_RESULT_MS = 0.8 * POLL_INTERVAL_MS;
 
 /** The result of one poll, plus what is derived from earlier polls. */
 interface PollResult extends ClusterStatus {
@@ -55,7 +60,7 @@ export class ClusterPoller {
   /** The latest result, or undefined if no page has polled recently. */
   get current(): PollResult | undefined {
     const last = this.#last;
-    return last && performance.now() - last.atMs < 5 * POLL_INTERVAL_MS ? last : undefined;
+    return last && performance.now() - last.atMs < MAX_RESULT_AGE_MS ? last : undefined;
   }
 
   /** Returns a status that is recent enough for choosing nodes, and polls only if there is none. */
@@ -69,7 +74,7 @@ export class ClusterPoller {
    */
   async poll(): Promise<PollResult> {
     const last = this.#last;
-    if (last && !this.#isInvalidated && performance.now() - last.atMs < 0.8 * POLL_INTERVAL_MS)
+    if (last && !this.#isInvalidated && performance.now() - last.atMs < REUSE_RESULT_MS)
       return last;
     return (this.#pollInFlight ??= this.#pollMembers().finally(
       () => (this.#pollInFlight = undefined),
@@ -85,10 +90,14 @@ export class ClusterPoller {
     this.#isInvalidated = false;
     const atMs = performance.now();
     const previous = this.current;
+    // After a pause in polling, the stored responses are too old to stand in for slow nodes.
     if (previous === undefined) this.#lastResponses.clear();
     const known = this.#newestMemberList() ?? (await describeCluster(this.settings));
     const queried = new Map<string, Promise<NodeResponse>>();
-    const find = (cluster: Welcome) => {
+    // Gets the status of every member in `cluster`, a node's description of the cluster.
+    // `MemberSearch` tries the member's own address, then --endpoints, then forwarding through
+    // another node. `queried` ensures that this poll calls each endpoint only once.
+    const queryMembers = (cluster: Welcome) => {
       const search = new MemberSearch(cluster, this.settings, (endpoint) => {
         const response = queried.get(endpoint) ?? this.#queryNode(endpoint);
         queried.set(endpoint, response);
@@ -96,14 +105,16 @@ export class ClusterPoller {
       });
       return Promise.all(cluster.members.map((member) => search.find(member)));
     };
-    const found = await find(known);
+    const found = await queryMembers(known);
     // The responses may contain a newer member list.
     const newest = this.#newestMemberList() ?? known;
-    const nodes = newest === known ? found : await find(newest);
+    const nodes = newest === known ? found : await queryMembers(newest);
     for (const endpoint of this.#lastResponses.keys())
       if (!queried.has(endpoint)) this.#lastResponses.delete(endpoint);
     const status = { cluster: { ...newest, wallMs: Date.now() }, nodes };
     if (listResponding(status).length === 0) {
+      // An error that is not retryable, such as a rejected identity, is reported to the page. Nodes
+      // that are merely down are shown as unreachable instead.
       const refused = status.nodes.find(
         ({ failure }) => failure instanceof KvError && !failure.retryable,
       );
@@ -116,16 +127,17 @@ export class ClusterPoller {
   }
 
   /**
-   * Returns the newest member list. A node of another cluster counts only if no node of this one
-   * responds.
+   * Returns the cluster description with the highest member list version. Descriptions of another
+   * cluster count only if no node of this one responded. If there is none, returns the description
+   * that the previous poll used, or undefined before the first poll.
    */
   #newestMemberList(): Welcome | undefined {
     const last = this.#last?.cluster;
     const lists = [...this.#lastResponses.values()].flatMap(({ welcome }) => welcome ?? []);
     const own = lists.filter(({ clusterId }) => clusterId === last?.clusterId);
-    const newestFirst = (own.length > 0 ? own : last ? lists : []).sort(
-      (a, b) => b.placementVersion - a.placementVersion,
-    );
+    const fallbackLists = last ? lists : [];
+    const candidates = own.length > 0 ? own : fallbackLists;
+    const newestFirst = candidates.sort((a, b) => b.placementVersion - a.placementVersion);
     return newestFirst[0] ?? last;
   }
 
@@ -144,15 +156,22 @@ export class ClusterPoller {
     return old ? Promise.race([call, sleep(SLOW_NODE_WAIT_MS, old)]) : call;
   }
 
+  /**
+   * Fetches a node's status. Also refetches its description if that is old or the member list has
+   * changed. A failure is returned as a response, not thrown.
+   */
   async #fetchStatus(endpoint: string): Promise<NodeResponse> {
     const old = this.#lastResponses.get(endpoint);
     const nowMs = performance.now();
     try {
       return await withNode(endpoint, this.settings, async (node) => {
+        // The digests feed the partition map. `brief` omits the fields that are costly to compute.
         const report = await node.status({ partitionDigests: true, brief: true });
-        // The writer id changes when a node restarts, which makes its previous report obsolete.
+        // A node generates a new writer id at each start. Rates are computed from the difference to
+        // the previous report (`before`), so a report from before a restart is dropped.
         const before = old?.report?.writer === report.writer ? old.report : undefined;
         const response = {
+          // Keeps the cached description, unless the node has restarted.
           ...(before && old),
           endpoint,
           report,
@@ -164,7 +183,8 @@ export class ClusterPoller {
           before.memberChange?.listVersion === report.memberChange?.listVersion;
         if (isSameMemberList && nowMs - (old?.describedAtMs ?? 0) < DESCRIBE_INTERVAL_MS)
           return response;
-        // Only an admin may read hot keys. The findings can be computed without them.
+        // `slow` returns the slow requests and hot keys. Only an admin may call it, and the
+        // overview can do without it, so a failure is ignored.
         const [welcome, slow] = await Promise.all([
           node.describe(),
           old?.report?.load && node.slow().catch(() => undefined),

@@ -17,6 +17,7 @@ export class ConnectionCache {
     const name = `${endpoint} ${timeoutMs}`;
     const cached = this.#open.get(name) ?? {
       client: openUnaryClient(endpoint, { timeoutMs, identity: this.identity }),
+      // The delay includes `timeoutMs`, so that a call in flight can finish before the close.
       idleTimer: setTimeout(() => this.#close(name), timeoutMs + IDLE_TIMEOUT_MS).unref(),
     };
     this.#open.set(name, cached);

@@ -19,11 +19,13 @@ const MAX_SPANS = 500;
 
 export function fetchRequestRows(poller: ClusterPoller, { failed }: CallInput<'requests'>) {
   return collectWithWarnings(poller, async (settings, status) => {
+    // `withoutLog` skips the nodes' event logs, which would be most of the data transferred.
     const options = { limit: MAX_REQUESTS, withoutLog: true, ...(failed && { failed }) } as const;
     const { rows, notes } = await fetchSlowRequests(settings, status, options);
     const shown = rows.map((row) => ({
       ...row,
       key: encodeKeyText(row.key),
+      // The page shows the trace id as a link, so it is left out of the text.
       details: formatSlowRequestDetails({ ...row, traceId: '' }),
     }));
     return { rows: shown, warnings: notes };
@@ -47,6 +49,7 @@ export function fetchLogRows(poller: ClusterPoller, filter: CallInput<'log'>, ca
 
 export function fetchTraceRows(poller: ClusterPoller, { id }: CallInput<'trace'>) {
   return collectWithWarnings(poller, async (settings, status) => {
+    // `placeSpans` orders the spans as a tree, and gives each its depth and start time.
     const { rows, wholeMs } = placeSpans(await readSpans(settings, status, id.toLowerCase()));
     const shown = rows.slice(0, MAX_SPANS).map(({ span, ...place }) => {
       const { node, tookMs, error, kind } = span;
@@ -71,9 +74,10 @@ async function collectWithWarnings<T extends { rows: unknown; warnings?: string[
   const skippedNodes = new Map<string, string>();
   const onMemberOmitted = (id: string, reason: string) => void skippedNodes.set(id, reason);
   const found = await read({ ...poller.settings, onMemberOmitted }, await poller.recentStatus());
+  // The warning names all skipped nodes, but gives only the first one's reason.
   const [reason] = skippedNodes.values();
   const skippedWarning = reason
-    ? [`Left out: ${formatNames([...skippedNodes.keys()])} (${reason}).`]
+    ? [`Skipped: ${formatNames([...skippedNodes.keys()])} (${reason}).`]
     : [];
   return { ...found, warnings: [...skippedWarning, ...(found.warnings ?? [])] };
 }

@@ -22,7 +22,10 @@ import { reaches } from '../admin/peers.js';
  * same effect, but would fail on a busy machine. Nodes before 0.3.0 ignore this limit.
  */
 const PARTITIONED_WAIT_MS = 500;
-/** Nodes send entire values to compare them. Showing a key may cost them at most this rate. */
+/**
+ * Limits how often the page refreshes a key's copies, because the nodes send each other entire
+ * values to compare them. For example, three copies of 100 kB give a cooldown of 600 ms.
+ */
 const MAX_BYTES_PER_MS = 500;
 
 /**
@@ -37,6 +40,7 @@ export async function fetchCopies(
   const key = decodeKeyText(input.key);
   const status = await poller.recentStatus();
   const replicas = findKeyReplicas(status, key);
+  // The empty id selects the best-connected replica.
   const coordinator = chooseNode(status, '', replicas);
   const others = replicas.filter(({ id }) => id !== coordinator.id);
   const disconnected = others.filter(({ id, report }) => !report || !reaches(coordinator, id));
@@ -45,6 +49,7 @@ export async function fetchCopies(
     ({ roundTripMs = 0 }) => roundTripMs < PARTITIONED_WAIT_MS / 4,
   );
   const waitMs = disconnected.length > 0 && isLowLatency ? PARTITIONED_WAIT_MS : Infinity;
+  // `explain` makes a node collect the key's record from every replica that it can reach.
   const explain = (node: UnaryClient) => node.explain(key, waitMs);
   const [first, reports] = await Promise.all([
     withNode(coordinator.endpoint, poller.settings, explain),
@@ -56,6 +61,7 @@ export async function fetchCopies(
       hasReportedCopy(copy) ? copy : (directCopies.find(({ node }) => node === copy.node) ?? copy),
     )
     .sort((a, b) => a.node.localeCompare(b.node));
+  // The coordinator chose its winner without the directly fetched copies, so choose again.
   const report = { ...first, replicas: copies, ...(directCopies.length > 0 && findWinner(copies)) };
   return {
     cooldownMs: sum(copies.map(({ valueBytes }) => valueBytes)) / MAX_BYTES_PER_MS,
@@ -75,8 +81,9 @@ export async function fetchCopies(
 }
 
 /**
- * Reads one replica's value. A replica serves a get at ONE from its own copy unless that is slow or
- * damaged, so the receipt is checked for which replica responded.
+ * Reads one replica's value. A replica serves a get at ONE from its own copy, unless that copy is
+ * slow to read or damaged. The receipt, which lists the replicas that responded, is therefore
+ * checked.
  */
 export async function readReplicaValue(poller: ClusterPoller, input: CallInput<'value'>) {
   const { id, endpoint } = chooseNode(await poller.recentStatus(), input.node);
@@ -86,7 +93,7 @@ export async function readReplicaValue(poller: ClusterPoller, input: CallInput<'
     (node) => node.get(decodeKeyText(input.key), { consistency: 'ONE', receipt: true }),
   );
   if (!receipt?.replicas.some(({ node, result }) => node === id && result === 'ok')) {
-    throw new KvError('UNAVAILABLE', `another replica answered for ${id}`);
+    throw new KvError('UNAVAILABLE', `another replica responded instead of ${id}`);
   }
   return {
     found,
@@ -109,11 +116,12 @@ export async function queryReplicas<T>(
   const responses = results.flatMap((each) => (each.status === 'fulfilled' ? [each.value] : []));
   if (responses.length > 0) return responses;
   const failed = results.find((each) => each.status === 'rejected');
-  throw failed?.reason ?? new KvError('UNAVAILABLE', 'no replica of this key answers');
+  throw failed?.reason ?? new KvError('UNAVAILABLE', 'no replica of this key is responding');
 }
 
 export function toVersionParts(version: Version): VersionParts {
   const text = formatVersion(version);
+  // The formatted version ends with the writer id, as 16 hexadecimal digits.
   return { text, wallMs: version.wallMs, counter: version.logical, writer: text.slice(-16) };
 }
 

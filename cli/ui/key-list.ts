@@ -34,6 +34,7 @@ export async function listKeys(
   const status = await poller.recentStatus();
   const { id: via, endpoint, roundTripMs = 0 } = chooseNode(status, input.via);
   const prefix = decodeKeyText(input.prefix);
+  // An empty `end` means that the range has no upper bound.
   const end = prefixEnd(prefix) ?? NO_BYTES;
   const rows: KeyRow[] = [];
   // All keys before `from` have been listed. Each row moves it past its key or its entire folder.
@@ -51,6 +52,7 @@ export async function listKeys(
     const { entries, token } = await withNode(endpoint, poller.settings, (node) =>
       node.scan({ ...range, limit, keysOnly: true, consistency: 'ONE' }),
     );
+    // Estimates the node's work as the elapsed time minus the network's, and at least 1 ms.
     workMs += Math.max(performance.now() - startedAtMs - roundTripMs, 1);
     for (const { key, version, expiresAtMs } of entries) {
       const isInLastFolder = compareKeys(key, from) < 0;
@@ -66,12 +68,14 @@ export async function listKeys(
         from = prefixEnd(folder) as Uint8Array;
       }
     }
+    // An empty continuation token means that the scan reached the end of the range.
     if (token.length === 0) return buildPage();
     // The scan may have passed deleted keys after its last entry. Only its token tells how far.
     const scannedTo = decodeScanToken({ ...range, clusterId: status.cluster.clusterId }, token);
     if (scannedTo !== undefined) from = maxKey(from, keyAfter(scannedTo));
     limit = entries.length === 0 ? LIMIT_AMONG_DELETED : PAGE_ROWS + 1;
   }
+  // The scan budget is used up. The page may be short, and the next one continues from here.
   return buildPage(from);
 }
 

@@ -44,6 +44,7 @@ export async function putKey(
   poller: ClusterPoller,
   input: CallInput<'put'>,
 ): Promise<RequestResult> {
+  // A TTL of 0 means that the value does not expire.
   const ttlMs = ['', 'never'].includes(input.ttl) ? 0 : parseTtlMs(input.ttl);
   if (ttlMs === undefined) throw usageError(`expiry: must be "never", or ${TTL_RULE}`, '');
   const value = Buffer.from(input.base64, 'base64');
@@ -56,8 +57,8 @@ export async function putKey(
     const remainingMs = expiresAtMs === undefined ? undefined : Math.round(expiresAtMs - nowMs());
     if (remainingMs !== undefined && remainingMs < 1)
       throw usageError(
-        'the value has expired meanwhile',
-        'Nothing was written. Give a new expiry.',
+        'the value has expired since you loaded it',
+        'Nothing was written. Enter a new expiry.',
       );
     return node.put(decodeKeyText(input.key), value, { ...options, ttlMs: remainingMs ?? ttlMs });
   });
@@ -87,31 +88,35 @@ async function writeIfUnchanged(
   const key = decodeKeyText(input.key);
   const problem = checkKey(key, DEFAULT_LIMITS);
   if (problem !== undefined) throw problem;
-  const seen = parseVersion(input.seen.version ?? '');
+  const seenVersion = parseVersion(input.seen.version ?? '');
   const replicas = findKeyReplicas(await poller.recentStatus(), key);
   const copies = await queryReplicas(poller.settings, replicas, (node) =>
     node.get(key, { consistency: 'ONE' }),
   );
+  // If either side has no version to compare, any value that exists counts as a change.
   const isNewerThanSeen = ({ found, version }: UnaryEntry) =>
-    seen && version ? compareVersions(version, seen) > 0 : found;
+    seenVersion && version ? compareVersions(version, seenVersion) > 0 : found;
   const hasSeenVersion = ({ version }: UnaryEntry) =>
-    seen && version && !compareVersions(version, seen);
+    seenVersion && version && compareVersions(version, seenVersion) === 0;
   const conflict = refusalError(
     'CONFLICT',
-    seen ? 'the key has changed since you saw it' : 'the key exists already',
-    'Nothing was written. Look at what it holds now.',
+    seenVersion ? 'the key has changed since you loaded it' : 'the key already exists',
+    'Nothing was written. Check its current value.',
   );
   if (copies.some(isNewerThanSeen)) throw conflict;
-  // A value that has expired since it was seen is absent, under the same version.
+  // The condition for a LINEARIZABLE write. If the value has expired since the user saw it,
+  // replicas report the same version but `found: false`. The write must then expect an absent key.
   const exists = input.seen.found && !copies.some((each) => hasSeenVersion(each) && !each.found);
   const expect: UnaryWriteOptions['expect'] =
-    seen && exists ? { kind: 'version', version: seen } : { kind: 'absent' };
+    seenVersion && exists ? { kind: 'version', version: seenVersion } : { kind: 'absent' };
   return sendTraced(poller, operation, input, async (node, options, nowMs) => {
     const isAtomic = input.level === 'LINEARIZABLE';
-    const needsRead = !isAtomic && 2 * copies.length <= replicas.length;
+    const hasReadMajority = 2 * copies.length > replicas.length;
+    const needsRead = !isAtomic && !hasReadMajority;
     if (needsRead && isNewerThanSeen(await node.get(key, options))) throw conflict;
     const writeOptions = isAtomic ? { ...options, expect } : options;
     const { version, shadowedBy, receipt } = await send(node, writeOptions, nowMs);
+    // A write returns no version if its `expect` condition did not hold.
     if (version === undefined) throw conflict;
     return { version: toVersionParts(version), isShadowed: shadowedBy !== undefined, receipt };
   });
@@ -131,6 +136,7 @@ async function sendTraced(
   const status = await poller.recentStatus();
   const { id: via, endpoint, zone } = chooseNode(status, target.via, findKeyReplicas(status, key));
   const traceId = randomBytes(16).toString('hex');
+  // A W3C trace context header. The flag `01` asks the nodes to record the trace.
   const traceparent = `00-${traceId}-${randomBytes(8).toString('hex')}-01`;
   const node = openUnaryClient(endpoint, { ...poller.settings, traceparent });
   let startedAtMs = performance.now();
@@ -141,6 +147,7 @@ async function sendTraced(
       .then(({ wallMs }) => {
         startedAtMs = performance.now();
         const options = { consistency: level, receipt: true, ...(isLocal(level) && { zone }) };
+        // The node's current time is its clock at the handshake plus the time elapsed since.
         return send(node, options, () => wallMs + performance.now() - startedAtMs);
       })
       .catch((error: unknown): Result => {
@@ -175,6 +182,7 @@ function buildReceiptRows({ needed, answered, replicas }: Receipt, spans: Span[]
     answered,
     replicas: replicas
       .map(({ node, result, reason }) => {
+        // A span belongs to the peer that it names, or else to the node that recorded it.
         const replicaSpans = calls.filter(
           (span) => (span.texts['quorate.peer'] ?? span.node) === node,
         );

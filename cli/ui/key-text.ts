@@ -18,6 +18,7 @@ export function encodeKeyText(bytes: Uint8Array): KeyText {
 export function decodeKeyText(text: KeyText): Uint8Array {
   const parts = text
     .split(/%([\da-f]{2})/i)
+    // `split` keeps the captured hex digits, so they are the parts at the odd indexes.
     .map((part, index) =>
       index % 2 ? [Number.parseInt(part, 16)] : [...new TextEncoder().encode(part)],
     );
@@ -38,6 +39,7 @@ export function toDisplayKey(text: KeyText = ''): string {
   const display = text.replaceAll(ENCODED_CHARACTER, (encoded) => {
     try {
       const character = decodeURIComponent(encoded);
+      // A literal `\xff` in a key would look like an escape, so its backslash is escaped too.
       if (!INVISIBLE.test(character) && !character.startsWith('\\x')) return character;
     } catch {
       // These bytes are not UTF-8.

@@ -29,6 +29,7 @@ export class LightLoad {
   }
 
   #send(): void {
+    // `current` is the latest cluster status, or undefined if no page has polled recently.
     const { current, settings } = this.poller;
     const nodes = current ? listResponding(current) : [];
     const node = nodes[++this.#sent % nodes.length];

@@ -29,6 +29,7 @@ export class ProbeRunner {
   async start(seconds: number): Promise<ProbeState> {
     const status = await this.poller.recentStatus();
     if (this.#running === undefined) {
+      // `bench/` is the prefix of the keys that the probe writes.
       this.#probe = new StalenessProbe(this.poller.settings, status, 'bench/', seconds);
       this.#failure = undefined;
       this.#startedAtMs = Date.now();

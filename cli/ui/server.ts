@@ -64,6 +64,7 @@ export async function startServer(port: number, dispatch: Dispatch) {
   const token = randomBytes(24).toString('base64url');
   const files = new Map<string, { body: Buffer; type: string }>(
     FILES.map(([path, name, type]) => {
+      // package.json maps `#console/` to the folder of the built page, dist/bundle/ui.
       const body = readFileSync(createRequire(import.meta.url).resolve(`#console/${name}`));
       return [path, { body, type }];
     }),
@@ -74,7 +75,8 @@ export async function startServer(port: number, dispatch: Dispatch) {
   ): Promise<void> => {
     const [path = ''] = (request.url ?? '').split('?');
     const file = request.method === 'GET' ? files.get(path) : undefined;
-    // Under another Origin the files are still sent, so that the page can show why its calls fail.
+    // Files need only a local Host header. Origin is not checked for them, so that the page can
+    // load and show why its calls fail.
     if (file !== undefined && hasLocalHostHeader(request))
       return send(response, 200, file.type, file.body);
     if (file !== undefined) {
@@ -83,7 +85,7 @@ export async function startServer(port: number, dispatch: Dispatch) {
     }
     const { host, origin = `http://${host}` } = request.headers;
     if (!hasLocalHostHeader(request) || origin !== `http://${host}`) throw otherSiteError(request);
-    if (!path.startsWith('/api/')) throw refusalError('NOT_FOUND', 'there is no such page');
+    if (!path.startsWith('/api/')) throw refusalError('NOT_FOUND', 'page not found');
     if (request.method !== 'POST') throw refusalError('NOT_POST', 'calls must use POST');
     checkToken(request, token);
     sendJson(response, 200, await dispatch(path.slice('/api/'.length), await readJson(request)));
@@ -96,7 +98,7 @@ export async function startServer(port: number, dispatch: Dispatch) {
   });
   await once(server.listen(port, HOST), 'listening').catch((cause: NodeJS.ErrnoException) => {
     const message = `cannot listen on ${HOST}:${port}`;
-    const advice = 'Choose another --port, or leave it out.';
+    const advice = 'Choose another --port, or omit it.';
     throw new CommandFailure(EXIT.error, cause.code ?? 'INTERNAL', message, advice, { cause });
   });
   return {
@@ -114,8 +116,8 @@ function hasLocalHostHeader({ headers: { host = '' } }: IncomingMessage): boolea
 function otherSiteError({ headers: { host, origin = host } }: IncomingMessage): CommandFailure {
   return refusalError(
     'OTHER_SITE',
-    `the console answers only its own page at 127.0.0.1 or localhost, and this request comes from ${origin}`,
-    'It acts with your identity, so it does not work behind an HTTP proxy. Forward its port instead, as with ssh -L PORT:127.0.0.1:PORT, and open the address that the command has printed.',
+    `the console accepts requests only from its own page at 127.0.0.1 or localhost, but this one came from ${origin}`,
+    'It acts with your identity, so it does not work behind an HTTP proxy. Forward its port instead, for example with ssh -L PORT:127.0.0.1:PORT, and open the URL that the command printed.',
   );
 }
 
@@ -123,8 +125,8 @@ function checkToken({ headers }: IncomingMessage, token: string): void {
   const actual = Buffer.from(headers.authorization ?? '');
   const expected = Buffer.from(`Bearer ${token}`);
   if (actual.length === expected.length && timingSafeEqual(actual, expected)) return;
-  const advice = 'Open the whole address that the command has printed. Each start has a new one.';
-  throw refusalError('NO_TOKEN', 'the token is missing, or is not that of this console', advice);
+  const advice = 'Open the full URL that the command printed. It changes at every start.';
+  throw refusalError('NO_TOKEN', 'the token is missing or is not valid for this console', advice);
 }
 
 async function readJson(request: IncomingMessage): Promise<unknown> {

@@ -12,6 +12,7 @@ import { startServer } from './server.js';
 import { listenForInterrupt } from '../process/interruption.js';
 
 export interface ConsoleFlags {
+  /** Default: any free port. */
   readonly port?: number;
   readonly readOnly?: true;
 }
@@ -49,9 +50,12 @@ export async function serveConsole(
   local?: LocalCluster,
 ): Promise<void> {
   await using server = await startConsole(settings, flags, local);
+  // With `once`, a second Ctrl-C ends the process without waiting for the cleanup.
   using interrupt = listenForInterrupt('once');
   const interrupted = once(interrupt.signal, 'abort');
-  note('Open this address in a browser. Keep it to yourself: it holds the token. Ctrl-C ends it.');
+  note(
+    'Open this URL in a browser. Do not share it: it contains the access token. Press Ctrl-C to stop.',
+  );
   await writeData(`${server.address}\n`);
   await interrupted;
 }

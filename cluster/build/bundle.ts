@@ -53,7 +53,10 @@ writeFileSync(
   join(BUNDLE_FOLDER, 'LICENSES'),
   collectLicenses([...moduleIds, ...(await bundlePage())]),
 );
+// Writes dist/.npmignore, which selects the files of the npm package.
 chooseShippedFiles(DIST);
+// The bundle is a function expression. cli/run-bundle.ts calls it with `require` and the bundle's
+// own URL, which `preserveModuleUrls` relies on.
 writeFileSync(
   join(BUNDLE_FOLDER, 'kvctl.js'),
   `(function (require, bundleUrl) {${escapeNonAscii(code)}\n})`,

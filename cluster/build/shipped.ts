@@ -1,6 +1,7 @@
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join, posix } from 'node:path';
 
+/** Captures the relative path in an import, a re-export, or a `load('…')` call (a `require`). */
 const RELATIVE_IMPORT = /(?:from |import\(|import |load\()['"](\.[^'"]*\.c?js)['"]/g;
 
 /**
@@ -21,6 +22,7 @@ export function chooseShippedFiles(dist: string): void {
   ]);
   // Iterating over a Set also visits the entries that are added meanwhile.
   for (const file of reachable) {
+    // In a declaration file, an import of `x.js` refers to `x.d.ts`.
     const isDeclaration = /\.d\.c?ts$/.test(file);
     for (const [, to = ''] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))
       reachable.add(posix.join(file, '..', isDeclaration ? to.replace(/(c?)js$/, 'd.$1ts') : to));
@@ -30,6 +32,8 @@ export function chooseShippedFiles(dist: string): void {
   );
   writeFileSync(
     join(dist, '.npmignore'),
+    // Ignores everything, re-includes folders so that npm looks inside them, re-includes the chosen
+    // files, and finally ignores source maps and caches again.
     ['*', '!*/', ...includePatterns, '*.map', '*.cache*'].join('\n'),
   );
 }

@@ -63,7 +63,7 @@ export async function runDemoSteps(demo: Demo): Promise<void> {
   print('A write succeeds once two of them have it on disk.\n');
 
   await write(demo, 0, INITIAL_KEYS, 'first');
-  await waitUntil(demo, `all nodes have ${INITIAL_KEYS} keys`, async () =>
+  await waitUntil(demo, `all nodes to have ${INITIAL_KEYS} keys`, async () =>
     (await fetchAllKeyCounts(demo)).every(({ upToDate }) => upToDate === INITIAL_KEYS),
   );
   print(`1. ${INITIAL_KEYS} keys are written.\n`);
@@ -71,7 +71,7 @@ export async function runDemoSteps(demo: Demo): Promise<void> {
 
   const cutAtMs = performance.now();
   await partition(withoutOutput(demo.context), [n3.id]);
-  await waitUntil(demo, 'both sides of the partition notice it', async () => {
+  await waitUntil(demo, 'both sides to detect the partition', async () => {
     const checks = [n1, n2].flatMap((node) => [
       considersUnreachable(node, n3, demo),
       considersUnreachable(n3, node, demo),
@@ -80,13 +80,13 @@ export async function runDemoSteps(demo: Demo): Promise<void> {
   });
   print(`2. ${n3.id} is cut off. After ${formatElapsed(cutAtMs)}, the others continue without it.`);
   print(
-    `   ${OVERWRITTEN_KEYS} keys are overwritten, and ${ADDED_KEYS} are added. ${n3.id} misses all of that:\n`,
+    `   ${OVERWRITTEN_KEYS} keys are overwritten, and ${ADDED_KEYS} are added. ${n3.id} misses these writes:\n`,
   );
   await write(demo, 0, OVERWRITTEN_KEYS, 'second');
   await write(demo, INITIAL_KEYS, ADDED_KEYS, 'second');
   await waitUntil(
     demo,
-    'hints exist for all missed writes',
+    'hints for all missed writes',
     async () => (await countPendingHints(demo, n3.id)) >= MISSED_WRITES,
   );
   const hinted = await countPendingHints(demo, n3.id);
@@ -94,7 +94,7 @@ export async function runDemoSteps(demo: Demo): Promise<void> {
   const key = keyOf(demo, 0);
   const reads: Read[] = [
     [n1.id, 'QUORUM', await read(n1.client, key, 'QUORUM'), ''],
-    [n3.id, 'ONE', await read(n3.client, key, 'ONE'), 'its own, old copy is enough for ONE'],
+    [n3.id, 'ONE', await read(n3.client, key, 'ONE'), 'its own stale copy is enough for ONE'],
     [n3.id, 'QUORUM', await readWithoutWaiting(n3, key, demo), 'it cannot reach a majority'],
   ];
   print('   Reads of an overwritten key:\n');
@@ -103,24 +103,24 @@ export async function runDemoSteps(demo: Demo): Promise<void> {
   await heal(withoutOutput(demo.context));
   const healedAtMs = performance.now();
   print(
-    `3. The network works again. ${n1.id} and ${n2.id} have kept ${formatCount(hinted)} hints for`,
+    `3. The network works again. ${n1.id} and ${n2.id} stored ${formatCount(hinted)} hints for`,
   );
-  print(`   ${n3.id}, and deliver them. All nodes also compare their data.\n`);
+  print(`   ${n3.id} and now deliver them. All nodes also compare their data.\n`);
   let shownAtMs = -Infinity;
-  await waitUntil(demo, `${n3.id} has all keys`, async () => {
+  await waitUntil(demo, `${n3.id} to have all keys`, async () => {
     const { upToDate } = await fetchKeyCounts(n3, demo);
     const isDone = upToDate === TOTAL_KEYS;
     if (isDone || performance.now() - shownAtMs > PROGRESS_INTERVAL_MS) {
       shownAtMs = performance.now();
       print(
-        `   after ${formatElapsed(healedAtMs).padStart(6)}  ${n3.id} is up to date in ${upToDate} of ${TOTAL_KEYS} keys`,
+        `   after ${formatElapsed(healedAtMs).padStart(6)}  ${n3.id} has ${upToDate} of ${TOTAL_KEYS} keys up to date`,
       );
     }
     return isDone;
   });
   await waitUntil(
     demo,
-    'no hints are owed',
+    'all hints to be delivered',
     async () => (await countPendingHints(demo, n3.id)) === 0,
   );
   print('');
@@ -168,6 +168,7 @@ export function formatKeyCounts(all: readonly NodeKeyCounts[]): string {
   return indent(renderTable([{ title: '', cell: ({ what }) => what }, ...columns], rows));
 }
 
+/** A row of the table of reads: the coordinator, the level, the result and an explanation. */
 type Read = readonly [through: string, level: string, answer: string, why: string];
 
 const READ_COLUMNS = ['through', 'at', 'answer', ''].map((title, index) => ({
@@ -175,6 +176,9 @@ const READ_COLUMNS = ['through', 'at', 'answer', ''].map((title, index) => ({
   cell: (row: Read) => row[index] as string,
 }));
 
+/**
+ * Puts `value` under `count` consecutive keys, starting at index `from`, through the first node.
+ */
 async function write(demo: Demo, from: number, count: number, value: string): Promise<void> {
   demo.signal.throwIfAborted();
   const { client } = demo.nodes[0] as DemoNode;
@@ -193,7 +197,7 @@ async function write(demo: Demo, from: number, count: number, value: string): Pr
  */
 async function readWithoutWaiting(node: DemoNode, key: string, demo: Demo): Promise<string> {
   let response = '';
-  await waitUntil(demo, `${node.id} answers at once`, async () => {
+  await waitUntil(demo, `${node.id} to respond without timing out`, async () => {
     response = await read(node.shortTimeoutClient, key, 'QUORUM');
     return response !== 'refused: TIMED_OUT';
   });
@@ -226,6 +230,7 @@ async function considersUnreachable(
   other: DemoNode,
   demo: Demo,
 ): Promise<boolean> {
+  // `explain` makes the observer contact every replica of a key, and report the result for each.
   const report = await observer.shortTimeoutClient
     .explain(Buffer.from(keyOf(demo, 0)))
     .catch(asKvError);
@@ -237,10 +242,13 @@ async function considersUnreachable(
 /** Counts the pending hints that all nodes store for the given node. */
 async function countPendingHints({ nodes }: Demo, nodeId: string): Promise<number> {
   const reports = await Promise.all(nodes.map(({ client }) => client.status()));
-  return reports
-    .flatMap(({ hints }) => hints.owed)
-    .filter(({ target }) => target === nodeId)
-    .reduce((sum, { keys }) => sum + keys, 0);
+  return (
+    reports
+      // `owed` has the number of hinted keys for each node that missed writes.
+      .flatMap(({ hints }) => hints.owed)
+      .filter(({ target }) => target === nodeId)
+      .reduce((sum, { keys }) => sum + keys, 0)
+  );
 }
 
 /** Polls until `condition` is true. `description` names the step in the timeout error. */
@@ -255,7 +263,7 @@ async function waitUntil(
   };
   if (await pollUntil(STEP_TIMEOUT_MS, POLL_INTERVAL_MS, check)) return;
   throw new Problem(
-    `The demo stopped, because this took longer than ${STEP_TIMEOUT_MS / 1_000} s: ${description}. Everything is restored.`,
+    `The demo timed out after ${STEP_TIMEOUT_MS / 1_000} s waiting for ${description}. Its changes were rolled back.`,
   );
 }
 

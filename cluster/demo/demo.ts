@@ -32,7 +32,7 @@ export async function runPartitionDemo(context: ClusterContext): Promise<void> {
   try {
     using interrupt = listenForInterrupt(
       'once',
-      () => new Problem('Interrupted. Everything is restored.'),
+      () => new Problem('Interrupted. The demo was rolled back.'),
     );
     await runWithCleanup(await up(quiet, {}), context, interrupt.signal);
   } finally {
@@ -43,10 +43,10 @@ export async function runPartitionDemo(context: ClusterContext): Promise<void> {
   }
   context.print(
     before === undefined
-      ? `The three nodes were created for this demo, and are deleted again. To start your own: \`${SCRIPT} up\`.`
+      ? `The three nodes were created for this demo and have been deleted. To start your own: \`${SCRIPT} up\`.`
       : initiallyStopped.length > 0
-        ? 'The keys of the demo are deleted. Nodes that were not running before are stopped again.'
-        : 'The keys of the demo are deleted. Your nodes keep running.',
+        ? 'Deleted the demo keys and stopped the nodes that the demo started.'
+        : 'Deleted the demo keys. Your nodes are still running.',
   );
 }
 
@@ -81,19 +81,19 @@ async function runWithCleanup(
 async function assertSuitableCluster(context: ClusterContext, state: ClusterState): Promise<void> {
   if (listNodeSpecs(state).length !== 3) {
     throw new Problem(
-      `The demo needs three nodes, and the cluster in ${context.displayFolder} has ${listNodeSpecs(state).length}. ` +
-        `Stop this cluster, and run the demo on one of its own: \`${SCRIPT} --state-dir .quorate/demo demo\`.`,
+      `The demo needs three nodes, but the cluster in ${context.displayFolder} has ${listNodeSpecs(state).length}. ` +
+        `Stop this cluster and run the demo on a separate one: \`${SCRIPT} --state-dir .quorate/demo demo\`.`,
     );
   }
   for (const { spec, process, report } of await inspectNodes(state)) {
     if (process === 'paused') {
       throw new Problem(
-        `${spec.id} is paused. First continue it: \`${context.script} resume ${spec.id}\`.`,
+        `${spec.id} is paused. Resume it first: \`${context.script} resume ${spec.id}\`.`,
       );
     }
     if (report !== undefined && report.faults.length > 0) {
       throw new Problem(
-        `${spec.id} has injected faults (${report.faults.join(', ')}). First end them: \`${context.script} heal\`, \`${context.script} skew ${spec.id} 0ms\`.`,
+        `${spec.id} has injected faults (${report.faults.join(', ')}). Remove them first: \`${context.script} heal\`, \`${context.script} skew ${spec.id} 0ms\`.`,
       );
     }
   }

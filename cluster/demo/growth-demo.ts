@@ -19,9 +19,10 @@ const FIRST_PORT = 25_101;
 /** Runs `use` on a new cluster in a temporary folder, on free ports, and deletes it afterwards. */
 export async function withScratchCluster<T>(
   nodeCount: number,
-  use: (at: ClusterContext, signal: AbortSignal) => Promise<T>,
+  use: (context: ClusterContext, signal: AbortSignal) => Promise<T>,
 ): Promise<T> {
-  // The process id spreads concurrent runs over different port ranges.
+  // Each run takes one of 80 ranges of 10 ports, chosen by process id so that concurrent runs
+  // rarely collide. If a port is in use, the next range is tried.
   let basePort = FIRST_PORT + (process.pid % 80) * 10;
   while (await findTakenPort(listNodeSpecs({ nodeCount: MAX_NODES, basePort }))) basePort += 10;
   const stateFolder = mkdtempSync(join(tmpdir(), 'quorate-growth-'));
@@ -43,6 +44,7 @@ export async function withScratchCluster<T>(
 export function runGrowthDemo(output: ClusterContext): Promise<void> {
   return withScratchCluster(1, async (context, signal) => {
     const { connect } = await import('../../src/index.js');
+    // The empty identity connects without TLS, even if QUORATE_IDENTITY is set.
     const kv = await connect({ endpoints: endpointsOf(requireState(context)), identity: '' });
     const done = new AbortController();
     const keys: string[] = [];
@@ -60,7 +62,7 @@ export function runGrowthDemo(output: ClusterContext): Promise<void> {
       }
     })();
     try {
-      output.print('One node runs, and a client writes to it without a pause.');
+      output.print('One node is running, and a client writes to it continuously.');
       // A number is how many nodes to add, and a list names the nodes to remove.
       for (const step of [2, 2, ['n1', 'n2'], ['n3', 'n4']]) {
         await (typeof step === 'number' ? addNodes(context, step) : removeNodes(context, step));
@@ -74,7 +76,7 @@ export function runGrowthDemo(output: ClusterContext): Promise<void> {
       const found = (await kv.getMany(keys)).filter((value, index) => value === keys[index]).length;
       output.print(`The first node is gone, and n5 has ${found} of the ${keys.length} keys.`);
       if (failed > 0 || found < keys.length)
-        throw new Problem('Writes have failed or are missing.');
+        throw new Problem('Some writes failed or are missing.');
     } finally {
       done.abort();
       await kv.close();

@@ -50,7 +50,7 @@ groups:
         for: 10m
         labels: { severity: page }
         annotations:
-          summary: 'The disk of {{ $labels.node }} is nearly full, or will be within a day. Then it takes no new data.'
+          summary: 'The disk of {{ $labels.node }} is nearly full, or will be within a day. Once full, it accepts no new data.'
           run: kvctl doctor
       - alert: QuorateNodeDown
         expr: quorate:member_known unless ignoring (node) label_replace(quorate:member_up, "peer", "$1", "node", "(.*)")
@@ -82,7 +82,7 @@ groups:
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: 'The clock of {{ $labels.node }} is {{ $value | humanizeDuration }} off. From 500 ms on it coordinates no writes.'
+          summary: 'The clock of {{ $labels.node }} is {{ $value | humanizeDuration }} off. At 500 ms or more, it stops coordinating writes.'
           run: kvctl clock
       - record: quorate:node_serving
         expr: quorate:node_info and on (job, namespace, instance, node) quorate_state{state="serving"} == 1
@@ -117,7 +117,7 @@ groups:
         for: 2m
         labels: { severity: ticket }
         annotations:
-          summary: 'Writes wait for the disk of {{ $labels.node }}, and no sync ends.'
+          summary: 'Writes are waiting for the disk of {{ $labels.node }}, and no sync is completing.'
           run: kvctl doctor
       - alert: QuorateOverloaded
         expr: rate(quorate_shed_total[5m]) > 1 or rate(quorate_event_loop_busy_seconds_total[5m]) > 0.95

@@ -1,3 +1,4 @@
+import { EXIT } from '../../cli/output/failure.js';
 import { Problem } from '../problem.js';
 import { readState, type ClusterState } from './state.js';
 
@@ -27,7 +28,10 @@ export interface ClusterContext {
 export function requireState({ stateFolder, displayFolder, script }: ClusterContext): ClusterState {
   const state = readState(stateFolder);
   if (state !== undefined) return state;
-  throw new Problem(`There is no cluster in ${displayFolder}. Start one: \`${script} up\`.`, 5);
+  throw new Problem(
+    `There is no cluster in ${displayFolder}. Start one: \`${script} up\`.`,
+    EXIT.unavailable,
+  );
 }
 
 /** Returns a copy of the context that prints nothing. */

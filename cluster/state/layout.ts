@@ -2,6 +2,7 @@
 // command line from a few saved settings.
 
 import { join } from 'node:path';
+import { EXIT } from '../../cli/output/failure.js';
 import { Problem } from '../problem.js';
 import type { Member } from '../../src/core/cluster/placement.js';
 import { idsOf } from '../../src/core/members/member-list.js';
@@ -81,7 +82,10 @@ export function selectNodeSpecs(
   if (unknown !== undefined) {
     const known = idsOf(specs).join(', ');
     const where = regions.length === 0 ? '' : ` in the regions ${regions.join(', ')}`;
-    throw new Problem(`There is no node "${unknown}": this cluster has ${known}${where}.`, 2);
+    throw new Problem(
+      `There is no node "${unknown}": this cluster has ${known}${where}.`,
+      EXIT.usage,
+    );
   }
   return ids.length === 0
     ? specs
@@ -112,6 +116,7 @@ export function buildServeArguments(
     `--listen=${spec.endpoint}`,
     `--members=${members.join(',')}`,
     `--data=${dataFolder(stateFolder, spec.id)}`,
+    // Three replicas per region, but no more than the cluster had nodes at first.
     `--replication=${Math.min(NODES_PER_REGION * (layout.regions ?? 1), layout.nodeCount)}`,
     ...(layout.numbers ? [`--seeds=${endpointsOf(layout).join(',')}`] : []),
     '--unsafe-faults',

@@ -69,10 +69,11 @@ export function signalOwnProcess(
 ): 'sent' | 'gone' {
   if (conditionOf(identity, inspectProcess(identity.pid)) === 'gone') return 'gone';
   try {
+    // ESRCH means that the process has exited since the check.
     return tryOrUndefined(() => process.kill(identity.pid, signal), 'ESRCH') ? 'sent' : 'gone';
   } catch (error) {
     const { code = 'unknown' } = error as NodeJS.ErrnoException;
-    throw new Problem(`Process ${identity.pid} cannot be sent ${signal}: ${code}.`);
+    throw new Problem(`Cannot send ${signal} to process ${identity.pid}: ${code}.`);
   }
 }
 
@@ -95,6 +96,7 @@ function inspectWithPs(pid: number): ProcessInfo | undefined {
   const line = ps(['-o', 'state=,lstart=', '-p', String(pid)]);
   if (line === undefined) return undefined;
   const [state = '', ...startTime] = line.trim().split(/\s+/);
+  // `eww` appends the process's environment to its command line.
   const command = ps(['eww', '-o', 'command=', '-p', String(pid)]);
   return {
     startTime: startTime.join(' '),
@@ -103,6 +105,7 @@ function inspectWithPs(pid: number): ProcessInfo | undefined {
   };
 }
 
+/** Interprets the state letter of /proc and ps: Z and X have exited, and T and t are stopped. */
 function conditionFromLetter(letter: string): ProcessInfo['condition'] {
   if (letter === 'Z' || letter === 'X') return 'zombie';
   return letter === 'T' || letter === 't' ? 'paused' : 'running';

@@ -27,6 +27,9 @@ export async function withStateLock<T>(stateFolder: string, work: () => Promise<
   }
 }
 
+/**
+ * The content of the lock file. The start time tells its owner from a process that reuses the id.
+ */
 interface Owner {
   readonly pid: number;
   readonly startTime: string;
@@ -43,6 +46,7 @@ async function acquire(stateFolder: string, file: string): Promise<void> {
     let hasNotified = false;
     while (!tryLink(tempFile, file)) {
       const owner = readOwner(file);
+      // The lock was released after the attempt to link it.
       if (owner === undefined) continue;
       if (!isAlive(owner)) {
         removeStaleLock(file, owner);
@@ -51,7 +55,7 @@ async function acquire(stateFolder: string, file: string): Promise<void> {
       const waitedMs = performance.now() - startedAtMs;
       if (waitedMs > LOCK_TIMEOUT_MS) {
         throw new Problem(
-          `Another run of this script (process ${owner.pid}) is still working on ${stateFolder}. Nothing was changed. Wait for it, or end it.`,
+          `Another run of this script (process ${owner.pid}) is still working on ${stateFolder}. Nothing was changed. Wait for it, or stop it.`,
         );
       }
       if (!hasNotified && waitedMs > NOTIFY_AFTER_MS) {
@@ -70,6 +74,7 @@ function isAlive(owner: Owner): boolean {
   return info?.startTime === owner.startTime && info.condition !== 'zombie';
 }
 
+/** Returns false if the lock file already exists. */
 function tryLink(tempFile: string, file: string): boolean {
   const link = () => {
     linkSync(tempFile, file);
@@ -96,9 +101,11 @@ function removeStaleLock(file: string, dead: Owner): void {
   rmSync(renamedFile);
 }
 
+/** Returns undefined if there is no lock file. */
 function readOwner(file: string): Owner | undefined {
   const text = readFileIfExists(file);
   if (text === undefined) return undefined;
-  // The file may be empty after a crash of the machine. Then its owner is gone too.
+  // The file may be empty after a crash of the machine. Its owner is gone then, so this returns one
+  // that matches no process.
   return tryOrUndefined(() => JSON.parse(text) as Owner) ?? { pid: 0, startTime: '' };
 }

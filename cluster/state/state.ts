@@ -11,7 +11,11 @@ import { readFileIfExists } from '../../cli/process/system.js';
 const positiveIntegerUpTo = (max: number) =>
   v.pipe(v.number(), v.integer(), v.minValue(1), v.maxValue(max));
 
-/** The fields from `nodeCount` to `numbers` are those of `LocalLayout`. */
+/**
+ * The fields from `nodeCount` to `numbers` are the cluster's layout (`LocalLayout`): the initial
+ * number of nodes and regions, each node's zone, the port of n1, the folder of TLS identities, and
+ * the numbers of the current nodes (1 for n1).
+ */
 const schema = v.object({
   format: v.literal(1),
   nodeCount: positiveIntegerUpTo(MAX_NODES),
@@ -58,8 +62,8 @@ export function readState(stateFolder: string): ClusterState | undefined {
   throw new Problem(
     `${file} is damaged, or was not written by this script (${state.issues[0].message}). ` +
       'Nothing was changed. If the file belongs to something else, choose another --state-dir. ' +
-      `Otherwise end the nodes that still run (\`ps axww | grep -F -e "--data=${stateFolder}/"\`), ` +
-      'move that file away, and run `up` with the options of the first start. The nodes keep their data.',
+      `Otherwise stop any nodes that are still running (\`ps axww | grep -F -e "--data=${stateFolder}/"\`), ` +
+      'move that file away, and run `up` with the original options. The nodes keep their data.',
   );
 }
 

@@ -12,11 +12,12 @@ interface KeyQueue {
   /** Resolves when none of these calls blocks a new call any longer. */
   readonly unblocked: Promise<void>;
   /**
-   * Set if the latest multi-step writes belong to the same `group`. A new write of that group runs
-   * concurrently with them, and waits only for `from`.
+   * Set if the latest multi-step writes all belong to one `group`, a label for writes that may run
+   * concurrently. A new write of that group waits only for `waitsFor`, which is the promise that
+   * those writes waited for.
    */
   readonly concurrent:
-    { readonly group: string; readonly from: Promise<void> | undefined } | undefined;
+    { readonly group: string; readonly waitsFor: Promise<void> | undefined } | undefined;
 }
 
 /** A `clear` in progress. */
@@ -43,18 +44,18 @@ const callsByConnection = new WeakMap<Connection, SharedCalls>();
 
 type Call<T> = () => Promise<T>;
 
-/** A 'read' or 'write' is a single SDK call. A 'change' is a write that takes several steps. */
+/** A 'read' or 'write' is a single SDK call. A 'change' is a write that takes several SDK calls. */
 type Kind = 'read' | 'write' | 'change';
 
 /**
  * Makes an adapter's calls take effect in the order in which they were made.
  *
  * The SDK already does this for single gets, puts and deletes. But an adapter call such as keyv's
- * `delete` takes several steps, and a later call could run between them. Later calls on the same
- * keys therefore wait until it finishes.
+ * `delete` takes several steps (a get, then a delete), and a later call could run between them.
+ * Later calls on the same keys therefore wait until it finishes.
  *
- * Closing the connection waits for every call that started here, so adapters must pass a Kv from
- * `allowWhileClosing`.
+ * Each call runs inside `connection.call`, which makes `close` wait for it. Its steps must still be
+ * accepted during that wait, so adapters must pass a Kv from `allowWhileClosing`.
  */
 export class CallOrder {
   readonly #kv: Kv<Uint8Array>;
@@ -64,6 +65,7 @@ export class CallOrder {
   readonly #calls: SharedCalls;
 
   constructor(kv: Kv<Uint8Array>) {
+    // Reach the internals of the Kv: its connection, namespace prefix and default options.
     const { connection, prefix, profile } = transactorOf(kv).parts;
     this.#kv = kv;
     this.#connection = connection;
@@ -104,7 +106,8 @@ export class CallOrder {
 
   /**
    * Deletes all keys under `prefix`. This can take minutes, so later calls do not wait for it.
-   * Instead, each of them first deletes its own keys.
+   * Instead, a later call first deletes the keys that it uses, and the clear then skips those keys.
+   * For example, after `clear(); set('a')`, the `set` deletes 'a' and writes it, and 'a' survives.
    */
   clear(prefix = ''): Promise<number> {
     return this.#trackWrite(this.#connection.call(() => this.#clear(prefix)));
@@ -148,11 +151,12 @@ export class CallOrder {
     const { queues } = this.#calls;
     const fullKeys = keys.map((key) => this.#prefix + key);
     const earlier = fullKeys.flatMap((fullKey) => blockerOf(queues.get(fullKey), group) ?? []);
+    // A single SDK call that has nothing to wait for needs no queue entry.
     if (earlier.length === 0 && kind !== 'change') return call();
     const earlierDone = earlier.length === 0 ? undefined : Promise.all(earlier);
     const result = earlierDone === undefined ? call() : earlierDone.then(this.#withDeadline(call));
-    // A single SDK call blocks later calls only until it starts, because the SDK orders it from
-    // then on.
+    // A multi-step write blocks later calls until it finishes. A single SDK call blocks them only
+    // until it starts, because the SDK orders it from then on.
     const stopsBlocking = whenSettled(
       kind === 'change' ? result : (earlierDone as Promise<unknown>),
     );
@@ -160,9 +164,10 @@ export class CallOrder {
       const before = queues.get(fullKey);
       const unblocked = stopsBlocking.then(() => before?.unblocked);
       const concurrent =
-        group === undefined ? undefined : { group, from: blockerOf(before, group) };
+        group === undefined ? undefined : { group, waitsFor: blockerOf(before, group) };
       const queue = { unblocked, concurrent: kind === 'read' ? before?.concurrent : concurrent };
       queues.set(fullKey, queue);
+      // Remove the entry once it blocks nothing, unless a later call has replaced it.
       void unblocked.then(() => queues.get(fullKey) === queue && queues.delete(fullKey));
     }
     return result;
@@ -176,7 +181,7 @@ export class CallOrder {
     const deadlineMs = this.#connection.nowMs() + this.#timeoutMs;
     return () => {
       if (this.#connection.nowMs() < deadlineMs) return call();
-      const message = `not sent within ${this.#timeoutMs} ms: earlier calls of its key had not ended`;
+      const message = `not sent within ${this.#timeoutMs} ms: earlier calls for the same key had not completed`;
       throw new KvError('TIMED_OUT', message);
     };
   }
@@ -196,7 +201,7 @@ function blockerOf(
   group: string | undefined,
 ): Promise<void> | undefined {
   return queue?.concurrent !== undefined && queue.concurrent.group === group
-    ? queue.concurrent.from
+    ? queue.concurrent.waitsFor
     : queue?.unblocked;
 }
 

@@ -39,9 +39,10 @@ interface SessionData {
 }
 
 /**
- * A session is stored slightly longer than its cookie is valid. The margin is this fraction of the
- * cookie's lifetime, up to this maximum. Until the margin is used up, a request that only reads
- * does not need to renew the session.
+ * A session is stored slightly longer than its cookie is valid. This "margin" is `MARGIN_FRACTION`
+ * of the cookie's lifetime, but at most `MAX_MARGIN_MS`. For example, the session of a 10-minute
+ * cookie is stored for 12 seconds more. Each request extends the cookie, but during those 12
+ * seconds the stored session still outlasts it, so `touch` need not write.
  */
 const [MARGIN_FRACTION, MAX_MARGIN_MS] = [0.02, 60_000];
 
@@ -70,7 +71,9 @@ export function quorateStore<Store extends object>(
     .namespace(prefix)
     .with({ consistency: 'LINEARIZABLE' });
   const bytes = sessions.withCodec(bytesCodec);
+  // Keeps the calls on each session in the order in which express-session made them.
   const order = new CallOrder(bytes);
+  // Reach the connection behind the Kv, for its clock and its `strict` setting.
   const { connection } = transactorOf(sessions).parts;
   const set = async (id: string, data: SessionData): Promise<unknown> => {
     const { ttlOption } = computeLifetime(data, ttlMs);
@@ -79,27 +82,34 @@ export function quorateStore<Store extends object>(
       ttlOption ? bytes.put(id, encoded, ttlOption) : bytes.delete(id),
     );
   };
+  // express-session calls `touch` after a request that did not modify the session, to extend the
+  // session's lifetime.
   const touch = async (id: string, data: SessionData): Promise<void> => {
-    const { remainingMs, marginMs, ttlOption } = computeLifetime(data, ttlMs);
-    const dueAtMs = connection.wallMs() + remainingMs;
+    const { cookieRemainingMs, storageMarginMs, ttlOption } = computeLifetime(data, ttlMs);
+    const cookieExpiresAtMs = connection.wallMs() + cookieRemainingMs;
     const renewed = cloneJson(data.cookie ? { cookie: data.cookie } : {}, connection.strict);
     const renew = async (): Promise<unknown> => {
       if (ttlOption === undefined) return sessions.delete(id);
       const found = await sessions.getEntry(id);
       if (found === undefined) return;
-      const spareMs = (found.expiresAtMs ?? Infinity) - dueAtMs;
-      // Skip the write if the stored expiry is close enough. Twice the margin is allowed, because
-      // another request may have renewed the session since this one started.
-      if (spareMs >= 0 && spareMs <= 2 * marginMs && hasSameCookie(found.value, renewed)) return;
-      // Update the stored cookie too, because the next `save` derives the session's lifetime from
-      // it.
+      // How long the stored session outlasts the cookie. It is negative if the session ends first.
+      const outlastsCookieByMs = (found.expiresAtMs ?? Infinity) - cookieExpiresAtMs;
+      // Skip the write if the stored session outlasts the cookie, but only slightly. Up to twice
+      // the margin is allowed, because another request may have renewed the session since this one
+      // started.
+      const isExpiryCloseEnough =
+        outlastsCookieByMs >= 0 && outlastsCookieByMs <= 2 * storageMarginMs;
+      if (isExpiryCloseEnough && hasSameCookie(found.value, renewed)) return;
+      // Replace the stored cookie too, because the next `save` derives the session's lifetime from
+      // it. `atomic` is a read-modify-write, which here leaves a deleted session deleted.
       return sessions.atomic(id, (current) => current && { ...current, ...renewed }, ttlOption);
     };
-    // A web page makes many requests at once. Touches that have the same cookie and nearly the same
-    // expiry need not wait for each other.
+    // A web page makes many requests at once. Touches with the same `group` run concurrently
+    // instead of in order. They share a group if their cookies are equal, and their remaining times
+    // round to the same multiple of the margin.
     const group = JSON.stringify([
       withoutExpiry(renewed.cookie),
-      Math.round(remainingMs / marginMs),
+      Math.round(cookieRemainingMs / storageMarginMs),
     ]);
     await order.multiStepWrite([id], renew, group);
   };
@@ -125,27 +135,36 @@ export function quorateStore<Store extends object>(
 }
 
 /**
- * Computes the cookie's remaining time, the margin, and the TTL option with which to store the
- * session. `ttlOption` is undefined if the session has expired and must be deleted.
+ * Computes how long the cookie remains valid (`cookieRemainingMs`), how much longer the session is
+ * stored (`storageMarginMs`), and the write option with the sum of the two as the time to live.
+ * `ttlOption` is undefined if the session has expired and must be deleted.
  */
 function computeLifetime(data: SessionData, defaultMs: number) {
-  // All three are `false` after `cookie.expires = false`.
+  // The types are checked below because all three fields are `false` after `cookie.expires =
+  // false`.
   const { maxAge, originalMaxAge, expires } = data?.cookie ?? {};
-  let [remainingMs, totalMs] = [maxAge, originalMaxAge].map((ms) =>
+  let [cookieRemainingMs, cookieLifetimeMs] = [maxAge, originalMaxAge].map((ms) =>
     typeof ms === 'number' ? ms : undefined,
   );
-  if (remainingMs === undefined && expires) {
-    remainingMs = new Date(expires).getTime() - systemClock.wallMs();
-    totalMs = remainingMs;
+  if (cookieRemainingMs === undefined && expires) {
+    cookieRemainingMs = new Date(expires).getTime() - systemClock.wallMs();
+    cookieLifetimeMs = cookieRemainingMs;
   }
-  remainingMs ??= totalMs ?? defaultMs;
-  if (Number.isNaN(remainingMs)) {
+  cookieRemainingMs ??= cookieLifetimeMs ?? defaultMs;
+  if (Number.isNaN(cookieRemainingMs)) {
     const field = expires ? 'cookie.expires' : 'cookie.maxAge';
-    throw invalidArgument(field, `is no valid time: ${String(expires || remainingMs)}`);
+    throw invalidArgument(field, `is not a valid time: ${String(expires || cookieRemainingMs)}`);
   }
-  const marginMs = Math.min(Math.max(MARGIN_FRACTION * (totalMs || remainingMs), 0), MAX_MARGIN_MS);
-  const storedMs = remainingMs + marginMs;
-  return { remainingMs, marginMs, ttlOption: storedMs > 0 ? toTtlOption(storedMs) : undefined };
+  const storageMarginMs = Math.min(
+    Math.max(MARGIN_FRACTION * (cookieLifetimeMs || cookieRemainingMs), 0),
+    MAX_MARGIN_MS,
+  );
+  const storedMs = cookieRemainingMs + storageMarginMs;
+  return {
+    cookieRemainingMs,
+    storageMarginMs,
+    ttlOption: storedMs > 0 ? toTtlOption(storedMs) : undefined,
+  };
 }
 
 /** Returns whether two sessions' cookies are equal apart from their remaining time. */
@@ -157,10 +176,13 @@ function withoutExpiry(cookie: SessionData['cookie']): object {
   return { ...cookie, expires: undefined, maxAge: undefined };
 }
 
-/** Passes the outcome of `request` to a Node.js-style callback. */
-function forwardToCallback(request: Promise<unknown>, callback: Callback | undefined): void {
+/**
+ * Passes the outcome of `request` to a Node.js-style callback. If the callback throws,
+ * `callGuarded` turns the exception into a process warning.
+ */
+function forwardToCallback(request: Promise<unknown>, onResult: Callback | undefined): void {
   request.then(
-    (result) => callGuarded(() => callback?.(null, result)),
-    (error: unknown) => callGuarded(() => callback?.(error)),
+    (result) => callGuarded(() => onResult?.(null, result)),
+    (error: unknown) => callGuarded(() => onResult?.(error)),
   );
 }

@@ -29,6 +29,7 @@ interface NamespaceViews {
   readonly prefix: string;
   readonly bytes: Kv<Uint8Array>;
   readonly values: Kv<unknown>;
+  /** Keeps the calls on each key in the order in which keyv made them. */
   readonly order: CallOrder;
 }
 
@@ -39,6 +40,7 @@ export class KeyvQuorate {
   /** Set by keyv. */
   namespace?: string | undefined;
   readonly #root: Kv<Uint8Array>;
+  /** The connection's `strict` option, which the JSON encoder needs. */
   readonly #strict: boolean;
   #views: NamespaceViews | undefined;
   #servesKeyv6 = false;
@@ -57,9 +59,10 @@ export class KeyvQuorate {
   }
 
   /**
-   * Enables `setMany` and `deleteMany` when read. Only keyv 6 reads this property; keyv 5 expects
-   * different results from those methods. `hasMany` is omitted because keyv 6 would then stop
-   * prefixing keys with its namespace, so Keyv instances could not share an adapter.
+   * A getter with a side effect, which detects keyv 6: no other version reads this property. It
+   * then adds `setMany` and `deleteMany`, which must be hidden from keyv 5 because that version
+   * expects different results from them. `hasMany` is not added, because keyv 6 would then stop
+   * prefixing keys with its namespace, and Keyv instances could not share an adapter.
    */
   get capabilities(): undefined {
     this.#servesKeyv6 = true;
@@ -93,6 +96,7 @@ export class KeyvQuorate {
 
   /** Deletes a key and returns whether it existed. Two concurrent calls may both return true. */
   async delete(key: string): Promise<boolean> {
+    // This delete may be the next one of a keyv 6 `clear`.
     const clearKey = this.#nextToClear.get(key);
     if (clearKey !== undefined) return clearKey().then(() => true);
     const { bytes, order } = this.#namespaceViews();
@@ -101,7 +105,7 @@ export class KeyvQuorate {
       await bytes.delete(key);
       return existed;
     };
-    // Each reader of an expired key deletes it, so these calls must not wait for each other.
+    // Each reader of an expired key deletes it. Naming a group lets these deletes run concurrently.
     return order.multiStepWrite([key], deleteKey, 'delete');
   }
 
@@ -113,14 +117,18 @@ export class KeyvQuorate {
     const { values, order } = this.#namespaceViews();
     const prefix = this.#servesKeyv6 && namespace !== this.namespace ? namespace : undefined;
     // Keyv 6 clears a namespace by iterating over its keys without reading any value, and then
-    // deleting them one by one. To detect that, a getter on each value resets `toClear` when it is
-    // read.
+    // deleting them one by one. `keysToClear` collects the keys for as long as this iteration looks
+    // like such a clear. Each value is yielded through a getter, and reading one shows that it is
+    // an ordinary iteration, so the getter sets `keysToClear` to undefined.
     let toClear: string[] | undefined = prefix ? [] : undefined;
     const entries = await order.scan(async () => values.scan({ prefix }));
     for await (const entry of entries) {
       const { keyText } = entry;
       if (keyText.startsWith(`${prefix}::`)) toClear?.push(keyText);
-      const get = (): unknown => ((toClear = undefined), entry.value);
+      const get = (): unknown => {
+        toClear = undefined;
+        return entry.value;
+      };
       const pair = [keyText, toClear === undefined ? entry.value : undefined] as [
         string,
         Awaited<T>,
@@ -139,9 +147,11 @@ export class KeyvQuorate {
   }
 
   /**
-   * Speeds up a keyv 6 `clear`, which awaits each key's delete before it requests the next. These
-   * deletes resolve immediately so that they can be sent together, and only the last one of each
-   * page waits for all of them. A key is deleted only once keyv requests it.
+   * Speeds up a keyv 6 `clear`, which awaits each key's delete before it requests the next.
+   * Registers a handler for the delete of the next key, which is the last of `reversedKeys`. The
+   * handler starts the delete, registers the following key, and resolves immediately, so that many
+   * deletes are sent together. Only every `DEFAULT_PAGE_SIZE`th delete, and the final one, waits
+   * for those in flight. No key is deleted before keyv requests it.
    */
   #expectDeletes(reversedKeys: string[], inFlight: Promise<unknown>[]): void {
     const key = reversedKeys.pop();

@@ -33,9 +33,11 @@ type NodeBuffer = typeof globalThis extends { Buffer: { isBuffer(it: unknown): i
 export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: DriverOptions = {}) {
   checkKv(kv);
   reportUnknown(kv, 'quorateDriver', listOptions<DriverOptions>()(['prefix', 'ttl']), options);
+  // `allowWhileClosing` lets a call that has already started finish while the connection closes.
   const bytes = allowWhileClosing(kv.withCodec(bytesCodec)).namespace(
     options.prefix ?? 'unstorage/',
   );
+  // Keeps the calls on each key in the order in which the application made them.
   const order = new CallOrder(bytes);
   const strict = 'strict' in kv && kv.strict === true;
   const watches = new Set<AbortController>();
@@ -48,6 +50,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
     const put = (stored: Uint8Array) =>
       bytes.put(key, stored, ttl ? toTtlOption(ttl * 1_000) : undefined);
     if (['Blob', 'File'].includes(tagOf(value))) {
+      // Reading a Blob is asynchronous, so later calls on the key must wait until the put is done.
       await order.multiStepWrite([key], async () =>
         put(new Uint8Array(await (value as Blob).arrayBuffer())),
       );
@@ -93,7 +96,7 @@ export function quorateDriver(kv: Pick<Kv<unknown>, 'withCodec'>, options: Drive
         }
       };
       follow().catch((error: unknown) => {
-        if (!signal.aborted) process.emitWarning(`A watch of Quorate ended: ${String(error)}`);
+        if (!signal.aborted) process.emitWarning(`A Quorate watch ended: ${String(error)}`);
       });
       return () => {
         watches.delete(stopping);

@@ -1,4 +1,4 @@
-// Contains errors thrown by application code, such as job handlers, callbacks and abort listeners.
+// Handles errors thrown by application code, such as job handlers, callbacks and abort listeners.
 // It formats them as text, and keeps them from crashing the SDK or the process.
 
 import { inspect } from 'node:util';
@@ -38,7 +38,7 @@ export function formatThrown(thrown: unknown, maxLength: number, withName = true
  */
 export function callGuarded(call: () => unknown, label = 'A callback'): void {
   new Promise((resolve) => resolve(call())).catch((thrown: unknown) =>
-    process.emitWarning(`${label} given to Quorate has failed: ${formatThrown(thrown, 1_000)}`),
+    process.emitWarning(`${label} passed to Quorate failed: ${formatThrown(thrown, 1_000)}`),
   );
 }
 
@@ -46,6 +46,7 @@ type Listener = Parameters<EventTarget['addEventListener']>[1];
 /** Maps each listener to its wrapper, so that `removeEventListener` can find the wrapper. */
 const guardedListeners = new WeakMap<Listener, Listener>();
 
+/** Replacements for a signal's listener methods, which run each listener through `callGuarded`. */
 const GUARDED_LISTENERS: Pick<EventTarget, 'addEventListener' | 'removeEventListener'> = {
   addEventListener(type, listener, options) {
     if (listener && !guardedListeners.has(listener)) {

@@ -79,7 +79,7 @@ export const jsonCodec: JsonCodec = {
     } catch (cause) {
       throw decodeError('The value is not JSON. Read it with textCodec or bytesCodec.', cause);
     }
-    throw decodeError('The value is not JSON, nor UTF-8 text. Read it with bytesCodec.');
+    throw decodeError('The value is neither JSON nor UTF-8 text. Read it with bytesCodec.');
   },
 };
 
@@ -129,7 +129,7 @@ export function encodeText(field: string, text: unknown): Uint8Array {
   }
   const bytes = Buffer.from(text, 'utf8');
   if (bytes.length !== text.length && /\p{Surrogate}/u.test(text)) {
-    throw invalidArgument(field, 'holds half a surrogate pair, which UTF-8 cannot represent');
+    throw invalidArgument(field, 'contains an unpaired surrogate, which UTF-8 cannot represent');
   }
   return bytes;
 }
@@ -153,7 +153,7 @@ export function isThenable(value: unknown): value is PromiseLike<unknown> {
 /** A `JSON.stringify` replacer that throws if it meets a promise. */
 function rejectPromise(key: string, value: unknown): unknown {
   if (!isThenable(value)) return value;
-  const place = key === '' ? 'is a promise' : `holds a promise as ${JSON.stringify(key)}`;
+  const place = key === '' ? 'is a promise' : `contains a promise at ${JSON.stringify(key)}`;
   throw invalidArgument('value', `${place}: await it first`);
 }
 

@@ -55,8 +55,11 @@ const CLOSE_GRACE_MS = 5_000;
 export class Connection {
   /** The known nodes and their health. It chooses the node for each request. */
   readonly map: ClusterMap;
+  /** Limits retries and hedged requests to a fraction of all requests. */
   readonly budget = new RetryBudget();
+  /** Decides when a slow request is also sent to a second node. */
   readonly hedging: Hedging;
+  /** Probes unresponsive nodes, and marks those that are slower than the others. */
   readonly lagging = new LaggingNodes(this);
   /** Limits the number of requests in flight, and enforces their deadlines. */
   readonly window: RequestWindow;
@@ -75,8 +78,10 @@ export class Connection {
    * `window` of commits would not finish within their timeouts.
    */
   readonly commits = new Window(COMMIT_WINDOW, OldestFirstQueue);
+  /** The links over which watches poll the nodes. */
   readonly watchLinks: WatchLinks;
   readonly timers: Timers;
+  /** A monotonic clock that also counts the time for which the machine slept, for leases. */
   readonly sleepClock: SleepClock;
   /** The lock and election leases whose keys are being watched (locks/lease.ts). */
   readonly watchedLeases = new Set<object>();
@@ -91,6 +96,7 @@ export class Connection {
   limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: MAX_VALUE_BYTES };
   readonly #clock: Clock;
   readonly #random: Random;
+  /** Estimates the cluster's wall time from the clocks that the nodes report. */
   readonly #serverClock: ServerClock;
   /** Generates write versions. It is replaced at the first handshake with a cluster. */
   #stamps: VersionIssuer | undefined;
@@ -155,7 +161,7 @@ export class Connection {
       };
       const caller = {
         abort: (cause: unknown) =>
-          stop(new KvError('CANCELLED', 'The caller cancelled connecting.', { cause })),
+          stop(new KvError('CANCELLED', 'The caller canceled the connection attempt.', { cause })),
       };
       const giveUp = (): void => {
         const message = `No node answered within ${timeoutMs} ms: ${this.describeUnreachable()}.`;
@@ -176,9 +182,10 @@ export class Connection {
   }
 
   /**
-   * Runs an application call that needs several requests, or rejects if the connection is closing.
-   * `close` waits for the call. Its requests must use a Kv from `allowWhileClosing`, or they would be
-   * rejected as new calls during the close. `isStep` is as in {@link checkOpen}.
+   * Runs an application call that needs several requests, its *steps*, or rejects if the connection
+   * is closing. `close` waits for the call. Its requests must use a Kv from `allowWhileClosing`, or
+   * they would be rejected as new calls during the close. `isStep` means that this call is itself
+   * part of an earlier one.
    */
   async call<T>(steps: () => Promise<T>, isStep = false): Promise<T> {
     this.checkOpen(isStep);
@@ -215,9 +222,10 @@ export class Connection {
   }
 
   /**
-   * Switches to a new writer id. A key remembers only the last serial request of each writer, so
-   * this keeps later requests from evicting an outcome that a caller may still query. See `SERIAL`
-   * in core/paxos/dedup-table.ts.
+   * Switches to a new writer id, the random part of this connection's versions. A key remembers
+   * only the last *serial* request of each writer, which is a write sent while the writer has no
+   * other such write of the key in flight. Switching keeps later requests from evicting an outcome
+   * that a caller may still query. See `SERIAL` in core/paxos/dedup-table.ts.
    */
   changeWriter(): void {
     this.#stamps?.changeWriter();
@@ -257,6 +265,8 @@ export class Connection {
   /** Explains in one line why no node can be reached, with the reason for each endpoint. */
   describeUnreachable(): string {
     const reasons = this.map.nodes.map(({ name, endpoint, foreignWelcome, failure, link }) => {
+      // `link.step` is the stage that the connection attempt has reached. A node with a
+      // `foreignWelcome` belongs to another cluster, so it is shown by its endpoint.
       const waiting = `no answer yet${link.step === undefined ? '' : ` to the ${link.step}`}`;
       return withName(foreignWelcome === undefined ? name : endpoint, failure?.message ?? waiting);
     });
@@ -281,6 +291,7 @@ export class Connection {
 
   /** Starts a request. It ends with a response, at its deadline, or when its caller cancels it. */
   start(operation: WindowedRequest): void {
+    // Every new request earns the connection a share of a retry.
     this.budget.deposit();
     this.window.add(operation, this.nowMs());
   }
@@ -384,6 +395,7 @@ export class Connection {
 
   /** Handles a completed handshake with a node. */
   #onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void {
+    // `offsets` holds the measured differences between the node's clock and ours. Start afresh.
     node.offsets.clear();
     this.#recordClockSample(node, welcome.wallMs, roundTripMs);
     this.#updateClock();
@@ -414,8 +426,8 @@ export class Connection {
   #onClusterReplaced(welcome: Welcome): void {
     process.emitWarning(
       `The endpoints of a Quorate connection now belong to another cluster, "${welcome.clusterName}" ` +
-        `(${this.map.identity}). The connection uses it from now on. Its locks are lost, its ` +
-        'watches start over, and what it wrote before may be gone.',
+        `(${this.map.identity}). The connection now uses that cluster. Its locks are lost, its ` +
+        'watches restart, and its earlier writes may be gone.',
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
     this.#stamps = this.#createStamps(welcome.maxDriftMs);
@@ -426,6 +438,7 @@ export class Connection {
   }
 
   #recordClockSample(node: NodeState, wallMs: number, roundTripMs: number): void {
+    // If the local clock was set or the machine slept, all earlier measurements are void.
     if (this.#serverClock.detectJump()) for (const { offsets } of this.map.nodes) offsets.clear();
     node.offsets.add(wallMs, this.#clock.wallMs(), roundTripMs);
   }
@@ -437,6 +450,7 @@ export class Connection {
 
   #onPingInterval(): void {
     this.map.checkForMovedMembers(this.nowMs());
+    // Close the watch links to nodes that are no longer connected.
     this.watchLinks.prune();
     this.#pingAll();
   }

@@ -59,7 +59,7 @@ function unwrapResult<V>(result: SchemaResult<V> | Promise<SchemaResult<V>>): V 
   const listed = result.issues.slice(0, MAX_LISTED_ISSUES).map(describeIssue);
   const more = result.issues.length - listed.length;
   const rest = more > 0 ? `; and ${more} more` : '';
-  throw invalidArgument('value', `does not fit the schema: ${listed.join('; ')}${rest}`);
+  throw invalidArgument('value', `does not match the schema: ${listed.join('; ')}${rest}`);
 }
 
 /** Formats an issue as in `address.street: must be a string`. */

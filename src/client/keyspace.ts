@@ -118,8 +118,11 @@ type UpdateAll = (current: unknown[]) => readonly unknown[];
  * Many views share a connection.
  *
  * A typical method validates its options, merges them with the defaults into a *plan*, encodes the
- * key and value, and starts a request on the connection. A parameter named `extra` exists only to
- * warn JavaScript callers who pass options to a method that takes none.
+ * key and value, and starts a request on the connection. The request reports to a result sink under
+ * an index, which is its position in a batch, or 0 for a single request.
+ *
+ * A parameter named `extra` exists only to warn JavaScript callers who pass options to a method
+ * that takes none.
  */
 export class Keyspace<V> implements Kv<V> {
   readonly #connection: Connection;
@@ -129,12 +132,16 @@ export class Keyspace<V> implements Kv<V> {
   readonly #profile: Profile;
   /** The default plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
   readonly #linearizablePlan: RequestPlan;
+  /**
+   * Runs multi-key operations. Its `parts` are this view's connection, prefix, codec and defaults.
+   */
   readonly #transactor: Transactor<V>;
   /** Turn a stored record into the result of `get` and of `getEntry`, respectively. */
   readonly #valueReader: RecordReader<V>;
   readonly #entryReader: RecordReader<Entry<V>>;
 
   constructor(connection: Connection, prefix: Uint8Array, baseCodec: Codec<V>, profile: Profile) {
+    // A JSON codec is wrapped so that it reports values that JSON would lose, such as a Set.
     const codec = withLossCheck(baseCodec, connection.strict);
     this.#transactor = new Transactor({ connection, prefix, codec, profile });
     this.#connection = connection;
@@ -147,6 +154,7 @@ export class Keyspace<V> implements Kv<V> {
       read: (key, fields, receipt, lockAgeMs) => {
         const value = decodeValue(codec, fields.value, key);
         const entry = buildEntry(stripPrefix(this.#prefix, key), value, fields, receipt);
+        // For a lock's key, the node reports the record's age. It is kept outside the public entry.
         if (lockAgeMs !== undefined) recordLockAge(entry, lockAgeMs);
         return entry;
       },
@@ -196,6 +204,7 @@ export class Keyspace<V> implements Kv<V> {
     const prepared = Array.from(checkIterable('keys', keys), (key, index) =>
       withErrorPath(`keys[${index}]`, () => this.storedKey(key)),
     );
+    // The batch handles the signal for all its items, so they do not get it themselves.
     const itemPlan: RequestPlan = { ...plan, signal: undefined };
     const outcome = await new Batch(this.#connection, prepared, plan.signal, {
       writes: false,
@@ -217,13 +226,12 @@ export class Keyspace<V> implements Kv<V> {
     if (plan.version !== undefined) {
       throw invalidArgument(
         'version',
-        'belongs to a single write; give it to put, or to an item of a batch',
+        'applies to a single write; pass it to put or to a batch item',
       );
     }
     const prepared = Array.from(checkIterable('entries', entries), (entry, index) =>
       withErrorPath(`entries[${index}]`, () => {
-        if (!Array.isArray(entry))
-          throw invalidArgument('entry', 'must be a pair of key and value');
+        if (!Array.isArray(entry)) throw invalidArgument('entry', 'must be a [key, value] pair');
         const [key, value, extra] = entry as readonly [Key, V, unknown?];
         reportExtra(this.#connection, 'an entry of putMany', extra);
         return [this.storedKey(key), this.#encodeCopy(value)] as const;
@@ -447,7 +455,7 @@ export class Keyspace<V> implements Kv<V> {
   async deletePrefix(prefix: Key, options: PrefixOptions = {}): Promise<number> {
     checkOptions(this.#connection, 'deletePrefix', KNOWN_OPTIONS.prefix, options);
     if (prefixKey(this.#prefix, prefix, 'prefix').length === 0) {
-      throw invalidArgument('prefix', 'is empty, which would delete all keys of the cluster');
+      throw invalidArgument('prefix', 'is empty, which would delete all keys in the cluster');
     }
     return this.#runMultiStep((kv) => deletePrefix(kv.withCodec(bytesCodec), prefix, options));
   }

@@ -159,8 +159,10 @@ export interface Kv<V> extends Patterns<V>, AsyncDisposable {
    * its result or error, on a Kv of any namespace.
    *
    * The result is final: if the write has not taken effect yet, this call prevents it from doing
-   * so. A key remembers its last 127 LINEARIZABLE requests for up to about a minute, so a hot key
-   * forgets them much sooner. A write at another consistency level also clears this history.
+   * so. A key forgets a request after about a minute, or when it is written at another consistency
+   * level. It also forgets it once this connection has written the key again and the key has
+   * received 127 newer LINEARIZABLE requests. Other clients' requests alone displace it only under
+   * extreme contention.
    *
    * Rejects with NO_QUORUM or TIMED_OUT if no majority is available.
    */

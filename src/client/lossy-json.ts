@@ -34,6 +34,8 @@ interface CheckedCodec<V> extends Codec<V> {
  * because `strict` is an option of the connection.
  */
 export function withLossCheck<V>(codec: Codec<V>, strict: boolean): Codec<V> {
+  // JSON codecs are recognized by marker symbols on their methods: `WRITES_JSON` on `encode`, and
+  // `READS_JSON` on `decode`. The latter holds the codec's *format*: its schema, or `true`.
   if (!(WRITES_JSON in Reflect.get(codec, 'encode'))) return codec;
   const checked: CheckedCodec<V> = {
     name: codec.name,
@@ -59,7 +61,7 @@ export function reportLoss(value: unknown, path: JsonPath, strict: boolean): voi
   const loss = findLoss(value);
   if (loss === undefined) return;
   const location = formatPath([...path, ...loss.path]);
-  report(`${location} is ${loss.description}, which JSON cannot hold. ${ADVICE}`, strict);
+  report(`${location} is ${loss.description}, which JSON cannot represent. ${ADVICE}`, strict);
 }
 
 /** Reports a stored field that the schema hides, and that an update cannot preserve. */
@@ -99,6 +101,7 @@ export function findLoss(value: unknown, key: string | number = ''): Loss | unde
   if (typeof value !== 'object' || value === null) return undefined;
   const { toJSON } = value as { toJSON?: unknown };
   if (typeof toJSON !== 'function') return findLossInChildren(value);
+  // A Buffer has `toJSON`, but is read back as a plain object.
   if (ArrayBuffer.isView(value)) return createLoss('a Buffer');
   if (tagOf(value) === 'Date')
     return Number.isNaN(+value) ? createLoss('an invalid Date') : undefined;
@@ -138,6 +141,7 @@ function findLossInChildren(value: object): Loss | undefined {
 export function hidesContent(value: object): boolean {
   const tag = tagOf(value);
   if (tag === 'Object' || tag === 'Number' || tag === 'String' || tag === 'Boolean') return false;
+  // An object with another built-in type and no fields, such as a Map, would be written as `{}`.
   return tag === 'Error' || ArrayBuffer.isView(value) || Object.keys(value).length === 0;
 }
 

@@ -26,8 +26,8 @@ export const RECENT_WRITE_SLOTS = 1_024;
  */
 export const LOCK_WINDOW = { calls: 4, bytes: Infinity };
 /**
- * A request that later ones are overtaking frees its window slot after this time, which is longer
- * than a slow disk sync.
+ * A request that is stuck waiting for replicas, while its node responds to others, stops counting
+ * against `REQUEST_WINDOW` after this time. It is longer than a slow disk sync.
  */
 export const REQUEST_HOLD_MS = 250;
 /**
@@ -53,9 +53,10 @@ export const RETRY_BACKOFF = { baseMs: 25, maxMs: LONG_SILENCE_MS };
 export const CONFLICT_BACKOFF = { baseMs: 8, maxMs: ROUND_BACKOFF.maxMs };
 
 /**
- * The minimum time without a response before a node is probed, for plain requests, LINEARIZABLE
- * requests and commits. A coordinator needs time to work around an unresponsive replica. Paxos
- * rounds also wait for each other, and a second attempt at a commit may abort the first.
+ * The minimum time without a response before a node is probed. `plain` is for requests below
+ * LINEARIZABLE, and gives a coordinator time to work around an unresponsive replica. `linear`
+ * (LINEARIZABLE) is longer, because Paxos rounds wait for each other. `commit` is longest, because
+ * a second attempt at a commit may abort the first.
  */
 export const SILENCE_MS = { plain: 30, linear: 100, commit: 200 };
 /**

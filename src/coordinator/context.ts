@@ -1,5 +1,9 @@
 // The dependencies and shared state of a coordinator, the part of a node that executes client
 // requests across replicas. `NodeCoordinator` builds one context and passes it to every operation.
+//
+// A "version" is a hybrid logical clock timestamp that orders the writes to a key, and also serves
+// as a Paxos ballot. An "intent" is a transaction's provisional write, which locks a key until the
+// transaction commits or aborts.
 
 import type { RecordSizes } from '../core/record-sizes.js';
 import type { Placement } from '../core/cluster/placement.js';
@@ -48,25 +52,39 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly isQuarantined: () => boolean;
   /** Whether a node is known to be out of disk space. By default, no node is. */
   readonly isDiskFull?: (nodeId: string) => boolean;
-  /** Asks `holder`, which has a write on disk, to keep a hint for `nodeId`, which missed it. */
+  /**
+   * Starts hinted handoff: asks node `holder`, which has a write on disk, to deliver the key later
+   * to node `nodeId`, which missed the write.
+   */
   readonly keepHint?: (nodeId: string, key: Uint8Array, holder: string) => void;
   /** Tracks which replicas have lost data. By default, no replica ever does. */
   readonly incarnations?: IncarnationChanges;
   /**
-   * The features that the cluster has finalized (enabled after an upgrade). Transactions require
-   * this, because a node of an earlier release could overwrite an intent.
+   * Tells whether transactions may be used yet. A node of an earlier release could overwrite an
+   * intent, so they stay disabled until all nodes have been upgraded. If unset, they are disabled.
+   *
+   * - `own.final` lists the features that are enabled ("finalized") on this node.
+   * - `isNew` is true if the node started with an empty data folder. A new cluster enables its
+   *   features by itself, so a disabled feature is then only a temporary error.
    */
   readonly features?: Pick<NodeFeatures, 'own' | 'isNew'>;
   /** Returns the features that a member's release supports. By default, they are unknown. */
   readonly knownBy?: NodeFeatures['knownBy'];
-  /** Reports how long each lock record on the local replica has been unchanged. */
+  /**
+   * For the key of a distributed lock: `peek` returns how long its record on the local replica has
+   * been unchanged. Clients use that age to tell whether the lock's lease has run out.
+   */
   readonly lockAges?: Pick<LockAges, 'peek'>;
-  /** The tombstone GC horizon that this node has committed for a partition. Default: none. */
+  /**
+   * Returns the version up to which a partition's replicas have agreed to drop tombstones (the
+   * tombstone GC horizon), as known to this node. Default: none.
+   */
   readonly horizonOf?: (partition: number) => Uint8Array;
   /** The local replica's list of recently changed keys. Without it, watches are refused. */
   readonly changes?: ChangeBuffer;
   /** Whether a write to the local disk has taken longer than usual, and longer than `minMs`. */
   readonly isDiskStalled?: (minMs: number) => boolean;
+  /** Limits on the number and size of the requests in flight. */
   readonly inFlight?: InFlightBounds;
   /**
    * Estimates the size of a key's record before it is read. By default, all records count as small.
@@ -77,18 +95,24 @@ export interface CoordinatorOptions extends PeerStateOptions {
 /** The options and state that all operations of a coordinator share. */
 export interface CoordinatorContext extends Omit<CoordinatorOptions, 'inFlight'> {
   readonly incarnations: IncarnationChanges;
+  /** The requests being executed, with the timer that enforces their deadlines. */
   readonly inFlight: InFlight;
+  /** Decides when a call to a slow replica is also sent to another one. */
   readonly hedging: HedgePolicy;
   readonly counters: CoordinatorCounters;
   /** Returns the replicas of each partition under the current placement. */
   readonly routes: () => RouteTable;
+  /** Where a read or write continues if it cannot complete without a Paxos round. */
   readonly rounds: PaxosFallback;
+  /** Where a request continues if a transaction has locked its key. */
   readonly intents: IntentHandler;
 }
 
 /** The deadline and trace context that all steps of one request share. */
 export interface RequestScope {
+  /** On the node's monotonic clock. */
   readonly deadlineMs: number;
+  /** The W3C trace context. Empty if the request is not traced. */
   readonly traceparent: Uint8Array;
   /**
    * The time at which the request's Paxos rounds are canceled, even before the deadline. It may be
@@ -97,14 +121,14 @@ export interface RequestScope {
   readonly abandonAtMs?: number;
 }
 
-/**
- * A request that is blocked by an intent, which is a transaction's provisional write that locks a
- * key.
- */
+/** A request that is blocked by another transaction's intent. */
 export interface IntentWaiter {
   /** When the request was first blocked, on the monotonic clock. */
   readonly blockedAtMs: number;
-  /** The intent that the request wants to place, if it is itself a transaction. */
+  /**
+   * Set if the request is itself a transaction. It gives that transaction's age, because an older
+   * transaction aborts a younger one instead of waiting.
+   */
   readonly ownIntent?: Pick<Intent, 'startedWallMs' | 'decisionKey'> | undefined;
   /** How long a slow commit currently takes, judging by the round trips to a majority. */
   readonly commitMs?: number;
@@ -122,14 +146,16 @@ export interface IntentHandler {
 }
 
 /**
- * Takes over plain (non-Paxos) requests that a promised ballot has blocked, and runs them as Paxos
- * rounds.
+ * Takes over a read or write that began without Paxos, and completes it with Paxos rounds. That is
+ * needed, for example, when replicas refuse it because they have promised a ballot. Both methods
+ * respond to the caller of `target.operation`.
  */
 export interface PaxosFallback {
   read(target: RequestTarget): void;
   /**
-   * `outcome` says whether the plain attempt may have taken effect. `above` is a version from a
-   * faulty clock that a replica holds, which the ballot must exceed.
+   * `outcome` says whether the attempt without Paxos may have taken effect. `ballotMustExceed` is
+   * set if that attempt found a record whose version lies in the future because of a faulty clock.
+   * It is that version, encoded.
    */
   write(target: RequestTarget, outcome: Outcome, above?: Uint8Array): void;
 }

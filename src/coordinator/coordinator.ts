@@ -48,7 +48,9 @@ export class NodeCoordinator implements Coordinator {
   readonly #router: Router;
   /** Serves watches and lock queues. */
   readonly feeder: Feeder;
+  /** Commits transactions, and handles requests for keys that a transaction has locked. */
   readonly transactions: Transactions;
+  /** Runs LINEARIZABLE requests as CASPaxos rounds. */
   readonly #rounds: LinearRounds;
   /** The error with which new requests are rejected. It is set once the node is stopping. */
   #stopError: KvError | undefined;
@@ -68,7 +70,9 @@ export class NodeCoordinator implements Coordinator {
       hedging: new HedgePolicy(),
       counters: createCounters(inFlight),
       routes: () => this.#router.routes(),
-      // A stamp from a faulty clock would keep all later versions of the node too high.
+      // Issues a version (a "stamp") from the node's clock, unless the node is quarantined because
+      // that clock is wrong. One stamp from a faulty clock would keep all later versions of the
+      // node too high.
       stamp: () =>
         options.isQuarantined() ? Promise.reject(this.#createQuarantineError()) : options.stamp(),
     } as CoordinatorContext;
@@ -82,6 +86,7 @@ export class NodeCoordinator implements Coordinator {
   execute(operation: Operation): void {
     const nowMs = this.context.clock.monotonicMs();
     const bytes = operation.key.length + operation.record.length;
+    // `#start` runs only if admission control lets the request in, and may still reject it.
     const rejection =
       this.#admit(bytes, operation.deadlineMs, nowMs) ?? this.#start(operation, nowMs);
     if (rejection !== undefined) operation.onResponse(buildRefusalResponse(rejection));
@@ -89,6 +94,7 @@ export class NodeCoordinator implements Coordinator {
 
   page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     const { context } = this;
+    // A page request carries no value, so it is admitted with a size of 0 bytes.
     const rejection =
       this.#admit(0, deadlineMs, context.clock.monotonicMs()) ??
       checkPageRequest(request, context.limits);
@@ -98,6 +104,7 @@ export class NodeCoordinator implements Coordinator {
       request.kind === 'snapshot'
         ? handleSnapshotCall(context, request, deadlineMs).catch(toPageFailure)
         : this.feeder.page(request, deadlineMs, signal);
+    // Clients must not see intents, which are the provisional writes of undecided transactions.
     return page.then(stripIntentsFromPage);
   }
 
@@ -177,9 +184,9 @@ export class NodeCoordinator implements Coordinator {
    * nothing. Afterwards the replicas of the key are equal, and none holds a promise above its
    * record.
    *
-   * `above` is the version (16 bytes) that the local replica has promised. The ballot must exceed
-   * it. Otherwise a majority of the other replicas could complete the round, and the local promise
-   * would remain.
+   * `localPromise` is the encoded ballot that the local replica has promised. The new ballot must
+   * exceed it. Otherwise a majority of the other replicas could complete the round, and the local
+   * promise would remain.
    */
   async settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeResponse> {
     if (this.#stopError !== undefined) return buildRefusalResponse(this.#stopError);
@@ -212,7 +219,7 @@ export class NodeCoordinator implements Coordinator {
     const { nodeId, inFlight, counters } = this.context;
     if (!inFlight.hasCapacity(bytes)) {
       counters.shed++;
-      const message = `${nodeId} has ${inFlight.count} requests in progress, the limit`;
+      const message = `${nodeId} has ${inFlight.count} requests in progress, which is the limit`;
       return new KvError('OVERLOADED', message);
     }
     if (nowMs < deadlineMs) return undefined;
@@ -238,6 +245,7 @@ export class NodeCoordinator implements Coordinator {
   }
 
   #get(operation: Operation, nowMs: number): KvError | undefined {
+    // A probe is a get with which the SDK tests the node, and not a user's read.
     if (!operation.options.probe) this.context.counters.reads++;
     return startRead(this.context, operation, nowMs);
   }
@@ -249,11 +257,14 @@ export class NodeCoordinator implements Coordinator {
     if (version instanceof KvError) return version;
     if (context.isQuarantined()) return this.#createQuarantineError();
     const wallMs = context.clock.wallMs();
+    // The client assigned the version, so its timestamp must be close to this node's clock.
     const driftError = checkStamp(version, wallMs, context.maxDriftMs);
     if (driftError !== undefined) {
       context.counters.driftRefusals++;
       return driftError;
     }
+    // A write with a time to live is also rejected if its timestamp is so old that much of that
+    // time has passed.
     const lagError = checkLag(operation, wallMs - version.wallMs, context.maxDriftMs);
     if (lagError !== undefined) return lagError;
     const target = resolveTarget(operation, keyHash, context.routes());
@@ -263,6 +274,7 @@ export class NodeCoordinator implements Coordinator {
       : checkDiskSpace(context, target);
     if (diskFullError !== undefined) return diskFullError;
     context.counters.writes++;
+    // Advance this node's clock, so that the versions it issues later are above this one.
     context.observe(version);
     if (operation.options.level === 'LINEARIZABLE') this.#rounds.put(target, version);
     else new WriteOperation(context, target, nowMs).start();

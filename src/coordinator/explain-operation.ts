@@ -49,12 +49,14 @@ export class ExplainOperation extends InFlightRequest implements ReadCall {
     this.inFlight.add(this);
     for (const [slot, peer] of this.route.peers.entries()) {
       if (this.#responses[slot] !== undefined) continue;
+      // `peer` tracks the node's health and response times, and `peer.peer` makes the call.
       peer.recordCallSent(peer.reads, this.startedMs, this.bytes);
       peer.peer.read(this, slot, 'record');
     }
     this.#finishIfComplete();
   }
 
+  /** Called by the replica in `slot` with its response to the read. */
   onRead(slot: number, response: ReadResponse): void {
     const peer = this.route.peers[slot];
     peer?.recordResponse(peer.reads, response, this.bytes, this.startedMs);

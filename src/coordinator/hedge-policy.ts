@@ -16,9 +16,12 @@ export class HedgePolicy {
   #lastMs = 0;
 
   /**
-   * Returns the time on a clock that excludes pauses of this process: it advances by at most two
-   * ticks between calls. Waits are measured with it, because after a blocked event loop, timers run
-   * before sockets are read, and every replica would seem unresponsive.
+   * Returns the time on a clock that excludes pauses of this process. Waits are measured with it,
+   * because after a blocked event loop, timers run before sockets are read, and every replica would
+   * seem unresponsive.
+   *
+   * While requests are waiting, a timer calls this every TICK_MS. A gap of more than two ticks is
+   * therefore taken as a pause, and counts as only two ticks.
    */
   activeTimeMs(nowMs: number): number {
     this.#activeTimeMs += Math.min(nowMs - this.#lastMs, 2 * TICK_MS);
@@ -27,13 +30,15 @@ export class HedgePolicy {
   }
 
   /**
-   * Whether to hedge a call that was sent at `sinceMs`, measured by {@link activeTimeMs}. `times`
-   * holds the peer's response times for that kind of call. A true result is charged to the budget.
+   * Decides whether to hedge a call that was sent at `sinceMs`, measured by {@link activeTimeMs}.
+   * `times` holds the peer's response times for that kind of call. Returning true withdraws one
+   * hedge from the budget.
    */
   isOverdue({ peer }: PeerState, times: ResponseTimes, sinceMs: number, nowMs: number): boolean {
     const waitedMs = this.activeTimeMs(nowMs) - sinceMs;
     // A large transfer over a slow link delays responses without the peer being at fault.
     if (waitedMs < times.silenceThresholdMs() || peer.isTransferring === true) return false;
+    // Hedge if the peer is responding to no calls at all, or if this one call is stuck.
     return (times.isSilent(nowMs) || waitedMs >= STUCK_CALL_MS) && this.budget.withdraw(nowMs);
   }
 }

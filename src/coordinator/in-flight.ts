@@ -19,7 +19,8 @@ export const DEFAULT_IN_FLIGHT: InFlightBounds = {
 /**
  * The error message for a request that ends because {@link InFlight.chargeBytes} returned false.
  */
-export const MEMORY_LIMIT_MESSAGE = 'too many large values wait for the answers of other replicas';
+export const MEMORY_LIMIT_MESSAGE =
+  'too many large values are waiting for other replicas to respond';
 
 /**
  * A request that has no response yet. Requests form a linked list, so adding one allocates nothing.
@@ -104,6 +105,7 @@ export class InFlight {
     if (!operation.isInFlight) return true;
     operation.receivedBytes += bytes;
     this.#receivedBytes += bytes;
+    // A response is small if it has at most CONNECTION_ALLOWANCE_BYTES.
     return bytes <= CONNECTION_ALLOWANCE_BYTES || this.#receivedBytes <= this.bounds.maxBytes;
   }
 
@@ -168,8 +170,9 @@ export class InFlight {
           this.#earliestDeadlineMs = request.deadlineMs;
         request.onTick(nowMs);
       }
-      // Responding to one request may cancel others. If the next one was removed, the rest of the
-      // list waits for the next sweep.
+      // Responding to one request may cancel others. If that removed `next`, its link is gone and
+      // the walk must stop. Setting the earliest deadline to now ensures that the next sweep is not
+      // skipped, and visits the rest.
       if (next?.isInFlight === false) this.#earliestDeadlineMs = nowMs;
       request = next?.isInFlight === true ? next : undefined;
     }

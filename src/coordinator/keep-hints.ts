@@ -5,15 +5,19 @@ import type { PeerState } from './peer-state.js';
 
 /**
  * Starts hinted handoff after a write or Paxos round: stores a hint for each replica that may have
- * missed the record. Call it once no call is pending. `responses[i]` belongs to `peers[i]`.
+ * missed the record, so that the key is delivered to it later. Call it once no call is pending.
+ * `responses[slot]` belongs to `peers[slot]`.
  *
  * The hint is held by a replica that has the record or a newer one, preferably this node. If no
- * replica confirmed the record, no hint is stored. One may still have it on disk, and anti-entropy
- * will then find it.
+ * replica confirmed the record, no hint is stored. A replica may have it on disk nevertheless, and
+ * anti-entropy will then find it.
  *
- * A replica that refused because of a promise needs no hint. If it promised a ballot, that round
- * delivers the key. If it promised a tombstone GC horizon, the comparison of replicas that precedes
- * the horizon delivers it.
+ * A replica that refused the record because of a promise needs no hint, as it gets the key another
+ * way:
+ *
+ * - If it promised a higher Paxos ballot, the round with that ballot sends it the key.
+ * - If it promised to accept no versions below a tombstone GC horizon (the version up to which
+ *   tombstones will be dropped), the replicas compare their data before that horizon takes effect.
  */
 export function keepHints(
   context: CoordinatorContext,

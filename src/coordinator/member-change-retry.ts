@@ -14,6 +14,8 @@ import { toPageFailure } from './scan-operation.js';
 import type { SystemPorts } from '../io/ports/system-ports.js';
 
 const RETRY_BACKOFF: Backoff = { baseMs: 4, maxMs: 50 };
+/** Makes `backoffMs` return the full pause instead of a random fraction of it. */
+const NO_JITTER = 1;
 /** A new member list usually reaches all nodes within this time, so retries end after it. */
 const PROPAGATION_MS = 500;
 const { maxOperations, maxBytes } = DEFAULT_IN_FLIGHT;
@@ -21,7 +23,7 @@ const { maxOperations, maxBytes } = DEFAULT_IN_FLIGHT;
 const LEVEL_BLOCKED = buildFailureResponse(
   'NO_QUORUM',
   'none',
-  'this level waits for the end of the member change',
+  'this consistency level is unavailable until the membership change completes',
 );
 
 export interface MemberChangeRetryOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
@@ -44,14 +46,15 @@ export function retryDuringMemberChange(
   const notMemberResponse = buildFailureResponse(
     'UNAVAILABLE',
     'none',
-    `${nodeId} is no member of the cluster`,
+    `${nodeId} is not a member of the cluster`,
   );
   // The cancel function of each operation that may be retried, and the total size of those
-  // operations. Retries stop when either exceeds the in-flight limits.
+  // operations. Retries stop when their number or size exceeds the in-flight limits.
   const cancels = new Map<Operation, () => void>();
   let bytes = 0;
   const isStable = (): boolean => !layout().isChanging && layout().has(nodeId);
 
+  /** Returns the error response if this node cannot serve the partitions at this level now. */
   const checkBlocked = (
     partitions: readonly number[],
     level: Consistency,
@@ -74,11 +77,12 @@ export function retryDuringMemberChange(
       if (code !== 'NO_QUORUM' || cancels.size > maxOperations || bytes > maxBytes)
         return undefined;
       const nowMs = clock.monotonicMs();
-      // Restart the retry period if the member list has changed, or while it is still in transition
-      // from the previous one (`before`).
+      // Restart the retry period if the member list has changed, or if new replicas are still
+      // copying data. `list.before`, the previous set of members, is set until they finish.
       if (lastLayout !== layout() || lastLayout.list.before !== undefined) sinceMs = nowMs;
       lastLayout = layout();
-      const pauseMs = backoffMs(RETRY_BACKOFF, tries++, 1);
+      const pauseMs = backoffMs(RETRY_BACKOFF, tries++, NO_JITTER);
+      // Retry only if there is time for the pause, and as much again for the attempt.
       return nowMs + 2 * pauseMs < Math.min(deadlineMs, sinceMs + PROPAGATION_MS)
         ? pauseMs
         : undefined;
@@ -103,7 +107,7 @@ export function retryDuringMemberChange(
       const cancelPause = timers.after(pauseMs, attempt);
       cancels.set(operation, () => {
         cancelPause();
-        onResponse(buildFailureResponse('CANCELLED', 'none', 'the caller cancelled it'));
+        onResponse(buildFailureResponse('CANCELLED', 'none', 'the caller canceled the request'));
       });
     };
     const attempt = (): void => {
@@ -144,6 +148,7 @@ export function retryDuringMemberChange(
     explain: (key, deadlineMs) => inner.explain(key, deadlineMs),
     stamp: () => inner.stamp(),
     execute: (operation) => (isStable() ? inner.execute(operation) : executeWithRetries(operation)),
+    // Long polls (watches and lock waits) are never retried here.
     page: (request, ...rest) =>
       isStable() ||
       request.kind === 'watch' ||

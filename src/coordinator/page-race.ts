@@ -4,8 +4,9 @@ import type { PeerState } from './peer-state.js';
 
 /**
  * Hedges the read of one page of a scan or snapshot. The first attempt may use all nodes. If every
- * node that is still pending is overdue, another attempt starts in parallel, without those nodes.
- * The first attempt to succeed provides the result, and the read fails only if all attempts fail.
+ * node that is still pending is overdue (much slower than usual), another attempt starts in
+ * parallel, without those nodes. The first attempt to succeed provides the result, and the read
+ * fails only if all attempts fail.
  */
 export class PageRace<T> {
   readonly result: Promise<T>;
@@ -14,8 +15,8 @@ export class PageRace<T> {
   /** For each attempt so far, the ids of the nodes that it excluded, joined into one string. */
   readonly #triedExclusions = new Set<string>();
   /**
-   * The time of the last call or response. Waits are measured from here, because a large page is
-   * slow on every node.
+   * The time of the last call or response, on the hedging clock, which excludes pauses of this
+   * process. Waits are measured from here, because a large page is slow on every node.
    */
   #lastActivityMs = 0;
   #runningAttempts = 0;
@@ -36,6 +37,7 @@ export class PageRace<T> {
       this.#resolve = resolve;
       this.#reject = reject;
     });
+    // Each request adds to the budget that limits how many hedges the node may send.
     context.hedging.budget.deposit();
     this.#attempt([]);
   }
@@ -65,6 +67,8 @@ export class PageRace<T> {
   onTick(nowMs: number): void {
     const { hedging, counters } = this.context;
     const pendingPeers = [...new Set(this.#pendingPeers)];
+    // Never repeat an attempt. This also returns if no call is pending, because the first attempt
+    // excluded no nodes.
     if (this.#triedExclusions.has(joinNodeIds(pendingPeers))) return;
     if (
       !pendingPeers.every((peer) =>

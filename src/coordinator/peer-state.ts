@@ -24,8 +24,8 @@ import { TrailingAccepts } from './trailing-accepts.js';
 type CallResponse = ApplyResponse | PrepareResponse | ReadResponse | ScanResponse;
 
 /**
- * These limits bound the memory that a slow peer ties up. Beyond them, it gets hints instead of
- * writes.
+ * These limits bound the memory that a slow peer ties up. Beyond them it is skipped, and gets the
+ * writes that it missed later, by hinted handoff.
  */
 const MAX_IN_FLIGHT_CALLS = 16_384;
 const MAX_IN_FLIGHT_BYTES = 64 * 1024 * 1024;
@@ -36,7 +36,7 @@ const PROBE = { key: PROBE_KEY, keyHash: hash32(PROBE_KEY), traceparent: NO_BYTE
 const NOT_CONNECTED = createUnreachableFailure('not connected');
 const DEAD = createUnreachableFailure('it has stopped answering, and is considered dead');
 const TRIPPED = createUnreachableFailure(
-  'it has answered nothing for a second, and is left out for now',
+  'it has not responded for a second, and is skipped for now',
 );
 const BACKLOGGED = createUnreachableFailure(
   'too many calls to it are waiting for an answer',
@@ -69,6 +69,7 @@ export interface PeerStateOptions {
 export class PeerState {
   readonly nodeId: string;
   readonly zone: string;
+  /** The interface through which calls are sent to the node. */
   readonly peer: Peer;
   /**
    * Whether this is the coordinator's own node. It is never skipped, and rejects calls itself if it
@@ -125,7 +126,8 @@ export class PeerState {
 
   /**
    * Whether the node is suspected by gossip, or is silent (responding to none of its pending
-   * calls). Requests then call it last, and do not rely on it.
+   * calls). Requests then call it last, and do not rely on it. Silence is excused while a large
+   * message is in transit on a slow connection.
    */
   isAvoided(nowMs: number): boolean {
     const { reads, writes, scans } = this;
@@ -152,6 +154,7 @@ export class PeerState {
     const deadlineMs = sentAtMs + LONG_SILENCE_MS;
     const call = { ...PROBE, deadlineMs, placementVersion, onRead };
     this.reads.recordSent(sentAtMs);
+    // The slot (0) only matches a response to its call, and this call has just one.
     this.peer.read(call, 0, 'header');
   }
 
@@ -189,6 +192,8 @@ export class PeerState {
     else times.recordResponse(sentAtMs, nowMs);
     this.#callsInFlight--;
     this.#bytesInFlight -= bytes;
+    // 'failed' means that the call was sent but did not complete. 'unreachable' means that it was
+    // never sent, which says nothing new about the node.
     if (response.kind === 'failed') this.#recordFailure(nowMs);
     else if (response.kind !== 'unreachable') this.#markResponsive();
   }
@@ -204,12 +209,13 @@ export class PeerState {
   }
 
   #markResponsive(): void {
+    // A hook for metrics.
     this.peer.onResponseCounted?.(this.reads);
     this.#silentSinceMs = Infinity;
     if (this.isTripped) {
       this.isTripped = false;
       this.#trippedUntilMs = -Infinity;
-      const message = `${this.nodeId} answers again: calls are sent to it as before`;
+      const message = `${this.nodeId} is responding again: calls to it have resumed`;
       this.options.log?.info({ event: 'peer.recovered', peer: this.nodeId }, message);
     }
     if (this.gossipStatus === 'alive') return;

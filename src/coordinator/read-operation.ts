@@ -32,12 +32,12 @@ import { resolveTarget, type RequestTarget } from './validation.js';
 
 /**
  * Coordinates the read of one key. It requests the full record from one replica, and only the
- * header from as many others as the consistency level needs. If they differ, it repairs the stale
- * replicas before it responds. If a read repair is not possible or not sufficient, the read
- * continues as a Paxos round.
+ * header (version and flags, without the value) from as many others as the consistency level needs.
+ * If they differ, it repairs the stale replicas before it responds. If a read repair is not
+ * possible or not sufficient, the read continues as a Paxos round.
  *
  * {@link ReadTally} decides each next step, and this class carries it out. A slot is the index of a
- * replica in `peers`.
+ * replica in `peers`, and `Slots` is a bit set of them.
  */
 export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall {
   /** Tells replicas that a record from this operation is a repair, and not a new write. */
@@ -84,7 +84,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     return this.#tally.record as Uint8Array;
   }
 
-  /** The tombstone GC horizon of a replica that holds the record. */
+  /**
+   * Sent with a repair: the version up to which tombstones are dropped (the tombstone GC horizon)
+   * on a replica that holds the record.
+   */
   get horizon(): Uint8Array {
     return this.#tally.recordHorizon;
   }
@@ -124,12 +127,15 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.#proceed();
   }
 
+  /** Handles a replica's response to a repair. */
   onApplied(slot: number, response: ApplyResponse): void {
     const peer = this.peers[slot] as PeerState;
     peer.recordResponse(peer.writes, response, this.#repairBytes, this.#followUpSentMs);
     const wasStored = isStored(response);
     if (wasStored) this.context.counters.repairs++;
     if (!this.isInFlight) return;
+    // The replica kept a newer record from a Paxos round. That round may have repeated an older
+    // value, so the replica does not count as repaired.
     if (response.kind === 'kept' && !countsAsStored(response.header, this.record))
       return this.#restart();
     this.responses[slot] = response;
@@ -142,6 +148,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   /** Marks slow replicas as overdue, and hedges their calls. */
   override onTick(nowMs: number): void {
     const tally = this.#tally;
+    // The slots with a call in flight that is not overdue yet.
     const { expected } = tally;
     const kind = tally.isRepairing ? 'writes' : 'reads';
     for (let slot = 0; slot < this.peers.length; slot++) {
@@ -150,13 +157,14 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
       if (this.context.hedging.isOverdue(peer, peer[kind], this.#lastCallMs, nowMs))
         tally.onOverdue(slot);
     }
+    // If a replica has just become overdue, the calls that replace it are hedges.
     if (tally.expected !== expected) this.#proceed(true);
   }
 
   cancel(): void {
     this.context.inFlight.remove(this);
     this.operation.onResponse(
-      buildFailureResponse('CANCELLED', 'none', 'the caller cancelled the read'),
+      buildFailureResponse('CANCELLED', 'none', 'the caller canceled the read'),
     );
   }
 
@@ -206,6 +214,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next())
       this.#executeStep(step);
     this.isHedging = false;
+    // 'missed': too few replicas responded. 'stale': none has `minVersion`. 'differ': the replicas
+    // differ, and a LINEARIZABLE read may not repair them. Otherwise the tally says to wait.
     if (step.kind === 'answer') this.#respond();
     else if (step.kind === 'missed') this.#handleUnmetLevel();
     else if (step.kind === 'stale') this.#respondStale();
@@ -213,7 +223,10 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     else if (tally.expected === 0) this.#handleAllOverdue();
   }
 
-  /** Handles a read whose pending replicas are all overdue, and may never respond. */
+  /**
+   * Handles a read whose pending replicas are all overdue, and may never respond. An internal read
+   * that `prefersStale` fails with STALE if they are needed only for `minVersion`.
+   */
   #handleAllOverdue(): void {
     if (this.#isBlockedByPromise) return this.#continueAsRound();
     if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return;
@@ -336,7 +349,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
 }
 
 /**
- * A replica whose latest call is pending or has failed may still be counted for an earlier
+ * Selects the replicas whose vote is discarded if they lose data. That is every replica that was
+ * called, because one whose latest call is pending or has failed may still count for an earlier
  * response.
  */
 function wasCalled(response: SlotResponse): boolean {
@@ -345,10 +359,12 @@ function wasCalled(response: SlotResponse): boolean {
 
 /** Whether returning this record requires a Paxos round, even though enough replicas have it. */
 function needsRound(record: Uint8Array, hasExpired: boolean, options: CallOptions): boolean {
-  // The record is a plain write on top of a transaction's intent, so it may never take effect.
+  // The record is a plain write to a replica that missed a transaction's lock on the key (its
+  // intent), so it may never take effect.
   if (coversIntent(record)) return true;
-  // Clocks differ, so a round must decide that a record has expired. The age of a lock needs a
-  // round too, because replicas report it when they store the record.
+  // Clocks differ, so a round must decide that a record has expired. A request for the age of a
+  // distributed lock needs a round too, because replicas report that age when they store the
+  // record.
   return (
     options.level === 'LINEARIZABLE' && (hasExpired || (options.lockAge && !isTombstone(record)))
   );

@@ -46,8 +46,9 @@ export interface Coordinator {
   /** Returns each replica's copy of a key, in the order of the preference list, for debugging. */
   explain(key: Uint8Array, deadlineMs: number): Promise<readonly ReplicaCopy[]>;
   /**
-   * Returns a version for a request that arrived without one. It may wait until the clock's upper
-   * bound is on disk.
+   * Returns a version for a request that arrived without one. It may wait for the disk, because the
+   * node stores an upper bound of the versions it issues, so that they never go back after a
+   * restart.
    */
   stamp(): Promise<Version>;
 }

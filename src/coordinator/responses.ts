@@ -19,7 +19,10 @@ import {
 /** The state of the call to one replica: its response, or the reason why there is none yet. */
 export type SlotResponse = ApplyResponse | ReadResponse | 'pending' | 'not-asked';
 
-/** Whether the replica has the record that it was sent, or a newer one, on disk. */
+/**
+ * Whether the replica has the record on disk: it stored it ('applied'), or already had an equal or
+ * newer one ('kept').
+ */
 export function isStored(response: SlotResponse | undefined): boolean {
   return typeof response === 'object' && (response.kind === 'applied' || response.kind === 'kept');
 }
@@ -36,8 +39,8 @@ export function mayHaveStored(response: SlotResponse): boolean {
 }
 
 /**
- * Whether the replica refused because it has promised a higher Paxos ballot or tombstone GC
- * horizon.
+ * Whether the replica refused because it has promised to accept nothing below some version: a
+ * higher Paxos ballot, or the version up to which tombstones are about to be dropped.
  */
 export function isRefusedByPromise(response: SlotResponse | undefined): boolean {
   return (
@@ -79,7 +82,7 @@ export const CORRUPT_RESPONSE: ReplicaFailure = Object.freeze({
 export const EARLIER_INCARNATION: ReplicaFailure = Object.freeze({
   kind: 'failed',
   code: 'UNAVAILABLE',
-  message: 'it has lost data since it answered, so its answer does not count',
+  message: 'it lost data after responding, so its response does not count',
 });
 
 /**
@@ -109,6 +112,7 @@ export function buildReplicaOutcome(
 ): ReplicaOutcome {
   if (typeof response === 'string') return { node, result: response };
   if (isReplicaFailure(response)) return { node, result: response.kind, reason: response.message };
+  // Other successful responses carry the header of the record that the replica holds.
   const storedRecord =
     response.kind === 'applied' ? record : response.kind === 'absent' ? undefined : response.header;
   return {
@@ -141,7 +145,7 @@ export function describeUnmetLevel(
 }
 
 function formatResult(result: ReplicaOutcome['result'], reason: string | undefined): string {
-  if (result === 'pending') return 'no answer yet';
+  if (result === 'pending') return 'still pending';
   if (result === 'not-asked') return 'not asked';
   return reason && result !== 'unreachable' ? `${result} (${reason})` : result;
 }

@@ -14,6 +14,7 @@ import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
  * bit set of them.
  */
 export class Route {
+  /** The slots of all replicas. */
   readonly all: Slots;
   #order: readonly number[] = [];
   #orderedAtMs = -Infinity;
@@ -39,6 +40,8 @@ export class Route {
       this.#order = orderPeers(this.peers);
       this.#orderedAtMs = nowMs;
     }
+    // Allocate a new array only if some replica is unresponsive. The sort is stable, so it only
+    // moves those replicas to the end.
     for (const slot of this.#order) {
       if (!this.#isAvoided(slot, nowMs)) continue;
       const rank = (candidate: number): number => Number(this.#isAvoided(candidate, nowMs));
@@ -89,6 +92,8 @@ export interface RouteTable {
 }
 
 function createRouteTable(placement: Placement, members: readonly PeerState[]): RouteTable {
+  // `preference` lists each partition's replicas as indexes into `members`. `mapShared` converts a
+  // list only once if several partitions share it.
   const replicas = mapShared(placement.preference, (list) => {
     const peers = list.flatMap((member) => members[member] ?? []);
     // If a node were listed twice, its two responses could pass for a majority.

@@ -51,6 +51,8 @@ import type { ScanPlans } from './scan-plan.js';
 
 /** What one scan adds to the bytes in flight: the size of an ordinary page. */
 const CHARGE_BYTES = 64 * 1024;
+/** How many sets of nodes a scan tries before it fails. */
+const MAX_ATTEMPTS = 2;
 /** Maximum number of keys that are read again at once. Fewer if their records are large. */
 const MAX_CONCURRENT_REREADS = 32;
 /**
@@ -68,16 +70,19 @@ type Race = PageRace<MergedRange | ReplicaPage>;
  *
  * Keys are hashed to partitions, so a scan needs a *cover*: a set of nodes that together hold each
  * partition as many times as the consistency level requires. Each node sends a page for its *part*
- * of the cover, and the pages are merged up to the last key that all of them reach.
+ * of the cover, and the pages are merged up to the last key that all of them reach. For each
+ * partition, one node sends full records, and the others only *heads* (version, flags and expiry,
+ * without the value).
  *
  * Keys on which replicas differ are read again individually. That repairs them, so a later scan
- * never returns an older value. Keys for which only a header arrived are also read again. Deleted,
+ * never returns an older value. Keys for which only a head arrived are also read again. Deleted,
  * expired and reserved (internal) keys are omitted.
  */
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
   readonly response: Promise<PageResponse>;
   readonly #scope: TokenScope;
+  /** Set while pages are awaited. It starts another attempt in parallel if some nodes are slow. */
   #race: Race | undefined;
   #resolve: (response: PageResponse) => void = () => {};
 
@@ -87,7 +92,7 @@ export class ScanOperation extends InFlightRequest {
     private readonly request: Omit<NodeScan, 'kind'>,
     readonly deadlineMs: number,
     /** Transforms the response for each key that is read again. */
-    private readonly checked = (response: NodeResponse) => response,
+    private readonly mapRereadResponse = (response: NodeResponse) => response,
   ) {
     super();
     const { gte, lt, reverse } = request;
@@ -117,7 +122,7 @@ export class ScanOperation extends InFlightRequest {
   }
 
   cancel(): void {
-    this.#finish(buildScanFailure('CANCELLED', 'the caller cancelled the scan'));
+    this.#finish(buildScanFailure('CANCELLED', 'the caller canceled the scan'));
   }
 
   #finish(response: PageResponse): void {
@@ -149,12 +154,12 @@ export class ScanOperation extends InFlightRequest {
   }
 
   /**
-   * Requests pages from the nodes of a cover, and merges them. If nodes fail, it tries once more
-   * with a cover that excludes them.
+   * Requests pages from the nodes of a cover, without the `overdue` ones, and merges them. If nodes
+   * fail, it tries once more with a cover that excludes them.
    *
    * If all nodes hold the same partitions (the cover is mirrored), only the first sends a page, and
    * the others send a digest of it. Equal digests confirm the page. Otherwise the others are
-   * queried again, this time for headers.
+   * queried again, this time for heads. That extra pass does not count as a failed attempt.
    */
   async #gather(
     race: Race,
@@ -190,6 +195,7 @@ export class ScanOperation extends InFlightRequest {
         } else if (hasLostData(incarnations, incarnationsVersion, peer)) {
           failures.push({ peer, failure: EARLIER_INCARNATION });
         } else {
+          // `checked` lets the merge skip the checksums of records that did not cross the network.
           receivedPages.push({ checked: peer.local, ...page });
           if (page.digest === undefined) earlier.push({ part, page });
         }
@@ -197,8 +203,8 @@ export class ScanOperation extends InFlightRequest {
       if (failures.length === 0) {
         const [firstPage, ...others] = receivedPages as [MergePage & ReplicaPage];
         const isConfirmed = useDigests && cover.isMirrored && matchesDigests(firstPage, others);
-        // A plain write on top of a transaction's intent may never take effect, so it must be read
-        // again.
+        // A plain write to a replica that missed a transaction's lock on the key (its intent) may
+        // never take effect, so it must be read again.
         if (isConfirmed && !firstPage.entries.some(({ record }) => coversIntent(record)))
           return firstPage;
         if (!useDigests || receivedPages.every(({ digest }) => digest === undefined)) {
@@ -208,7 +214,7 @@ export class ScanOperation extends InFlightRequest {
         continue;
       }
       for (const { peer, failure } of failures) excluded.set(peer, failure.code);
-      if (attempt++ === 2) {
+      if (attempt++ === MAX_ATTEMPTS) {
         const descriptions = failures.map(
           ({ peer, failure }) => `${peer.nodeId} ${failure.message}`,
         );
@@ -272,6 +278,7 @@ export class ScanOperation extends InFlightRequest {
         limit: Math.min(limit, Math.ceil(limit * share) + SHARE_EXTRA_KEYS),
         maxBytes: Math.ceil(MAX_PAGE_BYTES * share),
         partitions: part.partitions,
+        // The partitions for which the node sends full records.
         whole: keysOnly ? NO_PARTITIONS : fullRecordPartitions,
         asDigest,
         traceparent: this.request.traceparent,
@@ -393,12 +400,13 @@ export class ScanOperation extends InFlightRequest {
   ): Promise<void> {
     // This read may call other replicas than the scan did. `minVersion` makes it find, and repair,
     // at least the version that the scan saw.
-    const { context, request, deadlineMs, checked } = this;
-    let response = checked(
+    const { context, request, deadlineMs, mapRereadResponse } = this;
+    let response = mapRereadResponse(
       await readKey(context, request, deadlineMs, key, versionBytesOf(newest)),
     );
+    // STALE means that no replica had that version, so accept whatever they hold now.
     if (response.code === 'STALE')
-      response = checked(await readKey(context, request, deadlineMs, key, NO_BYTES));
+      response = mapRereadResponse(await readKey(context, request, deadlineMs, key, NO_BYTES));
     const { code, message, record } = response;
     if (code === undefined) {
       records[index] = record;
@@ -417,7 +425,7 @@ export class ScanOperation extends InFlightRequest {
 export function decodeResumeKey(scope: TokenScope, token: Uint8Array): Uint8Array {
   const last = decodeScanToken(scope, token);
   if (last !== undefined) return last;
-  throw invalidArgument('token', 'belongs to another cluster, another range, or no page at all');
+  throw invalidArgument('token', 'is invalid, or belongs to another cluster or range');
 }
 
 /** Whether a record, or its header, is a tombstone or has expired. */

@@ -50,6 +50,7 @@ export class ScanPlans {
       usable[index] ? Number(peer.isAvoided(nowMs)) : -1,
     );
     const cacheKey = `${level} ${avoided.join('')} ${zone}`;
+    // Response times change, so a cached plan expires after LONG_SILENCE_MS.
     const cached = this.#plans.get(cacheKey);
     if (cached !== undefined && nowMs - cached.madeAtMs < LONG_SILENCE_MS) return cached.cover;
     const cover = this.#computeCover(level, zone, usable, excluded, nowMs);
@@ -60,7 +61,7 @@ export class ScanPlans {
 
   /**
    * Omits replicas that may still be copying the partition in a membership change, if the others
-   * suffice. Such a replica would refuse the whole scan.
+   * suffice. Such a replica would refuse the whole scan. A watch always keeps the local replica.
    */
   #preferFullyCopied(replicas: number[], partition: number, needed: number): number[] {
     const { placement, members } = this.table;
@@ -74,7 +75,7 @@ export class ScanPlans {
     return fullyCopied.length >= needed ? fullyCopied : replicas;
   }
 
-  /** Omits unresponsive replicas, if the others suffice. */
+  /** Omits unresponsive replicas, if the others suffice. A watch always keeps the local replica. */
   #preferResponsive(replicas: number[], needed: number, nowMs: number): number[] {
     const responsive = replicas.filter((member) => {
       const peer = this.table.members[member] as PeerState;
@@ -91,6 +92,9 @@ export class ScanPlans {
     nowMs: number,
   ): ScanCover {
     const { placement, members, routes } = this.table;
+    // These arrays are indexed by partition, and a replica is an index into `members`. `candidates`
+    // count toward the level, `reachable` are those of them that may be called, and `needed` is how
+    // many must be read (0 for a partition that is not watched).
     const reachable: number[][] = [];
     const candidates: (readonly number[])[] = [];
     const needed: number[] = [];
@@ -135,14 +139,14 @@ export class ScanPlans {
       const names = shedding.map(({ nodeId }) => nodeId);
       throw new KvError(
         'OVERLOADED',
-        `${level} needs ${queried} replicas of partition ${partition}; too many scans wait on ${names.join(', ')}`,
+        `${level} needs ${queried} replicas of partition ${partition}; too many scans are waiting for ${names.join(', ')}`,
       );
     }
     const missing = members.filter((_, member) => !usable[member]).map(({ nodeId }) => nodeId);
     throw new KvError(
       'NO_QUORUM',
       `${level} needs ${queried} replicas of partition ${partition}, ` +
-        `${found} can be reached; not: ${missing.join(', ')}`,
+        `${found} can be reached; unavailable: ${missing.join(', ')}`,
     );
   }
 }

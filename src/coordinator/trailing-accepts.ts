@@ -7,15 +7,18 @@ export interface TrailingAccept extends Chained<TrailingAccept> {
 }
 
 /**
- * Tracks the Paxos accepts that one replica receives later than the others. In a guarded round
- * (core/paxos/accept-guard.ts), some replicas are sent the record only after another replica has stored
- * it.
+ * Tracks the Paxos accepts that one replica receives later than the others. To save a round trip,
+ * some rounds send the record to the coordinator's nearest replicas only after another replica has
+ * stored it (core/paxos/accept-guard.ts).
  *
  * The client may then get its response before this replica has the record. An immediate read would
  * find that the replicas differ, and would need a repair or a Paxos round. The read therefore waits
  * for the accept, which takes one disk sync. This only saves time: reads are correct without it.
  */
 export class TrailingAccepts {
+  /**
+   * A hash table whose buckets are linked lists. `chain(hash)` returns the first entry of a bucket.
+   */
   readonly #accepts = new HashChains<TrailingAccept>();
 
   add(keyHash: number): TrailingAccept {

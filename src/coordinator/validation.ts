@@ -61,10 +61,13 @@ export function checkGet(operation: Operation, limits: Limits): KvError | undefi
 /** Validates a query for whether an earlier request took effect. */
 export function checkOutcome(operation: Operation, limits: Limits): KvError | undefined {
   if (operation.options.level !== 'LINEARIZABLE') {
-    return invalidArgument('consistency', 'only LINEARIZABLE requests can be asked about');
+    return invalidArgument(
+      'consistency',
+      'only the outcome of a LINEARIZABLE request can be queried',
+    );
   }
   if (operation.options.requestId.length !== VERSION_BYTES) {
-    return invalidArgument('requestId', 'must be the id of the request that is asked about');
+    return invalidArgument('requestId', 'must be the id of the request whose outcome is queried');
   }
   return checkKey(operation.key, limits);
 }
@@ -79,12 +82,12 @@ export function checkPut(operation: Operation, keyHash: number, limits: Limits):
   const fields = decodeRecord(record);
   if (fields === undefined) return invalidArgument('record', 'is not a record');
   if (!isPlainRecord(record) || hasIntent(record)) {
-    return invalidArgument('record', 'carries what only a LINEARIZABLE round may add');
+    return invalidArgument('record', 'contains fields that only a LINEARIZABLE round may add');
   }
   const tooLarge = checkValue(fields.value.length, limits);
   if (tooLarge !== undefined) return tooLarge;
   if (fields.expiresAtMs !== undefined) {
-    if (fields.tombstone) return invalidArgument('expiresAtMs', 'does not go with a delete');
+    if (fields.tombstone) return invalidArgument('expiresAtMs', 'cannot be combined with a delete');
     const outOfBounds = checkExpiry(fields.version, fields.expiresAtMs);
     if (outOfBounds !== undefined) return outOfBounds;
   }
@@ -111,9 +114,10 @@ export function checkStamp(
 }
 
 /**
- * Returns CLOCK_DRIFT if a value would lose much of its time to live because its stamp is `lagMs`
- * old. Only a `fresh` write, one that cannot have taken effect yet, is rejected, because only such
- * a write can be given a new stamp.
+ * Returns CLOCK_DRIFT if a value would lose much of its time to live, which counts from its stamp,
+ * because that stamp is `lagMs` old. The client sets the limit in `maxLagMs`, where 0 means none.
+ * Only a `fresh` write, one that cannot have taken effect yet, is rejected, because only such a
+ * write can be given a new stamp.
  */
 export function checkLag(
   { fresh, options: { maxLagMs } }: Operation,
@@ -121,7 +125,7 @@ export function checkLag(
   maxDriftMs: number,
 ): KvError | undefined {
   if (maxLagMs === 0 || !fresh || lagMs <= Math.max(maxLagMs, maxDriftMs)) return undefined;
-  const message = `the stamp is ${lagMs} ms behind the clock of this node, too much for its time to live`;
+  const message = `the stamp is ${lagMs} ms behind the clock of this node, too far for its time to live`;
   return new KvError('CLOCK_DRIFT', message);
 }
 
@@ -160,23 +164,32 @@ export function checkPageRequest(request: PageRequest, limits: Limits): KvError 
 function checkExpectation({ options: { expect, level } }: Operation): KvError | undefined {
   if (expect.length === 0) return undefined;
   if (level !== 'LINEARIZABLE') {
-    return invalidArgument('expect', `only goes with LINEARIZABLE, not with ${level}`);
+    return invalidArgument('expect', `requires LINEARIZABLE, not ${level}`);
   }
   return decodeExpectation(expect) === undefined
     ? invalidArgument('expect', 'cannot be decoded')
     : undefined;
 }
 
-/** Validates a counter increment. */
+/**
+ * Validates a counter increment. Its amount is in `add`, or in `addWithTtl` if the counter should
+ * also get an expiry. Both are 0 for other puts.
+ */
 function checkAddition({ record, options }: Operation): KvError | undefined {
   const { add, addWithTtl, level } = options;
   if (addWithTtl !== 0 && (add !== 0 || !hasExpiry(record))) {
-    return invalidArgument('addWithTtl', 'needs a record with an expiry, and does not go with add');
+    return invalidArgument(
+      'addWithTtl',
+      'needs a record with an expiry, and cannot be combined with add',
+    );
   }
   const delta = add + addWithTtl;
   if (delta === 0 || (Number.isSafeInteger(delta) && level === 'LINEARIZABLE')) return undefined;
   const field = add === 0 ? 'addWithTtl' : 'add';
-  return invalidArgument(field, `only goes with LINEARIZABLE, and up to ${MAX_SAFE_INTEGER}`);
+  return invalidArgument(
+    field,
+    `requires LINEARIZABLE, and a magnitude of at most ${MAX_SAFE_INTEGER}`,
+  );
 }
 
 function checkLevel({ level, zone }: Pick<CallOptions, 'level' | 'zone'>): KvError | undefined {
@@ -185,7 +198,7 @@ function checkLevel({ level, zone }: Pick<CallOptions, 'level' | 'zone'>): KvErr
     return invalidArgument('zone', `${zone.length} characters, the limit is ${MAX_ZONE_LENGTH}`);
   }
   if (isLocal(level) && zone === '') {
-    return invalidArgument('zone', `must be named for ${level}`);
+    return invalidArgument('zone', `is required for ${level}`);
   }
   return undefined;
 }
@@ -214,6 +227,6 @@ export function createTooFewReplicasError(
   needed: number,
   replicas: number,
 ): KvError {
-  const problem = `${level} asks for ${needed} replicas, the limit is the ${replicas} that a key has`;
+  const problem = `${level} asks for ${needed} replicas, but a key has only ${replicas}`;
   return invalidArgument('consistency', problem);
 }

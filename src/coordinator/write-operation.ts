@@ -39,9 +39,12 @@ import type { RequestTarget } from './validation.js';
  * of a replica in `peers`.
  */
 export class WriteOperation extends PlainOperation implements ApplyCall {
+  /** Tells replicas that the record is a new write, and not a repair or a Paxos accept. */
   readonly source = 'write';
+  /** Only repairs carry a tombstone GC horizon (the version up to which tombstones are dropped). */
   readonly horizon = NO_HORIZON;
   readonly record: Uint8Array;
+  /** Counts the responses. Its verdict on the consistency level is 'pending', 'met' or 'missed'. */
   readonly #tally: WriteTally;
   /** The header of a newer record that a replica holds, which supersedes (shadows) this write. */
   #shadow: Uint8Array | undefined;
@@ -89,6 +92,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     }
   }
 
+  /** Called by the replica in `slot` with its response to the write. */
   onApplied(slot: number, response: ApplyResponse): void {
     invariant(this.responses[slot] === 'pending', 'a replica answered a write twice, or unasked');
     const tally = this.#tally;
@@ -103,6 +107,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
       case 'kept':
         if (this.#isFromFuture(response.header)) {
           const version = response.header.subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES);
+          // Keep the highest such version. `compareHorizons` compares any two encoded versions.
           if (
             this.#futureVersion === undefined ||
             compareHorizons(version, this.#futureVersion) > 0
@@ -119,6 +124,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
           this.#shadow = response.header;
         }
         break;
+      // After 'failed', the replica may have stored the record. After the other two, it has not.
       case 'failed':
         tally.recordFailed(slot);
         break;
@@ -135,7 +141,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   cancel(): void {
     this.context.inFlight.remove(this);
     this.operation.onResponse(
-      buildFailureResponse('CANCELLED', this.#tally.outcome, 'the caller cancelled the write'),
+      buildFailureResponse('CANCELLED', this.#tally.outcome, 'the caller canceled the write'),
     );
   }
 
@@ -164,7 +170,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   /**
    * Handles a write that one replica blocked, but that the pending replicas could still complete.
    * If those are unresponsive, only a Paxos round can finish it. This is rare, so it polls with a
-   * timer of its own.
+   * timer of its own. Past the deadline it starts no round, and polls until the write expires.
    */
   #fallBackIfStalled(): void {
     this.context.timers.after(TICK_MS, () => {
@@ -189,8 +195,8 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
 
   /**
    * Whether a replica did not store the write, but a Paxos round could. Either the replica has
-   * promised a ballot, or its record comes from a round or a faulty clock. Such a record may hold
-   * an older value under a higher version.
+   * promised a ballot, or it kept a record that comes from a round or a faulty clock. Such a record
+   * may hold an older value under a higher version, so it does not supersede the write.
    */
   #needsRound(response: SlotResponse): boolean {
     if (typeof response === 'string') return false;

@@ -12,7 +12,10 @@ export const CONNECTION_ALLOWANCE_BYTES = 64 * 1024;
 export type ByteClaim = () => void;
 
 export interface ByteLimits {
-  /** The limit on work bytes: the values that the node is processing. */
+  /**
+   * The limit on the work bytes of all connections together. See {@link ByteBudget} for the two
+   * kinds of bytes.
+   */
   readonly callBytes: number;
   /**
    * A connection starts no work on large values while its work and buffer bytes reach this limit.
@@ -42,8 +45,11 @@ export class ByteBudget {
   waits = 0;
   /** Accounts whose next claim waits only for the budget, in the order in which they are served. */
   readonly #waitingAccounts = new Set<ByteAccount>();
-  /** Accounts that hold buffer bytes. The last one has released some most recently. */
+  /**
+   * Accounts that hold buffer bytes, ordered by when they last released some, least recent first.
+   */
   readonly #buffering = new Set<ByteAccount>();
+  /** True while waiting claims are being started. They reenter `onAccountChanged`. */
   #isGranting = false;
 
   constructor(readonly limits: ByteLimits) {}
@@ -61,12 +67,13 @@ export class ByteBudget {
   }
 
   /**
-   * Called by a {@link ByteAccount} when its bytes have changed by these amounts, or its claims
-   * have changed.
+   * Called by a {@link ByteAccount} when its bytes have changed by these amounts. Both are 0 if
+   * only its claims have changed.
    */
   onAccountChanged(account: ByteAccount, workBytes: number, bufferBytes: number): void {
     this.workBytes += workBytes;
     this.bufferBytes += bufferBytes;
+    // Releasing buffer bytes is progress. Deleting and re-adding the account moves it to the back.
     if (bufferBytes < 0) this.#buffering.delete(account);
     if (account.bufferBytes > 0) this.#buffering.add(account);
     if (this.bufferBytes > this.limits.bufferBytes) this.#evictOne();
@@ -84,6 +91,10 @@ export class ByteBudget {
       if (account.bufferBytes >= minBytes) return account.evict();
   }
 
+  /**
+   * Starts one claim of each waiting account in turn, until the budget is used up. An account with
+   * more claims adds itself to the back of the set, so this loop reaches it again.
+   */
   #grant(): void {
     this.#isGranting = true;
     try {
@@ -123,8 +134,8 @@ export class ByteAccount {
 
   /**
    * Whether a response whose size was not known in advance may be kept. If not, the read should
-   * wait for capacity and be repeated. That costs a second read, so the connection may first exceed
-   * its share several times over.
+   * wait for capacity and be repeated. That costs a second read, so unless buffers are under
+   * pressure, the connection may buffer up to four times its limit first.
    */
   canKeep(bytes: number): boolean {
     const { isUnderPressure, limits } = this.budget;
@@ -205,13 +216,14 @@ export class ByteAccount {
   }
 
   /**
-   * Whether a claim waits only for the shared budget. Only {@link ByteBudget} uses this,
-   * `startNext` and `evict`.
+   * Whether the account has a waiting claim and is below its own limit, so that only the shared
+   * budget holds the claim back. This and the next two methods are for {@link ByteBudget} only.
    */
   get isReady(): boolean {
     return this.#claims.size > 0 && this.#isWithinShare;
   }
 
+  /** Starts the oldest waiting claim. */
   startNext(): void {
     const [claim] = this.#claims;
     this.#claims.delete(claim as ByteClaim);
@@ -221,7 +233,9 @@ export class ByteAccount {
 
   evict(): void {
     this.close();
-    this.onEvicted('the buffers of all connections are full, and this one has moved least lately');
+    this.onEvicted(
+      'the shared connection buffers are full, and this connection has recently made the least progress',
+    );
   }
 
   #isExempt(bytes: number): boolean {

@@ -15,7 +15,7 @@ export class Cancellation implements CallSignal {
   readonly #listeners: (() => void)[] = [];
 
   get reason(): Error | undefined {
-    return this.aborted ? new Error('the call was cancelled') : undefined;
+    return this.aborted ? new Error('the call was canceled') : undefined;
   }
 
   addEventListener(_: 'abort', listener: () => void): void {

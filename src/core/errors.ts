@@ -42,7 +42,7 @@ export const ERROR_CODES = {
   },
   CANCELLED: {
     retryable: false,
-    advice: 'If it was a write with the outcome unknown, it may still take effect.',
+    advice: 'If it was a write whose outcome is unknown, it may still take effect.',
   },
   OVERLOADED: {
     retryable: true,

@@ -11,8 +11,8 @@ export interface MaintenanceTiming {
   /** The interval between attempts to garbage collect tombstones. */
   readonly horizonEveryMs: number;
   /**
-   * How far the tombstone GC horizon stays behind the clock. It must be longer than any write is
-   * retried.
+   * How far the tombstone GC horizon (the version up to which tombstones are dropped) stays behind
+   * the clock. It must be longer than any write is retried, or a late retry could undo a delete.
    */
   readonly horizonLagMs: number;
   /**

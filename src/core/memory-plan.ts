@@ -24,13 +24,18 @@ const MAX_BLOCK_CACHE_BYTES = 32 * MIB;
 /** The limit for the record cache. It is well below the size of the largest typed array. */
 const MAX_RECORD_CACHE_BYTES = 2048 * MIB;
 /**
- * The minimum for the sorted keys of scanned ranges. It is enough for ranges that are polled, and
- * is part of `BASE_BYTES`.
+ * The minimum memory for the sorted lists of keys that a node caches for ranges that were scanned.
+ * It is enough for ranges that are polled, and is part of `BASE_BYTES`.
  */
 const MIN_SORTED_KEY_BYTES = 2 * MIB;
-/** About ten million short keys. Their blocks are objects, which every full collection visits. */
+/**
+ * The maximum for those lists: about ten million short keys. They are stored in heap objects, which
+ * every full garbage collection must visit.
+ */
 const MAX_SORTED_KEY_BYTES = 256 * MIB;
-/** More would not keep disk and network any busier. */
+/**
+ * The limit on the values that calls are processing. More would not keep disk and network busier.
+ */
 const MAX_CALL_BYTES = 32 * MIB;
 /** Enough to keep a connection busy, because the operating system's buffers hold as much again. */
 const CONNECTION_BYTES = 2 * MIB;
@@ -64,6 +69,10 @@ export interface MemoryPlan extends ByteLimits {
   readonly isLowMemory: boolean;
 }
 
+/**
+ * Divides what is left after `BASE_BYTES`. Within the bounds above, each of the two write buffers
+ * gets an eighth, the two caches share an eighth, and the index gets the rest.
+ */
 export function planMemory(totalBytes: number): MemoryPlan {
   const spare = totalBytes - BASE_BYTES;
   const eighth = Math.floor(spare / 8);
@@ -75,7 +84,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
     MIN_BLOCK_CACHE_BYTES,
     Math.min(Math.floor(totalBytes / 32), MAX_BLOCK_CACHE_BYTES),
   );
-  // The two caches share one part, so that a larger block cache takes no keys from the index.
+  // The block cache grows at the expense of the record cache, so that it takes nothing from the
+  // index. Its minimum size is already counted in `BASE_BYTES`.
   const cacheBytes = Math.min(eighth, MAX_RECORD_CACHE_BYTES);
   const recordBytes = cacheBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
   const indexBytes = spare - 2 * writeBufferBytes - cacheBytes;
@@ -88,8 +98,8 @@ export function planMemory(totalBytes: number): MemoryPlan {
     indexBytes,
     callBytes,
     connectionBytes: CONNECTION_BYTES,
-    // Connection buffers are not subtracted from the total. They use the other half of a
-    // container's memory.
+    // Connection buffers are not subtracted from the total. By default, the total is at most half
+    // of the container's memory, and they use the other half.
     bufferBytes: Math.floor(totalBytes / 3),
     backlogBytes: 2 * callBytes,
     isLowMemory: totalBytes < LOW_MEMORY_BYTES,

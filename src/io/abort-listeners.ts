@@ -6,6 +6,7 @@ import { setMaxListeners } from 'node:events';
  */
 export function allowManyListeners(signal: AbortSignal): void {
   try {
+    // A limit of 0 means unlimited.
     setMaxListeners(0, signal);
   } catch {
     // Node.js rejects the signals of other implementations, such as jsdom. Those never warn.

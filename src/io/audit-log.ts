@@ -11,12 +11,16 @@ const REPEAT_WINDOW_MS = 10_000;
  * The maximum number of distinct events that are tracked. Further events are counted only by kind.
  */
 const MAX_TRACKED_EVENTS = 2_048;
+/** How many leading bytes of a key are logged. */
 const MAX_KEY_BYTES = 128;
 /** How many leading digits of a certificate's serial number are logged. */
 const SERIAL_DIGITS = 8;
 
 export interface AuditEvent {
-  /** The kind of event. `refused` rejects a caller, whereas `denied` rejects one of its calls. */
+  /**
+   * The kind of event. `refused` rejects a caller, whereas `denied` rejects one of its calls.
+   * `admin` is an operator's action, and `identity` concerns a key and certificate.
+   */
   readonly audit: 'connected' | 'refused' | 'denied' | 'admin' | 'identity';
   /** What happened, and why. It must contain no key, no value and no PEM text. */
   readonly message: string;
@@ -43,6 +47,7 @@ interface Repeats {
  * are counted and summarized. Summing the `times` field of all lines gives the number of events.
  */
 export class AuditLog {
+  /** The events that occurred recently, by the id from `buildDedupId`. */
   readonly #recent = new Map<string, Repeats>();
   #stopped = false;
 
@@ -75,10 +80,10 @@ export class AuditLog {
       return;
     }
     repeats.times += 1;
-    repeats.line ??=
-      id === audit
-        ? { fields: { audit }, message: 'events of too many callers to name each' }
-        : { fields: toLogFields(event), message };
+    const isSharedEntry = id === audit;
+    repeats.line ??= isSharedEntry
+      ? { fields: { audit }, message: 'events from too many callers to list individually' }
+      : { fields: toLogFields(event), message };
   }
 
   /** Logs the pending repeat counts. Later events are logged individually. */
@@ -102,6 +107,7 @@ export class AuditLog {
   }
 
   #write(fields: object, times: number, message: string): void {
+    // `always` writes at every log level, but not every logger has it.
     if (this.log.always === undefined) this.log.info({ ...fields, times }, message);
     else this.log.always({ ...fields, times }, message);
   }

@@ -25,7 +25,7 @@ export function isOutOfHandles(error: unknown): boolean {
 /** Returns a human-readable description of the problem, including the limit of this process. */
 export function describeHandleExhaustion(): string {
   const limit = readHandleLimit();
-  const limitText = limit === undefined ? '' : `: the limit of this process is ${limit}`;
+  const limitText = limit === undefined ? '' : `: the limit for this process is ${limit}`;
   return `too many files and connections are open${limitText}`;
 }
 

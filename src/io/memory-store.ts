@@ -47,6 +47,7 @@ export function createMemoryStoreOpener(): StoreOpener {
  */
 class SortedEntries {
   #entries: StoreEntry[] = [];
+  /** Whether a snapshot refers to the current array. */
   #shared = false;
 
   snapshot(): readonly StoreEntry[] {
@@ -60,6 +61,7 @@ class SortedEntries {
     return entry !== undefined && compareKeys(entry[0], key) === 0 ? entry[1] : undefined;
   }
 
+  /** Stores the value, or deletes the key if `value` is undefined. */
   set(key: Uint8Array, value: Uint8Array | undefined): void {
     if (this.#shared) {
       this.#entries = [...this.#entries];

@@ -7,6 +7,7 @@ import { totalmem } from 'node:os';
 import { performance } from 'node:perf_hooks';
 import { getHeapStatistics } from 'node:v8';
 
+/** Returns the open file limit, or 0 if it cannot be read. */
 const readMaxFiles = () =>
   Number(/^Max open files\s+(\d+)/m.exec(readProcFile('limits'))?.[1] ?? 0);
 /**
@@ -15,8 +16,8 @@ const readMaxFiles = () =>
 let maxFiles = readMaxFiles();
 
 /**
- * Returns this process's resource usage and limits. Never rejects. Open files are counted only on
- * Linux.
+ * Returns this process's resource usage and limits, with 0 for whatever cannot be measured. Never
+ * rejects. Open files are counted only on Linux.
  */
 export async function readResources(dataFolder: string) {
   maxFiles = readMaxFiles() || maxFiles;

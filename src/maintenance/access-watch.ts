@@ -1,6 +1,6 @@
 // Keeps a node's authorization rules current. The cluster stores its custom roles and revocations
-// under a single key, the access record. Each node polls that key, enforces the newest valid
-// version, and saves a copy in its data folder.
+// (client or node certificates that are no longer accepted) under a single key, the access record.
+// Each node polls that key, enforces the newest valid version, and saves a copy in its data folder.
 
 import {
   ACCESS_KEY,
@@ -35,8 +35,8 @@ export interface AccessWatchOptions extends Pick<SystemPorts, 'timers' | 'log'> 
   /** Resolves when the bytes are synced to the data folder. */
   readonly save: (bytes: Uint8Array) => Promise<unknown>;
   /**
-   * The node's incarnation, an id that changes when it loses data. It is the same object until
-   * then.
+   * `incarnation` is an id that the node changes when it loses data. The array is replaced only
+   * then, so incarnations can be compared with `===`.
    */
   readonly replica: { readonly incarnation: Uint8Array };
   readonly revocations: Revocations;
@@ -82,6 +82,7 @@ export async function preferSavedAccessRecord(
   const bytes = await replica.loadMeta(SAVED_ACCESS_KEY);
   if (bytes === undefined) return record;
   const saved = JSON.parse(Buffer.from(bytes).toString()) as SavedAccess;
+  // Formatted versions sort as strings, and '' (no record) sorts before all of them.
   if (saved.version <= (record ? formatVersion(changedVersionOf(record)) : '')) return record;
   const version = parseVersion(saved.version);
   return (
@@ -150,6 +151,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   protected async work(signal: AbortSignal): Promise<void> {
     const { incarnation } = this.options.replica;
     const { code, record } = await untilAborted(this.options.read(), signal);
+    // `code` is the error code of the read, and is undefined on success.
     this.#lastReadFailed = code !== undefined;
     if (code === undefined) {
       if (record !== undefined) this.#enforceIfNewer(record);
@@ -169,12 +171,12 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
       this.#invalidVersion = version;
       log.warn(
         { event: 'access.invalid', version },
-        'the access record is not valid, so the last rules hold; correct it with kvctl role load, which replaces all roles and revocations with those in its file',
+        'the access record is not valid, so the previous rules stay in effect; correct it with kvctl role load, which replaces all roles and revocations with those in its file',
       );
       return;
     }
     this.#enforce(record, version);
-    log.info({ event: 'access.changed', version }, 'a new access record is in force');
+    log.info({ event: 'access.changed', version }, 'a new access record is in effect');
   }
 
   #enforce(record: AccessRecord, version: string): void {

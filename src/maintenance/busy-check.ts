@@ -7,8 +7,8 @@ const LINGER_MS = 100;
  * Returns a function that reports whether the node is busy with client requests, so that background
  * work can slow down.
  *
- * `inFlight` returns the number of current requests. `started` returns any counter that grows with
- * each request, which reveals requests that began and ended between two checks.
+ * `countInFlight` returns the number of current requests. `countStarted` returns any counter that
+ * grows with each request, which reveals requests that began and ended between two checks.
  */
 export function createBusyCheck(clock: Clock, inFlight: () => number, started: () => number) {
   let lastStarted = started();

@@ -15,7 +15,10 @@ export class CancelableWaits {
     private readonly timers: Timers,
   ) {}
 
-  /** Resolves with false at `atMs`, or when the node stops. */
+  /**
+   * Sleeps until `atMs`, or until {@link stop}. It always resolves with false, like a
+   * {@link within} that timed out.
+   */
   until(atMs: number): Promise<boolean> {
     return this.within(undefined, atMs);
   }
@@ -27,9 +30,10 @@ export class CancelableWaits {
   }
 
   /**
-   * Resolves with the given promise's result, or with false at `untilMs` or when the node stops. To
-   * wait only for the time, pass undefined. A promise that never settles would keep all its waiters
-   * in memory.
+   * Resolves with the result of `response`, or with false at `untilMs` or on {@link stop}.
+   *
+   * To wait only for the time, pass undefined rather than a shared promise that never settles,
+   * which would keep all its waiters in memory.
    */
   within(response: Promise<boolean> | undefined, untilMs: number): Promise<boolean> {
     return new Promise((resolve) => {

@@ -21,13 +21,13 @@ import type { Pacer } from './pace.js';
 const MIN_WINDOW = 16;
 /**
  * The limit on concurrent reads, which is needed because a record's size is only estimated until it
- * is read. Reads from a peer may exceed it if that many of the largest record so far would fit in
- * memory.
+ * is read. Reads from a peer may exceed it while records are small: as many are allowed as would
+ * fit in `MAX_DISTANT_BYTES` if each were as large as the largest record so far.
  */
 const MAX_CONCURRENT_READS = 128;
 /**
- * Approximate limits on the bytes in flight, for a nearby peer and at any latency. A single record
- * may be larger.
+ * Approximate limits on the bytes in flight. `MAX_BYTES` applies to a nearby peer, and grows with
+ * the round-trip time up to `MAX_DISTANT_BYTES`. A single record may be larger.
  */
 const MAX_BYTES = 2 * 1024 * 1024;
 const MAX_DISTANT_BYTES = 8 * 1024 * 1024;
@@ -62,6 +62,10 @@ export type CopyResult = 'taken' | 'absent' | ReplicaFailure;
 
 export interface CopyFlowOptions<T> {
   readonly clock: Clock;
+  /**
+   * Pauses the copying while the node is busy with client requests. Its `latencyScale` is 1 for a
+   * nearby peer, and grows with the round-trip time.
+   */
   readonly pace: Pacer;
   /** This node's own replica. */
   readonly self: Peer;
@@ -81,15 +85,17 @@ export interface CopyFlowOptions<T> {
 /**
  * Copies many records between replicas concurrently.
  *
- * A receiver that is slow or has just restarted must not be overloaded, so the window adapts to its
- * response times (core/load/aimd-window.ts), and grows with the round-trip time. Each record is
- * read just before it is sent, so the newest version is copied. It is sent with its source's
- * committed tombstone GC horizon.
+ * A receiver that is slow or has just restarted must not be overloaded, so the window grows while
+ * copies finish promptly, and shrinks when they queue or fail (as in TCP congestion control). It
+ * also grows with the round-trip time.
+ *
+ * Each record is read just before it is sent, so the newest version is copied. It is sent with its
+ * source's tombstone GC horizon (the version up to which tombstones were dropped), so that the
+ * receiver can reject a record that may have been deleted.
  */
 export class CopyFlow<T> {
   readonly #window: AimdWindow;
   #reading = 0;
-  /** The number of reads in flight that go to the local replica. */
   #readingLocally = 0;
   #sending = 0;
   #sendingBytes = 0;
@@ -177,6 +183,7 @@ export class CopyFlow<T> {
     const isQueued = nowMs - copy.startedAtMs - 2 * pace.roundTripMs > MAX_QUEUED_MS;
     const isReceiverProblem = isReplicaFailure(response) && !PER_RECORD_ERRORS.has(response.code);
     if (isQueued || isReceiverProblem) this.#window.shrink(copy.startedAtMs, nowMs);
+    // The window is multiplied by `latencyScale` when it is used, so its growth is divided by it.
     else this.#window.grow(1 / pace.latencyScale);
     this.options.onEnd(copy, isReplicaFailure(response) ? response : 'taken');
     this.pump();
@@ -193,6 +200,7 @@ export class CopyFlow<T> {
     if (this.#reading >= Math.max(MAX_CONCURRENT_READS, MAX_DISTANT_BYTES / this.#largestBytes))
       return false;
     const { pace, busyWindow } = this.options;
+    // Until a record has been read, sizes are unknown, so the limits are not scaled up.
     const latencyScale = this.#estimatedRecordBytes === 0 ? 1 : pace.latencyScale;
     const window = pace.busy ? Math.min(busyWindow, this.#window.size) : this.#window.size;
     if (this.#inFlight >= window * latencyScale) return false;
@@ -205,7 +213,11 @@ export class CopyFlow<T> {
   }
 }
 
-/** One key being copied. It is both the call that reads the record and the one that stores it. */
+/**
+ * One key being copied. It is both the call that reads the record and the one that stores it. Each
+ * call is made with slot 0: a slot is a tag for matching responses to calls, which is not needed
+ * here.
+ */
 export class RecordCopy<T> implements ReadCall, ApplyCall {
   readonly context: T;
   readonly key: Uint8Array;

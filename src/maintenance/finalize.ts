@@ -36,15 +36,15 @@ interface Goal {
 
 const UPGRADE_ADVICE = {
   adviceIfUnchanged:
-    'Wait until `kvctl cluster status` shows that all members serve. If one is gone for good, name it with --dead.',
+    'Wait until `kvctl cluster status` shows that all members are serving. If one is permanently lost, name it with --dead.',
   adviceIfPartlyDone:
-    'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.',
+    'Do not roll back to the earlier release. Run `kvctl cluster finalize` again when all members are serving.',
 };
 const MEMBER_CHANGE_ADVICE = {
   adviceIfUnchanged:
-    'Every member must confirm that its release supports this change. Wait until all members serve, or name those that are down with --absent.',
+    'Every member must confirm that its release supports this change. Wait until all members are serving, or name those that are down with --absent.',
   adviceIfPartlyDone:
-    'The change has not begun, but some nodes may no longer be able to go back to an earlier release. Repeat the command when all members serve.',
+    'The change has not begun, but some nodes may no longer be able to roll back to an earlier release. Repeat the command when all members are serving.',
 };
 
 interface FinalizerOptions extends PickDeps<'replica' | 'placement' | 'clock' | 'timers' | 'log'> {
@@ -68,6 +68,7 @@ interface FinalizerOptions extends PickDeps<'replica' | 'placement' | 'clock' | 
  */
 export class Finalizer extends Task<FinalizerOptions> {
   readonly #upgrade: Goal = {
+    // Of the features that this release supports, those that an earlier release cannot read.
     features: filterFormatFeatures(this.options.replica.features.knows),
     ...UPGRADE_ADVICE,
   };
@@ -91,7 +92,7 @@ export class Finalizer extends Task<FinalizerOptions> {
   async finalize(dead: readonly string[], deadlineMs: number): Promise<string[]> {
     if (this.options.replica.list.layout.isChanging)
       throw createRefusedChangeError(
-        'a member change is in progress',
+        'a membership change is in progress',
         'See `kvctl cluster changes`.',
       );
     const members = this.#selectMembersExcept(dead);
@@ -125,16 +126,19 @@ export class Finalizer extends Task<FinalizerOptions> {
   whyNotReady(): string | undefined {
     if (this.#hasEnded || !this.#isNewAndPending()) return undefined;
     const missing = this.#missingIds();
+    // `knownBy` returns the features that a member supports, or undefined if it never connected.
     const neverSeen = missing.filter((id) => !this.options.replica.features.knownBy(id));
-    // With one replica, nodes serve alone, and the next may be started only when this one is ready.
+    // If finalization needs members that have never started, do not delay readiness, or startup
+    // could deadlock. With one replica per key, for example, the next node may be started only once
+    // this one is ready.
     if (!this.#mayLeaveOut(neverSeen)) return undefined;
     const enabling = 'the new cluster is enabling its features';
     if (missing.length === 0)
       return this.#lastFailure === undefined ? enabling : `${enabling}, but ${this.#lastFailure}`;
-    const waiting = `${enabling}, and waits for ${missing.join(', ')}`;
+    const waiting = `${enabling}, and is waiting for ${missing.join(', ')}`;
     // Without a majority, kvctl gives the advice for any cluster in that state.
     if (!mayFinalizeWithout(this.options.placement(), missing)) return waiting;
-    const advised = `${waiting}. If that lasts, start the missing nodes`;
+    const advised = `${waiting}. If this persists, start the missing nodes`;
     // Nodes refuse to finalize until they have agreed on the identity of the cluster.
     if (this.options.replica.clusterIdentity.known === '') return advised;
     return `${advised}, or continue without them: \`kvctl cluster finalize --dead ${missing.join()}\``;
@@ -152,7 +156,8 @@ export class Finalizer extends Task<FinalizerOptions> {
 
   /**
    * Whether finalization may skip these members. A member that has ever connected may have data or
-   * an earlier release, so it is never skipped.
+   * an earlier release, so it is never skipped. The rest must also be a majority of the members,
+   * and at least half of the replicas of every partition.
    */
   #mayLeaveOut(missing: readonly string[]): boolean {
     const { replica, placement } = this.options;
@@ -170,11 +175,13 @@ export class Finalizer extends Task<FinalizerOptions> {
   async #finalizeIfNew(): Promise<void> {
     const { replica, others, placement, clock } = this.options;
     const { nodeId, list } = replica;
+    // Version 1 is the initial member list.
     if (list.layout.list.version !== 1 || !list.layout.has(nodeId)) return;
     let waitingSinceMs = clock.monotonicMs();
     while (!this.signal.aborted && this.#isNewAndPending()) {
       await this.wake.wait(RETRY_PAUSE_MS);
       const missing = this.#missingIds();
+      // The wait for missing members starts only once finalization could do without them.
       if (!this.#mayLeaveOut(missing)) waitingSinceMs = clock.monotonicMs();
       const isFirst = placement().members.find(({ id }) => !missing.includes(id))?.id === nodeId;
       const waitMs =
@@ -184,6 +191,7 @@ export class Finalizer extends Task<FinalizerOptions> {
       try {
         const deadlineMs = clock.monotonicMs() + NEW_CLUSTER_TIMEOUT_MS;
         const responses = await this.#checkSupport(this.#upgrade, members, deadlineMs);
+        // A member is new if it has never served from another folder or with another release.
         if (responses.every(({ isNew }) => isNew))
           await this.#persistFeatures(this.#upgrade, members, deadlineMs);
         return;
@@ -206,7 +214,7 @@ export class Finalizer extends Task<FinalizerOptions> {
       }
       if (peer === undefined) {
         const ids = placement().members.map((member) => member.id);
-        throw invalidArgument('dead', `"${id}" is none of the members ${ids.join(', ')}`);
+        throw invalidArgument('dead', `"${id}" is not one of the members ${ids.join(', ')}`);
       }
     }
     if (!mayFinalizeWithout(placement(), dead)) {
@@ -228,6 +236,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     // Release 0.1.0 cannot respond to this request, but its handshake has listed its features.
     const connected = members.filter((member) => member.connected);
     this.#requireSupport(goal, connected, ({ nodeId }) => features.knownBy(nodeId));
+    // `NOT_FINALIZED` names no features, so this request only reads each member's state.
     const responses = await this.#callAll(members, NOT_FINALIZED, deadlineMs, {
       advice: goal.adviceIfUnchanged,
     });

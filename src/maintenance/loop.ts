@@ -75,7 +75,7 @@ export abstract class Loop<Options extends Ports> implements BackgroundComponent
     } catch (error) {
       const problem = String(error);
       if (!signal.aborted && problem !== this.#lastError) {
-        log.warn({ event: 'task.failed', err: error }, `${this.name} failed, and is tried again`);
+        log.warn({ event: 'task.failed', err: error }, `${this.name} failed and will be retried`);
       }
       this.#lastError = problem;
     }

@@ -27,8 +27,8 @@ interface MaintenanceDeps extends SystemPorts {
   /** Whether the node's clock is currently too far from the other members' clocks. */
   readonly isQuarantined: () => boolean;
   /**
-   * Runs a no-op Paxos round on the key, at a ballot higher than `above`, to complete any abandoned
-   * round.
+   * Runs a no-op Paxos round on the key, to complete any round that its coordinator abandoned. The
+   * new round's ballot is higher than the ballot `above`.
    */
   readonly settle: (key: Uint8Array, above: Uint8Array, deadlineMs: number) => Promise<unknown>;
 }

@@ -18,7 +18,11 @@ import { verify, type VerifyOptions, type VerifyReport } from './anti-entropy/ve
 export interface MaintenanceOptions extends OmitDeps<'busy'>, ExpiryPassOptions {
   /** The other members. It returns a new array whenever the member list changes. */
   readonly others: () => readonly Peer[];
+  /**
+   * Whether enough replicas responded to repair a record in a partition that is changing replicas.
+   */
   readonly mayRepair: NonNullable<RecordRepairOptions['mayRepair']>;
+  /** Asks the members for the hashes of the keys on which they are committing transactions. */
   readonly findCommittingKeys: SettleRoundsOptions['findCommittingKeys'];
   /**
    * The number of requests that this node is coordinating now, and the number that it has started
@@ -45,10 +49,14 @@ export class Maintenance implements BackgroundComponent {
   constructor(private readonly options: MaintenanceOptions) {
     const { replica, others, sharedWith, placement, requests, timing, clock, timers } = options;
     const placementVersion = (): number => placement().version;
+    // Writes that other coordinators send to this replica for their clients also count as requests.
     const started = (): number => requests.started() + replica.foregroundWrites;
     const busy = (this.busy = createBusyCheck(clock, requests.inFlight, started));
     this.#catchUp = new HintCatchUpTracker(clock, (id) => replica.hints.pendingCount(id));
     const isCatchingUp = (id: string): boolean => this.#catchUp.isCatchingUp(id);
+    // `treeRpcs` responds to other nodes' comparisons. It declines those of a node that is still
+    // receiving hints, and all of them from `beginExchange` until the function that it returns is
+    // called.
     replica.treeRpcs.isCatchingUp = isCatchingUp;
     const begin = () => replica.treeRpcs.beginExchange();
     this.#exchangeQueue = new ExchangeQueue({
@@ -73,8 +81,9 @@ export class Maintenance implements BackgroundComponent {
       isCatchingUp,
       changes: replica.changes,
     });
-    // A watch can fail over to another replica only after that replica has been compared with this
-    // one, so schedule comparisons as soon as a watch starts.
+    // `onWatched` is called when the node gets its first watch. A watch can fail over to another
+    // replica only after that replica has been compared with this one, so schedule early
+    // comparisons, as for peers that have just connected.
     replica.changes.onWatched = () => {
       for (const { nodeId } of others()) this.antiEntropy.onConnected(nodeId);
     };

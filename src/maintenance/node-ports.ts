@@ -31,14 +31,17 @@ export interface NodeSettings {
    * from its original only in this.
    */
   readonly listensAt?: string;
-  /** The address and zone in the node's identity file. */
+  /** The address and zone in the node's identity file (its key and certificate). */
   readonly certified?: Member | undefined;
   /**
    * The members that the node's own settings name, regardless of the agreed member list. If
    * undefined, the node stores no addresses on disk.
    */
   readonly given?: readonly Member[];
-  /** Whether the node's flags name no node that it could contact after losing its data folder. */
+  /**
+   * Whether the node should be started with `--seeds`: its flags name no node that it could contact
+   * after losing its data folder.
+   */
   readonly needsSeeds?: boolean;
   /** The maximum clock skew that is tolerated between nodes. */
   readonly maxDriftMs: number;
@@ -63,6 +66,7 @@ export interface NodeSettings {
 
 /** The node's interfaces to the outside world: clock, timers, storage and network. */
 export interface NodePorts extends SystemPorts {
+  /** Opens the key-value store in the node's data folder. */
   readonly opener: StoreOpener;
   /** Times the disk, and traces the coordinator's calls to replicas. */
   readonly observer?: { readonly disk: DiskMeter; wrapPeer(peer: Peer): Peer };
@@ -73,8 +77,8 @@ export interface NodePorts extends SystemPorts {
   readonly revocations?: Revocations | undefined;
   /**
    * Opens a connection to another member, which reconnects until it is closed. Each handshake
-   * carries this node's cluster identity, if that is known. No event fires before this function
-   * returns.
+   * carries the result of `clusterIdentity`: the random id of this node's cluster, or '' if that is
+   * not known yet. No event fires before this function returns.
    */
   readonly peerTo: (member: Member, events: PeerEvents, clusterIdentity: () => string) => Peer;
   /**

@@ -83,7 +83,8 @@ export class Pacer {
     const nowMs = this.clock.monotonicMs();
     const stepMs = nowMs - this.#countedAtMs;
     this.#countedAtMs = nowMs;
-    // A long step is assumed to have waited for the peer, so one round trip is subtracted.
+    // `stepMs` is the time since the previous call. If it is a whole slice or longer, the work is
+    // assumed to have waited for the peer, so one round trip is subtracted.
     this.#workedMs += stepMs < WORK_SLICE_MS ? stepMs : Math.max(stepMs - this.roundTripMs, 0);
     if (this.#workedMs < WORK_SLICE_MS) return undefined;
     const pauseMs = Math.min(this.#workedMs * this.pauseRatio, MAX_PAUSE_MS);

@@ -28,7 +28,8 @@ const TRANSIENT_ERRORS = new Set<string>(['OVERLOADED', 'TIMED_OUT']);
 const KEYS_PER_BATCH = 256;
 const MAX_LOGGED_KEYS = 10;
 
-export const PERSISTENT_DAMAGE_ADVICE = 'if that lasts, see --accept-loss in `kvctl repair --help`';
+export const PERSISTENT_DAMAGE_ADVICE =
+  'if this persists, see --accept-loss in `kvctl repair --help`';
 
 export interface RecordRepairOptions extends OmitDeps<
   'random' | 'timing' | 'sharedWith' | 'busy' | 'isQuarantined' | 'settle'
@@ -71,9 +72,12 @@ type Result = 'copied' | 'removed' | 'intact' | undefined;
  *
  * 3. Paxos promises. Promises without a record are stored separately and are not lost, but the
  *    damaged record may have superseded one. If a majority made that promise, one of the responses
- *    contains it, or a record at or above its ballot. This replica therefore adopts the promises
- *    and ballot leases (core/paxos/ballot-lease.ts) in the responses. A round may have relied on it
- *    to reject a record below them, so such a record is in doubt (unreadable) until another round
+ *    contains it, or a record at or above its ballot. This replica therefore adopts the promises in
+ *    the responses, and also their ballot leases (marks in a record that reserve the key's next
+ *    ballots for one coordinator).
+ *
+ *    A round may have relied on this replica to reject a record below those ballots. If the
+ *    replacement is such a record, it is stored as in doubt (unreadable) until another round
  *    settles it. The repair must not wait for that round, because the round may need this replica.
  */
 export class RecordRepair extends Loop<RecordRepairOptions> {
@@ -106,6 +110,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
     let repaired = 0;
     for (const key of keys) {
       if (await this.#repairKey(key, 'refuse', signal)) repaired += 1;
+      // A repaired key leaves `corruptKeys`, so the index advances only past those that remain.
       else this.#nextIndex += 1;
     }
     if (repaired === 0) return;
@@ -127,7 +132,7 @@ export class RecordRepair extends Loop<RecordRepairOptions> {
     if (!replica.connected)
       throw new KvError(
         'UNAVAILABLE',
-        `${replica.nodeId} does not serve, so it has given up nothing; \`kvctl cluster status\` names the node with damaged records`,
+        `${replica.nodeId} is not serving, so it has not given up any records; \`kvctl cluster status\` names the node with damaged records`,
       );
     for (const damaged of replica.corruptKeys) {
       signal.throwIfAborted();
@@ -205,6 +210,7 @@ async function repairRecord(
   );
   const isMoving = layout.isMoving(partition);
   const others = isMoving ? listSources(layout, partition, self) : (group?.others ?? []);
+  // `isSource` is false if this node does not have the partition's data.
   if ((loss === 'refuse' && others.length === 0) || !isSource(states[partition])) return undefined;
 
   const queries = others.flatMap((id) => {
@@ -214,17 +220,20 @@ async function repairRecord(
   const responses = await untilAborted(Promise.all(queries), signal);
   const successes = responses.filter((one) => one.kind === 'heard');
   const ids = new Set(successes.map(({ nodeId }) => nodeId));
+  // Rule 1: enough of the other replicas must have responded.
   const isEnough = isMoving
     ? ids.size > 0 && (await options.mayRepair?.(layout, partition, ids))
     : group && canRebuildFrom(group, ids);
+  // Even an operator's request gives up nothing while a replica may respond to a retry.
   const acceptsLoss =
     loss === 'accept' &&
     responses.every((one) => one.kind === 'heard' || !TRANSIENT_ERRORS.has(one.code));
   if (isEnough !== true && !acceptsLoss) return undefined;
   const copies = successes.map(({ response }) => response);
   const survivor = await replica.sweeper.readSurvivor(key, keyHash);
-  // All replicas were equal up to the tombstone GC horizon, so there any other replica is more
-  // reliable than the surviving record.
+  // The survivor is an intact but possibly stale local record. It is ignored if it is at or below
+  // the tombstone GC horizon and another replica responded: all replicas were equal up to that
+  // version, so the other replica is more reliable.
   const { committed } = replica.horizons.of(partition);
   if (survivor !== undefined && (successes.length === 0 || !isAtOrBelow(survivor, committed)))
     copies.push({ kind: 'found', header: headerOf(survivor), record: survivor });

@@ -24,6 +24,7 @@ const READ_TIMEOUT_MS = 2_000;
 
 /** Another replica's state for a key. */
 interface ReplicaKeyState {
+  /** Distinguishes a successful result from a `ReplicaFailure`. */
   readonly kind: 'heard';
   readonly nodeId: string;
   /** The result of the read. It is never a failure, and any record in it is intact. */
@@ -43,6 +44,7 @@ export async function fetchKeyState(
   // The promise must be read before the record. A promise that is released in between has been
   // replaced by a record, which is then read.
   let promised = await fetchPromise(peer, key, keyHash, deadlineMs, placement().version);
+  // Only a failure has a `code`.
   if (promised !== undefined && 'code' in promised) return promised;
   const placementVersion = placement().version;
   let response = await readFromPeer(peer, 'record', { key, keyHash, deadlineMs, placementVersion });
@@ -56,6 +58,7 @@ export async function fetchKeyState(
   return isReplicaFailure(response) ? response : CORRUPT;
 }
 
+/** Returns the ballot that the replica has promised for the key, or undefined if there is none. */
 async function fetchPromise(
   peer: Peer,
   key: Uint8Array,
@@ -64,7 +67,8 @@ async function fetchPromise(
   placementVersion: number,
 ): Promise<Uint8Array | undefined | ReplicaFailure> {
   const partitions = toPartitionSet([partitionOf(keyHash)]);
-  // Promises are listed in key order. Starting after a prefix of this key puts it among the first.
+  // The RPC lists the promises after a given key, in key order. The key without its last byte sorts
+  // before the key itself, so starting there puts the key among the first.
   let after: Uint8Array | undefined = key.subarray(0, -1);
   while (after !== undefined) {
     const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
@@ -102,6 +106,7 @@ export async function readStoredRecord(
 ): Promise<ReadResponse> {
   const keyHash = hash32(key);
   const partitions = toPartitionSet([partitionOf(keyHash)]);
+  // `whole` selects the partitions for which full records are returned, including their values.
   const range = { gte: key, lt: keyAfter(key), reverse: false, limit: 1, maxBytes: 1 };
   const page = await peer.scan(
     { ...range, partitions, whole: partitions, asDigest: false, placementVersion },

@@ -31,17 +31,20 @@ export class Scrub extends Loop<ScrubOptions> {
   protected async work(signal: AbortSignal): Promise<void> {
     const { replica, log } = this.options;
     const { sweeper, trees, servingState } = replica;
-    // Repeat the last full pass over the records if it ran into something unreadable.
+    // If loading the in-memory key index ran into unreadable data, try to load it again.
     if (sweeper.needsIndexReload) await sweeper.reloadIndex();
-    await replica.checkFiles((this.#fileShare = (this.#fileShare + 1) % PARTITIONS), PARTITIONS);
+    this.#fileShare = (this.#fileShare + 1) % PARTITIONS;
+    await replica.checkFiles(this.#fileShare, PARTITIONS);
     if (!trees.ready || servingState.state !== 'serving') return;
     const partition = this.#nextPartition;
     // Advance first, so that an unreadable partition does not block the others.
     this.#nextPartition = (partition + 1) % PARTITIONS;
     try {
+      // A sweep reads the partition's records, and compares them with its hash tree. `rests`
+      // throttles it.
       const found = await sweeper.sweep(partition, { rests: true, signal });
       if (found === undefined || found.differing === 0) return;
-      const message = 'the hash trees differ from the disk and are rebuilt';
+      const message = 'the hash trees differ from the disk and will be rebuilt';
       log.error({ event: 'trees.differ', partition, ...found }, message);
       await sweeper.rebuild(signal);
     } catch (error) {

@@ -18,8 +18,9 @@ const MAX_PROMISES_PER_CHECK = 64;
 const MAX_OPEN_RECORDS_PER_CHECK = 512;
 const TIMEOUT_MS = 2_000;
 /**
- * Settling transfers the values of open records, and other replicas may already be doing so. All
- * waits are therefore extended by this much per MiB of open records, up to the maximum.
+ * Settling an open record sends its value over the network, so large ones take longer, and another
+ * replica may still be settling them. The check interval, the minimum age and the timeout therefore
+ * grow by `EXTRA_MS_PER_MIB` for each MiB of open records, up to `MAX_EXTRA_MS`.
  */
 const [EXTRA_MS_PER_MIB, MAX_EXTRA_MS] = [500, 16_000];
 
@@ -40,7 +41,7 @@ export interface SettleRoundsOptions extends PickDeps<
  * undecided transaction, so a key is skipped while a coordinator reports a running commit on it.
  */
 export class SettleRounds extends Loop<SettleRoundsOptions> {
-  protected readonly name = 'the settling of abandoned rounds';
+  protected readonly name = 'settling abandoned Paxos rounds';
   #lastCheckAtMs = -Infinity;
 
   protected pauseMs(): number {
@@ -53,6 +54,7 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
     const extraMs = Math.min((EXTRA_MS_PER_MIB * replica.open.bytes) / 2 ** 20, MAX_EXTRA_MS);
     if (clock.monotonicMs() < this.#lastCheckAtMs + extraMs) return;
     this.#lastCheckAtMs = clock.monotonicMs();
+    // The keys whose promise is unchanged since the last check, or has rejected a copy.
     const promised = replica.promises.collectUnsettled(MAX_PROMISES_PER_CHECK);
     const open = replica.open.findOlderThan(
       CHECK_INTERVAL_MS + extraMs,
@@ -65,14 +67,15 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
       findCommittingKeys(this.#lastCheckAtMs + timeoutMs),
       signal,
     );
-    // A commit may have ended while the members were queried, and a new one may hold its key by
-    // now.
+    // While the members were queried, a commit may have ended and a new one may have taken its key.
+    // Keep only the records that are still the same, so that the new commit is not aborted.
     const stillOpen = open.filter((record) => replica.open.isStillOpen(record));
     const keys = [...promised, ...stillOpen].filter(({ key }) => {
       const keyHash = hash32(key);
       return !committing.has(keyHash) && replica.list.serves(partitionOf(keyHash));
     });
     const deadlineMs = clock.monotonicMs() + timeoutMs;
+    // `settle` runs a no-op Paxos round on the key, at a ballot higher than `above`.
     const rounds = keys.map(({ key, above }) => settle(key, above, deadlineMs));
     await untilAborted(Promise.all(rounds), signal);
   }

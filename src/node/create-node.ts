@@ -66,11 +66,13 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     memory: settings.memory,
     trustFolder: settings.trustFolder ?? false,
     knows: settings.knows ?? KNOWN_FEATURES,
+    // Whether other nodes store copies of this node's data, from which it could be rebuilt.
     hasCopies: Math.min(members.length, replication) > 1,
     isAlone: members.length === 1,
   });
   const read: NodeCoordinator['readInternal'] = (...args) =>
     (node as Node).coordinator.readInternal(...args);
+  // With TLS, load the cluster's access rules (roles and revocations), and keep them up to date.
   const access = revocations && (await openAccessWatch(replica, revocations, ports, read));
   const addresses = await AddressBook.load(replica, settings);
   const memberFeatures = await MemberFeatures.load(replica);
@@ -107,10 +109,19 @@ export class Node {
   readonly reconfiguration: Reconfiguration;
   /** Handles operators' requests for membership changes. */
   readonly members: ChangeRequests;
+  /**
+   * Determines at startup whether this node is new, is intact, or must be rebuilt from its peers.
+   */
   readonly #bootstrap: Bootstrap;
+  /**
+   * Agrees with the other members on the cluster identity, a random id chosen at the first start.
+   */
   readonly #identityAgreement: IdentityAgreement;
   readonly #limits: Limits;
-  /** The dependencies that nearly all components share. */
+  /**
+   * The dependencies that nearly all components share. Each component's options spread this object,
+   * and add what only that component needs.
+   */
   readonly #sharedDeps;
   /** The other members whose latest report was that their disk is full. */
   readonly #fullDisks = new Set<string>();
@@ -137,11 +148,14 @@ export class Node {
       maxDriftMs,
       timing,
       replica,
+      // Which members replicate each partition, according to the current member list.
       placement: (): Placement => replica.list.layout.placement,
       isQuarantined: (): boolean => this.clockWatch.quarantined(),
+      // The connections to all other members.
       others: (): readonly IntroducedPeer[] => this.connections.others,
       peerOf: (id: string): Peer | undefined =>
         id === nodeId ? replica : this.#introducedPeer(id),
+      // Finishes a Paxos round or transaction on a key that its coordinator abandoned.
       settle: (...round: Parameters<NodeCoordinator['settle']>) =>
         this.coordinator.settle(...round),
     });
@@ -152,6 +166,8 @@ export class Node {
     this.coordinator = this.#createCoordinator();
     const layout = () => replica.list.layout;
     this.requests = retryDuringMemberChange(this.coordinator, { nodeId, layout, clock, timers });
+    // A backup that finds a transaction's provisional write (an intent) needs the transaction's
+    // outcome. The coordinator gets it, aborting the transaction after a short wait.
     replica.snapshots.forceDecision = (intent) =>
       this.coordinator.transactions.forceDecision(intent);
     this.connections.syncWithMemberList();
@@ -162,11 +178,14 @@ export class Node {
     const { counters, transactions } = this.coordinator;
     this.maintenance = new Maintenance({
       ...shared,
+      // The partitions that both this node and a given member replicate.
       sharedWith: this.connections.sharedWith,
+      // A wall time that has passed even if some clocks are wrong.
       confirmedWallMs: () => this.clockWatch.confirmedWallMs(),
       memberStatuses: () => this.connections.gossip.memberStatuses(),
       allMembersHave: (feature) => memberFeatures.allHave(feature),
       mayRepair: (...args) => this.reconfiguration.mayRepair(...args),
+      // The hashes of the keys that transactions are committing right now.
       findCommittingKeys: (deadlineMs) => transactions.running.collectKeyHashes(deadlineMs),
       requests: {
         inFlight: () => counters.inFlight,
@@ -177,11 +196,17 @@ export class Node {
       ...shared,
       peerOf: this.#introducedPeer,
       addressOf: (id) => this.connections.addressOf(id),
+      // Whether a member is known to be in this node's cluster, as opposed to the cluster that this
+      // node's data folder may have been copied from.
       isConfirmed: this.connections.isConfirmed,
+      // Opens a temporary connection to a node that is not a member yet.
       withNonMember: (member, use) => this.connections.withNonMember(member, use),
+      // Whether the node has client requests to serve.
       busy: this.maintenance.busy,
       startup: this.#bootstrap,
+      // Whether the flags name no node that this one could contact after losing its data folder.
       needsSeeds: settings.needsSeeds ?? false,
+      // This node's address and zone, as stated in its identity file (its TLS certificate).
       certified: settings.certified,
     });
     this.members = new ChangeRequests(this.reconfiguration, this.finalizer);
@@ -227,6 +252,7 @@ export class Node {
   /** Tells the other members at once that this node's disk has become full. */
   announceFullDisk(): void {
     const { nodeId, clock, timing } = this.#sharedDeps;
+    // The ping carries no gossip updates (`rumours`), only the flag.
     const ping = { from: nodeId, rumours: [], diskFull: true };
     const deadlineMs = clock.monotonicMs() + timing.gossipMs;
     for (const peer of this.connections.others) void peer.ping(ping, deadlineMs);
@@ -243,6 +269,8 @@ export class Node {
       clusterIdentity: clusterIdentity.known,
       members: list.layout.placement.members.map((member) => ({
         ...member,
+        // Hide the address of a member that may belong to another copy of this cluster, so that no
+        // client is sent there.
         address: isConfirmed(member.id)
           ? (gossip.addressOf(member.id) ?? member.address)
           : NO_ADDRESS,
@@ -254,6 +282,7 @@ export class Node {
       maxDriftMs: this.settings.maxDriftMs,
       maxKeyBytes: this.#limits.maxKeyBytes,
       maxValueBytes: this.#limits.maxValueBytes,
+      // The features that this node supports, and those that it requires of its peers.
       knows: features.knows,
       needs: features.needs,
     };
@@ -273,10 +302,14 @@ export class Node {
     return new PeerConnections(this.settings, this.ports, {
       replica: this.replica,
       addresses: this.addresses,
+      // Whether a member says that another process is running under this node's name.
       isRefused: () => this.#bootstrap.isRefused,
       newGossip: (...nodes) => this.#createGossip(...nodes),
       onRefused: (id, refusal) => this.#bootstrap.onRefused(id, refusal),
+      // Called for any response to this node's handshake, even from a member that is not serving.
       onMet: (id, response) => this.#bootstrap.onIntroductionResponse(id, response),
+      // Called once the handshake is complete and the member is serving. `changed()` wakes a
+      // component, so that it reevaluates its state.
       onIntroduced: (id) => {
         this.memberFeatures.save();
         this.#identityAgreement.changed();
@@ -293,21 +326,31 @@ export class Node {
       sizes: replica.index,
       clusterId: this.clusterId,
       peerOf: (id) => this.ports.observer?.wrapPeer(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
+      // The buffer of recently changed keys, which feeds watches.
       changes: replica.changes,
+      // The maximum size of the calls in flight to one peer.
       backlogBytes: (this.settings.memory ?? SMALL_MEMORY).backlogBytes,
+      // Has `holder` store a hint that replica `id` missed a write to `key`.
       keepHint: (id, key, holder) => {
         if (holder === nodeId) replica.hints.mark(id, key);
         else this.hintHolders.keepHint(holder, id, key);
       },
+      // The last known incarnation of each peer. A node changes this id when it loses writes, and
+      // its earlier responses then no longer count toward a quorum.
       incarnations: replica.memory,
       features: replica.features,
+      // The features that a member supports.
       knownBy: (id) => replica.features.knownBy(id),
+      // How long ago each SDK lock last changed, from which clients tell that a lease has run out.
       lockAges: replica.lockAges,
+      // The tombstone GC horizon: the version up to which all replicas agreed to drop tombstones.
       horizonOf: (partition) => replica.horizons.of(partition).committed,
       limits: this.#limits,
+      // Issues a version for a write that arrives without one.
       stamp: () => replica.stamp(),
       isDiskStalled: (minMs) => replica.isDiskStalled(minMs),
       isDiskFull: (id) => (id === nodeId ? replica.isFull : this.#fullDisks.has(id)),
+      // Advances this node's hybrid logical clock past a version that it has seen.
       observe: (version) => void replica.hlc.observe(version),
       onAlive: (id) => this.connections.gossip.recordResponse(id),
     });
@@ -316,9 +359,11 @@ export class Node {
   /** Creates the gossip component. A new one is created for each member list. */
   #createGossip(members: readonly Member[], peers: readonly Peer[]): Gossip {
     const { onMoved, askSeed } = this.ports;
-    const { seeds = [], given = [] } = this.settings;
+    const { seeds = [], given: configuredMembers = [] } = this.settings;
+    // Seeds are addresses at which to ask where the members are. Besides the explicit ones, use the
+    // members in this node's own settings, and the former addresses that those settings replaced.
     const extraSeeds = [
-      ...given.map(({ address }) => address),
+      ...configuredMembers.map(({ address }) => address),
       ...this.addresses.replacedAddresses,
     ];
     const clusterIdentity = (): string => this.replica.clusterIdentity.known;
@@ -337,8 +382,8 @@ export class Node {
       onPing: (id, roundTripMs) => this.coordinator.recordPing(id, roundTripMs),
       onStatus: (id, status) => this.coordinator.setGossipStatus(id, status),
       isRecognized: (id) => this.#introducedPeer(id)?.reachable === true,
-      // Use only the explicit seeds until the cluster identity is known. Before that, one wrong
-      // address could lead the node to all the nodes of another cluster.
+      // Use only the explicit seeds while the cluster identity is unknown (''). Until then, one
+      // wrong address could lead the node to all the nodes of another cluster.
       seeds: () =>
         clusterIdentity() === ''
           ? seeds
@@ -377,8 +422,10 @@ export class Node {
     return new Bootstrap({
       ...this.#sharedDeps,
       peerOf: this.#introducedPeer,
+      // This node's partitions, grouped by their other replicas.
       groups: () => this.connections.groups,
       sharedWith: this.connections.sharedWith,
+      // Why the node must not serve, if it has a new address that no member has accepted.
       whyCutOff: () => this.addresses.whyCutOff(),
       rejoin: (signal) => this.reconfiguration.rejoin(signal),
       newRebuild: (signal) =>
@@ -396,10 +443,13 @@ export class Node {
       if (connections.syncWithMemberList()) this.#bootstrap.changed();
       reconfiguration.changed();
     };
+    // Repeats the handshake with each peer, which tells it this node's new state.
     const announce = (): void => {
       for (const peer of connections.others) peer.announce();
     };
     replica.servingState.onChange = () => {
+      // The disk may now have changes that the buffer of recent changes lacks, so invalidate the
+      // positions that watches hold in that buffer.
       replica.changes.end();
       reconfiguration.restart();
       this.#bootstrap.changed();
@@ -423,6 +473,7 @@ export class Node {
       'store-hints',
       createStoreHintsHandler(replica.hints, this.#limits, isOther),
     );
+    // A node whose name is in use by another process reports no members.
     replica.registerHandler('members', async () => ({
       kind: 'reply',
       members: this.#bootstrap.isRefused ? [] : connections.gossip.updates,

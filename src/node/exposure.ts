@@ -40,7 +40,7 @@ export interface ExposureOptions {
 const MARKER_FILE_NAME = 'had-identity';
 const WARN_EVERY_MS = 3_600_000;
 const ADVICE =
-  'Give --identity (kvctl cert init makes one), or --insecure to let whoever reaches it read and write.';
+  'Give --identity (kvctl cert init makes one), or --insecure to let anyone who can reach it read and write.';
 /** In earlier versions of Node.js, an unauthenticated client can crash a TLS server. */
 const MIN_SAFE_NODE_JS_VERSION = '20.20.2';
 
@@ -84,6 +84,7 @@ export async function reportWithoutIdentity({
   insecure,
 }: ExposureOptions): Promise<IdentityReport> {
   // If the host is unknown, listening fails with a better message.
+  // The pattern strips the brackets from an IPv6 address.
   const found = await lookup(listen.host.replace(/^\[|\]$/g, ''), { all: true }).catch(() => []);
   const isOpen = insecure === true || found.some(({ address }) => !LOOPBACK.test(address));
   return {
@@ -115,14 +116,14 @@ export function warnOfExposure(
   ) {
     log.warn(
       { event: 'node.insecure' },
-      `strangers can crash Node.js ${process.versions.node} through TLS. Use ${MIN_SAFE_NODE_JS_VERSION} or later`,
+      `unauthenticated clients can crash Node.js ${process.versions.node} through TLS. Use ${MIN_SAFE_NODE_JS_VERSION} or later`,
     );
   }
   if (!report.insecure) return () => {};
   const address = `${listen.host}:${listen.port}`;
   const warning =
     insecure === true
-      ? `started with --insecure: whoever reaches ${address} can read and write`
+      ? `started with --insecure: anyone who can reach ${address} can read and write`
       : `listen: ${address} is open to the network. ${ADVICE}`;
   log.warn({ event: 'node.insecure' }, warning);
   return systemTimers.every(WARN_EVERY_MS, () => log.warn({ event: 'node.insecure' }, warning));

@@ -13,10 +13,15 @@ import { StoreError, type StoreBatch, type StoreOpener } from '../io/ports/store
 export class FolderGuard {
   readonly #lockFile: string;
   readonly #currentFile: string;
-  /** The state of the LOCK and CURRENT files right after this node opened the store. */
+  /**
+   * The state of the LOCK and CURRENT files right after this node opened the store. While one is
+   * undefined, the checks on it are disabled.
+   */
   #lock: Stats | undefined;
   #current: Stats | undefined;
+  /** The path of the LevelDB manifest that CURRENT names. */
   #manifestFile = '';
+  /** The path of the write-ahead log that was last found. */
   #logFile = '';
 
   constructor(private readonly folder: string) {
@@ -53,6 +58,7 @@ export class FolderGuard {
       const { problem } = this;
       if (problem !== undefined) throw new StoreError('failed', problem);
     };
+    // The cheap check for each commit. It runs the full check only if CURRENT has changed.
     const checkCurrent = (): void => (this.#isCurrentFileUnchanged ? undefined : check());
     const guardBatch = (batch: StoreBatch): StoreBatch => {
       const commit = batch.commit.bind(batch);
@@ -64,6 +70,8 @@ export class FolderGuard {
       hasSpaceToOpen: async () => this.problem === undefined && opener.hasSpaceToOpen(),
       open: async () => {
         check();
+        // Opening the store replaces CURRENT, so suspend its check, and record the new file
+        // afterward.
         this.#current = undefined;
         const store = await opener.open().finally(() => {
           if (this.#lock !== undefined) this.#recordCurrentFile();

@@ -52,6 +52,7 @@ export function reportHealth(
     for (const service of HEALTH_SERVICES) {
       server.setServing(service, service === WRITES_HEALTH ? acceptsWrites : isServing);
     }
+    // A separate health service reports on the node's TLS certificate.
     server.setServing(IDENTITY_HEALTH, security?.healthy ?? true);
   };
   updateHealth();

@@ -27,8 +27,9 @@ export function contextFile(nameOrPath: string): string | undefined {
 }
 
 /**
- * Returns the file to open. A context takes precedence over `./prod`, which is usually the folder
- * that `kvctl cert init prod` created.
+ * Returns the file to open. For the argument `prod`, the context `~/.quorate/prod.pem` takes
+ * precedence over the path `./prod`, which is usually the folder that `kvctl cert init prod`
+ * created.
  */
 function resolveIdentity(nameOrPath: string): string {
   const context = contextFile(nameOrPath);

@@ -22,15 +22,19 @@ type Settings = Pick<NodeSettings, 'node' | 'cluster' | 'members' | 'replication
 };
 
 /**
- * Returns the explicit settings that differ from the cluster's `actual` values. Each result has the
- * `kvctl` command that would apply it ('' if there is none), and `original` says whether the
- * cluster was created with that setting.
+ * Returns the explicit settings that differ from the cluster's `actual` values. Each result has:
+ *
+ * - `given`: the value that the operator set.
+ * - `actual`: a sentence that states the cluster's value.
+ * - `command`: the `kvctl` command that would apply the setting, or '' if there is none.
+ * - `original`: whether the cluster was created with that setting.
  */
 export function findIgnoredSettings(
   settings: Settings,
   actual: Roster & { readonly clusterName: string; readonly clusterId: string },
 ): IgnoredSetting[] {
   const { cluster, replication, members = [], zone } = settings.explicit ?? {};
+  // The cluster id is derived from the initial settings, so a match shows that these are the same.
   const isOriginal =
     computeClusterId(settings.cluster, settings.members, settings.replication) === actual.clusterId;
   const ignored: IgnoredSetting[] = [];
@@ -45,6 +49,7 @@ export function findIgnoredSettings(
   };
   const zoneOf = (id: string) => actual.members.find((member) => member.id === id)?.zone;
   const compareZone = (name: string, given: string, id: string, wanted: string): void => {
+    // Skip a node that is already in the wanted zone, or is not a member.
     if ((zoneOf(id) ?? wanted) === wanted) return;
     add(name, given, `${id} is in zone ${zoneOf(id)}`, `kvctl cluster zone ${id} ${wanted}`);
   };
@@ -84,7 +89,7 @@ export function formatIgnoredSettingAdvice({
 }: IgnoredSetting): string {
   if (command === '') return 'That cannot be changed. Correct the setting, or check --seeds.';
   const otherwise = original
-    ? 'The cluster was created with this setting, so it may also stay.'
+    ? 'The cluster was created with this setting, so you can also leave it as it is.'
     : 'Otherwise correct the setting.';
   // For the replication setting, the `actual` text ends with the cluster's replication factor.
   const isLowering = name === 'replication' && Number(given) < Number(/\d+$/.exec(actual)?.[0]);

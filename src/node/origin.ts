@@ -24,8 +24,16 @@ import { openUnaryClient } from '../wire/client/unary-client.js';
 const FILE_NAME = 'MEMBERS.json';
 const SEED_TIMEOUT_MS = 2_000;
 const RETRY_DELAY_MS = 250;
+/** While it waits for a seed, the node warns once per this many tries (10 seconds or more). */
+const TRIES_PER_WARNING = 40;
+/** The version of a cluster's initial member list, from which its id can be derived. */
+const INITIAL_LIST_VERSION = 1;
 
 type Origin = Pick<NodeSettings, 'cluster' | 'clusterId' | 'members' | 'replication'>;
+/**
+ * The node's settings. They have two member lists: `members` is the cluster's initial list, and
+ * `given` also has the nodes that were added to the identity file (the TLS certificate) later.
+ */
 type Flags = NodeSettings & ExposureOptions & SeedWaitOptions;
 
 export interface SeedWaitOptions {
@@ -41,63 +49,106 @@ export interface SeedWaitOptions {
  * waits until a seed responds.
  */
 export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
-  const { node, members, given = members, data, identity } = flags;
+  const { node, members, data } = flags;
   const saved = loadOrigin(data);
   if (saved !== undefined && idsOf(saved.members).includes(node)) {
     log.info(
       { event: 'members.changed' },
-      'the member list of the data folder counts; --members only gives addresses',
+      'using the member list in the data folder; --members only supplies addresses',
     );
     return saved;
   }
   const isListed = saved === undefined && idsOf(members).includes(node);
-  // LevelDB's CURRENT file shows that the node has run before, and no saved origin overrides the
-  // flags.
+  // LevelDB's CURRENT file shows that the node has run before. It saved no origin, so the membership
+  // has not changed, and the flags still apply.
   if (isListed && existsSync(join(data, 'CURRENT'))) return flags;
-  // Also use the listed members as seeds, unless this node will check its list against its peers
-  // anyway. That does not apply to a list from an identity file, which may be outdated, or to a
-  // node without shared keys, which would start serving without contacting anyone.
-  const checksWithPeers = identity === undefined && isListed && flags.replication > 1;
-  const memberSeeds = checksWithPeers ? [] : members.filter(({ id }) => id !== node);
-  const seeds = [
-    ...new Set([...(flags.seeds ?? []), ...memberSeeds.map(({ address }) => address)]),
-  ];
+  return findOriginFromSeeds(flags, saved, isListed, log);
+}
+
+/**
+ * Queries the seeds for the origin. If none responds, falls back to `saved` or the flags where that
+ * is safe, and otherwise keeps trying.
+ *
+ * `saved` is an origin from the data folder that does not list this node. `isListed` says that there
+ * is no saved origin, and that the flags list this node as a member.
+ */
+async function findOriginFromSeeds(
+  flags: Flags,
+  saved: Origin | undefined,
+  isListed: boolean,
+  log: Log,
+): Promise<Origin> {
+  const { members } = flags;
+  const seeds = listSeeds(flags, isListed);
   // A node that is alone in its list must wait for its seeds, because only they can tell it that
   // the cluster has grown and that it has lost its data.
   const mayHaveGrown =
     members.length === 1 &&
     flags.trustFolder !== true &&
     seeds.some((seed) => seed !== members[0]?.address);
+  const mayStartWithoutSeed = (isListed && !mayHaveGrown) || saved !== undefined;
   const advice = isListed ? '. If the cluster is new, start once with --trust-folder' : '';
   for (let tries = 0; ; tries++) {
     const responses = await Promise.all(seeds.map((seed) => querySeed(seed, flags)));
-    const [newest] = responses
-      .filter((response) => typeof response !== 'string')
-      .filter((welcome) => !isListed || matchesFlags(welcome, flags))
-      // Ignore a seed that lists no address for itself, which means that other nodes refuse it.
-      // Also ignore one that shares no addresses with this node's settings: if this cluster is a
-      // copy, that seed may belong to the original.
-      .filter((welcome) => findAddress(welcome.members, welcome.nodeId) !== undefined)
-      .filter((welcome) => !isListed || !haveDisjointAddresses(given, welcome.members, node))
-      .sort((a, b) => b.placementVersion - a.placementVersion);
-    if (newest !== undefined) {
-      const { clusterName: cluster, clusterId, replicationFactor: replication } = newest;
-      // Version 1 is the initial member list, from which the cluster id can be derived.
-      const isInitialMember = newest.placementVersion === 1 && idsOf(newest.members).includes(node);
-      if (isInitialMember && isListed) return flags;
-      const { address } = deriveSelfSettings(flags);
-      const seedMembers = newest.members.map((member) =>
-        member.id === node && address !== undefined ? { ...member, address } : member,
-      );
-      return { cluster, members: seedMembers, replication, ...(!isInitialMember && { clusterId }) };
-    }
-    if ((isListed && !mayHaveGrown) || saved !== undefined) return saved ?? flags;
+    const newest = findNewestWelcome(responses, flags, isListed);
+    if (newest !== undefined) return buildOrigin(newest, flags, isListed);
+    if (mayStartWithoutSeed) return saved ?? flags;
     const problems = responses.filter((response) => typeof response === 'string').join('; ');
     const reason = `no seed of this cluster answers; trying again (${problems})${advice}`;
     flags.onWaiting?.(reason);
-    if (tries % 40 === 0) log.warn({ event: 'members.seeking' }, reason);
+    if (tries % TRIES_PER_WARNING === 0) log.warn({ event: 'members.seeking' }, reason);
     await sleep(systemTimers, RETRY_DELAY_MS, flags.signal);
   }
+}
+
+/** Returns the addresses to query: the explicit seeds, and in some cases the listed members. */
+function listSeeds(flags: Flags, isListed: boolean): string[] {
+  const { node, members, identity } = flags;
+  // A listed node normally checks its member list against its peers before it serves, so it need
+  // not query them here. There are two exceptions. A list from an identity file may be outdated.
+  // And with a replication factor of 1, no peer stores any of this node's keys, so the node would
+  // start serving without contacting anyone.
+  const checksWithPeers = identity === undefined && isListed && flags.replication > 1;
+  const memberSeeds = checksWithPeers ? [] : members.filter(({ id }) => id !== node);
+  return [...new Set([...(flags.seeds ?? []), ...memberSeeds.map(({ address }) => address)])];
+}
+
+/**
+ * Returns the trustworthy response with the newest member list. A `Welcome` is a seed's description
+ * of its cluster, and a string is an error message.
+ */
+function findNewestWelcome(
+  responses: readonly (Welcome | string)[],
+  flags: Flags,
+  isListed: boolean,
+): Welcome | undefined {
+  const { node, members, given: configuredMembers = members } = flags;
+  const [newest] = responses
+    .filter((response) => typeof response !== 'string')
+    .filter((welcome) => !isListed || matchesFlags(welcome, flags))
+    // Ignore a seed that lists no address for itself, which means that other nodes refuse it.
+    .filter((welcome) => findAddress(welcome.members, welcome.nodeId) !== undefined)
+    // Ignore a seed that shares no addresses with this node's settings. If this cluster was started
+    // from a copy of another's data, that seed may belong to the original.
+    .filter(
+      (welcome) => !isListed || !haveDisjointAddresses(configuredMembers, welcome.members, node),
+    )
+    .sort((a, b) => b.placementVersion - a.placementVersion);
+  return newest;
+}
+
+/** Builds the origin from a seed's response, with this node's own address in its member entry. */
+function buildOrigin(welcome: Welcome, flags: Flags, isListed: boolean): Origin {
+  const { node } = flags;
+  const { clusterName: cluster, clusterId, replicationFactor: replication } = welcome;
+  const isInitialMember =
+    welcome.placementVersion === INITIAL_LIST_VERSION && idsOf(welcome.members).includes(node);
+  if (isInitialMember && isListed) return flags;
+  const { address } = deriveSelfSettings(flags);
+  const seedMembers = welcome.members.map((member) =>
+    member.id === node && address !== undefined ? { ...member, address } : member,
+  );
+  return { cluster, members: seedMembers, replication, ...(!isInitialMember && { clusterId }) };
 }
 
 /**
@@ -135,6 +186,8 @@ export function deriveSelfSettings({
     address: findAddress(members, node) ?? specificListenAddress ?? findAddress(given, node),
     listensAt,
     given,
+    // Whether the operator should add `--seeds`: with no seeds and no other replica, the node would
+    // have nobody to contact after losing its data folder.
     needsSeeds: seeds.length === 0 && Math.min(members.length, replication) === 1,
   };
 }

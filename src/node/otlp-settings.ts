@@ -44,6 +44,7 @@ export function readOtlpSettings(sources: OtlpSources, log: Log): OtlpSettings |
   const exporter = read('TRACES_EXPORTER', EXPORTER);
   if (read('SDK_DISABLED', oneOf('true', 'false')) === 'true' || exporter === 'none')
     return undefined;
+  // Without any endpoint, use the default one only if OTEL_TRACES_EXPORTER is 'otlp'.
   const url = otlpEndpoint
     ? toTracesUrl(new URL(otlpEndpoint), /(?:\/v1\/traces)?\/?$/)
     : (read('EXPORTER_OTLP_TRACES_ENDPOINT', HTTP_URL) ??
@@ -71,6 +72,7 @@ export function readOtlpSettings(sources: OtlpSources, log: Log): OtlpSettings |
       cert: readExporterOption('CLIENT_CERTIFICATE', FILE),
       key: readExporterOption('CLIENT_KEY', FILE),
     },
+    // A timeout of 0 means no limit.
     timeoutMs:
       (readExporterOption('TIMEOUT', integerBetween(0, MAX_TIMER_MS)) ?? 10_000) || MAX_TIMER_MS,
     everyMs: read('BSP_SCHEDULE_DELAY', integerBetween(1, MAX_TIMER_MS)) ?? 1_000,
@@ -93,6 +95,7 @@ export function readOtlpSettings(sources: OtlpSources, log: Log): OtlpSettings |
   };
 }
 
+/** Replaces the end of the URL's path (by default, a trailing slash) with `/v1/traces`. */
 function toTracesUrl(url: URL, replaced = /\/?$/): URL {
   url.pathname = url.pathname.replace(replaced, '/v1/traces');
   return url;

@@ -26,6 +26,7 @@ export function createPeerLinks(
 ) {
   const links: PeerLink[] = [];
   const seedRequests = new AbortController();
+  // Opens a link to a member. `clusterIdentity` returns the cluster's random id for each handshake.
   const peerTo = (member: Member, events: PeerEvents, clusterIdentity: () => string): PeerLink => {
     const link: PeerLink = new PeerLink({
       ...shared,

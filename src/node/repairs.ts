@@ -38,12 +38,14 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
         onProgress: ({ comparisons, done, suspects }) =>
           onProgress({
             partitions: PARTITIONS,
-            // A cluster of one has nothing to compare.
+            // Scale the finished comparisons to a number of partitions. The `max` avoids dividing
+            // by zero in a cluster of one node, which has nothing to compare.
             done: Math.floor((PARTITIONS * done) / Math.max(comparisons, 1)),
             differing: suspects,
           }),
       });
       for (const { key, partition, copies } of report.keys) {
+        // `explain` describes each replica's copy of the key for the operator.
         const { replicas } = explain(hash32(key), copies, clock.wallMs());
         onDifference({ partition, key, replicas });
       }
@@ -72,8 +74,10 @@ export function createRepairHandlers(node: Node, clock: Clock): NodeRepairs {
     checkDisk: (signal, onProgress) => node.replica.checkDisk(signal, onProgress),
     acceptLoss: (...args) => node.maintenance.recordRepair.acceptLoss(...args),
 
-    // Reports this node's repair state for one key: the replicas with pending hints, the
-    // partition's tombstone GC horizon, and the latest anti-entropy comparisons.
+    // Reports this node's repair state for one key: the replicas with pending hints, the latest
+    // anti-entropy comparisons (`rounds`), and the partition's tombstone GC horizon. That is the
+    // version up to which tombstones may be dropped. Replicas first promise it and then commit it,
+    // and each of the two is empty until it is first set.
     local(key) {
       const partition = partitionOf(hash32(key));
       const replicas = node.replicasOf(partition).filter((id) => id !== nodeId);
@@ -111,7 +115,8 @@ export function buildHintsReport(node: Node): HintsReport {
 
 export function buildRepairStatus(node: Node, clock: Clock): RepairStatusReport {
   const { peers, totals } = node.maintenance.antiEntropy;
-  // A partition may differ from several peers. The sum would count it twice.
+  // Report the maximum over the peers. A sum would count a partition once for each peer that it
+  // differs from.
   const differing = peers.map(({ partitionsDiffering }) => partitionsDiffering);
   return {
     treesReady: node.replica.trees.ready,
@@ -174,7 +179,7 @@ function toPeerRepairReport(peer: string, result: ExchangeResult | undefined): P
     return {
       peer,
       complete: false,
-      reason: 'it is not connected, or does not serve',
+      reason: 'it is not connected, or is not serving',
       ...zeroCounts,
     };
   }
@@ -189,6 +194,7 @@ function toPeerRepairReport(peer: string, result: ExchangeResult | undefined): P
     differing: total('differing'),
     pulled: total('pulled'),
     pushed: total('pushed'),
+    // The differing keys that were not repaired.
     left: total('rejected') + total('corrupt'),
     bytes: bytesSent + bytesReceived,
     durationMs: roundToTenths(durationMs),

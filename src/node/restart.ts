@@ -45,7 +45,7 @@ export async function restartAfterDamage<Node extends Restartable>(
       } catch (error) {
         const message = `${messageOf(error)}${error instanceof KvError ? `. ${error.advice}` : ''}`;
         if (message !== problem && !signal.aborted)
-          log.error({ event: 'disk.damaged' }, `the node cannot start again: ${message}`);
+          log.error({ event: 'disk.damaged' }, `the node cannot restart: ${message}`);
         problem = message;
       }
       await sleep(systemTimers, RETRY_MS, signal).catch(() => {});
@@ -59,10 +59,7 @@ export async function restartAfterDamage<Node extends Restartable>(
       if (signal.aborted) return;
       const reason = String(damage.signal.reason);
       problem = `its data folder is damaged (${reason})`;
-      log.error(
-        { event: 'disk.damaged', reason },
-        `${problem}: the node starts again to deal with it`,
-      );
+      log.error({ event: 'disk.damaged', reason }, `${problem}: the node is restarting to recover`);
       await node.stop();
       await restart();
     }

@@ -101,7 +101,8 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   });
   try {
     const node = await restartAfterDamage(output, (onDamage, signal) => {
-      // `trustFolder` applies only to the first start. The operator did not vouch for later damage.
+      // Only a restart has a `signal`. It drops `trustFolder`, because the operator vouched for the
+      // folder at the first start, not for later damage.
       const restartOptions = signal && { trustFolder: false, signal };
       return startOnce({ ...options, ...restartOptions }, output, { lock, onDamage });
     });
@@ -134,6 +135,7 @@ async function startOnce(
   const clock: Clock = { ...base, wallMs: () => base.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
   let createdNode: Node | undefined;
+  // Logs unreachable peers as info instead of as warnings while the node is new.
   const log = expectAbsentPeers(
     observer.log,
     () => createdNode?.replica.servingState.isNew === true,
@@ -142,12 +144,15 @@ async function startOnce(
   const security = createSecurity(options, { revocations, audit, log });
   const withoutIdentity = await reportWithoutIdentity(options);
   const identityReport = () => security?.report() ?? withoutIdentity;
+  // The cluster's name, id and members, from the data folder, the seeds or the flags.
   const origin = options.testOverrides ? options : await findOrigin(options, log);
   const { cluster, members, replication } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
-  // Links may connect before `createNode` returns the real features. The placeholder is safe,
-  // because the node-to-node handshake that follows compares the features again.
+  // Links may connect before `createNode` returns the features that this node requires of its peers
+  // (`needs`). The empty placeholder is safe, because the node-to-node handshake that follows
+  // compares the features again.
   let features: Pick<Features, 'needs'> = NO_FEATURES;
+  // What this node tells a peer about its cluster when a link connects.
   const facts: ClusterFacts = {
     clusterName: cluster,
     clusterId: origin.clusterId ?? computeClusterId(cluster, members, replication),
@@ -161,6 +166,7 @@ async function startOnce(
   const system = { ...systemPorts, clock };
   const shared = { ...system, selfId: options.node, facts, limits, faults };
   const links = createPeerLinks(shared, security, log);
+  // Fails writes if the data folder is deleted or replaced while the node runs.
   const folder = new FolderGuard(options.data);
   const opener = disk
     ? folder.guard(createStoreOpener(options, disk, log, () => createdNode))
@@ -177,11 +183,13 @@ async function startOnce(
       revocations: security && revocations,
       observer,
       ...links.ports,
+      // Called whenever the node switches to another member list.
       onList({ list }) {
         const wasMember = isMember;
         isMember = list.members.some(({ id }) => id === options.node);
         if (wasMember && !isMember) onLeft?.();
-        // Save the member list only if the flags no longer determine it.
+        // Save the member list only if the flags no longer determine it. They do while the list is
+        // the initial one (version 1), and the cluster id can be derived from them.
         if (options.testOverrides || (list.version <= 1 && origin.clusterId === undefined)) return;
         const roster = { members: list.members, replication: list.replication };
         saveOrigin(options.data, { cluster, clusterId: facts.clusterId, ...roster }, log);
@@ -285,6 +293,7 @@ async function startOnce(
 
 function listIgnoredSettings(options: NodeOptions, node: Node): IgnoredSetting[] {
   const { list } = node.replica.list.layout;
+  // If a membership change is planned, compare with the list that it leads to.
   const { members, replication } = list.next ?? list;
   const { clusterName, clusterId } = node.buildWelcome();
   return findIgnoredSettings(options, { clusterName, clusterId, members, replication });
@@ -328,7 +337,7 @@ function createStoreOpener(
     ...opener,
     async verify() {
       const found = await opener.verify();
-      if (found === 'damaged' && getNode()) reportDamage('its log has lost what was written');
+      if (found === 'damaged' && getNode()) reportDamage('its write-ahead log has lost writes');
       return found;
     },
     open: () =>

@@ -32,7 +32,10 @@ export interface ServerOptions
   readonly coordinator: Coordinator;
   /** Records metrics and traces of calls. If absent, nothing is recorded. */
   readonly observer?: Observer;
-  /** This node's own replica. */
+  /**
+   * This node's own replica. It serves the peers' calls, and supplies the state of this node
+   * (`SenderState`) that is sent along with the responses.
+   */
   readonly replica: Peer & SenderState;
   /** Looks up the sizes of stored records. By default, no size is known. */
   readonly sizes?: RecordSizes;
@@ -48,8 +51,11 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   const faults = options.faults ?? NO_FAULTS;
   // Lets operators inspect each replica's copy of a key.
   const copies = (key: Uint8Array, deadlineMs: number) => coordinator.explain(key, deadlineMs);
+  // `welcome` builds the handshake message, which describes this node and its cluster.
   const { nodeId } = welcome();
   // Builds the services for one guard, which decides what a caller is authorized to do.
+  // `kv` serves single calls from clients, the two channels multiplex calls from the SDK and from
+  // peers over a stream, and `cluster` and `admin` serve operators.
   const createServices = (guard: Guard): Services => {
     const guarded = new GuardedBackend(coordinator, guard, welcome);
     const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);

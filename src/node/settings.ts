@@ -212,19 +212,22 @@ function applyDefaults(values: Values, source: SettingSource) {
       `identity: ${identity?.label} has the role ${holder.role}; a node needs its own file, with the role node`,
     );
   const node = values.node ?? holder?.name ?? missing('node');
+  // A node that joins through seeds needs no member list, because it gets one from them.
   const members =
     values.members ??
     (listed === undefined && values.seeds?.length
       ? []
       : parseSetting('members', listed ?? missing('members'), 'members in the identity file'));
   const self = members.find(({ id }) => id === node);
+  // A node may be missing from the list only if it can join: through seeds, or because the list
+  // comes from its identity file.
   const mayJoin = Boolean(values.seeds?.length) || values.members === undefined;
   if (self === undefined && !mayJoin) {
     const known = members.map(({ id }) => id).join(', ');
     throw new KvError('INVALID_ARGUMENT', `node: "${node}" is not in the member list (${known})`);
   }
-  // Nodes that were added to an identity file later are not initial members, but can serve as
-  // seeds.
+  // If nodes were added to the identity file later, `founders` is the initial member list. All the
+  // other nodes in the file then serve as the default seeds.
   const hasGrown = values.members === undefined && founders !== undefined;
   const others = hasGrown ? members.filter(({ id }) => id !== node) : [];
   const explicit: ExplicitSettings = {
@@ -293,6 +296,7 @@ function integerSchema(min: number, max: number) {
  */
 function parseSize(text: string): number {
   const [, amount, unit = ' ', binary] = SIZE.exec(text) ?? [];
+  // The unit's position in ' kmg' is the exponent: 0 for no unit, 1 for k, and so on.
   return Math.round(Number(amount) * (binary ? 1024 : 1000) ** ' kmg'.indexOf(unit.toLowerCase()));
 }
 

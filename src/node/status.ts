@@ -42,9 +42,12 @@ export interface StatusSources {
   /** A time on the monotonic clock. */
   readonly startedAtMs: number;
   readonly isStopping: boolean;
+  /** The planned stops that `kvctl cluster prepare-stop` has announced. */
   readonly announcement: StopAnnouncement;
   readonly dataFolder: string;
+  /** The state of the node's TLS certificates. */
   readonly identity: IdentityReport;
+  /** Set if the data folder was deleted or replaced while the node ran. */
   readonly folderProblem: string | undefined;
   readonly trustFolder: boolean;
   readonly unsafeFaults: boolean;
@@ -64,6 +67,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   const { brief, partitionDigests } = sources.request;
   const replica = await node.replica.status(!brief);
   const resources = await readResources(sources.dataFolder);
+  // The Merkle trees that anti-entropy compares.
   const { trees } = node.replica;
   const features = node.replica.features.own;
   const peerIds = links.map((link) => link.nodeId);
@@ -126,11 +130,13 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       lastBackupMs: node.replica.snapshots.lastBackupMs,
       lastBackupWithoutRolesMs: node.replica.snapshots.lastBackupWithoutRolesMs,
     },
+    // An intent is the provisional write of an unfinished transaction.
     transactions: node.coordinator.transactions.status(node.replica.open.intents),
     watches: node.coordinator.feeder.status(),
     hints: buildHintsReport(node),
     repair: { ...buildRepairStatus(node, clock), ...(brief && { rounds: [] }) },
     members: brief ? [] : gossipReports,
+    // Damaged stores that were moved away.
     setAside: brief ? [] : await listSetAside(sources.dataFolder).catch(() => []),
     identity: sources.identity,
     ...(node.access && { access: { version: node.access.savedVersion } }),
@@ -144,12 +150,16 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
         agoMs: Math.round(clock.monotonicMs() - atMs),
       })),
       injected: faults.settings,
+      // Running clones of a member (started on a copy of its folder) that this node has refused.
       refusedCopies: node.connections.refusedCopies,
       ignoredSettings: sources.ignoredSettings,
       stopIntent: sources.announcement.intent,
       stoppingPeers: sources.announcement.stoppingPeers,
+      // Members that have not yet found this node serving, and so send it no requests.
       unheardPeers: node.connections.unnotifiedMembers,
+      // Whether the node can serve all keys at LOCAL_QUORUM, in a zone that could survive its loss.
       hasRegionalQuorum: hasRegionalQuorum(placement, nodeId, unreached),
+      // Whether the node reaches no quorum, or is on the worse side of a network partition.
       cutOff: isCutOff(placement, nodeId, unreached),
     },
     contents: replica.treesReady ? buildContentsReport(replica, node) : undefined,
@@ -176,9 +186,10 @@ export function findMembershipProblem({
   const reason = reconfiguration.whyNotMember();
   if (reason !== undefined) return { state: 'removed', reason };
   if (!hasAllPartitions) return { state: 'refilling', reason: reconfiguration.report().obstacle };
+  // `next` is the member list that a planned change leads to, and `voters` are the current members.
   const isJoining = layout.list.next !== undefined && !layout.voters.includes(replica.nodeId);
   return isJoining
-    ? { state: 'waiting', reason: 'it is joining the cluster, and copies ahead' }
+    ? { state: 'waiting', reason: 'it is joining the cluster, and is copying data in advance' }
     : undefined;
 }
 
@@ -207,6 +218,8 @@ function determineState({
   const problem = folderProblem ?? node.replica.problem;
   if (problem !== undefined) return { state: 'read-only', reason: problem };
   const { state, reason } = node.replica.servingState;
+  // A node is "lost" if a forced membership change excluded it. That case is reported below, as a
+  // membership problem.
   if (state !== 'serving' && !node.replica.list.isLost) return { state, reason };
   const membershipProblem = findMembershipProblem(node);
   if (membershipProblem !== undefined) return membershipProblem;
@@ -221,6 +234,7 @@ function determineState({
       reason: `its clock is ${Math.abs(offsetMs)} ms ${offsetMs > 0 ? 'behind' : 'ahead of'} the median; it coordinates no writes`,
     };
   }
+  // The finalizer completes upgrades, and may keep the node from serving meanwhile.
   const unready = node.finalizer.whyNotReady();
   if (unready !== undefined) return { state: 'waiting', reason: unready };
   return { state: 'serving', reason: '' };
@@ -247,7 +261,7 @@ function determinePeerState(
   node: Node,
 ): Pick<PeerStatusReport, 'state' | 'reason'> {
   if (address === NO_ADDRESS) {
-    const reason = "its address is not known: name it in this node's members";
+    const reason = "its address is not known: add it to this node's members";
     return { state: 'connecting', reason };
   }
   if (state.kind !== 'connected') return { state: state.kind, reason: state.reason };
@@ -264,7 +278,7 @@ function determinePeerState(
   if (!node.coordinator.canReach(nodeId)) {
     return {
       state: 'connecting',
-      reason: 'it is connected, but does not serve yet; its own status says why',
+      reason: 'it is connected, but is not serving yet; its own status says why',
     };
   }
   return { state: 'connected', reason: '' };

@@ -17,6 +17,7 @@ const SLOW_SYNC_MS = 500;
  */
 export class DiskMetrics implements DiskMeter {
   readonly slowest = new SlowestTracker<LoggedCommit>(SLOWEST_COMMITS_PER_MINUTE);
+  // The durations of the three phases of a commit, and of reads.
   readonly #wait = new Histogram();
   readonly #lookup = new Histogram();
   readonly #sync = new Histogram();
@@ -24,8 +25,8 @@ export class DiskMetrics implements DiskMeter {
   /** When work was first queued for the next commit, or undefined if none has been. */
   #queuedSinceMs: number | undefined;
   /**
-   * The running commit, or else the last one. While a commit runs, `endedMs` is below
-   * `startedAtMs`.
+   * The times of the running commit, or else of the last one. While a commit runs, `endedMs` is
+   * still that of the previous commit, so `endedMs < startedAtMs` means that one is running.
    */
   readonly #commit = { queuedMs: 0, startedAtMs: 0, lookedUpMs: 0, endedMs: 0, writes: 0 };
   /** The start time of the most recently finished read. */
@@ -75,7 +76,7 @@ export class DiskMetrics implements DiskMeter {
     }
     if (syncMs < SLOW_SYNC_MS) return;
     const ms = Math.round(syncMs);
-    this.log.warn({ event: 'disk.slow', ms, writes }, `a sync of the disk took ${ms} ms`);
+    this.log.warn({ event: 'disk.slow', ms, writes }, `a disk sync took ${ms} ms`);
   }
 
   timeRead<T>(reading: Promise<T>): Promise<T> {
@@ -102,8 +103,9 @@ export class DiskMetrics implements DiskMeter {
   }
 
   /**
-   * Marks the span of a finishing read as served from disk or from memory. A read from memory ends
-   * before any disk read that started after it, so the start times distinguish the two.
+   * Marks the span of a finishing read as served from disk or from memory. It counts as a disk read
+   * if the disk read that finished last started during the span. A read from memory is never
+   * mistaken for one, because it ends before any disk read that started after it.
    */
   annotateReadSpan(span: OpenSpan): void {
     span.texts['quorate.read.from'] = this.#lastReadStartMs >= span.startedAtMs ? 'disk' : 'memory';

@@ -14,13 +14,17 @@ const WINDOW_MS = 10_000;
 
 /** The rate limit state for one combination of event and peer. */
 interface RateWindow {
+  /** When the window ends, on the monotonic clock. */
   endsMs: number;
+  /** How many lines were written in this window. */
   written: number;
+  /** How many lines were suppressed since the last one that was written. */
   suppressed: number;
   /** The text of the last line if it was an error, and otherwise ''. */
   error: string;
   /**
-   * How many consecutive lines have had this `error` value. For non-errors, it counts every line.
+   * How many consecutive lines have had the same `errorText`. Lines that are not errors all have
+   * the text '', so they count as repeats of each other.
    */
   repeats: number;
 }
@@ -70,6 +74,7 @@ export class EventLog implements Log {
   #write(level: 'info' | 'warn' | 'error', fields: LogFields, message: string): void {
     const { event = '', peer = '', trace_id: traceId = '' } = fields;
     const error = level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
+    // Lines without an event name are never suppressed.
     const times = event === '' ? 0 : this.#admit(`${event} ${peer}`, error);
     if (times === undefined) return;
     this.output[level](times > 0 ? { ...fields, times } : fields, message);

@@ -43,14 +43,16 @@ export class ObservedBackend implements KvBackend {
     const forwarded =
       operation.options.traceparent.length === 0 ? operation : this.#withTracing(operation);
     hotKeys.count(operation.key);
-    // The meter is notified of the response. A request that is rejected synchronously gets no
-    // duration, so the timed meter is set only after `execute` returns.
+    // When the operation finishes, its `onResponse` reports to whichever `meter` is set at that
+    // time. A request that is rejected during `execute` should be counted without a duration, so
+    // the timed meter is set only after `execute` returns.
     forwarded.meter = requests.untimedMeter;
     this.backend.execute(forwarded);
     forwarded.meter = timed;
   }
 
   cancel(operation: KvOperation): void {
+    // If the operation is traced, the backend knows only its copy, the `delegate`.
     this.backend.cancel(operation.delegate ?? operation);
   }
 
@@ -76,6 +78,7 @@ export class ObservedBackend implements KvBackend {
     return page;
   }
 
+  /** Returns a new version from the node's clock. It is forwarded without being recorded. */
   stamp(): Promise<Version> {
     return this.backend.stamp();
   }

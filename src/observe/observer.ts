@@ -61,9 +61,13 @@ export class Observer implements NodeDiagnostics {
   readonly #loop: EventLoopMonitor;
   readonly #exporter: OtlpExporter | undefined;
   readonly #startedMs: number;
+  /** The coordinator's peers, by node id. */
   readonly #peers = new Map<string, TracedPeer>();
   #localReplica: TracedPeer | undefined;
-  /** When each peer's data was last found or made equal to this node's, on the monotonic clock. */
+  /**
+   * When anti-entropy last found or made each peer's data equal to this node's, on the monotonic
+   * clock.
+   */
   #repairedAtMs = new Map<string, number>();
   #node: ObservedNodeSource | undefined;
   #cancelTimers: CancelTimer[] = [];
@@ -130,6 +134,8 @@ export class Observer implements NodeDiagnostics {
       peers: peerIds.map((nodeId) => ({
         nodeId,
         readP99Ms: this.#peers.get(nodeId)?.latency?.p99Ms ?? 0,
+        // The time since the peer last pinged this node, or since this node started if it never
+        // has.
         heardAgoMs: nowMs - (this.#localReplica?.pingedAtMs.get(nodeId) ?? this.#startedMs),
         repairedAgoMs: nowMs - (this.#repairedAtMs.get(nodeId) ?? nowMs),
       })),
@@ -159,6 +165,10 @@ export class Observer implements NodeDiagnostics {
     return this.log.list();
   }
 
+  /**
+   * Updates `#repairedAtMs`. A peer whose last comparison did not end equal keeps its earlier time,
+   * or starts from now if it has none.
+   */
   #recordComparisons(node: ObservedNodeSource): void {
     const nowMs = this.stopwatch.nowMs();
     const before = this.#repairedAtMs;
@@ -182,6 +192,7 @@ const BLOCKED_MS = 500;
 export class EventLoopMonitor {
   readonly #delay = new Histogram();
   readonly #lastMinute = new RingBuffer<number>(60_000 / TICK_MS);
+  /** When the next tick is due. Infinity makes the first tick count as on time. */
   #dueMs = Infinity;
 
   constructor(private readonly log: Log) {}

@@ -10,6 +10,8 @@ import type { PROTOBUF_ENCODING } from '../wire/messages/otlp-protobuf.js';
 import type { Span } from '../wire/messages/reports.js';
 
 const STOP_TIMEOUT_MS = 2_000;
+/** How many characters of an error message are logged. */
+const MAX_PROBLEM_LENGTH = 300;
 const RETRY = { baseMs: 500, maxMs: 30_000 };
 const RETRYABLE_STATUSES = new Set([429, 502, 503, 504]);
 /**
@@ -42,6 +44,7 @@ export interface OtlpSettings extends PostTarget {
   readonly resource: Readonly<Record<string, string>>;
 }
 
+/** A request format: its content type, how it represents trace and span ids, and its codec. */
 type Encoding = typeof PROTOBUF_ENCODING;
 
 const JSON_ENCODING: Encoding = {
@@ -68,6 +71,9 @@ interface PostResult {
  * is full.
  */
 export class OtlpExporter {
+  /**
+   * The number of spans that were lost: the queue was full, or the collector did not accept them.
+   */
   dropped = 0;
   readonly #queue: Span[] = [];
   #posting: Promise<void> | undefined;
@@ -84,8 +90,8 @@ export class OtlpExporter {
 
   add(span: Span): void {
     const { ratio, maxQueued, maxBatch } = this.settings;
-    // The last 56 bits of a trace id are random. Sampling by them makes all nodes choose the same
-    // traces.
+    // The last 56 bits (14 hex digits) of a trace id are random. They are scaled to a number
+    // between 0 and 1, and compared with the ratio, so that all nodes choose the same traces.
     if (ratio < 1 && 1 - Number.parseInt(span.traceId.slice(-14), 16) / 2 ** 56 >= ratio) return;
     if (this.#queue.length < maxQueued) this.#queue.push(span);
     else this.dropped++;
@@ -111,14 +117,17 @@ export class OtlpExporter {
   async #postQueued(): Promise<void> {
     const { log } = this.options;
     const { maxBatch, url } = this.settings;
+    // Post only as many batches as were queued at the start, so that a steady stream of new spans
+    // cannot keep the flush running. `stop` may empty the queue meanwhile.
     for (let left = this.#queue.length; left > 0 && this.#queue.length > 0; left -= maxBatch) {
       const { rejected, problem } = await this.#exportBatch(this.#queue.splice(0, maxBatch));
       this.dropped += rejected;
       // Log only when exporting starts to fail, or recovers.
-      if (this.#isFailing === (problem !== undefined)) continue;
-      this.#isFailing = problem !== undefined;
+      const isFailing = problem !== undefined;
+      if (isFailing === this.#isFailing) continue;
+      this.#isFailing = isFailing;
       if (problem === undefined) {
-        log.info({ event: 'spans.exported' }, 'the collector takes spans again');
+        log.info({ event: 'spans.exported' }, 'the collector is accepting spans again');
       } else {
         const text = `${rejected} spans for ${url.origin} were dropped: ${this.#redactSecrets(problem)}`;
         log.warn({ event: 'spans.dropped' }, text);
@@ -200,6 +209,7 @@ export class OtlpExporter {
     if (isSuccess(status)) {
       const { rejectedSpans, errorMessage } =
         decodeResponse(response.body, encoding)?.partialSuccess ?? {};
+      // The collector's count may be missing or invalid, so clamp it to the size of the batch.
       const rejected = Math.min(spans, Math.max(0, Math.trunc(Number(rejectedSpans)) || 0));
       const collectorMessage = typeof errorMessage === 'string' ? errorMessage : '';
       return {
@@ -218,13 +228,17 @@ export class OtlpExporter {
     };
   }
 
-  /** Masks credentials in a message before it is logged, because a collector may echo them. */
+  /**
+   * Masks credentials in a message before it is logged, because a collector may echo them. Every
+   * word of four or more characters in a header value, the URL's password or a query value counts
+   * as a secret. Also truncates the message.
+   */
   #redactSecrets(text: string): string {
     const { headers, url } = this.settings;
     return [...Object.values(headers), url.password, ...url.searchParams.values()]
       .flatMap((value) => value.match(/\S{4,}/g) ?? [])
       .reduce((rest, secret) => rest.replaceAll(secret, '***'), text)
-      .slice(0, 300);
+      .slice(0, MAX_PROBLEM_LENGTH);
   }
 }
 

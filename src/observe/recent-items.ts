@@ -38,6 +38,7 @@ export class SlowestTracker<T extends { readonly tookMs: number }> {
 
   add(item: T): void {
     this.#current.push(item);
+    // Keep only the `perMinute` slowest items.
     this.#current.sort((a, b) => b.tookMs - a.tookMs).splice(this.perMinute);
     this.thresholdMs = this.#current[this.perMinute - 1]?.tookMs ?? -1;
   }

@@ -36,10 +36,11 @@ export const BENIGN_CODES: ReadonlySet<string> = new Set([
   'PLACEMENT_CHANGED',
 ]);
 
+/** The log events that summarize problems, each with the text that begins its line. */
 const SUMMARIES = {
   'requests.slow': `requests that took over ${SLOW_MS} ms`,
   'requests.failed': 'failed requests',
-  'requests.shed': 'requests refused as too many',
+  'requests.shed': 'requests rejected because of overload',
 };
 
 export interface FinishedRequest {
@@ -88,12 +89,15 @@ export class RequestMetrics {
   readonly slowest = new SlowestTracker<LoggedRequest>(SLOWEST_PER_MINUTE);
   readonly failed = new RingBuffer<LoggedRequest>(MAX_RETAINED_FAILURES);
   /**
-   * The id of the replica that responded most recently. A request that succeeds now was waiting for
-   * it.
+   * The id of the replica that responded most recently, which `TracedPeer` sets. A request succeeds
+   * as soon as the last response that it needs arrives, so this is the replica that it waited for.
    */
   lastResponder = '';
   /** The meter for requests that are counted, but not timed. */
   readonly untimedMeter: ResponseMeter = new ArrivalMeter(this);
+  /**
+   * The meter of the latest arrival time. No request arrives at -1, so the first one replaces it.
+   */
   #latestMeter = new ArrivalMeter(this, -1);
   readonly #series: Series[] = [];
   /** The count and the slowest request for each kind of problem since the last summary. */
@@ -126,6 +130,7 @@ export class RequestMetrics {
     if (startedAtMs !== undefined) {
       tookMs = this.stopwatch.sharedMs() - startedAtMs;
       series.took.observe(tookMs);
+      // A request is slow if it is among this minute's slowest, or slow enough for a warning.
       isSlow = tookMs > this.slowest.thresholdMs || tookMs > SLOW_MS;
     }
     if (code === undefined) series.succeeded++;

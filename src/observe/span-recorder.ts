@@ -41,6 +41,7 @@ export class SpanRecorder {
     this.#id = Buffer.from(random.bytes(8));
   }
 
+  /** Starts a span as a child of `parent`, an encoded W3C trace parent. */
   begin(parent: Uint8Array, name: string, kind: Span['kind']): OpenSpan {
     const { node, stopwatch } = this;
     const { traceId, spanId: parentId } = decodeTraceParent(parent);
@@ -58,6 +59,7 @@ export class SpanRecorder {
       startedAtMs,
       texts,
       numbers,
+      // A trace parent is the trace id, the span id and a flags byte, in which 01 means sampled.
       toTraceParent: () => Buffer.from(`${traceId}${spanId}01`, 'hex'),
       recordPhase: (phase, fromMs, toMs) =>
         this.#add({
@@ -91,6 +93,7 @@ export class SpanRecorder {
     this.onSpan(span);
   }
 
+  /** Increments the counter in the last four bytes of the id, and returns the id in hex. */
   #nextId(): string {
     this.#id.writeUInt32BE((this.#id.readUInt32BE(4) + 1) >>> 0, 4);
     return this.#id.toString('hex');

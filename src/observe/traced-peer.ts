@@ -83,6 +83,10 @@ export class TracedPeer extends ForwardingPeer {
     return this.inner.ping(request, deadlineMs);
   }
 
+  /**
+   * Called just before the coordinator counts this replica's response. If that response completes a
+   * slow request, the report names this replica as the one that it waited for.
+   */
   onResponseCounted(latency: ResponseTimes): void {
     this.latency ??= latency;
     this.deps.requests.lastResponder = this.nodeId;
@@ -94,6 +98,7 @@ export class TracedPeer extends ForwardingPeer {
     return withOverrides(call, {
       traceparent: span.toTraceParent(),
       onApplied: (slot, response) => {
+        // Add the phases of the disk commit (queue, lookup and sync) as child spans.
         if (this.isLocal) this.deps.disk.annotateWriteSpan(span);
         endSpan(span, response);
         call.onApplied(slot, response);

@@ -18,17 +18,17 @@ export function outOfBounds(field: string): ReplicaFailure {
 
 export const DEADLINE_PASSED = refused(
   'TIMED_OUT',
-  'the deadline passed before the replica came to it',
+  'the deadline passed before the replica could process the request',
 );
 export const CORRUPT = refused(
   'RECORD_CORRUPT',
-  'the stored record fails its checksum, so the replica abstains on this key',
+  'the stored record fails its checksum, so the replica cannot respond for this key',
 );
 export const DISK_FULL = refused('DISK_FULL', 'its disk is full');
-/** Uses the code STORE_FAILED, on which background work retries. */
+/** The full-disk response for repair and other background work, which retries on STORE_FAILED. */
 export const DISK_FULL_FOR_REPAIR = refused(
   'STORE_FAILED',
-  'its disk is full: it takes only deletes',
+  'its disk is full: it accepts only deletes',
 );
 export const STOPPING = refused('UNAVAILABLE', 'the replica is stopping');
 
@@ -48,7 +48,8 @@ export function describeStoreError(error: unknown): string {
 }
 
 /**
- * Converts a store error to the KvError for callers outside the replica. Nothing has been changed.
+ * Converts a store error to a KvError for callers outside the replica. Use it only if the failed
+ * operation has changed nothing.
  */
 export function toStoreKvError(error: unknown, node: string): KvError {
   if (error instanceof KvError) return error;
@@ -69,7 +70,8 @@ export function catchWriteFailure(write: Promise<void>): Promise<ReplicaFailure 
 }
 
 /**
- * Converts a KvError from the group commit to a response. Other errors are bugs, and are rethrown.
+ * Converts a KvError from a disk write to a response. An `outcome` of 'none' means that the write
+ * certainly had no effect. Other errors are bugs, and are rethrown.
  */
 export function toReplicaFailure(error: unknown): ReplicaFailure {
   if (!(error instanceof KvError)) throw error;

@@ -58,7 +58,8 @@ import { PARTITIONS } from '../core/cluster/placement.js';
 /**
  * The storage side of a node: the records in its data folder, and the clock that assigns versions
  * to writes. This class wires up the components in this folder, and exposes them to the rest of the
- * node. Coordinators call it through the same `Peer` interface as a remote replica.
+ * node. Coordinators call it through the same `Peer` interface as a remote replica. The base class
+ * forwards those calls to `inner`.
  *
  * Unless its {@link ServingState} is `serving`, it responds only to the requests by which nodes
  * find out whether they have lost data.
@@ -66,11 +67,16 @@ import { PARTITIONS } from '../core/cluster/placement.js';
 export class LocalReplica extends ForwardingPeer {
   readonly nodeId: string;
   readonly servingState: ServingState;
-  /** How far each other node is known to have progressed, which reveals when one has lost data. */
+  /**
+   * The last disk write that each other node is known to have made. A node that comes back without
+   * that write has lost data.
+   */
   readonly memory: PeerMemory;
   /** Handles the handshake between nodes. */
   readonly introductions: Introductions;
+  /** The random id that tells this cluster from others. */
   readonly clusterIdentity: ClusterIdentity;
+  /** The release features that this node supports and may use, for rolling upgrades. */
   readonly features: NodeFeatures;
   /** The member list, and this node's state for each partition. */
   readonly list: MemberListStore;
@@ -94,14 +100,20 @@ export class LocalReplica extends ForwardingPeer {
   readonly horizons: Horizons;
   /** The Paxos ballots that this replica has promised. */
   readonly promises: PromisedBallots;
+  /** Copies Paxos promises from and to other replicas, after a data loss. */
   readonly promiseTransfer: PromiseTransfer;
   /** The recently changed keys, which are recorded for watches. */
   readonly changes: ChangeBuffer;
+  /** The point-in-time snapshots that backups read. */
   readonly snapshots: Snapshots;
-  /** The in-memory index of record headers and sizes. It may not cover every key. */
+  /**
+   * The in-memory index of record sizes and headers (checksum, version and flags). It may not cover
+   * every key.
+   */
   readonly index: KeyIndex;
-  /** The transaction intents and decisions that are still unresolved. */
+  /** The provisional writes and commit decisions of transactions that have not finished. */
   readonly open: OpenRecords;
+  /** How long ago each client lock was last renewed. */
   readonly lockAges: LockAges;
   /** The node's memory budget. */
   readonly memoryBytes: number;
@@ -109,13 +121,17 @@ export class LocalReplica extends ForwardingPeer {
   foregroundWrites = 0;
   readonly #options: LocalReplicaOptions;
   readonly #folder: DataFolder;
+  /** The store's only writer. It batches concurrent writes into one sync, a *group commit*. */
   readonly #commit: GroupCommit;
+  /** Everything that is kept in memory about the stored records: index, caches and corrupt keys. */
   readonly #known: KnownRecords;
   readonly #reads: ReadBatching;
+  /** Keeps an upper bound of `hlc` on disk, so that versions do not go back after a restart. */
   readonly #clockBound: ClockBound;
   readonly #scans: RangeScans;
   readonly #rpcs = new RpcDispatcher();
   readonly #validator: ReplicaValidator;
+  /** Checks and executes the calls of the `Peer` interface. */
   protected readonly inner: ReplicaCalls;
   #stopping = false;
   #closing: Promise<void> | undefined;
@@ -141,7 +157,8 @@ export class LocalReplica extends ForwardingPeer {
       after: maxVersionAt(folder.clockBoundMs),
       limitMs: folder.clockBoundMs,
     });
-    // Partition change counters start at a random value, so that those of different runs differ.
+    // Tombstone GC counts the changes to each partition's old records. The counters start at a
+    // random value, so that a count from before a restart does not match by accident.
     const firstMark = readU32(options.random.bytes(4), 0) * 2 ** 16;
     const table = new HorizonTable(folder.horizons, firstMark, () =>
       maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
@@ -152,6 +169,7 @@ export class LocalReplica extends ForwardingPeer {
       serves: (partition) => this.list.serves(partition),
       horizonOf: (partition) => table.of(partition).committed,
       isHealthy: () => this.connected && this.problem === undefined,
+      // An empty exclusive task resolves once the batch in flight has finished.
       whenReported: () => this.#commit.runExclusive(async () => undefined),
     });
     this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
@@ -162,6 +180,7 @@ export class LocalReplica extends ForwardingPeer {
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
+    // Tells the store which header a key should have, so that it can choose a cheaper way to read.
     folder.store.expected = (storeKey) => this.#known.expectedHeader(storeKey);
     folder.store.meter = options.meter;
     this.#commit = new GroupCommit({
@@ -301,7 +320,9 @@ export class LocalReplica extends ForwardingPeer {
       commitCounter: this.#commit.commitCounter,
       incarnation: this.servingState.incarnation,
       placementVersion: this.list.layout.list.version,
+      // The gossip updates.
       rumours: this.#options.gossip?.(request) ?? [],
+      // Identifies this process, to tell it from another one with the same node id.
       start: this.writer,
     };
   }
@@ -320,7 +341,10 @@ export class LocalReplica extends ForwardingPeer {
     return this.space?.isFull === true;
   }
 
-  /** See {@link KnownRecords.releasedBytes}. */
+  /**
+   * The approximate disk space that compaction could free, because records were removed or have
+   * shrunk. The code that starts a compaction lowers it.
+   */
   get releasedBytes(): number {
     return this.#known.releasedBytes;
   }
@@ -329,7 +353,7 @@ export class LocalReplica extends ForwardingPeer {
     this.#known.releasedBytes = bytes;
   }
 
-  /** See {@link Store.checkFiles}. */
+  /** Checks one of `parts` shares of the store's files for damage: see {@link Store.checkFiles}. */
   checkFiles(part: number, parts: number): Promise<void> {
     return this.#folder.store.checkFiles(part, parts);
   }
@@ -350,7 +374,7 @@ export class LocalReplica extends ForwardingPeer {
     return this.#folder.store.compact(from);
   }
 
-  /** See {@link checkDisk}. Rejects with a KvError. */
+  /** Checks the stored data for damage, and reports progress. Rejects with a KvError. */
   checkDisk(signal: AbortSignal, onProgress: (progress: DiskCheck) => void): Promise<DiskCheck> {
     const deps = { store: this.#folder.store, commit: this.#commit, known: this.#known };
     return checkDisk(deps, signal, onProgress).catch((error: unknown) => {
@@ -371,6 +395,7 @@ export class LocalReplica extends ForwardingPeer {
       applied: commit.applied,
       /** Writes that lost to an equal or newer record. */
       kept: commit.kept,
+      /** Writes that are queued for the disk. */
       waiting: commit.waiting,
       /** Whether the key index has finished loading. */
       filterComplete: known.indexLoader.isComplete,
@@ -414,7 +439,8 @@ export class LocalReplica extends ForwardingPeer {
     ]);
     try {
       await closeDataFolder(this.#folder, intact, (batch) => {
-        // Without saved trees, the next start reads all records, and so rediscovers the open ones.
+        // Unfinished transactions are tracked only in memory. Discarding the trees makes the next
+        // start read all records, and so find those transactions again.
         if (this.open.size > 0) this.trees.clear();
         saveTrees(batch, this.trees, this.#commit.commitCounter);
         batch.put(PEERS_KEY, seal(PEERS_KEY, this.memory.encode()));
@@ -435,6 +461,8 @@ export async function openLocalReplica(options: LocalReplicaOptions): Promise<Lo
   const { opener, trustFolder = false, hasCopies = false, isAlone = false } = options;
   const folder = await openOrReplaceFolder(opener, { ...options, trustFolder, hasCopies, isAlone });
   const trees = new Trees();
+  // The Merkle trees are saved only at a clean shutdown. If they are not loaded, they are rebuilt
+  // from the records in the background.
   if (folder.stoppedCleanly && !(await loadTrees(folder.store, trees, folder.foundCommitCounter))) {
     trees.clear();
   }

@@ -1,6 +1,10 @@
 // The entry point for calls to the local replica: writes, reads, Paxos prepares, scans and
-// background RPCs. Each call is validated, and passed to the component that executes it. Writes,
-// reads and prepares get their response through a callback, tagged with the caller's `slot` number.
+// background RPCs. Each call is checked, and then passed to the component that executes it. Every
+// check returns a *refusal* (the failure to respond with), or undefined if the call may proceed, so
+// `a ?? b` is the first refusal.
+//
+// Writes, reads and prepares get their response through a callback on the call. It carries `slot`,
+// a number by which the caller matches responses to calls.
 
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
@@ -39,13 +43,22 @@ const LOST_DATA = refused('UNAVAILABLE', 'the replica has lost its data during t
 
 interface ReplicaCallDeps {
   readonly replica: Pick<Peer, 'nodeId' | 'ping'> & {
+    /** Whether the replica may serve. It may not while it starts up, or after it has lost data. */
     readonly servingState: ServingState;
+    /** The Paxos ballots that this replica has promised. */
     readonly promises: PromisedBallots;
+    /**
+     * Refuses a call that was routed with another member list than this replica's, or whose
+     * partition (hash range of keys) this replica does not serve.
+     */
     readonly gate: PlacementGate;
+    /** The member list, and this node's state for each partition. */
     readonly list: MemberListStore;
   };
   readonly validator: ReplicaValidator;
+  /** Writes queued calls to disk in batches. */
   readonly commit: GroupCommit;
+  /** What is known in memory about the stored records, such as counts and corrupt keys. */
   readonly known: KnownRecords;
   readonly reads: ReadBatching;
   readonly scans: RangeScans;
@@ -58,12 +71,16 @@ interface ReplicaCallDeps {
 export class ReplicaCalls implements Peer {
   readonly nodeId: string;
   readonly connected = true;
+  /**
+   * The kind of access that the placement gate checks for reads, and below for writes. 'fill'
+   * (copying data in) is allowed even if this replica does not serve the partition yet.
+   */
   readonly #readUse: PartitionUse;
   readonly #writeUse: PartitionUse;
 
   /**
-   * `isFilling` means that the calls come from this node, to copy in data that it does not serve
-   * yet. They bypass the serving state.
+   * `isForRebuild` means that the calls come from this node itself, to copy in data that it does
+   * not serve yet. They are accepted even while the replica is not serving.
    */
   constructor(
     private readonly deps: ReplicaCallDeps,
@@ -74,21 +91,26 @@ export class ReplicaCalls implements Peer {
     this.#writeUse = isFilling ? 'fill' : 'write';
   }
 
+  /** Stores a record. Its `source` is 'copy' if it comes from another replica, not a client. */
   apply(call: ApplyCall, slot: number): void {
     const { validator, commit, nextTurn, isStopping } = this.deps;
     const use = call.source === 'copy' && this.#acceptsForwarded(call) ? 'fill' : this.#writeUse;
-    const refusal = isStopping()
+    let refusal = isStopping()
       ? STOPPING
-      : (this.#servingRefusal ?? validator.checkWrite(call, use) ?? commit.apply(call, slot));
+      : (this.#servingRefusal ?? validator.checkWrite(call, use));
+    // If all checks passed, queue the write. `commit` responds later, unless it refuses it now.
+    refusal ??= commit.apply(call, slot);
     if (refusal !== undefined) nextTurn.run(() => call.onApplied(slot, refusal));
   }
 
   /**
-   * Returns whether to accept a write that was forwarded to a partition which this node is about to
-   * join (state 'ahead'; see maintenance/members/forwarding.ts). No quorum counts the response,
-   * because every member list that the gate accepts has other replicas for the key. An empty
-   * partition must stay empty until its bulk copy starts, because one with records would be copied
-   * key by key.
+   * Returns whether this node is copying the key's partition in advance (state 'ahead'), because a
+   * membership change will make it a replica, and already has some of its records. It then also
+   * accepts the new writes that the current replicas forward to it. That is safe, because this node
+   * is not yet in any quorum for the key.
+   *
+   * A partition without records must stay empty: only an empty one is copied in bulk, and any other
+   * is copied key by key.
    */
   #acceptsForwarded({ keyHash }: ApplyCall): boolean {
     const { replica, known } = this.deps;
@@ -96,23 +118,30 @@ export class ReplicaCalls implements Peer {
     return replica.list.states[partition] === 'ahead' && known.trees.counts(partition).records > 0;
   }
 
+  /**
+   * Reads a key's record, or only its header (checksum, version and flags). A key is *in doubt* if
+   * a repair has stored its record without Paxos. It cannot be read until a Paxos round has run.
+   */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     const { validator, replica, reads, nextTurn } = this.deps;
-    const refusal =
+    let refusal =
       this.#servingRefusal ??
       validator.checkCall(call, this.#readUse) ??
-      replica.promises.checkNotInDoubt(call) ??
-      reads.read(replica.gate.wrapWithRecheck(call, this.#readUse), slot, part);
+      replica.promises.checkNotInDoubt(call);
+    // If all checks passed, start the read. `reads` responds later, unless it refuses it now. The
+    // wrapper checks the placement again then, in case the partition was deleted in the meantime.
+    refusal ??= reads.read(replica.gate.wrapWithRecheck(call, this.#readUse), slot, part);
     if (refusal !== undefined) nextTurn.run(() => call.onRead(slot, refusal));
   }
 
+  /** Handles the first phase of a Paxos round. */
   prepare(call: PrepareCall, slot: number): void {
     const { validator, commit, nextTurn, isStopping } = this.deps;
-    const refusal = isStopping()
+    let refusal = isStopping()
       ? STOPPING
-      : (this.#servingRefusal ??
-        validator.checkCall(call, this.#writeUse) ??
-        commit.prepare(call, slot));
+      : (this.#servingRefusal ?? validator.checkCall(call, this.#writeUse));
+    // If all checks passed, queue the prepare, as `apply` does with a write.
+    refusal ??= commit.prepare(call, slot);
     if (refusal !== undefined) nextTurn.run(() => call.onPrepared(slot, refusal));
   }
 
@@ -121,14 +150,19 @@ export class ReplicaCalls implements Peer {
     const refusal =
       this.#servingRefusal ?? validator.checkRange(request, deadlineMs, this.#readUse);
     if (refusal !== undefined) return refusal;
-    // A digest cannot say which keys are corrupt or in doubt, so return entries if there are any
-    // such keys.
+    // A page can be requested as a single hash (`asDigest`). A hash cannot say which keys are
+    // corrupt or in doubt, so send the entries instead if there are any such keys.
     const servesAllKeys = known.corrupt.size === 0 && !replica.promises.hasKeysInDoubt;
     const scan = servesAllKeys ? request : { ...request, asDigest: false };
     const response = await scans.page(scan, deadlineMs);
-    if (response.kind !== 'page' || request.momentMs !== undefined) return response;
+    // With `momentMs`, the page comes from a backup's frozen snapshot of that time. The steps below
+    // concern only current records: deleting a partition does not affect a snapshot, and a key that
+    // is corrupt there may be intact by now.
+    const isFromSnapshot = request.momentMs !== undefined;
+    if (response.kind !== 'page' || isFromSnapshot) return response;
     for (const key of response.corrupt) known.markCorrupt(key, hash32(key));
     // Check again, because the partition may have been given up and deleted while the scan waited.
+    // `checkPage` moves the keys already known to be corrupt to the page's `corrupt` list.
     return (
       validator.checkRange(request, deadlineMs, this.#readUse) ??
       this.#flagKeysInDoubt(known.corrupt.checkPage(response))
@@ -136,9 +170,8 @@ export class ReplicaCalls implements Peer {
   }
 
   /**
-   * Also lists as `corrupt` the keys that are in doubt, meaning that they await a Paxos round after
-   * a repair. Their entries stay in the page: a scan must not count them, but a rebuild must copy
-   * them.
+   * Adds the keys that are in doubt to `corrupt`, the page's list of keys not to be trusted. Their
+   * entries stay in the page: a client's scan must not count them, but a rebuild must copy them.
    */
   #flagKeysInDoubt(page: ReplicaPage): ReplicaPage {
     const { promises } = this.deps.replica;
@@ -166,10 +199,11 @@ export class ReplicaCalls implements Peer {
       ? STOPPING
       : (this.#servingRefusal ?? gate.checkRpc(kind, request));
     const response = await rpcs.dispatch(kind, request, deadlineMs, refusal);
-    // If the replica has lost its data or the partition in the meantime, the response is no longer
-    // valid.
+    // The response is invalid if the replica has lost its data while the handler ran, which changes
+    // its incarnation id. RPCs that work without data, such as the handshake, are exempt.
     if (servingState.incarnation !== incarnation && !RPC_RULES[kind].whileNotServing)
       return LOST_DATA;
+    // The replica may also have given up the partition in that time.
     return gate.checkRpc(kind, request) ?? response;
   }
 
@@ -179,7 +213,8 @@ export class ReplicaCalls implements Peer {
 }
 
 /**
- * Defers responses to the next event loop turn, because no call may get its response synchronously.
+ * Runs callbacks in the next event loop iteration. Refusals are sent this way, because no call may
+ * get its response synchronously.
  */
 export class NextTurn {
   #waiting: (() => void)[] = [];
@@ -188,6 +223,7 @@ export class NextTurn {
 
   run(respond: () => void): void {
     this.#waiting.push(respond);
+    // Only the first callback has to schedule the run.
     if (this.#waiting.length > 1) return;
     this.timers.turn(() => {
       const callbacks = this.#waiting;

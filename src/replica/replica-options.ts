@@ -35,8 +35,8 @@ export interface LocalReplicaOptions extends SystemPorts, FolderSettings {
   readonly memory?: MemoryPlan | undefined;
   /** The limits of the write queue. Default: derived from `memory`. */
   readonly queueBounds?: QueueBounds;
-  /** How far tombstone GC horizons stay behind the clock. Default: as in core/maintenance-timing.ts. */
+  /** How old a tombstone must be before it may be garbage-collected. Default: `DEFAULT_TIMING`. */
   readonly horizonLagMs?: number;
-  /** The maximum duration of a request. Default: as in core/maintenance-timing.ts. */
+  /** The maximum duration of a request. Default: `DEFAULT_TIMING`. */
   readonly maxRequestMs?: number;
 }

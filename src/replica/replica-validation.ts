@@ -18,9 +18,11 @@ const DAMAGED = refused('INVALID_ARGUMENT', 'record: fails its checksum');
 
 export interface ReplicaValidatorOptions {
   readonly nodeId: string;
+  /** The node's hybrid logical clock, which must stay ahead of every version that it accepts. */
   readonly hlc: HybridClock;
   readonly clock: Clock;
   readonly maxDriftMs: number;
+  /** Rejects calls that were routed with the wrong member list, or to the wrong replica. */
   readonly gate: PlacementGate;
   readonly corrupt: CorruptKeys;
 }
@@ -44,8 +46,9 @@ export class ReplicaValidator {
     const refusal = this.checkCall(call, use);
     if (refusal !== undefined) return refusal;
     if (!isIntact(call.keyHash, call.record)) return DAMAGED;
-    // A Paxos accept's version is its ballot, which was checked for drift when it was promised. The
-    // exception is a guarded accept that also serves as the promise (core/paxos/accept-guard.ts).
+    // Check for clock drift only where a version is new: in a client's write, and in a Paxos accept
+    // that also serves as the prepare (it has a `guard` without a `decisionKey`). Any other accept
+    // had its ballot checked when it was promised, and a copy has already been stored by a replica.
     const { source, guard } = call;
     const isPromise = guard !== undefined && guard.decisionKey === undefined;
     return this.#checkVersion(call.record, VERSION_OFFSET, source === 'write' || isPromise);
@@ -54,10 +57,10 @@ export class ReplicaValidator {
   /**
    * Checks that a Paxos ballot is not too far ahead of the clock.
    *
-   * If a key has a version from a wrong clock, correct ballots would be too low for it, and the key
-   * would be blocked until all clocks caught up. A ballot may therefore always be up to one
-   * millisecond above `highestKnownMs`, the key's highest wall time on any replica that the
-   * coordinator knows of.
+   * `highestKnownMs` is the key's highest wall time on any replica that the coordinator knows of. A
+   * ballot up to one millisecond above it is exempt from the check. Otherwise, a version from a
+   * clock that was an hour fast would block its key for an hour, because every ballot must exceed
+   * it.
    */
   readonly checkBallot = (ballot: Uint8Array, highestKnownMs: number): ReplicaFailure | undefined =>
     this.#checkVersion(ballot, 0, readWallMs(ballot, 0) > highestKnownMs + 1);
@@ -78,7 +81,7 @@ export class ReplicaValidator {
         this.driftRefusals += 1;
         return refused(
           'CLOCK_DRIFT',
-          `the stamp is ${version.wallMs - nowMs} ms ahead of the clock of ${nodeId}, which takes ${REPLICA_DRIFT_FACTOR * maxDriftMs}`,
+          `the timestamp is ${version.wallMs - nowMs} ms ahead of the clock of ${nodeId}, which allows at most ${REPLICA_DRIFT_FACTOR * maxDriftMs} ms`,
         );
       }
     }
@@ -92,10 +95,12 @@ export class ReplicaValidator {
     use: PartitionUse,
   ): ReplicaFailure | undefined {
     const { corrupt, gate } = this.options;
+    // `corrupt` keeps track of how long a response that was already given may still be counted.
     corrupt.recordDeadline(call.deadlineMs);
     return gate.checkCall(call, use) ?? corrupt.check(call.key);
   }
 
+  /** Like {@link checkCall}, for a scan. */
   checkRange(
     request: ReplicaScan,
     deadlineMs: number,

@@ -12,6 +12,9 @@ import type { GroupCommit } from './commit/group-commit.js';
 import { INCARNATION_KEY, PEERS_KEY, seal, SERVING_STATE_KEY, sealJson } from './store/meta.js';
 import { hasLostCommits, type PeerMemory } from './membership/peer-memory.js';
 
+/** The commit counter to record when only a node's incarnation is known. It precedes all others. */
+const NO_COMMIT_SEEN = 0;
+
 export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;
   readonly stored: StoredServingState;
@@ -21,7 +24,9 @@ export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly starts: readonly NodeStartRecord[];
   /** The operator has confirmed that the folder has lost nothing, so the replica serves at once. */
   readonly trusted: boolean;
+  /** The last known incarnation and commit of every node. */
   readonly memory: PeerMemory;
+  /** Writes batches to disk. Each batch is a *commit*, and is numbered by the commit counter. */
   readonly commit: GroupCommit;
 }
 
@@ -58,10 +63,11 @@ export class ServingState {
     const { stored, nodeId, memory, incarnation } = options;
     this.#stored = stored;
     this.#incarnation = incarnation;
-    memory.learn(nodeId, incarnation, 0);
+    memory.learn(nodeId, incarnation, NO_COMMIT_SEEN);
     this.#state = stored.state;
     this.#reason = stored.reason;
     if (options.trusted) return;
+    // A replica that was serving before the restart must first ask its peers whether it lost data.
     if (stored.state === 'serving') this.#state = 'waiting';
     this.#setReason(stored.reason || 'it has just started');
   }
@@ -97,6 +103,7 @@ export class ServingState {
     return this.#incarnation;
   }
 
+  /** This node's incarnation and the number of its last commit, which other nodes remember. */
   get progress(): CommitProgress {
     const { commitCounter } = this.options.commit;
     return { incarnation: this.#incarnation, commitCounter };
@@ -118,13 +125,15 @@ export class ServingState {
   checkRememberedProgress(from: string, remembered: CommitProgress | undefined): void {
     if (remembered === undefined) return;
     const own = this.progress;
+    // Positive if the remembered incarnation is later than this node's.
     const order = compareIncarnations(remembered.incarnation, own.incarnation);
     if (this.#state === 'refilling') {
+      // The loss is already known, but the new incarnation must be later than all remembered ones.
       if (order > 0) this.#onDataLoss(this.cause, remembered.incarnation);
     } else if (hasLostCommits(remembered, own, this.starts)) {
       const lost =
         order > 0
-          ? 'with later data than its folder has'
+          ? 'with newer data than its folder has'
           : `at commit ${remembered.commitCounter}, which its folder does not have`;
       this.#onDataLoss(`${from} remembers it ${lost}`, remembered.incarnation);
     } else if (this.isNew && order !== 0) {
@@ -162,12 +171,13 @@ export class ServingState {
         throw error;
       }
     }
+    // A new incarnation means that a data loss was detected during the write.
     if (this.#incarnation !== incarnation) return;
     this.#stored = SERVING;
     this.#state = 'serving';
     this.#reason = '';
     this.#refusal = undefined;
-    this.options.log.info({ event: 'replica.serving' }, 'the replica serves');
+    this.options.log.info({ event: 'replica.serving' }, 'the replica is serving');
     this.onChange();
   }
 
@@ -180,15 +190,16 @@ export class ServingState {
   }
 
   /**
-   * Enters `refilling` with a new incarnation that is later than both `above` and the current one.
+   * Enters `refilling` with a new incarnation that is later than both `laterThan` and the current
+   * one.
    */
   #onDataLoss(cause: string, above: Uint8Array): void {
     const { clock, random, log, memory, nodeId } = this.options;
     const own = this.#incarnation;
     const earlier = compareIncarnations(above, own) > 0 ? above : own;
-    const randomBytes = random.bytes(INCARNATION_NONCE_BYTES);
-    this.#incarnation = nextIncarnation(earlier, clock.wallMs(), randomBytes);
-    memory.learn(nodeId, this.#incarnation, 0);
+    const nonce = random.bytes(INCARNATION_NONCE_BYTES);
+    this.#incarnation = nextIncarnation(earlier, clock.wallMs(), nonce);
+    memory.learn(nodeId, this.#incarnation, NO_COMMIT_SEEN);
     this.#state = 'refilling';
     this.#stored = { state: 'refilling', reason: cause };
     this.#setReason(cause);
@@ -203,7 +214,7 @@ export class ServingState {
 
   #setReason(reason: string): void {
     this.#reason = reason;
-    const activity = this.#state === 'refilling' ? 'is being rebuilt' : 'does not serve yet';
+    const activity = this.#state === 'refilling' ? 'is being rebuilt' : 'is not serving yet';
     this.#refusal = refused('UNAVAILABLE', `the replica ${activity}: ${reason}`);
   }
 }

@@ -194,7 +194,8 @@ class InMemoryTestStore implements TestStore {
 
   partition(...groups: readonly (string | readonly string[])[]): void {
     const named = groups.flat().map((id) => this.#findNode(id));
-    if (new Set(named).size < named.length) throw invalidArgument('groups', 'name a node twice');
+    if (new Set(named).size < named.length)
+      throw invalidArgument('groups', 'must not list a node twice');
     const groupOf = (id: string) => groups.findIndex((group) => [group].flat().includes(id));
     const ids = this.#nodes.map(({ id }) => id);
     for (const node of this.#nodes) {
@@ -205,6 +206,7 @@ class InMemoryTestStore implements TestStore {
 
   async heal(): Promise<void> {
     this.#checkOpen();
+    // Without arguments, all nodes form one group, which removes the partition.
     this.partition();
     await Promise.all(this.#nodes.map((node) => node.start(this.#members, this.#clock, this.#log)));
     await this.#waitUntilReady();
@@ -245,7 +247,10 @@ class InMemoryTestStore implements TestStore {
     const node = this.#nodes.find((each) => each.id === id);
     if (node !== undefined) return node;
     const known = this.#nodes.map((each) => each.id).join(', ');
-    throw invalidArgument('node', `${id} is not one of ${known}; the option nodes sets how many`);
+    throw invalidArgument(
+      'node',
+      `${id} is not one of ${known}; the nodes option sets the number of nodes`,
+    );
   }
 
   #checkOpen(): void {

@@ -135,15 +135,13 @@ async function start(size: number, warmUpFactor = size): Promise<Entrant> {
 
 /** The turns of each cluster. A machine that is slow for a while slows all alike. */
 async function byTurns(work: Work, entrants: readonly Entrant[]): Promise<Turn[][]> {
-  const lanes = entrants.map((entrant) => ({ entrant, exchangeQueue: [] as Turn[] }));
+  const lanes = entrants.map((entrant) => ({ entrant, turns: [] as Turn[] }));
   for (const entrant of entrants) await run(work, entrant, LEAD_IN_MS);
   for (let round = 0; round < flags.rounds; round++) {
-    for (const { entrant, exchangeQueue } of round % 2 === 0 ? lanes : lanes.toReversed())
-      exchangeQueue.push(
-        await withCpuShares(entrant.store.pids, share, () => takeTurn(work, entrant)),
-      );
+    for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed())
+      turns.push(await withCpuShares(entrant.store.pids, share, () => takeTurn(work, entrant)));
   }
-  return lanes.map(({ exchangeQueue }) => exchangeQueue);
+  return lanes.map(({ turns }) => turns);
 }
 
 async function takeTurn(work: Work, entrant: Entrant): Promise<Turn> {

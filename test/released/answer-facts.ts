@@ -178,7 +178,8 @@ async function grpcFacts(wire: ReleasedWire, endpoint: string): Promise<string[]
 }
 
 interface MetricsModule {
-  /** A promise in release 0.1.0. */
+  formatNodeMetrics?(this: void, report: NodeStatusReport): string;
+  /** Its name before release 0.7.0. It returns a promise in release 0.1.0. */
   metricsText(this: void, report: NodeStatusReport): string | Promise<string>;
 }
 
@@ -189,7 +190,8 @@ async function metricFacts(checkout: string, endpoint: string): Promise<string[]
   );
   const metrics = await loadModule<MetricsModule>(checkout, 'cli/commands/serve/metrics.js');
   const client = unary.openUnaryClient(endpoint, { timeoutMs: 40_000 });
-  const text = await metrics.metricsText(await client.status());
+  const format = metrics.formatNodeMetrics ?? metrics.metricsText;
+  const text = await format(await client.status());
   client.close();
   return text.split('\n').flatMap((line) => {
     const type = /^# TYPE (.*)/.exec(line)?.[1];

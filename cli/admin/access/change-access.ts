@@ -31,6 +31,7 @@ const APPLY_TIMEOUT_MS = 10_000;
 const POLL_INTERVAL_MS = 100;
 
 interface NodesAndTime {
+  /** Every member. Its `report` is its status, or undefined if it did not respond. */
   readonly nodes: readonly NodeReport[];
   /** The current time according to a node, because this machine's clock may be wrong. */
   readonly wallMs: number;
@@ -69,8 +70,8 @@ export function decodeStoredAccess(stored: Uint8Array | undefined): AccessRecord
 /** Returns the status of each node and the cluster's time. Throws if a node would ignore roles. */
 export async function queryNodesRequiringRoles(settings: Settings): Promise<NodesAndTime> {
   const { cluster, nodes } = await fetchClusterStatus(settings);
-  // Nodes check this too, but a node of an earlier release would store the record as an ordinary
-  // value.
+  // `upgrade.knows` lists the features of a node's release. Current nodes make this check too, but
+  // a node of an earlier release would store the access record as an ordinary value.
   const older = nodes.filter(
     ({ report }) => report && report.upgrade?.knows.includes('access') !== true,
   );
@@ -119,7 +120,7 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
     EXIT.unavailable,
     'NOT_IN_FORCE',
     `the change is stored, but not known to be in force on every node${pendingLines}`,
-    'There is no need to repeat it. A node follows as soon as it reaches a quorum.',
+    'There is no need to repeat it. Each node applies it as soon as it reaches a quorum.',
   );
 }
 
@@ -159,7 +160,7 @@ function warnIfIneffective(
   const insecureIds = idsOf(nodes.filter(({ report }) => report?.identity?.insecure === true));
   if (insecureIds.length > 0) {
     note(
-      `warning: anybody can still read and write without an identity on ${insecureIds.join(', ')}`,
+      `warning: anyone can still read and write without an identity on ${insecureIds.join(', ')}`,
     );
   }
   // There is no list of users, so a misspelled name cannot be rejected.
@@ -204,6 +205,7 @@ export function waitUntilInForce(
 ): Promise<string | undefined> {
   const { revokes } = change;
   const { id, address, endpoint, report, isOutOfReach, reason: unreachableReason } = member;
+  // Out of reach: other nodes reach the member but kvctl has no route to it, so polling is futile.
   if (isOutOfReach) return Promise.resolve(unreachableReason);
   const deadlineMs = performance.now() + APPLY_TIMEOUT_MS;
   const revokesSelf = revokes !== undefined && revokes === settings.identity?.identity.holder.name;
@@ -214,6 +216,7 @@ export function waitUntilInForce(
         const { nodeId, access } = await node.status();
         if (nodeId !== id) return `${endpoint} is ${nodeId}`;
         if (access === undefined) return 'it runs without an identity';
+        // Formatted versions have a fixed width, so they can be compared as strings.
         if (access.version >= version) return undefined;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;

@@ -17,14 +17,16 @@ type Revocations = AccessRecord['revoked'];
 const UNKNOWN_ISSUE_TIME = 0;
 
 /**
- * Returns when the certificates of all members and of this command were issued, by name. That is
- * unknown for a member that is down, is joining, has no identity yet, or is older than 0.6.0.
+ * Returns the issue time of each certificate that must keep working, by name: those of all members
+ * and the one that this command runs with. The time is unknown for a member that is down, is
+ * joining, has no identity file yet, or is older than 0.6.0.
  */
 export function listEssentialCertificates(
   nodes: readonly NodeReport[],
   { identity }: Pick<Settings, 'identity'>,
 ): Map<string, number> {
   const issuedAtMs = new Map<string, number>();
+  // The peer lists also name nodes that are not in `nodes`. The second loop fills in known times.
   for (const { nodeId } of nodes.flatMap(({ report }) => report?.peers ?? []))
     issuedAtMs.set(nodeId, UNKNOWN_ISSUE_TIME);
   for (const { id, report } of nodes)
@@ -49,8 +51,10 @@ export function addRevocations(
   const added: string[] = [];
   const skipped: string[] = [];
   for (const [name, revokedAtMs] of saved) {
+    // Skip a revocation that an equal or later one already covers.
     if (revokedAtMs <= (revoked.get(name) ?? -Infinity)) continue;
-    if (revokedAtMs <= (issuedAtMs.get(name) ?? Infinity)) {
+    const locksNobodyOut = revokedAtMs <= (issuedAtMs.get(name) ?? Infinity);
+    if (locksNobodyOut) {
       revoked.set(name, revokedAtMs);
       added.push(name);
     } else skipped.push(name);

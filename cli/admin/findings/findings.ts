@@ -1,7 +1,11 @@
 // Derives findings (problems, each with advice) from the status of all nodes, for `kvctl doctor`
-// and the web console. Each rule is a function that yields the findings of one kind. This file
-// holds the rules about single nodes, and merges their results with those of the other rule files
-// in this folder.
+// and the web console. Each rule is a `check…` function that yields the findings of one kind. This
+// file holds the rules about single nodes, and merges their results with those of the other rule
+// files in this folder.
+//
+// In a finding, `trouble` is the problem's code, `fails` tells a failure from a warning, and
+// `because` names the node whose failure caused it. A node's `report` is its current status, and
+// `before` is the one taken shortly before.
 
 import { NO_ADDRESS } from '../../../src/core/members/addresses.js';
 import { majority } from '../../../src/core/quorums/consistency.js';
@@ -42,8 +46,9 @@ const STALLED_UPGRADE_MS = 60 * 60_000;
 export function collectFindings(status: ClusterStatus): Finding[] {
   const rules = [checkState, checkClock, checkHints, checkReplicaSync, checkCertificates];
   const links = [...checkLinks(status)];
-  // A stale copy (a process on an old data folder of a member) withholds the members' addresses. If
-  // only such copies respond, a member without an address may well be running.
+  // A stale copy is a process that runs on an old data folder of a member, and that the cluster
+  // refuses. It replaces the members' addresses with `NO_ADDRESS`. If only stale copies respond,
+  // members with that placeholder could not be called at all, so they are not reported as down.
   const hidesAddresses =
     listResponding(status).length > 0 && listResponding(status).every(isStaleCopy);
   const unresponsive = status.nodes.filter(
@@ -63,18 +68,20 @@ export function collectFindings(status: ClusterStatus): Finding[] {
     ...checkLoad(status),
   ];
   all.push(...checkTombstoneGc(status, all));
-  // Several nodes can report the same certificate, and both replicas of a pair the same difference.
+  // Remove duplicates: several nodes can report the same certificate, and both replicas of a pair
+  // report the same difference.
   const unique = [...new Map(all.map((each) => [each.sentence, each])).values()];
   const causes = unique.filter(({ because }) => because === undefined);
   const ordered = causes
     .sort((a, b) => Number(b.fails === true) - Number(a.fails === true))
     .flatMap((cause) => [cause, ...unique.filter(({ because }) => because === cause.node)]);
+  // A consequence is listed once, even if its `because` node has several root causes.
   return [...new Set(ordered)];
 }
 
 /**
- * Whether a member sent no status. A member that its peers reach, but this machine cannot, does not
- * count.
+ * Whether a member sent no status. A member that kvctl has no route to (`isOutOfReach`) counts as
+ * responsive while other nodes are in contact with it.
  */
 function isUnresponsive(
   { id, report, isOutOfReach }: ObservedMember,
@@ -100,42 +107,42 @@ function diagnoseUnresponsive(
     return buildFinding(
       'wrong-address',
       `${reason}, not ${id}.`,
-      `Correct DNS or the member list. If ${id} lost its folder and began a new cluster, see cluster/docs/recovery.md.`,
+      `Correct DNS or the member list. If ${id} lost its data folder and started a new cluster, see cluster/docs/recovery.md.`,
     );
   }
   if (failure?.code === 'UNAUTHENTICATED') {
     return buildFinding(
       'identity-refused',
       `${id} and kvctl do not accept each other's identity: ${reason}.`,
-      `Run kvctl cert check. If the certificate of ${id} has ended or is of another CA, give it a file from kvctl cert renew.`,
+      `Run kvctl cert check. If the certificate of ${id} has expired or is from another CA, give it a file from kvctl cert renew.`,
     );
   }
   if (address === NO_ADDRESS && connectedPeers.length === 0) {
     return buildFinding(
       'wrong-address',
       `${id} cannot be found (${reason}).`,
-      `If ${id} belongs to this cluster, start it, and name its address in --members.`,
+      `If ${id} belongs to this cluster, start it, and list its address in --members.`,
     );
   }
   if (connectedPeers.length > 0) {
     return buildFinding(
       'no-connections',
-      `${id} takes no new connections, but still works with ${formatNames(connectedPeers)} (${reason}).`,
-      'If its log says that too many files are open, raise LimitNOFILE. Else check its disk, and the way to it.',
+      `${id} accepts no new connections, but is still connected to ${formatNames(connectedPeers)} (${reason}).`,
+      'If its log says that too many files are open, raise LimitNOFILE. Otherwise, check its disk and the network path to it.',
     );
   }
   if (!isOutOfReach && reason.includes('connection refused')) {
     return buildFinding(
       'node-down',
-      `${id} does not run: ${address} refuses connections.`,
-      appendRescueAdvice('Start it. Its log says why it ended.', status),
+      `${id} is not running: ${address} refuses connections.`,
+      appendRescueAdvice('Start it. Its log says why it stopped.', status),
     );
   }
   return buildFinding(
     'node-hangs',
-    `${id} answers nobody (${reason}).`,
+    `${id} is not responding (${reason}).`,
     appendRescueAdvice(
-      'Look for a machine that is off, paused, swapping or cut from the network.',
+      'Look for a machine that is off, paused, swapping or disconnected from the network.',
       status,
     ),
   );
@@ -147,8 +154,9 @@ function idIfUnresponsive(status: ClusterStatus, nodeId: string): string | undef
 }
 
 /**
- * Finds an unresponsive member without which some partition has too few replicas to rebuild node
- * `id`.
+ * Returns an unresponsive member that keeps node `id` from being rebuilt, if there is one. A
+ * rebuild needs enough other replicas to include one from every write quorum: both others of 3
+ * replicas, or three others of 5.
  */
 function findMissingRebuildSource(id: string, status: ClusterStatus): string | undefined {
   for (const ids of listReplicaIdSets(status).filter((each) => each.includes(id))) {
@@ -162,17 +170,20 @@ function hasRefusedLink({ peers }: RespondingMember['report']): boolean {
   return peers.some((peer) => peer.state === 'refused');
 }
 
-/** Reports a node that is not serving. Quarantine and stale copies are covered by other rules. */
+/**
+ * Reports a node that is not serving, such as one that is `waiting` (it does not know yet whether
+ * it has lost writes) or `refilling` (being rebuilt). A node quarantined for its clock and a stale
+ * copy are covered by other rules.
+ */
 function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Finding> {
   const { id, report } = node;
   const { reason } = report;
   const { what, step } = splitReason(reason);
   const failure = { node: id, fails: true };
   if (['serving', 'quarantined', 'removed'].includes(report.state) || isStaleCopy(node)) return;
-  const missingSourceId =
-    report.state === 'stopping' || report.memberChange?.change || hasRefusedLink(report)
-      ? undefined
-      : findMissingRebuildSource(id, status);
+  const hasOtherExplanation =
+    report.state === 'stopping' || report.memberChange?.change || hasRefusedLink(report);
+  const missingSourceId = hasOtherExplanation ? undefined : findMissingRebuildSource(id, status);
   const isRebuildingWithCorruption =
     report.state === 'refilling' &&
     listResponding(status).some((each) => each.report.repair.corruptKeys > 0);
@@ -180,14 +191,14 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
     yield {
       ...failure,
       trouble: 'folder-gone',
-      sentence: `${id} stores no writes: ${reason}.`,
+      sentence: `${id} cannot store writes: ${reason}.`,
       advice: `${formatMissingFolderAdvice(id)}.`,
     };
   } else if (report.state === 'read-only') {
     yield {
       ...failure,
       trouble: 'disk-full',
-      sentence: `The disk of ${id} takes no writes: ${reason}.`,
+      sentence: `The disk of ${id} is not accepting writes: ${reason}.`,
       advice:
         'Delete keys, free space, or check the disk. The node recovers by itself, and frees the space of expired values within minutes.',
     };
@@ -207,8 +218,9 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
       ...failure,
       trouble: 'rebuild-stuck',
       because: missingSourceId,
-      sentence: `${id} cannot serve before ${missingSourceId} runs: ${what}.`,
-      // A waiting node gives its own advice: if it has had data, its volume comes before its peers.
+      sentence: `${id} cannot serve until ${missingSourceId} is running: ${what}.`,
+      // A waiting node's own advice takes precedence: if the node used to have data, the operator
+      // should check its volume before starting its peers.
       advice:
         report.state === 'waiting' && step
           ? step
@@ -226,12 +238,15 @@ function* checkClock({ id, report }: RespondingMember): Iterable<Finding> {
     trouble: 'clock-off',
     node: id,
     fails,
-    sentence: `The clock of ${id} is ${offsetText}.${fails ? ' It coordinates no writes.' : ''}`,
+    sentence: `The clock of ${id} is ${offsetText}.${fails ? ' The node refuses to coordinate writes.' : ''}`,
     advice: `Run chronyc tracking on ${id}.`,
   };
 }
 
-/** Reports pending hints that have grown since the node's previous status. */
+/**
+ * Reports pending hints that have grown since the node's previous status. `hints.owed` counts, for
+ * each target node, the keys whose writes it has missed.
+ */
 function* checkHints(
   node: RespondingMember,
   status: ClusterStatus,
@@ -247,16 +262,17 @@ function* checkHints(
     const cut = links.find(
       (link) => link.trouble === 'link-cut' && [id, target].includes(link.node),
     );
+    // Blame the target if it is down, or else the network cut that separates the two nodes.
     const because =
       idIfUnresponsive(status, target) ?? (reaches(node, target) ? undefined : cut?.node);
     yield {
       trouble: 'hints-growing',
       node: id,
       because,
-      sentence: `${id} owes ${target} ${formatItems(keys, 'write')}, ${formatCount(addedKeys)} more than a moment ago.`,
+      sentence: `${id} has ${formatItems(keys, 'pending hint')} for ${target}, ${formatCount(addedKeys)} more than a moment ago.`,
       advice: because
-        ? 'They are delivered when it can be reached again.'
-        : `Look at the link and the disk of ${target}.`,
+        ? 'They will be delivered when that node is reachable again.'
+        : `Check the connection to ${target} and its disk.`,
     };
   }
 }
@@ -276,20 +292,25 @@ function* checkReplicaSync(
     yield {
       ...common,
       sentence: `${id} cannot read ${formatItems(corruptKeys, 'record')}.`,
-      advice: `Start all replicas, and wait for the repair. Only if the records stay damaged then, kvctl repair --node ${id} --accept-loss gives them up.`,
+      advice: `Start all replicas, and wait for the repair. Only if the records are still damaged after that, discard them with kvctl repair --node ${id} --accept-loss.`,
     };
   for (const { nodeId, repairedAgoMs } of report.load?.peers ?? []) {
     if (repairedAgoMs <= MAX_UNREPAIRED_MS || report.memberChange?.change) continue;
     const both = [id, nodeId].sort().join(' and ');
+    // Round down to minutes, so that both replicas produce the same sentence.
     const time = formatDuration(repairedAgoMs - (repairedAgoMs % 60_000));
     yield {
       ...common,
       because: idIfUnresponsive(status, nodeId),
-      sentence: `${both} have not been found equal for ${time}.`,
+      sentence: `${both} have not been confirmed in sync for ${time}.`,
     };
   }
 }
 
+/**
+ * Reports an identity file (key and certificate) that the node cannot reload, with the error in
+ * `identity.stale`, and certificates in the last fifth of their lifetime (`soon`).
+ */
 function* checkCertificates(
   { id, report: { identity } }: RespondingMember,
   status: ClusterStatus,
@@ -298,14 +319,14 @@ function* checkCertificates(
     yield {
       trouble: 'identity-stale',
       node: id,
-      sentence: `${id} cannot take its identity file: ${identity.stale}.`,
+      sentence: `${id} cannot load its identity file: ${identity.stale}.`,
       advice: 'Replace the file before the node is restarted.',
     };
   }
   for (const { name, endsAtMs, soon } of identity?.certificates ?? []) {
     if (!soon) continue;
     const leftMs = endsAtMs - status.cluster.wallMs;
-    const when = leftMs > 0 ? `ends in ${formatDuration(leftMs)}` : 'has ended';
+    const when = leftMs > 0 ? `expires in ${formatDuration(leftMs)}` : 'has expired';
     yield {
       trouble: 'certificate-ends',
       node: id,
@@ -332,14 +353,15 @@ function* checkReleases(status: ClusterStatus): Iterable<Finding> {
 function* checkMemberChange(status: ClusterStatus): Iterable<Finding> {
   const node = listResponding(status).find(({ report }) => report.memberChange?.change);
   if (node === undefined) return;
+  // `obstacle` is the reason why the change is waiting for that node, or empty.
   const awaited = status.nodes.filter(
     (each) => isUnresponsive(each, status) || each.report?.memberChange?.obstacle,
   );
-  const names = formatNames(awaited.map(({ id }) => id)) || 'the nodes that join or leave';
+  const names = formatNames(awaited.map(({ id }) => id)) || 'the joining or leaving nodes';
   yield {
     trouble: 'member-change',
     node: node.id,
-    sentence: `Members are changing: ${node.report.memberChange?.change}. This waits for ${names}.`,
+    sentence: `A membership change is in progress: ${node.report.memberChange?.change}. It is waiting for ${names}.`,
     advice: 'Run kvctl cluster changes.',
   };
 }

@@ -17,7 +17,10 @@ import type { Finding } from '../verdict.js';
 import { formatItems, formatNames } from '../../output/format.js';
 import { formatShare } from '../tolerance/tolerance-view.js';
 
-/** A cell of the fault-tolerance report that should be 100%. */
+/**
+ * A figure of the fault-tolerance report that should be 100%. For example, `QUORUM` with
+ * `afterNodeLoss` means that all keys stay available at QUORUM if any one node fails.
+ */
 interface Goal {
   readonly level: Consistency;
   readonly field: 'now' | 'afterNodeLoss' | 'afterZoneLoss';
@@ -25,11 +28,14 @@ interface Goal {
 
 /** A goal that a layout misses even while all its nodes are healthy. */
 interface Risk extends Pick<Finding, 'sentence' | 'advice'> {
+  /** The problem's code in the output. */
   readonly trouble: (typeof LAYOUT_PROBLEMS)[number];
   readonly goal: Goal;
   /**
-   * A `mistake` is probably unintended, and becomes a finding. A `trade-off` becomes a note. A
-   * `usual` risk is reported only if a change makes it worse.
+   * How the risk is reported:
+   * - `mistake`: probably unintended, so `doctor` reports it as a problem;
+   * - `trade-off`: probably intended, so `doctor` only prints a note;
+   * - `usual`: normal for such a layout, and mentioned only if a change makes it worse.
    */
   readonly kind: 'mistake' | 'trade-off' | 'usual';
 }
@@ -45,7 +51,7 @@ const SURVIVES_NODE: Goal = { level: 'QUORUM', field: 'afterNodeLoss' };
 const SURVIVES_ZONE: Goal = { level: 'QUORUM', field: 'afterZoneLoss' };
 const ZONES_HAVE_ALL_KEYS: Goal = { level: 'LOCAL_ONE', field: 'now' };
 
-/** The findings of `doctor` about the layout. They concern no single node. */
+/** The findings of `doctor` about the layout. They concern no single node, so `node` is empty. */
 export function findLayoutMistakes(status: ClusterStatus): Finding[] {
   return findRisks(buildPlacement(status), findLevelsInUse(status))
     .filter(({ kind }) => kind === 'mistake')
@@ -66,8 +72,8 @@ export function describeTradeOffs(status: ClusterStatus): string[] {
 /** Warns of probable mistakes in the planned layout, and of whatever it makes worse. */
 export function listLayoutWarnings(status: ClusterStatus, planned: Placement): string[] {
   const [before, after] = [reportTolerance(buildPlacement(status)), reportTolerance(planned)];
-  // A cluster of two regions has already accepted the risk of losing a zone, so warn only if it
-  // grows.
+  // A cluster of two regions cannot survive the loss of one, and its operator has accepted that.
+  // Warn about that risk only if the change increases it.
   const accepted = findRisks(buildPlacement(status), findLevelsInUse(status)).find(
     ({ trouble, kind }) => trouble === 'zone-loss' && kind === 'trade-off',
   );
@@ -80,6 +86,7 @@ export function listLayoutWarnings(status: ClusterStatus, planned: Placement): s
     .map(({ sentence, advice }) => `${sentence} ${advice}`);
 }
 
+/** Returns the goals that this placement misses, each with an explanation and advice. */
 function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
   const { members, replicas } = placement;
   const report = reportTolerance(placement);
@@ -106,7 +113,8 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
     ];
   }
 
-  // Zones count as regions if each can serve LOCAL_QUORUM after losing a node.
+  // Zones count as regions (self-sufficient sites) if each can still serve LOCAL_QUORUM after
+  // losing a node.
   const hasRegions = !misses({ level: 'LOCAL_QUORUM', field: 'afterNodeLoss' });
   const zoneLoss: Risk = {
     trouble: 'zone-loss',
@@ -132,6 +140,7 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
       'Check the zone names: `kvctl cluster zone NODE ZONE` moves a node. The LOCAL levels need a replica in every zone.',
   };
 
+  // Check the strictest local level that clients use, and LOCAL_QUORUM if they use neither.
   const level = inUse.has('LOCAL_ONE') && !inUse.has('LOCAL_QUORUM') ? 'LOCAL_ONE' : 'LOCAL_QUORUM';
   const goal: Goal = { level, field: 'afterNodeLoss' };
   const localNodeLoss: Risk = {
@@ -145,6 +154,7 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
   return risks.filter((risk) => misses(risk.goal));
 }
 
+/** Returns the fraction of keys that meet the goal. For a local level, the worst zone counts. */
 function minAvailableShare(report: readonly Tolerance[], { level, field }: Goal): number {
   return Math.min(...report.filter((row) => row.level === level).map((row) => row[field]));
 }

@@ -1,6 +1,7 @@
 // The rules of `kvctl doctor` for the links between running nodes. They report refused connections,
 // wrong addresses, slow links and cuts (pairs of nodes that cannot reach each other in one or both
-// directions).
+// directions). A finding has a code (`trouble`), and is a warning unless `fails` is set. An
+// injected fault is one that an operator has switched on for testing.
 
 import { DEFAULT_TIMEOUT_MS } from '../../../src/core/limits.js';
 import { formatDuration, formatNames } from '../../output/format.js';
@@ -17,7 +18,9 @@ import { msSinceLastPing, reaches } from '../peers.js';
 
 /** The number of round trips in the longest request, an `atomic` on several keys. */
 const MAX_ROUND_TRIPS = 6;
-/** After this long without a ping from a peer, a node is considered not to receive from it. */
+/**
+ * Peers send gossip pings regularly. After this long without one, the inbound link counts as cut.
+ */
 const PING_TIMEOUT_MS = 3_000;
 const INJECTED_FAULT_ADVICE = 'This fault was injected, and lasts until it is healed.';
 
@@ -28,7 +31,9 @@ type Cuts = Map<RespondingMember, Set<RespondingMember>>;
 export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
   const nodes = new Map(listResponding(status).map((node) => [node.id, node]));
   const cuts: Cuts = new Map(listResponding(status).map((node) => [node, new Set()]));
-  // Behind port mappings, nodes reach each other at other addresses than this machine does.
+  // Whether a node dials its peer at another address than the one at which kvctl reached that peer.
+  // Normally that is a mistake. But if such a link works, the cluster is behind port mappings, and
+  // differing addresses are expected.
   const hasDifferentAddress = ({ nodeId, address }: { nodeId: string; address: string }) =>
     address !== stripForwardTarget(nodes.get(nodeId)?.endpoint ?? address);
   const usesPortMapping = listResponding(status).some(({ report }) =>
@@ -45,7 +50,7 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
           trouble: 'link-refused',
           node: node.id,
           fails: true,
-          sentence: `${node.id} does not work with ${peer.id}: ${link.reason}.`,
+          sentence: `The connection between ${node.id} and ${peer.id} was refused: ${link.reason}.`,
           advice: link.reason.includes(' was revoked at ')
             ? 'If the revoked node should stay a member, give it a new certificate: kvctl cert renew NAME.'
             : 'Compare their settings, releases and identities.',
@@ -62,10 +67,9 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
         if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
         cuts.get(node)?.add(peer);
         cuts.get(peer)?.add(node);
-        // The order of the ids makes each pair appear only once.
       } else if (node.id < peer.id) {
-        // High latency is a problem only if it was injected, or if requests would exceed their
-        // timeout.
+        // The link works. Comparing the ids makes each pair appear only once. High latency is a
+        // problem only if it was injected, or if requests would exceed their timeout.
         const isInjected = [node, peer].some(({ report }) => report.conditions?.injected.delayMs);
         if (!isInjected && MAX_ROUND_TRIPS * link.roundTripMs < DEFAULT_TIMEOUT_MS) continue;
         yield {
@@ -87,6 +91,7 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
  */
 function* reportCuts(cuts: Cuts, status: ClusterStatus): Iterable<Finding> {
   for (const [node, others] of [...cuts].sort(([, a], [, b]) => b.size - a.size)) {
+    // Remove the reverse entries, so that the peers do not report the same cuts again.
     for (const other of others) cuts.get(other)?.delete(node);
     const buildFindings = (
       peers: RespondingMember[],
@@ -111,18 +116,19 @@ function* reportCuts(cuts: Cuts, status: ClusterStatus): Iterable<Finding> {
     const outboundCut = all.filter(
       (peer) => receivesNothingFrom(peer, node) && !receivesNothingFrom(node, peer),
     );
+    // A cut also counts as two-way if neither direction is known to be the broken one.
     const twoWayCut = all.filter(
       (peer) => receivesNothingFrom(node, peer) === receivesNothingFrom(peer, node),
     );
-    const verb = outboundCut.length === 1 ? 'hears' : 'hear';
+    const verb = outboundCut.length === 1 ? 'receives' : 'receive';
     yield* buildFindings(twoWayCut, (names) => `${id} is cut off from ${names}.`);
     yield* buildFindings(
       inboundCut,
-      (names) => `${id} hears nothing from ${names}. The other way works.`,
+      (names) => `${id} receives nothing from ${names}. The opposite direction works.`,
     );
     yield* buildFindings(
       outboundCut,
-      (names) => `${names} ${verb} nothing from ${id}. The other way works.`,
+      (names) => `${names} ${verb} nothing from ${id}. The opposite direction works.`,
     );
   }
 }

@@ -1,6 +1,8 @@
 // The rules of `kvctl doctor` for load and resources: overload, stuck transactions, slow disks, a
-// blocked event loop, shortages of disk, files or memory, and hot keys. Rules that need a rate
-// compare a node's current status (`report`) with the one taken shortly before (`before`).
+// blocked event loop, shortages of disk, files or memory, and hot keys. Each yields findings:
+// problems with a code (`trouble`) and advice, which are warnings unless `fails` is set. Rules that
+// need a rate compare a node's current status (`report`) with the one taken shortly before
+// (`before`).
 
 import { memoryForIndex, planMemory } from '../../../src/core/memory-plan.js';
 import { meanMs, sum } from '../../../src/observe/histogram.js';
@@ -42,6 +44,11 @@ const MIN_DISK_READS = 100;
 const HOT_KEY_MIN_SHARE = 0.15;
 /** With fewer samples, the key has too few requests to matter. */
 const HOT_KEY_MIN_SAMPLES = 50;
+/** A disk is reported if less than this share of it, or less than twice its reserve, is free. */
+const MIN_FREE_DISK_SHARE = 0.1;
+/** Open files and memory use are reported above these shares of their limits. */
+const MAX_OPEN_FILES_SHARE = 0.8;
+const MAX_MEMORY_SHARE = 0.85;
 
 /** A finding whose node is filled in by the caller. */
 type NodeFinding = Omit<Finding, 'node'>;
@@ -50,6 +57,7 @@ export function* checkLoad(status: ClusterStatus): Iterable<Finding> {
   const meanSyncsMs = listResponding(status).map(
     ({ report: { load } }) => load && meanMs(load.disk.sync),
   );
+  // A mean that is missing or 0 means that no sync was measured, so that node is ignored.
   const bestSyncMs = Math.min(...meanSyncsMs.map((ms) => ms || Infinity));
   const slowSyncMs = Math.max(SLOW_SYNC_FACTOR * bestSyncMs, MIN_SLOW_SYNC_MS);
   for (const node of listResponding(status)) {
@@ -67,8 +75,10 @@ export function* checkLoad(status: ClusterStatus): Iterable<Finding> {
 }
 
 function* checkLoadShedding({ id, report, before, slow }: RespondingMember): Iterable<NodeFinding> {
+  // `report.shed` counts the requests rejected because of overload since the node started.
   const shed = report.shed - (before ?? report).shed;
   if (shed === 0) return;
+  // The node's slow-request report also lists its clients, the busiest first.
   const busiest = slow?.clients[0];
   const busiestClientText = busiest?.inFlight
     ? ` ${busiest.address} has the most requests in flight.`
@@ -92,10 +102,15 @@ function* checkStuckIntents({
     trouble: 'transaction-stuck',
     fails: true,
     sentence: `On ${id}, transactions have held ${formatItems(intents, 'key')} for up to ${formatDuration(oldestIntentMs)}.${why}`,
-    advice: 'Bring the missing nodes back. Until then, these keys take no writes.',
+    advice: 'Bring the missing nodes back. Until then, these keys cannot be written.',
   };
 }
 
+/**
+ * Reports a hung or slow disk, and a blocked event loop. `disk.committingMs` is how long the
+ * current commit has been running, and `loop.worstMs` the longest event loop pause in the last
+ * minute.
+ */
 function* checkStalls(
   node: RespondingMember,
   { disk, loop }: LoadStatus,
@@ -106,27 +121,26 @@ function* checkStalls(
   const syncMs = isCommitSlow
     ? disk.committingMs
     : meanMs(computeRecentDurations(node, (load) => [load.disk.sync]));
-  // A busy event loop notices the end of a sync late, which inflates the measured time by this
-  // much.
+  // A busy event loop notices the end of a sync late. Allow twice its mean delay for that.
   const lagMs = 2 * meanMs(computeRecentDurations(node, (load) => [load.loop.delay]));
   if (isDiskHung(node.report)) {
     yield {
       trouble: 'disk-hangs',
       fails: true,
-      sentence: `The disk of ${id} has not answered for ${formatDuration(syncMs)}. It takes no writes.`,
-      advice: 'Check the volume, and the log of the kernel.',
+      sentence: `The disk of ${id} has not responded for ${formatDuration(syncMs)}. It is not accepting writes.`,
+      advice: 'Check the volume and the kernel log.',
     };
   } else if (syncMs > slowSyncMs + lagMs) {
     yield {
       trouble: 'disk-slow',
-      sentence: `A sync takes ${id} ${formatDuration(syncMs)}.`,
+      sentence: `A disk sync on ${id} takes ${formatDuration(syncMs)}.`,
       advice: 'Check the volume and what else uses it.',
     };
   }
   if (loop.worstMs > BLOCKED_LOOP_MS) {
     yield {
       trouble: 'loop-blocked',
-      sentence: `${id} answered nothing for ${formatDuration(loop.worstMs)} in the last minute.`,
+      sentence: `${id} was unresponsive for ${formatDuration(loop.worstMs)} in the last minute.`,
       advice: `Look for CPU limits or a paused machine, and for large requests: kvctl slow --node ${id}`,
     };
   }
@@ -136,20 +150,23 @@ function* checkResources(
   { id, report }: RespondingMember,
   { resources }: LoadStatus,
 ): Iterable<NodeFinding> {
-  const minFreeBytes = Math.max(0.1 * resources.diskSizeBytes, 2 * resources.diskReservedBytes);
+  const minFreeBytes = Math.max(
+    MIN_FREE_DISK_SHARE * resources.diskSizeBytes,
+    2 * resources.diskReservedBytes,
+  );
   if (resources.diskFreeBytes < minFreeBytes && report.state !== 'read-only') {
     yield {
       trouble: 'disk-full',
-      sentence: `The disk of ${id} has only ${formatBytes(resources.diskFreeBytes)} of ${formatBytes(resources.diskSizeBytes)} free.${resources.diskReservedBytes > 0 ? ` It takes no new data once only ${formatBytes(resources.diskReservedBytes)} are.` : ''}`,
+      sentence: `The disk of ${id} has only ${formatBytes(resources.diskFreeBytes)} of ${formatBytes(resources.diskSizeBytes)} free.${resources.diskReservedBytes > 0 ? ` It stops accepting new data at ${formatBytes(resources.diskReservedBytes)} free.` : ''}`,
       advice: 'Delete keys, free space, or enlarge the volume.',
     };
   }
-  if (resources.maxFiles > 0 && resources.openFiles > 0.8 * resources.maxFiles) {
+  if (resources.maxFiles > 0 && resources.openFiles > MAX_OPEN_FILES_SHARE * resources.maxFiles) {
     const fails = resources.openFiles >= resources.maxFiles;
     yield {
       trouble: fails ? 'no-connections' : 'files-low',
       ...(fails && { fails }),
-      sentence: `${id}${fails ? ' takes no new connections: it' : ''} has ${resources.openFiles} of ${resources.maxFiles} files and connections open.`,
+      sentence: `${id}${fails ? ' accepts no new connections: it' : ''} has ${resources.openFiles} of ${resources.maxFiles} files and connections open.`,
       advice: 'Raise LimitNOFILE.',
     };
   }
@@ -162,15 +179,15 @@ function* checkResources(
       'Raise --max-old-space-size in NODE_OPTIONS.',
     ],
   ] as const) {
-    if (used <= 0.85 * limit) continue;
+    if (used <= MAX_MEMORY_SHARE * limit) continue;
     const sentence = `${id} uses ${formatBytes(used)} of its ${formatBytes(limit)} of ${what}.`;
     yield { trouble: 'memory-low', sentence, advice };
   }
 }
 
 /**
- * Reports a `--memory` setting that exceeds the machine's, is exceeded by the node, or is too small
- * to index all keys.
+ * Reports three problems with `--memory`: it exceeds the machine's memory, the node uses more than
+ * it allows, or it is too small for the in-memory index to hold all keys.
  */
 function* checkMemorySetting(
   node: RespondingMember,
@@ -181,34 +198,36 @@ function* checkMemorySetting(
   if (resources.memorySettingBytes > resources.memoryLimitBytes) {
     yield {
       trouble: 'memory-low',
-      sentence: `${id} may take ${setting} of memory, but its container or machine has ${formatBytes(resources.memoryLimitBytes)}.`,
-      advice: 'Lower --memory, or give it more.',
+      sentence: `${id} is configured to use ${setting} of memory, but its container or machine has only ${formatBytes(resources.memoryLimitBytes)}.`,
+      advice: 'Lower --memory, or give it more memory.',
     };
   }
   if (resources.memorySettingBytes > 0 && report.memoryBytes > resources.memorySettingBytes) {
     yield {
       trouble: 'memory-over',
-      sentence: `${id} uses ${formatBytes(report.memoryBytes)} of memory, but its setting is ${formatBytes(resources.memorySettingBytes)}.`,
+      sentence: `${id} uses ${formatBytes(report.memoryBytes)} of memory, but its --memory setting is ${formatBytes(resources.memorySettingBytes)}.`,
       advice:
-        'Raise --memory and its container, or use fewer connections. If the node is embedded, the memory of its application counts too.',
+        'Raise --memory and the container limit, or use fewer connections. If the node is embedded, the memory of its application counts too.',
     };
   }
   const records = (report.contents?.keys ?? 0) + (report.contents?.tombstones ?? 0);
   const isIndexFull = resources.indexCapacity > 0 && records > resources.indexCapacity;
   if (!isIndexFull || report.storeReads - before.storeReads < MIN_DISK_READS) return;
-  // Suggest enough memory to index 25% more keys than the node has now.
+  // Suggest enough memory to index 25% more keys than the node has now. `planMemory` returns the
+  // index's part of a memory setting, and `memoryForIndex` is its inverse.
   const { indexBytes } = planMemory(resources.memorySettingBytes);
   const needed = memoryForIndex((1.25 * indexBytes * records) / resources.indexCapacity);
   yield {
     trouble: 'memory-small',
-    sentence: `${id} has ${formatItems(records, 'record')}, and its ${setting} of memory index ${formatCount(resources.indexCapacity)}. Writes of the others must read the disk first.`,
+    sentence: `${id} has ${formatItems(records, 'record')}, but its ${setting} of memory can index only ${formatCount(resources.indexCapacity)}. Writes to the rest need a disk read first.`,
     advice: `Start it with --memory ${needed / 2 ** 20}MiB.`,
   };
 }
 
 /**
- * Reports hot keys. Shares are computed over the whole cluster, because SDKs send a key to one
- * node, where its share is higher.
+ * Reports hot keys. Each node samples its requests, and `slow.hotKeys` has the most frequent keys
+ * among `slow.sampled` samples. Shares are computed over the whole cluster, because SDKs send a key
+ * to one node, which would overstate its share.
  */
 export function* checkHotKeys({ nodes }: ClusterStatus): Iterable<Finding> {
   const sampled = sum(nodes.map(({ slow }) => slow?.sampled ?? 0));
@@ -218,6 +237,7 @@ export function* checkHotKeys({ nodes }: ClusterStatus): Iterable<Finding> {
   const totals = new Map<string, { node: string; total: number }>();
   for (const { id, key, count } of entries) {
     const text = bytesToDisplay(key);
+    // Entries are sorted by count, so a key is attributed to the node that saw it most often.
     const { node = id, total = 0 } = totals.get(text) ?? {};
     totals.set(text, { node, total: total + count });
   }

@@ -1,5 +1,9 @@
 // The rules of `kvctl doctor` for configuration: dangerous flags, rate limits that reject calls,
-// settings that a node ignores, and settings that differ between nodes.
+// settings that a node ignores, and settings that differ between nodes. Each yields findings:
+// problems with a code (`trouble`) and advice.
+//
+// A node ignores a setting if the cluster has agreed on another value. `original` marks an ignored
+// setting that the cluster was created with, and that a membership change has since overridden.
 
 import {
   formatIgnoredSettingAdvice,
@@ -17,12 +21,20 @@ import type { Finding } from '../verdict.js';
 const RATE_LIMIT_WINDOW_MS = 60_000;
 
 /**
- * Settings that must be equal on all nodes: the name, its field in the node's `Welcome` message,
- * and the effect of a mismatch.
+ * Settings that must be equal on all nodes: the name, its field in the node's handshake response
+ * (`welcome`), and the effect of a mismatch.
  */
 const CLUSTER_WIDE_SETTINGS = [
-  ['max-value-bytes', 'maxValueBytes', 'A large value is taken or refused, depending on the node.'],
-  ['max-drift-ms', 'maxDriftMs', 'They disagree on which clocks and stamps are wrong.'],
+  [
+    'max-value-bytes',
+    'maxValueBytes',
+    'A large value is accepted or rejected, depending on the node.',
+  ],
+  [
+    'max-drift-ms',
+    'maxDriftMs',
+    'The nodes disagree on which clocks and timestamps are too far off.',
+  ],
 ] as const;
 
 export function* checkSettings(status: ClusterStatus): Iterable<Finding> {
@@ -100,8 +112,8 @@ function* checkDangerousFlags(
     yield {
       trouble: 'trusts-folder',
       node: id,
-      sentence: `${id} runs with --trust-folder. Started like that again, it would serve even if it had lost writes.`,
-      advice: 'Take the setting out, and restart it once all nodes serve.',
+      sentence: `${id} runs with --trust-folder. If restarted with that flag, it would serve even if it had lost writes.`,
+      advice: 'Remove the setting, and restart the node once all nodes are serving.',
     };
   }
   if (conditions?.unsafeFaults && !isLocalCluster(status)) {
@@ -120,7 +132,8 @@ function* checkRateLimits({ id, report, before }: RespondingMember): Iterable<Fi
     yield {
       trouble: 'rate-limited',
       node: id,
-      // The limit counts as failing now only if it rejected a call since the previous status.
+      // The limit counts as failing now only if its last rejection (`agoMs` ago) falls between the
+      // previous status (`before`) and the current one.
       fails: agoMs < report.uptimeMs - (before ?? report).uptimeMs,
       sentence: `The rate limit of role ${role} has refused ${formatItems(calls, 'call')} on ${id}, the last one ${formatDuration(agoMs)} ago.`,
       advice: `Raise it with kvctl role grant ${role} --per-second CALLS, or slow down the clients of that role.`,

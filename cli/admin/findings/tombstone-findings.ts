@@ -12,8 +12,8 @@ import type { Finding } from '../verdict.js';
  * The rule of `kvctl doctor` that reports failed nodes which block garbage collection. Tombstones
  * are dropped only when all replicas of their partition agree.
  *
- * `causes` holds the findings of the other rules. A node is examined only if one of them reports
- * its failure as a root cause.
+ * `causes` holds the findings of the other rules. A node is examined only if one of them reports a
+ * failure of that node (`fails`) which no other node explains (no `because`).
  */
 export function* checkTombstoneGc(
   status: ClusterStatus,
@@ -24,8 +24,9 @@ export function* checkTombstoneGc(
     const { id } = member;
     if (!causes.some(({ node, fails, because }) => node === id && fails && !because)) continue;
     const coReplicaIds = new Set(sets.filter((ids) => ids.includes(id)).flat());
-    // Among the nodes that share a partition with the failed node and cannot work with it, pick the
-    // one with the most tombstones.
+    // Consider the nodes that share a partition with the failed node. If the failed node still
+    // responds, consider only those with no connection to it. Pick the one with the most
+    // tombstones, and in a tie one that is read-only.
     const [mostAffected] = listResponding(status)
       .filter(
         (node) =>
@@ -37,6 +38,7 @@ export function* checkTombstoneGc(
       );
     if (mostAffected === undefined) continue;
     const tombstones = countTombstones(mostAffected);
+    // A read-only node may have a full disk, so it is worth a finding even without tombstones.
     if (tombstones === 0 && !isReadOnly(mostAffected)) continue;
     const count =
       tombstones > 0 ? ` ${mostAffected.id} has ${formatItems(tombstones, 'tombstone')}.` : '';
@@ -44,7 +46,7 @@ export function* checkTombstoneGc(
       trouble: 'gc-blocked',
       node: id,
       because: id,
-      sentence: `${id} holds up garbage collection: deleted and expired keys leave tombstones until it is back.${count}`,
+      sentence: `${id} is blocking garbage collection: deleted and expired keys leave tombstones until it is back.${count}`,
       advice: `Bring ${id} back, or replace it if it is gone for good (cluster/docs/recovery.md).`,
     };
   }

@@ -23,8 +23,8 @@ export interface DiskForecast {
   /** The current size of the store. Undefined if the node does not report it. */
   readonly storeBytes: number | undefined;
   /**
-   * The free space beyond the reserve that the node will need. Undefined if the node does not
-   * report it.
+   * The free space that incoming data can use, after subtracting what the node must keep free for
+   * compactions. Undefined if the node does not report it.
    */
   readonly roomBytes: number | undefined;
 }
@@ -35,7 +35,8 @@ export function forecastDisks(
   before: Placement,
   after: Placement,
 ): DiskForecast[] {
-  // A node that is being rebuilt would make partitions look smaller than they are.
+  // Only nodes that hold all their data count toward the average partition size. A node that is
+  // being rebuilt would make partitions look smaller than they are.
   const completeNodes = nodes.filter(
     ({ report }) => report && ['serving', 'quarantined', 'read-only'].includes(report.state),
   );
@@ -46,6 +47,8 @@ export function forecastDisks(
     const { id, report } = node;
     const [current, planned] = [listPartitions(id, before), listPartitions(id, after)];
     const retainedCount = planned.filter((partition) => current.includes(partition)).length;
+    // For the partitions that the node keeps, its own average is more accurate than the cluster's,
+    // unless its data is incomplete and other nodes' is not.
     const ownPartitionBytes =
       report && retainedCount > 0 && (completeNodes.includes(node) || completeNodes.length === 0)
         ? report.storeBytes / current.length
@@ -63,6 +66,10 @@ export function forecastDisks(
   });
 }
 
+/**
+ * Returns the partitions that a node stores. `preference` has each one's replicas, as member
+ * indexes.
+ */
 function listPartitions(id: string, { members, preference }: Placement): number[] {
   const index = members.findIndex((member) => member.id === id);
   return EVERY_PARTITION.filter((partition) => preference[partition]?.includes(index));

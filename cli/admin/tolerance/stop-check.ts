@@ -41,30 +41,36 @@ export interface StopCheck {
 /** The consistency level and zone that must stay available, if the user named them. */
 export type RequiredLevel = Pick<Settings, 'consistency' | 'zone'>;
 
-/** Returns a reason not to count on a serving node, which completes a sentence that begins with its id. */
+/**
+ * A caller's extra rule for treating a serving node as unavailable. Returns the reason, worded to
+ * follow the node's id ("is about to stop"), or undefined if the node can be counted on.
+ */
 export type NodeExclusion = (node: ObservedMember) => string | undefined;
 
-/** Whether all keys stay available if these nodes stop now. */
+/** Decides whether all keys stay available if the nodes in `ids` stop now. */
 export function checkStop(
   status: ClusterStatus,
   ids: readonly string[],
   required: RequiredLevel,
   exclude?: NodeExclusion,
 ): StopCheck {
-  // A change can switch to other replicas at any moment, and then needs the old and the new ones.
+  // A membership change can switch to other replicas at any moment, and then needs both the old and
+  // the new ones.
   const change = findMemberChange(status);
-  if (change !== undefined) return unsafeBecause(`members are changing: ${change}`);
+  if (change !== undefined) return unsafeBecause(`a membership change is in progress: ${change}`);
   if (!status.nodes.some(({ id }) => ids.includes(id)))
     return safeBecause('only members hold keys');
 
   const placement = buildPlacement(status);
   const requests = chooseLevels(placement, ids, required);
+  // First assume that all other nodes are healthy. If keys are lost even then, waiting cannot help.
   for (const request of requests) {
     const share = computeAvailableFraction(placement, ids, request);
     if (share === 1) continue;
     const reason = `${describeLoss(request, share)}, even with all other nodes up`;
     return { answer: 'never', reason, unavailable: [] };
   }
+  // Then also discount the other nodes that are down, impaired or cut off now.
   for (const request of requests) {
     const others = status.nodes.filter(
       (node) => !ids.includes(node.id) && countsTowardLevel(request, node),
@@ -113,7 +119,7 @@ export function memberListLeadOf({ report }: ObservedMember, { cluster }: Cluste
 /**
  * Returns the nodes that cannot be counted on. This is stricter than `cluster status`, because a
  * wrong yes causes an outage. A link counts only with a recent ping, and a node only if it can
- * serve every one of its keys.
+ * serve every one of its keys. If the network is split, `shareWithout` decides which side to keep.
  */
 function findUnreliable(
   status: ClusterStatus,
@@ -135,8 +141,9 @@ function findUnreliable(
 }
 
 /**
- * The levels to protect. By default that is QUORUM, and LOCAL_QUORUM in each zone that is built to
- * survive a failure and is stopped only in part.
+ * Returns the consistency levels that must stay available. Unless the user named one, that is
+ * QUORUM, plus LOCAL_QUORUM in each zone that normally survives the loss of a node and is stopped
+ * only in part.
  */
 function chooseLevels(
   placement: Placement,
@@ -151,6 +158,7 @@ function chooseLevels(
       `The cluster has ${zones.join(', ')}.`,
     );
   if (level !== undefined) {
+    // A level that is not local applies to no particular zone.
     if (!isLocal(level)) return [{ level, zone: '' }];
     return (required.zone === undefined ? zones : [required.zone]).map((zone) => ({ level, zone }));
   }

@@ -1,7 +1,7 @@
 // Decides which of several nodes that want to stop goes first, for `kvctl cluster prepare-stop`.
 // There is no lock, because a cluster that is shutting down has no quorum. Instead, each node
-// publishes an intent (`none`, `waiting` or `stopping`) in its status, and each caller reads the
-// intents of the others.
+// announces an intent in its status: `none`, `waiting` (it wants to stop) or `stopping` (it claims
+// the turn). Each caller reads the intents of the others.
 
 import type { NodeStatusReport, StopIntent } from '../../../src/wire/messages/reports.js';
 import type { ClusterStatus, ObservedMember } from '../cluster-status.js';
@@ -43,6 +43,9 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
     };
 
   const stoppingNodes = others.filter((node) => intentOf(node) === 'stopping');
+  // The check runs twice. To keep its claim, the node need only yield to claims of lower ids. To
+  // actually stop, it must be safe with all claims counted. So if n1 and n2 block each other, n2
+  // goes back to `waiting`, and the next check of n1 passes.
   const higherPriorityNodes = stoppingNodes.filter((node) => node.id < id);
   const hasPriority =
     checkStop(status, [id], required, buildExclusion(higherPriorityNodes)).answer === 'yes';
@@ -58,8 +61,9 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
 }
 
 /**
- * Whether the cluster already works without this node. During a membership change, a node that is
- * copying some partitions still serves others.
+ * Whether the cluster already works without this node. The states `waiting` and `refilling`
+ * normally mean that a node is starting up or being rebuilt, and serves nothing. During a
+ * membership change, however, a node that is copying some partitions still serves others.
  */
 export function isOutOfService({ state, memberChange }: NodeStatusReport): boolean {
   if (state === 'waiting' || state === 'refilling') return !memberChange?.change;
@@ -75,6 +79,7 @@ function isDown(node: ObservedMember, { nodes }: ClusterStatus): boolean {
 /** Whether the node is waiting to stop, or has just been given its turn. */
 function isLeaving(node: ObservedMember, status: ClusterStatus): boolean {
   if (intentOf(node) !== 'none') return true;
+  // A node that is down reports no intent, but its peers remember its turn for 30 seconds.
   const hadTurn = status.nodes.some(({ report }) =>
     report?.conditions?.stoppingPeers.includes(node.id),
   );

@@ -5,13 +5,15 @@
 import type { Tolerance } from '../../../src/core/cluster/fault-tolerance.js';
 import { isLocal } from '../../../src/core/quorums/consistency.js';
 import { formatNames } from '../../output/format.js';
-import { numberColumn, renderTable } from '../../output/output.js';
+import { renderWrappedTable } from '../../output/fitted-table.js';
+import { numberColumn } from '../../output/output.js';
 import type { ToleranceRow } from '../view-types.js';
 
 /** Formats a fraction as a percentage. Rounding never produces 0% or 100%, so those are exact. */
 export function formatShare(share: number): string {
   const percent = Math.round(100 * share);
-  return `${share > 0 && share < 1 ? Math.min(Math.max(percent, 1), 99) : percent} %`;
+  const isPartial = share > 0 && share < 1;
+  return `${isPartial ? Math.min(Math.max(percent, 1), 99) : percent} %`;
 }
 
 /**
@@ -47,11 +49,12 @@ export function formatChange(before: string, after: string): string {
   return before === after ? after : `${before} -> ${after}`;
 }
 
+/** Renders the table. `baseline` is the title of the column that assumes no further failure. */
 export function renderTolerance(rows: readonly ToleranceRow[], baseline: 'NOW' | 'ALL UP'): string {
-  const table = renderTable<ToleranceRow>(
+  const table = renderWrappedTable<ToleranceRow>(
     [
       { title: 'KEYS AVAILABLE AT', cell: ({ level }) => level },
-      { title: 'FROM ZONE', cell: ({ zones }) => zones },
+      { title: 'FROM ZONE', cell: ({ zones }) => zones, items: ({ zones }) => [zones] },
       numberColumn(baseline, ({ now }) => now),
       numberColumn('IF A NODE FAILS', ({ afterNodeLoss }) => afterNodeLoss),
       numberColumn('IF A ZONE FAILS', ({ afterZoneLoss }) => afterZoneLoss),

@@ -28,6 +28,8 @@ export interface UnavailableNode {
 /** The fault-tolerance report of the cluster in its present state. */
 export function reportLiveTolerance(status: ClusterStatus): Tolerance[] {
   const placement = buildPlacement(status);
+  // The callback lists the unavailable nodes for one consistency level and zone. It runs per level,
+  // because a zone that is cut off from the others still serves its LOCAL levels.
   return reportTolerance(placement, (request) => {
     const counted = status.nodes.filter((node) => countsTowardLevel(request, node));
     return idsOf(
@@ -63,7 +65,9 @@ export function findUnavailable(
   const brokenLinks: BrokenLinks = new Map(
     serving.map((node) => [node.id, new Set(idsOf(serving.filter((other) => isCut(node, other))))]),
   );
-  // Nodes with the same broken links are on the same side.
+  // Nodes with the same broken links are on the same side of a split. For each side, try excluding
+  // the nodes that it cannot reach. If n1 is cut off from n2 and n3, the candidates are to exclude
+  // {n2, n3} or {n1}. The candidate that keeps the most keys wins, and in a tie the smaller one.
   const sides = new Map([...brokenLinks.values()].map((peers) => [[...peers].join(), peers]));
   const [best] = [...sides.values()]
     .map((peers) => excludeUntilConnected(brokenLinks, peers))

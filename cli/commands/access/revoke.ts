@@ -30,6 +30,8 @@ Example:
     )
     .run(async (settings, name: string, { dryRun }: { dryRun?: true }) => {
       let nextSecond: Promise<void> | undefined;
+      // `changeAccess` stores the result of `edit` by compare-and-set, and waits until the nodes
+      // enforce it. It calls `edit` again after a conflict. `wallMs` is the cluster's current time.
       await changeAccess(settings, {
         revokes: name,
         isDryRun: dryRun,

@@ -1,7 +1,7 @@
 // `kvctl role` and its subcommands list and change custom roles, which grant access to key
 // prefixes. Roles and certificate revocations are stored together in one replicated record, the
-// access record. `changeAccess` applies an `edit` function to that record and waits for the nodes
-// to enforce the result.
+// access record. `changeAccess` applies an `edit` function to that record by compare-and-set, calls
+// it again after a conflict, and waits for the nodes to enforce the result.
 
 import {
   ACCESS_KEY,
@@ -43,7 +43,7 @@ export function roleCommand(): KvCommand {
   return new KvCommand('role', 'show or change which keys each role may read and write')
     .details(
       `
-Changes need the role admin and a quorum. The roles reader, writer, admin and node are built in.
+Changes require the admin role and a quorum. The roles reader, writer, admin and node are built in.
 Changes also apply to open connections. The command waits up to 10 s for all nodes to apply them.
 
 Examples:
@@ -120,7 +120,7 @@ function createRuleCommand(name: string, description: string, defaultLimit: stri
 
 function parseRules({ read = [], write = [], perSecond }: RuleOptions): RoleRules {
   if ([...read, ...write].some((prefix) => prefix.endsWith('*'))) {
-    note('warning: * is no wildcard here; a prefix covers all keys that begin with it');
+    note('warning: * is not a wildcard here; a prefix matches all keys that begin with it');
   }
   return { read, write, ...(perSecond !== undefined && { perSecond }) };
 }
@@ -134,7 +134,7 @@ function setCommand(): KvCommand {
       const rules = parseRules(options);
       if (rules.read.length + rules.write.length === 0) {
         throw usageError(
-          'give --read or --write',
+          'specify --read or --write',
           'This command replaces all rules of the role. To change only its limit, use kvctl role grant.',
         );
       }
@@ -157,7 +157,7 @@ function grantCommand(): KvCommand {
       const granted = parseRules(options);
       const hasPrefixes = granted.read.length + granted.write.length > 0;
       if (!hasPrefixes && granted.perSecond === undefined)
-        throw usageError('give --read, --write or --per-second');
+        throw usageError('specify --read, --write or --per-second');
       let isNew = false;
       await changeAccess(settings, {
         isDryRun: options.dryRun,
@@ -212,8 +212,11 @@ function loadCommand(): KvCommand {
       await changeAccess(settings, {
         isDryRun: options.dryRun,
         edit(stored, { nodes }) {
+          // An invalid stored record counts as empty, so that this command can repair it.
           const { revoked: current } = (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
+          // The certificates that must keep working: those of the members and of this command.
           const essential = listEssentialCertificates(nodes, settings);
+          // Only the names that `addRevocations` would skip to protect those certificates are used.
           lockoutNames = addRevocations(current, loaded.revoked, essential).skipped;
           const wanted = new Map(loaded.revoked);
           // With --spare-members, those names keep their current revocation state.
@@ -224,7 +227,7 @@ function loadCommand(): KvCommand {
           }
           if (options.replaceRevocations) return { ...loaded, revoked: wanted };
           // Keep the current revocations, so that an old file cannot readmit a name that was
-          // revoked later.
+          // revoked later. The empty map means that no certificate is exempt from revocation.
           return { ...loaded, revoked: addRevocations(current, wanted, new Map()).revoked };
         },
       }).finally(() =>

@@ -38,6 +38,8 @@ export function planAccessRestore(
     } else if (!isDeepStrictEqual(roles.get(name), rules)) conflictingRoles.push(name);
   }
 
+  // `revoked` merges both lists of revocations, except for the `skipped` saved ones, which would
+  // reject a certificate in `issuedAtMs`.
   const { revoked, added, skipped } = addRevocations(current.revoked, saved.revoked, issuedAtMs);
   return {
     record: { roles, revoked },

@@ -40,6 +40,7 @@ export async function withBackupContext(
       interruptedError(`${name}: stopped`, 'Run the same command again to finish.'),
     );
     const { signal } = stopped;
+    // The SDK's internal connection behind `kv`, which provides the clocks and timers.
     const connection = connectionOf(kv);
     const time: BackupContext['time'] = {
       nowMs: () => connection.nowMs(),

@@ -68,6 +68,7 @@ export class BackupFile {
    */
   async *lines(): AsyncGenerator<BackupLine[]> {
     let count = 0;
+    // Keys are never empty, so '' sorts before the first one.
     let last = '';
     for await (const piece of this.#readPieces()) {
       const texts = piece.toString().split('\n').slice(0, -1);
@@ -94,22 +95,26 @@ export class BackupFile {
   /** Yields the key lines of each verified piece, without the header and checksum lines. */
   async *#readPieces(): AsyncGenerator<Buffer> {
     const hash = createHash('sha256');
-    // The unprocessed bytes. They always begin with a line break, so that a checksum line at their
-    // start is found too.
+    // The bytes after the last verified checksum line. They always begin with the preceding line
+    // break (an artificial one at first), so that a checksum line at their start is found too.
     let rest = Buffer.of(LF);
     let checksumLine: Fields | undefined;
     let accessLine: Fields | undefined;
     for await (const chunk of this.chunks()) {
       rest = Buffer.concat([rest, chunk]);
       for (;;) {
-        // The bounds of the next complete checksum line.
+        // The next complete checksum line runs from `lineStart` to the line break at `lineEnd`. If
+        // `unverified` has no checksum line yet, `lineStart` is 0; if it is incomplete, `lineEnd`
+        // is -1.
         const from = rest.indexOf(CHECKSUM_LINE_START) + 1;
         const to = from === 0 ? -1 : rest.indexOf(LF, from);
         if (to === -1) break;
         const piece = rest.subarray(1, from);
+        // Only the first piece begins with the header.
         const headerBytes = checksumLine === undefined ? piece.indexOf(LF) + 1 : 0;
-        // The extra fields of a checksum line are verified only by the next checksum, so take the
-        // access record from the previous line.
+        // A checksum line may also carry the roles and revocations, in its field `access`. The
+        // line's own checksum does not cover that field, but the next one does. So the field is
+        // taken from the previous checksum line, which is verified below.
         if (checksumLine?.['access'] !== undefined) accessLine ??= checksumLine;
         checksumLine = parseFields(rest.toString('utf8', from, to));
         if (checksumLine['sha256'] !== hash.update(piece).copy().digest('hex'))
@@ -118,9 +123,11 @@ export class BackupFile {
         rest = rest.subarray(to);
         yield piece.subarray(headerBytes);
       }
-      if (rest.length > MAX_PIECE_BYTES) throw damagedBackupError(this.name, 'lacks its checksums');
+      if (rest.length > MAX_PIECE_BYTES)
+        throw damagedBackupError(this.name, 'is missing its checksums');
     }
-    if (checksumLine?.['end'] !== true) throw damagedBackupError(this.name, 'is cut off');
+    if (checksumLine?.['end'] !== true) throw damagedBackupError(this.name, 'is truncated');
+    // Only the final line break may remain.
     if (rest.length > 1) throw damagedBackupError(this.name, 'has extra data after its end');
     if (accessLine !== undefined) this.access = parseSavedAccess(this.name, accessLine);
     this.summary = {
@@ -143,10 +150,12 @@ function parseHeader(name: string, firstLine: string): BackupHeader {
   if (typeof backup === 'number' && backup > BACKUP_FORMAT_VERSION) {
     throw refusalError(
       'NOT_SUPPORTED',
-      `${name} has format ${backup}, and this release reads up to ${BACKUP_FORMAT_VERSION}`,
+      `${name} has format ${backup}, but this release only reads formats up to ${BACKUP_FORMAT_VERSION}`,
       'Use a later release of kvctl.',
     );
   }
+  // An incremental backup (`changes`) names the file that it builds on in `after`. `identity` is
+  // the cluster's random id, and `at` is the snapshot time.
   const isValid =
     backup === BACKUP_FORMAT_VERSION &&
     (kind === 'changes' ? typeof after === 'string' : kind === 'full' && after === undefined) &&
@@ -156,7 +165,7 @@ function parseHeader(name: string, firstLine: string): BackupHeader {
   if (isValid) return fields as unknown as BackupHeader;
   throw damagedBackupError(
     name,
-    'does not begin as a backup does (an export is read by kvctl import)',
+    'has no valid backup header (to load an export, use kvctl import)',
   );
 }
 

@@ -32,8 +32,8 @@ import {
 } from './write-snapshot.js';
 
 /**
- * The number of snapshots that one backup may lose before it fails. A rolling restart loses one for
- * every second node.
+ * The number of snapshots that one backup may lose before it fails. A snapshot is lost when too few
+ * replicas still hold it. In a rolling restart, that happens after every second node.
  */
 const MAX_LOST_SNAPSHOTS = 20;
 const PARTIAL_FILE_NAME = /^\d{8}T\d{6}Z-(?:full|changes)\.jsonl\.gz\.\d+\.part$/;
@@ -97,10 +97,14 @@ async function addFile(job: BackupJob): Promise<SavedBackup> {
   const marked = (await readLatestMarker(folder)) ?? '';
   const previous = marked > (newest ?? '') ? marked : newest;
   if (previous !== newest) job.note(`warning: the last backup, ${marked}, is missing`);
+  // `openChain` opens `newestPresent` and the files that it builds on. An empty chain makes the new
+  // file a full backup.
   const currentChain =
     newest === undefined || fullEvery === 1 ? [] : await openChain(folder, newest);
   const chain = currentChain.length < fullEvery ? currentChain : [];
   return withSnapshots(job, async (snapshot) => {
+    // The previous backup was taken in the same second, so the file names would not sort correctly.
+    // Returning undefined repeats this callback with a later snapshot.
     if (newest !== undefined && !sortsAfter(newest, snapshot.momentMs)) return undefined;
     const part = await keepBestPartialFile(folder, origin);
     if (part !== undefined) job.note(`resuming from ${part.name}`);
@@ -130,10 +134,11 @@ async function withSnapshots<T extends BackupCounts>(
       return result;
     } catch (error) {
       if (!(error instanceof KvError && error.code === 'STALE')) throw error;
-      if (++lost > MAX_LOST_SNAPSHOTS) {
+      lost++;
+      if (lost > MAX_LOST_SNAPSHOTS) {
         throw new KvError('STALE', error.message, {
           advice:
-            'See `kvctl cluster status` for nodes that restart or have damaged records. Then run the command again.',
+            'See `kvctl cluster status` for nodes that keep restarting or have damaged records. Then run the command again.',
         });
       }
       job.note(`${error.message}; continuing with a new snapshot`);
@@ -152,8 +157,8 @@ function sortsAfter(newest: string, momentMs: number): boolean {
   if (momentMs >= parseFileTime(newest)) return momentMs >= parseFileTime(newest) + 1_000;
   throw refusalError(
     'CLOCK_DRIFT',
-    `${newest} is from a later time than the cluster's clocks show`,
-    'Check them with kvctl clock. If they are right, move that file away.',
+    `${newest} is dated in the future, according to the cluster's clocks`,
+    'Check the clocks with kvctl clock. If they are correct, move that file out of the folder.',
   );
 }
 
@@ -161,6 +166,7 @@ function sortsAfter(newest: string, momentMs: number): boolean {
 async function saveToFolder(folder: BackupFolder, task: BackupWriteTask): Promise<SavedBackup> {
   const header = buildBackupHeader(task);
   const name = formatBackupFileName(header);
+  // The milliseconds distinguish the partial files of two attempts within one second.
   const partialName = `${name}.${task.snapshot.momentMs % 1_000}.part`;
   const counts = await folder.write(partialName, (append) => writeSnapshot(task, append));
   await (await BackupFile.open(partialName, () => folder.read(partialName))).verify();

@@ -8,8 +8,9 @@ const POLL_INTERVAL_MS = 1_000;
  */
 const IDLE_REQUEST_THRESHOLD = 20;
 /**
- * The bounds of one pause. Timers cannot wait for less than `min`, and a work period longer than
- * `max` was mostly spent waiting for a node.
+ * The bounds of one pause, which normally lasts as long as the work before it. Work shorter than
+ * `min` accumulates, because timers cannot wait that briefly. Work longer than `max` was mostly
+ * spent waiting for a node, so it earns no longer pause.
  */
 const PAUSE_MS = { min: 4, max: 1_000 };
 
@@ -42,7 +43,8 @@ export class BackupThrottle {
    */
   async pauseIfBusy(): Promise<void> {
     const nowMs = this.time.nowMs();
-    const workedMs = nowMs - (this.#workingSinceMs ??= nowMs);
+    this.#workingSinceMs ??= nowMs;
+    const workedMs = nowMs - this.#workingSinceMs;
     if (workedMs < PAUSE_MS.min) return;
     if (!this.isClusterIdle) await this.time.pause(Math.min(workedMs, PAUSE_MS.max), this.signal);
     this.#workingSinceMs = this.time.nowMs();
@@ -52,7 +54,7 @@ export class BackupThrottle {
   async monitor(node: PolledNode): Promise<void> {
     for (let previousCount: number | undefined; !this.signal.aborted;) {
       const currentCount = await fetchRequestCount(node);
-      // The count falls when a node restarts.
+      // The difference is absolute, because the count falls when a node restarts.
       const isIdle =
         currentCount !== undefined &&
         previousCount !== undefined &&

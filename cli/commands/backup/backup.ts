@@ -109,8 +109,10 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
     const ended = new AbortController();
     let saved: SavedBackup;
     try {
+      // With --fast, the throttle monitors no nodes, and therefore never pauses.
       const ids = options.fast ? [] : idsOf(run.kv.cluster().members);
       const pace = new BackupThrottle(ids.length, run.connection, ended.signal);
+      // Connects to each member, and polls its load until the backup ends.
       const monitorLoad = async () =>
         withMembers(settings, await describeCluster(settings), ids, (_, node) =>
           pace.monitor(node),
@@ -154,10 +156,12 @@ function createBackupSource(
       );
       if (access !== undefined)
         progress.note(`saving ${formatAccessCounts(access.roles.size, access.revoked.size)}`);
+      // `cas` identifies the certificate authorities that the revocations apply to.
       return access && { ...access, cas: hashCaKeys(settings.identity.identity) };
     },
     async takeSnapshot() {
       const { holdSnapshot } = await import('../../../src/client/snapshots/snapshot.js');
+      // The replicas keep the cluster's state as of `momentMs` readable until it is released.
       const snapshot = await holdSnapshot(connection, {
         timeoutMs: settings.timeoutMs,
         retryForMs: options.giveUp,
@@ -184,7 +188,7 @@ function createBackupSource(
 async function backUpToStdout(source: BackupSource): Promise<void> {
   // Other commands treat a closed pipe as success. Here it means that the backup is truncated.
   process.stdout.prependListener('error', ({ message }: Error) => {
-    note(`error: the backup is not complete: ${message}`);
+    note(`error: the backup is incomplete: ${message}`);
     process.exit(EXIT.error);
   });
   const { keys } = await backUpToPipe(source, writeData);
@@ -201,6 +205,7 @@ async function printSaved(
   const { kind, at } = header;
   const file = join(path, name);
   const bytes = await openDiskFolder(path).readSize(name);
+  // `performance.now()` counts from the start of this process.
   const durationMs = Math.round(performance.now());
   const countsText =
     kind === 'full'

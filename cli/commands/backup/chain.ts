@@ -18,8 +18,8 @@ import { overlay, type SortedBatches } from './key-merge.js';
 export type BackupChain = readonly BackupFile[];
 
 /**
- * The cluster and key prefix that a backup was taken from. All files in a folder have the same
- * origin.
+ * The cluster and key prefix that a backup was taken from. `cluster` is the cluster's name, and
+ * `identity` its random id. All files in a folder have the same origin.
  */
 export type BackupOrigin = Pick<BackupHeader, 'cluster' | 'identity' | 'prefix'>;
 
@@ -69,12 +69,13 @@ export async function* readChain(chain: BackupChain): AsyncGenerator<BackupLine[
   const last = chain.at(-1);
   if (last === undefined) return;
   const state = new StateHash();
-  // The increments are merged first, so that the keys of the full backup pass through only one
-  // merge.
+  // `overlay` merges two files, and the newer line of a key wins. The increments are merged first,
+  // so that the many keys of the full backup pass through only one merge.
   const merged = chain
     .map((file): SortedBatches<BackupLine> => file.lines())
     .reduceRight((newer, older) => overlay(older, newer));
   for await (const lines of merged) {
+    // A line without a value records a deletion.
     const present = lines.filter(({ value }) => value !== undefined);
     state.add(present);
     yield present;
@@ -82,13 +83,13 @@ export async function* readChain(chain: BackupChain): AsyncGenerator<BackupLine[
   if (state.keys !== last.summary?.keys || state.end() !== last.summary.state) {
     throw damagedBackupError(
       last.name,
-      'does not add up to its snapshot: a file is changed, or of another chain',
+      'does not match its snapshot: a file was modified or belongs to another chain',
     );
   }
 }
 
 export function isSameOrigin(a: BackupOrigin, b: BackupOrigin): boolean {
-  // A cluster has no identity until its members have agreed on one.
+  // A cluster's id is '' until its members have agreed on one, so '' matches any id.
   const mayBeSame = a.identity === b.identity || a.identity === '' || b.identity === '';
   return (
     mayBeSame && a.cluster === b.cluster && JSON.stringify(a.prefix) === JSON.stringify(b.prefix)
@@ -112,7 +113,7 @@ export async function checkOrigin(folder: BackupFolder, origin: BackupOrigin): P
     const file = await openBackupFile(folder, name).catch(ignoreDamage);
     if (file === undefined || isSameOrigin(file.header, origin)) continue;
     const message = `${name} is a backup of ${describeOrigin(file.header)}, not of ${describeOrigin(origin)}`;
-    const advice = 'Give each cluster and each prefix a folder of its own.';
+    const advice = 'Use a separate folder for each cluster and each prefix.';
     throw refusalError('OTHER_BACKUPS', message, advice);
   }
 }
@@ -132,20 +133,24 @@ async function findFirstToKeep(
   note?: (line: string) => void,
 ): Promise<string | undefined> {
   const names = await listBackupNames(folder);
-  // The index at which each chain starts, except for the oldest.
+  // The index in `names` at which each chain starts, except for the oldest.
   const starts = names.flatMap((name, index) =>
     index > 0 && name.includes('-full.') ? index : [],
   );
+  // Examines the chains from newest to oldest, until enough intact ones are found or too few chains
+  // are left.
   for (let remaining = keep; starts.length >= remaining;) {
+    // Cuts the newest remaining chain off `names`.
     const chainNames = names.splice(starts.pop() as number);
     try {
       const lines = readChain(await openChain(folder, chainNames.at(-1) as string));
       // Reading the chain to its end verifies it.
       while ((await lines.next()).done !== true);
-      if (--remaining === 0) return chainNames[0];
+      remaining--;
+      if (remaining === 0) return chainNames[0];
     } catch (error) {
       if (!isDamagedBackupError(error)) throw error;
-      note?.(`warning: ${error.message}; its chain does not count for --keep`);
+      note?.(`warning: ${error.message}; its chain does not count toward --keep`);
     }
   }
   return undefined;
@@ -162,6 +167,7 @@ export async function removeOldChains(
 ): Promise<string[]> {
   const first = await findFirstToKeep(folder, keep, note);
   const names = await listBackupNames(folder);
+  // The files that a kept file builds on. They are kept even if they precede `firstToKeep`.
   const needed = new Set<string | undefined>();
   const removed: string[] = [];
   for (const name of names.reverse()) {

@@ -21,6 +21,7 @@ export const ABANDONED_LINE = '{"abandoned":true}\n';
 export interface BackupHeader {
   /** The format version. */
   readonly backup: number;
+  /** `changes` is an incremental backup, which holds only the differences from the file `after`. */
   readonly kind: 'full' | 'changes';
   readonly cluster: string;
   /** The cluster's random id, or '' if its members had not yet agreed on one. */
@@ -105,6 +106,7 @@ export class StateHash {
     );
   }
 
+  /** Returns the hash, in hexadecimal. Nothing can be added afterward. */
   end(): string {
     return this.#hash.digest('hex');
   }
@@ -115,8 +117,10 @@ export class StateHash {
  * truncated file can be trusted.
  */
 export class BackupFileWriter {
+  /** The number of key lines added so far. */
   lines = 0;
   readonly #hash = createHash('sha256');
+  /** The text of the piece that is being filled. */
   #piece: string;
 
   constructor(
@@ -145,6 +149,7 @@ export class BackupFileWriter {
     );
   }
 
+  /** Writes the last piece, whose checksum line holds the summary. */
   async end(state: StateHash): Promise<void> {
     const summary: BackupSummary = { lines: this.lines, keys: state.keys, state: state.end() };
     await this.write(Buffer.concat(this.#finishPiece({ end: true, ...summary })));

@@ -37,13 +37,15 @@ export async function checkNoneLostAfter(
   atMs: number,
 ): Promise<void> {
   const next = (await listBackupNames(folder)).find((other) => other > name);
+  // The name of the backup that `next` follows or, if no file follows `name`, of the newest backup.
+  // If no file is missing, this is `name` itself.
   const lost = await (next === undefined
     ? readLatestMarker(folder)
     : readPredecessorName(folder, next));
   if (lost !== undefined && lost > name && parseFileTime(lost) <= atMs) {
     throw damagedBackupError(
       lost,
-      `is missing; the snapshot before it is --at ${name.split('-')[0]}`,
+      `is missing; to select the previous snapshot, use --at ${name.split('-')[0]}`,
     );
   }
 }

@@ -33,7 +33,9 @@ export async function openChainAt(folder: BackupFolder, atMs = Infinity): Promis
     if (parseFileTime(name) > atMs) continue;
     const { momentMs, header } = await openBackupFile(folder, name);
     if (momentMs > atMs) continue;
+    // Throws if the folder mixes backups of different clusters or prefixes.
     await checkOrigin(folder, header);
+    // Throws if a later backup, which would have been selected instead, is known to be missing.
     await checkNoneLostAfter(folder, name, atMs);
     return openChain(folder, name);
   }
@@ -45,7 +47,10 @@ export async function openChainAt(folder: BackupFolder, atMs = Infinity): Promis
 export async function checkChain(chain: BackupChain): Promise<number> {
   using progress = new Progress({ verb: 'checked', items: 'keys' });
   let keys = 0;
-  for await (const { length } of readChain(chain)) progress.update((keys += length));
+  for await (const { length } of readChain(chain)) {
+    keys += length;
+    progress.update(keys);
+  }
   return keys;
 }
 
@@ -63,7 +68,7 @@ export async function checkAndPrintChains(
   for (const file of orphans) await file.verify();
   if (orphans.length > 0) {
     note(
-      `${formatItems(orphans.length, 'old increment')} cannot be restored without an older file that is gone, as after a lifecycle rule. The last is ${orphans.at(-1)?.name}.`,
+      `${formatItems(orphans.length, 'old incremental backup')} cannot be restored because an earlier file is missing, possibly deleted by a lifecycle rule. The newest is ${orphans.at(-1)?.name}.`,
     );
   }
   const files = chains.flat();
@@ -102,6 +107,7 @@ async function findOrphans(folder: BackupFolder): Promise<BackupFile[]> {
   for (const name of names) {
     const file = await openBackupFile(folder, name);
     const { after } = file.header;
+    // `after` names the file that an increment builds on. Names sort by time.
     if (after !== undefined && (after < oldest || orphans.has(after))) orphans.set(name, file);
   }
   return [...orphans.values()];
@@ -117,8 +123,8 @@ export async function checkLatestBackup(
   const { name, momentMs } = chain.at(-1) as BackupFile;
   const ageMs = Date.now() - momentMs;
   if (Math.abs(ageMs) > withinMs) {
-    const age = `${formatDuration(Math.abs(ageMs))} ${ageMs > 0 ? 'old' : 'ahead of this clock'}`;
-    const advice = 'Look at the log of the job that makes backups.';
+    const age = `${formatDuration(Math.abs(ageMs))} ${ageMs > 0 ? 'old' : "ahead of this machine's clock"}`;
+    const advice = 'Check the log of the backup job.';
     throw refusalError('BACKUP_TOO_OLD', `the newest backup, ${name}, is ${age}`, advice);
   }
   await checkAndPrintChains(format, [chain]);

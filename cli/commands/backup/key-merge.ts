@@ -45,6 +45,7 @@ export async function* mergeKeys<A extends Keyed, B extends Keyed>(
       await b.fill();
       if (a.isExhausted && b.isExhausted) return;
       const pairs: KeyedPair<A, B>[] = [];
+      // Stop when either batch runs out, because its next batch may hold the smallest key.
       while (!a.needsFill && !b.needsFill) {
         const isLeftFirst =
           b.head === undefined || (a.head !== undefined && a.head.name < b.head.name);
@@ -80,6 +81,7 @@ class BatchCursor<T extends Keyed> {
       Symbol.asyncIterator in list ? list[Symbol.asyncIterator]() : list[Symbol.iterator]();
   }
 
+  /** The next item, without consuming it. Undefined if the current batch is used up. */
   get head(): T | undefined {
     return this.#batch[this.#index];
   }

@@ -60,6 +60,7 @@ export async function restoreAccess(
   settings: Settings,
   isDryRun: boolean,
 ): Promise<AccessRestoreResult> {
+  // The chain is the full backup and the increments that are being restored.
   const saved = await findSavedAccess(job.chain, job.folder, note);
   if (saved === undefined) {
     if (settings.identity !== undefined) {
@@ -70,6 +71,8 @@ export async function restoreAccess(
     return resultWithoutRevocations('not-in-backup');
   }
   const { cluster } = (job.chain.at(-1) as BackupFile).header;
+  // The TLS certificates that this command uses, which tell the target cluster's name and
+  // certificate authority (CA). Revocations that were made for another cluster or CA are dropped.
   const target = settings.identity?.identity;
   const { access, foreign } = dropForeignRevocations(saved, cluster, target, note);
   const result = await applyIfPermitted(job, settings, access, isDryRun);
@@ -92,11 +95,11 @@ async function applyIfPermitted(
     return await retry(job, () => applyAccess(job, settings, saved, isDryRun));
   } catch (error) {
     if (isNotPermitted(error)) {
-      note(`warning: the backup's ${counts} are not restored: ${error.message}`);
+      note(`warning: the backup's ${counts} were not restored: ${error.message}`);
       const risk = saved.revoked.size > 0 ? 'accepts revoked certificates' : 'lacks these roles';
       note(`A new cluster ${risk} until an admin runs: ${LOAD_COMMAND}`);
       note(
-        'That replaces all roles. If the cluster has custom roles, the admin runs `kvctl restore BACKUP` instead, which only adds.',
+        'That replaces all roles. If the cluster has custom roles, the admin should run `kvctl restore BACKUP` instead, which keeps them.',
       );
       return resultWithoutRevocations('not-permitted');
     }
@@ -105,6 +108,7 @@ async function applyIfPermitted(
   }
 }
 
+/** Returns whether this command's certificate has the admin role. */
 export function mayRestoreAccess({ identity }: Settings): boolean {
   return BUILT_IN_ROLES.get(identity?.identity.holder.role ?? '')?.isAdmin === true;
 }
@@ -121,20 +125,24 @@ async function applyAccess(
 ): Promise<AccessRestoreResult> {
   const current = await kv.get(ACCESS_KEY);
   const { identity } = (chain.at(-1) as BackupFile).header;
-  // The cluster that was backed up has the newer record. If it lacks a role, that role was deleted
-  // on purpose.
+  // If this is the cluster that was backed up, its access record is newer than the saved one. A
+  // role that it lacks was deleted on purpose. The id is '' if the cluster had none yet.
   if (current !== undefined && identity !== '' && identity === kv.cluster().identity) {
     note('this is the cluster that was backed up, so it keeps its current roles and revocations');
     return resultWithoutRevocations('skipped');
   }
 
+  // Fetches each node's status and the cluster's time. Throws if a node's release ignores roles.
   const { nodes, wallMs } = await queryNodesRequiringRoles(settings);
+  // The issue times of the certificates that must not be revoked: those of the members and of this
+  // command.
   const issuedAtMs = listEssentialCertificates(nodes, settings);
   let plan = planAccessRestore(decodeStoredAccess(current), saved, issuedAtMs);
   if (plan.addedRoles.length + plan.addedRevocations.length === 0)
     return reportPlan(plan, saved, isDryRun);
   // The nodes check this too, but a dry run sends them no write.
-  if (!mayRestoreAccess(settings)) throw new KvError('FORBIDDEN', 'that needs the role admin');
+  if (!mayRestoreAccess(settings))
+    throw new KvError('FORBIDDEN', 'restoring them requires the admin role');
   if (isDryRun) return reportPlan(plan, saved, isDryRun);
 
   const change = {
@@ -144,6 +152,7 @@ async function applyAccess(
       return plan.record;
     },
   };
+  // Stores the result of `edit` by compare-and-set, and then waits for each node to enforce it.
   const { version } = await storeAccess(kv, change, { nodes, wallMs });
   await Promise.all(
     nodes.map(async (node) => {
@@ -159,19 +168,20 @@ async function applyAccess(
 function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): AccessRestoreResult {
   const { addedRoles, addedRevocations, conflictingRoles, skippedRevocations } = plan;
   const counts = formatAccessCounts(addedRoles.length, addedRevocations.length);
-  if (addedRoles.length + addedRevocations.length === 0) note('no role or revocation to add');
+  if (addedRoles.length + addedRevocations.length === 0) note('no roles or revocations to add');
   else note(`${isDryRun ? 'would restore' : 'restored'} ${counts}`);
   if (addedRevocations.length > 0) {
     note(`${isDryRun ? 'would revoke' : 'revoked'}: ${formatNames(addedRevocations)}`);
+    // `cas` lists the CAs that the revocations were made for.
     if (saved.cas === undefined) {
       note(
-        'warning: this backup does not name its CA. The cluster name is the same, so its revocations apply. If this cluster has its own CA, they also cover its certificates of those names: issue new ones afterwards, or restore with --no-roles in the first place.',
+        'warning: this backup does not identify its CA. Its revocations apply because the cluster name matches. Even if this cluster has a different CA, its certificates with those names are revoked: issue new ones afterward, or avoid this by restoring with --no-roles.',
       );
     }
   }
   for (const name of conflictingRoles) {
     note(
-      `warning: role ${name} keeps its current rules, which differ from the backup's. See those with --print-roles.`,
+      `warning: role ${name} keeps its current rules, which differ from the backup's. Use --print-roles to see the backup's rules.`,
     );
   }
   warnOfSkippedRevocations(skippedRevocations);

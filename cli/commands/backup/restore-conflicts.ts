@@ -7,7 +7,7 @@ import { quoteKey } from './key-merge.js';
 
 /** The explanations for why the target key range contains conflicting keys. */
 const CAUSES = {
-  otherPlace: 'The place that --to names is not empty.',
+  otherPlace: 'The --to destination is not empty.',
   otherCluster:
     'This is not the cluster that was backed up. If it was re-created, applications have written to it before their data was restored.',
   later: 'These keys were written after the backup.',
@@ -48,21 +48,21 @@ export class RestoreConflicts {
   toError(cause: keyof typeof CAUSES): CommandFailure {
     const { differing, extra } = this;
     const replaceEffects = [
-      ...(differing.count > 0 ? [`sets back ${differing.text}`] : []),
+      ...(differing.count > 0 ? [`rolls back ${differing.text}`] : []),
       ...(extra.count > 0 ? [`deletes ${extra.text}`] : []),
     ];
     const missingEffect =
       differing.count > 0
-        ? `does not restore ${differing.text}: a counter that began again stays too low`
+        ? `does not restore ${differing.text}: a counter that has restarted stays too low`
         : 'loses nothing, but also brings back keys that were deleted on purpose';
     const advice = [
       `Nothing was written. ${CAUSES[cause]}`,
       'Stop the applications that write them, and choose an option. Add --dry-run to preview its changes.',
-      `  --replace    ${replaceEffects.join(', and ')}. What they hold now is lost, unless kvctl export saves it first.`,
-      `  --missing    keeps what is there, and ${missingEffect}.`,
-      '  --to PREFIX  puts the backup beside them, to compare and merge by hand.',
+      `  --replace    ${replaceEffects.join(', and ')}. Their current values are lost unless you save them first with kvctl export.`,
+      `  --missing    keeps the existing keys, and ${missingEffect}.`,
+      '  --to PREFIX  restores under another prefix, so you can compare and merge manually.',
     ];
-    const message = `the cluster has ${formatItems(this.count, 'key')} that the backup lacks or has with another value`;
+    const message = `the cluster has ${formatItems(this.count, 'key')} that the backup does not contain or has a different value for`;
     return new CommandFailure(EXIT.conflict, 'OTHER_DATA', message, advice.join('\n  '));
   }
 }

@@ -23,6 +23,10 @@ const MAX_BATCH_KEYS = 256;
 const MAX_BATCH_BYTES = 1024 * 1024;
 const MAX_WRITE_BATCHES_IN_FLIGHT = 6;
 
+/**
+ * The inherited selection names the backup files (`chain`) and the keys to restore: either `keys`,
+ * or all with the prefix `from`. In the cluster, the prefix `to` replaces `from`.
+ */
 export interface RestoreJob extends RestoreSelection {
   readonly kv: Kv<Uint8Array>;
   /**
@@ -41,6 +45,10 @@ export interface RestoreJob extends RestoreSelection {
   readonly onKeys: (keys: number) => void;
 }
 
+/**
+ * `unchanged`: the cluster already matches the backup. `kept`: the cluster's differing entry was
+ * left in place. `expired`: the saved value has expired, and the cluster lacks the key.
+ */
 type KeyResult = 'written' | 'deleted' | 'unchanged' | 'kept' | 'expired';
 
 /** Counts what a restore has done so far. The counts are accurate even after a failure. */
@@ -71,6 +79,7 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
   let keys = 0;
   for await (const pairs of mergeKeys(
     readBackupEntries(job),
+    // Only `refuse` fails on conflicts, so the other modes need not read the cluster here.
     job.onConflict === 'refuse' ? readClusterEntries(job) : [],
   )) {
     for (const { name, left, right } of pairs) {
@@ -90,6 +99,7 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
   const hasNothingToRestore = job.keys === undefined ? expired.count === keys : expired.count > 0;
   if (hasNothingToRestore && job.onConflict === 'replace') await refuseToDelete(job, expired);
   if (conflicts.count === 0) return keys;
+  // The remaining lines only choose the explanation for the conflicts.
   if (job.from !== job.to) throw conflicts.toError('otherPlace');
   const { header } = job.chain.at(-1) as BackupFile;
   const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
@@ -104,10 +114,10 @@ async function refuseToDelete(job: RestoreJob, expired: KeyCounter): Promise<voi
   for await (const { length } of readClusterEntries(job)) {
     if (length === 0) continue;
     const cause =
-      expired.count === 0 ? 'the backup has no key' : `${expired.text} expired after the backup`;
+      expired.count === 0 ? 'the backup has no keys' : `${expired.text} expired after the backup`;
     throw usageError(
-      `${cause}, so --replace would delete and not set back`,
-      'Nothing was changed. --print shows what the backup has, and kvctl del deletes.',
+      `${cause}, so --replace would only delete keys and restore none`,
+      'Nothing was changed. Use --print to see what the backup contains, or kvctl del to delete keys.',
     );
   }
 }
@@ -120,6 +130,7 @@ export async function* previewRestore(
   for await (const pairs of findKeysToWrite(job, tally)) {
     yield pairs.flatMap(({ name, left, right }) => {
       const type = valueToPut(job, left) === undefined ? 'delete' : 'put';
+      // Classifies the write as a create, overwrite or delete.
       return predictChanges(type, latin1ToKey(name), right !== undefined);
     });
   }
@@ -137,16 +148,19 @@ export async function restoreKeys(job: RestoreJob, tally: RestoreTally): Promise
   try {
     for await (const pairs of findKeysToWrite(job, tally)) {
       const writes = Promise.allSettled(pairs.map(write));
-      if (inFlight.push(writes) === MAX_WRITE_BATCHES_IN_FLIGHT) await finishOldest();
+      inFlight.push(writes);
+      if (inFlight.length === MAX_WRITE_BATCHES_IN_FLIGHT) await finishOldest();
     }
     while (inFlight.length > 0) await finishOldest();
   } finally {
     await Promise.all(inFlight);
   }
+  // With `refuse`, `checkRestore` found no conflict, so any conflict now is from a concurrent
+  // write.
   if (job.onConflict !== 'refuse' || tally.notRestored.count === 0) return;
-  const problem = `an application has written ${tally.notRestored.text} during the restore`;
+  const problem = `an application wrote ${tally.notRestored.text} during the restore`;
   const advice =
-    'Only those were not restored. Stop the application, and run this again to see your options.';
+    'All other keys were restored. Stop the application, and run this again to see your options.';
   throw new CommandFailure(EXIT.conflict, 'OTHER_DATA', problem, advice);
 }
 
@@ -191,6 +205,7 @@ async function writeUntilDone(
   for (;;) {
     try {
       if (value === undefined && right === undefined) return 'expired';
+      // Write only if the key is still absent.
       if (job.onConflict === 'keep') {
         const { swapped } = await kv.cas(key, { expect: 'absent', expiresAtMs }, value);
         return swapped ? 'written' : 'kept';
@@ -201,11 +216,18 @@ async function writeUntilDone(
       if (shadowedBy === undefined) return value === undefined ? 'deleted' : 'written';
       // The write lost to a newer version, such as a delete from a clock that is slightly ahead.
       // The retry gets a higher version.
-      throw new KvError('UNAVAILABLE', `newer writes keep hiding the key ${quoteKey(name)}`, {
-        outcome: 'unknown',
-      });
+      throw new KvError(
+        'UNAVAILABLE',
+        `newer writes keep superseding the restored value of ${quoteKey(name)}`,
+        {
+          outcome: 'unknown',
+        },
+      );
     } catch (error) {
+      // The outcome `none` guarantees that the failed write had no effect.
       if (!(error instanceof KvError) || error.outcome !== 'none') tally.hasUncountedWrites = true;
+      // A value that has just expired is handled as absent from the backup in the next attempt.
+      // Otherwise wait and retry, unless the error is permanent or `giveUpMs` has passed.
       if (value !== undefined && isJustExpired(job, error, expiresAtMs)) value = undefined;
       else await pauseOrThrow(job, error, startedAtMs);
     }
@@ -215,6 +237,7 @@ async function writeUntilDone(
 /**
  * Returns whether a put was rejected because its value is about to expire. A version's timestamp
  * may be slightly ahead of the clock, and a put that expires before that timestamp is rejected.
+ * "About to" means within three times the cluster's maximum clock drift.
  */
 function isJustExpired({ kv, time }: RestoreJob, error: unknown, expiresAtMs = Infinity): boolean {
   const isRefused = error instanceof KvError && error.code === 'INVALID_ARGUMENT';
@@ -271,7 +294,8 @@ async function* scanRange(
       yield batch;
       return;
     } catch (error) {
-      await pauseOrThrow(job, error, (failingSinceMs ??= job.time.nowMs()));
+      failingSinceMs ??= job.time.nowMs();
+      await pauseOrThrow(job, error, failingSinceMs);
     }
   }
 }
@@ -288,7 +312,7 @@ function findEntryProblem(
   { maxKeyBytes, maxValueBytes }: { maxKeyBytes: number; maxValueBytes: number },
 ): string | undefined {
   if (name.length === 0 || name.length > maxKeyBytes) return `must have 1 to ${maxKeyBytes} bytes`;
-  if (isReserved(latin1ToKey(name))) return 'belongs to the store itself';
+  if (isReserved(latin1ToKey(name))) return 'is reserved for internal use';
   if (value.length <= maxValueBytes) return undefined;
-  return `has a value of ${value.length} bytes, and --max-value-bytes of the nodes is ${maxValueBytes}`;
+  return `has a value of ${value.length} bytes, but the nodes' --max-value-bytes is ${maxValueBytes}`;
 }

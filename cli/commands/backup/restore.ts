@@ -64,6 +64,7 @@ interface RestoreOptions {
   readonly check?: true;
   readonly print?: true;
   readonly printRoles?: true;
+  /** False with `--no-roles`. */
   readonly roles: boolean;
   /** How long to keep retrying, in milliseconds. */
   readonly giveUp: number;
@@ -154,10 +155,11 @@ Examples:
  */
 export function parseSnapshotTime(text: string): number {
   const full = text.replace(/^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)$/, '$1-$2-$3:$4:$5');
+  // `new Date(day)` below catches days such as February 30, which `Date.parse` accepts.
   const [, day, seconds] = TIME.exec(full) ?? [];
   const atMs = Date.parse(full);
   if (day === undefined || Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
-    throw new InvalidArgumentError('Give a time with its zone, as in 2026-12-18T16:00Z.');
+    throw new InvalidArgumentError('Specify a time with a time zone, such as 2026-12-18T16:00Z.');
   }
   // `seconds` has three characters (":05") if the time has seconds but no fraction.
   return seconds?.length === 3 ? atMs + 999 : atMs;
@@ -166,12 +168,12 @@ export function parseSnapshotTime(text: string): number {
 async function runRestore(path: string, options: RestoreOptions, command: Command): Promise<void> {
   if (options.replace && (options.prefix === '' || options.to === '')) {
     throw usageError(
-      '--replace with an empty --prefix or --to could delete keys all over the cluster',
-      'Is a variable of the shell not set? To replace all that was backed up, leave both out.',
+      '--replace with an empty --prefix or --to could delete keys across the whole cluster',
+      'Check for an unset shell variable. To replace everything that was backed up, omit both options.',
     );
   }
   if (options.key !== undefined && [...options.key, options.to].includes(''))
-    throw usageError('a key must not be empty', 'Is a variable of the shell not set?');
+    throw usageError('a key must not be empty', 'Check for an unset shell variable.');
   const stats = path === '-' ? undefined : await stat(path);
   if (stats?.isDirectory() !== true) {
     if (options.list || options.at !== undefined) throw usageError('--list and --at need a folder');
@@ -205,20 +207,23 @@ async function runOnChain(
   if (options.check) {
     await checkAndPrintChains(outputFormatOf(command), [chain]);
   } else if (options.printRoles) {
+    // Reading the chain to its end verifies it, and loads its roles and revocations.
     await checkChain(chain);
     const saved = await findSavedAccess(chain, folder, note);
     if (saved === undefined) {
       throw notFoundError(
         'this backup has no roles and revocations',
-        'They are saved since 0.6.0, by a backup with an identity and without --prefix.',
+        'Only backups made by 0.6.0 or later, with an identity and without --prefix, include them.',
       );
     }
     const { cluster } = (chain.at(-1) as BackupFile).header;
+    // With a TLS identity, leave out the revocations that were made for another cluster or
+    // certificate authority.
     const target = resolveSettings(command).identity?.identity;
     const { access } = dropForeignRevocations(saved, cluster, target, note);
     if (target === undefined && saved.revoked.size > 0)
       note(
-        `warning: the revocations are for the certificates of cluster ${cluster}. To leave them out for a cluster with another CA, give --identity of that cluster.`,
+        `warning: the revocations are for the certificates of cluster ${cluster}. To leave them out for a cluster with another CA, pass that cluster's --identity.`,
       );
     await writeData(`${JSON.stringify(accessToJson(access))}\n`);
   } else if (options.print) {
@@ -259,13 +264,17 @@ async function restoreToCluster(
       progress.update(keys);
     },
   };
+  // A read-only pass, which throws on damaged files and on conflicts that no option resolves.
   const keys = await checkRestore(job).finally(() => progress.stop());
+  // "Access" means the roles and certificate revocations.
   const isWholeCluster = prefix === '' && !options.prefix && !options.key && !options.to;
   const includesAccess = isWholeCluster && options.roles;
   const access = includesAccess
     ? await restoreAccess(job, settings, options.dryRun === true)
     : resultWithoutRevocations('skipped');
   const tally = new RestoreTally();
+  // Restoring the roles may have written to the cluster, so a later failure must not be reported as
+  // having had no effect.
   tally.hasUncountedWrites = includesAccess && mayRestoreAccess(settings);
   if (options.dryRun) {
     const preview = new Preview(format);
@@ -278,7 +287,7 @@ async function restoreToCluster(
       .catch((error: unknown) => Promise.reject(toPartialRestoreError(error, tally)));
     await printCounts(format, at, keys, tally, access);
   }
-  if (keys === 0) note('warning: the backup has no key. Is it the right one?');
+  if (keys === 0) note('warning: the backup has no keys. Check that it is the right backup.');
   else if (options.missing) noteUnrestoredKeys(tally, options);
 }
 
@@ -309,7 +318,7 @@ function noteUnrestoredKeys(
     note('Keys that were deleted before this snapshot are in an earlier one: see --list and --at.');
   if (notRestored.count > 0)
     note(
-      `warning: the cluster keeps another value for ${notRestored.text}. To set a key back, restore it with --key KEY --replace. Without --key, --replace also deletes the keys that the backup lacks.`,
+      `warning: the cluster keeps a different value for ${notRestored.text}. To roll a key back, restore it with --key KEY --replace. Without --key, --replace also deletes the keys that the backup lacks.`,
     );
 }
 
@@ -323,8 +332,8 @@ export function toPartialRestoreError(
 ): unknown {
   note(`Before it stopped: ${formatChanges(counts)}.`);
   if (!(error instanceof KvError)) return error;
-  const next = error.retryable ? 'run the same command again' : 'correct the cause, then repeat it';
-  const advice = `${error.advice} The restore is not complete: ${next}.`;
+  const next = error.retryable ? 'run the same command again' : 'fix the cause, then run it again';
+  const advice = `${error.advice} The restore is incomplete: ${next}.`;
   const outcome = hasUncountedWrites || counts.written + counts.deleted > 0 ? 'unknown' : 'none';
   return new KvError(error.code, error.message, { outcome, advice, cause: error });
 }

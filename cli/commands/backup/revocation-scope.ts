@@ -19,9 +19,13 @@ export function hashCaKeys({ roots, issuers }: Identity): string[] {
 }
 
 /**
- * Removes the saved revocations if the cluster of `target` accepts no certificate of `cluster`,
- * which was backed up. They would protect nothing there, and would reject the target's own
- * certificates with the same names. `foreign` lists the names that were removed.
+ * Removes the saved revocations if they cannot apply to the cluster that is being restored.
+ * `cluster` names the cluster that was backed up, and `target` holds the TLS certificates with
+ * which this command connects.
+ *
+ * If the target accepts no certificate of the backed-up cluster, the revocations protect nothing
+ * there, and would reject the target's own certificates with the same names. `foreign` lists the
+ * names that were removed.
  *
  * If in doubt, the revocations are kept. A backup from release 0.6.0 has no `cas`, so only the
  * cluster names can be compared.

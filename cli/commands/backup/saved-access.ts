@@ -31,7 +31,7 @@ export async function fetchAccess(
     if (stored === undefined) return EMPTY_ACCESS;
     return (
       decodeAccessIfValid(stored) ??
-      warn('the stored access record is invalid. For what to do, run: kvctl role')
+      warn('the stored access record is invalid. For instructions, run: kvctl role')
     );
   } catch (error) {
     if (!(error instanceof KvError && error.code === 'FORBIDDEN')) throw error;
@@ -70,6 +70,7 @@ function addLaterRevocations(first: SavedAccess, later: SavedAccess): SavedAcces
   const areCasKnown = withRevocations.every(({ cas }) => cas !== undefined);
   return {
     roles: first.roles,
+    // The union of both lists. The empty map means that no certificate is exempt.
     revoked: addRevocations(first.revoked, later.revoked, new Map()).revoked,
     cas: areCasKnown ? [...(first.cas ?? []), ...(later.cas ?? [])] : undefined,
   };
@@ -89,7 +90,7 @@ async function findNewestWithAccess(
       if (file.access !== undefined) return file;
     } catch (error) {
       if (!isDamagedBackupError(error)) throw error;
-      note(`warning: ${error.message}; revocations that only this file has are not restored`);
+      note(`warning: ${error.message}; revocations that exist only in this file are not restored`);
     }
   }
   return undefined;

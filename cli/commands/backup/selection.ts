@@ -35,6 +35,9 @@ export interface RestoreSelection {
 /**
  * Selects keys by prefix. The selection is never wider than the prefix that was backed up, because
  * `--replace` would then delete all other keys.
+ *
+ * For example, with a backup of `user/eu/`, `--prefix user/ --to old/` selects `user/eu/` and
+ * restores it as `old/eu/`.
  */
 export function selectPrefix(chain: BackupChain, prefix?: string, to?: string): RestoreSelection {
   const saved = savedPrefix(chain);
@@ -60,7 +63,10 @@ export function selectKeys(
   if (!names.every((name) => name.startsWith(saved))) throw outsideBackupError('--key', saved);
   const keys = new Set(names.toSorted());
   if (to === undefined) return { chain, from: '', to: '', keys, isEntireBackup: false };
-  if (keys.size > 1) throw usageError('--to is the new name of one key, so it takes one --key');
+  if (keys.size > 1)
+    throw usageError(
+      '--to renames a single key, so it cannot be combined with more than one --key',
+    );
   return { chain, from: names[0] as string, to, keys, isEntireBackup: false };
 }
 
@@ -88,6 +94,7 @@ export async function* readSelectedLines(
       ? lines
       : lines.map((line) => ({ ...line, name: toTargetName(selection, line.name) }));
   }
+  // The first `--key` that was not found, if any.
   const [key] = missingKeys;
   if (count > 0 && key === undefined) return;
   const isWanted = ({ name }: BackupLine) =>
@@ -111,8 +118,8 @@ function keysNotFoundError(
   const message = `the snapshot of ${at} has no key${key === undefined ? under : ` ${quoteKey(key)}`}`;
   const advice =
     otherSnapshotTime === undefined
-      ? `Check the spelling, and that this is the right backup${folder ? ': no intact snapshot of the folder has such a key' : ''}.`
-      : `The newest snapshot that has ${key === undefined ? 'some' : 'it'} is of ${otherSnapshotTime}. To use it, give --at ${otherSnapshotTime}`;
+      ? `Check the spelling, and that this is the right backup${folder ? ': no intact snapshot in the folder has such a key' : ''}.`
+      : `The newest snapshot that has ${key === undefined ? 'matching keys' : 'it'} was taken at ${otherSnapshotTime}. To use it, pass --at ${otherSnapshotTime}`;
   return usageError(message, `Nothing was changed. ${advice}`);
 }
 
@@ -127,12 +134,13 @@ async function findNewestSnapshotWith(
     try {
       const chain = await openChain(folder, name);
       if (await hasAny(readChain(chain), isWanted)) return chain.at(-1);
-      // The chain's last snapshot has no wanted key. The last increment that mentions one must
-      // therefore have deleted it, and the snapshot before that increment has it.
+      // The chain's last snapshot has no wanted key. If an increment mentions a wanted key, the
+      // last such increment must therefore have deleted it, and the preceding snapshot has it.
       for (let index = chain.length - 1; index > 0; index--)
         if (await hasAny((chain[index] as BackupFile).lines(), isWanted)) return chain[index - 1];
       for (const file of chain) searched.add(file.name);
     } catch (error) {
+      // Skips a damaged chain, and rethrows other errors.
       ignoreDamage(error);
     }
   }

@@ -29,6 +29,7 @@ export async function withSingleFile(
 ): Promise<void> {
   const name = path === '-' ? 'the input' : path;
   await using handle = await (isFile ? open(path) : spool(path));
+  // Reads the file's first byte, to detect gzip.
   const { buffer } = await handle.read(Buffer.alloc(1), 0, 1, 0);
   const text = () =>
     normalizeText(
@@ -37,7 +38,10 @@ export async function withSingleFile(
   const start = await countAbandonedBytes(text());
   const file = await BackupFile.open(name, () => skipBytes(start, text()));
   if (file.header.kind !== 'full') {
-    throw usageError(`${name} is an increment`, `Name its folder, with --at ${file.header.at}`);
+    throw usageError(
+      `${name} is an incremental backup`,
+      `Specify its folder instead, with --at ${file.header.at}`,
+    );
   }
   await use(file);
 }
@@ -48,8 +52,8 @@ export async function withSingleFile(
  */
 async function* normalizeText(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
   let decoder: TextDecoder | undefined;
-  // Stands in for the previous chunk's last character, so that line breaks are also collapsed
-  // across chunks.
+  // Stands in for the previous chunk's last character: a line break, or a space for anything else.
+  // It is prepended and then cut off again, so that line breaks are also collapsed across chunks.
   let last = '\n';
   for await (const chunk of chunks) {
     decoder ??= new TextDecoder(ENCODINGS[chunk[0] as number]);
@@ -70,6 +74,7 @@ async function countAbandonedBytes(chunks: AsyncIterable<Buffer>): Promise<numbe
   let window = Buffer.alloc(0);
   for await (const chunk of chunks) {
     read += chunk.length;
+    // Keep the end of the previous chunk, because a marker may span two chunks.
     window = Buffer.concat([window.subarray(-RESTART_MARKER.length), chunk]);
     const index = window.lastIndexOf(RESTART_MARKER);
     if (index !== -1) abandoned = read - window.length + index + RESTART_MARKER.length;

@@ -24,7 +24,9 @@ import { latin1ToKey, mergeKeys, type KeyedPair } from './key-merge.js';
 import { toLatin1 } from '../../../src/core/bytes.js';
 
 export interface BackupWriteTask {
+  /** The cluster and the key prefix to back up. */
   readonly origin: BackupOrigin;
+  /** The cluster's state as of `snapshot.momentMs`, which the replicas keep readable. */
   readonly snapshot: Snapshot;
   /** The files that the new file builds on. It is empty for a full backup. */
   readonly chain: BackupChain;
@@ -43,9 +45,11 @@ export interface BackupWriteTask {
 }
 
 export interface BackupCounts {
+  /** The number of keys in the snapshot. `changed` and `deleted` are relative to the chain. */
   readonly keys: number;
   readonly changed: number;
   readonly deleted: number;
+  /** The roles and revocations, if they were saved. */
   readonly access: SavedAccess | undefined;
 }
 
@@ -82,6 +86,7 @@ export async function writeSnapshot(
   append: AppendPiece,
 ): Promise<BackupCounts> {
   const file = new BackupFileWriter(buildBackupHeader(task), append, task.pieceCharacters);
+  // Counts and hashes all keys of the snapshot, so that a restore can verify the merged chain.
   const state = new StateHash();
   let deleted = 0;
   for await (const pairs of joinSources(task)) {
@@ -89,8 +94,10 @@ export async function writeSnapshot(
     const changes: BackupLine[] = [];
     for (const [i, { name, left }] of pairs.entries()) {
       const line = lines[i];
+      // Skip a key that has the same version in the chain, or is absent from both.
       if (line?.version === left?.left?.version) continue;
       if (line === undefined) deleted++;
+      // A line without a value records a deletion.
       changes.push(line ?? { name, value: undefined, version: '', expiresAt: undefined });
     }
     state.add(lines.filter((line) => line !== undefined));
@@ -111,6 +118,7 @@ function joinSources({
   chain,
   part,
 }: BackupWriteTask): AsyncIterable<KeySources[]> {
+  // Without a chain, the time 0 makes the scan return all values.
   const chainMs = chain.at(-1)?.momentMs ?? 0;
   // The scan omits the values of versions up to this time, which the files probably contain.
   let valuesAfterMs = part?.momentMs ?? chainMs;
@@ -118,6 +126,7 @@ function joinSources({
     try {
       if (part !== undefined) yield* part.lines();
     } catch (error) {
+      // A partial file is expected to be truncated. Other errors are rethrown.
       ignoreDamage(error);
     }
     // The partial file has no further keys, so only the chain can supply values from here on.
@@ -125,6 +134,7 @@ function joinSources({
   }
   async function* scan(): AsyncGenerator<BackupLine[]> {
     const prefix = jsonToBytes(origin.prefix) as Uint8Array;
+    // An empty upper bound means that the range has no end.
     const pages = snapshot.scan(prefix, prefixEnd(prefix) ?? latin1ToKey(''), () => valuesAfterMs);
     for await (const entries of pages) yield entries.map(toBackupLine);
   }
@@ -149,6 +159,7 @@ async function fillInValues(
   });
   if (indexesToFetch.size === 0) return lines;
   const keys = [...indexesToFetch.keys()].map(latin1ToKey);
+  // Scans from the first to the last key that lacks its value. The time 0 requests all values.
   const pages = snapshot.scan(keys[0] as Uint8Array, keyAfter(keys.at(-1) as Uint8Array), () => 0);
   for await (const entries of pages) {
     for (const entry of entries) {

@@ -87,6 +87,7 @@ export class BenchRun extends Benchmark<OperationKind> {
       if (++stored % 1_000 === 0) onProgress(stored);
     };
     const maxPutsByBytes = Math.ceil(LOAD_BYTES_IN_FLIGHT / Math.max(1, this.options.valueBytes));
+    // The limit of this run: one put per record, however long it takes.
     const all = { operations: this.options.records, durationMs: Infinity };
     await runClosedLoop(store, Math.min(LOAD_IN_FLIGHT, maxPutsByBytes), all);
     onProgress(stored);
@@ -145,6 +146,7 @@ export class BenchRun extends Benchmark<OperationKind> {
       await this.kv.put(this.#records.key(number), this.#records.nextValue());
     } finally {
       // A failed insert counts as done too. Otherwise no later record would ever be read.
+      // The second argument is an input offset, which only `kvctl import` uses.
       this.#inserted.markDone(number, 0);
     }
   }
@@ -157,6 +159,7 @@ export class BenchRun extends Benchmark<OperationKind> {
       limit,
       pageSize: limit,
     });
+    // Reads and discards the entries.
     for await (const _ of entries);
   }
 

@@ -26,6 +26,7 @@ interface BenchFlags extends BenchOptions {
   /** In milliseconds. */
   readonly warmup: number;
   readonly distribution?: Distribution;
+  /** False with `--no-load`. */
   readonly load: boolean;
   readonly echo?: true;
   readonly staleness?: true;
@@ -133,11 +134,13 @@ async function measureWorkload(workload: Workload, flags: BenchFlags, settings: 
   const { result, echo } = await withKv(settings, async (kv) => {
     const { BenchRun, sharedBytesCodec } = await import('./bench-run.js');
     const run = new BenchRun(kv.withCodec(sharedBytesCodec), flags, { ...workload, distribution });
+    // The `put` workload reads nothing, so it needs no initial records.
     if (flags.load && flags.workload !== 'put') await load(run, records);
     const echoResult = await (flags.echo ? measureWithEcho : measureWithoutEcho)(run, flags);
     return { result: run.result(), echo: echoResult };
   });
-  // The cluster's throughput as a multiple of the echo server's.
+  // The cluster's throughput as a multiple of the echo server's, rounded to two decimals. The
+  // divisor is at least 1, to avoid a division by zero.
   const timesEcho =
     echo && Math.round((result.perSecond / Math.max(echo.perSecond, 1)) * 100) / 100;
   const view = {
@@ -181,7 +184,7 @@ async function measureWithoutEcho(run: BenchRun, flags: BenchFlags): Promise<und
 async function measureWithEcho(run: BenchRun, flags: BenchFlags) {
   const { EchoRun } = await import('./echo-run.js');
   await using echo = await EchoRun.start(flags.valueBytes, flags.inFlight);
-  note(`warming up for ${formatDuration(flags.warmup)}, the cluster and a bare gRPC echo server`);
+  note(`warming up the cluster and a bare gRPC echo server for ${formatDuration(flags.warmup)}`);
   await measureInRounds([run, echo], 'measuring both', flags);
   return echo.result();
 }
@@ -197,6 +200,7 @@ async function measureInRounds(
   for (const run of runs) await run.warmUp(flags.warmup);
   for (let round = 1; round <= ROUNDS; round++) {
     note(`${label}, round ${round} of ${ROUNDS}`);
+    // Each round gets an equal share of the operations and of the duration.
     for (const run of runs) await run.measure(computeRoundLimit(computeRunLimit(flags)));
   }
 }
@@ -204,13 +208,13 @@ async function measureInRounds(
 async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> {
   const { records, valueBytes, inFlight } = flags;
   if (flags.rate !== undefined || flags.echo === true || settings.consistency !== undefined) {
-    throw usageError('--workload cas: does not go with --rate, --echo or --consistency');
+    throw usageError('--workload cas: cannot be combined with --rate, --echo or --consistency');
   }
   if (!flags.load)
     throw usageError(
-      '--workload cas: does not go with --no-load, because it always loads its records',
+      '--workload cas: cannot be combined with --no-load, because it always loads its records',
     );
-  if (records < inFlight) throw usageError('--records: must not be fewer than --in-flight');
+  if (records < inFlight) throw usageError('--records: must be at least --in-flight');
   const result = await withKv(settings, async (kv) => {
     const { sharedBytesCodec } = await import('./bench-run.js');
     const { CasRun } = await import('./cas-run.js');
@@ -228,6 +232,7 @@ async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> 
   const view = { workload: 'cas', inFlight, records, valueBytes, ...result };
   await printView(settings.output, view, `${table}\n${summary}\n`);
   noteErrors(result.errors);
+  // A compare-and-set is lost if it finds another version than it expects.
   if (result.lost > 0) note(`${formatItems(result.lost, 'compare-and-set')} lost`);
 }
 

@@ -66,6 +66,7 @@ export class CasRun extends Benchmark<CasOperation> {
     const { inFlight } = this.options;
     for (const operation of KINDS) {
       const run = (startedAtMs: number) => this.#runOnFreeRecord(operation, startedAtMs);
+      // Keeps `inFlight` operations running until `limit`, and resolves with the elapsed time.
       this.tally.latenciesOf(operation).durationMs += await runClosedLoop(run, inFlight, limit);
     }
   }

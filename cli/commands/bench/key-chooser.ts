@@ -24,6 +24,7 @@ export function createKeyChooser(distribution: Distribution, random: BenchRandom
       const zipf = new Zipf(random, SCRAMBLED_RANGE, SCRAMBLED_ZETA);
       return (count) => {
         const rank = zipf.rank(SCRAMBLED_RANGE);
+        // A rank may exceed 32 bits, so its high bits are folded in before it is hashed.
         return scatter32(rank ^ Math.floor(rank / 0x1_0000_0000)) % count;
       };
     }
@@ -57,6 +58,8 @@ export class Zipf {
     if (count > this.count) this.#grow(count);
     const drawn = this.random.fraction();
     const scaled = drawn * this.zeta;
+    // Ranks 0 and 1 have the weights 1 and 0.5^theta, and are drawn exactly. The formula
+    // approximates all others.
     if (scaled < 1) return 0;
     if (scaled < 1 + 0.5 ** THETA) return Math.min(1, count - 1);
     const rank = Math.floor(this.count * (this.#eta * drawn - this.#eta + 1) ** (1 / (1 - THETA)));

@@ -75,6 +75,7 @@ export function runOpenLoop(
     const startDueOperations = () => {
       const nowMs = performance.now();
       while (startedCount < total && runningCount < inFlight) {
+        // The next operation's place in the schedule, rounded up to a whole tick.
         const dueMs = startedMs + Math.ceil((startedCount * 1_000) / perSecond / TICK_MS) * TICK_MS;
         if (dueMs > nowMs) return;
         startedCount++;

@@ -17,6 +17,7 @@ const COLUMNS: readonly Column<LevelPair>[] = [
   numberColumn('P99', ({ writeLatency }) => formatQuantile(writeLatency, 'p99Ms')),
   numberColumn('GET P50', ({ readLatency }) => formatQuantile(readLatency, 'p50Ms')),
   numberColumn('P99', ({ readLatency }) => formatQuantile(readLatency, 'p99Ms')),
+  // One column per delay between write and read. `after[index]` counts the reads at that delay.
   ...DELAYS_MS.map((ms, index) =>
     numberColumn<LevelPair>(ms === 0 ? 'STALE AT ONCE' : `+${ms} MS`, ({ after }) => {
       const { reads = 0, stale = 0 } = after[index] ?? {};
@@ -38,7 +39,11 @@ export async function reportStaleness(
   seconds: number,
 ): Promise<void> {
   if (settings.consistency !== undefined)
-    throw usageError('--staleness: does not go with --consistency, because it tries all levels');
+    throw usageError(
+      '--staleness: cannot be combined with --consistency, because it tries all levels',
+    );
+  // The probe repeatedly writes one key per pair of levels, and reads it back through a random
+  // replica.
   const probe = new StalenessProbe(settings, await fetchClusterStatus(settings), prefix, seconds);
   for (const signal of ['SIGINT', 'SIGTERM']) process.once(signal, () => probe.stop());
   note(`measuring for ${seconds} s`);

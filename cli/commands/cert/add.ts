@@ -27,12 +27,14 @@ export function certAddCommand(): KvCommand {
     .option('--address <address>', 'address of a new node: HOST:PORT/ZONE (/ZONE is optional)')
     .addOption(validForOption('398d'))
     .action(async (nameArgument: string, options: AddOptions, command: KvCommand) => {
-      // Names and roles follow the rule for node ids.
+      // Names and roles follow the rule for node ids, so they are validated as the setting `node`.
+      // The last argument labels the value in error messages.
       const name = parseSetting('node', nameArgument, 'name');
       const role = parseSetting('node', options.role, '--role');
       const { address, validFor } = options;
       const [member] =
         address === undefined ? [] : parseSetting('members', [`${name}=${address}`], '--address');
+      // `loadCaFolder` imports the class `CaFolder` on demand.
       const folder = (await loadCaFolder()).open(options.in);
       await printIssued(command, [await folder.add(name, role, validFor, member)]);
       if (!BUILT_IN_ROLES.has(role)) {

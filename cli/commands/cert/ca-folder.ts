@@ -24,6 +24,7 @@ import { parseSetting } from '../../../src/node/settings.js';
 import { issueCertificate, issueAuthority, type CertifiedKey } from './issue.js';
 
 const DAY_MS = 86_400_000;
+/** Ten years. */
 const CA_VALIDITY_MS = 3_653 * DAY_MS;
 const IDENTITY_VALIDITY_MS = 398 * DAY_MS;
 
@@ -93,7 +94,7 @@ export class CaFolder {
       throw usageError(`--members: two files would be named ${duplicate}.pem`);
     if (existsSync(folder)) {
       throw usageError(
-        `${folder} exists already`,
+        `${folder} already exists`,
         'Nothing was changed. Use `kvctl cert add` or `kvctl cert renew`, or name a new folder with --in.',
       );
     }
@@ -121,7 +122,7 @@ export class CaFolder {
     } catch (error) {
       throw usageError(
         `${file}: ${(error as Error).message}`,
-        'Give the folder that `kvctl cert init` has made with --in.',
+        'Use --in to specify the folder that `kvctl cert init` created.',
       );
     }
   }
@@ -151,7 +152,7 @@ export class CaFolder {
     const { members } = this.state;
     if (existsSync(this.#fileOf(name))) {
       throw usageError(
-        `${this.#fileOf(name)} exists already`,
+        `${this.#fileOf(name)} already exists`,
         `For a new key and certificate: kvctl cert renew ${name} --in ${this.folder}`,
       );
     }
@@ -190,6 +191,7 @@ export class CaFolder {
       typeof which === 'string' ? await this.#filterRenewable(due, found, renewal) : found;
     if (chosen.length === 0 && members === undefined) return [];
     const { cluster, authorities } = this.state;
+    // Passing the existing CA keeps its key and name, so the certificates it has signed stay valid.
     const renewed = authorities.map((each) =>
       issueAuthority(cluster, validityFromNow(CA_VALIDITY_MS), each),
     );
@@ -213,30 +215,32 @@ export class CaFolder {
     const found = await this.#loadIdentities();
     const identities = await this.#filterRenewable(found, found, renewal);
     const { cluster, authorities, rotationRuns } = this.state;
+    // The first run creates the new CA.
     if (authorities.length === 1) {
       const next = await issueAuthority(cluster, validityFromNow(CA_VALIDITY_MS));
       this.state = { ...this.state, authorities: [...authorities, next] };
       await this.#saveCa();
     }
     const run = rotationRuns + 1;
-    this.state =
-      run === 3
-        ? { ...this.state, authorities: authorities.slice(1), rotationRuns: 0 }
-        : { ...this.state, rotationRuns: run };
+    const isLastRun = run === 3;
+    this.state = isLastRun
+      ? { ...this.state, authorities: authorities.slice(1), rotationRuns: 0 }
+      : { ...this.state, rotationRuns: run };
     const issued = await this.#reissue(identities, renewal.validForMs);
     // Move skipped identities away, because a file signed by the old CA would make every later
     // renewal fail.
-    for (const { pathOrPem } of run === 3 ? found.filter((one) => !identities.includes(one)) : [])
-      await rename(pathOrPem, `${pathOrPem}.old`);
+    const skipped = isLastRun ? found.filter((one) => !identities.includes(one)) : [];
+    for (const { pathOrPem } of skipped) await rename(pathOrPem, `${pathOrPem}.old`);
     await this.#saveCa();
     return { run, issued };
   }
 
   /**
    * Replaces the member list. The founders (the initial members) keep their ids and zones, because
-   * a node's first start derives the cluster from them. Only their addresses are updated.
+   * a node computes the cluster id from them at its first start. Only their addresses are updated.
    */
   #setMembers(next: readonly Member[]): void {
+    // Formatting and parsing the list again validates it.
     const members = parseSetting('members', formatMemberList(next), 'the member list');
     const first = parseSetting(
       'members',
@@ -247,9 +251,9 @@ export class CaFolder {
       ...founder,
       address: members.find(({ id }) => id === founder.id)?.address ?? founder.address,
     }));
-    // A founder may have moved to the address of one that has left. A list must not contain an
-    // address twice, so in that case the old addresses stay, and nodes find each other through
-    // their seeds.
+    // A founder may have moved to the address of a founder that has left. A list must not contain
+    // an address twice, so in that case the old addresses stay, and nodes find each other through
+    // their seed addresses.
     const isValid = new Set(moved.map(({ address }) => address)).size === moved.length;
     const founders = formatMemberList(isValid ? moved : first);
     const hasChanged = this.state.founders !== undefined || founders !== formatMemberList(members);
@@ -324,7 +328,8 @@ export class CaFolder {
     const signer = authorities[rotationRuns === 2 ? 1 : 0] as CertifiedKey;
     // Strips the port, and the brackets of an IPv6 address.
     const host = members.find(({ id }) => id === name)?.address.replace(/^\[|\]?:\d+$/g, '');
-    // Quorate checks only the URI. Clients in other languages check the host.
+    // Quorate checks only the certificate's URI (below). Clients in other languages check the host
+    // name.
     const hosts = role === NODE_ROLE ? [...new Set([name, host ?? name, 'localhost'])] : [];
     const validity = validityFromNow(validForMs);
     const uris = [`quorate://${cluster}/${role}/${name}`];
@@ -370,7 +375,7 @@ function parseState(text: string): CaState {
   });
   const rotationRuns = Number(/^new-ca runs: ([0-2])\s/m.exec(text)?.[1]);
   if (Number.isNaN(rotationRuns) || authorities.length < (rotationRuns === 0 ? 1 : 2)) {
-    throw new Error('it is not the complete file of a CA');
+    throw new Error('it is not a complete CA file');
   }
   const cluster = parseSetting('cluster', /cluster: (\S+)/.exec(text)?.[1] ?? '', 'cluster');
   const members = parseSetting('members', list, 'members');

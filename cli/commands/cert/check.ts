@@ -40,6 +40,7 @@ export function certCheckCommand(): KvCommand {
       const certificates = listCertificatesInUse(nodes);
       await printRows(settings.output, COLUMNS, certificates);
       for (const { id, reason } of nodes) if (reason) note(`${id} cannot be reached: ${reason}`);
+      // `soon` means that the certificate is in the last fifth of its validity period.
       const expiring = certificates.filter(({ soon, endsAtMs }) =>
         within === undefined ? soon : endsAtMs - nowMs <= within,
       );
@@ -48,6 +49,7 @@ export function certCheckCommand(): KvCommand {
       );
       const problems = [
         ...nodesWithoutTls.map(({ id }) => `${id} has no identity`),
+        // Nodes that cannot load their changed identity file, and still use the previous one.
         ...describeStaleIdentities(nodes),
         ...describeExpiringCertificates(expiring, nowMs),
       ];

@@ -28,7 +28,7 @@ export function certInitCommand(): KvCommand {
         "instead of --members: create identities for the Helm chart's three pods and its backup job",
       ).conflicts('members'),
     )
-    .option('--in <folder>', 'the folder to make (default: the name of the cluster)')
+    .option('--in <folder>', 'folder to create (default: the cluster name)')
     .addOption(validForOption('398d'))
     .action(async (name: string, options: InitOptions, command: KvCommand) => {
       const cluster = parseSetting('cluster', name, 'cluster');
@@ -36,6 +36,7 @@ export function certInitCommand(): KvCommand {
       const members = parseInitialMembers(options);
       const CaFolder = await loadCaFolder();
       const issued = await CaFolder.init(folder, cluster, members, validFor);
+      // The Helm chart's backup job needs an identity named `backup`, with the role `reader`.
       if (kubernetes !== undefined)
         issued.push(await CaFolder.open(folder).add('backup', 'reader', validFor));
       await printIssued(command, issued);

@@ -5,7 +5,7 @@ import { NODE_ROLE, formatCertificateTime } from '../../../src/wire/tls/certific
 import { printFields, printRows } from '../../output/output.js';
 import { createDurationParser, outputFormatOf } from '../../options/settings.js';
 import type { IssuedFile } from './ca-folder.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 
 /**
  * Imports `CaFolder` on demand, because no other command, and no node, needs the library that
@@ -27,7 +27,7 @@ export interface IssueOptions {
 
 export function validForOption(defaultText: string): Option {
   const description = `certificate validity period, 10s to 3650d (default: ${defaultText})`;
-  const rule = 'a duration of 10s to 3650d with its unit: 12h, 90d';
+  const rule = 'a duration from 10s to 3650d with a unit, such as 12h or 90d';
   const parse = createDurationParser(10_000, 3_650 * 86_400_000, rule);
   return new Option('--valid-for <duration>', description).argParser(parse);
 }

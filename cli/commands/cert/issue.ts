@@ -47,6 +47,7 @@ export function issueAuthority(
       ? new x509.Name([{ O: [cluster] }, { CN: [`Quorate CA ${randomBytes(4).toString('hex')}`] }])
       : parseSubjectName(renewed);
   return signCertificate({ name, key }, { name, key }, validity, [
+    // Arguments: it is a CA, no intermediate CA may follow it, and the extension is critical.
     new x509.BasicConstraintsExtension(true, 0, true),
     new x509.KeyUsagesExtension(x509.KeyUsageFlags.keyCertSign | x509.KeyUsageFlags.cRLSign, true),
   ]);
@@ -65,6 +66,7 @@ export function issueCertificate(
     { name: parseSubjectName(authority), key: authority.key },
     request,
     [
+      // Arguments: it is not a CA, it has no path length, and the extension is critical.
       new x509.BasicConstraintsExtension(false, undefined, true),
       new x509.KeyUsagesExtension(x509.KeyUsageFlags.digitalSignature, true),
       new x509.ExtendedKeyUsageExtension(

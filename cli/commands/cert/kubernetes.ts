@@ -49,7 +49,7 @@ export async function buildNodesSecret(folder: CaFolder): Promise<KubernetesSecr
 
 export function buildClientSecret(folder: CaFolder, name: string): KubernetesSecret {
   const secretName = `quorate-${name}`;
-  if (!DNS_LABEL.test(name)) throw usageError(`${name}: a name for a Secret ${DNS_LABEL_RULE}`);
+  if (!DNS_LABEL.test(name)) throw usageError(`${name}: a Secret name ${DNS_LABEL_RULE}`);
   if (secretName === NODES_SECRET)
     throw usageError(`${name}: the Secret ${NODES_SECRET} is reserved for the nodes`);
   if (folder.members.some(({ id }) => id === name))

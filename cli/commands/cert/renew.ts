@@ -20,11 +20,11 @@ import {
 } from './issue-options.js';
 
 const NEXT_RUN_ADVICE =
-  'Copy all files to their machines, wait 5 s, see that `kvctl cert check` passes, and then run this command again.';
+  'Copy all files to their machines, wait 5 s, confirm that `kvctl cert check` passes, and then run this command again.';
 const ROTATION_MESSAGES = [
-  `Run 1 of 3: the files trust both CAs, and the old one has signed them. ${NEXT_RUN_ADVICE}`,
-  `Run 2 of 3: the files trust both CAs, and the new one has signed them. ${NEXT_RUN_ADVICE}`,
-  'Run 3 of 3: the files trust only the new CA. Copy all files to their machines. A minute later, nothing that the old CA has signed is connected.',
+  `Run 1 of 3: the files trust both CAs, and are signed by the old one. ${NEXT_RUN_ADVICE}`,
+  `Run 2 of 3: the files trust both CAs, and are signed by the new one. ${NEXT_RUN_ADVICE}`,
+  'Run 3 of 3: the files trust only the new CA. Copy all files to their machines. A minute later, no connection uses a certificate from the old CA.',
 ];
 type RenewOptions = IssueOptions & {
   all?: true;
@@ -63,10 +63,14 @@ export function certRenewCommand(): KvCommand {
     )
     .action(async (names: string[], options: RenewOptions, command: KvCommand) => {
       if (names.length > 0 && (options.all ?? options.newCa)) {
-        throw usageError('names: --all and --new-ca renew all identities, and take no names');
+        throw usageError(
+          'names: cannot be combined with --all or --new-ca, which renew all identities',
+        );
       }
       const folder = (await loadCaFolder()).open(options.in);
       const members = parseNewMembers(folder.members, names, options);
+      // Unless the user gave endpoints, the revocations are fetched from the members that the
+      // identity files list.
       const hasEndpoints = command.getOptionValueSourceWithGlobals('endpoints') !== 'default';
       let isAnySkipped = false;
       const renewal: RenewalOptions = {
@@ -78,7 +82,7 @@ export function certRenewCommand(): KvCommand {
         onSkip(name, reason) {
           isAnySkipped = true;
           note(
-            `skipped ${name}: ${reason}. Delete its file, or let it in again: kvctl cert renew ${name} --in ${options.in}`,
+            `skipped ${name}: ${reason}. Delete its file, or restore its access with: kvctl cert renew ${name} --in ${options.in}`,
           );
         },
       };
@@ -88,15 +92,18 @@ export function certRenewCommand(): KvCommand {
         note(ROTATION_MESSAGES[run - 1] as string);
         return;
       }
+      // `due` selects the identities in the last third of their validity period.
       const defaultSelection = options.all || members ? 'all' : 'due';
       const issued = await folder.renew(names.length > 0 ? names : defaultSelection, renewal);
       await printIssued(command, issued);
       if (members !== undefined && names.length > 0)
         note(
-          `The other files have the old member list until: kvctl cert renew --all --in ${options.in}`,
+          `The other files keep the old member list until you run: kvctl cert renew --all --in ${options.in}`,
         );
       if (issued.length === 0 && !isAnySkipped)
-        note('No identity is in the last third of its life. To renew sooner, give names or --all.');
+        note(
+          'No identity is in the last third of its validity period. To renew sooner, specify names or --all.',
+        );
     });
 }
 
@@ -111,6 +118,7 @@ function parseNewMembers(
 ): Member[] | undefined {
   const parse = (texts: string[], origin: string): Member[] =>
     parseSetting('members', texts, origin).map((member, index) => {
+      // The text after a slash is the zone.
       if (texts[index]?.includes('/')) return member;
       return { ...member, zone: members.find(({ id }) => id === member.id)?.zone ?? member.zone };
     });

@@ -20,20 +20,22 @@ export async function fetchRevokedNames(
   identities: readonly IdentitySource[],
   hasEndpoints: boolean,
 ): Promise<ReadonlyMap<string, number>> {
-  let problem = 'the folder has no identity of an admin';
+  let problem = 'the folder has no admin identity';
   for (const identity of settings.identity ? [settings.identity] : identities) {
     const listed = hasEndpoints ? undefined : parseMemberEndpoints(identity.identity);
     const endpoints = listed === undefined ? settings.endpoints : parseEndpoints(listed);
     try {
+      // `ACCESS_KEY` holds the cluster's roles and revocations.
       const stored = await withKv({ ...settings, identity, endpoints }, (kv) => kv.get(ACCESS_KEY));
       return decodeStoredAccess(stored).revoked;
     } catch (error) {
       problem = messageOf(error);
+      // Another identity can help only if the cluster rejected this one.
       if (!(error instanceof KvError && error.code === 'UNAUTHENTICATED')) break;
     }
   }
   note(
-    `warning: the cluster did not say which names are revoked, so these get valid files too. Compare with \`kvctl role\` before you hand files out. (${problem})`,
+    `warning: could not read the revocations from the cluster, so revoked names also get valid files. Check \`kvctl role\` before you distribute the files. (${problem})`,
   );
   return new Map();
 }

@@ -17,6 +17,8 @@ export function certShowCommand(): KvCommand {
       const source = file === undefined ? resolveSettings(command).identity : openIdentity(file);
       if (source === undefined)
         throw usageError('file: missing; name one, or set QUORATE_IDENTITY');
+      // `holder` is whom the certificate names, `issuers` is its chain of signers, and `roots` are
+      // the trusted authorities.
       const { holder, members, issuers, roots } = source.identity;
       const signedBy = describeAuthority(issuers[0] as X509Certificate);
       const trusts = roots.map(describeAuthority);

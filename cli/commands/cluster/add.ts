@@ -1,5 +1,5 @@
 import { resolveSettings } from '../../options/settings.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import {
   type MemberChangeFlags,
   createMemberChangeCommand,

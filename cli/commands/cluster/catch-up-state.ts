@@ -17,11 +17,15 @@ import type { StopCheck } from '../../admin/tolerance/stop-check.js';
 
 /**
  * Tracks the repairs that `kvctl cluster catch-up` runs, and decides from them whether a zone has
- * received the writes that it missed during an outage.
+ * received the writes that it missed during an outage. A repair compares two nodes and copies the
+ * differences.
  *
  * A replica is current if the replicas that it has not been compared with are too few to have
- * acknowledged a write on their own. The zone has caught up if, for every key, its current replicas
- * form a local quorum, because every local read then includes one of them.
+ * acknowledged a write on their own. For example, with 3 replicas and QUORUM writes, comparing with
+ * one peer is enough, because the third replica alone is no quorum.
+ *
+ * The zone has caught up if, for every key, its current replicas form a local quorum, because every
+ * local read then includes one of them.
  */
 export class CatchUpState {
   /** The pairs of nodes that were compared completely, as keys made by {@link buildPairKey}. */
@@ -60,7 +64,11 @@ export class CatchUpState {
     }
   }
 
-  /** Returns `yes` if the zone has caught up, and lists its lagging nodes as `unavailable`. */
+  /**
+   * Returns `yes` if the zone has caught up, and lists the nodes that are not current as
+   * `unavailable`. The result type is borrowed from the stop checks, whose polling loop the command
+   * uses.
+   */
   check(status: ClusterStatus): StopCheck {
     const lagging = status.nodes.flatMap((node) => {
       const reason = node.zone === this.zone ? this.#explainLag(status, node) : undefined;
@@ -79,6 +87,9 @@ export class CatchUpState {
     return { answer: hasCaughtUp ? 'yes' : 'not-now', reason, unavailable: lagging };
   }
 
+  /**
+   * Returns why the node is not current, worded to follow its id, or undefined if it is current.
+   */
   #explainLag(status: ClusterStatus, node: ObservedMember): string | undefined {
     const { id, report } = node;
     const needed = this.#findPeersToCompare(status, node);
@@ -92,6 +103,7 @@ export class CatchUpState {
   /** The replicas that may have acknowledged a write which the node lacks. Empty if it is current. */
   #findPeersToCompare(status: ClusterStatus, node: Member): string[] {
     const otherZones = listZones(status.nodes).filter((zone) => zone !== this.zone);
+    // The writes that the zone may have missed: those at QUORUM, and at LOCAL_QUORUM elsewhere.
     const writeLevels = [
       QUORUM,
       ...otherZones.map((zone) => ({ level: 'LOCAL_QUORUM', zone }) as const),

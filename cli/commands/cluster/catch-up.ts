@@ -67,11 +67,12 @@ function catchUp(settings: Settings, zone: string, waitMs: number): Promise<Stop
   return pollUntilDecided(settings, waitMs, async () => {
     status = await fetchStatusWithNewestList(settings, status);
     const change = findMemberChange(status);
-    if (change !== undefined) return unsafeBecause(`members are changing: ${change}`);
+    if (change !== undefined) return unsafeBecause(`a membership change is in progress: ${change}`);
     const zones = listZones(status.nodes);
     if (!zones.includes(zone))
       throw usageError(`there is no zone "${zone}"`, `The cluster has ${zones.join(', ')}.`);
     const rows = await repairAll(state.findRepairable(status), settings);
+    // A missing permission cannot be fixed by retrying.
     for (const row of rows) if (row.unreachable && row.error?.code === 'FORBIDDEN') throw row.error;
     state.record(status, rows);
     return state.check(status);

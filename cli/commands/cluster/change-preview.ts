@@ -39,13 +39,15 @@ export async function previewChange(
 ): Promise<ChangePreview> {
   const cluster = await describeCluster(settings);
   const { members, replicationFactor: replication } = cluster;
-  // Nodes before 0.6.0 do not send the plan, which also has the addresses and zones of new nodes.
+  // `planned` is the member list after the change, including the addresses and zones of new nodes.
+  // Nodes before 0.6.0 do not send it, so it is then computed here.
   const planned =
     dryRun.planned ?? applyChange({ members, replication }, change, dryRun.listVersion);
   const joining = planned.members
     .filter(({ id }) => !idsOf(members).includes(id))
     .map((member) => ({ ...member, address: member.address || NO_ADDRESS }));
   const all = [...members, ...joining];
+  // Fetch the status of the current and the joining nodes.
   const nodes = await withMembers(
     settings,
     { ...cluster, members: all },
@@ -63,6 +65,8 @@ export async function previewChange(
     ...listLayoutWarnings(status, after),
     ...disks.flatMap(listDiskWarnings),
   ];
+  // With an identity file, a new node names its own zone, which a locally computed plan cannot
+  // know.
   if (
     !dryRun.planned &&
     settings.identity &&
@@ -96,7 +100,7 @@ export function listDownMemberWarnings(
 function listDiskWarnings({ node, incomingBytes, roomBytes = Infinity }: DiskForecast): string[] {
   if (incomingBytes <= roomBytes) return [];
   return [
-    `The disk of ${node} will probably be full: it must copy about ${formatBytes(incomingBytes)}, and has room for ${formatBytes(roomBytes)}. Enlarge it, delete keys, or add a node first. \`kvctl cluster abort\` gives up a change that has begun.`,
+    `The disk of ${node} will probably be full: it must copy about ${formatBytes(incomingBytes)}, and has room for ${formatBytes(roomBytes)}. Enlarge it, delete keys, or add a node first. \`kvctl cluster abort\` cancels a change that has started.`,
   ];
 }
 

@@ -16,12 +16,13 @@ export function changesCommand(): KvCommand {
 }
 
 async function showProgress(settings: Settings): Promise<void> {
+  // `true` fetches one report instead of a stream. Its `step` is `none`, `copying` or `switched`.
   const progress = await new ChangeClient(settings).fetchProgress(true);
   const { step, change, copied, total, waits } = progress;
   const stepText =
     step === 'copying'
-      ? `${formatCount(copied)} of about ${formatCount(total)} records copied ahead`
-      : 'requests go by the new list';
+      ? `${formatCount(copied)} of about ${formatCount(total)} records copied to the new replicas`
+      : 'requests now use the new member list';
   const idleLines = [`No change is in progress. ${formatMembers(progress)}`];
   const progressLines = [`${change}: ${stepText}`, ...waits.map(formatWait)];
   await printChangeResult(settings, progress, step === 'none' ? idleLines : progressLines);

@@ -30,15 +30,15 @@ fails, it is safe to run it again. A new cluster finalizes automatically.`,
       });
       const sentence =
         finalized.length === 0
-          ? 'The cluster was final already.'
-          : 'The upgrade is final. No node can go back to the earlier release.';
+          ? 'The cluster is already finalized.'
+          : 'The upgrade is finalized. Nodes can no longer be downgraded.';
       const lines = settings.output === 'raw' ? finalized : [sentence];
       await printView(settings.output, { finalized }, lines.map((line) => `${line}\n`).join(''));
     });
 }
 
 const UNKNOWN_OUTCOME_ADVICE =
-  'Do not go back to the earlier release. Run `kvctl cluster finalize` again when all members serve.';
+  'Do not downgrade. Run `kvctl cluster finalize` again when all members are serving.';
 
 /**
  * Replaces the advice of an error that may have taken effect, because the generic advice does not
@@ -46,6 +46,7 @@ const UNKNOWN_OUTCOME_ADVICE =
  */
 export function withFinalizeAdvice(error: KvError): KvError {
   const { code, message, outcome } = error;
+  // The outcome `none` means that the call certainly had no effect.
   return outcome === 'none'
     ? error
     : new KvError(code, message, { outcome, advice: UNKNOWN_OUTCOME_ADVICE });
@@ -57,8 +58,9 @@ export function withFinalizeAdvice(error: KvError): KvError {
  */
 function findNewestEndpoint(nodes: readonly NodeReport[]): string {
   const [newest] = nodes.toSorted((a, b) => countFeatures(b) - countFeatures(a));
+  // Release 0.1.0 reports no `upgrade` section.
   if (newest?.report?.upgrade !== undefined) return newest.endpoint;
-  throw new KvError('NOT_SUPPORTED', 'no node that answers runs a release after 0.1.0', {
+  throw new KvError('NOT_SUPPORTED', 'no responding node runs a release newer than 0.1.0', {
     advice: 'Nothing was changed. Upgrade all nodes first.',
   });
 }

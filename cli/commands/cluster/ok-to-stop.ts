@@ -46,12 +46,14 @@ function waitUntilSafe(
   ids: readonly string[],
   waitMs: number,
 ): Promise<StopCheck> {
+  // Accumulates over all polls, so that a node which is removed while we wait stays a valid id.
   const seenMemberIds = new Set<string>();
   let status: ClusterStatus | undefined;
   return pollUntilDecided(settings, waitMs, async () => {
     status = await fetchStatusWithNewestList(settings, status);
     for (const { id } of status.nodes) seenMemberIds.add(id);
-    // During a change, the list lacks the nodes that are joining or leaving.
+    // Validate the ids, except during a membership change, when the member list lacks the nodes
+    // that are joining or leaving.
     if (findMemberChange(status) === undefined)
       for (const id of ids)
         if (!seenMemberIds.has(id)) await requireAtEndpoint(id, settings, status);

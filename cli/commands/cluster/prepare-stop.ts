@@ -60,6 +60,7 @@ Examples:
       using stop = listenForInterrupt('once', () =>
         interruptedError(`interrupted; ${nodeId} keeps running`),
       );
+      // If the node was reached through another address, `HOST:PORT/ID` forwards the calls to it.
       const check = await withNode(through ? `${through}/${nodeId}` : endpoint, settings, (node) =>
         waitForTurn(node, settings, deadlineMs - performance.now(), stop.signal),
       );
@@ -75,6 +76,7 @@ type FoundNode = Awaited<ReturnType<typeof fetchNodeStatus>>;
  */
 async function findNode(name: string, settings: Settings, waitMs: number): Promise<FoundNode> {
   let found: FoundNode | undefined;
+  // The polling loop is used only for its retries: any response ends it.
   const { reason } = await pollUntilDecided(settings, waitMs, async () => {
     found = await fetchNodeStatus(name, settings).catch(failIfNotRunning);
     return safeBecause('it responds');
@@ -92,6 +94,7 @@ export async function waitForTurn(
 ): Promise<StopCheck> {
   let status: ClusterStatus | undefined;
   let nodeId = '';
+  // `isConfirming` marks the second check, which runs right after `stopping` was announced.
   const checkOnce = async (isConfirming = false): Promise<StopCheck> => {
     signal?.throwIfAborted();
     const nodeStatus = await node.status({ brief: true }).catch(failIfNotRunning);
@@ -103,12 +106,14 @@ export async function waitForTurn(
       return safeBecause(`it is ${nodeStatus.state}, so the cluster does not rely on it`);
     }
     status = await fetchStatusWithNewestList(settings, status);
+    // `check` says whether stopping is safe now, and `intent` is what to announce next.
     const { check, intent } = decideTurn(status, nodeStatus.nodeId, settings);
     // A release that reports no intent cannot take announcements.
     if (!nodeStatus.conditions?.stopIntent) return check;
     const previous = await node.announceStop(intent);
-    // A yes counts only if `stopping` was announced before the check. Of two callers that announce
-    // first and check afterwards, at least one sees the other.
+    // A yes counts only if `stopping` was in place throughout the check: in the status read before
+    // it, and still when it was renewed just now. If two callers both announce first and check
+    // afterwards, at least one sees the other.
     const wasAnnounced = nodeStatus.conditions.stopIntent === 'stopping' && previous === 'stopping';
     if (check.answer !== 'yes' || wasAnnounced) return check;
     return isConfirming ? unsafeBecause('its reservation was lost') : checkOnce(true);

@@ -1,4 +1,4 @@
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import {
   type MemberChangeFlags,
   DEAD_OPTION,

@@ -1,6 +1,6 @@
 import { MAX_REPLICATION } from '../../../src/core/members/member-list.js';
 import { usageError } from '../../output/failure.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import {
   type MemberChangeFlags,
   createMemberChangeCommand,

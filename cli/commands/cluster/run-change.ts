@@ -61,6 +61,7 @@ export async function runMemberChange(command: KvCommand, change: MemberChange):
   const client = new ChangeClient(settings);
   const view = new ChangeProgressView(() => checkAndPreview(client, change, settings));
   try {
+    // Fetch the current state once. `step` is `none` unless a change is already in progress.
     const { listVersion, step, members } = await client.fetchProgress(true);
     for (const warning of listWarningsBefore(change, members, settings))
       note(`warning: ${warning}`);
@@ -75,7 +76,7 @@ export async function runMemberChange(command: KvCommand, change: MemberChange):
     const isUnchanged = step === 'none' && end.listVersion === listVersion;
     const result = isUnchanged
       ? NO_CHANGE_MESSAGE
-      : `The change is ${change.kind === 'abort' ? 'given up' : 'over'}.`;
+      : `The change is ${change.kind === 'abort' ? 'canceled' : 'complete'}.`;
     await printChangeResult(settings, end, [`${result} ${formatMembers(end)}`]);
     for (const line of listAdviceAfter(change, end, settings)) note(line);
   } catch (error) {
@@ -93,6 +94,7 @@ async function checkAndPreview(
   change: MemberChange,
   settings: Settings,
 ): Promise<MemberChangeStarted & Partial<ChangePreview>> {
+  // `true` makes this a dry run.
   const checked = await client.begin(change, true);
   // An empty description means that there is nothing to change.
   if (checked.change === '') return checked;
@@ -112,7 +114,8 @@ async function checkAndPreview(
 /** Shows a progress bar while data is copied, and the nodes that the change is waiting for. */
 class ChangeProgressView implements ChangeWatcher {
   #bar: Progress | undefined;
-  readonly #barOptions = { verb: 'copied ahead', items: 'records', total: 0 };
+  /** The bar keeps a reference to this object, so it sees later changes of `total`. */
+  readonly #barOptions = { verb: 'copied', items: 'records', total: 0 };
   #waitsText = '';
   /** When to print the current waits. Infinity once they have been printed. */
   #printWaitsAtMs = Infinity;
@@ -127,6 +130,7 @@ class ChangeProgressView implements ChangeWatcher {
     if (step === 'copying' && total > 0) {
       // The total is an estimate, which grows with the writes.
       this.#barOptions.total = total;
+      // Records that were copied before the bar appeared do not count toward its rate.
       const start = { startDone: copied, startItems: copied };
       this.#bar ??= new Progress(Object.assign(this.#barOptions, start));
       this.#bar.update(copied);
@@ -136,7 +140,11 @@ class ChangeProgressView implements ChangeWatcher {
     this.#waitsText = text;
     if (text === '' || performance.now() < this.#printWaitsAtMs) return;
     this.#printWaitsAtMs = Infinity;
-    for (const wait of waits) (this.#bar ?? { note }).note(formatWait(wait));
+    for (const wait of waits) {
+      // While a bar is shown, it must print the line, so that it can redraw itself below.
+      if (this.#bar) this.#bar.note(formatWait(wait));
+      else note(formatWait(wait));
+    }
   }
 
   stop(): void {
@@ -156,16 +164,17 @@ function describeChange({ change, endangered, withoutCopy }: MemberChangeStarted
       ? 'all partitions'
       : `${endangered.length} of ${PARTITIONS} partitions`;
   const percent = Math.max(Math.round((100 * withoutCopy.length) / PARTITIONS), 1);
-  const lostKeysText = `About ${percent} % of all keys are lost, however old they are: no copy is left of ${withoutCopy.length} of ${PARTITIONS} partitions.`;
+  const lostKeysText = `About ${percent} % of all keys are lost, regardless of age: ${withoutCopy.length} of ${PARTITIONS} partitions have no copy left.`;
   return [
     change,
     ...(withoutCopy.length > 0 ? [lostKeysText] : []),
-    `Too few replicas are left of ${which}. There, what only the lost nodes had acknowledged is gone.`,
+    `Too few replicas remain for ${which}. In those, writes acknowledged only by the lost nodes are lost.`,
     'A transaction may then be left with only some of its changes.',
-    'After the rescue, `kvctl restore --missing` puts lost keys back from a backup.',
+    'After the rescue, `kvctl restore --missing` restores lost keys from a backup.',
   ];
 }
 
+/** Describes a node that the change is waiting for. `silent` means that it is not responding. */
 export function formatWait({ node, reason, silent }: ChangeProgress['waits'][number]): string {
   return `waiting for ${node}: ${reason}${silent ? `. Start it. Or, if it is down and no client reaches it, repeat the change with --absent ${node}, which may lose the writes at ONE and at the LOCAL levels that reached only ${node}` : ''}`;
 }
@@ -183,7 +192,7 @@ function* listWarningsBefore(
   if (change.kind === 'replication' && change.replication > members.length)
     yield `a key has at most as many replicas as there are members, now ${members.length}`;
   if (change.kind === 'rescue')
-    yield 'a rescue gives up the writes at ONE and at the LOCAL levels that reached only the lost nodes';
+    yield 'a rescue loses the writes at ONE and at the LOCAL levels that reached only the lost nodes';
   if (change.kind !== 'add') return;
   const zones = [...new Set(members.map(({ zone }) => zone))];
   for (const { id, zone } of change.nodes) {
@@ -193,7 +202,7 @@ function* listWarningsBefore(
     if (member === undefined && zone === '' && !identity && !zones.includes('default'))
       yield `without --zone, ${id} gets a new zone "default" beside ${zones.join(', ')}. ${advice}`;
     if (member !== undefined && zone !== '' && zone !== member.zone)
-      yield `${id} is a member already, and stays in zone ${member.zone}. ${advice}`;
+      yield `${id} is already a member, and stays in zone ${member.zone}. ${advice}`;
   }
 }
 
@@ -207,9 +216,11 @@ function* listAdviceAfter(
   if (identity && change.kind === 'add' && unzoned.length < end.members.length)
     for (const id of idsOf(change.nodes).filter((one) => unzoned.includes(one)))
       yield `warning: ${id} is in the zone "default". To move it: kvctl cluster zone ${id} ZONE`;
+  // `withoutSeeds` lists members that would know of no other node after losing their data folder.
   if (end.members.length > 1) yield* end.withoutSeeds.map(formatSeedsWarning);
   const removesOneNode = change.kind === 'remove' || change.kind === 'replace';
-  for (const id of change.kind === 'rescue' ? change.lost : removesOneNode ? [change.id] : []) {
+  const removedIds = change.kind === 'rescue' ? change.lost : removesOneNode ? [change.id] : [];
+  for (const id of removedIds) {
     if (change.kind === 'rescue') yield `Never start ${id} again with its data folder.`;
     else if (change.absent.includes(id))
       yield `${id} is no longer needed. Writes at ONE and at the LOCAL levels that reached only ${id} are lost.`;
@@ -219,7 +230,7 @@ function* listAdviceAfter(
 }
 
 export function formatSeedsWarning(id: string): string {
-  return `warning: with an empty folder, ${id} would begin a new cluster. Add --seeds to its flags.`;
+  return `warning: with an empty folder, ${id} would start a new cluster. Add --seeds to its flags.`;
 }
 
 export function printChangeResult(

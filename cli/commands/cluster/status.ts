@@ -11,14 +11,8 @@ import {
   fetchClusterStatus,
   type NodeReport,
 } from '../../admin/node-reports.js';
-import {
-  numberColumn,
-  note,
-  printRows,
-  renderTable,
-  writeData,
-  type Column,
-} from '../../output/output.js';
+import { numberColumn, note, printRows, writeData, type Column } from '../../output/output.js';
+import { renderSplitTable, renderWrappedTable, wrapLine } from '../../output/fitted-table.js';
 import { REPAIR_COLUMNS, listRepairNotes } from '../../admin/repair-view.js';
 import { describeUpgrade } from '../../admin/upgrade-view.js';
 import { listIdentityWarnings } from '../../admin/identity-notes.js';
@@ -42,38 +36,55 @@ import {
   checkAllServing,
 } from '../../admin/node-failures.js';
 
-const STATUS_COLUMNS: readonly Column<NodeReport>[] = [
-  { title: 'NODE', cell: ({ id }) => id },
-  { title: 'ADDRESS', cell: reporterAddressOf },
-  { title: 'ZONE', cell: ({ zone }) => zone },
-  { title: 'STATE', cell: formatState },
-  reportColumn('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
-  numberColumn('RTT', ({ roundTripMs }) =>
+/**
+ * `reportColumn` takes its value from a node's status report, and shows a dash if there is none.
+ */
+const COLUMNS = {
+  node: { title: 'NODE', cell: ({ id }) => id },
+  address: { title: 'ADDRESS', cell: reporterAddressOf },
+  zone: { title: 'ZONE', cell: ({ zone }) => zone },
+  state: { title: 'STATE', cell: formatState },
+  up: reportColumn('UP', ({ uptimeMs }) => formatShortDuration(uptimeMs)),
+  peers: reportColumn('PEERS', ({ peers }) => peers, formatConnectedPeers),
+  release: reportColumn('RELEASE', ({ release }) => release),
+  rtt: numberColumn<NodeReport>('RTT', ({ roundTripMs }) =>
     roundTripMs === undefined ? '-' : formatMs(roundTripMs),
   ),
-  reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
-  reportColumn('KEYS', ({ contents }) => contents?.keys, formatCount),
-  reportColumn('WRITES', ({ writes }) => writes, formatCount),
-  reportColumn('READS', ({ reads }) => reads, formatCount),
-  reportColumn('REPAIRS', ({ repairs }) => repairs, formatCount),
-  reportColumn('SHED', ({ shed }) => shed, formatCount),
-  reportColumn('IN FLIGHT', ({ inFlight }) => inFlight, formatCount),
-  reportColumn('STORE', ({ storeBytes }) => storeBytes, formatBytes),
-  reportColumn('LIVE', ({ contents }) => contents?.liveBytes, formatBytes),
-  reportColumn('DEAD', ({ contents }) => contents?.deadBytes, formatBytes),
-  reportColumn('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
-  reportColumn('PEERS', ({ peers }) => peers, formatConnectedPeers),
-  reportColumn('RELEASE', ({ release }) => release),
+  offset: reportColumn('OFFSET', ({ offsetMs }) => offsetMs, formatMs),
+  writes: reportColumn('WRITES', ({ writes }) => writes, formatCount),
+  reads: reportColumn('READS', ({ reads }) => reads, formatCount),
+  repairs: reportColumn('REPAIRS', ({ repairs }) => repairs, formatCount),
+  shed: reportColumn('SHED', ({ shed }) => shed, formatCount),
+  inFlight: reportColumn('IN FLIGHT', ({ inFlight }) => inFlight, formatCount),
+  keys: reportColumn('KEYS', ({ contents }) => contents?.keys, formatCount),
+  store: reportColumn('STORE', ({ storeBytes }) => storeBytes, formatBytes),
+  live: reportColumn('LIVE', ({ contents }) => contents?.liveBytes, formatBytes),
+  dead: reportColumn('DEAD', ({ contents }) => contents?.deadBytes, formatBytes),
+  memory: reportColumn('MEMORY', ({ memoryBytes }) => memoryBytes, formatBytes),
+} satisfies Record<string, Column<NodeReport>>;
+
+const STATUS_TABLES = [
+  selectColumns('node', 'address', 'zone', 'state', 'up', 'peers', 'release'),
+  selectColumns('node', 'rtt', 'offset', 'writes', 'reads', 'repairs', 'shed', 'inFlight'),
+  selectColumns('node', 'keys', 'store', 'live', 'dead', 'memory'),
 ];
 
 /**
- * Scripts find the cells of `-o raw` by position, so the raw columns never change. The table shows
- * KEYS in place of COMMIT, which jumps at each start of a node and means little to an operator.
+ * The columns of `-o raw`. Scripts find them by position, so they never change. That is why they
+ * still include COMMIT, the commit counter. The tables show KEYS instead, because the counter jumps
+ * at each start of a node and means little to an operator.
  */
-const COMMIT_COLUMN = reportColumn('COMMIT', ({ commitCounter }) => commitCounter, formatCount);
-const RAW_STATUS_COLUMNS = STATUS_COLUMNS.filter(
-  ({ title }) => !['LIVE', 'DEAD', 'RELEASE'].includes(title),
-).map((column) => (column.title === 'KEYS' ? COMMIT_COLUMN : column));
+export const RAW_STATUS_COLUMNS: readonly Column<NodeReport>[] = [
+  ...selectColumns('node', 'address', 'zone', 'state'),
+  reportColumn('UP', ({ uptimeMs }) => formatDuration(uptimeMs)),
+  ...selectColumns('rtt', 'offset'),
+  reportColumn('COMMIT', ({ commitCounter }) => commitCounter, formatCount),
+  ...selectColumns('writes', 'reads', 'repairs', 'shed', 'inFlight', 'store', 'memory', 'peers'),
+];
+
+function selectColumns(...names: (keyof typeof COLUMNS)[]): Column<NodeReport>[] {
+  return names.map((name) => COLUMNS[name]);
+}
 
 export function statusCommand(): KvCommand {
   return new KvCommand(
@@ -82,29 +93,32 @@ export function statusCommand(): KvCommand {
   )
     .details(
       `
+The first three tables show each node's state, load and storage. Columns that would not fit in 100
+characters continue in an extra table.
+
+PEERS      number of connected peers
 RTT        round-trip time to the node, through another node if it is not directly reachable
 OFFSET     the node's clock minus the median of its peers' clocks
-KEYS       stored keys, excluding deleted ones; expired keys count until they are removed
 WRITES, READS
            requests that the node has coordinated since it started
 REPAIRS    stale copies fixed by read repair since the node started
 SHED       requests rejected because of overload since the node started
+KEYS       stored keys, excluding deleted ones; expired keys count until they are removed
 STORE      size on disk. LIVE is the space used by existing keys. DEAD is the rest, most of which is
            reclaimed minutes after tombstone garbage collection. Both are estimates, and appear a
            few minutes after startup.
-PEERS      number of connected peers
 
-The second table shows hinted handoff and anti-entropy:
+The next table shows hinted handoff and anti-entropy, with one peer per line if space is short:
 
-HINTS OWED     keys waiting to be delivered to a node that missed a write
+PENDING HINTS  keys waiting to be delivered to a node that missed a write
 DIFFERING      partitions that differed in the latest comparison with a peer
 REPAIRED       bytes copied by anti-entropy since the node started
 LAST COMPARED  result and age of the latest comparison with each peer
 
-In a healthy cluster, no hints are owed, no partitions differ, and all comparisons are recent and
+In a healthy cluster, no hints are pending, no partitions differ, and all comparisons are recent and
 equal. Nodes that share no keys, such as two nodes in one zone, are never compared.
 
-The third table shows the percentage of keys available at each consistency level: now, and in the
+The last table shows the percentage of keys available at each consistency level: now, and in the
 worst case after one more node or zone fails. For a LOCAL level, the failed zone is a remote one.
 
 The last lines list the features that all nodes support, and the next step of a pending upgrade.`,
@@ -112,19 +126,15 @@ The last lines list the features that all nodes support, and the next step of a 
     .run(async (settings) => {
       const { cluster, nodes } = await fetchClusterStatus(settings);
       const format = settings.output ?? 'table';
-      const columns = format === 'raw' ? RAW_STATUS_COLUMNS : STATUS_COLUMNS;
-      await printRows(format, columns, nodes, toNodeJson);
-      if (format === 'table') {
-        await writeData(`\n${renderTable(REPAIR_COLUMNS, nodes)}`);
-        const tolerance = formatTolerance(reportLiveTolerance({ cluster, nodes }));
-        await writeData(`\n${renderTolerance(tolerance, 'NOW')}`);
-        await writeData(`\n${describeUpgrade(nodes).map(printable).join('\n')}\n`);
-      }
+      if (format === 'table') await writeData(renderStatus({ cluster, nodes }));
+      else await printRows(format, RAW_STATUS_COLUMNS, nodes, toNodeJson);
       const change = nodes.map(({ report }) => report?.memberChange?.change).find(Boolean);
       if (change !== undefined) note(`${change}; see \`kvctl cluster changes\``);
       for (const node of nodes) {
         const { id, report, reason } = node;
+        // `needsSeeds`: after losing its data folder, the node would know of no member to contact.
         if (report?.memberChange?.needsSeeds === true) note(formatSeedsWarning(id));
+        // A stale copy is a process on an old data folder that responded under the member's id.
         const name = isStaleCopy(node) ? `${id} at ${reporterAddressOf(node)}` : id;
         if (report?.reason) note(`${name} is ${report.state}: ${report.reason}`);
         if (report?.state === 'serving' && !reachesMajority(report))
@@ -138,10 +148,29 @@ The last lines list the features that all nodes support, and the next step of a 
         note(printable(`warning: ${sentence} ${advice}`));
       for (const { sentence, advice } of checkStaleCopies({ cluster, nodes }))
         note(`${sentence} ${advice}`);
+      // Throws if a node did not respond. The advice mentions `cluster rescue` if a majority is
+      // lost.
       requireAllResponded(nodes, appendRescueAdvice(UNRESPONSIVE_NODE_ADVICE, { cluster, nodes }));
       const failure = checkAllServing(nodes) ?? checkMajorityConnected({ cluster, nodes });
       if (failure !== undefined) throw failure;
     });
+}
+
+/** Formats the tables and the upgrade state, to fit a 100-column terminal. */
+export function renderStatus(status: ClusterStatus): string {
+  const { nodes } = status;
+  const upgradeLines = describeUpgrade(nodes).flatMap((line) => wrapLine(printable(line)));
+  return [
+    ...STATUS_TABLES.map((columns) => renderSplitTable(columns, nodes)),
+    renderWrappedTable(REPAIR_COLUMNS, nodes),
+    renderTolerance(formatTolerance(reportLiveTolerance(status)), 'NOW'),
+    `${upgradeLines.join('\n')}\n`,
+  ].join('\n');
+}
+
+/** Formats a duration as `2h5m`, which leaves room for Kubernetes addresses in the same table. */
+function formatShortDuration(durationMs: number): string {
+  return formatDuration(durationMs).replace('min', 'm').replaceAll(' ', '');
 }
 
 /** Describes the damaged stores that a node has moved aside and kept, which take up disk space. */
@@ -150,7 +179,7 @@ function describeDamagedStores({ id, report }: NodeReport): string[] {
   const advice = (folder: string): string =>
     report?.state === 'serving' || report?.state === 'read-only'
       ? `If no write is missing, delete ${folder} on that node`
-      : `Keep ${folder} until ${id} serves: it may hold the only copy of some writes`;
+      : `Keep ${folder} until ${id} is serving: it may hold the only copy of some writes`;
   return (report?.setAside ?? []).map(
     ({ folder, atMs, reason, bytes }) =>
       `${id} has kept a damaged store of ${formatBytes(bytes)} since ${formatIsoTime(atMs)} (${reason}). ${advice(folder)}`,
@@ -164,6 +193,7 @@ function checkMajorityConnected(status: ClusterStatus): CommandFailure | undefin
   );
   if (connected.length >= majority(status.nodes.length)) return undefined;
   const quorum = reportLiveTolerance(status).find(({ level }) => level === 'QUORUM');
+  // `now` is the fraction of keys that are available at present.
   const effect = quorum?.now === 1 ? 'the membership cannot be changed' : 'requests at QUORUM fail';
   return unavailableError(
     `no majority of the members can talk to each other: ${effect}`,
@@ -174,6 +204,7 @@ function checkMajorityConnected(status: ClusterStatus): CommandFailure | undefin
 /** Converts a node to its JSON output: its own report, plus what kvctl measured. */
 function toNodeJson({ id, address, zone, report, roundTripMs, reason }: NodeReport) {
   if (report === undefined) return { id, address, zone, reachable: false, reason };
+  // The node id is already present as `id`, and the hybrid logical clock is left out.
   const { nodeId: _, hlc: __, ...status } = report;
   return { id, address, zone, reachable: true, roundTripMs, ...status };
 }

@@ -52,6 +52,7 @@ export async function fetchStatusWithNewestList(
   earlier: ClusterStatus | undefined,
 ): Promise<ClusterStatus> {
   const status = await (earlier ? refreshStatus(settings, earlier) : fetchClusterStatus(settings));
+  // The lead is the number of versions by which a node's member list is ahead of the one fetched.
   const newer = status.nodes.find((node) => memberListLeadOf(node, status) > 0);
   return newer ? fetchClusterStatus({ ...settings, endpoints: [newer.endpoint] }) : status;
 }
@@ -70,7 +71,8 @@ export async function reportStopCheck(
   if (check.answer === 'not-now')
     throw unavailableError(text, 'Run `kvctl doctor` for advice, or allow more time with --wait.');
   if (check.answer === 'never') {
-    const advice = 'Stop fewer nodes, add replicas, or name the level you need in --consistency.';
+    const advice =
+      'Stop fewer nodes, add replicas, or specify the level you need with --consistency.';
     throw new CommandFailure(EXIT.conflict, 'REFUSED', text, advice);
   }
 }

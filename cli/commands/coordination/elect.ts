@@ -2,7 +2,7 @@ import { once } from 'node:events';
 import type { Kv, Leader } from '../../../src/index.js';
 import { withKv } from '../../options/connection.js';
 import { CommandFailure, EXIT, usageError } from '../../output/failure.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import { printFields, type OutputFormat } from '../../output/output.js';
 import { listenForInterrupt } from '../../process/interruption.js';
 import {
@@ -50,16 +50,20 @@ Examples:
     .run(async (settings, name: string, commandLine: string[], options: LeaseFlags) => {
       const format = settings.output ?? 'table';
       if (options.observe === true) {
-        if (commandLine.length > 0) throw usageError('--observe: does not go with a command');
+        if (commandLine.length > 0)
+          throw usageError('--observe: cannot be combined with a command');
         return withKv(settings, (kv) => observe(kv, name, format));
       }
       process.exitCode = await withKv(settings, async (kv) => {
         const { as: value = defaultHolderName(), ttl: ttlMs, wait: waitMs } = options;
+        // `acquireAndRun` waits for the first callback to win the election, and then runs the
+        // second with the lease. From then on, SIGINT and SIGTERM abort `stopped`.
         return acquireAndRun(
           kv,
           { what: `leadership of ${name}`, key: `election/${name}` },
           (signal) => kv.election(name, { ttlMs }).campaign(value, { signal, waitMs }),
           async (lease, stopped) => {
+            // The fencing token, which increases with each new leader.
             const { token } = lease;
             const environment = { QUORATE_ELECTION: name, QUORATE_TOKEN: token };
             if (commandLine.length > 0)
@@ -74,10 +78,12 @@ Examples:
 
 /** Holds the leadership until it is lost or `stopped` aborts, and returns the exit code. */
 async function holdLeadership(lease: HeldLease, stopped: AbortSignal): Promise<number> {
+  // `lease.signal` aborts when the leadership is lost.
   if (!stopped.aborted && !lease.signal.aborted)
     await Promise.race([once(stopped, 'abort'), once(lease.signal, 'abort')]);
   if (lease.signal.aborted)
     throw new CommandFailure(EXIT.lost, 'LOST', (lease.signal.reason as Error).message);
+  // `releaseLease` resolves with false if the lease had already been lost.
   return (await releaseLease(lease)) ? EXIT.ok : EXIT.lost;
 }
 

@@ -30,7 +30,11 @@ export function createLeaseCommand(
     .option(
       '--ttl <duration>',
       'lease duration: how long others wait if the holder dies, 100ms to 24h (default: 10s)',
-      createDurationParser(100, 86_400_000, 'a duration of 100ms to 24h with its unit: 30s, 5m'),
+      createDurationParser(
+        100,
+        86_400_000,
+        'a duration from 100ms to 24h with a unit, such as 30s or 5m',
+      ),
     )
     .option(
       '--wait <duration>',

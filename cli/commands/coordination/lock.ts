@@ -1,5 +1,5 @@
 import { withKv } from '../../options/connection.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import { acquireAndRun, runWhileHeld } from '../../process/run-while.js';
 import { type LeaseFlags, defaultHolderName, createLeaseCommand } from './lease-command.js';
 
@@ -44,6 +44,9 @@ Examples:
     .run(async (settings, name: string, commandLine: string[], options: LeaseFlags) => {
       process.exitCode = await withKv(settings, (kv) => {
         const { as = defaultHolderName(), ttl: ttlMs, wait: waitMs, grace } = options;
+        // `acquireAndRun` waits for the first callback to acquire the lock, and then runs the
+        // second. `runWhileHeld` starts the child with the extra environment variables, terminates
+        // it if the lease is lost, and resolves with the exit code.
         return acquireAndRun(
           kv,
           { what: `lock ${name}`, key: `lock/${name}` },

@@ -11,7 +11,7 @@ import { KvCommand } from '../../options/kv-command.js';
 /** The exit code of each result, and what it means. */
 const RESULTS = {
   applied: [EXIT.ok, 'it took effect'],
-  lost: [EXIT.conflict, 'the key did not hold what was expected, so nothing was written'],
+  lost: [EXIT.conflict, 'the condition failed, so nothing was written'],
   never: [EXIT.notFound, 'it has not taken effect, and never will'],
   forgotten: [EXIT.error, 'too old to know whether it took effect; if it has not, it never will'],
 } as const;
@@ -27,8 +27,10 @@ Use this after a write fails with an unknown outcome. The exit code gives the re
   3  the write did not take effect, and is now guaranteed never to
   1  the write is too old for its outcome to be known
 
-Each key remembers its last 127 LINEARIZABLE requests for about a minute. Overwriting the value at
-another consistency level clears this history.
+A key forgets a request after about a minute, or when it is written at another consistency level.
+It also forgets it once the same connection has written the key again and the key has received 127
+newer LINEARIZABLE requests. Other clients' requests alone displace it only under extreme
+contention.
 
 Example:
   kvctl outcome 01a204b392e8-0000-0424f10091728777@stock/7`,

@@ -58,6 +58,7 @@ export function sagaCommand(): KvCommand {
         const prefix = saga === undefined ? '' : `${saga}/`;
         for await (const { key } of kv.scan({ prefix, keysOnly: true })) {
           const [name = '', kind, ...id] = Buffer.from(key).toString().split('/');
+          // Every run has a `run` key, but only an unfinished run has an `open` key.
           if (kind !== (options.all ? 'run' : 'open')) continue;
           if (runs.length === options.limit) return note('There are more runs: raise --limit.');
           const run = await readRun(kv, name, id.join('/'));
@@ -65,7 +66,9 @@ export function sagaCommand(): KvCommand {
         }
         if (runs.length === 0)
           note(
-            options.all ? 'There is no run.' : 'No run is open. --all shows those that have ended.',
+            options.all
+              ? 'No runs found.'
+              : 'No unfinished runs. Use --all to include finished runs.',
           );
       });
       await printRows(settings.output, COLUMNS, runs, ({ view }) => view);
@@ -100,16 +103,20 @@ async function readRun(kv: Kv<Uint8Array>, saga: string, id: string): Promise<Ro
   );
   const log = parseRunLog(stored?.value);
   if (log === undefined) {
+    // A log that cannot be parsed is reported only if its lease shows that it belongs to a run.
     if (stored === undefined || lease === undefined) return undefined;
-    const error = `saga/${saga}/run/${id} does not hold the log of a run`;
+    const error = `saga/${saga}/run/${id} does not contain a valid run log`;
     const startedAt = writtenAt(stored.version);
     const progress = { done: [], failed: undefined, failures: 0, error };
     const view = { saga, id, state: 'unreadable', startedAt, ...progress } as const;
     return { view, problem: error, details: { input: null, results: {} } };
   }
+  // The lease is judged by the cluster's time, which is the local time plus the offset.
   const status = buildSagaStatus(log, lease, Date.now() + kv.cluster().clockOffsetMs);
   const { state, input = null, done, results, failed, failures, error } = status;
   const startedAt = formatIsoTime(status.startedAtMs);
+  // `failed` is the step that failed permanently and began the rollback. `failures` and `error`
+  // describe the failed attempts of the action that is currently being retried.
   const failingAction = failed === undefined ? 'next step' : `undo of ${log.done.at(-1)?.name}`;
   const problems = [
     failed && `${failed.step}: ${failed.error}`,

@@ -58,7 +58,7 @@ Example:
       requireLinearizable(settings, 'a transaction');
       const lines = await readLines(file, encoding).catch((error: unknown) => {
         if (!(error instanceof UnreadableInputError)) throw error;
-        const advice = 'See --help for the form of the input, and for --encoding.';
+        const advice = 'See --help for the input format and --encoding.';
         throw new UnreadableInputError(`${error.message}; nothing was written`, advice);
       });
       await withKv(settings, async (kv) => {
@@ -69,13 +69,15 @@ Example:
           ...new Map(allWrites.map((write) => [toLatin1(write.key), write])).values(),
         ];
         if (!dryRun) return printCommit(settings.output, await transaction.commit(), writes);
+        // A dry run does not commit, so it must check the size limit itself.
         const bytes = writes.reduce((sum, { value }) => sum + (value?.length ?? 0), 0);
         if (bytes > MAX_TRANSACTION_BYTES)
           throw invalidArgument(
             'values',
-            `${bytes} bytes in all, the limit is ${MAX_TRANSACTION_BYTES}`,
+            `${bytes} bytes in total, the limit is ${MAX_TRANSACTION_BYTES}`,
           );
         const preview = new Preview(settings.output);
+        // `simulate` reads the key, and prints what the write would do to it.
         for (const write of writes) await preview.simulate(kv, write);
         await preview.end();
       });
@@ -88,11 +90,12 @@ async function readLines(file?: string, encoding?: string): Promise<InputRecord[
   for await (const records of await readOperations(input, encoding)) {
     for (const record of records) {
       if ('problem' in record) throw invalidLineError(record, record.problem);
-      if (lines.push(record) > MAX_LINES)
+      lines.push(record);
+      if (lines.length > MAX_LINES)
         throw invalidLineError(record, `the limit is ${MAX_LINES} operations`);
     }
   }
-  if (lines.length === 0) throw usageError('the input has no operation; nothing was written');
+  if (lines.length === 0) throw usageError('the input has no operations; nothing was written');
   return lines;
 }
 
@@ -101,6 +104,7 @@ async function readLines(file?: string, encoding?: string): Promise<InputRecord[
  * check.
  */
 function addLine(transaction: Transaction<Uint8Array>, record: InputRecord): PlannedWrite[] {
+  // `Object` turns anything but an object into one without these fields, which is then rejected.
   const json = Object('value' in record && record.value) as Fields;
   try {
     const added = (json['op'] === 'check' ? addCheck : addChange)(transaction, json);

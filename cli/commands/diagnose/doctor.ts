@@ -84,11 +84,14 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
     timeoutMs: Math.max(baseSettings.timeoutMs, baseSettings.statusTimeoutMs),
   };
   const detailsByNode = new Map<string, Pick<ObservedMember, 'welcome' | 'slow'>>();
+  // Errors of the `slow` call, which returns a node's slow requests, hot keys and busiest clients.
   const slowCallErrors: KvError[] = [];
   const recordSlowCallError = (error: unknown) => void slowCallErrors.push(asKvError(error));
   const probeErrors = new Map<string, KvError | undefined>();
   const { cluster, nodes } = await fetchClusterStatus(
     settings,
+    // Runs on each node between its two status calls. `load` is missing on old releases, which
+    // support neither the `slow` call nor the probe.
     async (client, { nodeId, load }) => {
       const pause = sleep(SAMPLE_INTERVAL_MS);
       const welcome = await client.describe();
@@ -110,16 +113,17 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   };
   const notes = listResponding(status)
     .filter(({ report }) => !report.load)
-    .map(({ id, report }) => `${id} runs ${report.release}, which cannot tell about its load.`);
+    .map(({ id, report }) => `${id} runs ${report.release}, which does not report its load.`);
+  // Out of reach: other nodes reach the member, but kvctl has no route to it.
   for (const { id, reason, isOutOfReach } of nodes)
     if (isOutOfReach) notes.push(`${id} was not examined: ${reason}.`);
   if (
     isLocalCluster(status) &&
     listResponding(status).some(({ report }) => report.conditions?.unsafeFaults)
   )
-    notes.push('This local cluster runs with --unsafe-faults, so that you can try failures.');
+    notes.push('This local cluster runs with --unsafe-faults, so that you can inject faults.');
   if (slowCallErrors.some(({ code }) => code === 'FORBIDDEN')) {
-    notes.push('Hot keys and the addresses of clients are left out: they need the role admin.');
+    notes.push('Hot keys and client addresses are omitted: they require the admin role.');
   }
   notes.push(...describeTradeOffs(status), ...describeOutdatedSettings(status));
   const findings = [...collectFindings(status), ...toProbeFindings(probeErrors)].map((each) => ({
@@ -136,10 +140,11 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
 
 export function formatDiagnosis({ verdict, findings }: Omit<Diagnosis, 'faultTolerance'>): string {
   const lines = findings.flatMap(({ sentence, advice, because }) => {
+    // A finding that another node's failure caused (`because`) is indented below its cause.
     const indent = because === undefined ? '  ' : '    ';
     return [`${indent}${sentence}`, `${indent}  -> ${advice}`];
   });
-  if (lines.length === 0) lines.push('Nothing found.');
+  if (lines.length === 0) lines.push('No problems found.');
   return `${[verdict, ...lines].map(printable).join('\n')}\n`;
 }
 
@@ -147,7 +152,7 @@ function toProbeFindings(probeErrors: Map<string, KvError | undefined>): Finding
   return [...probeErrors].flatMap(([node, error]) => {
     if (error === undefined) return [];
     if (error.code === 'FORBIDDEN')
-      throw new KvError('FORBIDDEN', '--probe needs the right to write all keys');
+      throw new KvError('FORBIDDEN', '--probe requires permission to write all keys');
     const sentence = `A request through ${node} failed: ${error.message}`;
     return { trouble: 'probe-failed', node, fails: true, sentence, advice: error.advice };
   });

@@ -43,24 +43,26 @@ async function* followEvents(
 ): AsyncIterable<NodeEvent[]> {
   const lastEventByNode = new Map<string, LoggedEvent>(shown.map((event) => [event.node, event]));
   let status = initialStatus;
-  for (let isDisconnected = false; ;) {
+  let isDisconnected = false;
+  for (;;) {
     await sleep(1_000);
     try {
       status = await refreshStatus(settings, status);
       isDisconnected = false;
     } catch (error) {
       if (!(error instanceof KvError) || !error.retryable) throw error;
-      if (!isDisconnected) note('warning: no node answers; trying again');
+      if (!isDisconnected) note('warning: no node is responding; retrying');
       isDisconnected = true;
     }
     const { answers: responses } = await queryAllNodesSettled(settings, status, (client) =>
       client.events(),
     );
     for (const [node, { events }] of responses) {
-      // Drop all events up to the last one shown. After a restart that one is not found, so all are
-      // new.
+      // Drop all events up to the last one shown. If the node has restarted, that event is not
+      // found (index -1), so nothing is dropped.
       const { sequence, atMs } = lastEventByNode.get(node) ?? {};
-      events.splice(0, events.findIndex((e) => e.sequence === sequence && e.atMs === atMs) + 1);
+      const lastShownIndex = events.findIndex((e) => e.sequence === sequence && e.atMs === atMs);
+      events.splice(0, lastShownIndex + 1);
       for (const event of events) lastEventByNode.set(node, event);
     }
     yield mergeEventsByTime(status, responses);

@@ -47,6 +47,7 @@ export function nodeCommand(): KvCommand {
       );
       const format = settings.output ?? 'table';
       const { peers, faults } = status;
+      // The member's address, followed by the address that kvctl called if that is a different one.
       const route = [...new Set([address || endpoint, through ?? endpoint])].join(', through ');
       const fields: Field[] = [
         ['node', `${status.nodeId} at ${route}`],
@@ -57,6 +58,7 @@ export function nodeCommand(): KvCommand {
         ['up', formatDuration(status.uptimeMs)],
         ['wall clock', formatIsoTime(status.wallMs)],
         ['HLC', formatVersion(status.hlc)],
+        // The writer id is new at each start. The incarnation changes when the node loses writes.
         ['writer', status.writer],
         ['incarnation', status.incarnation],
         ['offset', `${formatMs(status.offsetMs)} from the median of its peers`],

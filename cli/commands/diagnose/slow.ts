@@ -24,6 +24,7 @@ import {
 } from '../../admin/slow-requests.js';
 
 const COLUMNS: readonly Column<SlowRequestRow>[] = [
+  // `slice` removes the date, `YYYY-MM-DDT`.
   { title: 'TIME', cell: ({ atMs }) => formatIsoTime(atMs).slice(11) },
   numberColumn('TOOK', ({ tookMs }) => formatMs(tookMs)),
   { title: 'OPERATION', cell: ({ operation }) => operation },
@@ -57,7 +58,7 @@ export function slowCommand(): KvCommand {
 
 function parseLimit(text: string): number {
   if (/^[1-9]\d{0,3}$/.test(text)) return Number(text);
-  throw new InvalidArgumentError('It must be a whole number of 1 to 9999.');
+  throw new InvalidArgumentError('It must be a whole number from 1 to 9999.');
 }
 
 /**

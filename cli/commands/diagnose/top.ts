@@ -94,6 +94,7 @@ async function runInteractive(settings: Settings, initialStatus: ClusterStatus):
       wake = resolve;
       setTimeout(resolve, REFRESH_INTERVAL_MS);
     });
+    // Two rows are taken by the key help and the blank line below it.
     const lines = Math.max((process.stdout.rows || 24) - 2, 1);
     let text: string;
     try {

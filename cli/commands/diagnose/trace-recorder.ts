@@ -4,6 +4,8 @@ import type { Span } from '../../../src/wire/messages/reports.js';
 
 /** The context key under which the parent span's id is stored. */
 const PARENT_SPAN_KEY = Symbol('parent');
+/** The W3C trace flag that marks a trace as sampled. */
+const SAMPLED_FLAG = 1;
 
 /**
  * A minimal implementation of the OpenTelemetry trace API, which `kvctl trace` passes to the SDK to
@@ -13,7 +15,10 @@ export class TraceRecorder implements TraceApi {
   readonly traceId = randomBytes(16).toString('hex');
   /** The spans that have ended. */
   readonly spans: Span[] = [];
-  /** A placeholder for the active span, which carries the trace id and the sampled flag. */
+  /**
+   * A placeholder for the active span, which carries the trace id and the sampled flag. It has no
+   * name or parent, and is never ended.
+   */
   readonly #root = this.#startSpan('', '', {});
 
   getActiveSpan(): TraceSpan {
@@ -44,9 +49,11 @@ export class TraceRecorder implements TraceApi {
     const spanId = randomBytes(8).toString('hex');
     const startedAtMs = performance.now();
     const texts = Object.fromEntries(Object.entries(attributes).map(([key, to]) => [key, `${to}`]));
+    // `texts` and `numbers` are a span's string and numeric attributes. All are stored as strings
+    // here.
     const span = { traceId, spanId, parentId, name, node: 'kvctl', error: '', texts, numbers: {} };
     return {
-      spanContext: () => ({ traceId, spanId, traceFlags: 1 }),
+      spanContext: () => ({ traceId, spanId, traceFlags: SAMPLED_FLAG }),
       updateName: (newName) => (span.name = newName),
       setAttribute: (key, value) => (texts[key] = value),
       setStatus: ({ message = '' }) => (span.error = message),

@@ -63,7 +63,7 @@ async function createTracing(
       spans.push(...(await readSpans(settings, await fetchClusterStatus(settings), traceId)));
     } catch (error) {
       // The request may have taken effect, so its own result must decide the exit code.
-      note(`warning: the spans of the nodes are left out: ${asKvError(error).message}`);
+      note(`warning: the spans from the nodes are omitted: ${asKvError(error).message}`);
     }
     const json = JSON.stringify({ traceId, spans });
     note(isJson(settings.output) ? json : `${draw(spans)}trace ${traceId}`);

@@ -1,7 +1,8 @@
 /**
  * Tracks the longest run of finished records at the start of an input, like a cumulative
  * acknowledgment in TCP. Records finish in any order, so an interrupted `kvctl import` may skip
- * only those before the first unfinished one.
+ * only those before the first unfinished one. For example, once records 0, 1 and 3 have finished,
+ * the prefix has 2 records; when record 2 finishes, it has 4.
  */
 export class AcknowledgedPrefix {
   /**
@@ -24,10 +25,12 @@ export class AcknowledgedPrefix {
       this.#endOffsetsAhead.set(index, endByte);
       return;
     }
+    // Extend the prefix by this record, and by each following record that has already finished.
     for (let end: number | undefined = endByte; end !== undefined;) {
       this.byte = end;
       this.#endOffsetsAhead.delete(this.records);
-      end = this.#endOffsetsAhead.get(++this.records);
+      this.records++;
+      end = this.#endOffsetsAhead.get(this.records);
     }
   }
 }

@@ -36,6 +36,7 @@ export interface ExportPlan {
 
 export function createExportWriter(plan: ExportPlan): ExportWriter {
   const text = plan.valuesOnly ? formatJsonValue : formatExportEntry;
+  // Wraps the entries in one JSON array, with commas between them.
   if (plan.format === 'json') return createArrayWriter(text);
   if (plan.format === 'csv')
     return plan.valuesOnly ? createValueCsvWriter(plan) : createEntryCsvWriter(plan);
@@ -111,7 +112,8 @@ function createValueCsvWriter(plan: ExportPlan): ExportWriter {
         if (value === undefined || value === null) return '';
         return typeof value === 'string' ? value : (fieldTexts.get(name) as string);
       });
-      // `kvctl import` and spreadsheets skip a row of blanks, unless its cells are quoted.
+      // `kvctl import` and spreadsheets skip a row of blanks, unless its cells are quoted. The
+      // pattern /^/ below matches, and therefore quotes, every cell.
       const isBlankRow = cells.every((cell) => cell.trim() === '');
       const header = isFirst ? formatCsvRow(known, separator, AMBIGUOUS_COLUMN_NAME) : '';
       isFirst = false;

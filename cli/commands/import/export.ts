@@ -59,13 +59,13 @@ Examples:
     )
     .run(async (settings, file: string | undefined, options: ExportOptions) => {
       if (options.columns !== undefined && options.values !== true) {
-        throw usageError('--columns goes with --values');
+        throw usageError('--columns requires --values');
       }
       const format =
         options.format ?? RECORD_FORMATS.find((each) => each === extensionOf(file)) ?? 'jsonl';
       if (format !== 'csv' && (options.bom === true || options.separator !== undefined)) {
         throw usageError(
-          '--bom and --separator go with CSV: name the file .csv, or add --format csv',
+          '--bom and --separator require CSV: use a .csv file name, or add --format csv',
         );
       }
       const writer = createExportWriter({
@@ -77,6 +77,7 @@ Examples:
       const prefix = options.prefix ? keyArgument(options.prefix, options.keyHex) : undefined;
       await withKv(settings, async (kv) => {
         // The file is opened after connecting, so that a wrong endpoint leaves the disk untouched.
+        // An `OutputFile` appears under its name only at `commit`; `abandon` discards it.
         const output = file === undefined || file === '-' ? undefined : await OutputFile.open(file);
         using stopped = listenForInterrupt('once');
         const { signal } = stopped;
@@ -84,6 +85,7 @@ Examples:
           const entries = kv.scan({ prefix, consistency: settings.consistency, signal });
           const write = (text: string) =>
             output === undefined ? writeData(text) : output.write(text);
+          // The byte order mark.
           if (options.bom === true) await write('\ufeff');
           const startedAtMs = performance.now();
           const keys = await writeAll(entries, writer, write);

@@ -35,7 +35,7 @@ export interface ImportPlan {
    * applies.
    */
   readonly expiryFields?: readonly ExpiryField[];
-  /** How to treat keys that had a lease in etcd. */
+  /** How to treat keys that had a lease in etcd: skip them, or give them a TTL. */
   readonly leases?: LeasePlan | undefined;
 }
 
@@ -44,6 +44,7 @@ export type ImportEntry =
   | { ok: false; reason: string; text: string };
 
 const BYTES_RULE = 'text or {"base64": ...}';
+/** The accepted spellings of a record's `base64` field, and what each means. */
 const BASE64_MARKS = new Map(Object.entries({ true: true, 1: true, false: false, 0: false }));
 
 /**
@@ -81,6 +82,7 @@ export function parseBase64Mark(
   { key, valueField }: ImportPlan,
   record: unknown,
 ): boolean | undefined {
+  // With `--key`, the `value` field is stored only by `--value value`.
   if (key !== undefined && (valueField?.length !== 1 || valueField[0] !== 'value'))
     return undefined;
   const mark = fieldOf(record, ['base64']);
@@ -113,11 +115,11 @@ function extractKey(
   { value, json }: ParsedRecord,
 ): Uint8Array | string {
   if (template === undefined) {
-    const problem = `has no "key" that is ${BYTES_RULE}; to make keys from other fields, give --key`;
+    const problem = `has no "key" that is ${BYTES_RULE}; to make keys from other fields, use --key`;
     return jsonToBytes(fieldOf(value, ['key'])) ?? problem;
   }
   const key = renderKey(template, value, json);
-  return key.ok ? (jsonToBytes(key.key) ?? 'its key holds half a surrogate pair') : key.reason;
+  return key.ok ? (jsonToBytes(key.key) ?? 'its key contains an unpaired surrogate') : key.reason;
 }
 
 function extractValue(
@@ -128,7 +130,7 @@ function extractValue(
   if (typeof encoded === 'string') return decodeBase64(encoded);
   const { key, valueField } = plan;
   if (key === undefined) {
-    const problem = `has no "value" that is ${BYTES_RULE}; to store it as JSON, give --key '{key}' --value value`;
+    const problem = `has no "value" that is ${BYTES_RULE}; to store it as JSON, use --key '{key}' --value value`;
     return jsonToBytes(fieldOf(record, ['value'])) ?? problem;
   }
   if (valueField === undefined) return Buffer.from(json, 'utf8');
@@ -136,7 +138,7 @@ function extractValue(
   if (value === undefined) return `has no field "${valueField.join('.')}"`;
   // Other values are stored as JSON, as they were written. Parsed numbers would lose digits.
   const text = typeof value === 'string' ? value : findFieldText(json, valueField);
-  return jsonToBytes(text) ?? 'its value holds half a surrogate pair';
+  return jsonToBytes(text) ?? 'its value contains an unpaired surrogate';
 }
 
 /** Tolerates line breaks and missing padding, which some encoders produce. */
@@ -146,6 +148,10 @@ function decodeBase64(text: string): Uint8Array | string {
   return jsonToBytes({ base64 }) ?? 'is marked "base64", but its "value" is not base64';
 }
 
+/**
+ * The first that applies wins: the TTL for leased keys, the fields named by options, the built-in
+ * fields (such as `expiresAt` and `ttl`), and `--ttl`. Undefined means no expiry.
+ */
 function extractExpiry(
   plan: ImportPlan,
   { value: record, isLeased }: ParsedRecord,

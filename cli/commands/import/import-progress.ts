@@ -1,6 +1,6 @@
 // The bookkeeping of `kvctl import`: counts of stored and rejected records, the file of rejected
 // records, and the resume point. The resume point is a checkpoint file from which an interrupted
-// import continues.
+// import continues, so one import may take several runs of the command.
 
 import { closeSync, openSync, rmSync, writeSync } from 'node:fs';
 import { hash32 } from '../../../src/core/records/hash.js';
@@ -10,6 +10,9 @@ import { PRIVATE_FILE_MODE } from '../../output/output-file.js';
 import { readResumePoint, writeResumePoint, type InputIdentity } from './resume-point.js';
 
 export interface ImportProgressOptions {
+  /**
+   * The input's path, size and modification time. A resume point is valid only for the same input.
+   */
   readonly input: InputIdentity;
   /** Describes the import's options. A resume point is valid only for the same text. */
   readonly plan: string;
@@ -17,6 +20,7 @@ export interface ImportProgressOptions {
    * The file of the resume point. If undefined, an interrupted import starts from the beginning.
    */
   readonly resumeFile: string | undefined;
+  /** The `--rejects` file, which receives one JSON line per rejected record. */
   readonly rejectsFile: string | undefined;
   /** Whether to ignore an existing resume point. */
   readonly isRestart: boolean;
@@ -26,7 +30,9 @@ export interface ImportProgressOptions {
 
 /** What is remembered about a record until it is stored or rejected. */
 export interface PendingRecord {
+  /** The line on which the record begins, counted from 1. */
   readonly line: number;
+  /** The offset in the input at which the record ends. */
   readonly endByte: number;
   readonly text: string;
 }
@@ -34,6 +40,7 @@ export interface PendingRecord {
 interface Rejection {
   /** The position of the record in the input, counted from 0. */
   readonly index: number;
+  /** The line on which the record begins, counted from 1. */
   readonly line: number;
   readonly reason: string;
 }
@@ -43,22 +50,32 @@ interface Rejection {
  * number if records share lines, as in a JSON array.
  */
 export function formatRejections(rejections: readonly Rejection[]): string[] {
-  const sharesLines = rejections.some(({ index, line }) => index >= line);
+  // `index` counts from 0 and `line` from 1, so a record's number is `index + 1`. That number can
+  // exceed the line only if some records share a line, as when record 3 begins on line 1.
+  const sharesLines = rejections.some(({ index, line }) => index + 1 > line);
   return rejections.map(
     ({ index, line, reason }) =>
       `rejected: line ${line}${sharesLines ? `, record ${index + 1}` : ''}: ${reason}`,
   );
 }
 
-/** Counts stored and rejected records, and saves where an interrupted import can continue. */
+/**
+ * Counts stored and rejected records, and saves where an interrupted import can continue. A record
+ * is finished once it is stored, rejected, expired or skipped. Records finish in any order, and the
+ * resume point lies before the first unfinished one.
+ */
 export class ImportProgress {
   private readonly options: ImportProgressOptions;
+  /** The unbroken sequence of finished records at the start of the input, over all runs. */
   readonly #finishedPrefix: AcknowledgedPrefix;
+  /** The records that are started but not finished, by index. */
   readonly #pending = new Map<number, PendingRecord>();
   readonly #rejectsFd: number | undefined;
   /** How many records earlier runs have finished. This run skips them. */
   readonly resumedAfter: number;
+  /** The keys that this run has seen more than once. */
   readonly duplicates = new DuplicateKeys();
+  /** The first few rejections of this run, which are shown to the user. */
   readonly firstRejections: Rejection[] = [];
   /** The number of records that this run has stored. */
   stored = 0;
@@ -69,8 +86,8 @@ export class ImportProgress {
    */
   skipped = 0;
   /**
-   * The number of records that had a lease in etcd, including those that earlier runs have
-   * finished.
+   * The number of records that had a lease in etcd. It covers all runs without being saved, because
+   * each run reads the input from the start.
    */
   leased = 0;
   /** The number of records rejected by this run and by the runs that it resumes. */
@@ -79,13 +96,15 @@ export class ImportProgress {
   isSaved = false;
   /**
    * The indexes of rejected records that may lie beyond the resume point. The next run will reject
-   * them again, so the resume point must not count them.
+   * them again, so the resume point must not count them. For example, if record 5 is rejected while
+   * record 3 is in flight, the next run starts at record 3.
    */
   readonly #rejectedAhead = new Set<number>();
 
   /** Throws if the resume point does not match this import, or if a file cannot be written. */
   constructor(options: ImportProgressOptions) {
     const { resumeFile, rejectsFile, input, plan, isRestart, isDryRun } = options;
+    // A dry run reads the resume point below, but must never write or remove it.
     this.options = isDryRun ? { ...options, resumeFile: undefined } : options;
     const point =
       resumeFile === undefined || isRestart ? undefined : readResumePoint(resumeFile, input, plan);
@@ -103,7 +122,7 @@ export class ImportProgress {
     return this.#finishedPrefix.records;
   }
 
-  /** The offset in the input at which those records end. */
+  /** The offset in the input at which the last of those {@link records} ends. */
   get byte(): number {
     return this.#finishedPrefix.byte;
   }
@@ -171,6 +190,7 @@ export class ImportProgress {
 }
 
 const MAX_REJECTIONS_SHOWN = 10;
+const MAX_DUPLICATES_SHOWN = 3;
 
 /**
  * Counts keys that occur more than once. It stores only 53-bit hashes, so with a million distinct
@@ -190,11 +210,13 @@ export class DuplicateKeys {
   }
 
   add(key: Uint8Array, line: number): void {
-    // Combines 32 and 21 bits into the 53 bits that a number holds exactly.
+    // Combines a 32-bit hash with 21 bits of a second hash (seed 1) into the 53 bits that a number
+    // holds exactly. 0x20_0000 is 2^21.
     const hash = hash32(key) * 0x20_0000 + (hash32(key, 1) >>> 11);
     if (this.#hashes.has(hash)) {
       this.count++;
-      if (this.examples.length < 3) this.examples.push({ line, key: bytesToDisplay(key) });
+      if (this.examples.length < MAX_DUPLICATES_SHOWN)
+        this.examples.push({ line, key: bytesToDisplay(key) });
     } else if (!this.isFull) {
       this.#hashes.add(hash);
     }

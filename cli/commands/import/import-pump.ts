@@ -57,6 +57,7 @@ export class ImportPump {
   #bytesInFlight = 0;
   #failure: unknown;
   #isRetrying = false;
+  /** Resolves the promise that `waitForPut` has returned. */
   #wake: (() => void) | undefined;
   readonly #stop = new AbortController();
 
@@ -139,6 +140,7 @@ export class ImportPump {
         if (!error.retryable || hasTimedOut) throw error;
         this.#updateRetrying(error);
         const { signal } = this.#stop;
+        // If the import stops during the pause, throw the put's error instead of an abort error.
         await sleep(pauseMs, undefined, { signal }).catch(() => Promise.reject(error));
       }
     }
@@ -151,6 +153,7 @@ export class ImportPump {
     this.options.onFailure(error, index);
   }
 
+  /** Reports a change between succeeding (`error` is undefined) and retrying. */
   #updateRetrying(error: KvError | undefined): void {
     if (this.#isRetrying === (error !== undefined)) return;
     this.#isRetrying = !this.#isRetrying;
@@ -166,9 +169,9 @@ export class ImportPump {
 }
 
 /**
- * Returns whether a record was rejected because it had expired. The only other reason to reject an
- * expiry time is that it is over ten years away. The two cases are so far apart that this clock
- * need not agree with the SDK's.
+ * Returns whether a record was rejected because it had expired. An expiry time is rejected either
+ * because it is in the past, or because it is over ten years (`MAX_TTL_MS`) away. The test uses the
+ * midpoint between those cases, so this clock need not agree with the SDK's.
  */
 function hadExpired(error: KvError, expiry: ImportedExpiry | undefined): boolean {
   if (expiry === undefined || !('expiresAtMs' in expiry)) return false;

@@ -41,6 +41,7 @@ export async function runImport(
   importProgress: ImportProgress,
 ): Promise<void> {
   let progress: Progress | undefined;
+  // Prints through the progress line once that exists, so that the two do not garble each other.
   const notify = (text: string) => (progress ?? { note }).note(text);
   const pump = new ImportPump(kv, {
     ...settings,
@@ -51,8 +52,8 @@ export async function runImport(
     onRetryingChange: (error) =>
       notify(
         error === undefined
-          ? 'Puts succeed again.'
-          : `Puts fail and are retried: ${error.message} [${error.code}]`,
+          ? 'Puts are succeeding again.'
+          : `Puts are failing and being retried: ${error.message} [${error.code}]`,
       ),
     onFailure: (_error, index) => {
       if (!signal.aborted)
@@ -87,6 +88,7 @@ export async function runImport(
     progress = new Progress({
       verb: 'imported',
       items: 'records',
+      // The file size is a usable total only if the input is not converted from another encoding.
       total: hasFileOffsets ? input.stats?.size : undefined,
       startDone: importProgress.byte,
       startItems: importProgress.records,
@@ -98,8 +100,11 @@ export async function runImport(
     // The records before a malformed part of the input are valid, so their puts are retried as
     // usual.
     if (!(error instanceof UnreadableInputError)) pump.stop();
+    // The error of a failed put, if any. It takes precedence, because a failed put closes the
+    // input, which may be what caused `error`.
     const failure = await pump.drain().catch((putFailure: unknown) => putFailure);
     // Once the input is corrected it is a different file, for which no resume point is valid.
+    // `finish` removes the resume point.
     if (error instanceof UnreadableInputError) importProgress.finish();
     else save();
     if (!signal.aborted) throw failure ?? error;
@@ -121,6 +126,7 @@ export async function checkExpiryFields(
   plan: ImportPlan,
   source: SourceOptions,
 ): Promise<void> {
+  // Tracks which fields the records have. `stats` is undefined for a pipe.
   const unused = new UnusedFields(plan);
   if (stats === undefined || unused.hasSeenExpiryFields) return;
   const input = openInput(path, '');
@@ -135,6 +141,8 @@ export async function checkExpiryFields(
   } finally {
     input.chunks.destroy();
   }
+  // Throws if a named expiry field is in no record, or returns warnings that the import itself
+  // prints later.
   if (hasRecords) unused.end();
 }
 
@@ -151,14 +159,17 @@ async function pumpRecords(
   let index = 0;
   for await (const records of batches) {
     for (const record of records) {
+      // A valid record has `value` and `json`. An unparsable one has only its `text` and a problem.
       const { line, endByte } = record;
       const isLeased = 'value' in record && record.isLeased === true;
       if (isLeased) importProgress.leased++;
       if ('value' in record)
         for (const text of unused.inspect(record.value)) warn(`${text}. ${REIMPORT_WARNING}`);
       if (index < resumedAfter) {
-        // An earlier release may have split the same file into different records.
-        if (++index === resumedAfter && endByte !== resumedByte)
+        // Skip the records of earlier runs, and check that the last of them ends at the saved
+        // offset. An earlier release may have split the same file into different records.
+        index++;
+        if (index === resumedAfter && endByte !== resumedByte)
           throw resumeMismatchError(resumedAfter);
         continue;
       }
@@ -170,6 +181,8 @@ async function pumpRecords(
         importProgress.recordSkipped(index);
       } else if (entry.ok) {
         importProgress.duplicates.add(entry.key, line);
+        // `offer` returns undefined once it has started the put. Until then it returns a promise,
+        // after which the record must be offered again.
         const offer = () => pump.offer(index, entry.key, entry.value, entry.expiry);
         for (let capacityFreed = offer(); capacityFreed !== undefined; capacityFreed = offer())
           await capacityFreed;

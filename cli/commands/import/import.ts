@@ -150,6 +150,7 @@ Examples:
       if (plan.ttlMs !== undefined && isDump(options)) warn(formatTtlWarning(options));
       const startedAtMs = performance.now();
       const { format, encoding, separator, from, giveUp: giveUpMs } = options;
+      // Both options read each key from the cluster, so they run with a lower concurrency.
       const readsKeys = options.dryRun ?? options.onlyLeased;
       const concurrency = Math.min(
         options.concurrency,
@@ -157,8 +158,11 @@ Examples:
       );
       const source = { format, encoding, separator, from, fields: listRequiredFields(plan) };
       try {
+        // Fails before anything is stored if --ttl-field or --expires-field is misspelled.
         await checkExpiryFields(input, plan, source);
         await withKv(settings, (kv) => {
+          // The target receives the puts. A dry run only lists them, and --only-leased only adds a
+          // TTL to keys that are unchanged since an earlier import.
           const defaultTarget = preview ? createPreviewTarget(kv, preview) : kv;
           const target = options.onlyLeased ? createAddTtlTarget(kv, preview) : defaultTarget;
           return runImport(target, input, plan, { source, concurrency, giveUpMs }, progress);
@@ -184,12 +188,12 @@ Examples:
 function buildImportPlan(options: ImportOptions): ImportPlan {
   const { key, value, from, ttl, ttlField, expiresField } = options;
   const expiryFields = [ttlField, expiresField].filter((field) => field !== undefined);
-  if (value !== undefined && key === undefined) throw usageError('--value goes with --key');
+  if (value !== undefined && key === undefined) throw usageError('--value requires --key');
   if (from !== undefined && key !== undefined)
-    throw usageError('--key does not go with --from, which keeps the keys as they are');
+    throw usageError('--key cannot be combined with --from, which keeps the keys as they are');
   if (from !== undefined && expiryFields.length > 0)
     throw usageError(
-      '--ttl-field and --expires-field do not go with --from, whose records have no expiry',
+      '--ttl-field and --expires-field cannot be combined with --from, whose records have no expiry',
     );
   return {
     key: key === undefined ? undefined : parseKeyTemplate(key, warn),
@@ -202,7 +206,8 @@ function buildImportPlan(options: ImportOptions): ImportPlan {
 
 /**
  * Returns whether the input looks like the dump of a store, in which a key without an expiry is
- * meant to be permanent.
+ * meant to be permanent. The signs are records in export format (no `--key`), a value in a field
+ * named `value`, or an expiry field.
  */
 function isDump({ key, value, ttlField, expiresField }: ImportOptions): boolean {
   return key === undefined || value === 'value' || (ttlField ?? expiresField) !== undefined;
@@ -214,7 +219,7 @@ function formatTtlWarning({ from, leaseTtl }: ImportOptions): string {
     isEtcd && leaseTtl === undefined
       ? ' To expire only the keys that had a lease, give --lease-ttl instead.'
       : '';
-  return `--ttl covers all keys that get no other expiry, so permanent keys will expire too.${instead} To undo it, import again without --ttl. ${REIMPORT_WARNING}`;
+  return `--ttl applies to all keys that have no other expiry, so permanent keys will expire too.${instead} To undo it, import again without --ttl. ${REIMPORT_WARNING}`;
 }
 
 /** Tells the user how far the import got before this error stopped it. */
@@ -225,7 +230,7 @@ function notePartialProgress(
 ): void {
   if (progress.isSaved) {
     note(
-      `Done so far: ${formatItems(progress.records, 'record')}. To continue there, run the same command again (progress is in ${resumeFile}).`,
+      `Done so far: ${formatItems(progress.records, 'record')}. To resume, run the same command again (progress is in ${resumeFile}).`,
     );
   } else if (progress.stored > 0) {
     const couldResume = resumeFile === undefined && !(error instanceof UnreadableInputError);
@@ -293,7 +298,7 @@ function noteProblems(
   if (rejected > firstRejections.length) {
     const where =
       file === undefined || dryRun
-        ? `To get all of them in a file, give --rejects FILE${dryRun ? ' without --dry-run' : ''}`
+        ? `To write all of them to a file, use --rejects FILE${dryRun ? ' without --dry-run' : ''}`
         : `All of them are in ${file}`;
     note(`${formatCount(rejected)} records were rejected. ${where}.`);
   }

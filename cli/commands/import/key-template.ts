@@ -10,8 +10,9 @@ import {
 } from '../../input/json-text.js';
 
 /**
- * A parsed template such as `city/{country}/{name}`. Literal texts and fields alternate, starting
- * and ending with a text, which may be empty.
+ * A parsed template. Literal texts and fields alternate, starting and ending with a text, which may
+ * be empty. For example, `city/{country}/{name}` has the texts `city/`, `/` and "", and the fields
+ * `country` and `name`.
  */
 export interface KeyTemplate {
   readonly source: string;
@@ -32,16 +33,17 @@ export type RenderedKey =
 export function parseKeyTemplate(source: string, warn?: (line: string) => void): KeyTemplate {
   const texts: string[] = [''];
   const fields: string[][] = [];
+  // The alternatives are an escaped brace, a {field}, a lone brace, and literal text.
   const pattern = /\{\{|\}\}|\{([^{}]*)\}|[{}]|[^{}]+/g;
   for (const [token, field] of source.matchAll(pattern)) {
     if (field !== undefined) {
-      if (field === '') throw usageError('--key: {} names no field');
+      if (field === '') throw usageError('--key: {} has no field name');
       fields.push(field.split('.'));
       texts.push('');
     } else if (token === '{' || token === '}') {
       throw usageError(
-        `--key: a lone ${token} in "${source}"`,
-        `Write a field as {name}, and the brace itself as ${token}${token}.`,
+        `--key: unmatched ${token} in "${source}"`,
+        `Write a field as {name}, and a literal brace as ${token}${token}.`,
       );
     } else {
       texts[texts.length - 1] += token === '{{' ? '{' : token === '}}' ? '}' : token;
@@ -49,7 +51,7 @@ export function parseKeyTemplate(source: string, warn?: (line: string) => void):
   }
   if (fields.length === 0) {
     throw usageError(
-      `--key: "${source}" has no {field}, so all records would have one key`,
+      `--key: "${source}" has no {field}, so all records would have the same key`,
       "Example: --key 'city/{country}/{name}'",
     );
   }
@@ -76,8 +78,13 @@ export function renderKey(template: KeyTemplate, record: unknown, json: string):
     if (value === undefined) return { ok: false, reason: `has no field "${path.join('.')}"` };
     if (value === null || typeof value === 'object') {
       const kind = value === null ? 'null' : Array.isArray(value) ? 'an array' : 'an object';
-      return { ok: false, reason: `field "${path.join('.')}" is ${kind}, not part of a key` };
+      return {
+        ok: false,
+        reason: `field "${path.join('.')}" is ${kind}, which cannot be part of a key`,
+      };
     }
+    // If JSON.parse may have rounded a number, `formatKeyNumber` compares it with the source text,
+    // and uses the source text if digits were lost.
     const text =
       typeof value === 'string'
         ? value
@@ -91,6 +98,7 @@ export function renderKey(template: KeyTemplate, record: unknown, json: string):
   return { ok: true, key };
 }
 
+/** Returns the value at `path` in a record, or undefined if there is none. */
 export function fieldOf(record: unknown, path: readonly string[]): unknown {
   return findAtPath(record, path, ownField);
 }

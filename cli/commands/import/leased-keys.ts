@@ -32,12 +32,12 @@ export interface LeaseOptions {
 export function buildLeasePlan(options: LeaseOptions): LeasePlan | undefined {
   const { from, ttl, leaseTtl, skipLeased, onlyLeased } = options;
   if (onlyLeased && (leaseTtl === undefined || ttl !== undefined))
-    throw usageError('--only-leased needs --lease-ttl, and does not go with --ttl');
+    throw usageError('--only-leased requires --lease-ttl, and cannot be combined with --ttl');
   if (leaseTtl === undefined && !skipLeased) return undefined;
   if (from === undefined || from === 'consul')
-    throw usageError('--lease-ttl and --skip-leased go with --from etcd');
+    throw usageError('--lease-ttl and --skip-leased require --from etcd');
   if (leaseTtl === undefined) return { kind: 'skip' };
-  if (skipLeased) throw usageError('give either --lease-ttl or --skip-leased');
+  if (skipLeased) throw usageError('specify either --lease-ttl or --skip-leased');
   return { kind: onlyLeased ? 'expire-only' : 'expire', ttlMs: leaseTtl };
 }
 
@@ -66,12 +66,13 @@ export function formatLeaseWarning(leasedKeys: number, isDryRun: boolean): strin
     '--lease-ttl 10m to expire only such keys, or --skip-leased to leave them out';
   return isDryRun
     ? `${keys} Give ${firstImport}.`
-    : `${keys} To expire only those, repeat the command with --lease-ttl 10m --only-leased, which leaves alone all other keys, and those that have changed since. For a first import, give ${firstImport}.`;
+    : `${keys} To expire only those, repeat the command with --lease-ttl 10m --only-leased, which skips all other keys and any that have changed since the import. For a first import, give ${firstImport}.`;
 }
 
 /**
  * Creates the target for the puts of `--only-leased`. It adds the TTL to a key only if the key is
- * unchanged since it was imported.
+ * unchanged since it was imported, and otherwise resolves to `SKIPPED`. In a dry run, it lists the
+ * key in `preview` instead of writing.
  */
 export function createAddTtlTarget(kv: Kv<Uint8Array>, preview: Preview | undefined): PutTarget {
   return {

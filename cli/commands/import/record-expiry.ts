@@ -74,6 +74,7 @@ export function suggestExpiryOption(path: readonly string[], value: unknown): st
   const name = path.at(-1) as string;
   // A current Unix time is above 1e9 and below 1e11 in seconds, and above 1e12 in milliseconds.
   // Redis's PTTL and PEXPIRE count milliseconds.
+  // The guess uses the field's name (`ttlMs`, `expires_at`) and the size of the number.
   const isMs = /(?:ms|millis)$|^p(?:ttl|expire)/i.test(name) || number >= 1e11;
   const isTime = /at(?:_?ms)?$/i.test(name) || number >= (isMs ? 1e12 : 1e9);
   const option = formatExpiryOption({
@@ -105,18 +106,20 @@ export function readExpiry(
   const name = `"${path.join('.')}"`;
   if (number === undefined) return parseExpiryText(field, name, value);
   if (unit === undefined)
-    return `has a number without a unit in ${name}: give ${suggestExpiryOption(path, value)}`;
+    return `has a number without a unit in ${name}: use ${suggestExpiryOption(path, value)}`;
   if (number === 0)
-    return `has 0 in ${name}, which may mean that it expires never or already; write -1 for never`;
+    return `has 0 in ${name}, which could mean "never expires" or "already expired"; use -1 for never`;
   const ms = Math.round(number * UNIT_MS[unit]);
   if (kind === 'ttl') {
     if (ms <= MAX_TTL_MS) return ms > 0 ? { ttlMs: ms } : ALREADY_EXPIRED;
-    return `has a ${name} of more than ten years; is it a time, or in another unit?`;
+    return `has a ${name} of more than ten years; it may be a timestamp, or in a different unit`;
   }
-  // Any current Unix time in seconds falls in early 1970 if it is read as milliseconds.
-  if (ms >= 1e9 && ms < 1e10) return `has in ${name} a time in 1970; is it in another unit?`;
+  // Any current Unix time in seconds (1e9 to 1e10) falls in early 1970 if it is read as
+  // milliseconds.
+  if (ms >= 1e9 && ms < 1e10) return `has a time in 1970 in ${name}; it may be in a different unit`;
   if (ms > MAX_WALL_MS)
-    return `has in ${name} a time thousands of years away: give ${suggestExpiryOption(path, value)}`;
+    return `has a time thousands of years away in ${name}: use ${suggestExpiryOption(path, value)}`;
+  // A time at or before 1970 is raised to the earliest positive one, and counts as expired.
   return { expiresAtMs: Math.max(ms, ALREADY_EXPIRED.expiresAtMs) };
 }
 

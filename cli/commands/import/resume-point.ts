@@ -49,7 +49,7 @@ export function readResumePoint(
     throw cannotResume(file, `belongs to another file, or ${point.input.path} has changed since`);
   }
   if (point.plan !== plan) {
-    throw cannotResume(file, `was written with other options (${point.plan}; now ${plan})`);
+    throw cannotResume(file, `was written with different options (${point.plan}; now ${plan})`);
   }
   return point;
 }

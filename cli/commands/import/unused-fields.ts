@@ -11,7 +11,8 @@ import {
 } from './record-expiry.js';
 
 /**
- * These limits keep records whose field names are data from flooding the terminal and the memory.
+ * These limits bound the terminal output and the memory use if field names are themselves data,
+ * such as user ids, so that every record has new ones.
  */
 const MAX_REPORTED_FIELDS = 100;
 const MAX_KNOWN_FIELDS = 10_000;
@@ -25,16 +26,18 @@ type Fields = Readonly<Record<string, unknown>>;
  * field that no record has.
  */
 export class UnusedFields {
+  /** The dotted names of the fields that the import reads, for the key, value or expiry. */
   readonly #used: readonly string[];
   /** The fields that are used, or have been examined already. */
   readonly #known: Set<string>;
-  /** The fields of which only nested fields are used. */
+  /** The fields of which only nested fields are used, such as `place` for `place.name`. */
   readonly #parents: ReadonlySet<string>;
   /** The expiry fields that options name, but that no record has had so far. */
   readonly #unseenExpiryFields: Set<ExpiryField>;
   /** Whether the whole record is stored, so that only an expiry can be lost. */
   readonly #storesWholeRecord: boolean;
   #reportedCount = 0;
+  /** Whether some ignored field looks like an expiry. */
   #hasUnusedExpiry = false;
 
   constructor(private readonly plan: ImportPlan) {
@@ -64,13 +67,14 @@ export class UnusedFields {
       this.#hasUnusedExpiry ||= isExpiry;
       if (!isExpiry && this.#storesWholeRecord) continue;
       if (++this.#reportedCount > MAX_REPORTED_FIELDS) break;
+      // Remember a reported field even beyond `MAX_KNOWN_FIELDS`, so that it is reported only once.
       this.#known.add(name);
       if (isExpiry) warnings.push(formatExpiryWarning(name, value));
       else dropped.push(name);
     }
     if (dropped.length > 0) warnings.push(this.#formatDroppedWarning(dropped));
     if (this.#reportedCount > MAX_REPORTED_FIELDS)
-      warnings.push('more fields are not used; they are not named');
+      warnings.push('additional unused fields are not listed');
     return warnings.map(printable);
   }
 
@@ -80,19 +84,21 @@ export class UnusedFields {
   }
 
   /**
-   * Returns the warnings that are due after the last record. A misspelled expiry field would make
-   * records permanent, so a field that no record has throws {@link UnreadableInputError}. It is only a
-   * warning if the other expiry option found its field, and no unused field looks like an expiry.
+   * Returns the warnings that are due after the last record, one for each expiry option whose field
+   * no record has. A misspelled name would make records permanent, so this normally throws
+   * {@link UnreadableInputError} instead. It only warns if both `--ttl-field` and `--expires-field`
+   * were given, one of them found its field, and no unused field looks like an expiry.
    */
   end(): string[] {
     const lines = [...this.#unseenExpiryFields].map(
       (field) => `${formatExpiryOption(field)}: no record has that field`,
     );
-    const isHarmless = lines.length !== this.plan.expiryFields?.length && !this.#hasUnusedExpiry;
+    const hasSeenSomeExpiryField = lines.length !== this.plan.expiryFields?.length;
+    const isHarmless = hasSeenSomeExpiryField && !this.#hasUnusedExpiry;
     if (lines.length === 0 || isHarmless) return lines;
     throw new UnreadableInputError(
       lines.join('; '),
-      `Correct the name, or leave the option out, and import again. Until then no record expires by it. ${REIMPORT_WARNING}`,
+      `Correct the name, or leave the option out, and import again. Until then, the option sets no expiry on any record. ${REIMPORT_WARNING}`,
     );
   }
 
@@ -135,7 +141,7 @@ function looksLikeExpiry(name: string, value: unknown): boolean {
 
 function formatExpiryWarning(name: string, value: unknown): string {
   const option = suggestExpiryOption(name.split('.'), value);
-  return `the field "${name}" is not used, so records do not expire by it. To use it, give ${option}`;
+  return `the field "${name}" is not used, so it does not set an expiry. To use it, pass ${option}`;
 }
 
 /**

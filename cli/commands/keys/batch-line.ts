@@ -32,10 +32,10 @@ export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { pr
   const keyBytes = jsonToBytes(key);
   if (keyBytes === undefined) return { problem: 'key: must be text or {"base64": ...}' };
   if (type !== 'put') {
-    if (value !== undefined) return { problem: `value: does not go with "${op}"` };
+    if (value !== undefined) return { problem: `value: cannot be combined with "${op}"` };
     return ttl === undefined
       ? { type, key: keyBytes }
-      : { problem: `ttl: does not go with "${op}"` };
+      : { problem: `ttl: cannot be combined with "${op}"` };
   }
   const valueBytes = jsonToBytes(value);
   if (valueBytes === undefined) return { problem: 'value: must be text or {"base64": ...}' };
@@ -82,5 +82,6 @@ function line(view: unknown): string {
  */
 export async function readOperations({ chunks }: Input, encoding: string | undefined) {
   const text = await openText(chunks, encoding);
-  return readJson(text, /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(text.start).toString()));
+  const isArray = /^\s*\[\s*(?:\{|\]?\s*$)/.test(Buffer.from(text.start).toString());
+  return readJson(text, isArray);
 }

@@ -144,6 +144,7 @@ class BatchRunner {
     );
     const operations = parsed.flatMap((record) => ('problem' in record ? [] : [record]));
     const results = operations.length === 0 ? [] : await kv.batch(operations);
+    // `results` has no entries for invalid lines, so it needs its own index.
     let next = 0;
     const lines = parsed.map((operation, index) => {
       if ('problem' in operation) {

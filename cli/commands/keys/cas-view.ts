@@ -21,10 +21,13 @@ export async function printCas(
 ): Promise<void> {
   if (result.swapped) {
     const written = writtenView(key, result);
+    // The key is split off only to put `swapped` right after it in the JSON output.
     const { key: name, ...rest } = written;
     if (!isJson(format)) return printWritten(format, [written]);
     return printView(format, { key: name, swapped: true, ...rest }, '');
   }
+  // `found` is the key's current entry. The receipt (`--receipt`) lists the replicas that
+  // responded.
   const { found, requestId, receipt } = result;
   const details = { found: found && entryView(found), receipt: receipt && receiptView(receipt) };
   await printView(format, { key: bytesToJson(key), swapped: false, requestId, ...details }, '');
@@ -62,7 +65,8 @@ export interface ExpectFlags {
 export function parseExpectFlags(flags: ExpectFlags): Expect<Uint8Array> | undefined {
   const { ifVersion, ifValue, ifAbsent } = flags;
   const given = [ifVersion, ifValue, ifAbsent].filter((flag) => flag !== undefined);
-  if (given.length > 1) throw usageError('--if-version, --if-value, --if-absent: give one of them');
+  if (given.length > 1)
+    throw usageError('--if-version, --if-value, --if-absent: specify only one of them');
   if (ifAbsent === true) return 'absent';
   if (ifValue !== undefined) return { value: Buffer.from(ifValue) };
   if (ifVersion === undefined) return undefined;
@@ -70,7 +74,7 @@ export function parseExpectFlags(flags: ExpectFlags): Expect<Uint8Array> | undef
   if (version !== undefined) return { version };
   throw usageError(
     `--if-version: "${ifVersion}" is not a version`,
-    'Take it from `kvctl get --with-version`.',
+    'Get the version from `kvctl get --with-version`.',
   );
 }
 

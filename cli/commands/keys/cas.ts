@@ -45,7 +45,7 @@ Examples:
       ) => {
         requireLinearizable(settings);
         if ((nextText === undefined) !== (flags.delete === true)) {
-          throw usageError('give either NEXT or --delete');
+          throw usageError('specify either NEXT or --delete');
         }
         const key = keyArgument(name, flags.keyHex);
         const next = nextText === undefined ? undefined : Buffer.from(nextText);

@@ -5,7 +5,10 @@ import { asBuffer } from '../../../src/core/bytes.js';
 import { compareKeys, hasPrefix, keyAfter, prefixEnd } from '../../../src/core/scans/key-range.js';
 import type { Kv, ScanOptions } from '../../../src/index.js';
 
-/** Each scan requests this many keys for every child that the previous scan found. */
+/**
+ * Each scan requests this many keys for every child that the previous scan found. Scans therefore
+ * grow where children are small, and stay short where one child prefix fills a whole scan.
+ */
 const KEYS_PER_CHILD = 32;
 const MAX_SCAN_KEYS = 10_000;
 
@@ -44,6 +47,7 @@ export async function* listChildren(
 ): AsyncGenerator<KeyChild> {
   const { prefix, consistency } = level;
   const lt = prefixEnd(prefix);
+  // The lower bound of the keys that remain. It advances past each child that is yielded.
   let gte = prefix;
   let listed = 0;
   for (let limit = KEYS_PER_CHILD; ;) {

@@ -1,5 +1,5 @@
 import { withKv } from '../../options/connection.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import { printView } from '../../output/output.js';
 import { Progress } from '../../output/progress.js';
 import { type PrefixFlags, createPrefixCommand, parsePrefix } from './listing.js';

@@ -17,7 +17,7 @@ import { KvCommand } from '../../options/kv-command.js';
 
 /** How many keys --prefix deletes in one batch. */
 const PAGE_KEYS = 1_000;
-const RERUN_ADVICE = 'The same command deletes the rest.';
+const RERUN_ADVICE = 'Run the same command again to delete the rest.';
 
 interface DelOptions extends KeyFlags {
   readonly prefix?: string;
@@ -51,8 +51,9 @@ Examples:
       if (options.prefix !== undefined) {
         if (options.prefix === '')
           throw usageError('--prefix: must not be empty, because that would delete every key');
-        if (keyTexts.length > 0) throw usageError('--prefix does not go with keys');
-        if (options.receipt === true) throw usageError('--receipt goes with keys, not --prefix');
+        if (keyTexts.length > 0) throw usageError('--prefix cannot be combined with keys');
+        if (options.receipt === true)
+          throw usageError('--receipt cannot be combined with --prefix');
         const prefix = keyArgument(options.prefix, isHex);
         return (options.dryRun ? previewPrefix : deletePrefixAndPrint)(settings, prefix);
       }
@@ -71,8 +72,8 @@ Examples:
         }
         return written;
       });
-      const { length } = results.filter(({ shadowedBy }) => shadowedBy === undefined);
-      if (keys.length > 1) note(`${formatItems(length, 'key')} deleted.`);
+      const deletedCount = results.filter(({ shadowedBy }) => shadowedBy === undefined).length;
+      if (keys.length > 1) note(`${formatItems(deletedCount, 'key')} deleted.`);
       failIfShadowed(results);
     });
 }
@@ -144,6 +145,7 @@ async function* scanKeyPages(
 ): AsyncGenerator<Uint8Array[]> {
   const page: Uint8Array[] = [];
   for await (const { key } of kv.scan({ prefix, keysOnly: true, signal }))
+    // `splice(0)` returns the full page and empties the array.
     if (page.push(key) === PAGE_KEYS) yield page.splice(0);
   if (page.length > 0) yield page;
 }
@@ -163,7 +165,7 @@ function toPartialDeleteError(error: KvError, done: string): KvError {
 function addKeyToError(error: unknown, keys: readonly Uint8Array[], index: number): unknown {
   if (!(error instanceof KvError)) return error;
   const remaining = keys.length - index - 1;
-  const untried = remaining === 0 ? '' : `; ${remaining} after it not tried`;
+  const untried = remaining === 0 ? '' : `; ${remaining} after it not attempted`;
   const { code, outcome, node, receipt } = error;
   const key = `key ${index + 1} of ${keys.length}, "${bytesToDisplay(keys[index] as Uint8Array)}"`;
   const details = { outcome, ...(node && { node }), ...(receipt && { receipt }), cause: error };

@@ -2,7 +2,7 @@
 // directories. A child prefix extends the given prefix up to the next delimiter.
 
 import { withKv } from '../../options/connection.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { formatBytes, formatCount } from '../../output/format.js';
 import { Progress } from '../../output/progress.js';

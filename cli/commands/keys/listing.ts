@@ -68,6 +68,7 @@ export async function printStream<T>(
   rows: AsyncIterable<T>,
   progress: Progress,
 ): Promise<void> {
+  // For the `json` format: adds the brackets and commas that make the rows one array.
   const array = createArrayWriter((row: T) => `  ${JSON.stringify(layout.json(row))}`);
   // A line of a JSON array ends only when the next one begins, so the progress display would
   // overwrite it.

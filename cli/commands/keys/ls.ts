@@ -2,7 +2,7 @@
 // are collapsed into their common prefix.
 
 import { withKv } from '../../options/connection.js';
-import { KvCommand } from '../../options/kv-command.js';
+import type { KvCommand } from '../../options/kv-command.js';
 import { bytesToDisplay, bytesToJson } from '../../output/byte-text.js';
 import { Progress } from '../../output/progress.js';
 import { listChildren, type KeyChild } from './children.js';

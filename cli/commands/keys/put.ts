@@ -72,7 +72,7 @@ Examples:
 /** Reads the value from the argument, from a file or from standard input. */
 async function readValue(text: string | undefined, file: string | undefined): Promise<Uint8Array> {
   if (text !== undefined && file !== undefined) {
-    throw usageError('VALUE and --file both give the value');
+    throw usageError('VALUE cannot be combined with --file');
   }
   if (text !== undefined && text !== '-') return Buffer.from(text, 'utf8');
   // The nodes enforce the real limit. This one prevents loading a huge file that was named by
@@ -83,7 +83,7 @@ async function readValue(text: string | undefined, file: string | undefined): Pr
   const piped = await readPipedValue(maxFrameBytes);
   if (piped !== undefined) return piped;
   throw usageError(
-    'no value: none was given, and none was piped in for this command alone',
-    "Give a VALUE ('' for an empty one), --file PATH, or - to read standard input whatever it is.",
+    'no value: none was given, and standard input is empty or not meant for this command',
+    "Give a VALUE ('' for an empty one), --file PATH, or - to read standard input anyway.",
   );
 }

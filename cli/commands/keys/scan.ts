@@ -37,6 +37,9 @@ const EXPIRES_AT: Column<ScannedEntry> = {
   cell: ({ expiresAtMs }) => (expiresAtMs === undefined ? '-' : formatIsoTime(expiresAtMs)),
 };
 const PREVIEW_CHARACTERS = 60;
+/** For the preview of a value longer than this, only `LONG_VALUE_DECODED_BYTES` are decoded. */
+const LONG_VALUE_BYTES = 4_096;
+const LONG_VALUE_DECODED_BYTES = 256;
 /** Tables are printed in blocks of this many rows, so that memory stays bounded for any scan. */
 const ROWS_PER_BLOCK = 500;
 
@@ -101,11 +104,11 @@ export function formatRawEntry({ key, value }: ScannedEntry): Uint8Array {
 export function parseKeyRange(argument: string | undefined, options: ScanFlags) {
   const isHex = options.keyHex;
   if (argument !== undefined && options.prefix !== undefined) {
-    throw usageError('the argument and --prefix both give the prefix');
+    throw usageError('a prefix argument cannot be combined with --prefix');
   }
   const prefix = argument ?? options.prefix;
   if (prefix !== undefined && (options.from !== undefined || options.to !== undefined)) {
-    throw usageError('a prefix does not go with --from and --to');
+    throw usageError('a prefix cannot be combined with --from or --to');
   }
   return {
     ...(prefix !== undefined && prefix !== '' && { prefix: keyArgument(prefix, isHex) }),
@@ -138,6 +141,7 @@ async function printBlocks(
   let block: ScannedEntry[] = [];
   let printedColumns: readonly Column<ScannedEntry>[] = [];
   const print = async () => {
+    // Once a block has added the EXPIRES AT column, all later blocks keep it.
     const expires =
       printedColumns.length > columns.length || block.some(({ expiresAtMs }) => expiresAtMs);
     const blockColumns = expires ? [...columns, EXPIRES_AT] : columns;
@@ -164,7 +168,9 @@ export function formatValuePreview(value: Uint8Array | undefined): string {
   // therefore cut between characters, well beyond the preview, and the preview is cut from the
   // decoded text.
   const text = bytesToDisplay(
-    value.length > 4_096 ? dropLastCharacter(value.subarray(0, 256)) : value,
+    value.length > LONG_VALUE_BYTES
+      ? dropLastCharacter(value.subarray(0, LONG_VALUE_DECODED_BYTES))
+      : value,
   );
   return text.length > PREVIEW_CHARACTERS ? `${text.slice(0, PREVIEW_CHARACTERS)}…` : text;
 }

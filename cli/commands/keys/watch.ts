@@ -81,12 +81,14 @@ Examples:
     .run(async (settings, argument: string | undefined, options: WatchOptions) => {
       const { consistency = 'QUORUM', output = 'table' } = settings;
       if (consistency !== 'QUORUM' && consistency !== 'ONE')
-        throw usageError('a watch reads at --consistency QUORUM or ONE');
+        throw usageError('a watch supports only --consistency QUORUM or ONE');
       const { exec, resume, keysOnly, expiry } = options;
       const range = parseKeyRange(argument, options);
       const key = options.key === undefined ? undefined : keyArgument(options.key, options.keyHex);
       if (key !== undefined && Object.keys(range).length > 0)
-        throw usageError('--key does not go with a prefix, --from and --to');
+        throw usageError('--key cannot be combined with a prefix, --from or --to');
+      // Start at the saved token if there is one. Otherwise `everything` delivers the existing keys
+      // first, and `now` only later changes.
       const from = readSavedToken(resume) || (options.all === true ? 'everything' : 'now');
       await withKv(settings, async (kv) => {
         using ended = listenForInterrupt('once');
@@ -99,9 +101,10 @@ Examples:
             (change) => handler?.run(change, signal) ?? writeData(formatEvent(change, output)),
           );
         } catch (error) {
+          // The SDK has rejected `from`, the saved token.
           if (error instanceof KvError && error.field === 'from') {
             throw usageError(
-              `${resume} holds no position of a watch of these keys; to start over, name a new file with --resume`,
+              `${resume} does not contain a watch position for these keys; to start over, name a new file with --resume`,
             );
           }
           if (!signal.aborted) throw error;
@@ -132,6 +135,7 @@ async function consumeChanges(
       isWaiting = false;
       await handle(change);
       if (file !== undefined && change.token !== saved) {
+        // The change must have left this process before its token is saved.
         await flushStdout();
         await OutputFile.replace(file, `${change.token}\n`);
         saved = change.token;

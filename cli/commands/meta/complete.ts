@@ -27,6 +27,7 @@ export function completeWords(program: Command, words: readonly string[]): Compl
       pendingOption = undefined;
     } else if (word.startsWith('-')) {
       const option = word.includes('=') ? undefined : findOption(command, word);
+      // In commander, `required` and `optional` both mean that the option takes a value.
       pendingOption = option?.required || option?.optional ? option : undefined;
     } else {
       const sub = command.commands.find((known) => known.name() === word);
@@ -39,6 +40,7 @@ export function completeWords(program: Command, words: readonly string[]): Compl
   const visible = command.createHelp().visibleCommands(command);
   const commands = visible.map((sub) => [sub.name(), sub.description()] as const);
   const { registeredArguments } = command;
+  // The positional argument being typed. Extra words count as the last one, which may be variadic.
   const argument = registeredArguments[Math.min(argumentsSeen, registeredArguments.length - 1)];
   const choices = (argument?.argChoices ?? []).map((choice) => [choice, ''] as const);
   return {

@@ -20,7 +20,7 @@ const COLUMNS: readonly Column<GivenUpRecord>[] = [
 export function acceptLoss(node: string, endpoint: string, settings: Settings): Promise<void> {
   return withNode(endpoint, settings, async (client) => {
     const rows: GivenUpRecord[] = [];
-    const progress = new Progress({ verb: 'given up', items: 'records' });
+    const progress = new Progress({ verb: 'discarded', items: 'records' });
     try {
       await client.acceptLoss((record) => {
         rows.push(record);
@@ -31,10 +31,14 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
     } catch (error) {
       if (rows.length === 0 || !(error instanceof KvError)) throw error;
       // The step that failed may have had no effect, but the command has had one.
-      throw new KvError(error.code, `${error.message}; the keys that are printed were given up`, {
-        outcome: 'unknown',
-        advice: error.advice,
-      });
+      throw new KvError(
+        error.code,
+        `${error.message}; the damaged records of the printed keys were already discarded`,
+        {
+          outcome: 'unknown',
+          advice: error.advice,
+        },
+      );
     } finally {
       progress.stop();
       // Print the keys even after a failure, because a second run would not list them again.
@@ -43,7 +47,7 @@ export function acceptLoss(node: string, endpoint: string, settings: Settings): 
         copied,
       }));
     }
-    note(`${node} has given up ${formatItems(rows.length, 'damaged record')}.`);
+    note(`${node} discarded ${formatItems(rows.length, 'damaged record')}.`);
   });
 }
 

@@ -24,7 +24,7 @@ that reached the most replicas.
 
 The second table shows each replica's repair state for the key:
 
-OWES IT TO        nodes that missed a write to the key, for which this replica holds a hint
+HINT PENDING FOR  nodes that missed a write to the key, for which this replica holds a hint
 HORIZON PROMISED, COMMITTED
                   the partition's tombstone GC horizon. Tombstones up to the committed horizon are
                   dropped. Some nodes drop them later, which does not count as a difference.
@@ -36,11 +36,13 @@ Example:
     .run(async (settings, keyText: string, options: { readonly keyHex?: true }) => {
       const key = keyArgument(keyText, options.keyHex);
       const { report, cluster, states } = await gatherCopies(key, settings);
+      // `winner` is a comma-separated list of the replicas with the winning copy, and may be empty.
       const winners = report.winner.split(',').map((id) => id.trim());
       const copies = renderTable(buildCopyColumns(winners), report.replicas);
       const text = [
         `${bytesToDisplay(key)}  partition ${report.partition}, as ${cluster.nodeId} sees it\n`,
         copies,
+        // `why` explains the choice of the winner. It is escaped like a key before it is printed.
         `${bytesToDisplay(Buffer.from(report.why))}\n`,
         renderTable(STATE_COLUMNS, states),
       ].join('\n');
@@ -64,9 +66,10 @@ Example:
 const STATE_COLUMNS: readonly Column<KeyState>[] = [
   { title: 'NODE', cell: ({ node }) => node },
   {
-    title: 'OWES IT TO',
-    cell: ({ local }) => (local ? local.hintsOwed.join(', ') || 'nobody' : '-'),
+    title: 'HINT PENDING FOR',
+    cell: ({ local }) => (local ? local.hintsOwed.join(', ') || 'none' : '-'),
   },
+  // Replicas agree on a horizon in two phases: they first promise it, and then commit it.
   { title: 'HORIZON PROMISED', cell: ({ local }) => formatHorizon(local?.promised) },
   { title: 'COMMITTED', cell: ({ local }) => formatHorizon(local?.committed) },
   {

@@ -125,7 +125,7 @@ export function checkRepairComplete(
     `could not be compared: ${missing.join(', ')}`,
     chooseUnresponsiveAdvice(
       nodes,
-      'They are not running, or cannot reach each other; see `kvctl cluster status`. They repair the rest by themselves once they are connected.',
+      'They are not running, or cannot reach each other; see `kvctl cluster status`. The rest is repaired automatically once they are connected.',
     ),
   );
 }

@@ -42,8 +42,8 @@ export interface Verification {
   /** The first differences that were found, at most --limit. */
   readonly differences: readonly DifferenceReport[];
   /**
-   * Nodes with corrupt records. They are queried only if all partitions were compared and none
-   * differed.
+   * Nodes with corrupt records. The nodes are queried for these only if the comparison was complete
+   * and found no difference.
    */
   readonly damaged?: readonly { readonly node: string; readonly records: number }[];
   /** Only with --deep. */
@@ -121,6 +121,7 @@ async function findDamagedNodes(settings: Settings, deep?: true) {
     .filter(({ records }) => records > 0);
 }
 
+/** Has all nodes read their records from disk, concurrently. Each streams its running totals. */
 async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
   const { nodes } = await fetchClusterStatus(settings);
   const emptyCheck = { records: 0, misread: 0, misreadKeys: [] };
@@ -131,6 +132,7 @@ async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
       disks[index] = { ...(disks[index] as CheckedDisk), ...update, node };
       progress.update(disks.reduce((sum, disk) => sum + disk.records, 0));
     };
+    // A `reason` means that the node did not even return its status.
     if (reason !== undefined) return record({ reason });
     const checked = withNode(endpoint, settings, (client) => client.checkDisk(record));
     return checked.catch((error: unknown) => record({ reason: asKvError(error).message }));
@@ -193,20 +195,20 @@ export function checkVerification(verification: Verification): CommandFailure | 
   const misreading = disks.filter(({ misread }) => misread > 0);
   if (misreading.length > 0) {
     return replicasDifferError(
-      `a scan and a get read keys differently on ${joinNodeIds(misreading)}`,
+      `a scan and a get return different results on ${joinNodeIds(misreading)}`,
       'Stop the node, delete the file versions-ordered in its data folder, and start it: it then repairs its store. Do one node at a time.',
     );
   }
   if (damaged.length > 0) {
     return replicasDifferError(
       `records are damaged on ${joinNodeIds(damaged)}`,
-      'Other replicas repair them by themselves. If there are none, `kvctl doctor` says what to do.',
+      'Other replicas repair them automatically. If there are none, `kvctl doctor` says what to do.',
     );
   }
   if (differing > 0) {
     return replicasDifferError(
       `replicas differ on ${formatItems(differing, 'key')}`,
-      'Connected replicas repair this by themselves; `kvctl repair` does it now. If it stays, `kvctl cluster status` shows what is wrong.',
+      'Connected replicas repair this automatically; `kvctl repair` does it now. If it persists, `kvctl cluster status` shows what is wrong.',
     );
   }
   if (compared === partitions) {
@@ -214,12 +216,12 @@ export function checkVerification(verification: Verification): CommandFailure | 
     if (incompleteDisks.length === 0) return undefined;
     return unavailableError(
       `${joinNodeIds(incompleteDisks)} could not read all records`,
-      'The node must be up, within reach, and of release 0.3.0 or later; see `kvctl cluster status`.',
+      'The node must be up, reachable, and running release 0.3.0 or later; see `kvctl cluster status`.',
     );
   }
   return unavailableError(
     `${joinNodeIds(summary.uncompared)} could not be compared`,
-    'The node is down, paused, being rebuilt, or cut off from the others; see `kvctl cluster status`. Once it is connected again, differences are repaired by themselves.',
+    'The node is down, paused, being rebuilt, or cut off from the others; see `kvctl cluster status`. Once it is connected again, differences are repaired automatically.',
   );
 }
 
@@ -262,6 +264,7 @@ function formatVerification(verification: Verification, format: Format): string 
     return lines.map((line) => formatJsonOutput(format, line)).join('');
   }
   const table = renderTable(COPY_COLUMNS, verification.differences.flatMap(buildCopyRows));
+  // Raw output is the table without its header line.
   if (format === 'raw') return table.replace(/^.*\n/, '');
   return `${verification.differences.length > 0 ? `${table}\n` : ''}${summarizeVerification(verification).join('\n')}\n`;
 }

@@ -47,23 +47,25 @@ export function resolveDataFolder(setting: PathSetting, warn: (line: string) => 
     'INVALID_ARGUMENT',
     `${setting.origin}: both ${intended} and ${literal} hold data`,
     {
-      advice: 'Set data to the full path of the folder that this node has used last.',
+      advice: 'Set data to the full path of the folder that this node used last.',
     },
   );
 }
 
 /**
  * Resolves the `identity` setting, the node's TLS key and certificate. It may also be PEM text or
- * the name of a saved context, which are returned unchanged.
+ * the name of a saved context (`prod` for `~/.quorate/prod.pem`), which are returned unchanged.
  */
 export function resolveIdentityPath(setting: PathSetting, warn: (line: string) => void): string {
   const { path } = setting;
+  // PEM text contains `-----BEGIN`.
   if (path.includes('-----')) return path;
   const context = contextFile(path);
   if (context !== undefined && existsSync(context)) return path;
   const intended = resolveIntendedPath(setting);
   if (existsSync(intended)) return intended;
   if (existsSync(resolve(path))) return fallBackToLiteralPath(intended, setting, warn);
+  // No file exists. A value that could be a context name is returned unchanged.
   return context === undefined ? intended : path;
 }
 
@@ -78,7 +80,7 @@ function fallBackToLiteralPath(
 ): string {
   const literal = resolve(setting.path);
   warn(
-    `${setting.origin} means ${intended}, but was found at ${literal}, which is used. A start in another working folder would miss it: move it, or set its full path`,
+    `${setting.origin} resolves to ${intended}, but was found at ${literal}, which is used instead. A node started from another working directory would not find it: move it, or set its full path`,
   );
   return literal;
 }

@@ -49,9 +49,12 @@ export function toEnvironmentName(setting: string): string {
 export function loadConfig(sources: ConfigSources): NodeConfig {
   const { flags, environment, isTerminal, warn = () => {} } = sources;
   for (const variable of Object.keys(environment).filter(isUnknownVariable))
-    warn(`${variable} is no setting, and is ignored; kvctl serve --help lists them`);
+    warn(`${variable} is not a known setting and is ignored; see kvctl serve --help`);
   const file = sources.file && resolveIntendedPath({ path: sources.file, origin: 'config' });
   const fromFile = file ? readConfigFile(file) : {};
+  // `buildNodeConfig` validates the settings and applies defaults. It calls `find` for a setting's
+  // raw value, and `whenMissing` for the error text if a required setting has none. `origin` names
+  // a value's source in messages.
   return buildNodeConfig({
     find(setting) {
       const [found, ...others] = [
@@ -97,6 +100,6 @@ function readConfigFile(path: string): Record<string, unknown> {
   const known: string[] = SETTINGS.map(({ name }) => name);
   const key = Object.keys(table).find((name) => !known.includes(name));
   if (key === undefined) return table;
-  const problem = `unknown key "${key}"; known are ${known.join(', ')}`;
+  const problem = `unknown key "${key}"; valid keys are ${known.join(', ')}`;
   throw invalidArgument(`config file ${path}`, problem);
 }

@@ -14,6 +14,7 @@ import { serve } from './serve.js';
 import { KvCommand } from '../../options/kv-command.js';
 
 const DEFAULT_PORT = 7101;
+/** How long the child may take to clean up if this process is killed. */
 const CLEANUP_GRACE_MS = 30_000;
 
 export function devCommand(): KvCommand {
@@ -48,7 +49,8 @@ async function runDevNode(options: { port: number; data?: string }): Promise<voi
   const endpoint = `127.0.0.1:${options.port}`;
   const flags = { cluster: 'dev', node: 'n1', members: `n1=${endpoint}`, replication: 1, data };
   const endpointsFlag = options.port === DEFAULT_PORT ? '' : ` --endpoints ${endpoint}`;
-  if (options.data === undefined) note('The data is deleted at the end. --data FOLDER keeps it.');
+  if (options.data === undefined)
+    note('The data is deleted on exit. Use --data FOLDER to keep it.');
   note(`Try: npx kvctl put greeting hello${endpointsFlag}`);
   try {
     // The environment may describe a real node, which this one must not become.
@@ -65,11 +67,12 @@ async function runCluster(args: readonly string[]): Promise<void> {
   // A terminal already sends Ctrl-C to both processes, and forwarding a second one would cut the
   // child's cleanup short.
   process.on('SIGINT', (signal) => process.stdin.isTTY || child.kill(signal));
-  // The guard stops the child if this process is killed.
+  // The guard is a watchdog process, which terminates the child if this process is killed.
   const guard = new OrphanGuard(CLEANUP_GRACE_MS);
   const child = spawn(process.execPath, [main, ...args], { stdio: 'inherit', env });
   if (child.pid !== undefined) guard.add(child.pid);
   const [code, signal] = (await once(child, 'exit')) as [number | null, NodeJS.Signals];
   if (child.pid !== undefined) guard.delete(child.pid);
+  // As in a shell, a child that was killed by signal N gives the exit code 128 + N.
   process.exitCode = code ?? 128 + constants.signals[signal];
 }

@@ -4,7 +4,8 @@ import { metric, type Metric, type MetricSample } from './prometheus-text.js';
 
 /**
  * Converts a node's load statistics (requests, disk, event loop and process) to Prometheus metrics
- * for `/metrics`. An empty array in place of a value omits a metric that is unavailable.
+ * for `/metrics`. Some statistics are 0 if they are unavailable. `value || []` then gives the
+ * metric no samples, which omits it.
  */
 export function buildLoadMetrics(load: LoadStatus): Metric[] {
   const { disk, loop, peers, resources: used } = load;
@@ -14,51 +15,63 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
   const quorateMetrics = [
     metric(
       'requests_total',
-      'Requests of clients that were answered.',
+      'Client requests that received a response.',
       load.requests.map(({ count, ...labels }) => ({ labels, value: count })),
     ),
     histogram(
       'request_duration_seconds',
-      'Time from arrival to answer, without requests refused at once and waiting watches.',
+      'Time from arrival to response, excluding immediately rejected requests and waiting watches.',
       load.durations.flatMap(({ took, ...labels }) => toHistogramSamples(took, labels)),
     ),
     histogram(
       'commit_duration_seconds',
-      'Phases of group commits.',
+      'Duration of each phase of a group commit.',
       phases.flatMap((phase) => toHistogramSamples(disk[phase], { phase })),
     ),
     histogram(
       'store_read_duration_seconds',
-      'Lookups on the disk.',
+      'Duration of disk lookups.',
       toHistogramSamples(disk.reads),
     ),
     histogram(
       'event_loop_delay_seconds',
-      'How late a timer fires.',
+      'Event loop delay: how late a timer fires.',
       toHistogramSamples(loop.delay),
     ),
-    metric('event_loop_busy_seconds_total', 'Time spent working.', used.loopBusyMs / 1_000),
+    metric(
+      'event_loop_busy_seconds_total',
+      'Time that the event loop was busy.',
+      used.loopBusyMs / 1_000,
+    ),
     metric('commit_records_total', 'Records committed.', load.commitRecords),
-    metric('commit_waiting', 'Writes that wait for the disk.', load.commitWaiting),
-    metric('hedges_total', 'Calls also asked of another replica.', load.hedges),
-    metric('peer_read_p99_seconds', 'Estimated p99 of reads and pings.', byPeer('readP99Ms')),
-    metric('last_repaired_seconds', 'Time since both were last equal.', byPeer('repairedAgoMs')),
-    metric('client_connections', 'Open channels of SDKs.', load.clientConnections),
-    metric('call_bytes', 'Large values that calls work on.', load.callBytes),
-    metric('buffer_bytes', 'Requests not started, and answers not sent.', load.bufferBytes),
+    metric('commit_waiting', 'Writes waiting for the disk.', load.commitWaiting),
+    metric('hedges_total', 'Hedged requests sent to another replica.', load.hedges),
+    metric(
+      'peer_read_p99_seconds',
+      'Estimated p99 latency of reads and pings.',
+      byPeer('readP99Ms'),
+    ),
+    metric(
+      'last_repaired_seconds',
+      'Time since the peer was last in sync.',
+      byPeer('repairedAgoMs'),
+    ),
+    metric('client_connections', 'Open SDK channels.', load.clientConnections),
+    metric('call_bytes', 'Bytes of large values being processed.', load.callBytes),
+    metric('buffer_bytes', 'Bytes of queued requests and unsent responses.', load.bufferBytes),
     metric('memory_waits_total', 'Calls that have waited for memory.', load.memoryWaits),
     metric('spans_dropped_total', 'Spans that could not be exported.', load.spansDropped),
     metric(
       'disk_free_bytes',
-      'Free bytes of the disk of the data folder.',
+      'Free bytes on the data disk.',
       used.diskSizeBytes ? used.diskFreeBytes : [],
     ),
     metric(
       'disk_reserved_bytes',
-      'Free bytes that are kept for deletes, repairs and compactions.',
+      'Free bytes reserved for deletes, repairs and compactions.',
       used.diskReservedBytes,
     ),
-    metric('disk_size_bytes', 'Size of the disk of the data folder.', used.diskSizeBytes || []),
+    metric('disk_size_bytes', 'Size of the data disk.', used.diskSizeBytes || []),
     metric('heap_bytes', 'JavaScript heap in use.', used.heapBytes),
     metric('heap_limit_bytes', 'Limit of the JavaScript heap.', used.heapLimitBytes),
     metric('memory_limit_bytes', 'Memory of the container or machine.', used.memoryLimitBytes),
@@ -66,10 +79,14 @@ export function buildLoadMetrics(load: LoadStatus): Metric[] {
   return [
     ...quorateMetrics.map((each) => ({ ...each, name: `quorate_${each.name}` })),
     metric('process_cpu_seconds_total', 'User and system CPU time.', used.cpuMs / 1_000),
-    metric('process_start_time_seconds', 'Unix time of the start.', used.startedAtMs / 1_000),
+    metric(
+      'process_start_time_seconds',
+      'Process start time, in Unix seconds.',
+      used.startedAtMs / 1_000,
+    ),
     metric(
       'process_resident_memory_bytes',
-      'Resident memory, with mapped files.',
+      'Resident memory, including mapped files.',
       used.residentBytes || [],
     ),
     metric('process_open_fds', 'Open files and connections.', used.openFiles || []),

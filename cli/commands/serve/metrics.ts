@@ -40,6 +40,7 @@ export async function serveMetrics(
       response.writeHead(500).end(`${String(error)}\n`);
     });
   });
+  // The replacement strips the brackets of an IPv6 address.
   await once(server.listen(listenOptions(host.replace(/^\[|\]$/g, ''), port)), 'listening');
   // Accepting a connection fails while file descriptors are exhausted, which must not crash the
   // node.
@@ -59,7 +60,9 @@ async function handleRequest(
   const notReady = (why: string) => response.writeHead(503).end(`${why}\n`);
   if (path === '/health/live') return response.end('ok\n');
   if (path !== '/health/ready' && path !== '/metrics')
-    return response.writeHead(404).end('There are /metrics, /health/live and /health/ready.\n');
+    return response
+      .writeHead(404)
+      .end('Available paths: /metrics, /health/live and /health/ready.\n');
   const report = await status();
   if (typeof report === 'string') return notReady(`waiting: ${report}`);
   if (path === '/metrics') {
@@ -70,10 +73,15 @@ async function handleRequest(
   return reason === undefined ? response.end(`${report.state}\n`) : notReady(reason);
 }
 
-/** Converts a status report to metrics. Units are seconds and bytes, as Prometheus recommends. */
+/**
+ * Converts a status report to metrics. Units are seconds and bytes, as Prometheus recommends.
+ * `metric` takes a name, a help text, and either a number or labeled samples. An empty array omits
+ * the metric.
+ */
 function buildStatusMetrics(report: NodeStatusReport): Metric[] {
   const { contents, hints, identity, memberChange, members, peers, repair, watches } = report;
   const { clusterName: cluster, clusterId: cluster_id, release, transactions } = report;
+  // `hints.owed` counts, for each node, the writes that it missed and this node has yet to deliver.
   const countPendingHints = (id: string) =>
     hints.owed.find(({ target }) => target === id)?.keys ?? 0;
   return [
@@ -94,20 +102,20 @@ function buildStatusMetrics(report: NodeStatusReport): Metric[] {
     metric('drift_refusals_total', 'Requests refused with CLOCK_DRIFT.', report.driftRefusals),
     metric('writes_total', 'Writes coordinated by the node.', report.writes),
     metric('reads_total', 'Reads coordinated by the node.', report.reads),
-    metric('read_repairs_total', 'Outdated copies that reads have repaired.', report.repairs),
+    metric('read_repairs_total', 'Stale copies updated by read repair.', report.repairs),
     metric('shed_total', 'Requests refused with OVERLOADED.', report.shed),
     metric('in_flight', 'Requests in flight.', report.inFlight),
-    metric('watches', 'Calls of watches that wait or are being answered.', watches?.calls ?? 0),
+    metric('watches', 'Watch calls that are waiting or being served.', watches?.calls ?? 0),
     metric(
       'watch_resolved_age_seconds',
-      'Age of the resolved timestamp of watches. Absent while nobody watches.',
+      'Age of the resolved timestamp of watches. Absent while there are no watches.',
       watches?.resolvedAgeMs === undefined ? [] : [{ value: watches.resolvedAgeMs / 1_000 }],
     ),
-    metric('members', 'Members in the list of this node.', memberChange?.members ?? 0),
+    metric('members', 'Members in the member list of this node.', memberChange?.members ?? 0),
     metric('list_version', 'Version of the member list.', memberChange?.listVersion ?? 1),
     metric(
       'partitions_arriving',
-      'Partitions that this node has been given and does not serve yet.',
+      'Partitions assigned to this node that it does not serve yet.',
       memberChange?.partitionsArriving ?? 0,
     ),
     metric('snapshots_held', 'Snapshots that are held for backups.', report.snapshots?.held ?? 0),
@@ -118,12 +126,12 @@ function buildStatusMetrics(report: NodeStatusReport): Metric[] {
     ),
     metric(
       'last_backup_without_roles_timestamp_seconds',
-      'Unix time of the last such backup that saved no roles and revocations; 0 if none, or without TLS.',
+      'Unix time of the last successful backup of all keys that saved no roles and revocations; 0 if none, or without TLS.',
       report.identity?.tls ? (report.snapshots?.lastBackupWithoutRolesMs ?? 0) / 1_000 : 0,
     ),
     metric(
       'transactions_total',
-      'Attempts at transactions that this node has coordinated.',
+      'Transaction attempts coordinated by this node.',
       (['committed', 'lost', 'aborted'] as const).map((result) =>
         sample({ result }, transactions?.[result] ?? 0),
       ),
@@ -132,14 +140,18 @@ function buildStatusMetrics(report: NodeStatusReport): Metric[] {
     metric('store_bytes', 'Size of the store on disk.', report.storeBytes),
     metric(
       'live_bytes',
-      'Estimated part of store_bytes for keys that are not deleted. Absent for some minutes after a start.',
+      'Estimated part of store_bytes for keys that are not deleted. Absent for a few minutes after startup.',
       contents?.liveBytes ?? [],
     ),
     metric('store_reads_total', 'Lookups and scans that read the disk.', report.storeReads),
-    metric('memory_bytes', 'Resident memory of the process, without files.', report.memoryBytes),
+    metric(
+      'memory_bytes',
+      'Resident memory of the process, excluding mapped files.',
+      report.memoryBytes,
+    ),
     metric(
       'hints_owed',
-      'Keys kept for a node that missed the write.',
+      'Pending hints: keys kept for a node that missed the write.',
       members.map(({ nodeId }) => sample({ target: nodeId }, countPendingHints(nodeId))),
     ),
     metric('hints_delivered_total', 'Hints delivered.', hints.delivered),
@@ -166,17 +178,17 @@ function buildStatusMetrics(report: NodeStatusReport): Metric[] {
     ),
     metric(
       'insecure',
-      '1 with --insecure, or without an identity on an address beyond loopback.',
+      '1 with --insecure, or without an identity on a non-loopback address.',
       Number(identity?.insecure === true),
     ),
     metric(
       'identity_stale',
-      '1 while the node cannot take its identity file, and uses the one before.',
+      '1 while the node cannot load its identity file, and uses the previous one.',
       identity?.stale ? 1 : 0,
     ),
     metric(
       'certificate_ends_seconds',
-      'Unix time at which a certificate in use expires; the 64 most urgent.',
+      'Unix time at which a certificate in use expires, for the 64 most urgent certificates.',
       (identity?.certificates ?? []).map(({ name, role, endsAtMs }) =>
         sample({ name, role }, endsAtMs / 1_000),
       ),

@@ -1,7 +1,10 @@
 import type { NodeStatusReport } from '../../../src/wire/messages/reports.js';
 import { formatNames } from '../../output/format.js';
 
-/** The states in which a node accepts no requests, not even reads. */
+/**
+ * The states in which a node accepts no requests, not even reads. `refilling` means that it has
+ * lost data and is copying it back.
+ */
 const NOT_READY_STATES: ReadonlySet<string> = new Set([
   'waiting',
   'removed',
@@ -28,9 +31,11 @@ export class Readiness {
   findUnreadyReason(report: NodeStatusReport): string | undefined {
     const { state, reason, conditions, uptimeMs } = report;
     if (NOT_READY_STATES.has(state)) return `${state}: ${reason}`;
-    if (conditions?.cutOff) return 'cut off: it reaches no majority of the replicas for most keys';
+    if (conditions?.cutOff)
+      return 'cut off: it cannot reach a majority of the replicas for most keys';
     // Checked only at startup: later, one faulty peer could otherwise make all other nodes unready.
     if (this.#hasBeenReady || uptimeMs >= MAX_PEER_WAIT_MS) return undefined;
+    // `unheardPeers` are the members that have not yet found this node serving.
     const awaitedPeers = report.members
       .filter(
         ({ nodeId, status }) => status !== 'dead' && conditions?.unheardPeers.includes(nodeId),

@@ -70,6 +70,8 @@ Examples:
         if (options['output'] === undefined) for (const line of warnings) note(`warning: ${line}`);
         throw error;
       }
+      // `--zone` is a global option of kvctl that is easily mistaken for a node setting. Listing it
+      // in `explicit` lets the node report that it is ignored.
       const zone = options['zone'] as string | undefined;
       await serve({ ...config, explicit: { ...config.explicit, zone } }, warnings);
     });
@@ -87,6 +89,7 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   // Loaded late, so that other commands start fast.
   const { createNodeLog } = await import('./node-log.js');
   const output = createNodeLog(config);
+  // `EventLog` rate-limits each kind of event.
   const log = new EventLog(output, systemClock);
   ignoreSignals(log);
   // Warnings bypass EventLog, whose rate limit would drop all but five of them.
@@ -156,18 +159,18 @@ function logSettings(config: NodeConfig, log: Log): void {
   const data = resolvePath(config.data);
   log.info({ event: 'node.settings', data }, `the data folder is ${data}`);
   const [memoryBytes, limitBytes] = [config.memory.totalBytes, memoryLimitBytes()];
-  const memory = `the node may take ${formatBytes(memoryBytes)} of memory`;
+  const memory = `the node may use up to ${formatBytes(memoryBytes)} of memory`;
   if (memoryBytes <= limitBytes) log.info({ event: 'node.settings', memoryBytes }, memory);
   else {
     log.warn(
       { event: 'node.settings', memoryBytes, limitBytes },
-      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be killed as keys come. Lower --memory, or give it more`,
+      `${memory}, but its container or machine has ${formatBytes(limitBytes)}, so it may be killed as data grows. Lower --memory, or give it more memory`,
     );
   }
   if (config.trustFolder) {
     log.warn(
       { event: 'node.trusts-folder' },
-      'started with --trust-folder: if this node has lost acknowledged writes, they may now be lost for good. Remove --trust-folder before the next start',
+      'started with --trust-folder: if this node has lost acknowledged writes, they may now be lost permanently. Remove --trust-folder before the next start',
     );
   }
   if (config.unsafeFaults) {
@@ -183,6 +186,7 @@ function logSettings(config: NodeConfig, log: Log): void {
  * SIGUSR2 would end Node.js, and SIGUSR1 would open a debugger.
  */
 function ignoreSignals(log: Log): void {
+  // Which of standard input (0) and standard error (2) are terminals at startup.
   const terminals = [0, 2].filter((fd) => isatty(fd));
   process.on('SIGHUP', (signal) => {
     if (terminals.some((fd) => !isatty(fd))) {
@@ -232,7 +236,7 @@ async function startMetricsServer(
       EXIT.error,
       'CANNOT_LISTEN',
       `metrics-port: ${(error as Error).message}`,
-      'Find the process that uses the port with `ss -ltnp` and end it, or give another --metrics-port.',
+      'Find the process that uses the port with `ss -ltnp` and stop it, or use a different --metrics-port.',
       { cause: error },
     );
   }

@@ -28,6 +28,7 @@ export async function storeToken(): Promise<void> {
   const { token } = currentRoute().params;
   if (token === undefined) return;
   replaceParams({ token: undefined });
+  // `probe` only reads the server's own state, so it is a cheap way to test the token.
   if ((await call('probe', {}, token)).data) localStorage.setItem('token', token);
 }
 
@@ -45,8 +46,8 @@ async function call<N extends CallName>(
     const body: unknown = await response.json();
     return response.ok ? { data: body as CallOutput<N> } : { failure: body as Failure };
   } catch {
-    const message = 'the command that serves this page does not answer';
-    const advice = 'If it has ended, start it again, and open the address that it prints.';
+    const message = 'the command that serves this page is not responding';
+    const advice = 'If it has exited, start it again and open the URL that it prints.';
     return { failure: { code: 'NO_CONSOLE', message, advice, outcome: 'unknown' } };
   }
 }
@@ -93,10 +94,15 @@ export function useLiveQuery<N extends CallName>(
   const [last, setLast] = useState<
     Partial<Omit<LiveQuery<N>, 'isLoading'>> & { inputJson?: string }
   >({});
+  // The second effect below owns the polling loop, and restarts it when the input changes. It
+  // stores a function in this ref, so that a new fingerprint can refresh without restarting the
+  // loop.
   const requestRefresh = useRef(() => {});
   useEffect(() => requestRefresh.current(), [refresh.fingerprint]);
   useEffect(() => {
     let timer: number | undefined;
+    // After an expensive call, the server asks for a cooldown. Polls and fingerprint changes wait
+    // for it to end. User actions and a page that becomes visible do not.
     let cooldownUntilMs = 0;
     let isInFlight = false;
     let isOutdated = false;
@@ -117,7 +123,7 @@ export function useLiveQuery<N extends CallName>(
       if (isOutdated) return refreshAfterCooldown();
       const everyMs = data ? refresh.everyMs?.(data) : RETRY_MS;
       if (everyMs === undefined) return;
-      // Slow calls are repeated less often.
+      // Waits at least as long as the call took, so that slow calls are repeated less often.
       refreshAfterCooldown(Math.max(everyMs - tookMs, tookMs));
     };
     const refreshNow = () => void fetchData();
@@ -125,6 +131,7 @@ export function useLiveQuery<N extends CallName>(
       clearTimeout(timer);
       timer = setTimeout(refreshNow, Math.max(cooldownUntilMs - performance.now(), minDelayMs));
     };
+    // While a call is in flight, `refreshNow` only schedules another one to follow it.
     requestRefresh.current = () => (isInFlight ? refreshNow() : refreshAfterCooldown());
     actionListeners.add(refreshNow);
     document.addEventListener('visibilitychange', refreshNow);

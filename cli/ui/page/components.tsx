@@ -93,7 +93,7 @@ export function Loading() {
   return (
     <div class="blank loading" role="status">
       <span class="spinner" />
-      <p>Asking the nodes…</p>
+      <p>Loading…</p>
     </div>
   );
 }
@@ -101,17 +101,21 @@ export function Loading() {
 /** How failures are shown, by code. An entry without advice uses the failure's own. */
 const FAILURE_DISPLAYS: Readonly<Record<string, readonly [Tone, title: string, advice?: string]>> =
   {
-    FORBIDDEN: ['idle', 'Your role does not allow this', 'For more, use another --identity.'],
+    FORBIDDEN: [
+      'idle',
+      'Your role does not allow this',
+      'For more access, use another --identity.',
+    ],
     UNAUTHENTICATED: ['bad', 'The nodes do not accept this identity'],
     OTHER_SITE: ['warn', 'The console does not work at this address'],
-    NO_TOKEN: ['idle', 'This page needs its token'],
+    NO_TOKEN: ['idle', 'This page needs an access token'],
     NO_CONSOLE: ['bad', 'The console has stopped'],
-    NOT_SUPPORTED: ['idle', 'These nodes are too old for this'],
+    NOT_SUPPORTED: ['idle', 'This feature needs a newer release on the nodes'],
     USAGE: ['warn', 'This cannot be shown'],
     INVALID_ARGUMENT: ['warn', 'This cannot be shown'],
     INTERNAL: ['bad', 'Something went wrong'],
   };
-const NO_RESPONSE = ['bad', 'No answer from the cluster', 'This page keeps trying.'] as const;
+const NO_RESPONSE = ['bad', 'No response from the cluster', 'Retrying automatically.'] as const;
 
 export function FailureState({
   failure,
@@ -141,6 +145,7 @@ interface ChoiceProps<T> {
   onChange: (value: T) => void;
 }
 
+/** A labeled select box. The empty option is shown as "any". */
 export function Dropdown<T extends string>(props: ChoiceProps<T>) {
   return (
     <label class="field">
@@ -162,13 +167,17 @@ export function Dropdown<T extends string>(props: ChoiceProps<T>) {
 
 type KeyInputProps = InputHTMLAttributes & { name: KeyText; onKey: (key: KeyText) => void };
 
-/** A text field for a key. A key has several spellings, so the user's own is kept while typing. */
+/**
+ * A text field for a key. `name` is the percent-encoded key, because Preact reserves the prop
+ * `key`. A key has several spellings, such as `a` and `\x61`, so the typed text is kept for as long
+ * as it denotes that key.
+ */
 export function KeyInput({ name, onKey, ...rest }: KeyInputProps) {
   const [typed, setTyped] = useState('');
   return (
     <input
       class="mono"
-      title="Write \xff for a byte that is not text"
+      title="To enter a raw byte, type an escape such as \xff"
       spellcheck={false}
       value={fromDisplayKey(typed) === name ? typed : toDisplayKey(name)}
       onInput={({ currentTarget: { value } }) => {
@@ -198,6 +207,7 @@ export function SegmentedControl<T extends string>(props: ChoiceProps<T>) {
   );
 }
 
+/** A column's title, how to render its cell, and the CSS class of its cells. */
 export type TableColumn<Row> = readonly [
   title: string,
   cell: (row: Row) => ComponentChildren,

@@ -20,15 +20,20 @@ import {
 } from './components.js';
 
 const DURATIONS = ['5 s', '10 s', '30 s', '60 s'];
-const NO_NODE_FAILURE = { code: 'UNAVAILABLE', message: 'the probe needs a node', advice: '' };
+const NO_NODE_FAILURE = {
+  code: 'UNAVAILABLE',
+  message: 'the probe needs a reachable node',
+  advice: '',
+};
 /** The column titles for the delays between a write and the read that checks it. */
-const DELAY_TITLES = ['Stale at once', 'after 1 ms', '10 ms', '100 ms'];
+const DELAY_TITLES = ['Stale at 0 ms', '1 ms', '10 ms', '100 ms'];
 
 const COLUMNS: readonly TableColumn<LevelPair>[] = [
+  // Each write level is shown only in its first row, which reads at ONE. `ditto` hides the rest.
   ['Write', ({ write, read }) => <strong class={read === 'ONE' ? '' : 'ditto'}>{write}</strong>],
   ['Read', ({ read }) => read],
   [
-    'Promise',
+    'Guarantee',
     ({ overlaps }) => (
       <StatusBadge tone={overlaps ? 'good' : 'idle'}>
         {overlaps ? 'never stale' : 'may be stale'}
@@ -39,6 +44,7 @@ const COLUMNS: readonly TableColumn<LevelPair>[] = [
   ['Read p50 / p99', ({ readLatency }) => <LatencyCell {...readLatency} />, 'figure'],
   ...DELAY_TITLES.map((title, index): TableColumn<LevelPair> => [
     title,
+    // `after` has the read counts for each delay, in the order of `DELAY_TITLES`.
     ({ after }) => <StaleReadsCell {...after[index]} />,
     'figure',
   ]),
@@ -55,6 +61,7 @@ export function ConsistencyView({ cluster }: ViewProps) {
   const toggleProbe = () =>
     void (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }));
   const isReachable = cluster.nodes.some(({ isResponding: responses }) => responses);
+  // The slice drops the milliseconds.
   const measuredAt =
     live.data?.run && `Measured at ${displayTime(live.data.startedAtMs).slice(0, -4)}`;
   return (
@@ -66,7 +73,12 @@ export function ConsistencyView({ cluster }: ViewProps) {
         </div>
         {!cluster.readOnly && (
           <div class="row">
-            <Dropdown label="For" value={duration} options={DURATIONS} onChange={setDuration} />
+            <Dropdown
+              label="Duration"
+              value={duration}
+              options={DURATIONS}
+              onChange={setDuration}
+            />
             <button
               class="primary"
               disabled={!isReachable && !isRunning}
@@ -80,7 +92,7 @@ export function ConsistencyView({ cluster }: ViewProps) {
       </div>
       <FailureNotice failure={actionFailure} />
       <Card
-        title="Pairs of levels"
+        title="Results by level"
         class="flush pairs"
         note={isRunning || live.data?.failure ? undefined : measuredAt}
         actions={isRunning && <progress aria-label="Measuring" value={live.data?.progress} />}
@@ -102,8 +114,8 @@ export function ConsistencyView({ cluster }: ViewProps) {
         </QueryResult>
       </Card>
       <p class="muted">
-        A read is never stale if it must meet a replica that has acknowledged the write. For the
-        other pairs, 0 % says only that none was stale in this run. In a terminal:{' '}
+        A read is never stale if its quorum must include a replica that acknowledged the write. For
+        the other pairs, 0 % means only that no read was stale in this run. In a terminal:{' '}
         <span class="mono">kvctl bench --staleness</span>
       </p>
     </>
@@ -120,8 +132,8 @@ function NotMeasured({ cluster }: Pick<ViewProps, 'cluster'>) {
   }
   return (
     <EmptyState title="Nothing measured yet">
-      Press Measure to see what each level costs on this cluster, and what it buys.
-      {cluster.local && '\nThen cut a node off in the view Cluster, and measure again.'}
+      Press Measure to compare the latency and stale reads of each level on this cluster.
+      {cluster.local && '\nThen cut a node off in the Cluster view and measure again.'}
     </EmptyState>
   );
 }

@@ -13,7 +13,7 @@ export function displayMs(value?: number | null): string {
   return Math.abs(value) < 100 ? formatMs(value) : `${formatCount(value)} ms`;
 }
 
-/** Formats a clock offset with its sign. */
+/** Formats a clock offset with its sign. An offset that rounds to 0.0 ms gets no plus sign. */
 export function displayOffset(offsetMs: number | undefined): string {
   return `${offsetMs !== undefined && offsetMs >= 0.05 ? '+' : ''}${displayMs(offsetMs).replace('-', '−')}`;
 }

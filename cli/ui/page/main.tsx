@@ -21,7 +21,7 @@ const VIEWS = new Map<string, readonly [title: string, ComponentType<ViewProps>]
   ['requests', ['Requests', RequestsView]],
 ]);
 
-const NotFound = () => <EmptyState title="There is no such view">Choose one above.</EmptyState>;
+const NotFound = () => <EmptyState title="View not found">Select a view above.</EmptyState>;
 
 function Console() {
   const { view, params } = useRoute();

@@ -55,8 +55,8 @@ export function RequestsView(props: ViewProps) {
     <>
       <div class="headline">
         <div>
-          <h1>What did requests wait for?</h1>
-          <p>The nodes remember slow and failed requests, their log, and recent traces.</p>
+          <h1>Request diagnostics</h1>
+          <p>Each node keeps its recent slow and failed requests, log lines and traces.</p>
         </div>
         <nav class="segments" aria-label="Requests">
           {Object.entries(TABS).map(([name, title]) => (
@@ -79,8 +79,8 @@ export function RequestsView(props: ViewProps) {
 
 function Requests({ failed }: { failed: boolean }) {
   const live = useLiveQuery('requests', { failed }, POLLING);
-  const title = failed ? 'The last failed requests' : 'The slowest requests of the last 15 minutes';
-  const emptyTitle = failed ? 'No request has failed' : 'No requests yet';
+  const title = failed ? 'Recent failed requests' : 'Slowest requests in the last 15 minutes';
+  const emptyTitle = failed ? 'No failed requests' : 'No requests yet';
   return (
     <Card title={title} class="flush">
       <QueryResult live={live}>
@@ -118,11 +118,11 @@ function Log({ cluster, params: { node = '' } }: ViewProps) {
     </>
   );
   return (
-    <Card title="The newest lines of the log" label="Log" class="flush" actions={filters}>
+    <Card title="Recent log lines" label="Log" class="flush" actions={filters}>
       <QueryResult live={live}>
         {(found) => (
           <ResultTable columns={LOG_COLUMNS} {...found}>
-            <EmptyState title="No such lines">Each node keeps its last 1,000 lines.</EmptyState>
+            <EmptyState title="No matching lines">Each node keeps its last 1,000 lines.</EmptyState>
           </ResultTable>
         )}
       </QueryResult>

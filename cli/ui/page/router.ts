@@ -8,6 +8,15 @@ import { decodeKeyText, encodeKeyText } from '../key-text.js';
 /**
  * The parameters in the URL. Values stay percent-encoded, because keys need not be UTF-8. An empty
  * value counts as absent.
+ *
+ * - `token`: the console's access token.
+ * - `node`: the selected node.
+ * - `prefix`, `from`: the folder of the key list, and the first key of its page.
+ * - `key`: the selected key.
+ * - `via`, `level`: the coordinator and consistency level of the user's requests.
+ * - `draft`: a value with which to open the editor.
+ * - `new`: opens the form for a new key.
+ * - `tab`, `id`: the tab of the Requests view, and the trace to show.
  */
 export type RouteParams = Partial<
   Record<
@@ -25,6 +34,7 @@ export function currentRoute(): { view: string; params: RouteParams } {
   const [, view = '', query = ''] = /^#\/?([^?]*)\??(.*)$/.exec(location.hash) ?? [];
   const params = Array.from(query.matchAll(/(\w+)=([^&]+)/g), ([, name, value = '']) => [
     name,
+    // Normalizes a hand-typed value, so that equal keys have equal text.
     encodeKeyText(decodeKeyText(value)),
   ]);
   return { view: view || 'cluster', params: Object.fromEntries(params) as RouteParams };

@@ -43,16 +43,16 @@ function buildSteps(majority: string, isolated: string): readonly Step[] {
   return [
     {
       title: 'See replicas drift apart and heal',
-      text: 'It takes a minute, and happens on your real nodes.',
+      text: 'This takes a minute and runs on your real nodes.',
       button: `Cut ${isolated} off`,
       action: { kind: 'cut', node: isolated },
       isCompletedBy: injectsFault('cut'),
     },
-    writeStep(majority, `${isolated} is cut off`, 'Write a key on the side of the majority.'),
+    writeStep(majority, `${isolated} is cut off`, 'Write a key on the majority side.'),
     writeStep(
       isolated,
       'Now the other side',
-      `At ONE, ${isolated} takes a write alone. Give it another value.`,
+      `At ONE, ${isolated} accepts a write on its own. Write a different value.`,
     ),
     {
       title: 'The replicas differ',
@@ -64,15 +64,15 @@ function buildSteps(majority: string, isolated: string): readonly Step[] {
       isCompletedBy: ({ name, data }) => name === 'get' && data?.failure !== undefined,
     },
     {
-      title: 'QUORUM fails on the minority',
-      text: 'End the cut, and watch the replicas.',
+      title: 'QUORUM fails on the minority side',
+      text: 'Remove the network partition and watch the replicas.',
       button: 'Heal the network',
       action: { kind: 'heal' },
       isCompletedBy: injectsFault('heal'),
     },
     {
       title: 'The higher version wins',
-      text: 'The nodes hand over what the others have missed, and the map turns green.',
+      text: 'The nodes exchange the writes that they missed, and the map turns green.',
       button: 'Show the map',
       action: buildUrl('cluster'),
       isAtTarget: () => currentRoute().view === 'cluster',
@@ -83,6 +83,8 @@ function buildSteps(majority: string, isolated: string): readonly Step[] {
 
 /** Shows the current step. The tour only suggests actions that the views offer anyway. */
 export function Tour({ cluster, params }: ViewProps) {
+  // The step survives a reload. Nothing stored gives step 0, and an index past the last step means
+  // that the tour is closed.
   const [stepIndex, setStepIndex] = useState(() => Number(sessionStorage.getItem('tour')));
   const { act, isBusy, failure } = useAction();
   const [first, , third] = cluster.nodes;

@@ -26,6 +26,7 @@ type Operation = 'Get' | 'Put';
 /** Builds a put whose only purpose is to be traced. It uses a new key, which soon expires. */
 const scratchPut = () => ({
   key: `demo/trace/${crypto.randomUUID().slice(0, 8)}`,
+  // Tells the server that the key is expected not to exist.
   seen: { found: false },
   base64: btoa('traced'),
   ttl: '1m',
@@ -70,7 +71,7 @@ export function TraceView({ cluster, params }: ViewProps) {
             aria-label="Key"
             required
             disabled={operation === 'Put'}
-            placeholder={operation === 'Put' ? 'a new key in demo/trace/, for a minute' : 'Key'}
+            placeholder={operation === 'Put' ? 'New key in demo/trace/, expires in 1 min' : 'Key'}
             name={operation === 'Put' ? '' : key}
             onKey={setKey}
           />
@@ -84,8 +85,10 @@ export function TraceView({ cluster, params }: ViewProps) {
       {last && last.traceId === params.id && <Receipt outcome={{ ...last, traceId: undefined }} />}
       <Card title="Where the time went" label="Trace" class="flush" actions={idField}>
         {id === '' ? (
-          <EmptyState title={last && !last.traceId ? 'The nodes gave no trace' : 'No trace yet'}>
-            Send a request above, or paste the id of a trace. Traces need the role admin.
+          <EmptyState
+            title={last && !last.traceId ? 'The nodes returned no trace' : 'No trace yet'}
+          >
+            Send a request above, or paste a trace id. Tracing requires the admin role.
           </EmptyState>
         ) : (
           <Waterfall key={id} id={id} />
@@ -124,7 +127,7 @@ function buildSpanColumns(totalMs: number): TableColumn<SpanRow>[] {
     ['Node', ({ node }) => <strong>{node}</strong>],
     ['Took', ({ tookMs }) => displayMs(tookMs), 'figure'],
     [
-      `0 to ${displayMs(totalMs)}; hollow bars wait for another node`,
+      `0 to ${displayMs(totalMs)}; hollow bars are calls to other nodes`,
       ({ fromMs, tookMs, isCall, error }) => (
         <i
           class={`bar ${isCall ? 'call' : ''} ${error ? 'bad' : 'accent'}`}

@@ -43,7 +43,7 @@ if [ -n "$next" ]; then
   lost=$(field previous "$start")
   lost=${lost:-$(field after "$start")}
   if [ "$lost" \> "$chosen" ] && ! is_too_late "$lost"; then
-    fail "$lost is missing; the snapshot before it is --at ${chosen%%-*}"
+    fail "$lost is missing; to select the previous snapshot, use --at ${chosen%%-*}"
   fi
 fi
 marker=$(echo "$listing" | grep -E '^latest-[0-9]{8}T[0-9]{6}Z-(full|changes)$' | sort | tail -n 1)
@@ -70,7 +70,7 @@ done
 for name in $later; do
   download "$name"
   if ! gunzip -t "$folder/$name"; then
-    echo "warning: $name is damaged; revocations that only this file has are not restored" >&2
+    echo "warning: $name is damaged; revocations that exist only in this file are not restored" >&2
   elif gunzip -c "$folder/$name" | grep -q '^{"sha256":.*"access":'; then
     break
   fi

@@ -1,6 +1,7 @@
-// The fast path of `counter.add`. When all calls that are queued for a key are counter additions,
-// `atomic.ts` sends their total to a node, which adds it to the counter. Unlike a compare-and-set,
-// this needs no read and cannot conflict with other clients.
+// The fast path of `counter.add`. A connection queues its calls per key and runs them in groups
+// (`atomic.ts`). If a group contains only counter additions, their total is sent to a node, which
+// adds it to the counter. Unlike a compare-and-set, this needs no read and cannot conflict with
+// other clients.
 
 import type { AppliedVersions } from '../ordering/draft.js';
 import type { CallGroup } from '../ordering/call-group.js';
@@ -54,13 +55,19 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
     (plan, outlet) =>
       new ClientCounterAdd(retry.connection, key, total, { ...plan, ttlMs }, outlet),
   );
+  // Nothing was sent, because one of the calls timed out or was canceled. The others stay queued.
   if (added === undefined) return true;
+  // The node could not add to the key's value, and wrote nothing.
   if (added.sum === undefined) {
     group.recordConflict();
     return false;
   }
+  // Work out each call's own result. If the deltas 2 and 3 led to 15, the calls get 12 and 15.
   let runningSum = added.sum - total;
-  for (const addition of additions.slice(0, length)) addition.sum = runningSum += addition.delta;
+  for (const addition of additions.slice(0, length)) {
+    runningSum += addition.delta;
+    addition.sum = runningSum;
+  }
   for (const addition of additions.slice(length)) addition.lastKnownValue = added.sum;
   for (const call of calls) call.done({ version: undefined, versions: [] });
   return true;
@@ -73,9 +80,9 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
  * - A node checks only the final sum for overflow. That covers the running sums too if all deltas
  *   have the same sign. Signs are mixed only after a response has shown that the counter is far
  *   from overflowing.
- * - The first TTL applies. Adding 0 does not create a counter, however, so an absent counter gets
- *   the first TTL at or after a nonzero delta. A request carries one TTL, so these two must be
- *   equal.
+ * - A request carries one TTL, which must be right whether or not the counter exists. An existing
+ *   counter gets the first TTL (`ttlMs`). Adding 0 does not create a counter, so an absent one gets
+ *   the first TTL at or after a nonzero delta (`ttlIfAbsentMs`). The two must be equal.
  */
 function combineAdditions(additions: readonly Addition[]): CombinedAdditions {
   const lastKnownValue = Math.abs(additions[0]?.lastKnownValue ?? Infinity);

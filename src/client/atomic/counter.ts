@@ -50,9 +50,12 @@ export function createCounter(
       const plan = buildPlan({ ttlMs, signal, timeoutMs: options.timeoutMs });
       const addition: Addition = { delta, ttlMs: plan.ttlMs };
       const add = (sum: number | undefined) => applyDelta(sum, delta);
+      // `trackTask` makes the connection's `close` wait for the addition.
       const { value } = await connection.window.trackTask(() =>
         updateAtomically(deps, fullKey, add, { keepTtl: true }, plan, addition),
       );
+      // `sum` is set if a node performed the addition, and `value` if a compare-and-set did.
+      // Neither is set after adding 0 to an absent counter.
       return addition.sum ?? value ?? 0;
     },
   };
@@ -63,8 +66,5 @@ function applyDelta(sum: number | undefined, delta: number): number | undefined 
   if (sum === undefined && delta === 0) return undefined;
   const next = (sum ?? 0) + delta;
   if (Number.isSafeInteger(next)) return next;
-  throw invalidArgument(
-    'delta',
-    `${sum} plus ${delta} is beyond the whole numbers that JavaScript represents exactly`,
-  );
+  throw invalidArgument('delta', `${sum} plus ${delta} is outside JavaScript's safe integer range`);
 }

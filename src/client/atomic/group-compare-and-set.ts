@@ -1,5 +1,5 @@
-// Sends one compare-and-set on behalf of a group of coalesced calls. Used by `kv.atomic` and by
-// stream appends.
+// Sends one compare-and-set on behalf of a group: calls of one connection that were queued for the
+// same key, and share a write. Used by `kv.atomic` and by stream appends.
 
 import type { Version } from '../../core/records/version.js';
 import { asPut, type ItemWrite } from '../../core/transactions/transaction.js';
@@ -17,8 +17,8 @@ const RAW_ENTRY_READER: RecordReader<Entry<Uint8Array>> = {
 
 /**
  * Stores `write` if the key has `version`, or is absent if `version` is undefined. `writers` are
- * the calls whose changes the write contains. A conflict is recorded on the group. See
- * {@link CallGroup.write} for when the result is undefined.
+ * the calls whose changes the write contains. If one of them has already timed out or been
+ * canceled, nothing is sent and the result is undefined. A conflict is recorded on the group.
  */
 export async function groupCompareAndSet<T, R>(
   group: CallGroup<T, R>,
@@ -28,9 +28,9 @@ export async function groupCompareAndSet<T, R>(
   write: ItemWrite,
 ): Promise<CasResult<Uint8Array> | undefined> {
   const { value, ttlMs, expiresAtMs } = asPut(write) ?? {};
-  // A write that expects a version cannot apply twice, even if the key's deduplication table has
-  // evicted it. It can therefore be sent as a serial request, which that table remembers only until
-  // the connection's next one.
+  // Nodes recognize a retried request by the key's deduplication table, its list of recent
+  // requests. `inTurn` lets the table forget this request as soon as the connection's next one
+  // arrives. That is safe if the write expects a version, because it then cannot apply twice.
   const casOptions = {
     expect: expectVersion(version),
     ttlMs,

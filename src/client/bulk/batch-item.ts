@@ -18,6 +18,7 @@ interface PreparedItem {
   readonly key: Uint8Array;
   /** Undefined for a get or a delete. */
   readonly value: Uint8Array | undefined;
+  /** The item's resolved options, such as its consistency level and timeout. */
   readonly plan: RequestPlan;
 }
 
@@ -33,7 +34,7 @@ export function checkItem(
   checkObject(`operations[${index}]`, item);
   const { type } = item;
   if (type === 'get' || type === 'put' || type === 'delete')
-    reportUnknown(connection, `a ${type} of a batch`, KNOWN_OPTIONS.item[type], item);
+    reportUnknown(connection, `a ${type} in a batch`, KNOWN_OPTIONS.item[type], item);
 }
 
 /**
@@ -77,6 +78,8 @@ export function buildBatchResults<V>(
     const { type } = operation;
     const result = results[index];
     if (result instanceof KvError) {
+      // A caller passes `version` to retry an earlier write. If that retry was never sent, the
+      // earlier write may still have taken effect, so `toUnsentError` marks the outcome as unknown.
       const version = type === 'get' || index < startedCount ? undefined : operation.version;
       return { ok: false, type, error: toUnsentError(result, version) };
     }

@@ -23,7 +23,8 @@ interface BatchStrategy<T, R> {
   /** Returns the item's key, or undefined if the item sends no request. */
   keyOf(item: T): Uint8Array | undefined;
   /**
-   * Creates the item's operation, which reports to `sink`. If it throws a KvError, the item fails.
+   * Creates the item's operation, which passes its result or error to `sink`, along with `index`.
+   * If this method throws a KvError, the item fails.
    */
   createOperation(item: T, sink: ResultSink<R>, index: number): ClientOperation;
 }
@@ -42,13 +43,16 @@ export interface BatchOutcome<R> {
  * its own deadline that counts from its start. `signal` cancels the operations in flight and starts
  * no more.
  *
- * A batch that writes registers its unstarted items in the connection's backlog. A later call on
- * one of their keys starts that item early, which keeps the calls on each key in order.
+ * Calls on one key must take effect in order, even if an item is still waiting for its turn. A
+ * batch that writes therefore joins the connection's *backlog*, the list of batches with unstarted
+ * items. Before a later call uses a key, the backlog calls `startEarly` for the waiting items with
+ * that key.
  */
 export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   /** The operation of an item while it is in flight, then its result. */
   readonly #results: (ClientOperation | R | KvError | undefined)[];
   #firstFailure: BatchOutcome<R>['firstFailure'];
+  /** The index of the next item to start. Items that were started early are not counted. */
   #startedCount = 0;
   /** The indexes of items that were started early because of a later call on the same key. */
   #startedEarly: Set<number> | undefined;
@@ -70,6 +74,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   run(): Promise<BatchOutcome<R>> {
     return new Promise((resolve) => {
       this.#resolve = resolve;
+      // Makes the signal call `this.abort`.
       if (this.signal !== undefined) linkToSignal(this.signal, this);
       this.#startMore();
       this.#isBacklogged = this.strategy.writes && this.#hasMore;
@@ -77,6 +82,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
     });
   }
 
+  /** Yields the index and key of each item that is waiting to start. The backlog calls this. */
   *unstartedKeys(): Iterable<readonly [number, Uint8Array]> {
     for (let index = this.#startedCount; index < this.items.length; index++) {
       const key = this.strategy.keyOf(this.items[index] as T);
@@ -105,8 +111,10 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
     while (this.#hasMore && this.#inFlight < MAX_IN_FLIGHT) {
       const index = this.#startedCount;
       const key = this.strategy.keyOf(this.items[index] as T);
+      // First start any earlier items with this key that are waiting in the backlog.
       if (key !== undefined && this.#startedEarly?.has(index) !== true)
         backlog.startBefore(key, this, index);
+      // One of those items may have failed or aborted this batch synchronously.
       if (this.#stopped) break;
       this.#startedCount++;
       if (this.#startedEarly?.has(index) !== true) this.#start(index);
@@ -149,7 +157,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   /** Called when the signal fires. */
   abort(cause: unknown): void {
     this.#stopped = true;
-    const error = new KvError('CANCELLED', 'The caller cancelled the batch.', { cause });
+    const error = new KvError('CANCELLED', 'The caller canceled the batch.', { cause });
     for (let index = this.items.length - 1; index >= 0; index--) {
       const item = this.#results[index];
       if (item instanceof ClientOperation) item.abort(cause);

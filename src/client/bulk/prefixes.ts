@@ -30,6 +30,7 @@ export async function countPrefix(
   for await (const page of pages) {
     const last = page.records.at(-1);
     if (last === undefined) continue;
+    // Nodes count most keys instead of sending them, so `count` can exceed `records.length`.
     count += page.count;
     await onProgress?.({ count, after: toHex(last.key.subarray(namespace.length)) });
   }
@@ -64,7 +65,10 @@ export async function deletePrefix(
     });
   } catch (error) {
     throw mayHaveDeleted
-      ? toPartialFailure(error, 'Some keys may be deleted. Call it again for the rest.')
+      ? toPartialFailure(
+          error,
+          'Some keys may have been deleted. Call it again to delete the rest.',
+        )
       : error;
   }
 }
@@ -89,7 +93,8 @@ async function sumOverPages(
     await onProgress?.({ count, after: toHex(last) });
   };
   for await (const { key } of kv.scan(scan)) {
-    if (keys.push(key) === (pageSize ?? DEFAULT_PAGE_SIZE)) await flushPage();
+    keys.push(key);
+    if (keys.length === (pageSize ?? DEFAULT_PAGE_SIZE)) await flushPage();
   }
   await flushPage();
   return count;
@@ -116,5 +121,5 @@ function parseResumeKey(from: PrefixProgress, prefix: Uint8Array): Uint8Array {
   checkInteger('from.count', from.count, 0, Number.MAX_SAFE_INTEGER);
   const after = Buffer.from(typeof from.after === 'string' ? from.after : '', 'hex');
   if (after.length > 0 && after.subarray(0, prefix.length).equals(prefix)) return keyAfter(after);
-  throw invalidArgument('from', 'must be a progress of a call with the same prefix');
+  throw invalidArgument('from', 'must be the progress reported by a call with the same prefix');
 }

@@ -27,6 +27,7 @@ export function buildScanRange(
     lt === undefined
       ? prefixEnd(prefix === undefined ? namespacePrefix : from)
       : prefixKey(namespacePrefix, lt, 'lt');
+  // Without `after`, this is just the namespace prefix.
   const afterKey = prefixKey(namespacePrefix, after ?? NO_BYTES, 'after');
   // `after` resumes a scan, so it narrows the range at the end from which the scan starts.
   if (afterKey.length > namespacePrefix.length) {
@@ -34,6 +35,7 @@ export function buildScanRange(
     if (reverse && (to === undefined || compareKeys(afterKey, to) < 0)) to = afterKey;
   }
   return {
+    // If `from` is exactly the namespace prefix, start just after it.
     gte: from.length === namespacePrefix.length && from.length > 0 ? keyAfter(from) : from,
     // Nodes treat an empty bound as unbounded. An empty `lt` from the caller must match nothing, so
     // it becomes the lowest possible key.

@@ -45,7 +45,10 @@ export interface ScanRange {
 
 export interface ScannedRecord {
   readonly key: Uint8Array;
-  /** The full record. In a keys-only scan, only its header: version, flags and expiry. */
+  /**
+   * The full record. In a keys-only scan, only its "head": the part before the value, with the
+   * version, flags and expiry.
+   */
   readonly record: Uint8Array;
   /** The decoded record. Undefined in a keys-only scan. */
   readonly fields: RecordFields | undefined;
@@ -65,7 +68,7 @@ interface Page extends ScannedPage {
 /**
  * Yields the records of a range page by page, and fetches the next page while the caller reads the
  * current one. Any node can serve any page, because the continuation token holds the scan's entire
- * state. The plan's timeout applies to each page.
+ * state. `plan` holds the request options, and its timeout applies to each page.
  */
 export async function* scanPages(
   connection: Connection,
@@ -81,8 +84,9 @@ export async function* scanPages(
     if (callerSignal.aborted) controller.abort(callerSignal.reason);
     else linkToSignal(callerSignal, controller);
   }
-  // A fixed hash routes all pages to one node while it is healthy. Switching nodes would repeat TCP
-  // slow start on connections that have been idle.
+  // Requests are routed by the hash of their key, but a scan has no single key. It uses a random
+  // hash instead, which spreads scans over the nodes. Keeping that hash for all pages sends them to
+  // one node while it is healthy. Switching nodes would repeat TCP slow start on idle connections.
   const keyHash = connection.randomHash();
   const requestPage = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
@@ -100,11 +104,14 @@ export async function* scanPages(
     let remaining = range.limit;
     let size = Math.min(remaining, range.pageSize ?? DEFAULT_PAGE_SIZE);
     let next = requestPage(size, NO_BYTES);
+    // The random id of the cluster as of the previous page. It is '' before the first page, and
+    // while a new cluster has not chosen its id, so there is then nothing to compare.
     let identity = '';
     while (hasMore) {
-      const { records, count, token } = await (identity === ''
-        ? next
-        : next.finally(() => checkSameCluster(connection, identity)));
+      const isClusterKnown = identity !== '';
+      const { records, count, token } = await (isClusterKnown
+        ? next.finally(() => checkSameCluster(connection, identity))
+        : next);
       ({ identity } = connection.map);
       remaining -= count;
       hasMore = token.length > 0 && remaining > 0;
@@ -119,9 +126,10 @@ export async function* scanPages(
         // work on the current page would delay it.
         await nextTurn(connection.timers);
       }
-      // A page may contain more entries than the scan's limit allows.
-      yield remaining < 0
-        ? { records: records.slice(0, remaining), count: count + remaining }
+      // A page may contain more entries than the scan's limit allows, so drop the excess.
+      const excess = -remaining;
+      yield excess > 0
+        ? { records: records.slice(0, -excess), count: count - excess }
         : { records, count };
     }
   } finally {
@@ -134,9 +142,12 @@ export async function* scanPages(
 
 /**
  * Returns how many entries to request next, after a request for `requested` entries returned
- * `found`. Nodes count deleted and expired keys toward the page size, so requesting only the
- * `remaining` entries could cost a round trip per such key. After a short page, it therefore
- * requests enough to find twice the remaining entries at the same density.
+ * `found`. `callerSize` is the caller's `pageSize` option, if any.
+ *
+ * Nodes count deleted and expired keys toward the page size, so requesting only the `remaining`
+ * entries could cost a round trip per such key. After a short page, this therefore requests enough
+ * to find twice the remaining entries at the same density. For example, if 100 requested entries
+ * yielded 10 and 5 remain, it requests 100.
  */
 function nextPageSize(
   callerSize: number | undefined,
@@ -159,7 +170,7 @@ export function computePageSize({ map }: Connection): number {
   const distances = map.nodes
     .filter(({ open }) => open)
     .map(({ minRoundTripMs }) => minRoundTripMs);
-  const medianMs = distances.sort((a, b) => a - b)[distances.length >> 1] ?? 0;
+  const medianMs = distances.sort((a, b) => a - b)[Math.floor(distances.length / 2)] ?? 0;
   return Math.min(DEFAULT_PAGE_SIZE * computeRoundTripScale(medianMs), MAX_SCAN_LIMIT);
 }
 
@@ -169,7 +180,7 @@ export function computePageSize({ map }: Connection): number {
  */
 function checkSameCluster(connection: Connection, identity: string): void {
   if (identity === connection.map.identity) return;
-  const advice = 'Begin the scan again.';
+  const advice = 'Restart the scan.';
   throw new KvError('WRONG_CLUSTER', 'The cluster was replaced during the scan.', { advice });
 }
 
@@ -209,17 +220,18 @@ async function fetchPage(
 }
 
 /**
- * Verifies each record's checksum, as a get does. The headers of a keys-only scan have no checksum,
- * so only their format is checked.
+ * Verifies each record's checksum, as a get does. A keys-only scan returns only the head of each
+ * record (the part before the value), which cannot be verified, so only its length is checked.
  */
 export function verifyPage(page: NodePage, keysOnly: boolean): Page | PageFailure {
   const records: ScannedRecord[] = [];
   for (const { key, record } of page.entries) {
     const fields = !keysOnly && isIntact(hash32(key), record) ? decodeRecord(record) : undefined;
     if (keysOnly ? !isHead(record) : fields === undefined) {
-      return { code: 'RECORD_CORRUPT', message: 'a record of the page fails its checksum' };
+      return { code: 'RECORD_CORRUPT', message: 'a record in the page failed its checksum' };
     }
     records.push({ key, record, fields });
   }
+  // `omitted` is the number of keys that the node counted but did not send.
   return { records, count: records.length + (page.omitted ?? 0), token: page.token };
 }

@@ -52,15 +52,12 @@ export class OffsetSamples {
    * a round trip between busy processes can measure.
    */
   bestOffsetMs(): number | undefined {
-    let bestOffsetMs: Sample | undefined;
+    let best: Sample | undefined;
     for (const sample of this.#samples) {
-      if (bestOffsetMs === undefined || sample.roundTripMs <= bestOffsetMs.roundTripMs)
-        bestOffsetMs = sample;
+      if (best === undefined || sample.roundTripMs <= best.roundTripMs) best = sample;
     }
-    if (bestOffsetMs === undefined) return undefined;
-    return Math.abs(bestOffsetMs.offsetMs) <= bestOffsetMs.roundTripMs / 2
-      ? 0
-      : bestOffsetMs.offsetMs;
+    if (best === undefined) return undefined;
+    return Math.abs(best.offsetMs) <= best.roundTripMs / 2 ? 0 : best.offsetMs;
   }
 }
 
@@ -115,9 +112,9 @@ export class ServerClock {
   }
 
   /**
-   * Returns how far the local wall clock was set back since the last {@link detectJump}, which is
-   * compensated immediately. A forward jump is not: it may be a sleep, after which the clock is
-   * correct, so only new samples can tell.
+   * Returns how far the local wall clock was set back since the last {@link detectJump}. Callers
+   * add this to the estimate, so that it does not go back too. A forward jump returns 0: it may be
+   * a sleep, after which the local clock is correct, so only new samples can tell.
    */
   #backwardJumpMs(wallLeadMs: number): number {
     const backMs = this.#lastWallLeadMs - wallLeadMs;

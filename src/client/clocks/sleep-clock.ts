@@ -8,7 +8,8 @@ import { CLOCK_JUMP_THRESHOLD_MS } from './server-clock.js';
 /** No timer signals a sleep, so the clocks are compared at this interval while a lease is held. */
 const CHECK_INTERVAL_MS = 100;
 /**
- * How long after waking a renewal may take to confirm a lease that has expired by the wall clock.
+ * How long after waking a renewal may take. No lease is declared lost before then, even if it has
+ * expired by the wall clock.
  */
 const CONFIRM_GRACE_MS = 1_000;
 

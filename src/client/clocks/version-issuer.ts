@@ -27,8 +27,8 @@ export interface VersionIssuerOptions {
 export class VersionIssuer {
   #clock: HybridClock;
   /**
-   * The highest version that was read or acknowledged, excluding rejected ones. A replacement clock
-   * starts above it.
+   * The highest version that was read or acknowledged, excluding those that were too far in the
+   * future. A replacement clock starts above it.
    */
   #highestObserved = ZERO_VERSION;
 
@@ -36,13 +36,16 @@ export class VersionIssuer {
     this.#clock = this.#createClock(ZERO_VERSION);
   }
 
-  /** Returns the version for a new write. */
+  /**
+   * Returns the version for a new write, or undefined if the clock has reached the maximum time.
+   */
   next(): Version | undefined {
     return this.#clock.stamp();
   }
 
   /** Makes later versions higher than `version`, unless no healthy node would accept it. */
   observe(version: Version): void {
+    // The clock returns false if it rejects the version as too far in the future.
     if (this.#clock.observe(version) && compareVersions(version, this.#highestObserved) > 0) {
       this.#highestObserved = version;
     }

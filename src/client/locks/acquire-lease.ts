@@ -1,9 +1,10 @@
 // Acquires a lock or leadership. Both are a lease: one key that names its holder.
 //
-// 1. Wait for a local permit, which limits how many callers of this connection compete for the key.
+// 1. Wait for a local permit. Only a few callers of one connection compete for a key at a time.
 // 2. Try to write the holder's record with a compare-and-set.
-// 3. If the lease is held, wait in a replica's queue of waiters until it grants a turn or the lease
-//    expires, and go back to step 2. Poll if no queue is available.
+// 3. If the lease is held, join the queue of waiters that one replica keeps. When the lease is
+//    released, the replica grants the first waiter a turn, which only tells it to try now. Go back
+//    to step 2 on a turn or when the lease expires. Poll if no queue is available.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -34,7 +35,7 @@ const MIN_READ_TIMEOUT_MS = 50;
  */
 const MAX_QUEUE_WAIT_MS = 10_000;
 
-const WAIT_ADVICE = 'Wait for longer, or try again later.';
+const WAIT_ADVICE = 'Wait longer, or try again later.';
 const TOO_SLOW_MESSAGE =
   'Responses take more than half of its time to live, so it needs a longer ttlMs.';
 
@@ -55,6 +56,7 @@ export function acquireLease(
   config: LeaseConfig,
 ): Promise<Lease> {
   connection.checkOpen();
+  // `trackTask` makes the connection's `close` wait for the task. It limits nothing.
   return connection.window.trackTask(async () => {
     const cancellation = new CombinedSignal(connection.closingSignal, config.signal);
     const acquirer = new LeaseAcquirer(kv, connection, config, cancellation.signal);
@@ -62,6 +64,7 @@ export function acquireLease(
       return await acquirer.acquire();
     } catch (error) {
       connection.window.trackTask(() => acquirer.releaseIfAcquired()).catch(() => undefined);
+      // If the connection is closing, throw that error instead.
       connection.checkOpen();
       if (cancellation.signal.aborted) throw createCancelledError(config);
       throw error;
@@ -73,7 +76,9 @@ export function acquireLease(
 
 /** The state of one call to {@link acquireLease}. */
 class LeaseAcquirer {
+  /** The record that this caller writes to become the holder. */
   readonly #record: LeaseRecord;
+  /** Reads the current holder's record, and tracks when that holder's lease expires. */
   readonly #observer: LeaseObserver;
   readonly #startMs: number;
   /**
@@ -82,6 +87,7 @@ class LeaseAcquirer {
   #unknownRequestId: string | undefined;
   /** The place in the replica's queue. Undefined until this caller has to wait. */
   #place: QueuePlace | undefined;
+  /** The turn that the last wait in the queue ended with, if any. */
   #turn: LockTurn | undefined;
 
   constructor(
@@ -104,19 +110,23 @@ class LeaseAcquirer {
   async acquire(): Promise<Lease> {
     const { connection } = this;
     const { key, label, waitMs } = this.config;
+    // A caller that will not wait, such as `tryLock`, needs no permit.
     if (waitMs === 0) return this.#retryUntilAcquired();
     const permit = new Permit(this.#startMs, this.#startMs + waitMs);
     const windowKey = toLatin1(this.kv.storedKey(key));
+    // `lockWindows` is a semaphore per key. `enter` grants the permit or sets it to 'waiting'.
     connection.lockWindows.enter(windowKey, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
-        // Take a queue ticket now, so that later waiters of other connections do not overtake this
-        // one.
+        // Creating the place fixes this caller's arrival time for the replica's queue, so that
+        // later waiters of other connections do not overtake it. It sends no request.
         this.#place = new QueuePlace(connection, this.kv.storedKey(key));
         await connection.waitForPermit(permit, permit.deadlineMs, this.cancellation);
       }
+      // 'outside' means that the semaphore refused the permit to shed load. A permit that is still
+      // 'waiting' has timed out or been canceled, which `#retryUntilAcquired` deals with.
       if (permit.state === 'outside') {
-        const message = `The ${label} has too many waiters: more keep coming than get it.`;
+        const message = `The ${label} has too many waiters: they arrive faster than they can acquire it.`;
         throw new LeaseHeldError('TIMED_OUT', message, { advice: WAIT_ADVICE });
       }
       return await this.#retryUntilAcquired();
@@ -128,11 +138,16 @@ class LeaseAcquirer {
   async #retryUntilAcquired(): Promise<Lease> {
     const { key, maxStreakMs } = this.config;
     const { leaseTurns } = this.connection;
+    // If this connection has kept reacquiring the lease, first leave it free for other clients.
     await this.#pause(leaseTurns.reacquireDelayMs(key, maxStreakMs, this.#startMs));
-    // The lease is probably free, so start with a compare-and-set. Later tries read first, which is
-    // cheaper: the key's deduplication table records even a failed compare-and-set.
+    // `expect` is the condition of the next compare-and-set, or undefined if the key must be read
+    // first. The lease is probably free, so start without a read. Later tries read first, because
+    // even a failed compare-and-set costs the replicas a write.
     let expect: Expect<LeaseRecord> | undefined = 'absent';
-    if (this.#place !== undefined || leaseTurns.mustQueue(key, this.connection.nowMs()))
+    // Queue before the first try if it could overtake other waiters: this caller had to wait for
+    // its permit, or this connection has just released the lease and others may want it.
+    const hasWaitedForPermit = this.#place !== undefined;
+    if (hasWaitedForPermit || leaseTurns.mustQueue(key, this.connection.nowMs()))
       expect = (await this.#waitForTurn(0)) ?? expect;
     for (;;) {
       let failure: KvError | undefined;
@@ -140,10 +155,13 @@ class LeaseAcquirer {
         expect ??= this.#chooseExpectation(
           await this.#observer.read(this.#buildRequestOptions(MIN_READ_TIMEOUT_MS)),
         );
+        // If `expect` is still undefined after the read, the lease is not available to this caller.
         const lease = expect === undefined ? undefined : await this.#tryAcquire(expect);
         if (lease !== undefined) return lease;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
+        // An evicted request is one whose outcome the key no longer remembers. It is safe to try
+        // again, because the record shows who holds the lease.
         if (!error.retryable && !isEvictedRequest(error) && error.code !== 'WRONG_CLUSTER')
           throw error;
         // Try again until the wait is over, as if others held the lease.
@@ -158,15 +176,18 @@ class LeaseAcquirer {
   }
 
   /**
-   * Waits for a turn in the replica's queue, and returns what the key probably holds at that point.
-   * Returns undefined if no turn was granted and the caller should read the key. Without a queue,
-   * that happens after `pollMs`.
+   * Waits for a turn in the replica's queue, and returns what the key probably holds at that point:
+   * the placeholder that a holder leaves for the next waiter (`HANDOVER_RECORD`), or nothing.
+   *
+   * Returns undefined if no turn was granted and the caller should read the key. If no replica
+   * offers a queue, that happens after `pollMs`.
    */
   async #waitForTurn(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
     this.#place ??= new QueuePlace(this.connection, this.kv.storedKey(this.config.key));
     const expiresInMs = this.#observer.expiresAtMs - this.connection.nowMs();
     const maxMs = Math.min(this.#remainingWaitMs, expiresInMs, MAX_QUEUE_WAIT_MS);
     const turn = await this.#place.waitForTurn(maxMs, this.cancellation);
+    // A pause of 0 only checks for cancellation.
     await this.#pause(turn === 'no queue' ? Math.min(pollMs, Math.ceil(expiresInMs)) : 0);
     this.#turn = turn === 'no queue' ? undefined : turn;
     if (this.#turn === undefined) return undefined;
@@ -194,10 +215,12 @@ class LeaseAcquirer {
     const { key, ttlMs, minRequestMs = 0 } = this.config;
     const minMs = Math.max(minRequestMs, MIN_ACQUIRE_TIMEOUT_MS);
     let expect: Expect<LeaseRecord> | undefined = first;
+    // Whether an earlier write of this loop succeeded, but its response was too late to be used.
     let wasLate = false;
     while (expect !== undefined) {
       const sentAtMs = this.connection.nowMs();
-      const confirmedAtMs = this.connection.sleepClock.nowMs();
+      // Unlike `nowMs`, the sleep clock keeps running while the machine is suspended.
+      const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
       const options = {
         ...this.#buildRequestOptions(minMs),
         ...storageTtlOf(this.#record),
@@ -211,11 +234,11 @@ class LeaseAcquirer {
       if (!result.swapped) {
         expect = this.#chooseExpectation(result.found);
       } else if (
-        this.connection.sleepClock.nowMs() - confirmedAtMs <
+        this.connection.sleepClock.nowMs() - sentAtSleepClockMs <
         ttlMs * MAX_RESPONSE_TTL_FRACTION
       ) {
         const { version } = result;
-        const acquisition = { sentAtMs, confirmedAtMs, turn: this.#turn };
+        const acquisition = { sentAtMs, sentAtSleepClockMs, turn: this.#turn };
         return new Lease(this.kv, this.connection, this.config, this.#record, version, acquisition);
       } else {
         // The response arrived so late that little of the TTL remains. Write the record again.

@@ -18,7 +18,7 @@ export interface LeaseAcquisition {
   /**
    * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
    */
-  readonly confirmedAtMs: number;
+  readonly sentAtSleepClockMs: number;
   /**
    * The turn that the node's queue granted, which says whether others were waiting. Undefined if
    * there was none.
@@ -50,13 +50,16 @@ export class LeaseFairness {
   readonly #releases = new Map<string, RecentRelease>();
 
   recordRelease(key: string, { sentAtMs, turn }: LeaseAcquisition, nowMs: number): void {
+    // A streak is a series of holds by this connection with no real gap. Contention ends it.
     const isContended = turn !== undefined && (turn.hasWaited || turn.hasOtherWaiters);
     const last = isContended ? undefined : this.#findRecentRelease(key, sentAtMs);
+    // Forget old releases. Deleting `key` first moves its new entry to the end of the map.
     this.#releases.delete(key);
     for (const [other, { releasedAtMs }] of this.#releases) {
       if (nowMs - releasedAtMs < LEASE_POLL_MS) break;
       this.#releases.delete(other);
     }
+    // Only a turn shows whether others are waiting. Without a turn, keep the streak's earlier time.
     const uncontendedAtMs = turn === undefined ? (last?.uncontendedAtMs ?? sentAtMs) : sentAtMs;
     this.#releases.set(key, {
       heldSinceMs: last?.heldSinceMs ?? sentAtMs,
@@ -77,7 +80,8 @@ export class LeaseFairness {
 
   /**
    * Returns whether the connection must queue, because trying immediately might overtake other
-   * waiters.
+   * waiters. That is so if it has just released the lease, and has not seen the lease uncontended
+   * within `SKIP_QUEUE_MS`.
    */
   mustQueue(key: string, nowMs: number): boolean {
     return nowMs - (this.#findRecentRelease(key, nowMs)?.uncontendedAtMs ?? nowMs) >= SKIP_QUEUE_MS;

@@ -43,9 +43,9 @@ export class LeaseFeed {
   }
 
   /**
-   * Waits for the next event. Returns the lease's record if it is newer than the version `known`,
-   * or 'free' if the key no longer exists. Returns undefined if `waitMs` elapses or the event shows
-   * no new state.
+   * Waits for the next event. Returns the lease's record if it is newer than `knownVersion`, or
+   * 'free' if the key no longer exists. Returns undefined if `waitMs` elapses or the event shows no
+   * new state.
    */
   async next(
     known: Version | undefined,
@@ -62,7 +62,9 @@ export class LeaseFeed {
     const wasReset = this.#wasReset;
     this.#wasReset = change.type === 'reset';
     if (change.type === 'reset') return undefined;
-    // After a reset the watch delivers the key again. If `resolved` comes first, the key is absent.
+    // After a reset, the watch delivers the key again if it exists, and then a `resolved` event,
+    // which says that it is up to date. A `resolved` directly after a reset means that the key is
+    // absent.
     if (change.type === 'resolved') return wasReset ? 'free' : undefined;
     if (known !== undefined && compareVersions(change.version, known) <= 0) return undefined;
     return change.type === 'put' ? change : 'free';

@@ -18,6 +18,7 @@ import { LEASE_POLL_MS } from './lease-fairness.js';
  * lease that its holder still relies on.
  */
 export class LeaseObserver {
+  /** The version of the last seen record. A renewal changes it, which restarts the TTL. */
   #version: Version | undefined;
   #expiresAtMs = Infinity;
   /** The last seen holder. Undefined if the lease was free or expired. */
@@ -49,10 +50,7 @@ export class LeaseObserver {
     return this.kv.getEntry(this.key, { ...options, consistency: 'LINEARIZABLE', lockAge });
   }
 
-  /**
-   * Updates the tracked state from `found`, which must have just been read, and returns whether the
-   * lease has expired.
-   */
+  /** Records `found`, which must have just been read. Returns true if the lease has expired. */
   checkExpired(found: Entry<LeaseRecord>): boolean {
     const { version, value } = found;
     const nowMs = this.connection.nowMs();
@@ -60,6 +58,7 @@ export class LeaseObserver {
       this.#version = version;
       this.#expiresAtMs = Infinity;
     }
+    // `lockAgeOf` is how long the replicas say the record has been unchanged, or 0 if unknown.
     this.#expiresAtMs = Math.min(this.#expiresAtMs, nowMs + value.ttlMs - lockAgeOf(found));
     this.#holder = nowMs >= this.#expiresAtMs ? undefined : value.holder;
     return this.#holder === undefined;
@@ -75,6 +74,8 @@ export class LeaseObserver {
     const pollAtMs = connection.nowMs() + connection.jitterMs(LEASE_POLL_MS);
     const holder = this.#holder;
     while (!signal.aborted) {
+      // Wait until the lease expires, but no longer than the next poll. While the watch is trusted
+      // to report changes, the poll is postponed.
       const untilMs = Math.min(this.expiresAtMs, Math.max(pollAtMs, feed.trustedUntilMs));
       const waitMs = Math.ceil(untilMs - connection.nowMs());
       if (waitMs <= 0) break;

@@ -27,8 +27,9 @@ export interface LeaseRecord {
 
 /**
  * The record that a holder writes instead of deleting the key when it releases a lease that others
- * are waiting for. It makes new contenders join the queue of waiters. The key also keeps its Paxos
- * ballot lease, which saves a prepare phase. SDKs of all releases read it as an expired lease.
+ * are waiting for. New contenders that see it join the queue of waiters instead of overtaking them.
+ * Unlike a delete, it also lets the key's coordinator keep skipping the Paxos prepare phase. SDKs
+ * of all releases read it as an expired lease, because its TTL is 0.
  */
 export const HANDOVER_RECORD: LeaseRecord = { holder: '', ttlMs: 0 };
 

@@ -42,10 +42,12 @@ const RENEW_TTL_FRACTION = 1 / 3;
  * drift.
  */
 export const HOLD_TTL_FRACTION = 0.9;
+/** The pause after a renewal that failed with a transient error. */
 const RETRY_MS = 100;
+const NO_WAIT_MS = 0;
 const REPLACED_ADVICE = 'Acquire it again.';
 const TAKEN_ADVICE =
-  'Stop the work that it protects. Its time ran out, or its key was deleted, as by deletePrefix.';
+  'Stop the work that it protects. It expired, or its key was deleted, for example by deletePrefix.';
 /**
  * Waiters that were queued when the lease was acquired are assumed to still be waiting for this
  * long.
@@ -64,6 +66,13 @@ const MAX_WATCHED_LEASES = 256;
 
 /**
  * A held lease. It renews itself until it is lost or released. Closing the connection releases it.
+ *
+ * Its age is measured from when the last successful write was sent, on two clocks:
+ *
+ * - The monotonic clock (`connection.nowMs`) schedules renewals and ends an unrenewed lease. It
+ *   stops while the machine sleeps.
+ * - The sleep clock adds the time slept, which it infers from jumps of the wall clock. Setting the
+ *   clock looks the same, so a jump first triggers a renewal, whose result decides.
  */
 export class Lease {
   /** The fencing token. */
@@ -73,16 +82,15 @@ export class Lease {
   /** Aborted when the lease is released or lost. Stops the renewals, including one in flight. */
   readonly #stopped = new AbortController();
   readonly #renewing: Promise<void>;
-  /** The monotonic time at which the last successful write was sent. */
+  /** When the last successful write was sent, by the monotonic clock. */
   #renewedAtMs: number;
-  /**
-   * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
-   */
+  /** When the last successful write was sent, by the sleep clock. */
   #confirmedAtMs: number;
   /** Aborted to trigger an immediate renewal, when the lease may have been lost. */
   #renewNow = new AbortController();
   readonly #stopSleepGuard: () => void;
   readonly #cancelWatch: () => void;
+  /** The result of the first call to `release`, which later calls share. */
   #released: Promise<boolean> | undefined;
 
   constructor(
@@ -90,20 +98,25 @@ export class Lease {
     private readonly connection: Connection,
     private readonly config: LeaseConfig,
     record: LeaseRecord,
+    /** The version of this holder's last write, which its next compare-and-set expects. */
     private version: Version,
     private readonly acquisition: LeaseAcquisition,
   ) {
     this.token = formatVersion(version);
     this.#record = { ...record, token: this.token };
     this.#renewedAtMs = acquisition.sentAtMs;
-    this.#confirmedAtMs = acquisition.confirmedAtMs;
+    this.#confirmedAtMs = acquisition.sentAtSleepClockMs;
+    // After a sleep, the guard calls `renew`. It calls `lose` if the lease has run out by the sleep
+    // clock and no renewal succeeds soon.
     this.#stopSleepGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.#confirmedAtMs,
       durationMs: config.ttlMs * HOLD_TTL_FRACTION,
       renew: () => this.#renewNow.abort('slept'),
-      lose: () => this.#markLost('was not renewed after this machine slept, or its clock was set'),
+      lose: () =>
+        this.#markLost('was not renewed after this machine slept or its clock was changed'),
     });
     this.#cancelWatch = connection.timers.after(WATCH_AFTER_MS, () => void this.#watchKey());
+    // Calls `this.abort` when the connection begins to close.
     linkToSignal(connection.closingSignal, this);
     connection.onReplaced.add(this.#onClusterReplaced);
     this.#renewing = this.#runRenewals();
@@ -121,6 +134,7 @@ export class Lease {
 
   /** Removes the record if it is still this holder's. True if the lease was held until then. */
   release(): Promise<boolean> {
+    // `trackTask` makes the connection's `close` wait for the release.
     this.#released ??= this.connection.window.trackTask(() => this.#release());
     return this.#released;
   }
@@ -180,10 +194,13 @@ export class Lease {
     watchedLeases.delete(this);
   }
 
-  /** Renews the lease once. Returns how long to wait before the next renewal. */
+  /**
+   * Renews the lease once. Returns how long `#runRenewals` must wait before its next iteration. If
+   * the lease is lost, there is no wait, and that iteration ends the loop.
+   */
   async #renewOnce(remainingMs: number): Promise<number> {
     const sentAtMs = this.connection.nowMs();
-    const confirmedAtMs = this.connection.sleepClock.nowMs();
+    const sentAtSleepClockMs = this.connection.sleepClock.nowMs();
     const { key } = this.config;
     const options = {
       ...storageTtlOf(this.#record),
@@ -196,23 +213,23 @@ export class Lease {
       if (result.swapped) {
         this.version = result.version;
         this.#renewedAtMs = sentAtMs;
-        this.#confirmedAtMs = confirmedAtMs;
+        this.#confirmedAtMs = sentAtSleepClockMs;
         return this.#renewalDueInMs();
       }
       if (this.#isOwn(result.found)) {
         // An earlier renewal took effect although it seemed to fail. Renew again with the version
         // that it left.
         this.version = result.found.version;
-        return 0;
+        return NO_WAIT_MS;
       }
       this.#markLost('was taken away', { advice: TAKEN_ADVICE });
-      return 0;
+      return NO_WAIT_MS;
     } catch (error) {
       const isStopped = this.#stopped.signal.aborted;
       if (isStopped || isEvictedRequest(error) || (error instanceof KvError && error.retryable))
         return RETRY_MS;
       this.#markLost('cannot be renewed', { cause: error });
-      return 0;
+      return NO_WAIT_MS;
     }
   }
 
@@ -222,7 +239,7 @@ export class Lease {
 
   readonly #onClusterReplaced = (): void =>
     this.#markLost(
-      'is lost: its cluster was replaced',
+      'was lost: its cluster was replaced',
       { advice: REPLACED_ADVICE },
       'WRONG_CLUSTER',
     );
@@ -241,14 +258,21 @@ export class Lease {
     this.connection.onReplaced.delete(this.#onClusterReplaced);
   }
 
+  /**
+   * Stops the renewals and removes this holder's record. Returns whether the lease was held until
+   * then.
+   */
   async #release(): Promise<boolean> {
     const wasHeld = this.held;
-    // If only the wall clock considers the lease expired, a successful removal proves that nobody
-    // took it over.
+    // Unlike `held`, this ignores the sleep clock. It is used only if the removal succeeds, which
+    // proves that nobody took the lease over during a sleep.
     const wasInTime = !this.#stopped.signal.aborted && this.#remainingMs() > 0;
     this.#stop();
     // A renewal in flight would change the version that the removal expects.
     await this.#renewing;
+    // If the replica's queue reported other waiters when this lease was acquired, replace the
+    // record with a placeholder that keeps newcomers from overtaking them. Otherwise delete the
+    // key.
     const { turn, sentAtMs } = this.acquisition;
     const hasWaiters =
       turn?.hasOtherWaiters === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;
@@ -261,14 +285,19 @@ export class Lease {
         if (isEvictedRequest(error) && this.#remainingMs() > 0) return undefined;
         throw error;
       });
+      // The outcome is unknown. Try again, to see what the key holds now.
       if (result === undefined) {
         mayBeRemoved = true;
         continue;
       }
       if (result.swapped) break;
+      // The record is gone. Either an earlier try removed it, or the lease had been lost.
       if (!this.#isOwn(result.found)) return mayBeRemoved && wasHeld;
+      // A renewal took effect although it seemed to fail. Try again with the version that it left.
       this.version = result.found.version;
     }
+    // Remember the release, so that this connection lets others go first if it wants the lease
+    // again.
     const { key } = this.config;
     this.connection.leaseTurns.recordRelease(key, this.acquisition, this.connection.nowMs());
     return wasInTime;
@@ -276,9 +305,10 @@ export class Lease {
 }
 
 /**
- * Returns whether a request was evicted from its key's deduplication table before its retry
- * arrived, which can happen under heavy contention. Its outcome is then unknown. A lease can safely
- * try again anyway, because its record shows who holds it.
+ * Returns whether a request was evicted from its key's deduplication table (the list of recent
+ * requests and their results) before its retry arrived, which can happen under heavy contention.
+ * Its outcome is then unknown. A lease can safely try again anyway, because its record shows who
+ * holds it.
  */
 export function isEvictedRequest(error: unknown): boolean {
   return error instanceof KvError && error.code === 'REFUSED' && error.outcome === 'unknown';

@@ -83,7 +83,7 @@ function buildLeaseConfig(
   options: LockOptions,
 ): LeaseConfig {
   if (typeof name !== 'string' || name === '') {
-    throw invalidArgument('name', 'must be a string, and not empty');
+    throw invalidArgument('name', 'must be a non-empty string');
   }
   const { as, ttlMs = DEFAULT_TTL_MS, waitMs = Infinity, signal } = options;
   if (as !== undefined) encodeText('as', as);

@@ -28,6 +28,7 @@ export async function* observeLeaders(
   let reportedToken: string | undefined;
   try {
     while (!signal.aborted) {
+      // A leader is identified by its fencing token, which is unique to each acquisition.
       const leader = await readLeader(observer, signal);
       const token = leader === 'unknown' ? reportedToken : (leader?.token ?? '');
       if (leader !== 'unknown' && token !== reportedToken) {

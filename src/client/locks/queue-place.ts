@@ -48,6 +48,9 @@ export class QueuePlace {
         return 'no queue';
       }
       const timeoutMs = Math.min(Math.ceil(remainingMs), POLL_TIMEOUT_MS);
+      // `runLongPoll` pings the node while the call is open. If the node lags (responds clearly
+      // slower than others), it asks the callback whether to abandon the call. A waiter always
+      // does.
       const response = await connection.lagging.runLongPoll(
         node,
         this.storedKey,
@@ -56,6 +59,11 @@ export class QueuePlace {
         (callSignal) =>
           connection.watchLinks.getLink(node).fetchPage(this.#buildRequest(timeoutMs), callSignal),
       );
+      // The call uses the watch protocol, so a response is a page. Its token holds the turn, if
+      // any.
+      //
+      // A timeout that was shortened to fit `maxWaitMs` only means that the wait is over. Any other
+      // failure excludes the node, unless it lags: `#chooseNode` then skips it until it recovers.
       if (response.kind === 'page') {
         const turn = decodeTurn(response.token);
         if (turn !== undefined) return turn;

@@ -54,6 +54,7 @@ export async function readCounter({ kv, connection, timeoutMs }: PatternContext)
   const totals = kv.withCodec(json<Total>());
   for (let after = await totals.getEntry(TOTAL_KEY); ;) {
     const before = after;
+    // The shards that the total already includes must not be counted again.
     const joined = new Set(before?.value.joined);
     let sum = before?.value.sum ?? 0;
     let compactableCount = 0;
@@ -62,6 +63,7 @@ export async function readCounter({ kv, connection, timeoutMs }: PatternContext)
       if (isCompactable(shard, connection)) compactableCount++;
     }
     after = await totals.getEntry(TOTAL_KEY);
+    // If the total changed, a compaction ran during the scan, so the sum may be wrong. Scan again.
     if (compareVersions(before?.version ?? ZERO_VERSION, after?.version ?? ZERO_VERSION) !== 0) {
       if (connection.nowMs() < untilMs) continue;
       throw new KvError('TIMED_OUT', `The total of the counter kept changing for ${timeoutMs} ms.`);
@@ -84,18 +86,20 @@ async function tryToCompact(totals: Kv<Total>, connection: Connection): Promise<
 
 async function compactShards(kv: Kv<Total>, connection: Connection): Promise<void> {
   const before = await kv.getEntry(TOTAL_KEY);
+  // Step 1. It is skipped if the total still lists the shards of an interrupted compaction.
   if (before === undefined || before.value.joined.length === 0) {
     let sum = before?.value.sum ?? 0;
     const joined: string[] = [];
     for await (const shard of scanShards(kv)) {
       if (!isCompactable(shard, connection)) continue;
       sum = checkSafeSum(sum + shard.value);
-      if (joined.push(shard.keyText) === MAX_SHARDS_TO_COMPACT) break;
+      joined.push(shard.keyText);
+      if (joined.length === MAX_SHARDS_TO_COMPACT) break;
     }
     const expect = before ? { version: before.version } : 'absent';
     await kv.cas(TOTAL_KEY, { expect }, { sum, joined });
   }
-  // A read at ALL returns only a value that all replicas have.
+  // Steps 2 and 3. A read at ALL returns only a value that all replicas have.
   const total = await kv.getEntry(TOTAL_KEY);
   if (total === undefined) return;
   await Promise.all(total.value.joined.map((key) => kv.delete(key)));
@@ -113,5 +117,5 @@ function isCompactable({ version }: Entry<number>, connection: Connection): bool
 /** Returns `sum`, or throws if it is not a safe integer. */
 export function checkSafeSum(sum: number): number {
   if (Number.isSafeInteger(sum)) return sum;
-  throw invalidArgument('sum', 'is beyond the whole numbers that JavaScript represents exactly');
+  throw invalidArgument('sum', "is outside JavaScript's safe integer range");
 }

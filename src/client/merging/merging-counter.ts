@@ -36,6 +36,7 @@ function getOrCreateShard({ connection, id }: PatternContext, kv: Kv<number>): C
   const shards = shardsByConnection.get(connection) ?? new Map<string, CounterShard>();
   shardsByConnection.set(connection, shards);
   const shard = shards.get(id) ?? new CounterShard(kv, connection);
+  // Reinsert the shard, so that the map's first entry is the least recently used.
   shards.delete(id);
   shards.set(id, shard);
   if (shards.size > MAX_SHARDS) shards.delete(shards.keys().next().value as string);
@@ -103,11 +104,15 @@ class CounterShard {
       this.#recordWrite(sum, error.version ?? this.connection.stamp());
       throw toPartialFailure(
         error,
-        'It counts once or not at all. Adding it again may count it twice.',
+        'The amount is counted once or not at all. Adding it again may count it twice.',
       );
     }
   }
 
+  /**
+   * Adopts `sum` as the shard's value. Returns false instead if an earlier write has a higher
+   * version.
+   */
   #recordWrite(sum: number, version: Version): boolean {
     if (compareVersions(version, this.#highestVersion) < 0) return false;
     this.#sum = sum;

@@ -52,12 +52,13 @@ export class Backlog {
   startBefore(key: Uint8Array, batch?: BackloggedBatch, index?: number): void {
     const unindexed = this.#unindexed;
     // A batch starts its own items in order, so no index is needed if it is the only batch.
-    if (unindexed.size > 1 || (unindexed.size === 1 && !(batch && unindexed.has(batch))))
-      this.#indexBatches();
+    const hasOtherUnindexedBatch =
+      unindexed.size > 1 || (unindexed.size === 1 && !(batch && unindexed.has(batch)));
+    if (hasOtherUnindexedBatch) this.#indexBatches();
     if (this.#items.size === 0) return;
     const hash = hash32(key);
     // Look the list up again each time, because starting an item may end and remove its batch.
-    for (let items; (items = this.#items.get(hash));) {
+    for (let items = this.#items.get(hash); items !== undefined; items = this.#items.get(hash)) {
       const item = items.shift();
       if (items.length === 0) this.#items.delete(hash);
       if (item?.batch === batch && item?.index === index) return;
@@ -69,8 +70,9 @@ export class Backlog {
     for (const batch of this.#unindexed) {
       for (const [index, key] of batch.unstartedKeys()) {
         const hash = hash32(key);
-        if (this.#items.get(hash)?.push({ batch, index }) === undefined)
-          this.#items.set(hash, [{ batch, index }]);
+        const items = this.#items.get(hash);
+        if (items === undefined) this.#items.set(hash, [{ batch, index }]);
+        else items.push({ batch, index });
       }
     }
     this.#unindexed.clear();

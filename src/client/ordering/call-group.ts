@@ -1,7 +1,12 @@
 // Write coalescing. Calls such as `atomic` and transactions wait in per-key queues (key-queues.ts),
-// and adjacent compatible calls are taken off as a group that shares its reads and one write.
-// `QueuedCall` tracks one caller's deadline, cancellation and result. `CallGroup` runs the shared
-// requests, and a `BatchStrategy` supplies the logic for each kind of call.
+// and adjacent compatible calls are executed as a group that shares its reads and one write.
+//
+// - `QueuedCall` tracks one caller's deadline, cancellation and result. Its `retry` holds the
+//   deadline and the abort signal.
+// - `CallGroup` runs the shared requests.
+// - A `GroupStrategy` supplies the logic for each kind of call. It ends a call with `call.done` or
+//   `call.fail`. A call stays in its queues until it ends, so a strategy retries simply by
+//   returning.
 
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../core/errors.js';
@@ -19,7 +24,7 @@ import { LazyAbort, RetryContext } from './retry-context.js';
 import { SWEEP_MS } from '../tuning.js';
 
 const OVERLOAD_ADVICE =
-  'Try again after a pause, raise timeoutMs, or spread the work over more keys. For atomic of several keys, see shareCommit.';
+  'Try again after a pause, raise timeoutMs, or spread the work over more keys. For kv.atomic on several keys, see shareCommit.';
 
 /**
  * Defines which calls can be grouped, and how to execute a group. `T` is the task that describes a
@@ -29,8 +34,9 @@ export interface BatchStrategy<T, R> {
   /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
   readonly isCommit?: boolean;
   /**
-   * Starts a group with `first`. The returned function is called for each following task. If the
-   * task fits, the function accounts for it and returns true.
+   * Returns the predicate that decides which calls join the group that begins with `first`. It is
+   * called with each following task, and may keep totals, such as the number of keys so far. `() =>
+   * () => true` lets every call join, and `() => () => false` runs each call by itself.
    */
   startBatch(first: T): (next: T) => boolean;
   /**
@@ -74,7 +80,8 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     this.arrivedMs = connection.nowMs();
     this.deadlineMs = retry.deadlineMs;
     this.#cancelTimer = connection.deadlines.after(remainingMs, () => {
-      // If the group's request is about to time out too, wait for its more informative error.
+      // If the group's request times out within two timer ticks, wait for its more informative
+      // error.
       if (this.group?.retry.mustStop(2 * SWEEP_MS) !== true) this.stopWaiting();
     });
     if (signal !== undefined) linkToSignal(signal, this);
@@ -89,10 +96,12 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     else this.stopWaiting();
   }
 
+  /** Resolves the caller's promise, and removes the call from its queues. */
   done(result: R): void {
     if (this.#end()) this.result.onSuccess(0, result);
   }
 
+  /** Rejects the caller's promise, and removes the call from its queues. */
   fail(error: unknown): void {
     if (this.#end()) this.result.onFailure(0, error as KvError, true);
   }
@@ -104,7 +113,7 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
       ? 'transactions than the cluster'
       : `calls for ${keys.join(', ')} than one key`;
     const waitedMs = Math.round(this.retry.connection.nowMs() - this.arrivedMs);
-    const message = `this connection keeps getting more ${overloadedResource} can take; this one waited ${waitedMs} ms, and nothing was written`;
+    const message = `this connection is being given more ${overloadedResource} can handle; this call waited ${waitedMs} ms, and nothing was written`;
     this.fail(createOverloadedError(message, OVERLOAD_ADVICE));
   }
 
@@ -121,6 +130,7 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     group?.stopIfUnwanted();
   }
 
+  /** Marks the call as ended. Returns false if it had already ended. */
   #end(): boolean {
     if (this.hasEnded) return false;
     this.hasEnded = true;
@@ -235,16 +245,22 @@ export class CallGroup<T = unknown, R = unknown> {
     const { order, backlog } = connection;
     if (order.isEmpty && backlog.isEmpty) return undefined;
     const ended = new AbortController();
-    let pendingCount = 0;
+    // `ended` is aborted once the writes of all the keys have ended, which cuts the pause short.
+    let blockedKeyCount = 0;
     const follower = {
-      onWritesEnded: () => void (--pendingCount === 0 && ended.abort(pendingCount)),
+      onWritesEnded: () => {
+        blockedKeyCount--;
+        if (blockedKeyCount === 0) ended.abort(blockedKeyCount);
+      },
     };
     for (const name of new Set(this.#allCalls.flatMap(({ names }) => names))) {
       const key = Buffer.from(name, 'latin1');
+      // Start any pending batch items for the key, because they were called earlier. `follow` then
+      // registers the follower, or returns undefined if the key has no unfinished write.
       backlog.startBefore(key);
-      if (order.follow(key, hash32(key), follower) !== undefined) pendingCount++;
+      if (order.follow(key, hash32(key), follower) !== undefined) blockedKeyCount++;
     }
-    if (pendingCount === 0) return undefined;
+    if (blockedKeyCount === 0) return undefined;
     // `nextTimeoutMs` is called only to throw if the group has timed out or been canceled.
     return connection
       .pause(this.retry.remainingMs, this.#cancelled.signal, ended.signal)
@@ -252,9 +268,9 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Runs `work` with a permit from the connection's commit window. The group's priority is the
-   * arrival time of its oldest call, so neither waiting for its keys nor a conflict sends it to the
-   * back of the queue.
+   * Runs `work` with a permit from `connection.commits`, the semaphore that limits concurrent
+   * commits. The group's priority is the arrival time of its oldest call, so neither waiting for
+   * its keys nor a conflict sends it to the back of the queue.
    */
   async #runWithCommitPermit(work: () => Promise<void>): Promise<void> {
     const { connection, deadlineMs } = this.retry;
@@ -266,13 +282,14 @@ export class CallGroup<T = unknown, R = unknown> {
     connection.commits.enter(permit, permit.arrivedMs);
     if (permit.state === 'waiting')
       await connection.waitForPermit(permit, deadlineMs, this.#cancelled.signal);
-    // The state 'outside' means that the window refused the permit because of overload.
+    // The state 'outside' (neither waiting nor running) means that overload got the permit refused.
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
     // A slow commit frees its permit early, and a group is split after half of its remaining time.
     const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#releasePermit())];
     if (this.#allCalls.length > 1)
       timers.push(connection.timers.after(this.retry.remainingMs / 2, () => this.#split()));
     try {
+      // Throws if the group timed out or was canceled while it waited for the permit.
       this.retry.nextTimeoutMs();
       await work();
     } finally {
@@ -301,8 +318,11 @@ export class CallGroup<T = unknown, R = unknown> {
   }
 
   /**
-   * Sends one write that contains the changes of `writers`. If any of them has already ended, its
-   * change must not be written, so nothing is sent and the result is undefined.
+   * Sends one write that contains the changes of `writers`, and returns its result.
+   *
+   * If any of those calls has already timed out or been canceled, its change must not be written.
+   * Nothing is sent then, and the result is undefined. The strategy should leave the other calls
+   * unfinished, so that they are retried without that change.
    */
   async write<A>(
     writers: readonly QueuedCall<T, R>[],

@@ -1,6 +1,7 @@
 // The in-memory step of write coalescing. Concurrent `atomic` calls on the same keys run as a
 // group: the keys are read once, a `Draft` applies each call's callback to the result of the
-// previous one, and the final values are stored with one conditional write.
+// previous one, and the final values are stored with one conditional write. For example, three
+// increments of a key that holds 5 see 5, 6 and 7, and only 8 is written.
 //
 // Keys are identified by *names*, which are their bytes as Latin-1 strings.
 
@@ -96,6 +97,8 @@ export class Draft<T extends QueuedUpdate> {
     private readonly read: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,
   ) {
+    // Stop at the end of the time slice, or sooner if a conflict has lowered the first call's
+    // limit.
     const untilMs = Math.min(
       sliceEndMs.get(connection) ?? Infinity,
       connection.nowMs() + (calls[0]?.maxCallbackMs ?? 0),
@@ -103,6 +106,7 @@ export class Draft<T extends QueuedUpdate> {
     for (const call of calls) {
       if (call.hasEnded) continue;
       if (!this.#apply(call, maxBytes)) break;
+      // While nothing has changed, a call's result depends only on the read, so it is final.
       if (this.writers.length === 0) this.completeCalls(undefined);
       else for (const name of call.task.names) this.names.add(name);
       if (connection.nowMs() > untilMs) break;
@@ -135,6 +139,8 @@ export class Draft<T extends QueuedUpdate> {
     }
     const writer = this.writers.length;
     const written = names.filter((_, index) => writes[index] !== undefined);
+    // The first writer always fits. A later one must not give the keys of a `needsOneVersion` call
+    // different versions, and must not make the write too large.
     if (writer > 0 && written.length > 0) {
       const replacesAll =
         written.length === this.#latestWrites.size &&
@@ -154,7 +160,9 @@ export class Draft<T extends QueuedUpdate> {
     this.#completions.push((storedVersion) => {
       const versions = names.map((name, index) => {
         const draftWrite = draftWrites[index];
+        // No call up to this one wrote the key, so it still had the version that was read.
         if (draftWrite === undefined) return this.read.get(name)?.version;
+        // An earlier call deleted the key and this one left it absent, so it has no version.
         if (draftWrite.write.kind === 'delete' && writes[index] === undefined) return undefined;
         return this.#reportedVersion(name, draftWrite, storedVersion as Version);
       });

@@ -144,10 +144,13 @@ export class CallListEntry {
     public follower: WriteFollower | undefined,
   ) {}
 
+  /** Whether this is the leftover entry of a follower that has been notified early. */
   get isVacant(): boolean {
     return this.write === undefined && this.follower === undefined;
   }
 
+  // The next three members let the entry wait in a `WaitQueue`, which rejects writes under
+  // overload.
   get arrivedMs(): number {
     return (this.write as OrderedWrite).arrivedMs;
   }
@@ -161,9 +164,11 @@ export class CallListEntry {
   }
 
   /**
-   * Returns a replacement version for a `stamped` write whose version a node has rejected. A
-   * brand-new version would win over later writes that are in flight or stored, so the result is
-   * just below the first of those. Returns undefined if there are none.
+   * Returns a replacement version for a `stamped` write whose version a node has rejected, or
+   * undefined if a brand-new version will do.
+   *
+   * Suppose that put A is rejected while a later put B of the same key is in flight or stored. With
+   * a brand-new version, A would win over B. So A gets a version just below that of B.
    */
   stampBeforeLaterWrites(): Version | undefined {
     for (
@@ -221,7 +226,7 @@ class CallList implements Chained<CallList> {
     return entry.state === 'running';
   }
 
-  /** Called when the write of `place` has ended, with its result if it has taken effect. */
+  /** Called when the write of `entry` has ended, with its result if it has taken effect. */
   end(entry: CallListEntry, written: Written | undefined, clock: { nowMs(): number }): void {
     const wasRunning = entry.state === 'running';
     entry.state = 'ended';
@@ -231,6 +236,8 @@ class CallList implements Chained<CallList> {
     if (waiting !== undefined) {
       waiting.delete(entry);
       const nowMs = clock.nowMs();
+      // Feed the queue's overload detection, which counts the writes that end before their
+      // deadline.
       if (wasRunning || written !== undefined) waiting.countEnd(nowMs < entry.deadlineMs, nowMs);
       // A write may end as soon as it starts, which re-enters this method. The outer call's loop
       // then starts the remaining writes.
@@ -263,6 +270,7 @@ class CallList implements Chained<CallList> {
       earlier !== entry && earlier !== undefined;
       earlier = earlier.next
     ) {
+      // A waiting write counts as stuck if the write in flight ahead of it is stuck.
       const sent = earlier.state === 'waiting' ? this.#lastStarted : earlier.write;
       if (earlier.state !== 'ended' && sent?.isStuck !== true && !force) return;
       newest = pickNewer(newest, earlier);
@@ -273,6 +281,10 @@ class CallList implements Chained<CallList> {
     follower?.onWritesEnded(newest);
   }
 
+  /**
+   * Whether a write may be sent: either none is in flight, or those in flight are of its own kind
+   * and that kind allows several.
+   */
   #mayStart({ writeKind }: OrderedWrite): boolean {
     return (
       this.#running === 0 || (writeKind !== 'linear' && writeKind === this.#lastStarted?.writeKind)
@@ -289,6 +301,7 @@ class CallList implements Chained<CallList> {
     this.#isStarting = true;
     if (ended.written !== undefined) completeSkippedWrites(waiting, ended, ended.written);
     for (;;) {
+      // If the queue is overloaded, this rejects the writes that have waited too long.
       if (this.#running === 0) waiting.shedOverdue(nowMs);
       const first = waiting.first?.write;
       if (first === undefined || !this.#mayStart(first)) break;
@@ -337,6 +350,7 @@ function completeSkippedWrites(
   last: CallListEntry,
   written: Written,
 ): void {
+  // Completing a write removes it from `waiting`, which advances this loop.
   for (let entry; (entry = waiting.first) !== undefined && entry.position < last.position;)
     entry.write?.completeAsOverwritten?.(
       versionBelow(written.version, last.position - entry.position),

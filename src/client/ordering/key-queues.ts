@@ -38,6 +38,7 @@ export function isQueued(connection: Connection, names: readonly string[]): bool
 
 /** A strategy that never groups calls, and whose task is simply a function to run. */
 const UNGROUPED: BatchStrategy<() => Promise<unknown>, unknown> = {
+  // The predicate rejects every further call, so each group has only its first call.
   startBatch: () => () => false,
   run: async ({ first }) => first.done(await first.task()),
 };
@@ -84,6 +85,8 @@ class KeyQueues {
       (name) => this.#queues.get(name) ?? new Queue(name, connection.nowMs()),
     );
     const call: QueuedCall<T, R> = new QueuedCall(retry, names, strategy, task, () => {
+      // This runs when the call ends. A queue detects overload by comparing the calls that arrive
+      // with those that are served, meaning that they ran and ended before their deadline.
       const wasServed = call.group !== undefined && retry.remainingMs > 0;
       for (const queue of queues) {
         queue.delete(call as QueuedCall);
@@ -110,8 +113,8 @@ class KeyQueues {
   }
 
   #beginGroups(): void {
-    // Shed the calls that have waited too long. Such a call also leaves its other queues, which
-    // adds them to `#changed` and so to this loop.
+    // In an overloaded queue, reject the calls that have waited too long. Such a call also leaves
+    // its other queues, which adds them to `#changed` and so to this loop.
     for (const queue of this.#changed)
       if (!queue.isBusy) queue.shedOverdue(this.connection.nowMs());
     const changed = [...this.#changed];
@@ -132,16 +135,17 @@ class KeyQueues {
   #takeGroup(start: Queue): TakenGroup {
     const calls: QueuedCall[] = [];
     const cursors = new Map<Queue, Cursor>([[start, new Cursor(start)]]);
+    // Undefined until the group has its first call.
     let fits: ((call: QueuedCall) => boolean) | undefined;
     // A call that joins adds its other queues to the Map, and so to this loop.
     for (const cursor of cursors.values()) {
-      for (let call; (call = cursor.call);) {
+      for (let call = cursor.call; call !== undefined; call = cursor.call) {
         const callCursors = call.names.map((name) => {
           const queue = this.#queues.get(name) as Queue;
           return cursors.get(queue) ?? new Cursor(queue);
         });
         if (callCursors.some((other) => other.queue.isBusy || other.call !== call)) break;
-        if (fits === undefined) fits = startBatch(call);
+        if (fits === undefined) fits = createCallJoinPredicate(call);
         else if (!fits(call)) break;
         calls.push(call);
         for (const other of callCursors) cursors.set(other.queue, other.next());
@@ -161,7 +165,8 @@ class KeyQueues {
   }
 }
 
-function startBatch(first: QueuedCall): (next: QueuedCall) => boolean {
+/** Returns the test of whether a later call may join the group that begins with `first`. */
+function createCallJoinPredicate(first: QueuedCall): (next: QueuedCall) => boolean {
   const fits = first.strategy.startBatch(first.task);
   return ({ strategy, task, mustRunAlone }) =>
     strategy === first.strategy && !mustRunAlone && !first.mustRunAlone && fits(task);

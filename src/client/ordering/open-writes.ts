@@ -17,7 +17,8 @@ export interface KeyWrite {
  *
  * A key remembers a fixed number of requests per connection, counted from the oldest open one
  * (core/paxos/dedup-overflow.ts). So the limit is a sliding window, as in TCP: a write that has
- * ended keeps its permit until all earlier writes have ended too.
+ * ended keeps its permit until all earlier writes have ended too. With a limit of 3, write 4 waits
+ * for write 1, even if writes 2 and 3 have ended.
  */
 export class OpenWrites {
   readonly #windows = new KeyWindows<number>(KEY_WINDOW);
@@ -30,10 +31,12 @@ export class OpenWrites {
   enter(write: KeyWrite, permit: Permit, start: () => void, refuse: () => void): void {
     const { keyHash } = write;
     write.keyPermit = permit;
+    // The window calls this when it grants the permit (state 'running') or refuses it.
     permit.onDecided = () => {
       if (permit.state !== 'running') return refuse();
-      if (this.#started.get(keyHash)?.push(write) === undefined)
-        this.#started.set(keyHash, [write]);
+      const started = this.#started.get(keyHash);
+      if (started === undefined) this.#started.set(keyHash, [write]);
+      else started.push(write);
       start();
     };
     this.#windows.enter(keyHash, permit, permit.arrivedMs);
@@ -41,6 +44,7 @@ export class OpenWrites {
 
   /** Records that a write has ended, and releases the permits at the front of its key's window. */
   leave({ keyHash, keyPermit }: KeyWrite, nowMs: number): void {
+    // A write that ends before it got its permit only has to leave the queue.
     if (keyPermit?.state === 'waiting') this.#windows.leave(keyHash, keyPermit, nowMs);
     const started = this.#started.get(keyHash) ?? [];
     while (started[0]?.hasEnded === true) {

@@ -64,6 +64,8 @@ export class RetryContext {
 
   /** Returns the timeout for the next request. Throws in the same cases as {@link nextPlan}. */
   nextTimeoutMs(): number {
+    // Throws if the connection is closed. `true` lets this running call continue while it is
+    // closing.
     this.connection.checkOpen(true);
     if (this.mustStop()) throw this.buildError();
     return Math.max(this.remainingMs, 1);
@@ -85,14 +87,14 @@ export class RetryContext {
     const { timeoutMs } = this.plan;
     const details = write && { ...write, outcome: 'unknown' as const };
     if (signal?.aborted === true) {
-      const message = 'The caller cancelled the operation.';
+      const message = 'The caller canceled the operation.';
       return new KvError('CANCELLED', message, { ...details, cause: signal.reason });
     }
     if (write) return new KvError('TIMED_OUT', `no answer within ${timeoutMs} ms`, details);
     const reason =
       this.conflicts > 0
         ? `other requests kept using its keys for ${timeoutMs} ms`
-        : `${timeoutMs} ms passed in reading and updating its keys, or behind other calls of this connection for them`;
+        : `timed out after ${timeoutMs} ms while reading and updating its keys, or waiting for this connection's other calls on them`;
     return new KvError('TIMED_OUT', `${reason}; nothing was written`);
   }
 

@@ -19,6 +19,7 @@ import type { Job, JobHandler } from './queue-types.js';
 
 /** The settings and signals that all attempts of one worker share. */
 export interface WorkerContext<T> extends QueueKeys<T> {
+  /** How many attempts a job gets after its first. */
   readonly retries: number;
   readonly backoffMs: number;
   readonly leaseMs: number;
@@ -66,15 +67,16 @@ export class JobAttempt<T> {
   #cancelGrace: CancelTimer | undefined;
   /** The monotonic time at which the last successful claim or renewal was sent. */
   #leasedAtMs: number;
-  /**
-   * The same moment by the sleep-aware clock, which keeps running while the machine is suspended.
-   */
+  /** The same moment by the sleep clock, which keeps running while the machine is suspended. */
   #confirmedAtMs: number;
   #wasRenewed = false;
+  /** Whether a renewal was ever sent, whatever its result. */
 
   constructor(
     private readonly context: WorkerContext<T>,
+    /** The job as the worker read it, before the claim. */
     private readonly found: FoundJob<JobRecord<T>>,
+    /** Unique to this attempt. The attempt holds the job while the job's record has this id. */
     private readonly claimId: string,
   ) {
     this.startedAtMs = this.#leasedAtMs = context.connection.nowMs();
@@ -90,6 +92,8 @@ export class JobAttempt<T> {
   async claim(): Promise<boolean> {
     const { jobs, connection, leaseMs, retries } = this.context;
     const { key, value, version } = this.found;
+    // A job that has no attempts left is claimed only to make it a dead letter, which is not
+    // counted.
     const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
     const hasWon = await this.#withRetries(async () => {
       // The fields are in the order in which the job codec decodes them, so that a renewal needs no
@@ -109,8 +113,9 @@ export class JobAttempt<T> {
   }
 
   /**
-   * Runs the handler, and then deletes the job, requeues it or makes it a dead letter. Rejects if
-   * the result cannot be stored. The job then becomes due again when its lease expires.
+   * Runs the handler, and then deletes the job, requeues it or makes it a dead letter (a job that
+   * has run out of attempts). Calls `onHandled` between the two. Rejects if the result cannot be
+   * stored. The job then becomes due again when its lease expires.
    */
   async run(handler: JobHandler<T>, onHandled: () => void): Promise<void> {
     const { connection, retries, backoffMs, aborting } = this.context;
@@ -124,9 +129,10 @@ export class JobAttempt<T> {
     // A handler whose signal has fired may have returned in the middle of its work.
     if (thrown === undefined && !this.#wasInterrupted) return this.#finish();
     const reason: unknown = this.#controller.signal.reason;
-    // The handler may also have completed its work, and with `retries: 0` a job must not run twice.
-    // Only a throw after the deadline of `stop` shows that it did not. A throw after `close` proves
-    // nothing, because all of the handler's requests fail then.
+    // A job that a shutdown interrupted is requeued if it may run again. With `retries: 0` it must
+    // not run twice, so it is requeued only if the handler threw after the deadline of `stop`,
+    // which shows that the work was not completed. A throw after `close` proves nothing, because
+    // all of the handler's requests fail then.
     const mayRunAgain = retries > 0 || (thrown !== undefined && reason === aborting.reason);
     const isShutdown = this.#wasInterrupted && (aborting.aborted || closingSignal.aborted);
     if (isShutdown && mayRunAgain && !this.#timeoutError) return this.requeueWithoutPenalty(0);
@@ -208,7 +214,7 @@ export class JobAttempt<T> {
     const { connection, leaseMs, report, aborting } = this.context;
     const { timers } = connection;
     const onLeaseLost = () =>
-      this.#controller.abort(new KvError('TIMED_OUT', 'The lease of the job is lost.'));
+      this.#controller.abort(new KvError('TIMED_OUT', 'The lease on the job was lost.'));
     const scheduleExpiry = () =>
       timers.after(Math.max(0, this.#leasedAtMs + leaseMs - connection.nowMs()), onLeaseLost);
     let cancelExpiry = scheduleExpiry();
@@ -220,6 +226,8 @@ export class JobAttempt<T> {
     };
     const startRenewal = () => void renew().catch(report);
     const cancelRenewals = timers.every(leaseMs / 3, startRenewal);
+    // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
+    // out meanwhile and no renewal succeeds soon.
     const stopGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.#confirmedAtMs,
       durationMs: leaseMs,
@@ -233,8 +241,11 @@ export class JobAttempt<T> {
       stopGuard();
       unlinkFromSignal(aborting, this.#controller);
     };
-    // Keep renewing during the grace period, because an expired lease would look like a crash.
-    this.#controller.signal.addEventListener('abort', () => this.#cancelGrace ?? stop());
+    // Stop renewing when the job's signal fires, unless the handler has been given a grace period.
+    // If the lease expired during that period, it would look like a crash.
+    this.#controller.signal.addEventListener('abort', () => {
+      if (this.#cancelGrace === undefined) stop();
+    });
     linkToSignal(aborting, this.#controller);
     return stop;
   }
@@ -242,8 +253,8 @@ export class JobAttempt<T> {
   /** Deletes the completed job, even if another worker has claimed it in the meantime. */
   async #finish(): Promise<void> {
     const { jobs, ids } = this.context;
-    // Delete the id first. After a crash between the two deletes, the job runs again, whereas a
-    // leftover id would stay forever.
+    // A job with a caller-supplied id has an index entry in `ids`. Delete that first. After a crash
+    // between the two deletes, the job runs again, whereas a leftover entry would stay forever.
     const id = parseCustomId(this.name);
     if (id) await this.#withRetries(() => ids.cas(id, { expect: { value: this.name } }, undefined));
     // A plain delete is cheaper, but could lose to a renewal that is in flight.
@@ -284,7 +295,7 @@ export class JobAttempt<T> {
   async #renew(): Promise<JobRecord<T> | undefined> {
     const { connection, leaseMs } = this.context;
     const sentMs = connection.nowMs();
-    const confirmedAtMs = connection.sleepClock.nowMs();
+    const sentAtSleepClockMs = connection.sleepClock.nowMs();
     this.#wasRenewed = true;
     const record = await this.#updateIfHeld((current) => ({
       ...current,
@@ -292,7 +303,7 @@ export class JobAttempt<T> {
     }));
     if (!this.#holds(record)) return undefined;
     this.#leasedAtMs = Math.max(this.#leasedAtMs, sentMs);
-    this.#confirmedAtMs = Math.max(this.#confirmedAtMs, confirmedAtMs);
+    this.#confirmedAtMs = Math.max(this.#confirmedAtMs, sentAtSleepClockMs);
     return record;
   }
 

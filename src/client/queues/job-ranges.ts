@@ -1,5 +1,8 @@
-// The strategy by which a fast queue worker selects jobs from a backlog. It lets workers divide the
-// jobs among themselves without watching the queue or communicating.
+// The strategy by which a queue worker with short jobs selects them from a backlog. It lets workers
+// divide the jobs among themselves without watching the queue or communicating.
+//
+// A claim is the compare-and-set with which a worker takes a job. The view is the worker's cache of
+// the oldest jobs, which scans fill. A job's name is its key as text.
 
 import { compareVersions } from '../../core/records/version.js';
 import type { Connection } from '../connection.js';
@@ -49,7 +52,9 @@ export class JobRanges<T> {
    * result.
    */
   #probe: string | undefined;
+  /** Whether other workers appear to be competing for the backlog. */
   #sawConflict = false;
+  /** When the job in `#firstClaimJob` was handed out. */
   #probedAtMs = 0;
   /**
    * Set while all ranges appear to be taken. After this time, the worker steals the second half of
@@ -85,6 +90,7 @@ export class JobRanges<T> {
         continue;
       }
       const job = view.jobs.get(name);
+      // `take` reads the job's value if necessary, and returns undefined if it is gone or not due.
       const found = job && job.dueAtMs <= view.nowMs() && (await view.take(job, signal, this));
       if (!found) continue;
       if (!this.#hasWon) [this.#probe, this.#probedAtMs] = [name, this.connection.nowMs()];
@@ -101,9 +107,12 @@ export class JobRanges<T> {
     const nonEmpty = ranges.filter(({ jobs }) => jobs.length > 0);
     this.#sawConflict = ranges.some(({ isTaken }) => isTaken);
     this.#freeRanges = nonEmpty.filter(({ isTaken }) => !isTaken).map(({ jobs }) => jobs);
+    // This worker won its last range and has no competition, so it takes one large range.
     if (this.#hasWon && !this.#sawConflict)
       this.#freeRanges = [this.#freeRanges.flat().slice(0, MAX_MERGED_JOBS)];
     const nowMs = this.connection.nowMs();
+    // If all ranges are taken, wait once. If they still are at the next scan, steal the second half
+    // of a random one.
     if (this.#freeRanges.length > 0 || nonEmpty.length === 0) this.#idleUntilMs = undefined;
     else if (this.#idleUntilMs === undefined) this.#idleUntilMs = nowMs + STEAL_AFTER_MS;
     else {
@@ -121,6 +130,7 @@ export class JobRanges<T> {
     const nowMs = this.connection.nowMs();
     const probeMs = this.#probedAtMs + MAX_PROBE_WAIT_MS - nowMs;
     if (this.#probe !== undefined && probeMs > 0) return probeMs;
+    // If the worker lost its range without winning a job, try another free range before rescanning.
     if (this.#nextIndex >= this.#range.length && !this.#hasWon && this.#freeRanges.length > 0)
       this.#startRange();
     const idleMs = (this.#idleUntilMs ?? 0) - nowMs;

@@ -17,6 +17,7 @@ const MIN_JOBS_FOR_RANGES = 128;
  *   ranges of consecutive jobs.
  */
 export class JobSelector<T> {
+  /** The worker's cache of the oldest jobs, which both strategies pick from. */
   readonly #view: JobView<T>;
   readonly #watch: JobWatch<T>;
   /** Set while the worker claims ranges. */

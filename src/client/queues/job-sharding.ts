@@ -21,6 +21,7 @@ const WORKER_IDLE_AFTER_MS = 2_000;
  */
 export class JobSharding {
   readonly #workerId: number;
+  /** When each worker, by id, was last seen to claim a job. */
   readonly #seenAtMs = new Map<number, number>();
 
   constructor(private readonly connection: Connection) {
@@ -34,6 +35,7 @@ export class JobSharding {
 
   /** Marks the worker that made this claim as active. */
   recordClaim(claim: string): void {
+    // `parseInt` stops at the dash, and so returns the worker's id.
     this.#seenAtMs.set(Number.parseInt(claim, 10), this.connection.nowMs());
   }
 

@@ -3,7 +3,11 @@
 // current.
 //
 // A job's key starts with the time at which it was first due, and its `name` is that key as text. A
-// sweep is a scan from the start of the queue.
+// sweep is a scan from the start of the queue. A job is outside the view for one of three reasons:
+//
+// - It is delayed: the time in its key is still far off.
+// - It is postponed: the time in its key has come, but a lease or a retry has moved its due time.
+// - The view was full, and is truncated before it.
 
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
@@ -27,6 +31,7 @@ export const MAX_VIEW_JOBS = 768;
 export const PAGE_JOBS = 256;
 /** The maximum total size of the values in the view. */
 const MAX_VIEW_BYTES = 8 * 2 ** 20;
+/** The maximum total size of the values that `#readValues` prefetches at once. */
 const MAX_READ_BYTES = 2 * 2 ** 20;
 /**
  * The maximum size of `#postponed`. Further running or postponed jobs are read again after each
@@ -250,6 +255,10 @@ export class JobView<T> {
     const before = this.#clear();
     const isSweep = this.sweepAllowedInMs() <= 0;
     const first = [...before.keys()].sort()[0] ?? this.#scanStart;
+    // Only a sweep can make the view complete. It scans the keys that are due within `SWEEP_MS`.
+    //
+    // Other scans start at `#scanStart`. It moves back if the view had an earlier job. A worker
+    // that claims ranges also moves it forward, past the tombstones of finished jobs.
     this.#isIncomplete = !isSweep;
     if (isSweep) {
       this.#scanStart = FIRST_KEY;
@@ -279,19 +288,23 @@ export class JobView<T> {
     this.#truncatedAt = undefined;
     const lt = formatSortable(this.nowMs() + SWEEP_MS);
     const superseded = (this.#superseded = new Set(this.#taken));
-    // Without a limit, the scan would prefetch another page.
+    // Allow for the keys that will be skipped, and for one more that shows where the view is
+    // truncated. Without a limit, the scan would prefetch another page.
     const limit = wanted + superseded.size + this.#postponed.size + 1;
     const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
-    // The replicas always differ on jobs that are being processed, and QUORUM would reread those
-    // one by one.
+    // A worker that claims ranges scans at ONE, except in a sweep. The replicas always differ on
+    // jobs that are being processed, and QUORUM would reread those one by one.
     const consistency = ranges && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
     const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
     let [count, seen] = [0, 0];
     try {
       for await (const { key, version } of this.keys.jobs.scan(range)) {
         const name = jobKeyToText(key);
-        if ((++seen === limit || count === wanted) && !this.#isPastTruncation(name))
-          this.#truncatedAt = name;
+        seen++;
+        const hasReachedLimit = seen === limit || count === wanted;
+        if (hasReachedLimit && !this.#isPastTruncation(name)) this.#truncatedAt = name;
+        // The scan returns no values. If the job's version is unchanged, reuse the cached value and
+        // due time. Otherwise assume the due time in its key.
         const known: Partial<CandidateJob<T>> | undefined =
           before.get(name) ?? this.#postponed.get(name);
         const { value, dueAtMs = parseOriginalDueAtMs(name) } =
@@ -317,6 +330,7 @@ export class JobView<T> {
     signal: AbortSignal,
     ranges?: RangeStrategy,
   ): Promise<FoundJob<JobValue<T>> | undefined> {
+    // Choose the run of unread jobs from `first` on that probably fits in the byte budget.
     const byteBudget = Math.min(MAX_READ_BYTES, MAX_VIEW_BYTES - this.#bytesInView);
     const maxJobs = Math.min(Math.max(Math.floor(byteBudget / (this.#jobBytes + 1)), 1), PAGE_JOBS);
     const end = ranges?.lastJobName;
@@ -327,7 +341,8 @@ export class JobView<T> {
     let last = first;
     for (const job of following) {
       if (job.value !== undefined || unread.size === maxJobs) break;
-      unread.set(job.name, (last = job));
+      last = job;
+      unread.set(job.name, job);
     }
     const superseded = (this.#superseded = new Set());
     let found: FoundJob<JobValue<T>> | undefined;
@@ -349,6 +364,7 @@ export class JobView<T> {
     } finally {
       this.#superseded = undefined;
     }
+    // The scan did not return the jobs that are still unread, so they have been deleted.
     for (const deleted of unread.keys()) {
       if (!superseded.has(deleted)) this.#drop(deleted);
       ranges?.onConflict(deleted);

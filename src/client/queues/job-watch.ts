@@ -1,6 +1,7 @@
 // The default strategy by which a queue worker selects jobs. A watch of the queue keeps the
 // worker's view (its cache of the oldest jobs) current. A sweep is a scan from the start of the
-// queue that rebuilds the view.
+// queue that rebuilds the view. A claim is the compare-and-set with which a worker takes a job. A
+// `resolved` event says that the watch has delivered all writes up to a given time.
 
 import { KvError } from '../../core/errors.js';
 import { FIRST_KEY, jobKeyToText, type QueueKeys } from './job-record.js';
@@ -60,6 +61,7 @@ export class JobWatch<T> {
   constructor(
     private readonly keys: QueueKeys<T>,
     private readonly view: JobView<T>,
+    /** Assigns each job to one of the active workers, to reduce conflicting claims. */
     private readonly sharding: JobSharding,
   ) {}
 
@@ -76,6 +78,8 @@ export class JobWatch<T> {
     await getWorkerScheduler(this.keys.connection).runScan(() => {
       const hasGap = this.#gap === 'ended';
       if (hasGap) this.#gap = undefined;
+      // `rebuild` always scans. `catchUp` relies on the watch, and scans only if a job outside the
+      // view may be due soon.
       return hasGap || this.#trustedForMs() <= 0
         ? this.view.rebuild(count, signal)
         : this.view.catchUp(count, signal);
@@ -89,6 +93,8 @@ export class JobWatch<T> {
   async next(signal: AbortSignal): Promise<NextJob<T>> {
     this.sharding.forgetIdleWorkers();
     for (;;) {
+      // A number means that no job qualifies yet. First try this worker's own jobs, then scan more
+      // jobs into the view, and only then steal.
       let job = this.#chooseJob(Infinity);
       if (typeof job === 'number' && (await this.view.extend(signal))) continue;
       if (typeof job === 'number') job = this.#chooseJob(STEAL_AFTER_MS);
@@ -126,8 +132,9 @@ export class JobWatch<T> {
         const claim = job && claimOf(job.value);
         if (claim) this.sharding.recordClaim(claim);
         if (this.view.applyChange(jobKeyToText(change.key), job)) onChange();
+        // A failed claim sets `#choiceWidth` to `PAGE_JOBS`, and each success lowers it by one.
         const isUncontended = this.#choiceWidth < PAGE_JOBS - WINS_BEFORE_PAUSING;
-        // Only the last change of a page has a new token.
+        // Pause only at the end of a page, which is where the resume token changes.
         if (change.token !== token && this.view.jobs.size > BACKLOG_JOBS && isUncontended)
           await connection.pause(BACKLOG_PAUSE_MS, signal);
         ({ token } = change);
@@ -142,12 +149,12 @@ export class JobWatch<T> {
   }
 
   /**
-   * Handles a resolved timestamp, and returns whether a scan has become necessary.
+   * Handles a `resolved` event, and returns whether a scan has become necessary.
    *
-   * A watch does not report a job that its serving replica already had when the watch started, and
-   * a scan misses that job until it reaches other replicas. A resolved timestamp later than the
-   * start proves that it has reached them. It therefore confirms the watch, and one more sweep
-   * completes the view.
+   * A job that was being written when the watch started can be missed twice. The watch does not
+   * report it if the serving replica already had it, and a scan does not find it until other
+   * replicas have it too. Once `atMs` is later than the start of the watch, they do. The watch is
+   * then trusted, and one more sweep completes the view.
    */
   #onResolved(atMs: number): boolean {
     const { connection } = this.keys;

@@ -56,6 +56,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
   const keys = createQueueKeys<T>(allowContextWhileClosing(context));
   const { jobs, dead, ids, unreadable } = keys;
   const rawDeadLetters = dead.withCodec(bytesCodec);
+  // Commits `items` in one transaction with `insert`, which computes the writes that add a job.
   const commit = (items: readonly TransactionItem[], insert: PatternInsert) =>
     transactorOf(jobs).call({}, (retry) => queueCommit(retry, items, [insert]));
   const add = async (data: T, options: AddOptions): Promise<AddResult> => {
@@ -77,6 +78,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     return { id, added: insert.existing === undefined, state: insert.existing ?? state };
   };
   const retryDeadLetter = async (id: string): Promise<string | undefined> => {
+    // A caller-supplied id is looked up in the index. A generated id is the job's key itself.
     const key = (await ids.get(id)) ?? id;
     const { data } = parseJsonFields<DeadLetter<T>>(await rawDeadLetters.get(key));
     if (data === undefined) return undefined;
@@ -84,6 +86,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     if (customId !== undefined) {
       const deletion: TransactionItem = {
         key: resolveStoredKey(dead, key),
+        // An empty expectation makes the item unconditional.
         expect: NO_BYTES,
         write: { kind: 'delete' },
       };
@@ -202,8 +205,8 @@ interface JobInsert extends PatternInsert {
 }
 
 /**
- * Builds the transaction items that add a job unless its id is in use. `replaced` is the key of a
- * dead letter that is being requeued, which does not count as using the id.
+ * Builds the transaction items that add a job unless its id is in use. `requeuedDeadKey` is the key
+ * of a dead letter that is being requeued, which does not count as using the id.
  */
 function buildJobInsert<T>(
   keys: QueueKeys<T>,
@@ -240,8 +243,10 @@ function buildJobInsert<T>(
       if (findItem(idKey, earlier)) return [];
       const last = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
       const expect = expectVersion(last?.version);
+      // The index entry may be stale, so the id is in use only if the job that it names exists.
       const mayExist = last?.value && last.value !== replaced;
       insert.existing = mayExist ? await readJobState(last.value, request) : undefined;
+      // If the id is in use, write nothing, and only check that its index entry is unchanged.
       if (insert.existing !== undefined) return [{ key: idKey, expect, write: undefined }];
       return [put, { key: idKey, expect, write: { kind: 'put', value: textCodec.encode(key) } }];
     },

@@ -40,6 +40,7 @@ export class SuspectJobs<T> {
     runningByConnection.set(keys.connection, this.#running);
   }
 
+  /** Whether a suspect may start now, because no running suspect of the connection blocks it. */
   get mayStart(): boolean {
     const nowMs = this.keys.connection.nowMs();
     for (const [{ startedAtMs }, owner] of this.#running)
@@ -57,6 +58,7 @@ export class SuspectJobs<T> {
     return this.hasDeferred && this.mayStart;
   }
 
+  /** Sets a suspect aside, unclaimed, until `next` returns it. */
   defer(key: Uint8Array): void {
     this.#deferred.set(jobKeyToText(key), key);
     this.selector.onJobDeferred(jobKeyToText(key));

@@ -54,7 +54,7 @@ export function startWorker<T>(
 function warnIfPermanent(error: unknown, job?: Job): void {
   if (job !== undefined || (error instanceof KvError && error.retryable)) return;
   process.emitWarning(
-    `A worker of a Quorate queue continues after an error: ${formatThrown(error, 2_000)}`,
+    `A Quorate queue worker is continuing after an error: ${formatThrown(error, 2_000)}`,
   );
 }
 
@@ -157,6 +157,7 @@ class Worker<T> implements QueueWorker {
       this.#handling.size < this.#concurrency && this.#running.size < 2 * this.#concurrency;
     if (!hasCapacity) return this.#sleep();
     const isFast = this.#averageHandlerMs <= FAST_JOB_INTERVAL_MS * this.#concurrency;
+    // The result is a job, the milliseconds until there may be one, or undefined to try again now.
     const next = await (this.#suspects.hasNext
       ? this.#suspects.next(signal)
       : this.#selector.next(isFast, signal));
@@ -170,6 +171,8 @@ class Worker<T> implements QueueWorker {
         await moving.finally(() => this.#selector.onJobEnded(jobKeyToText(key))),
       );
     }
+    // A due job that still has a claim was never finished by its last worker. If it has no attempts
+    // left, its handler will not run, so it cannot cause another crash.
     const isSuspect = value.claim !== undefined && value.attempts <= this.#context.retries;
     if (isSuspect && !this.#suspects.mayStart) return this.#suspects.defer(key);
     const attempt = new JobAttempt(
@@ -194,6 +197,8 @@ class Worker<T> implements QueueWorker {
       this.#notify();
       if (hasWon)
         await attempt.run(this.#handler, () => {
+          // The handler has ended, although its result is not stored yet. Free its slot, and give
+          // its duration a weight of 1/8 in the average.
           this.#averageHandlerMs += (connection.nowMs() - claimedAtMs - this.#averageHandlerMs) / 8;
           this.#handling.delete(attempt);
           this.#notify();

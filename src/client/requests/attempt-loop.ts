@@ -132,6 +132,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   #startAttempt(node: NodeState, nowMs: number): void {
     // Choosing a node may run an application callback, which may have canceled the request.
     if (this.hasEnded) return;
+    // A timeout is a whole number of milliseconds, and at least 1 even if the deadline has passed.
     const timeoutMs = Math.max(Math.ceil(this.deadlineMs - nowMs), 1);
     const call = this.newCall(timeoutMs);
     this.phase = 'asking';
@@ -147,6 +148,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.sleepUntil(hedging.nextCheckMs(this.callClass, node, this.#sentAtMs, nowMs));
   }
 
+  /** Sends a hedged attempt if another node should get one, and otherwise checks again later. */
   #hedge(node: NodeState, nowMs: number): void {
     const other = this.chooseHedgeNode(node, this.#sentAtMs, nowMs);
     if (other === undefined) return this.#scheduleHedgeCheck(node, nowMs);
@@ -166,6 +168,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     let node = this.#node as NodeState;
     let sentAtMs = this.#sentAtMs;
     if (!this.isLatest(call)) {
+      // An earlier attempt has won. Record its node's time, and list the other attempts in `tried`,
+      // so that those in flight are canceled later.
       const winner = this.tried.find((past) => past.call === call) as PastAttempt;
       ({ node, sentAtMs } = winner);
       this.tried = this.allAttempts().filter((past) => past !== winner);
@@ -182,6 +186,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     const nowMs = this.connection.nowMs();
     this.phase = 'pausing';
     if (code === 'TIMED_OUT' && error.isUnsent) {
+      // The link ran out of time before it sent the attempt, so there is no attempt to record.
       this.lastError = { ...this.lastError, code, message };
       return this.giveUp();
     }
@@ -206,7 +211,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
 
   /**
    * Called when `node` could not reach enough replicas. That node may itself be the one that is
-   * partitioned, so it is marked as suspect.
+   * partitioned, so the SDK probes it, and avoids it for as long as it is slower than another node.
    */
   protected onNoQuorum(node: NodeState, _nowMs: number): void {
     this.connection.lagging.suspect(node, this.key);
@@ -236,6 +241,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     if (this.deadlineMs - nowMs < MIN_ATTEMPT_MS) return this.timeOut();
     const node = this.route(nowMs);
     if (node === undefined) this.#awaitNode(nowMs);
+    // A retry needs a token from the connection's retry budget, which prevents retry storms.
     else if (this.tried.length > 0 && !this.connection.budget.withdraw(nowMs)) this.pause(nowMs);
     else this.#startAttempt(node, nowMs);
   }
@@ -254,6 +260,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.pause(nowMs);
   }
 
+  /** Backs off for a randomized, growing delay, or times out if too little time is left. */
   protected pause(nowMs: number, minDelayMs = 0): void {
     if (this.hasEnded) return;
     this.phase = 'pausing';
@@ -270,9 +277,11 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /**
-   * Gives up, unless an earlier attempt is still in flight. That attempt may succeed although the
-   * hedged one was rejected: a hedge may reach a node with an older release, and it never has the
-   * `fresh` flag, which tells a node that no other attempt can take effect.
+   * Stops making attempts. Gives up now, unless an earlier attempt is still in flight.
+   *
+   * That attempt may succeed although the hedged one was rejected. The hedge may have reached a
+   * node with an older release. It also lacks the `fresh` flag, which promises the node that no
+   * other attempt can take effect, so the node may be stricter with it.
    */
   protected drain(): void {
     if (!this.tried.some(isInFlight)) return this.giveUp();

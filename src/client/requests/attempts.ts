@@ -51,7 +51,8 @@ export function combineOutcomes(attempts: readonly PastAttempt[], wasSentBefore:
  * `halfTimeMs`, the midpoint of the request's time.
  *
  * Retries continue until the deadline, so the final attempt often times out simply because it had
- * too little time. That timeout says nothing about the cause.
+ * too little time. For example, NO_QUORUM, NO_QUORUM, NO_QUORUM, TIMED_OUT is best reported as
+ * NO_QUORUM.
  */
 export function findPersistentError(
   attempts: readonly PastAttempt[],
@@ -102,7 +103,7 @@ export function describeAttempts(attempts: readonly PastAttempt[], knownMessage?
   );
   const listed = all.slice(-MAX_LISTED_RESPONSES);
   const omittedCount = all.length - listed.length;
-  return (omittedCount > 0 ? [`${omittedCount} others before`, ...listed] : listed).join('; ');
+  return (omittedCount > 0 ? [`${omittedCount} earlier omitted`, ...listed] : listed).join('; ');
 }
 
 /**
@@ -114,7 +115,11 @@ function truncate(message: string): string {
   return `${message.slice(0, message.lastIndexOf(' ', MAX_RESPONSE_CHARACTERS))} ...`;
 }
 
-/** Builds the error message of a request from its last failure and all its attempts. */
+/**
+ * Builds the error message of a request from its last failure and all its attempts. `lastMessage`
+ * is empty if there was no failure to report. `queuedMs` is how long the request waited inside the
+ * SDK before its first attempt, which is mentioned if it exceeds a tenth of the timeout.
+ */
 export function formatFailureMessage(
   attempts: readonly PastAttempt[],
   lastCode: ErrorCode,
@@ -134,7 +139,7 @@ export function formatFailureMessage(
     return `${waited}, behind other requests; then ${count}: ${describeAttempts(attempts)}`;
   }
   if (lastCode === 'TIMED_OUT') {
-    return `no success ${within}, after ${count}: ${describeAttempts(attempts)}`;
+    return `did not succeed ${within}, after ${count}: ${describeAttempts(attempts)}`;
   }
   return attempts.length === 1
     ? lastMessage
@@ -171,5 +176,5 @@ export const NODE_FAILURE_CODES: ReadonlySet<ErrorCode> = new Set([
 export const CORRUPT_RESPONSE: NodeResponse = {
   ...SUCCESS_RESPONSE,
   code: 'RECORD_CORRUPT',
-  message: 'the record in the answer fails its checksum',
+  message: 'the record in the response failed its checksum',
 };

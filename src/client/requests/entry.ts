@@ -12,6 +12,7 @@ import { withLossCheck } from '../lossy-json.js';
 import type { Entry } from '../options.js';
 import { checkObject } from './request-options.js';
 
+/** `declare` emits no field, so that an entry has no property for a missing expiry or receipt. */
 class StoredEntry<V> implements Entry<V> {
   declare readonly keyText: string;
   declare readonly expiresAtMs?: number;
@@ -51,6 +52,7 @@ export function setKeyText(entry: { readonly key: Uint8Array; keyText: string })
 function decodeKey(key: Uint8Array): string | undefined {
   let bits = 0;
   for (let i = 0; i < key.length; i++) bits |= key[i] as number;
+  // `bits` has its top bit set if any byte is not ASCII. Long keys also go to the general decoder.
   if (bits >= 0x80 || key.length > 128) return decodeText(key);
   return Reflect.apply(String.fromCharCode, undefined, key) as string;
 }

@@ -59,6 +59,9 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   override joinKeyOrder(): boolean {
     if (!isOrdered(this.plan)) return true;
     const { order, recentWrites } = this.connection;
+    // `recentWrites` gives the version of an acknowledged write that a read at this level could
+    // miss. `follow` has `onWritesEnded` called later if the key has unfinished writes. The get is
+    // sent now in either case.
     this.#requiredVersion = recentWrites.findMissableVersion(
       this.keyHash,
       this.plan.level,
@@ -68,6 +71,9 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     return true;
   }
 
+  /**
+   * Called when the key's earlier writes have ended. Delivers the held response, if there is one.
+   */
   onWritesEnded(newest: CompletedWrite | undefined): void {
     if (this.hasEnded) return;
     this.#orderEntry = undefined;
@@ -90,8 +96,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   }
 
   /**
-   * STALE means that no responding replica has `minVersion`. It is retried unless that write is
-   * lost.
+   * STALE means that no responding replica has `minVersion`. It is retried, unless the response
+   * shows that no replica has that write or can still receive it.
    */
   protected override isRetryable(code: ErrorCode): boolean {
     if (code !== 'STALE') return super.isRetryable(code);
@@ -111,6 +117,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     if (this.#orderEntry === undefined) return super.finish(response, fields);
     const nowMs = this.connection.nowMs();
     this.#heldResponse = { response, fields };
+    // Hold the response: cancel any other attempts, free the slot in the connection's request
+    // window, and time out at the deadline if the earlier writes have not ended by then.
     this.connection.window.wakeAt(this, this.deadlineMs);
     this.endAttempts('answered');
     this.connection.window.release(this, nowMs);
@@ -123,11 +131,13 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
    */
   #skipStuckWrites(nowMs: number): void {
     this.#orderEntry?.list.skipStuckWrites(this.#orderEntry, nowMs + SWEEP_MS >= this.deadlineMs);
+    // Any time in the near future means the timer's next tick.
     if (!this.hasEnded) this.connection.window.wakeAt(this, nowMs + 1);
   }
 
   protected override succeed(response: NodeResponse, fields: RecordFields | undefined): void {
     const requiredVersion = this.#requiredVersion;
+    // The response is new enough if its value last changed at the required version or later.
     if (
       requiredVersion === undefined ||
       (fields && compareVersions(fields.changed ?? fields.version, requiredVersion) >= 0)
@@ -143,9 +153,11 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
 
   /**
    * Reads again with `minVersion`, but with a short timeout, because the replicas that have that
-   * write may be unreachable. If this fails, a get that prefers availability returns its first
-   * response. Any other get reads once more without that requirement, because its first response
-   * may also have missed a write that a majority has.
+   * write may be unreachable. If that read fails:
+   *
+   * - A get that prefers availability returns its first response.
+   * - Any other get reads a third time, without the required version. Its first response is not
+   *   safe to return, because it may also have missed a write that a majority has.
    */
   #reread(requiredVersion: Version, returnFirstResponse: () => void): void {
     const { connection, plan } = this;
@@ -180,6 +192,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   #deliver(response: NodeResponse, fields: RecordFields | undefined): void {
     let result: R | undefined;
     if (fields !== undefined) {
+      // Advance the connection's clock, so that its later writes get higher versions than this
+      // record.
       this.connection.observe(fields.version);
       this.reader.onRecord?.(fields);
       if (!fields.tombstone) {

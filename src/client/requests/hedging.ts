@@ -19,10 +19,15 @@ export interface HedgedRequest extends RouteRequest {
  * Barroso, "The Tail at Scale", 2013). Each request's attempt loop polls it while it waits.
  *
  * A missing response may just mean a slow request or a slow cluster, where a hedge would only add
- * load and could abort a commit. So a silent node is first *probed*: test requests compare it with
- * other nodes. Requests are hedged if the probe shows that the node is *lagging*, or if the request
- * seems to have been lost. Response times are tracked separately for each `CallClass`, such as
- * plain requests or commits.
+ * load and could abort a commit. So there are two steps:
+ *
+ * 1. A node that has been *silent* (has responded to no similar request) for a while is *probed*:
+ *    test requests compare it with other nodes.
+ * 2. A request is hedged if the probe shows that the node is *lagging* (clearly slower than
+ *    another), or if the request seems to have been lost.
+ *
+ * Response times are tracked separately for each `CallClass`, such as plain requests, LINEARIZABLE
+ * requests (`linear`) and commits.
  */
 export class Hedging {
   /** The number of hedged attempts sent so far. */
@@ -67,6 +72,7 @@ export class Hedging {
     nowMs: number,
   ): NodeState | undefined {
     const { callClass } = request;
+    // A large message that is still being transferred counts as progress.
     if (node.link.isTransferring === true) node.transferredAtMs = nowMs;
     const lastProgressMs = lastProgressAtMs(node, callClass, sentAtMs);
     const silentAtMs = lastProgressMs + probeAfterMs(node, callClass);
@@ -74,6 +80,7 @@ export class Hedging {
     // A second coordinator would preempt the first one's Paxos rounds, so for those requests a
     // brief delay does not count as lagging.
     const minMs = usesPaxos(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
+    // Probe the node. This sets `node.lagging` later if it is slower than another by `minLagMs`.
     this.lagging.suspect(node, request.key, minMs, buildProbeOptions(request.options));
     const maxWaitMs = MAX_WAIT_FRACTION * (request.deadlineMs - sentAtMs);
     if (callClass === 'commit' && isOnlyBusy(node, silentAtMs, maxWaitMs, nowMs)) return undefined;
@@ -82,6 +89,7 @@ export class Hedging {
       nowMs - lastProgressMs >= node.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS) &&
       node.respondedProbeSentAtMs > sentAtMs &&
       !usesPaxos(callClass);
+    // The last argument of `route` excludes the silent node.
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined) return undefined;
     // Two coordinators of one commit slow each other down. If the first node was merely slow, a
@@ -91,6 +99,7 @@ export class Hedging {
       if (nowMs - this.#hedgedCommitAtMs < MIN_SILENCE_MS) return undefined;
       this.#hedgedCommitAtMs = nowMs;
     }
+    // A hedge costs a token from the connection's retry budget.
     if (!this.budget.withdraw(nowMs)) return undefined;
     this.count++;
     return other;
@@ -103,10 +112,12 @@ function usesPaxos(callClass: CallClass): callClass is 'linear' | 'commit' {
 }
 
 /**
- * Whether the node is merely busy: its oldest unserved probe has waited less than a commit takes on
- * that node. A commit is assumed to take its typical time, or as long as the node has kept serving
- * probes since it went silent, if that is longer. A busy node often lags by this little. Its
- * commits are then only queued, and a hedge could abort them.
+ * Whether the node is merely busy, so that its commits are only queued and a hedge could abort
+ * them. That is assumed while its oldest pending probe, sent at `unservedSinceMs`, has waited less
+ * than one commit takes, up to `maxMs`.
+ *
+ * The duration of a commit is estimated as the longer of two times: the node's typical commit time,
+ * and how long it went on responding to probes after its commits stalled at `silentAtMs`.
  */
 function isOnlyBusy(node: NodeState, silentAtMs: number, maxMs: number, nowMs: number): boolean {
   const { unservedSinceMs, responseTimes } = node;

@@ -196,11 +196,8 @@ const FOREIGN_NAMES: readonly (readonly [ours: string, theirs: string])[] = [
 /** Advice for names from other libraries that have no equivalent among the method's options. */
 const FOREIGN_NAME_ADVICE: readonly (readonly [advice: string, theirs: string])[] = [
   ['For a conditional write use cas.', 'nx xx expect expected expectedversion versionstamp if'],
-  [
-    'Only put, delete and cas can be sent again under a version. Ask kv.outcome instead.',
-    'version',
-  ],
-  ['kv.atomic keeps an expiry with keepTtl.', 'keepttl'],
+  ['Only put, delete and cas can be retried with a version. Use kv.outcome instead.', 'version'],
+  ['To keep an expiry, use kv.atomic with keepTtl.', 'keepttl'],
   ['Use kv.namespace(prefix).', 'prefix keyprefix namespace db'],
   ['Use kv.withCodec(codec).', 'codec valueencoding encoding'],
 ];
@@ -318,7 +315,9 @@ function suggestOption(name: string, known: OptionNames): string | undefined {
 /** Whether `input` is `ours` with one letter missing, added, wrong or swapped, or another unit. */
 function isTypoOf(ours: string, input: string): boolean {
   if (ours.endsWith('ms') && input.startsWith(ours.slice(0, -2))) return true;
+  // Short names are skipped, because too many words are within one letter of them.
   if (ours.length < 4 || input.length > ours.length + 1) return false;
+  // Two words are one typo apart if dropping at most one letter from each makes them equal.
   const near = withoutOneLetter(ours);
   return withoutOneLetter(input).some((shorter) => near.includes(shorter));
 }

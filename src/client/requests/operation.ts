@@ -41,11 +41,11 @@ import type { WindowedRequest } from './request-window.js';
 import type { OperationTrace } from './tracing.js';
 
 const OVERLOAD_ADVICE =
-  'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` hot keys.';
+  'Start fewer requests at once, or retry after a pause. `kvctl top` shows busy nodes, and `kvctl slow` shows hot keys.';
 const OWN_DELAY_ADVICE =
   'The time was spent in this process. Start fewer requests at once, do not block the event loop, or raise timeoutMs.';
 const BEHIND_WRITE_ADVICE =
-  'Calls of one key keep their order. See why that write is slow or fails, or raise timeoutMs.';
+  'Calls for the same key run in order. Find out why the earlier write is slow or failing, or raise timeoutMs.';
 
 /**
  * Receives the result of an operation. `index` is its position in a batch, or 0 for a single
@@ -175,6 +175,9 @@ export abstract class ClientOperation<R = unknown>
    */
   protected abstract succeed(response: NodeResponse, fields: RecordFields | undefined): void;
 
+  /**
+   * Returns whether the request may be sent now. Subclasses wait for earlier calls on their key.
+   */
   joinKeyOrder(): boolean {
     return true;
   }
@@ -187,7 +190,7 @@ export abstract class ClientOperation<R = unknown>
 
   /** Fails an operation that timed out while waiting for an earlier write of its key. */
   protected timeOutBehindWrite(): void {
-    const message = `an earlier write of the key by this connection had not ended within ${Math.ceil(this.#callTimeoutMs)} ms`;
+    const message = `an earlier write to the key on this connection had not completed within ${Math.ceil(this.#callTimeoutMs)} ms`;
     this.#interrupt('TIMED_OUT', message, { advice: BEHIND_WRITE_ADVICE });
   }
 
@@ -200,15 +203,16 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /** Cancels the operation, because its signal was aborted or the connection is closing. */
-  abort(cause: unknown, message = 'The caller cancelled the operation.'): void {
+  abort(cause: unknown, message = 'The caller canceled the operation.'): void {
     this.#interrupt('CANCELLED', message, { cause });
   }
 
   /** Called by the window when the request gets a slot. */
   start(nowMs: number): void {
     this.connection.window.markInFlight(this);
-    // While this write waited, a plain write or a node with an older release may have raised the
-    // lowest request id that the key still accepts. A new version avoids being rejected for that.
+    // A key rejects LINEARIZABLE requests whose version is below a floor. While this write waited,
+    // a write at another level or a node with an older release may have raised that floor. So the
+    // write takes a new version.
     if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.restamp();
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
@@ -219,7 +223,7 @@ export abstract class ClientOperation<R = unknown>
   /** Fails a request that was still queued with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
     const waitedMs = Math.round(this.connection.nowMs() - this.arrivedMs);
-    const message = `not sent after a wait of ${waitedMs} ms: this connection is given more than the cluster or one key can take`;
+    const message = `not sent after a wait of ${waitedMs} ms: this connection is being given more requests than the cluster or one key can handle`;
     const error = createOverloadedError(message, OVERLOAD_ADVICE);
     this.cleanUp(error.code);
     this.fail(
@@ -233,6 +237,7 @@ export abstract class ClientOperation<R = unknown>
    */
   onConnected(nowMs: number): void {
     if (this.#mayRestamp) this.#stampWith(this.connection.stamp());
+    // The request is backing off for lack of a node. Make it retry now.
     if (this.state === 'running') this.connection.window.wakeAt(this, nowMs);
   }
 
@@ -243,7 +248,8 @@ export abstract class ClientOperation<R = unknown>
   onClusterReplaced(): void {
     if (this.kind === 'get' || combineOutcomes(this.allAttempts(), false) === 'none') return;
     this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was in flight.', {
-      advice: 'It was not sent to the new cluster. Read what that holds before you write again.',
+      advice:
+        'It was not sent to the new cluster. Read the data in the new cluster before you write again.',
     });
   }
 
@@ -261,9 +267,13 @@ export abstract class ClientOperation<R = unknown>
   }
 
   protected override send(node: NodeState, call: NodeCall, nowMs: number): void {
+    // Only the first attempt is the operation itself, so any other call is a retry or a hedge.
     if (call !== this) this.#renewStamp(nowMs);
     const { batchedBytes } = this;
+    // Tell routing how many bytes this node has been given, so that it can fill network frames.
     if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
+    // `openMs` tells the node how far back it must remember this connection's writes of the key, so
+    // that it can deduplicate their retries.
     const openMs = this.isLinearWrite ? this.connection.window.openWrites.openMs(this) : 0;
     if (openMs !== this.options.openMs) this.options = { ...this.options, openMs };
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
@@ -293,6 +303,7 @@ export abstract class ClientOperation<R = unknown>
       if (version !== undefined) this.connection.observe(readVersion(version, 0));
       return this.onAttemptFailed(call, { ...response, code });
     }
+    // A record that fails its checksum is handled as an error response.
     const fields = record && isIntact(this.keyHash, record) ? decodeRecord(record) : undefined;
     if (record !== undefined && fields === undefined)
       return this.onResponse(CORRUPT_RESPONSE, call);
@@ -368,7 +379,10 @@ export abstract class ClientOperation<R = unknown>
 
   /**
    * Before a retry, replaces a version that was rejected or that has grown old during an overload.
-   * If the write was merely delayed, it keeps its version and drops the age limit instead.
+   *
+   * A write with a time to live tells the node to reject a version older than `maxLagMs`, because
+   * the value would expire early. If the write was merely delayed, it keeps its version and lifts
+   * that limit (0 means none).
    */
   #renewStamp(nowMs: number): void {
     const { code } = this.lastError;
@@ -386,6 +400,7 @@ export abstract class ClientOperation<R = unknown>
   #wasOnlyDelayed(nowMs: number): boolean {
     const { maxLagMs } = this.options;
     const ageMs = nowMs - this.arrivedMs;
+    // How far the version's timestamp was behind the cluster's time when the request was made.
     const clockErrorMs = this.connection.wallMs() - ageMs - this.version.wallMs;
     return (
       maxLagMs > 0 && ageMs > Math.max(maxLagMs, DEFAULT_MAX_DRIFT_MS) && clockErrorMs < ageMs / 2
@@ -405,6 +420,7 @@ export abstract class ClientOperation<R = unknown>
     return this.phase === 'pausing' && this.lastError.code === 'CLOCK_DRIFT' && this.fresh;
   }
 
+  /** Gives the write another version, by default a new one from the connection's clock. */
   protected restamp(version = this.connection.stamp()): void {
     this.#stampWith(version);
   }
@@ -421,8 +437,9 @@ export abstract class ClientOperation<R = unknown>
 
   protected override timeOut(): void {
     const { code } = this.lastError;
-    // A cluster-wide error is more informative than a timeout, so it is kept. One node's failure is
-    // not, if another attempt is still waiting for a response.
+    // Report a plain timeout instead of the last error if that error does not explain the delay: an
+    // attempt is in flight, one node failed while another is still silent, or the version was about
+    // to be replaced. Any other error is more informative, so it is kept.
     const isUnexplained = NODE_FAILURE_CODES.has(code) && this.tried.some(isInFlight);
     if (this.phase === 'asking' || isUnexplained || this.#isStampTooLow(code))
       this.lastError = { ...this.lastError, code: 'TIMED_OUT' };
@@ -431,6 +448,7 @@ export abstract class ClientOperation<R = unknown>
 
   protected override giveUp(): void {
     const attempts = this.allAttempts();
+    // After a timeout, prefer an error that recurred in both halves of the request's time.
     const persistentError =
       this.lastError.code === 'TIMED_OUT'
         ? findPersistentError(attempts, this.deadlineMs - this.#callTimeoutMs / 2)

@@ -11,8 +11,8 @@ import { RECENT_WRITE_SLOTS } from '../tuning.js';
 import type { CompletedWrite } from '../ordering/key-order.js';
 
 /**
- * The numbers in one slot: the key hash, 1 if a majority has the write, and the four fields of its
- * version.
+ * The numbers in one slot, by offset: the key hash (0), whether a majority has the write (1), and
+ * the version's `wallMs`, `logical`, `writerHi` and `writerLo` (2 to 5).
  */
 const SLOT_SIZE = 6;
 
@@ -30,6 +30,7 @@ export class RecentWrites {
   add(keyHash: number, version: Version, level: Consistency): void {
     const slots = this.#slots;
     const offset = slotOffsetOf(keyHash);
+    // Keep a newer version of the same key. Comparing wall times first avoids an allocation.
     const mayBeOlder = slots[offset] === keyHash && (slots[offset + 2] as number) >= version.wallMs;
     if (mayBeOlder && compareVersions(this.#versionAt(offset), version) > 0) return;
     slots[offset] = keyHash;
@@ -50,8 +51,8 @@ export class RecentWrites {
     if (this.#slots[offset] !== keyHash) return undefined;
     if (this.#slots[offset + 1] === 1 && requiresMajority(level)) return undefined;
     const version = this.#versionAt(offset);
-    // An older write may be a delete whose tombstone has been collected. Every response would then
-    // seem to miss it.
+    // Ignore an old write. It may be a delete whose tombstone has been garbage collected, and every
+    // response would then seem to miss it.
     return clock.wallMs() - version.wallMs < MAX_RETRY_AGE_MS ? version : undefined;
   }
 
@@ -95,6 +96,7 @@ export function recordFromOwnWrite(
   const { version, shadowedBy, expiresAtMs = Infinity } = written;
   if (read.receipt || shadowedBy !== undefined || !satisfiesReadLevel(write.options, read))
     return undefined;
+  // The node's clock decides what has expired, and it may be ahead of ours by the allowed drift.
   if (expiresAtMs <= wallMs + DEFAULT_MAX_DRIFT_MS) return undefined;
   // Decode a copy, because a codec may expose the bytes and several reads may return them.
   return { ...(decodeRecord(Buffer.from(write.record)) as RecordFields), version };

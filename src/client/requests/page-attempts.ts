@@ -54,6 +54,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   readonly callClass = 'page';
   readonly batchedBytes = 0;
   readonly sharesCoordinator = false;
+  /** The zone and timeout. `isStep` is set if the request may still be sent during `close`. */
   readonly options: PageOptions['plan'];
   readonly key: Uint8Array;
   readonly keyHash: number;
@@ -108,6 +109,8 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     const delayMs = Math.max(atMs - connection.nowMs(), 1);
     const wake = () => this.#runOrFail(() => this.wake(connection.nowMs()));
     this.#cancelTimer?.();
+    // A backoff uses an ordinary timer. A hedging check uses one that fires late after an event
+    // loop stall, so that the stall is not mistaken for a silent node.
     if (phase === 'pausing') this.#cancelTimer = connection.timers.after(delayMs, wake);
     else if (phase === 'asking' && !this.isHeld)
       this.#cancelTimer = connection.deadlines.after(Math.ceil(delayMs), wake);
@@ -116,7 +119,7 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
   protected override giveUp(): void {
     const { tried, options } = this;
     const responses = describeAttempts(tried, tried.at(-1)?.message);
-    const attemptSummary = ` (${formatAttemptCount(tried)} at a page within ${options.timeoutMs} ms: ${responses})`;
+    const attemptSummary = ` (${formatAttemptCount(tried)} to fetch a page within ${options.timeoutMs} ms: ${responses})`;
     this.fail(this.buildLastError(this.isRetryable(this.lastError.code) ? attemptSummary : ''));
   }
 
@@ -154,6 +157,7 @@ export function retryPage<T extends { readonly token: Uint8Array }>(
 ): Promise<T> {
   const { signal } = retries;
   return connection.window.trackTask(() => {
+    // Every first attempt earns the connection a share of a retry.
     connection.budget.deposit();
     if (signal?.aborted === true) throw cancelledError(signal.reason);
     const page = new RangePage(connection, retries, fetchPage);
@@ -163,6 +167,9 @@ export function retryPage<T extends { readonly token: Uint8Array }>(
   });
 }
 
+/**
+ * The attempts for one page of a scan or snapshot. `token` marks a page, as opposed to a failure.
+ */
 class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T> {
   #tries = 0;
 
@@ -180,6 +187,7 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
 
   protected override route(nowMs: number): NodeState | undefined {
     this.connection.checkOpen(this.retries.plan.isStep);
+    // `route` runs once per try, so its second call is the first retry.
     if (++this.#tries === 2) this.retries.onFirstRetry?.(this.buildLastError());
     return this.#applyNodeChoice(super.route(nowMs));
   }
@@ -206,6 +214,8 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
     const { connection } = this;
     const fetchPage = (signal: CallSignal) => this.fetchPage(node, timeoutMs, signal);
     const hasOtherNode = () => connection.map.hasOtherHealthyNode(node, connection.nowMs());
+    // `runLongPoll` watches the node meanwhile, and abandons the poll if it lags and another is
+    // healthy.
     const page = await (this.isHeld
       ? connection.lagging.runLongPoll(node, this.key, call, hasOtherNode, fetchPage)
       : fetchPage(call));
@@ -221,5 +231,5 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
 }
 
 function cancelledError(cause: unknown): KvError {
-  return new KvError('CANCELLED', 'The caller cancelled the scan.', { cause });
+  return new KvError('CANCELLED', 'The caller canceled the scan.', { cause });
 }

@@ -33,8 +33,9 @@ export interface RequestPlan extends CallOptions {
   readonly callTimeoutMs: number | undefined;
   readonly signal: AbortSignal | undefined;
   /**
-   * Called when the request seems unable to reach its replicas, and releases its window slot.
-   * `hasNoQuorum` is true if a node has confirmed that with NO_QUORUM.
+   * Called when the request seems unable to reach its replicas, so that it has stopped counting
+   * against the connection's limit on requests in flight. `hasNoQuorum` is true if a node has
+   * confirmed that with NO_QUORUM.
    */
   readonly onStuck: ((hasNoQuorum: boolean) => void) | undefined;
   /** The version that the caller supplied to resend a write. */
@@ -133,6 +134,8 @@ export function planRequest(
   const requested = options as ReadOptions & PutOptions & LockAgeOption;
   const { consistency, zone, timeoutMs, signal, receipt, minVersion, version } = requested;
   const { ttlMs, expiresAtMs } = parseLifetime(requested);
+  // Every field is spelled out, so that all plans have one object layout. Those that are set to a
+  // constant are not options: the request classes fill them in where they apply.
   const plan: RequestPlan = {
     level: consistency === undefined ? base.level : checkLevel('consistency', consistency),
     zone: zone === undefined ? base.zone : checkZone(zone),
@@ -279,7 +282,10 @@ function checkZone(zone: string): string {
 }
 
 function missingZoneError(level: Consistency): Error {
-  return invalidArgument('zone', `${level} counts the replicas of one zone, so it needs its name`);
+  return invalidArgument(
+    'zone',
+    `${level} counts the replicas of one zone, so it requires a zone name`,
+  );
 }
 
 function formatValue(value: unknown): string {

@@ -6,7 +6,8 @@ import { OpenWrites, type KeyWrite } from '../ordering/open-writes.js';
 
 /**
  * A request that is in flight or waiting in a {@link RequestWindow}. `previous` and `next` make it
- * a node of the window's linked list, so it needs no extra object.
+ * a node of the window's linked list, so it needs no extra object. The window calls its inherited
+ * `start` when it gets a slot, or `refuse` if it is rejected because of overload.
  */
 export interface WindowedRequest extends WindowTicket, KeyWrite {
   /** Whether this is a LINEARIZABLE write. */
@@ -65,6 +66,7 @@ export class RequestWindow {
     private readonly timers: Timers,
   ) {}
 
+  /** Registers a new request, and starts it once its key's call order and the limits allow. */
   add(operation: WindowedRequest, nowMs: number): void {
     this.#link(operation, this.#last);
     this.#count++;
@@ -110,7 +112,7 @@ export class RequestWindow {
     this.#notifyIfIdle();
   }
 
-  /** Runs `task`, and counts the connection as busy until it ends, even between its requests. */
+  /** Runs `task`, and makes {@link waitUntilIdle} wait for it, even between its requests. */
   async trackTask<T>(task: () => Promise<T>): Promise<T> {
     this.#tasks++;
     try {
@@ -200,6 +202,8 @@ export class RequestWindow {
   /** Waking a request changes the list, so first collect all that are due. */
   #wakeDue(nowMs: number): void {
     const due: WindowedRequest[] = [];
+    // Unless a waiting request may be due, stop at the first one and scan only those in flight. A
+    // scan of the whole list recomputes `#waitingWakeAtMs`.
     const end = nowMs < this.#waitingWakeAtMs ? this.#lastInFlight?.next : undefined;
     if (end === undefined) this.#waitingWakeAtMs = Infinity;
     let nextMs = this.#waitingWakeAtMs;

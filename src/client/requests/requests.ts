@@ -75,7 +75,12 @@ export interface RecordReader<R> {
 
 /**
  * The base class of all single-key writes. It assigns the version ("stamp") and encodes the record,
- * which retries then reuse. It also registers the write in its key's call order.
+ * which retries then reuse. It also registers the write in its key's call order, which makes one
+ * connection's calls on a key take effect in the order in which they were made.
+ *
+ * `writeKind` tells the call order which writes may be in flight together: any number of `stamped`
+ * ones (below LINEARIZABLE), any number of `conditional` ones, or one `linear` one (a LINEARIZABLE
+ * put or delete).
  */
 abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrite {
   abstract readonly writeKind: WriteKind;
@@ -103,11 +108,18 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     super(connection, 'put', key, plan, sink, index);
     this.version = version;
     this.record = record;
+    // With a time to live, nodes must reject an old version, which would make the value expire
+    // early.
     this.options = withLagLimit(plan, plan.ttlMs);
     this.isOrdered = isOrdered(plan);
     this.orderEntry = undefined;
   }
 
+  /**
+   * Whether other writes of the key can be ordered relative to this write's version. That excludes
+   * a version that is about to be replaced, a write that failed without any effect, and a version
+   * that is pinned or was supplied by the caller.
+   */
   get hasFinalStamp(): boolean {
     if (this.keepsStamp) return false;
     return this.hasEnded
@@ -119,6 +131,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     return !this.isOrdered || this.connection.order.addWrite(this);
   }
 
+  /** Called by the call order when the earlier writes that held this one back have ended. */
   resume(): void {
     // The writes that this one waited for may have taken effect at a higher version than its own.
     if (this.writeKind === 'stamped' && !this.keepsStamp) super.restamp();
@@ -131,6 +144,8 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   protected override restamp(): void {
+    // If a later write of the key has already been sent, stay just below its version, so that it
+    // wins.
     const below =
       this.writeKind === 'stamped' ? this.orderEntry?.stampBeforeLaterWrites() : undefined;
     // A later write overwrites this one, so the age limit that protects its time to live is moot.
@@ -174,9 +189,9 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     return result === RESULT_CODES.never
       ? new KvError(
           'REFUSED',
-          'The outcome of this write was asked for before it took effect, so it never will.',
+          'This write will never take effect, because its outcome was queried before it was applied.',
         )
-      : new KvError('INCOMPATIBLE', 'The node did not say what became of the write.', {
+      : new KvError('INCOMPATIBLE', 'The node did not report the outcome of the write.', {
           outcome: 'unknown',
           version: this.version,
           requestId: this.requestId,
@@ -263,7 +278,7 @@ export class ClientWrite extends StampedWrite<Written> {
     const { signal } = this.plan;
     if (signal?.aborted === true) return this.abort(signal.reason);
     const code = error.code === 'CANCELLED' && this.#remainingMs <= 0 ? 'TIMED_OUT' : error.code;
-    const message = 'not sent: a later write of the key was to replace it, and has failed';
+    const message = 'not sent: it was superseded by a later write to the key, which failed';
     this.cleanUp(code);
     this.fail(new KvError(code, message, { cause: error }));
   }
@@ -295,7 +310,7 @@ export class ClientWrite extends StampedWrite<Written> {
     const version = this.parseLinearizableResult(response);
     if (version instanceof KvError) return this.fail(version);
     if (version === undefined) {
-      const message = 'An unconditional write was answered as a lost compare-and-set.';
+      const message = 'The node reported a failed compare-and-set for an unconditional write.';
       return this.fail(new KvError('INTERNAL', message));
     }
     this.#complete({ version, requestId: this.requestId, ...this.resultDetails(response) });
@@ -374,6 +389,8 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
   ) {
     const hasTtl = plan.ttlMs !== undefined;
     const add = hasTtl ? 0 : delta;
+    // The delta goes in `add`, or in `addWithTtl` if there is a time to live. `inTurn` promises the
+    // node that this connection has no other such write of the key in flight.
     const addPlan = {
       ...plan,
       add,
@@ -434,7 +451,7 @@ export class OutcomeQuery extends ClientOperation<RequestOutcome> {
       // A node that predates additions reports the version as stored, with the sum still in it.
       this.done({ result: 'applied', version: withoutSum(reportedVersion) });
     } else {
-      this.fail(new KvError('INCOMPATIBLE', 'The node did not say what became of the request.'));
+      this.fail(new KvError('INCOMPATIBLE', 'The node did not report the outcome of the request.'));
     }
   }
 

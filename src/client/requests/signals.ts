@@ -10,7 +10,9 @@ export interface Abortable {
 
 export function throwIfCancelled(signal: AbortSignal | undefined): void {
   if (signal?.aborted !== true) return;
-  throw new KvError('CANCELLED', 'The signal had fired before the call.', { cause: signal.reason });
+  throw new KvError('CANCELLED', 'The signal was already aborted before the call.', {
+    cause: signal.reason,
+  });
 }
 
 /** Everything that one signal cancels. */

@@ -23,6 +23,7 @@ export function isWriteLost(
   plan: RequestPlan,
   receipt: Receipt | undefined,
 ): boolean {
+  // Without a receipt or a `minVersion` (empty if not given), there is nothing to judge by.
   if (receipt === undefined || plan.minVersion.length === 0) return false;
   if (findPossibleHolders(plan, receipt).length > 0) return false;
   const ageMs = connection.wallMs() - readVersion(plan.minVersion, 0).wallMs;
@@ -45,7 +46,7 @@ export function buildStaleError(
     return new KvError('STALE', `${message}; ${lost}`, {
       ...details,
       retryable: false,
-      advice: `No replica has the write, as after a restore, a rescue or the loss of a disk. Retrying does not help, so ${remedy}.`,
+      advice: `No replica has the write, which can happen after a restore, a rescue or the loss of a disk. Retrying does not help, so ${remedy}.`,
     });
   }
   if (receipt === undefined || plan.minVersion.length === 0)
@@ -55,7 +56,7 @@ export function buildStaleError(
     holders.length === 0
       ? 'No replica has the write, but it may still be in flight. Retry.'
       : `The write may be on ${holders.join(' or ')}, which the read did not reach. Retry, and see \`kvctl cluster status\`.`;
-  const advice = `${retry} If the write was lost, as in a restore or with a disk, ${remedy}.`;
+  const advice = `${retry} If the write was lost, for example in a restore or a disk failure, ${remedy}.`;
   return new KvError('STALE', message, { ...details, advice });
 }
 

@@ -48,7 +48,7 @@ export class Tracing {
       return action();
     } catch (error) {
       if (!this.#hasWarned)
-        process.emitWarning(`The tracer given to Quorate threw: ${messageOf(error)}`);
+        process.emitWarning(`The tracer passed to Quorate threw: ${messageOf(error)}`);
       this.#hasWarned = true;
       return undefined;
     }

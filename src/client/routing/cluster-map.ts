@@ -31,6 +31,9 @@ const MEMBER_REFRESH_BACKOFF = { baseMs: 2_000, maxMs: 30_000 };
  */
 const IDENTITY_POLL_BACKOFF = { baseMs: 50, maxMs: 2_000 };
 
+/** Makes `backoffMs` return the full delay instead of a random fraction of it. */
+const NO_JITTER = 1;
+
 export interface ClusterEvents {
   /** Called when a node of this connection's cluster completes its handshake. */
   onOpen(node: NodeState, welcome: Welcome, roundTripMs: number): void;
@@ -52,6 +55,9 @@ export interface ClusterEvents {
  * therefore opens a temporary link to a connected node, reads its `Welcome`, and closes the link.
  */
 export class ClusterMap {
+  /**
+   * Tracks which node receives the writes of this event loop turn, so that they share a message.
+   */
   readonly batching: WriteBatching;
   /** The endpoints that the user named. */
   #endpoints: readonly string[] = [];
@@ -67,15 +73,19 @@ export class ClusterMap {
    * rejected.
    */
   #identity = '';
+  /** The members, and the replicas of each partition in order of preference. */
   #placement: Placement | undefined;
+  /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
   #coordinators: Placement['preference'] | undefined;
   /** Each member's node, by its index in the placement. Undefined until its first handshake. */
   #byMember: (NodeState | undefined)[] = [];
   #closed = false;
   /** The temporary link that is open only to read a `Welcome`. There is at most one. */
   #refreshLink: Link | undefined;
+  /** The number of member list refreshes since all members were last connected. */
   #refreshCount = 0;
   #nextRefreshMs = -Infinity;
+  /** When to next try the own addresses of members that are connected only indirectly. */
   #nextDirectDialMs = -Infinity;
   #cancelIdentityPoll: CancelTimer | undefined;
   #identityPollCount = 0;
@@ -168,6 +178,7 @@ export class ClusterMap {
         const node = this.#byMember[index];
         if (node?.open !== true || node === except) continue;
         const cost = computeRouteCost(node, request, nowMs);
+        // No node can cost less than 0, and only a batchable write has a tie to break.
         if (cost === 0 && batchedBytes === 0) return node;
         const joinsBatch =
           batchedBytes > 0 &&
@@ -180,6 +191,7 @@ export class ClusterMap {
         }
       }
     }
+    // A healthy replica was found. Use it, unless the write can join a batch at no higher cost.
     if (bestCost < NON_REPLICA_COST) {
       const batchNode = this.batching.findJoinableNode(batchedBytes);
       const isAsGood =
@@ -213,6 +225,9 @@ export class ClusterMap {
     return this.#nodes.every(({ open, link }) => !open || link.welcome?.knows?.includes(name));
   }
 
+  /**
+   * Handles a node's response to a ping, and rereads the member list if the node has a newer one.
+   */
   onPong(node: NodeState, pong: NodePong, roundTripMs: number): void {
     node.quarantined = pong.quarantined;
     const known = this.#welcome?.placementVersion ?? Infinity;
@@ -225,7 +240,10 @@ export class ClusterMap {
   buildView(clockOffsetMs: number, hedgedRequests: number): ClusterView {
     const welcome = this.#welcome;
     if (welcome === undefined || this.#placement === undefined) {
-      throw new KvError('INTERNAL', 'The cluster is looked at before a node has greeted.');
+      throw new KvError(
+        'INTERNAL',
+        'The cluster map was read before any node completed the handshake.',
+      );
     }
     return {
       name: welcome.clusterName,
@@ -271,7 +289,8 @@ export class ClusterMap {
     const open = this.#nodes.filter((node) => node.open);
     const target = open[this.#refreshCount % open.length];
     if (target === undefined) return;
-    this.#nextRefreshMs = nowMs + backoffMs(MEMBER_REFRESH_BACKOFF, this.#refreshCount++, 1);
+    this.#nextRefreshMs =
+      nowMs + backoffMs(MEMBER_REFRESH_BACKOFF, this.#refreshCount++, NO_JITTER);
     this.#fetchWelcome(target);
   }
 
@@ -344,6 +363,7 @@ export class ClusterMap {
       node.onClosed(state);
       const { endpoint } = node;
       if (state.fatal) this.#abandoned.push({ endpoint, code: state.code, message: state.message });
+      // Whether another link leads to the same endpoint, or is connected to the expected member.
       const hasOtherLink = this.#nodes.some(
         (other) =>
           other !== node &&
@@ -386,7 +406,7 @@ export class ClusterMap {
       this.#identity === '' ? this.#nodes.find(({ open }) => open) : undefined;
     if (unidentified().length === 0 && findNodeToPoll() === undefined) return;
     this.#cancelIdentityPoll = this.timers.after(
-      backoffMs(IDENTITY_POLL_BACKOFF, this.#identityPollCount++, 1),
+      backoffMs(IDENTITY_POLL_BACKOFF, this.#identityPollCount++, NO_JITTER),
       () => {
         this.#cancelIdentityPoll = undefined;
         const own = findNodeToPoll();
@@ -423,6 +443,8 @@ export class ClusterMap {
       return this.#drop(node);
     node.onOpened(welcome);
     node.recordRoundTrip(roundTripMs);
+    // Drop the node's other links, except one that is still dialing a member's address. Let their
+    // calls in flight finish.
     for (const other of others)
       if (other === duplicate || !this.#isMemberAddress(other.endpoint))
         this.#drop(other, MAX_TIMEOUT_MS);
@@ -474,6 +496,7 @@ export class ClusterMap {
     this.#matchMembers();
   }
 
+  /** Rebuilds `#byMember`, preferring a connected link for each member. */
   #matchMembers(): void {
     const members = this.#placement?.members ?? [];
     this.#byMember = members.map((member) => {
@@ -483,6 +506,7 @@ export class ClusterMap {
     });
   }
 
+  /** Forgets a node, and closes its link after giving the calls in flight up to `graceMs`. */
   #drop(node: NodeState, graceMs = 0): void {
     node.open = false;
     this.#nodes = this.#nodes.filter((other) => other !== node);

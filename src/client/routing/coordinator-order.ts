@@ -5,17 +5,19 @@ import { mapShared, PARTITIONS, type Placement } from '../../core/cluster/placem
  * LINEARIZABLE requests (Paxos rounds). Replicas are given as member indexes.
  *
  * Rounds with the same coordinator share messages and disk syncs. Partitions with the same replica
- * set therefore get the same order, with the least loaded replica first. If there are more members
- * than replicas, a member that has reached its fair share of partitions leaves the rest of the set
- * to another.
+ * set therefore get the same order, with the least loaded replica first. With 3 members and 3
+ * replicas, for example, one member coordinates everything. If there are more members than
+ * replicas, a member coordinates only its fair share of partitions, and the set's remaining
+ * partitions get a new order.
  *
- * The result depends only on the placement. All clients therefore pick the same coordinator for a
- * key, and its rounds do not preempt each other.
+ * The result depends only on the placement (the members and each partition's replicas). All clients
+ * therefore pick the same coordinator for a key, and its rounds do not preempt each other.
  */
 export function computeCoordinatorOrder(placement: Placement): Placement['preference'] {
   const { members, replicas, preference } = placement;
   const fairShare = members.length > replicas ? PARTITIONS / members.length : Infinity;
-  // Group the partitions by replica set.
+  // Group the partitions by replica set. `mapShared` is a `map` that converts each distinct list
+  // once.
   const partitionsBySet = new Map<string, number[]>();
   const setKeys = mapShared(preference, (list) => list.toSorted((a, b) => a - b).join());
   setKeys.forEach((setKey, partition) =>
@@ -39,6 +41,7 @@ export function computeCoordinatorOrder(placement: Placement): Placement['prefer
     let order: number[] | undefined;
     for (const partition of partitions) {
       if (order === undefined || isFull(set[0] as Load)) {
+        // Put members below their fair share first, and order by total load within each class.
         set.sort(
           (a, b) => isFull(a) - isFull(b) || a.assigned + a.expected - b.assigned - b.expected,
         );

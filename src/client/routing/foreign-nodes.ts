@@ -9,8 +9,9 @@ import type { NodeState } from './node-state.js';
 
 /**
  * Returns why the connection must not use the node that sent `welcome`, or undefined if it may.
- * `known` and `identity` describe the connection's cluster. A node without an identity may be a
- * member that lost its disk, or part of a new cluster, so it is not used until it has one.
+ * `clusterWelcome` is an earlier `Welcome` from the connection's own cluster, and `identity` is
+ * that cluster's identity, or '' if it is not known yet. A node without an identity may be a member
+ * that lost its disk, or part of a new cluster, so it is not used until it has one.
  */
 export function findClusterMismatch(
   welcome: Welcome,
@@ -21,7 +22,7 @@ export function findClusterMismatch(
   const { clusterName, clusterId, clusterIdentity = '' } = welcome;
   if (clusterId !== known.clusterId) {
     const own = `${known.clusterName} (${known.clusterId})`;
-    const why = `belongs to cluster ${clusterName} (${clusterId}), this connection to ${own}`;
+    const why = `belongs to cluster ${clusterName} (${clusterId}), but this connection is to ${own}`;
     return { code: 'WRONG_CLUSTER', reason: why };
   }
   if (identity === '' || clusterIdentity === identity) return undefined;
@@ -32,8 +33,8 @@ export function findClusterMismatch(
     };
   }
   const reason =
-    `belongs to another cluster that is called ${clusterName} too ` +
-    `(its identity is ${clusterIdentity}, that of this connection's is ${identity})`;
+    `belongs to another cluster that is also named ${clusterName} ` +
+    `(its identity is ${clusterIdentity}, but this connection expects ${identity})`;
   return { code: 'WRONG_CLUSTER', reason };
 }
 

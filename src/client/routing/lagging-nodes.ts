@@ -41,6 +41,9 @@ export function buildProbeOptions({
   return isLocal(level) ? { ...PROBE_OPTIONS, level, zone } : PROBE_OPTIONS;
 }
 
+/** Makes `backoffMs` return the full delay instead of a random fraction of it. */
+const NO_JITTER = 1;
+
 /** Resolves with whether the node responded. */
 type Probe = (node: NodeState) => Promise<boolean>;
 
@@ -55,6 +58,7 @@ const ABANDONED: NodeFailure = {
 /** The parts of a `Connection` that are needed here. */
 interface LaggingNodesDeps {
   readonly map: ClusterMap;
+  /** The timers for timeouts. */
   readonly limits: Limits;
   readonly deadlines: Timers;
   readonly closingSignal: AbortSignal;
@@ -72,13 +76,15 @@ export class LaggingNodes {
   /** For each node with long polls in flight, the callbacks that abandon them if the node lags. */
   readonly #longPolls = new Map<NodeState, Set<() => void>>();
   #isRedialing = false;
+  /** The number of redials since a read was last served, which determines the backoff. */
   #dials = 0;
 
   constructor(private readonly connection: LaggingNodesDeps) {}
 
   /**
-   * Probes `node`, and marks it as lagging for as long as it is slower than another node by
-   * `minLagMs` or more. `key` must be one that the caller is allowed to access.
+   * Called when `node` is slow to respond. Probes it, and marks it as lagging for as long as it is
+   * slower than another node by `minLagMs` or more. The probe reads near `key`, which must be one
+   * that the caller is allowed to access.
    */
   suspect(
     node: NodeState,
@@ -87,6 +93,8 @@ export class LaggingNodes {
     options = PROBE_OPTIONS,
   ): void {
     const { connection } = this;
+    // Probe a node at most once per `SILENCE_MS.plain`, the time after which an ordinary request
+    // counts as slow.
     const mayProbe = connection.nowMs() - node.probedAtMs >= SILENCE_MS.plain;
     const mayRedial = this.#mayRedial;
     if (!mayProbe && !mayRedial) return;
@@ -185,21 +193,26 @@ export class LaggingNodes {
   }
 
   /**
-   * Redials indirect endpoints unless `isServed`, and then backs off. Behind a load balancer, there
-   * may be no other node to compare with or fail over to until one is dialed.
+   * Unless `isServed`, dials the indirect endpoints (such as load balancers) again. Then blocks
+   * further redials for a backoff period. Behind a load balancer, there may be no other node to
+   * compare with or fail over to until one is dialed.
    */
   async #redialUnless(isServed: boolean | Promise<boolean>): Promise<void> {
     const { connection } = this;
     this.#isRedialing = true;
     if (await isServed) this.#dials = 0;
     else connection.map.dialIndirectEndpoints();
-    await connection.pause(backoffMs(DIAL_BACKOFF, this.#dials++, 1), connection.closingSignal);
+    await connection.pause(
+      backoffMs(DIAL_BACKOFF, this.#dials++, NO_JITTER),
+      connection.closingSignal,
+    );
     this.#isRedialing = false;
   }
 
   /**
    * Returns whether any connected node serves a read within the time that is normal for `node`. A
-   * timeout is excused while the node's link is transferring a large message.
+   * timeout also returns true while the node's link is transferring a large message, which explains
+   * the delay.
    */
   async #isServed(node: NodeState, readKey: Probe): Promise<boolean> {
     const { connection } = this;
@@ -217,13 +230,14 @@ export class LaggingNodes {
    */
   async #probeUntilRecovered(node: NodeState, readKey: Probe, minLagMs: number): Promise<void> {
     const { connection } = this;
+    // Infinity keeps `suspect` from starting a second probe loop while this one runs.
     node.probedAtMs = Infinity;
     for (let probes = 0; node.open; probes++) {
       const verdicts = [readKey, ping].map((probe) => this.#lags(node, probe, minLagMs));
       if (!(await anyTrue(verdicts))) break;
       node.lagging = true;
       for (const abandon of this.#longPolls.get(node) ?? []) abandon();
-      await connection.pause(backoffMs(PROBE_BACKOFF, probes, 1), connection.closingSignal);
+      await connection.pause(backoffMs(PROBE_BACKOFF, probes, NO_JITTER), connection.closingSignal);
       // Leave the node marked, so that the last requests of a closing connection still avoid it.
       if (connection.closingSignal.aborted) return;
     }
@@ -240,6 +254,7 @@ export class LaggingNodes {
     const sentAtMs = connection.nowMs();
     const missesPings = (one: NodeState) =>
       Number(sentAtMs - one.respondedPingSentAtMs > 2 * PING_INTERVAL_MS);
+    // Compare with the most reliable nodes: first those that respond to pings, then the nearest.
     const others = connection.map.nodes
       .filter((other) => other !== node && other.open && !other.lagging)
       .sort((a, b) => missesPings(a) - missesPings(b) || a.minRoundTripMs - b.minRoundTripMs)
@@ -248,6 +263,7 @@ export class LaggingNodes {
     const nodeProbe = probe(node);
     void nodeProbe.then((responded) => responded && (node.respondedProbeSentAtMs = sentAtMs));
     if (!(await anyTrue([nodeProbe, ...others.map(probe)]))) return false;
+    // Some node has responded. Give `node` as long again, or `minLagMs` if that is more.
     const nowMs = connection.nowMs();
     if (await this.waitUntil(nowMs + Math.max(nowMs - sentAtMs, minLagMs), nodeProbe)) return false;
     // The probe of a busy node queues behind other calls, so do not mark a node that is making
@@ -282,6 +298,7 @@ function probeRead(
   options: CallOptions,
   nowMs: number,
 ): Promise<boolean> {
+  // Track since when the node has served no probe. Infinity means that the last probe succeeded.
   node.unservedSinceMs = Math.min(node.unservedSinceMs, nowMs);
   return new Promise((resolve) => {
     node.link.send({

@@ -65,11 +65,13 @@ export class NodeState {
   /** The shortest of the last few round trips, or 0 until one was measured. */
   minRoundTripMs = 0;
   /**
-   * State for `WriteBatching`: the last event loop turn in which the node was sent writes, the
-   * bytes of those writes, and the total bytes of all turns.
+   * The next three fields belong to `WriteBatching`, which sends the writes of one event loop turn
+   * to the same node. This one is the number of the last turn in which the node was sent writes.
    */
   batchedTurn = 0;
+  /** The bytes of the writes in that turn. */
   turnBytes = 0;
+  /** The bytes of the writes in all turns, for balancing the load. */
   batchedBytes = 0;
   /** Measurements of the node's clock offset. */
   readonly offsets = new OffsetSamples();
@@ -113,6 +115,7 @@ export class NodeState {
   }
 
   onClosed(failure: LinkFailure): void {
+    // If the link was not open, this is a failed connection attempt.
     this.isUnreachable = !this.open;
     this.open = false;
     this.failure = failure;

@@ -44,8 +44,10 @@ export interface RouteRequest {
 export function computeRouteCost(node: NodeState, request: RouteRequest, nowMs: number): number {
   let cost = 0;
   if (node.slow) cost += SLOW_COST;
+  // `zone` is the zone that the caller prefers, or '' for none.
   const { zone } = request.options;
   if (zone !== '' && node.zone !== zone) cost += OTHER_ZONE_COST;
+  // A quarantined node has a wrong clock, so it serves reads but coordinates no writes.
   if (node.quarantined && request.kind !== 'get') cost += WRONG_CLOCK_COST;
   if (node.isAvoided(nowMs)) cost += AVOIDED_COST;
   for (const attempt of request.tried) {

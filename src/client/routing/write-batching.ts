@@ -12,6 +12,7 @@ import type { NodeState } from './node-state.js';
  * with the replica that has received the fewest bytes.
  */
 export class WriteBatching {
+  /** The number of the current event loop turn. Only turns with writes are counted. */
   #turn = 1;
   #isTurnEndScheduled = false;
   /** The node that was sent the most recent write. */
@@ -33,6 +34,7 @@ export class WriteBatching {
    */
   findJoinableNode(bytes: number): NodeState | undefined {
     const node = this.#latest;
+    // A negative rank means that the node's batch in this turn is not full yet.
     return bytes > 0 && bytes <= SMALL_BYTES && node && this.#rank(node) < 0 ? node : undefined;
   }
 
@@ -44,8 +46,9 @@ export class WriteBatching {
     if (node.batchedTurn !== this.#turn) {
       node.batchedTurn = this.#turn;
       node.turnBytes = 0;
-      // Limit how far a node can be behind, or one that was down would get all writes until it
-      // caught up.
+      // Let the node's total trail the busiest node's by at most one full message
+      // (`FRAME_CUT_BYTES`). Otherwise a node that was down would get all writes until it caught
+      // up.
       node.batchedBytes = Math.max(node.batchedBytes, this.#maxNodeBytes - FRAME_CUT_BYTES);
     }
     this.#latest = node;

@@ -21,6 +21,7 @@ export interface RunPermit {
  * rejected.
  */
 export class RunLimiter {
+  /** The semaphore that grants the permits. It refuses waiters under sustained overload. */
   readonly #window: Window;
   #lastReleaseAtMs = -Infinity;
 
@@ -44,6 +45,7 @@ export class RunLimiter {
     const arrivedMs = connection.nowMs();
     const permit = new Permit(arrivedMs, arrivedMs + timeoutMs);
     this.#window.enter(permit, arrivedMs);
+    // Each release restarts the timeout, so a caller keeps waiting as long as runs are finishing.
     const untilMs = () => Math.max(arrivedMs, this.#lastReleaseAtMs) + timeoutMs;
     while (permit.state === 'waiting' && !signal.aborted && connection.nowMs() < untilMs())
       await connection.waitForPermit(permit, untilMs(), signal);
@@ -51,8 +53,8 @@ export class RunLimiter {
       this.#window.leave(permit, connection.nowMs());
       throw this.#createRejection(signal);
     }
-    // The timeout applies only to the wait, so a run that outlasts it still counts as served
-    // (`true`).
+    // `true` tells the overload detection that the run was served. By default it would count as
+    // timed out once past the permit's deadline, which here applies only to the wait.
     const release = () =>
       this.#window.leave(permit, (this.#lastReleaseAtMs = connection.nowMs()), true);
     const releaseWhile = async <T>(wait: () => T): Promise<Awaited<T>> => {
@@ -70,11 +72,11 @@ export class RunLimiter {
   }
 
   #createRejection({ aborted, reason }: AbortSignal): KvError {
-    if (aborted) return new KvError('CANCELLED', 'The run has not begun.', { cause: reason });
+    if (aborted) return new KvError('CANCELLED', 'The run was not started.', { cause: reason });
     const { running, waiting } = this.#window;
     return createOverloadedError(
-      `${running} runs of this saga are in progress, and ${waiting} more wait; this call has begun none`,
-      'Try again after a pause, or raise the option concurrency of the saga.',
+      `${running} runs of this saga are in progress, and ${waiting} more are waiting; this call did not start a run`,
+      'Try again after a pause, or raise the concurrency option of the saga.',
     );
   }
 }

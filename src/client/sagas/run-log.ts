@@ -78,7 +78,7 @@ export class UnreadableRunError extends KvError {
       'INVALID_ARGUMENT',
       `The key ${log} does not hold the log of a run, so the run is set aside.`,
       {
-        advice: `Repair the value and call run with the same id. Or delete the keys ${log} and ${lease}, and the steps that were done are never undone.`,
+        advice: `Repair the value and call run with the same id. Or delete the keys ${log} and ${lease}, in which case the completed steps are never undone.`,
       },
     );
   }
@@ -95,6 +95,7 @@ export function buildSagaStatus<I>(
 ): SagaStatus<I> {
   const { input, startedAtMs, failed, failures, error } = log;
   const leaseAgeMs = wallMs - (lease?.version.wallMs ?? wallMs);
+  // While a run is being undone, `failures` counts the failures of the current undo.
   let state: SagaStatus<I>['state'] = !failed ? 'running' : failures > 0 ? 'stuck' : 'undoing';
   if (leaseAgeMs > (parseRunLease(lease?.value)?.ttlMs ?? 0)) state = 'abandoned';
   if (log.isOver) state = failed ? 'undone' : 'done';

@@ -66,6 +66,7 @@ export interface SagaDefinition<I, V> {
 export class SagaRun<I, V> {
   readonly #logKey: Uint8Array;
   readonly #leaseKey: Uint8Array;
+  /** A random id that names this object in the lease. */
   readonly #holder: string;
   /** The encoded value that the lease has while this process holds it. */
   readonly #lease: Uint8Array;
@@ -103,6 +104,8 @@ export class SagaRun<I, V> {
       { kind: 'put', value: this.#lease },
     ];
     const sentAtMs = this.saga.connection.sleepClock.nowMs();
+    // `updateKeys` passes the keys' current values to the callback, and commits the writes that it
+    // returns, one per key. `version` is undefined if it returned none.
     const { version } = await this.saga.kv.call({ signal }, (retry) =>
       updateKeys(retry, [this.#logKey, this.#leaseKey], ([current]) => (current ? [] : writes)),
     );
@@ -112,6 +115,9 @@ export class SagaRun<I, V> {
   /**
    * Acquires the lease and executes steps until the run finishes, the lease is lost or `signal`
    * fires. Resolves with the last seen log, or undefined if the lease was not acquired.
+   *
+   * `permit` is the run's slot among the saga's concurrent runs. Its `releaseWhile` may lend the
+   * slot to another run during a long wait.
    */
   async advance(signal: AbortSignal, permit: RunPermit): Promise<RunLog | undefined> {
     const { connection } = this.saga;
@@ -126,6 +132,7 @@ export class SagaRun<I, V> {
     void this.#runRenewals(ownership, acquiredAtMs);
     try {
       let log = await this.readLog();
+      // A run that is finished or has no log needs no lease.
       if (log?.isOver !== false) await this.#replaceLease(undefined);
       while (log?.isOver === false && !ownership.signal.aborted) {
         log = await this.#executeStep(log, ownership, permit);
@@ -144,6 +151,7 @@ export class SagaRun<I, V> {
     }
   }
 
+  /** Replaces the lease if this process still holds it. Undefined deletes it. */
   #replaceLease(next: Uint8Array | undefined) {
     return this.saga.leases.cas(this.id, { expect: { value: this.#lease } }, next);
   }
@@ -184,9 +192,11 @@ export class SagaRun<I, V> {
   }
 
   /**
-   * Renews the lease until `ownership` is aborted. A renewal would abort a commit in flight,
-   * because both write the lease. They therefore take a local lock that is named after the holder,
-   * and a commit renews the lease itself.
+   * Renews the lease until `ownership` is aborted.
+   *
+   * A step's commit also writes the lease, so a concurrent renewal would abort it. Renewals and
+   * commits therefore take the same local lock, which is named after the holder. A commit renews
+   * the lease itself, so a renewal that waits for it loses nothing.
    */
   async #runRenewals(ownership: AbortController, acquiredAtMs: number): Promise<void> {
     const { kv, connection, leaseMs, report } = this.saga;
@@ -201,6 +211,8 @@ export class SagaRun<I, V> {
     };
     const renewExclusively = () =>
       kv.call({}, (retry) => runExclusively(retry, [this.#holder], renew)).catch(report);
+    // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
+    // out meanwhile and no renewal succeeds soon.
     const stopGuard = sleepClock.guard({
       confirmedAtMs: () => confirmedAtMs,
       durationMs: leaseMs,
@@ -239,7 +251,7 @@ export class SagaRun<I, V> {
     };
     const step = steps.find((candidate) => candidate.name === name);
     try {
-      if (step === undefined) throw new Error(`the saga has no step "${name}" any more`);
+      if (step === undefined) throw new Error(`the saga no longer has a step "${name}"`);
       const result: unknown = await permit.releaseWhile(() =>
         failed ? step.undo?.(context) : step.run(context),
       );
@@ -269,7 +281,7 @@ export class SagaRun<I, V> {
       if (length <= MAX_RESULT_BYTES) return { name, result };
       throw new RangeError(`${length} bytes`);
     } catch (cause) {
-      const message = `the result of step "${name}" is left out: it is not JSON of up to 32 KiB`;
+      const message = `the result of step "${name}" was omitted: it must be JSON of at most 32 KiB`;
       this.saga.report(new Error(message, { cause }));
       return { name };
     }
@@ -305,7 +317,10 @@ export class SagaRun<I, V> {
     let storedLog = log;
     if (keys.length > MAX_STEP_KEYS)
       throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
+    // Set if a commit found that the lease no longer names this process.
     let isLost = false;
+    // Runs for each try. It writes nothing if the run is lost or deleted, or if the log has moved
+    // on, as it has if an earlier try took effect.
     const computeWrites = ([stored, ...current]: KeyValues): (ItemWrite | undefined)[] => {
       storedLog = this.#parseLogOrThrow(stored?.value) ?? log;
       if (isLost || stored === undefined) ownership.abort();
@@ -316,6 +331,7 @@ export class SagaRun<I, V> {
         ];
       return [];
     };
+    // Makes the commit conditional on the lease, and holds the local lock that renewals take.
     const guard = { item: lease, name: this.#holder, onFailed: () => void (isLost = true) };
     for (let failures = 0; ; failures++) {
       try {

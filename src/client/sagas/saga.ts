@@ -27,10 +27,11 @@ import {
 
 const DAY_MS = 86_400_000;
 /**
- * The maximum number of runs that one `resume` works on at once, including those that have released
- * their permits.
+ * The maximum number of runs that one `resume` works on at once. `RunLimiter` alone does not bound
+ * them, because a run gives up its concurrency permit during a long wait.
  */
 const MAX_RESUMED_RUNS = 1_024;
+/** The pauses between the tries of `learnIdentity`. */
 const IDENTITY_PAUSES_MS = [20, 100, 500];
 const UNFINISHED_RUN_ADVICE =
   'The run may still be open. Call run again with its id, or leave it to resume().';
@@ -174,6 +175,7 @@ async function resumeAll<I, V>(
   const resumeAbandonedRuns = async (): Promise<void> => {
     await learnIdentity(saga, signal);
     const { identity } = connection.view();
+    // Starting at '\0' leaves out the empty key, which is not a valid run id.
     for await (const { key, value, version } of leases.scan({ gte: '\0', signal })) {
       const id = Buffer.from(key).toString();
       const { ttlMs = 0, cluster = '' } = parseRunLease(value) ?? {};
@@ -201,8 +203,9 @@ async function resumeAll<I, V>(
 }
 
 /**
- * Tries to learn the cluster's identity, which leases record. A connection that was opened before
- * the cluster agreed on its identity must repeat the handshake to get it.
+ * Tries to learn the cluster's identity, the random id that its members agree on at their first
+ * start. Leases record it, so that a cluster restored from a backup does not resume old runs. A
+ * connection that was opened before that agreement must repeat the handshake to get it.
  */
 async function learnIdentity<I, V>(saga: SagaDefinition<I, V>, signal: AbortSignal): Promise<void> {
   const { connection, kv } = saga;
@@ -246,7 +249,7 @@ function checkSteps<I, V>(steps: readonly SagaStep<I, V>[]): SagaStep<I, V>[] {
       throw invalidArgument(field, 'run and undo must be functions');
     }
     if (checkFlag(`${field}.undoOnFailure`, step.undoOnFailure ?? false) && !step.undo)
-      throw invalidArgument(`${field}.undoOnFailure`, 'needs an undo');
+      throw invalidArgument(`${field}.undoOnFailure`, 'requires an undo function');
   }
   return all;
 }

@@ -80,7 +80,8 @@ export class StepChanges<V> implements SagaChanges<V> {
   }
 
   append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
-    if (options !== undefined) throw invalidArgument('options', 'an append of a saga takes none');
+    if (options !== undefined)
+      throw invalidArgument('options', 'are not supported for an append in a saga');
     this.#requireOpenBuffer().inserts.push(createInsert(this.#kv, 'stream', stream, events, {}));
   }
 

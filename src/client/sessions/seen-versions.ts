@@ -46,7 +46,7 @@ const HEADER_BYTES = CHECKSUM_BYTES + 1 + VERSION_BYTES;
 const ENTRY_HEADER_BYTES = VERSION_BYTES + 2;
 
 const FOREIGN_TOKEN_ADVICE =
-  'Pass the token unchanged, in the namespace that made it. If it is from before a restore into another cluster, start a new session: call kv.session() without the token.';
+  'Pass the token unchanged, in the namespace that created it. If it is from before a restore into another cluster, start a new session: call kv.session() without the token.';
 
 /**
  * Tracks the versions that a session has seen.
@@ -71,7 +71,7 @@ export class SeenVersions {
     token: string | undefined,
   ) {
     if (token !== undefined && !this.#load(token)) {
-      const message = 'token: is not that of a session of this cluster and namespace';
+      const message = 'token: is not a session token for this cluster and namespace';
       throw new KvError('INVALID_ARGUMENT', message, { advice: FOREIGN_TOKEN_ADVICE });
     }
   }
@@ -123,6 +123,7 @@ export class SeenVersions {
     let offset = HEADER_BYTES;
     for (const seen of [...this.#byKey.values()].reverse()) {
       const { key, version, needsQuorum } = seen;
+      // A key that needs a QUORUM read is left out, because its tracked version may be too low.
       if (needsQuorum || offset + ENTRY_HEADER_BYTES + key.length > bytes.length) {
         omitted.push(seen);
         continue;
@@ -132,6 +133,7 @@ export class SeenVersions {
       bytes.set(key, offset + ENTRY_HEADER_BYTES);
       offset += ENTRY_HEADER_BYTES + key.length;
     }
+    // The byte after the checksum says whether the token lacks some keys that were seen.
     bytes[CHECKSUM_BYTES] = Number(this.#hasEvicted || omitted.length > 0);
     bytes.set(encodeVersion(this.highest), CHECKSUM_BYTES + 1);
     bytes.writeUInt32BE(this.#checksum(bytes.subarray(0, offset)));
@@ -140,6 +142,7 @@ export class SeenVersions {
 
   /** Restores the state from a token, and returns false if the token is invalid. */
   #load(token: string): boolean {
+    // Base64url encodes 3 bytes as 4 characters.
     if (typeof token !== 'string' || token.length > (MAX_TOKEN_BYTES * 4) / 3) return false;
     const bytes = Buffer.from(token, 'base64url');
     if (bytes.length < HEADER_BYTES || bytes.readUInt32BE() !== this.#checksum(bytes)) return false;
@@ -147,6 +150,7 @@ export class SeenVersions {
     let offset = HEADER_BYTES;
     while (offset + ENTRY_HEADER_BYTES < bytes.length) {
       const end = offset + ENTRY_HEADER_BYTES + bytes.readUInt16BE(offset + VERSION_BYTES);
+      // The token lists the most recently used key first, so reverse the order.
       entries.unshift([
         bytes.subarray(offset + ENTRY_HEADER_BYTES, end),
         readVersion(bytes, offset),

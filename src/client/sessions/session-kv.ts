@@ -43,7 +43,9 @@ export class SessionKv<V> implements KvSession<V> {
   readonly #deps: KeyspaceDeps<V>;
   readonly #token: string | undefined;
   #loaded: SeenVersions | undefined;
+  /** If set, a key is read at QUORUM once its last QUORUM read is this old. */
   readonly #maxStaleMs: number | undefined;
+  /** The eviction in progress, if any. */
   #eviction: Promise<void> | undefined;
   /** Whether the last eviction failed. */
   #didEvictionFail = false;
@@ -68,6 +70,7 @@ export class SessionKv<V> implements KvSession<V> {
     const { connection, prefix } = this.#deps;
     const scope = () => Buffer.concat([Buffer.from(connection.view().id), prefix]);
     this.#loaded = new SeenVersions(scope, this.#token);
+    // Make the connection's later writes get higher versions than all that the token has seen.
     connection.observe(this.#loaded.highest);
     return this.#loaded;
   }
@@ -109,7 +112,8 @@ export class SessionKv<V> implements KvSession<V> {
 
   async token(): Promise<string> {
     const { connection, profile } = this.#deps;
-    // A token that needs no request is available after `close` too.
+    // `trackTask` makes `close` wait for this, but does not reject it once the connection is
+    // closed. A token that needs no request is therefore available after `close` too.
     return connection.window.trackTask(async () => {
       if (!connection.hasConnected) await connection.waitUntilConnected(profile.read.timeoutMs);
       const { token, omitted } = this.#seen.toToken();
@@ -129,6 +133,7 @@ export class SessionKv<V> implements KvSession<V> {
   ): Promise<R> {
     const { connection, prefix, profile } = this.#deps;
     const unprefixedKey = toStoredKey(prefix, key, connection.limits).subarray(prefix.length);
+    // `toUnsentError` marks the outcome as unknown if the call retries an earlier write.
     const rejectUnsent = (reason: unknown) =>
       Promise.reject(toUnsentError(reason as KvError, options?.version));
     if (connection.closingSignal.aborted) return rejectUnsent(connection.closingSignal.reason);
@@ -140,8 +145,9 @@ export class SessionKv<V> implements KvSession<V> {
       }
       if (this.#seen.size >= MAX_KEYS) {
         const eviction = (this.#eviction ??= this.#evictOldest());
-        // A call that waits could be overtaken by later calls on its key. The eviction therefore
-        // runs in the background, unless the previous one failed.
+        // Evict in the background, because later calls on this key could overtake a call that
+        // waits. If the previous eviction failed, wait anyway, so that the session cannot grow
+        // without bound.
         if (!this.#didEvictionFail) eviction.catch(() => undefined);
         else await eviction.catch(rejectUnsent);
       }
@@ -178,12 +184,14 @@ export class SessionKv<V> implements KvSession<V> {
       { ...profile.read, isSessionRead: true },
       { ...options, minVersion: version },
     );
+    // `true` marks this as part of a call that has already started, which may run during `close`.
     connection.checkOpen(true);
     throwIfCancelled(plan.signal);
     const startedAtMs = connection.nowMs();
     const reader = { read, onRecord: (fields: RecordFields) => void (version = fields.version) };
     const result = new PromisedResult<R | undefined>();
     const key = Buffer.concat([prefix, seen.key]);
+    // If a batch has not yet started its writes to this key, start them now, ahead of this read.
     connection.backlog.startBefore(key);
     connection.start(new ClientGet(connection, key, plan, reader, result, 0));
     const found = await result.promise;

@@ -44,8 +44,9 @@ export interface Snapshot {
   readonly holders: readonly string[];
   /**
    * Yields the pages of a range in order. Keys that last changed at or before `valuesAfterMs()` are
-   * returned without their values. That function may be called one page early. Rejects with STALE
-   * if too few replicas still hold the snapshot.
+   * returned without their values, as an incremental backup needs. That function is called when a
+   * page is requested, which may be before the previous page is yielded. Rejects with STALE if too
+   * few replicas still hold the snapshot.
    */
   scan(
     gte: Uint8Array,
@@ -53,9 +54,9 @@ export interface Snapshot {
     valuesAfterMs: () => number,
   ): AsyncIterable<SnapshotEntry[]>;
   /**
-   * Releases the snapshot. With `isBackedUp`, its holders record it as their last successful
-   * backup, and whether that backup `lacksRoles`. Never rejects, because replicas that are not
-   * reached release the snapshot on their own.
+   * Releases the snapshot. If `result.isBackedUp` is set, the holders record it as their last
+   * successful backup. `result.lacksRoles` says that the backup does not include the access roles.
+   * Never rejects, because replicas that are not reached release the snapshot on their own.
    */
   release(result?: BackupResult): Promise<void>;
 }
@@ -85,12 +86,17 @@ export async function holdSnapshot(
   options: SnapshotOptions,
 ): Promise<Snapshot> {
   const send = createSender(connection);
+  // The node responds only after the moment has passed, so extend the timeout. The margin for clock
+  // skew is both how far ahead the moment is set, and how long after it a replica closes the
+  // snapshot.
   const holdDelayMs = 3 * momentMarginMs(connection.view().maxDriftMs);
   if (holdDelayMs > MAX_TIMEOUT_MS) {
-    throw new KvError('NOT_SUPPORTED', 'a snapshot would take longer than a request may', {
+    throw new KvError('NOT_SUPPORTED', 'a snapshot would exceed the time limit for a request', {
       advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',
     });
   }
+  // A 'hold' with `momentMs: 0` asks the node to choose the moment. Repeating it with that moment
+  // keeps the snapshot alive, and 'let-go' releases it.
   const { momentMs = 0, holders = [] } = await send(
     { step: 'hold', momentMs: 0, valuesAfterMs: 0 },
     { ...options, timeoutMs: Math.min(options.timeoutMs + holdDelayMs, MAX_TIMEOUT_MS) },
@@ -120,7 +126,7 @@ export async function holdSnapshot(
         const page = await send({ step: 'page', momentMs, valuesAfterMs }, options, range);
         if (page.momentMs === momentMs) return { ...page, valuesAfterMs };
         // A node that was downgraded in the meantime sends its current data instead.
-        throw new KvError('STALE', 'a node sent a page that is not of the snapshot');
+        throw new KvError('STALE', 'a node sent a page that does not belong to the snapshot');
       };
       for (let next = read(NO_BYTES); ;) {
         const { entries, token, valuesAfterMs } = await next;
@@ -153,7 +159,7 @@ export async function holdSnapshot(
 function decodeVerifiedEntry(key: Uint8Array, record: Uint8Array): SnapshotEntry {
   const fields = isIntact(hash32(key), record) ? decodeRecord(record) : undefined;
   if (fields !== undefined) return buildEntry(key, fields.value, fields);
-  throw new KvError('RECORD_CORRUPT', 'a record of the snapshot fails its checksum');
+  throw new KvError('RECORD_CORRUPT', 'a record in the snapshot failed its checksum');
 }
 
 function supportsSnapshots({ open, link }: NodeState): boolean {
@@ -165,14 +171,17 @@ function supportsSnapshots({ open, link }: NodeState): boolean {
  * snapshots, for as long as it is healthy.
  */
 function createSender(connection: Connection) {
+  // Requests are routed by key hash, so one random hash selects the same node for all calls.
   const keyHash = connection.randomHash();
+  // Overrides the routing if `best` runs a release without snapshots. Returns undefined while no
+  // connected node supports them but a disconnected one might.
   const choose = (best: NodeState): NodeState | undefined => {
     if (supportsSnapshots(best)) return best;
     const { nodes } = connection.map;
     const capable = nodes.filter(supportsSnapshots);
     if (capable.length > 0 || nodes.some(({ open }) => !open))
       return capable[connection.randomHash() % capable.length];
-    throw new KvError('NOT_SUPPORTED', 'the nodes run a release without backups', {
+    throw new KvError('NOT_SUPPORTED', 'the nodes run a release that does not support backups', {
       advice: 'Upgrade them. Until then, kvctl export saves the keys.',
     });
   };
@@ -188,8 +197,8 @@ function createSender(connection: Connection) {
     range: Record<keyof typeof ALL_KEYS, Uint8Array> = ALL_KEYS,
   ): Promise<NodePage> => {
     const plan = { zone: '', timeoutMs: retryForMs };
-    // Only page requests are expected to return promptly. The other steps are treated as long
-    // polls.
+    // Only page requests are expected to return promptly. The node holds the other steps open on
+    // purpose, so a slow response to them is no sign of failure.
     const isHeld = call.step !== 'page';
     const retries = {
       plan,

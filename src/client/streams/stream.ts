@@ -1,5 +1,6 @@
 // Implements `kv.stream`, an append-only event log. Events are stored in batches called commits.
-// Each commit is one immutable key, `at/POSITION`, named after the position of its first event.
+// Each commit is one immutable key, `at/POSITION`, named after the position of its first event. For
+// example, appending three events and then two creates `at/0` and `at/3`, and the stream ends at 5.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { checkValue } from '../../core/limits.js';
@@ -44,6 +45,7 @@ interface Commit<E> {
   readonly id: string | undefined;
 }
 
+/** An append without `expected`, which waits in the connection's queue for its stream. */
 interface Append {
   readonly stream: EventStream<unknown, unknown>;
   readonly events: readonly unknown[];
@@ -55,6 +57,7 @@ interface Append {
  * small.
  */
 const MAX_SHARED_COMMIT_BYTES = 262_144;
+/** How long `watch` pauses after a retryable error. */
 const RETRY_MS = 500;
 /** How often `watch` checks, during a long scan, that the stream has not been rolled back. */
 const ROLLBACK_CHECK_MS = 250;
@@ -104,6 +107,7 @@ export class EventStream<E, S> implements Stream<E, S> {
         commit,
       );
       const stored = result.swapped ? commit : result.found?.value;
+      // The append succeeded if it created the key, or if an earlier call with the same id did.
       if (stored === commit || (id !== undefined && stored?.id === id)) {
         return { appended: true, length: expected + stored.events.length };
       }
@@ -130,14 +134,19 @@ export class EventStream<E, S> implements Stream<E, S> {
       connection: this.#context.connection,
       conflictsOn: this.#context.id,
       isConditional: expected !== undefined,
+      // Called for each attempt of the transaction. `earlierItems` are the checks and writes that
+      // precede this append in it.
       items: async (earlier, { signal, timeoutMs }) => {
         let { end } = await this.#findLastCommit(undefined, signal, timeoutMs);
-        // Skip the events that earlier items of the same transaction append to this stream.
-        for (
-          let earlierCommit;
-          (earlierCommit = asPut(findItem(keyAt(end), earlier)?.write)?.value);
-        )
+        // The same transaction may already append to this stream. Those commits are not stored yet,
+        // so follow them one by one to find the end: if one puts 2 events at 5, continue at 7.
+        for (;;) {
+          const earlierCommit = asPut(findItem(keyAt(end), earlier)?.write)?.value;
+          if (earlierCommit === undefined) break;
           end += (jsonCodec.decode(earlierCommit) as Commit<E>).events.length;
+        }
+        // If the stream does not have the expected length, make the whole transaction fail its
+        // check.
         const expect = (expected ?? end) === end ? ABSENT : ALWAYS_FAILS;
         return [{ key: keyAt(end), expect, write }];
       },
@@ -164,6 +173,7 @@ export class EventStream<E, S> implements Stream<E, S> {
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     const { connection } = this.#context;
     checkOptions(connection, 'stream.watch', KNOWN_OPTIONS.streamRead, options);
+    /** The position of the next event to deliver. */
     let from = checkFromOption(options);
     const { signal } = options;
     /** The last commit read. As long as it is unchanged, the stream has not been rolled back. */
@@ -175,6 +185,7 @@ export class EventStream<E, S> implements Stream<E, S> {
         for await (const change of this.#commits.watch(range)) {
           if (!requiresRescan(change, last)) continue;
           let checkedMs = await this.#checkNotRolledBack(last, from, signal);
+          // At first, `from` may be inside a commit. The scan must then start with that commit.
           const start = last && from < endOf(last) ? startOf(last) : from;
           for await (const commit of this.#scanCommits(start, signal)) {
             // The stream may also be rolled back while the caller is consuming a long scan.
@@ -223,6 +234,7 @@ export class EventStream<E, S> implements Stream<E, S> {
     if (problem !== undefined) throw problem;
     const task = { stream: this as EventStream<unknown, unknown>, events, bytes };
     return transactorOf(this.#commits).call({ signal }, (retry) =>
+      // Queues the append under the stream's id. Adjacent appends are run as one group.
       enqueue(retry, [id], EventStream.#appendStrategy, task),
     );
   }
@@ -232,12 +244,17 @@ export class EventStream<E, S> implements Stream<E, S> {
    * with each other.
    */
   static readonly #appendStrategy: BatchStrategy<Append, Appended> = {
+    // Starts a group with one append, and returns the test of whether the next one still fits.
     startBatch({ stream, bytes }) {
       const maxBytes = Math.min(
         MAX_SHARED_COMMIT_BYTES,
         stream.#context.connection.limits.maxValueBytes,
       );
-      return (next) => (bytes += next.bytes) <= maxBytes;
+      let totalBytes = bytes;
+      return (next) => {
+        totalBytes += next.bytes;
+        return totalBytes <= maxBytes;
+      };
     },
     async run(group) {
       const { stream } = group.first.task;
@@ -251,9 +268,13 @@ export class EventStream<E, S> implements Stream<E, S> {
           kind: 'put',
           value,
         });
+        // After a conflict, try again behind the commit that won. If there is no result, a call
+        // ended before the write was sent, and the loop tries again without it.
         if (result?.swapped) {
-          for (const call of calls)
-            call.done({ appended: true, length: (end += call.task.events.length) });
+          for (const call of calls) {
+            end += call.task.events.length;
+            call.done({ appended: true, length: end });
+          }
         } else if (result?.found) {
           end += (decodeValue(jsonCodec, result.found.value, key) as Commit<unknown>).events.length;
         }
@@ -302,7 +323,10 @@ export class EventStream<E, S> implements Stream<E, S> {
   /**
    * Throws if the stream was rolled back, for example by a restore. New events would then reuse
    * positions, and a watcher would skip them. The length cannot reveal this, because the stream may
-   * have grown again. Resolves with the time of the check.
+   * have grown again.
+   *
+   * `last` is the last commit that the watcher read, and `from` is the position of its next event.
+   * Resolves with the current time, from which the caller schedules the next check.
    */
   async #checkNotRolledBack(
     last: Entry<Commit<E>> | undefined,
@@ -310,13 +334,16 @@ export class EventStream<E, S> implements Stream<E, S> {
     signal: AbortSignal | undefined,
   ): Promise<number> {
     const { connection } = this.#context;
+    // A watcher at position 0 depends on no earlier events.
     if (from === 0) return connection.nowMs();
     const reread = last && (await this.#commits.getEntry(last.key, { signal }));
     if (last && reread) {
+      // The history is intact if that commit has not been rewritten, and reaches up to `from`.
       if (compareVersions(reread.version, last.version) === 0 && endOf(reread) >= from)
         return connection.nowMs();
     } else {
-      // If only old events were deleted, the stream was not rolled back.
+      // That commit is gone, or there was none. This is no rollback if the application has only
+      // deleted old events, in which case the oldest remaining commit starts at `from` or later.
       for await (const first of this.#commits.scan({ limit: 1, keysOnly: true, signal })) {
         if (startOf(first) >= from) return connection.nowMs();
       }
@@ -324,10 +351,10 @@ export class EventStream<E, S> implements Stream<E, S> {
     const { end } = await this.#findLastCommit(undefined, signal);
     throw new KvError(
       'INVALID_ARGUMENT',
-      `from: the stream was set back, as by a restore. Its first ${from} events are gone in part or were replaced; it now has ${end}.`,
+      `from: the stream was rolled back, for example by a restore. Some of its first ${from} events were lost or replaced; it now has ${end}.`,
       {
         advice:
-          'Discard what you have made of its events, and read it again from its snapshot or from 0.',
+          'Discard the state that you derived from its events, and read it again from its snapshot or from 0.',
       },
     );
   }
@@ -371,5 +398,6 @@ function checkAppend(events: readonly unknown[], options: AppendOptions): void {
   if (signal !== undefined) checkSignal(signal);
   if (id !== undefined) encodeText('id', id);
   if (expected !== undefined) checkInteger('expected', expected, 0, Number.MAX_SAFE_INTEGER);
-  else if (id !== undefined) throw invalidArgument('id', 'needs expected: it is looked for there');
+  else if (id !== undefined)
+    throw invalidArgument('id', 'requires expected, the position at which the id is looked up');
 }

@@ -105,6 +105,8 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     checkOptions(this.#kv.parts.connection, 'transaction.commit', KNOWN_OPTIONS.deadline, options);
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
+    // `call` sets one deadline for all attempts. `queueCommit` first waits for this connection's
+    // earlier calls on the same keys.
     const result = await this.#kv.call(options, (retry) => queueCommit(retry, items, inserts));
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
@@ -122,8 +124,9 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     const name = toLatin1(key);
     const earlier = this.#contents.items.get(name);
     const { expect = earlier?.expect ?? NO_BYTES, write = earlier?.write } = addition;
+    // An empty `expect` means that the key has no check.
     if (earlier?.expect.length && Buffer.compare(earlier.expect, expect) !== 0) {
-      throw invalidArgument('check', 'the transaction has another check of this key already');
+      throw invalidArgument('check', 'the transaction already has a check for this key');
     }
     this.#contents.items.set(name, { key, expect, write, kv: this.#kv });
     return this;
@@ -136,12 +139,14 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
  */
 function checkSameKey(stored: Uint8Array, expected: unknown): void {
   const unprefixedKey = (expected as Partial<Entry<unknown>> | undefined)?.key;
+  // The key of an entry is tagged with the namespace prefix that it was read under. Anything else,
+  // such as a bare version, has no tag and passes.
   const prefix = namespaceOf(unprefixedKey);
   const read = prefix && unprefixedKey && Buffer.from(prefixKey(prefix, unprefixedKey));
   if (read === undefined || read.equals(stored)) return;
   throw invalidArgument(
     'check',
-    `the entry is of the key "${read.toString()}", not of "${Buffer.from(stored).toString()}". ` +
+    `the entry is for the key "${read.toString()}", not "${Buffer.from(stored).toString()}". ` +
       'For a key of another namespace, call in(thatKv).check(entry)',
   );
 }

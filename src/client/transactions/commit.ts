@@ -29,8 +29,8 @@ import type { TransactionOptions } from './transaction-types.js';
 export interface PatternInsert {
   readonly connection: Connection;
   /**
-   * Inserts with the same value here run one at a time, because they would fail each other's
-   * checks.
+   * Names what this insert competes for, such as a stream. Inserts with the same name run one at a
+   * time, because they would fail each other's checks.
    */
   readonly conflictsOn: string | undefined;
   /**
@@ -113,6 +113,7 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
     this.#sentItems = sentItems;
     this.version = id;
     const ttlMs = Math.min(...items.map(({ write }) => asPut(write)?.ttlMs ?? Infinity));
+    // With a time to live, nodes must reject an old id, which would make the values expire early.
     this.options = withLagLimit(plan, ttlMs);
     this.record = encodeTransaction(id, { startedWallMs, items: sentItems });
   }
@@ -132,6 +133,8 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
     // The result `never` means that this id has not taken effect and never will.
     if (response.result === RESULT_CODES.never) return { kind: 'aborted' };
     const { items, requestId } = this;
+    // The response has a version only if the transaction committed. Its `record` packs a list of
+    // records, one for each sent item.
     const version = response.version && readVersion(response.version, 0);
     const records = decodeFound(response.record).map((record) => record && decodeRecord(record));
     if (version) this.connection.observe(version);
@@ -159,7 +162,7 @@ function isUnknownCallKind(error: KvError): boolean {
 function adviseUpgrade(cause: KvError): KvError {
   const advice = 'Upgrade all nodes, then run kvctl cluster finalize.';
   const message = isUnknownCallKind(cause)
-    ? `${cause.node} runs a release without transactions`
+    ? `${cause.node} runs a release that does not support transactions`
     : cause.message;
   return new KvError('NOT_SUPPORTED', message, { advice, cause });
 }

@@ -27,6 +27,7 @@ export function createInsert<V>(
   content: unknown,
   options: object,
 ): PatternInsert {
+  // Both have the `INSERT` method, but only a queue has `add` and only a stream has `append`.
   if (!(INSERT in Object(target) && (kind === 'queue' ? 'add' : 'append') in target))
     throw invalidArgument(kind, `must be what kv.${kind}(name) returns, got ${typeOf(target)}`);
   const insert = (target as Insertable)[INSERT](content as never, options as never);

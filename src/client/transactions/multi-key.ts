@@ -1,6 +1,9 @@
 // Consistent reads (`kv.snapshot`) and read-modify-writes (`kv.atomic`) of several keys. Concurrent
 // updates that share a key are queued and combined into one transaction. In the queues, keys are
 // identified by *names*, which are their bytes as Latin-1 strings.
+//
+// `retry` holds the deadline and abort signal of a call. Its `nextPlan()` returns the options for
+// the next request, and throws once the call has timed out or been canceled.
 
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
 import type { RecordFields } from '../../core/records/record.js';
@@ -46,11 +49,14 @@ export async function readSnapshot(
     const now = records.map(recordFingerprint).join();
     if (now === before || keys.length === 1) return records;
     before = now;
-    if (rereads === 0 || rereads % MAX_REREADS > 0) continue;
+    const shouldTryTransaction = rereads > 0 && rereads % MAX_REREADS === 0;
+    if (!shouldTryTransaction) continue;
+    // An item with neither a check nor a write reads its key.
     const reads = keys.map((key) => ({ key, expect: NO_BYTES, write: undefined }));
     // This commit only reads, so its failure can be ignored. A persistent error will also fail the
     // next read.
     const read = await commitItems(retry, reads).catch(() => undefined);
+    // The response to a retried commit has no records, and is of no use here.
     if (read?.kind === 'committed' && read.reads[0] !== undefined) return read.reads;
   }
 }
@@ -59,8 +65,9 @@ interface UpdateExtras extends Pick<QueuedUpdate, 'needsOneVersion'> {
   /** Queue jobs and stream appends to commit as well, if the update writes anything. */
   readonly inserts?: readonly PatternInsert[];
   /**
-   * An additional check of a key that the update does not read. The commit holds the queue `name`
-   * exclusively while it is in flight. `onFailed` is called if the check fails.
+   * An additional check of a key that the update does not read, such as a saga's lease. While the
+   * commit is in flight, it blocks the queue `name`, so that a renewal of that lease cannot
+   * invalidate the check. `onFailed` is called if the check fails.
    */
   readonly guard?: {
     readonly item: TransactionItem;
@@ -96,22 +103,27 @@ export function updateKeys(
 /**
  * Combines updates that share a key into one transaction, as far as its limits allow. The group
  * takes one snapshot, applies its updates in order, and commits if the versions are unchanged.
+ * Calls that `run` leaves unfinished stay queued, and are retried in the next group.
  */
 const UPDATE_STRATEGY: BatchStrategy<KeysUpdate, AppliedVersions> = {
   isCommit: true,
+  // Returns the test of whether one more update may join the group. It keeps a running count of the
+  // keys, which must stay within the limit for one commit.
   startBatch(first) {
-    const all = new Set<string>();
+    const keyNames = new Set<string>();
     let extraKeyCount = 0;
     let anyNeedsOneVersion = false;
     const fits = ({ names, inserts = [], guard, needsOneVersion = false }: KeysUpdate): boolean => {
       anyNeedsOneVersion ||= needsOneVersion;
-      // If any update needs a single version, later ones may use only the first update's keys.
+      // An update with `needsOneVersion` promises the same version for all its changed keys. Once
+      // the group has such an update, only those that stay within the first update's keys may join.
       if (anyNeedsOneVersion && !names.every((name) => first.names.includes(name))) return false;
-      for (const name of names) all.add(name);
+      for (const name of names) keyNames.add(name);
       // Assume the worst case for inserts: a job with an id takes two keys.
       extraKeyCount += 2 * inserts.length + (guard ? 1 : 0);
-      return all.size + extraKeyCount <= MAX_TRANSACTION_KEYS;
+      return keyNames.size + extraKeyCount <= MAX_TRANSACTION_KEYS;
     };
+    // The first update always joins. This call only counts its keys.
     fits(first);
     return fits;
   },
@@ -125,6 +137,9 @@ const UPDATE_STRATEGY: BatchStrategy<KeysUpdate, AppliedVersions> = {
         toVersionedValue(unlessTombstone(records[index])),
       ]),
     );
+    // The draft runs the callbacks in memory, each on the result of the previous one. It completes
+    // at once the calls that precede the first change, so without writers there is nothing to
+    // commit.
     const draft = await Draft.runInTimeSlice(
       group.retry.connection,
       () => new Draft(group, group.calls, read, MAX_TRANSACTION_BYTES),
@@ -141,7 +156,10 @@ const UPDATE_STRATEGY: BatchStrategy<KeysUpdate, AppliedVersions> = {
   },
 };
 
-/** Commits `keyItems` together with the writers' guards and inserts. */
+/**
+ * Commits `keyItems` together with the writers' guards and inserts. Returns undefined, without
+ * sending anything, if one of the writers has timed out or been canceled.
+ */
 async function commitWithExtras(
   group: CallGroup<KeysUpdate, AppliedVersions>,
   writers: readonly QueuedCall<KeysUpdate, AppliedVersions>[],

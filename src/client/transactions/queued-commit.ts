@@ -33,6 +33,7 @@ export function queueCommit(
   inserts: readonly PatternInsert[],
 ): Promise<FinalOutcome> {
   const { connection, startedWallMs } = retry;
+  // A transaction with only inserts has no items yet, which `checkItems` would reject.
   const mustCheckItems = items.length > 0 || inserts.length === 0;
   const problem = mustCheckItems ? checkItems(items, startedWallMs, connection.limits) : undefined;
   if (problem !== undefined) throw problem;
@@ -44,15 +45,18 @@ export function queueCommit(
 }
 
 /**
- * Commits only the first transaction of a group. Each promises a single version for all its keys,
- * so they cannot share a commit.
+ * Commits only the first transaction of a group (the adjacent queued calls that are executed
+ * together). Each transaction promises a single version for all its keys, so they cannot share a
+ * commit. Calls that `run` leaves unfinished stay queued, and are retried in the next group.
  *
- * The rest of the group are transactions that check a key that the first both checks and writes.
- * Checks go stale while they wait, and failing them with one commit each would use up the key's
- * throughput. So if the first one's check fails, the record that it found is used to fail them too.
+ * The other calls join only so that they can be failed cheaply. Suppose that ten transactions check
+ * version 1 of a key and write it. One commits, and the next fails and finds version 2. That record
+ * fails the other eight locally, which saves the key a commit for each.
  */
 const CONDITIONAL_STRATEGY: BatchStrategy<BuiltTransaction, FinalOutcome> = {
   isCommit: true,
+  // Returns the test of whether `next` may join the group: it must check a key that `first` both
+  // checks and writes. An empty `expect` means that an item has no check.
   startBatch: (first) => (next) =>
     next.items.some((item) => {
       const firstItem = item.expect.length > 0 ? findItem(item.key, first.items) : undefined;
@@ -75,6 +79,8 @@ const CONDITIONAL_STRATEGY: BatchStrategy<BuiltTransaction, FinalOutcome> = {
       [first],
       (plan, sink) => new ClientCommit(retry, allItems, plan, sink),
     );
+    // Retry if the commit was aborted by a conflict. The outcome is undefined if nothing was sent,
+    // because the caller has timed out or canceled.
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
     if (outcome.kind === 'committed') return first.done(outcome);
     if (retryableItems.includes(outcome.item)) return group.backOff();
@@ -97,6 +103,7 @@ function failStaleChecks(
     const expect = item && decodeExpectation(item.expect);
     if (!expect || meetsExpectation(unlessTombstone(found), found.changed ?? found.version, expect))
       return;
+    // Every result has a request id, so make one up. No request is ever sent under it.
     const version = group.retry.connection.stamp();
     const requestId = formatRequestId({ key, version, isCommit: true });
     call.done({ kind: 'check-failed', requestId, item, found });

@@ -73,6 +73,7 @@ export class Transactor<V> {
     update: (current: unknown[]) => readonly unknown[],
     options: AtomicTogetherOptions,
   ): Promise<UpdatedTogether<unknown>> {
+    // The Transactor of each key, whose namespace and codec apply to it.
     const owners: Transactor<unknown>[] = [];
     const stored = toStoredKeys(keys, (keyOrPair) => {
       const [owner, key] = this.#resolveKey(keyOrPair);
@@ -89,6 +90,8 @@ export class Transactor<V> {
     let values: unknown[] = [];
     // This may run several times. `values` ends up holding the result of the last run.
     const change = (current: KeyValues): (ItemWrite | undefined)[] => {
+      // The editor re-encodes values so that what `update` left alone keeps its stored form. Its
+      // `write` returns undefined for a key that needs no write.
       const editor = new ValueEditor(this.parts.connection);
       const originals = stored.map((key, index) =>
         editor.read(ownerAt(index).parts.codec, key, current[index]),
@@ -108,7 +111,7 @@ export class Transactor<V> {
     if (other?.parts.connection === this.parts.connection) return other;
     throw invalidArgument(
       'kv',
-      'must be made from the same connection, as by namespace or withCodec',
+      'must be derived from the same connection, for example with namespace or withCodec',
     );
   }
 
@@ -119,8 +122,9 @@ export class Transactor<V> {
   /** Validates the expiry options of a put that will be sent later. */
   checkLifetime(options: Lifetime): Lifetime {
     const lifetime = parseLifetime(options);
+    // Without `expiresAtMs`, this is -Infinity and the check passes.
     const agoMs = Math.floor(this.parts.connection.wallMs()) - (lifetime.expiresAtMs ?? Infinity);
-    if (agoMs >= 0) throw invalidArgument('expiresAtMs', `has passed, ${agoMs} ms ago`);
+    if (agoMs >= 0) throw invalidArgument('expiresAtMs', `is ${agoMs} ms in the past`);
     return lifetime;
   }
 

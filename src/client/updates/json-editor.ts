@@ -2,6 +2,10 @@
 // can lose information: a schema may drop or convert fields, and `JSON.parse` rounds large
 // integers. So the SDK remembers each value as it was stored and as it was decoded. If those
 // differ, it applies only the callback's changes to the stored text, with a three-way merge.
+//
+// Values are compared as trees of `JsonNode`s, in which each node has its JSON `text`.
+// `describeValue` builds the tree of a JavaScript value, and keeps a reference to it in `value`. A
+// codec's *format* is its schema, or `true` if it has none.
 
 import { decodeText, isThenable, type Codec, type JsonFormat } from '../codec.js';
 import { findLoss, reportDroppedField, reportLoss } from '../lossy-json.js';
@@ -51,6 +55,7 @@ export class JsonSnapshot implements JsonOrigin {
  */
 export class JsonEditor {
   readonly #snapshots: JsonSnapshot[] = [];
+  /** Caches the lookup tables for merging, per format. A new snapshot invalidates them. */
   readonly #contexts = new Map<JsonFormat, Omit<MergeContext, 'decode'>>();
 
   constructor(private readonly strict: boolean) {}
@@ -79,12 +84,15 @@ export class JsonEditor {
     const next = tryOrUndefined(() => describeValue(value));
     if (next === undefined) return undefined;
     const isEqual = replaced?.read.text === next.text;
+    // The callback returned the value that it received, unchanged.
     if (isEqual && replaced.read.value === value) return replaced.storedText;
     const context = this.#buildContext(format);
-    // An equal object that was read from another key may differ in fields that the schema hides.
+    // An equal copy also keeps the stored text, unless it is an object that was read from another
+    // key. Such an object may differ in fields that the schema hides.
     if (isEqual && !context.index.findSame(next)) return replaced.storedText;
     const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
     const { text, dropped, specialLeaves } = mergeForSchema(next, replaced, { ...context, decode });
+    // Warn, or throw if `strict`, about a hidden field that is lost and about values such as a Set.
     if (dropped) reportDroppedField(dropped, this.strict);
     for (const { path, node } of specialLeaves) reportLoss(node?.value, path, this.strict);
     return text;

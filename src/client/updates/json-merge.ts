@@ -1,12 +1,18 @@
 // The three-way JSON merge behind read-modify-writes such as `kv.atomic`. It preserves stored data
 // that decoding lost, such as fields that a schema hides or converts, and the digits of large
-// integers. Its inputs are trees (`JsonNode`) of three versions of a value:
+// integers. For example, with a schema that does not know the field `vip`:
 //
-// - `stored`: the text in the database.
-// - `read`: what the codec decoded from it and passed to the callback.
-// - `next`: what the callback returned.
+//   stored  {"id":9007199254740993,"name":"Ann","vip":true}   the text in the database
+//   read    {"id":9007199254740992,"name":"Ann"}              what the callback received
+//   next    {"id":9007199254740992,"name":"Bo"}               what the callback returned
+//   result  {"id":9007199254740993,"name":"Bo","vip":true}    only the callback's change is applied
 //
-// The `read` and `stored` nodes that a part of `next` came from are its *origin*.
+// Each input is a tree of `JsonNode`s. A node has its JSON `text`, `fields` if it is an object, and
+// `items` if it is an array. A node that was built from a JavaScript value, rather than parsed from
+// text, also has that `value`.
+//
+// The *origin* of a part of `next` is the pair of `read` and `stored` nodes that it came from. An
+// origin has no `stored` node if the codec made the part up, for example as a default.
 
 import { KvError } from '../../core/errors.js';
 import { jsonCodec } from '../codec.js';
@@ -46,8 +52,8 @@ export class JsonMerge {
   /** The leaves that were encoded from objects or special values, which JSON may not represent. */
   readonly specialLeaves: LocatedNode[] = [];
   /**
-   * Unchanged parts whose stored form is uncertain. `text` is correct only if they decode as
-   * before.
+   * Parts for which the merge had to guess the stored form. The caller must decode `text`, and
+   * check that these parts come out unchanged.
    */
   readonly uncertainParts: LocatedNode[] = [];
   /**
@@ -59,16 +65,24 @@ export class JsonMerge {
   constructor(
     next: JsonNode,
     origin: JsonOrigin | undefined,
+    /**
+     * Maps each rounded integer to its stored digits, as in "9007199254740992" to
+     * "9007199254740993". The entry is undefined if several stored integers round to that key.
+     */
     private readonly digits: ExactDigits,
+    /** Finds the origin of an object that the callback has moved or copied to another path. */
     private readonly index?: OriginIndex,
   ) {
     this.text = this.#merge(next, origin, []);
   }
 
+  /** Returns the text to store for `next`, the part of the callback's result at `path`. */
   #merge(next: JsonNode, positional: JsonOrigin | undefined, path: JsonPath): string {
     const origin = this.#findOrigin(next, positional);
     if (next.text === origin?.read.text) {
-      // Array items are paired with stored ones by position, which is wrong if the schema sorts them.
+      // The callback left this part unchanged, so its stored text is reused. That is a guess if
+      // there is no stored text, or inside an array (a numeric step in the path): read and stored
+      // items are paired by position, which is wrong if the schema sorts them.
       if (!origin.stored || path.some((step) => typeof step === 'number'))
         this.uncertainParts.push({ path, node: next });
       if (origin.stored) return origin.stored.text;
@@ -78,7 +92,11 @@ export class JsonMerge {
     return this.#encodeLeaf(next, path);
   }
 
-  /** Finds the origin of `next`. `positional` is the origin of what used to be at the same path. */
+  /**
+   * Finds the origin of `next`. The best evidence is that the callback received this very
+   * JavaScript value, here or at another path. The fallbacks are the old part at the same path, and
+   * then a similar object with the same `id` field.
+   */
   #findOrigin(next: JsonNode, positional: JsonOrigin | undefined): JsonOrigin | undefined {
     if (positional !== undefined && positional.read.value === next.value) return positional;
     return this.index?.findSame(next) ?? positional ?? this.index?.findById(next);
@@ -97,6 +115,8 @@ export class JsonMerge {
         if (isSameJson(read, field)) continue;
         this.unstoredChanges.push({ path: fieldPath, node: read });
       } else if (!origin && this.index?.isConverted(next, name, field))
+        // The object has no origin, but this field looks copied from one that the schema converted
+        // (say from "5" to 5). Storing the decoded form may make the schema convert it twice.
         this.uncertainParts.push({ path: fieldPath, node: field });
       // Merge with the old field only if the new one is an edit of it, rather than a replacement.
       const isEdit =
@@ -104,6 +124,7 @@ export class JsonMerge {
       texts.set(name, this.#merge(field, isEdit ? { read, stored } : undefined, fieldPath));
     }
     if (storedFields === undefined) return formatObject(texts);
+    // Record the fields that the callback removed, but that were never stored.
     for (const [name, node] of readFields ?? [])
       if (!fields.has(name) && !storedFields.has(name))
         this.unstoredChanges.push({ path: [...path, name], node });
@@ -121,13 +142,17 @@ export class JsonMerge {
     return `[${items?.join()}]`;
   }
 
-  /** Returns the origin of each item of the array `next`. Missing elements have no origin. */
+  /**
+   * Returns the origin of each item of the array `next`, or an empty list if no item gets one.
+   * Throws if an item that cannot be identified might lose the stored form of a converted value.
+   */
   #traceItems(next: JsonNode, origin: JsonOrigin, path: JsonPath): (JsonOrigin | undefined)[] {
     const [read = [], stored] = [origin.read.items, origin.stored?.items];
     // Nothing was lost if the texts are equal and no number is long enough to have been rounded.
     if (origin.read.text === origin.stored?.text && !/\d{16}/.test(origin.read.text)) return [];
     // If the schema added or removed items, they cannot be paired with the stored ones.
     if (stored && stored.length !== read.length) {
+      // `findHiddenPath` locates a stored part that the callback never saw, which is now lost.
       this.dropped ??= findHidden(origin, path);
       this.uncertainParts.push({ path, node: next });
       return [];
@@ -136,20 +161,27 @@ export class JsonMerge {
       read: read[itemIndex] as JsonNode,
       stored: stored?.[itemIndex],
     });
-    const { origins, uncertain } = matchItems(read, stored ?? read, next.items ?? []);
-    const untraced = next.items?.filter(
-      (_, itemIndex) => uncertain.length > 0 && origins[itemIndex] === undefined,
+    // `matchItems` gives the old index of each new item, or undefined if it found none. It also
+    // lists the ambiguous old items, whose fate it could not determine.
+    const matches = matchItems(read, stored ?? read, next.items ?? []);
+    // An ambiguous old item was either removed, or changed into one of the unmatched new items.
+    const unmatchedNewItems = next.items?.filter(
+      (_, itemIndex) => matches.uncertain.length > 0 && matches.origins[itemIndex] === undefined,
     );
-    const untracedFields = new Set(untraced?.flatMap((item) => collectFieldTexts(item)));
-    for (const itemIndex of uncertain) {
-      const converted = findConverted(originAt(itemIndex), untracedFields, [...path, itemIndex]);
+    const newFieldTexts = new Set(unmatchedNewItems?.flatMap((item) => collectFieldTexts(item)));
+    for (const itemIndex of matches.uncertain) {
+      // If a new item contains a converted or rounded value of this old item, it is probably a
+      // copy, and writing it would replace the stored form of that value with the decoded one.
+      const converted = findConverted(originAt(itemIndex), newFieldTexts, [...path, itemIndex]);
       if (converted) {
         const advice = 'Modify the item in place instead of copying it, or give it an id.';
         throw cannotPreserveError(converted, 'its array item cannot be identified', advice);
       }
       this.dropped ??= findHidden(originAt(itemIndex), [...path, itemIndex]);
     }
-    return origins.map((itemIndex) => (itemIndex === undefined ? undefined : originAt(itemIndex)));
+    return matches.origins.map((oldIndex) =>
+      oldIndex === undefined ? undefined : originAt(oldIndex),
+    );
   }
 
   /** Encodes a value that is not an object or array, restoring the digits of a rounded integer. */
@@ -160,10 +192,17 @@ export class JsonMerge {
       if (digits !== undefined) return digits;
       throw cannotPreserveError(path, `several integers round to ${text}`, EDIT_AS_TEXT_ADVICE);
     }
-    if (!('value' in node) || typeof value === 'string' || Number.isFinite(value)) return text;
+    // The text is valid JSON if the node was parsed from text, or is a string or finite number.
+    const isParsedFromText = !('value' in node);
+    if (isParsedFromText || typeof value === 'string' || Number.isFinite(value)) return text;
     if (typeof value === 'bigint')
-      throw invalidValueError(path, 'is a BigInt, which JSON cannot hold', 'Store it as a string.');
+      throw invalidValueError(
+        path,
+        'is a BigInt, which JSON cannot represent',
+        'Store it as a string.',
+      );
     this.specialLeaves.push({ path, node });
+    // As `JSON.stringify` does in an array, write null for undefined, a function or a symbol.
     if (JSON.stringify(value) === undefined) return 'null';
     return Buffer.from(jsonCodec.encode(value)).toString();
   }

@@ -22,6 +22,8 @@ export type ExactDigits = Map<string, string | undefined>;
 
 /** Adds the integers in `stored` that `JSON.parse` rounds. They all have at least 16 digits. */
 export function collectDigits(stored: JsonNode, digits: ExactDigits): void {
+  // Skip any subtree that has no run of 16 digits. Past the recursion, only a leaf that is an
+  // integer outside the safe range is recorded.
   if (!/\d{16}/.test(stored.text)) return;
   for (const [, child] of childrenOf(stored)) collectDigits(child, digits);
   if (!/^-?\d+$/.test(stored.text) || Number.isSafeInteger(Number(stored.text))) return;
@@ -44,6 +46,8 @@ export class OriginIndex {
     if (stored === undefined || !(read.fields ?? read.items)) return;
     const origin = { read, stored };
     if (read.value) this.#byObject.set(read.value, origin);
+    // Stop if decoding lost nothing here, or if the schema changed the number of array items, so
+    // that they cannot be paired by position.
     if (read.text === stored.text || read.items?.length !== stored.items?.length) return;
     const id = read.fields?.get('id')?.text;
     if (id !== undefined) append(this.#byId, id, origin);
@@ -84,7 +88,9 @@ function looksCopied(original: JsonNode, copy: JsonNode): boolean {
 }
 
 function append<T>(lists: Map<string, T[]>, key: string, item: T): void {
-  if (lists.get(key)?.push(item) === undefined) lists.set(key, [item]);
+  const list = lists.get(key);
+  if (list === undefined) lists.set(key, [item]);
+  else list.push(item);
 }
 
 /** Returns `"name":value` for a field, or only the value for an array item. */
@@ -92,7 +98,10 @@ function fieldText(step: string | number | undefined, { text }: JsonNode): strin
   return typeof step === 'string' ? `${JSON.stringify(step)}:${text}` : text;
 }
 
-/** Returns the {@link fieldText} of `node` and all its descendants, for {@link findConverted}. */
+/**
+ * Returns the {@link fieldText} of `node` and all its descendants. For example, `{"a":[1]}` gives
+ * `{"a":[1]}`, `"a":[1]` and `1`.
+ */
 export function collectFieldTexts(node: JsonNode, step?: string | number): string[] {
   const inner = Array.from(childrenOf(node), ([name, child]) => collectFieldTexts(child, name));
   return [fieldText(step, node), ...inner.flat()];
@@ -111,7 +120,8 @@ export function findHidden(origin: JsonOrigin, path: JsonPath): JsonPath | undef
 
 /**
  * Returns the path of a part that the codec has converted or rounded, and whose decoded form is
- * among `fieldTexts`. Storing that form would change the part.
+ * among `fieldTexts`, the fields about to be written. For example, if `"age":"5"` is stored and
+ * read as `"age":5`, then writing `"age":5` would change the stored type.
  */
 export function findConverted(
   origin: JsonOrigin,
@@ -133,6 +143,7 @@ export function findConverted(
   return undefined;
 }
 
+/** Whether the read and stored forms are both objects, or both arrays. */
 function haveSameShape({ read, stored }: JsonOrigin): boolean {
   return Boolean((read.fields && stored?.fields) ?? (read.items && stored?.items));
 }
@@ -150,6 +161,8 @@ function* pairChildren(
   const isAligned = read.items?.length === stored.items?.length;
   for (const [step, child] of childrenOf(stored)) {
     const readChild = isAligned ? childAt(read, step) : undefined;
+    // `text` is undefined for an object's field. An array item has only been reordered if an equal
+    // item was read, but at another position.
     const text = stored.items && normalizeText(child);
     if (text === undefined || text === readChild?.text || !readItems.has(text))
       yield [step, readChild, child];

@@ -24,6 +24,7 @@ export function parseJsonTree(json: string): JsonNode {
   TOKEN.lastIndex = 0;
   const nextToken = (): string => (TOKEN.exec(json) as RegExpExecArray)[1] as string;
   const parse = (first: string): JsonNode => {
+    // The sticky regex keeps the position. If `first` is a bracket, this is its offset.
     const start = TOKEN.lastIndex - 1;
     if (first === '[') {
       const items: JsonNode[] = [];
@@ -48,6 +49,7 @@ export function describeValue(value: unknown, key: string | number = ''): JsonNo
     const bytes = Buffer.from(value.buffer, value.byteOffset, value.byteLength);
     return { text: `<${bytes.toString('hex')}>`, value };
   }
+  // As `JSON.stringify` does, call `toJSON` with the value's field name or array index, `key`.
   const { toJSON } = (typeof value === 'object' && value ? value : {}) as { toJSON?: unknown };
   const json: unknown = typeof toJSON === 'function' ? toJSON.call(value, String(key)) : value;
   if (Array.isArray(json)) {
@@ -66,6 +68,9 @@ export function describeValue(value: unknown, key: string | number = ''): JsonNo
   return { text: `{${members.join()}}`, fields, value };
 }
 
+/**
+ * Whether `value` is an object whose content is in its fields, unlike a Set or a boxed primitive.
+ */
 function hasFields(value: unknown): value is object {
   if (typeof value !== 'object' || value === null) return false;
   if (value.constructor === Object) return true;

@@ -23,6 +23,9 @@ export interface ItemMatches {
  * 4. The same position between items that are already matched.
  *
  * Rules 3 and 4 also require that {@link compareItems} considers the two items the same.
+ *
+ * For example, if `[{id:1,n:5}, {id:2,n:5}]` becomes `[{id:2,n:6}, {id:3,n:7}]`, the first new item
+ * matches old item 1 by rule 3, and the second one counts as added.
  */
 export function matchItems(
   read: readonly JsonNode[],
@@ -34,7 +37,8 @@ export function matchItems(
   const hasSameObjects = matcher.origins.some((origin) => origin !== undefined);
   matcher.matchEqualItems(stored);
   matcher.matchUniqueFields();
-  // Copies that were all changed in place can look like a shift, as when 1, 2 becomes 2, 3.
+  // If the callback copies `[{n:1}, {n:2}]` to `[{n:2}, {n:3}]`, it may have incremented both
+  // items, or removed the first and appended one. Neither can be ruled out, so nothing is matched.
   if (!hasSameObjects && matcher.mayBeChangedInPlace())
     return { origins: [], uncertain: [...read.keys()] };
   matcher.matchPositions();
@@ -51,11 +55,14 @@ export function compareItems(old: JsonNode, next: JsonNode): 'same' | 'different
   const changed = fields.filter(([name, { text }]) => childAt(next, name)?.text !== text);
   if (old.fields?.has('id') && next.fields?.has('id')) {
     if (changed.every(([name]) => name !== 'id')) return 'same';
+    // Only the id differs: this may be a renumbered item or a new one.
     return changed.length > 1 ? 'different' : 'uncertain';
   }
-  return changed[0] !== fields[0] && changed.length <= fields.length / 2 ? 'same' : 'uncertain';
+  const keepsFirstField = changed[0] !== fields[0];
+  return keepsFirstField && changed.length <= fields.length / 2 ? 'same' : 'uncertain';
 }
 
+/** Holds the matches so far, and applies one rule per method. `index` refers to a new item. */
 class ItemMatcher {
   readonly origins: (number | undefined)[];
   /** The old items that no new item has been matched to. */
@@ -71,6 +78,7 @@ class ItemMatcher {
     this.#unused = new Set(read.keys());
   }
 
+  /** The old items that are still unmatched, but that an unmatched new item may have come from. */
   get uncertain(): number[] {
     if (this.#listUnmatched().length === 0) return [];
     return [...this.#unused].filter((origin) => this.#candidates.has(origin));
@@ -84,6 +92,7 @@ class ItemMatcher {
 
   matchEqualItems(stored: readonly JsonNode[]): void {
     const { read, next } = this;
+    // Prefer an equal item at the same position, and then look for equal items elsewhere.
     if (read.length === next.length)
       for (const [index, { text }] of this.#listUnmatched())
         if (text === read[index]?.text) this.#match(index, index);
@@ -106,6 +115,7 @@ class ItemMatcher {
   matchUniqueFields(): void {
     const unmatched = this.#listUnmatched().filter(([, item]) => isContainer(item));
     if (unmatched.length === 0 || this.#unused.size === 0) return;
+    // Maps a field's text to the old item that has it, or to undefined if several items do.
     const owners = new Map<string, number | undefined>();
     for (const [index, item] of this.read.entries())
       for (const field of fieldTexts(item))
@@ -131,8 +141,8 @@ class ItemMatcher {
   }
 
   /**
-   * Pairs the unmatched old and new items that follow the same matched item, if there are equally
-   * many.
+   * Pairs the unmatched old and new items that follow the same matched item (a *gap*), if there are
+   * equally many. Otherwise the gap's old items are ambiguous, unless all its items have ids.
    */
   matchPositions(): void {
     const { read, next } = this;
@@ -168,6 +178,7 @@ function findGaps(
   items: readonly JsonNode[],
   originOf: (index: number) => number | undefined,
 ): Map<number, number[]> {
+  // -1 stands for the start of the array, before any matched item.
   let previous = -1;
   const unmatched = items.flatMap((item, index) => {
     previous = originOf(index) ?? previous;
@@ -194,7 +205,9 @@ function groupBy<T, K>(items: Iterable<T>, keyOf: (item: T) => K): Map<K, T[]> {
   const groups = new Map<K, T[]>();
   for (const item of items) {
     const key = keyOf(item);
-    if (groups.get(key)?.push(item) === undefined) groups.set(key, [item]);
+    const group = groups.get(key);
+    if (group === undefined) groups.set(key, [item]);
+    else group.push(item);
   }
   return groups;
 }

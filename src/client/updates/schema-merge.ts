@@ -32,13 +32,20 @@ import {
 
 /** What a merge needs to know about the codec and the values that a callback has read with it. */
 export interface MergeContext {
+  /** Finds the stored form of an object that the callback has moved or copied. */
   readonly index: OriginIndex;
+  /** The stored digits of the integers that `JSON.parse` has rounded. */
   readonly digits: ExactDigits;
+  /** All the values that the callback has read with this codec, as decoded and as stored. */
   readonly origins: readonly JsonOrigin[];
   /** Throws if the schema rejects the text. */
   readonly decode: (text: string) => JsonNode;
 }
 
+/**
+ * The text to store, and two things to warn about: the path of a hidden field that the text loses,
+ * and the leaves that JSON may not be able to represent.
+ */
 export type MergeResult = Pick<JsonMerge, 'text' | 'dropped' | 'specialLeaves'>;
 
 /**
@@ -56,7 +63,9 @@ export function mergeForSchema(
   const result = tryOrUndefined(() => decode(merge.text));
   if (isSameJson(result, next)) return merge;
 
-  // If decoding the schema's own output changes nothing, a plain write shows what readers must get.
+  // The merge does not decode to `next`. To judge it, find out whether the schema is idempotent,
+  // meaning that it decodes its own output unchanged. If so, decoding a plain write shows what
+  // readers must get.
   const isIdempotent = origins.every(({ read }) =>
     isSameJson(
       tryOrUndefined(() => decode(read.text)),
@@ -71,15 +80,20 @@ export function mergeForSchema(
     return rewrite({ next, origin, merge, plain, expected, mayUpgrade: true }, decode);
   }
 
-  // Otherwise a plain write would convert fields twice, as with cents that are read as euros. So
-  // check the merge part by part instead.
+  // The schema is not idempotent, so a plain write would convert fields twice: 500 cents that were
+  // read as 5 euros would be read back as 0.05. Instead, check the parts whose stored form the
+  // merge guessed, and then the changes to fields that are not stored.
   const decoded = result ?? decode(merge.text);
   const altered = merge.uncertainParts.find((part) => !contains(decoded, part));
   if (altered) throw cannotPreserveError(altered.path, 'the schema converts it');
+  // Each of these changes holds the field's old value. If that is still decoded, the schema has
+  // ignored the change, for example because it computes the field.
   const ignored = merge.unstoredChanges.filter((part) => contains(decoded, part));
   if (ignored[0] === undefined) return merge;
 
-  // The schema has ignored these changes. That is correct only if it would in a plain write too.
+  // Ignoring a change is correct only if the schema would ignore it in a plain write too. Otherwise
+  // the change is lost, and a plain write can be used only if it makes all lost changes take
+  // effect.
   const expected = tryOrUndefined(() => decode(encodePlain().text));
   const lost = ignored.filter((part) => !expected || !contains(expected, part));
   if (lost[0] === undefined) return merge;
@@ -129,6 +143,7 @@ function rewrite(input: RewriteInput, decode: MergeContext['decode']): MergeResu
   };
   const merged = parseJsonTree(merge.text).fields;
   if (merged === undefined) {
+    // The value is not an object, so it has no fields to copy, and the plain write replaces it.
     if (origin) checkReplaced([], origin, next);
     return { text: plain.text, specialLeaves: plain.specialLeaves, dropped };
   }
@@ -183,6 +198,7 @@ function matchesExceptDefaults(
   const steps = new Set([...childrenOf(result), ...childrenOf(expected)].map(([step]) => step));
   return [...steps].every(
     (step) =>
+      // Skip a field that the callback's result has, but that was not written.
       (written?.fields && !childAt(written, step) && childAt(next, step)) ||
       matchesExceptDefaults(
         childAt(result, step),

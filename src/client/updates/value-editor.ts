@@ -38,11 +38,12 @@ export class ValueEditor {
 
   constructor(private readonly connection: Connection) {}
 
+  /** Decodes a stored value for the callback, and remembers what {@link write} needs to compare. */
   read<V>(codec: Codec<V>, key: Uint8Array, stored: ValueWithExpiry | undefined): OriginalValue<V> {
     if (stored === undefined) return { codec, key, stored, value: undefined };
     const value = decodeCopy(codec, stored.value, key);
     if (isThenable(value))
-      throw invalidArgument('codec', 'must give the value itself, not a promise of it');
+      throw invalidArgument('codec', 'must return the value itself, not a promise of it');
     const format = jsonFormatOf(codec);
     if (format === undefined) return { codec, key, stored, value };
     this.#json ??= new JsonEditor(this.connection.strict);
@@ -64,7 +65,9 @@ export class ValueEditor {
     // If the bytes are unchanged, a write is needed only to set or remove an expiry.
     if (stored !== undefined && Buffer.compare(value, stored.value) === 0) {
       const isCopy = options.copyRemovesExpiry === true && !Object.is(next, original.value);
-      if (keepsExpiry || !(isExpiring(options) || (isCopy && isExpiring(stored)))) return undefined;
+      if (keepsExpiry) return undefined;
+      const changesExpiry = isExpiring(options) || (isCopy && isExpiring(stored));
+      if (!changesExpiry) return undefined;
     }
     const problem = checkValue(value.length, this.connection.limits);
     if (problem !== undefined) throw problem;
@@ -74,10 +77,13 @@ export class ValueEditor {
   /** Encodes `next`. The result shares no memory with it. */
   #encode<V>(original: OriginalValue<V>, next: V): Uint8Array {
     const { codec, stored, snapshot } = original;
+    // An unchanged primitive keeps its stored bytes. An object may have been modified in place.
     if (stored && !isObject(next) && Object.is(next, original.value)) return stored.value;
     const format = jsonFormatOf(codec);
     if (format === undefined && stored && isObject(next))
       return encodeWithCustomCodec(original, stored.value, next, this.connection.strict);
+    // The JSON editor applies the callback's changes to the stored text. It returns undefined if
+    // decoding lost nothing, so that ordinary encoding will do.
     const merged = format && this.#json?.encode(codec, format, snapshot, next);
     return merged === undefined ? new Uint8Array(encodeValue(codec, next)) : Buffer.from(merged);
   }
@@ -107,6 +113,7 @@ function encodeWithCustomCodec<V>(
   strict: boolean,
 ): Uint8Array {
   const encode = (input: V): Buffer => Buffer.from(encodeValue(codec, input));
+  // JSON objects and arrays begin with a bracket, perhaps after whitespace.
   const mayBeJson = /^\s*[[{]/.test(Buffer.from(stored.subarray(0, 16)).toString('latin1'));
   if (next !== value && !mayBeJson) return encode(next);
   const before = decodeCopy(codec, stored, key);
@@ -115,10 +122,12 @@ function encodeWithCustomCodec<V>(
   try {
     read = encode(before);
   } catch {
+    // The codec cannot encode its own output, so there is no baseline. Compare the values instead.
     return isDeepStrictEqual(next, before) ? stored : encode(next);
   }
   const encoded = encode(next);
   if (encoded.equals(read)) return stored;
+  // A merge is impossible without JSON, and needless if the codec reproduces the stored bytes.
   if (!mayBeJson || read.equals(stored)) return encoded;
   const reencode = (bytes: Uint8Array): Buffer => encode(decodeCopy(codec, bytes, key));
   return mergeEncoded({ stored, read, next: encoded }, reencode, strict) ?? encoded;

@@ -1,4 +1,8 @@
 // Implements `kv.cached`: an in-memory copy of a key range that a watch keeps up to date.
+//
+// The watch sends `reset` before it delivers all keys, and `resolved` whenever it has delivered all
+// writes up to some time. A sweep is a periodic pass over the copy that reports expired values to
+// `onChange`.
 
 import { KvError, messageOf } from '../../core/errors.js';
 import { decodeText } from '../codec.js';
@@ -90,6 +94,7 @@ export async function openCache<V>(
 }
 
 class Cache<V> implements Cached<V> {
+  /** The time of the last `resolved` event, or 0 during the initial load. */
   resolved = 0;
   /**
    * The local clock may be temporarily ahead, so an expired value is only hidden. It is removed
@@ -137,6 +142,7 @@ class Cache<V> implements Cached<V> {
           onResolved();
         } else {
           const key = decodeText(change.key);
+          // The copy omits keys that are not valid UTF-8.
           if (key === undefined) continue;
           const entry = change.type === 'put' ? this.#buildEntry(key, change, entries) : undefined;
           // Drop an expired entry first, so that `onChange` learns of the expiry before the new
@@ -214,7 +220,8 @@ class Cache<V> implements Cached<V> {
     entries: Map<string, CacheEntry<V>>,
   ): CacheEntry<V> {
     const { serveStale, onError } = this.#settings;
-    // With `serveStale`, only the watch's `expire` event removes a value. It follows `resolved`.
+    // With `serveStale`, the local clock is ignored. Only the watch's `expire` event removes a
+    // value.
     const expiresAtMs = serveStale ? undefined : put.expiresAtMs;
     if (onError !== undefined) {
       try {
@@ -238,6 +245,7 @@ class Cache<V> implements Cached<V> {
   #replaceAll(entries: Map<string, CacheEntry<V>>, isInitialLoad: boolean): void {
     const before = this.#entries;
     this.#entries = entries;
+    // Make the next sweep check all entries.
     this.#sweepAtMs = 0;
     if (isInitialLoad) {
       for (const entry of entries.values())
@@ -307,8 +315,8 @@ function isSame(a: Uint8Array | undefined, b: Uint8Array | undefined): boolean {
 
 function createStoppedError(cause: unknown): KvError {
   const code = cause instanceof KvError ? cause.code : 'INTERNAL';
-  const message = `This cached copy has ended, and would answer with old values: ${messageOf(cause)}`;
+  const message = `This cached copy has stopped updating and would return stale values: ${messageOf(cause)}`;
   const advice =
-    'Call cached again. Its option signal ends the copy; timeoutMs bounds only the start.';
+    'Call cached again. Its signal option stops the copy; timeoutMs limits only the initial load.';
   return new KvError(code, message, { cause, advice });
 }

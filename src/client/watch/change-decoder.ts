@@ -44,6 +44,9 @@ export class ChangeDecoder<V> {
   // Two generations of delivered versions. When `#recent` is full, it replaces `#earlier`.
   #recent = new DeliveredChanges();
   #earlier = new DeliveredChanges();
+  /**
+   * The time of the last `resolved` event, up to which all writes have been delivered. 0 if none.
+   */
   #resolvedMs = 0;
   #expiries: ExpiryTracker<{ version: Version; expiresAtMs: number }> | undefined;
 
@@ -104,6 +107,8 @@ export class ChangeDecoder<V> {
     const name = toKeyString(key);
     const lastDelivered = this.#recent.get(name) ?? this.#earlier.get(name);
     const type = isTombstone(record) ? 'delete' : 'put';
+    // Report the version at which the value last changed. A delete whose tombstone the nodes have
+    // discarded has lost its version, so it gets at least the last one delivered for the key.
     let version = fields?.changed ?? fields?.version ?? changedVersionOf(record);
     if (type === 'delete' && lastDelivered !== undefined)
       version = higherVersion(version, lastDelivered.version);

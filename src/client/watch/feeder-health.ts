@@ -1,4 +1,5 @@
-// Decides when a connection's watches fail over from their feeder, the replica that serves them.
+// Decides when a connection's watches fail over from their feeder, the replica that serves them
+// with pages of changes. A node lags if probes show it to be clearly slower than another node.
 
 import { hashNodeId, type WatchCursor } from '../../core/watch/resume-token.js';
 import type { Connection } from '../connection.js';
@@ -45,7 +46,8 @@ export class FeederHealth {
 
   /**
    * Returns whether another healthy node could resume from this cursor. If none can, a failover
-   * would reset the watch.
+   * would reset the watch. The cursor has a position for each node that can resume it. A watch
+   * without positions has not started, so any node will do.
    */
   hasSuccessor({ positions }: WatchCursor): boolean {
     const nowMs = this.connection.nowMs();

@@ -1,7 +1,10 @@
 // The state that a connection's watches share for one feeder, a replica that serves watches. It
-// limits how many watches start on the node at once, and holds the shared polls of the watch
-// groups, which are the watches that have caught up. A part is the subset of a watch's partitions
-// that one feeder serves.
+// limits how many watches start on the node at once. It also holds the watch groups: watches that
+// have caught up, and share one long poll.
+//
+// A part is the subset of a watch's partitions that one feeder serves. Its cursor holds its
+// position in each replica's buffer of recent changes. A replica that has discarded the position
+// responds with STALE.
 
 import type { CallSignal } from '../../core/cancellation.js';
 import { Window, type WindowTicket } from '../../core/load/window.js';
@@ -25,7 +28,7 @@ const CANCELLED: NodeFailure = {
   kind: 'failure',
   code: 'CANCELLED',
   outcome: 'none',
-  message: 'the call was cancelled',
+  message: 'the call was canceled',
 };
 
 export class FeederState {
@@ -35,13 +38,16 @@ export class FeederState {
    */
   readonly rank: number;
   readonly health: FeederHealth;
+  /** The poll of each watch group, by group name. */
   readonly #polls = new Map<string, SharedPoll>();
+  /** A semaphore for the calls of starting watches. */
   readonly #window = new Window(START_WINDOW);
   /**
    * Caches recent STALE responses by position. After the node restarts, all watches of a group
    * request the same lost position.
    */
   readonly #staleResponses = new Map<string, NodeFailure>();
+  /** When `#staleResponses` is next cleared. */
   #staleUntilMs = 0;
 
   constructor(
@@ -82,11 +88,13 @@ export class FeederState {
     if (this.#canJoin(plan, part)) return 'join';
     const { connection } = this;
     const { cursor } = part;
+    // The node scans the existing keys if a scan is unfinished, or if a new watch wants them.
     const willScan = cursor.scan !== undefined || (cursor.positions.size === 0 && !request.fromNow);
     let start!: () => void;
     const started = new Promise<void>((resolve) => void (start = resolve));
     const arrivedMs = connection.nowMs();
     const bytes = willScan ? request.limit : 0;
+    // `started` resolves when the window admits or refuses the call, or when the signal fires.
     const ticket: WindowTicket = {
       state: 'outside',
       bytes,

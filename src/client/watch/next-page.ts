@@ -1,7 +1,10 @@
-// Fetches one page for a watch with a call of its own, failing over between replicas as needed. It
-// works on a part: the subset of a watch's partitions that one replica, the feeder, serves. The
-// part's cursor holds a position for each replica that can resume it, and a replica that has
-// discarded that position responds with STALE.
+// Fetches one page for a watch with a call of its own, failing over between replicas as needed. The
+// alternative is a watch group, in which watches that have caught up share one long poll.
+//
+// It works on a part: the subset of a watch's partitions that one replica, the feeder, serves. The
+// part's cursor holds a position in the change buffer of each replica that can resume it. A replica
+// that has discarded that position responds with STALE. If none can resume, the watch resets: it
+// delivers all keys again.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { Cancellation } from '../../core/cancellation.js';
@@ -67,8 +70,12 @@ export function fetchWatchPage(
 const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
 
 /**
- * The retry loop for one page. Only some nodes can resume a watch, so a {@link FeederSearch}
- * chooses the nodes and tracks their failures.
+ * The retry loop for one page. The base class calls `route` to choose a node, and `attempt` to call
+ * it. `retry` starts over at once and `pause` after a backoff, which `pauses` counts. `done` and
+ * `fail` end the loop.
+ *
+ * Only some nodes can resume a watch, so a {@link FeederSearch} chooses the nodes and tracks their
+ * failures.
  */
 class WatchPage extends PageAttempts<WatchStep> {
   /** Undefined as long as the current feeder responds. */
@@ -81,6 +88,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     private readonly part: WatchPart,
     private readonly fromNow: boolean,
   ) {
+    // `isHeld` marks a long poll, which must not be hedged.
     super(connection, { plan: NO_DEADLINE, key: plan.gte, keyHash: 0, isHeld: true });
   }
 
@@ -112,7 +120,9 @@ class WatchPage extends PageAttempts<WatchStep> {
   protected override route(): NodeState | undefined {
     const { connection, part } = this;
     if (this.#isFirstTry && part.feeder?.open === true) return part.feeder;
+    // Behind a load balancer, another node may be reachable only by dialing again.
     if (this.pauses > 0) connection.lagging.dialOtherNode();
+    // `welcome` is the latest handshake message. A new one may have a different member list.
     if (this.#search === undefined || this.#search.welcome !== connection.map.welcome)
       this.#search = new FeederSearch(connection, part);
     this.#search.checkIdentity(this.plan.timeoutMs);
@@ -124,6 +134,8 @@ class WatchPage extends PageAttempts<WatchStep> {
     const split = this.#search?.findSplit(feeder);
     if (split !== undefined) return this.done(split);
     const feederState = getWatchRegistry(connection).getFeederState(feeder);
+    // Asked while the feeder lags. Abandon the call only if the feeder has also stopped sending
+    // pages, and another node could take over.
     const mayLeave = () =>
       feederState.health.recordLag() && feederState.health.hasSuccessor(part.cursor);
     const request = this.#buildRequest();
@@ -138,6 +150,7 @@ class WatchPage extends PageAttempts<WatchStep> {
           : feederState.fetchOrJoin(plan, part, request, callSignal),
     );
     if (this.hasEnded) return;
+    // No call was sent, because the part can join a watch group. An empty page switches its mode.
     if (response === 'join') {
       const { cursor, resolvedMs } = part;
       this.done({
@@ -180,6 +193,7 @@ class WatchPage extends PageAttempts<WatchStep> {
     // candidate fewer.
     const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
     if (isProgress) getWatchRegistry(connection).retries.recordSuccess();
+    // 'forgotten' tells the watch to reset.
     if (this.#search.recordFailure(node, code)) return this.done({ kind: 'forgotten' });
     const wasFirstTry = this.#isFirstTry;
     this.#hasFailed = true;
@@ -222,7 +236,9 @@ class FeederSearch {
   readonly #replicas = new Map<string, WatchReplica>();
   /** The nodes whose last response was STALE or NOT_SUPPORTED, with that code. */
   readonly #refusals = new Map<string, string>();
+  /** When to stop waiting for a node that could resume the watch. Set by the first refusal. */
   #resetAtMs = Infinity;
+  /** Since when no node has been connected because they reject this client. */
   #refusedSinceMs: number | undefined;
 
   constructor(
@@ -257,8 +273,8 @@ class FeederSearch {
   }
 
   /**
-   * Throws if the nodes have rejected the client's identity for `timeoutMs`. Otherwise a revoked
-   * client would wait forever.
+   * Throws if the nodes have rejected the client, for example its certificate, for `timeoutMs`.
+   * Otherwise a revoked client would wait forever. A mere outage (UNAVAILABLE) never throws.
    */
   checkIdentity(timeoutMs: number): void {
     const { connection } = this;
@@ -273,8 +289,10 @@ class FeederSearch {
   }
 
   /**
-   * Returns the best connected replica. Ties are broken at random: per connection if the node
-   * supports shared polls, and otherwise per watch.
+   * Returns the best connected replica. It prefers, in this order: a node that has not failed or
+   * failed longest ago, one that is healthy and can resume the part, one that stores more of the
+   * partitions, and one that is not slow. Ties are broken at random: per connection if the node
+   * supports watch groups, and otherwise per watch.
    */
   chooseFeeder(): NodeState | undefined {
     const nowMs = this.connection.nowMs();
@@ -328,7 +346,7 @@ class FeederSearch {
     // started counts only the nodes that it has tried.
     const counted = hasDelayElapsed && !hasBegun ? [...this.#failures.keys()] : replicas;
     if (counted.some((id) => this.#refusals.get(id) !== code)) return false;
-    throw new KvError(code, `The release on ${counted.join(', ')} has no watches.`, {
+    throw new KvError(code, `The release on ${counted.join(', ')} does not support watches.`, {
       advice: 'Upgrade the nodes.',
     });
   }

@@ -15,6 +15,7 @@ const RETRIES_PER_SUCCESS = 2;
  */
 export class RetryQueue {
   readonly #waiting = new Set<() => void>();
+  /** The tokens in the bucket: how many retries may start now. */
   #credit = RETRIES_PER_INTERVAL;
   #isRefillDue = false;
 

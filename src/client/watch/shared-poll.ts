@@ -1,7 +1,10 @@
 // The client side of a watch group: the watches of one connection that have caught up on the same
 // replica (their feeder) and share one long poll. Each subscribes with a part, the subset of its
-// partitions that this feeder serves. A position is an offset in the feeder's list of recently
-// changed keys.
+// partitions that this feeder serves. The feeder remembers the group's key ranges, so a poll lists
+// only those that were added or removed.
+//
+// A position is an offset in the feeder's list of recently changed keys, and an epoch identifies
+// one uninterrupted period of that list. A cursor holds the positions from which a part can resume.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation } from '../../core/cancellation.js';
@@ -53,7 +56,11 @@ const MAX_ADDED_PER_POLL = 256;
  * changes need not wait for all of them.
  */
 const NOTIFIED_PER_TURN = 32;
+/** A part that leaves this way makes its own long polls. */
 const POLL_ALONE: GroupExit = { mode: 'alone' };
+/**
+ * A part that leaves this way catches up with calls of its own, and may then join a group again.
+ */
 const START_AGAIN: GroupExit = { mode: 'starting' };
 
 /**
@@ -62,6 +69,7 @@ const START_AGAIN: GroupExit = { mode: 'starting' };
  * `next-page.ts` continues from there. See coordinator/watch/README.md.
  */
 export class SharedPoll {
+  /** How far the last poll got. Subscriptions read it when their watches take a page. */
   progress: GroupProgress = {
     sequence: 0,
     positions: new Map(),
@@ -197,6 +205,8 @@ export class SharedPoll {
   async #poll(update: GroupUpdate): Promise<PageResponse> {
     const { connection, feeder, health } = this;
     const giveUpAtMs = connection.nowMs() + POLL_TIMEOUT_MS;
+    // Asked while the feeder lags. Abandon the poll only if the feeder has also stopped sending
+    // pages, and another node could take over a subscription.
     const mayLeave = (): boolean =>
       health.recordLag() &&
       [...this.#subscriptions].some(({ part }) => health.hasSuccessor(part.cursor));
@@ -204,6 +214,7 @@ export class SharedPoll {
       // The first poll creates the group. Until then an interrupt would be lost.
       const isFirst = update.sequence === 1;
       const mayWait = !isFirst && this.#toAdd.size === 0;
+      // The feeder holds the poll until idle watches are next due to be notified.
       const waitMs = mayWait ? Math.max(Math.ceil(this.#notifyAtMs - connection.nowMs()), 0) : 0;
       this.#interruptiblePoll = mayWait ? update : undefined;
       const response = await connection.lagging.runLongPoll(
@@ -241,6 +252,7 @@ export class SharedPoll {
   #handlePage(response: NodePage, sequence: number, added: readonly Subscription[]): void {
     const { group, token, resolvedMs = 0 } = response;
     const page = verifyPage(response, this.plan.keysOnly);
+    // A group has no single key range, so its token is decoded with empty bounds.
     const cursor = decodeResumeToken(
       { clusterId: this.plan.clusterId, gte: NO_BYTES, lt: NO_BYTES },
       token,
@@ -276,7 +288,8 @@ export class SharedPoll {
     if (group.stoppedAt.length > 0)
       this.#forEachCovering(group.stoppedAt, (member) => member.leave(POLL_ALONE));
     for (const member of added) {
-      // Only a newly added range may be behind its group, so one that is still behind must rejoin.
+      // The feeder serves changes from before the group's position only in the poll that adds a
+      // range. A range that needed more than that page must leave and catch up by itself.
       if (this.#isCatchingUp && member.start.position < this.#position) member.leave(START_AGAIN);
       else if (!member.hasResolved) member.notify('changed');
     }

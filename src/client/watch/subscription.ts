@@ -1,6 +1,7 @@
 // The membership of a watch in a watch group: the watches of one connection that share a long poll
 // on the same replica, their feeder. A watch subscribes once for each part, the subset of its
-// partitions that one feeder serves.
+// partitions that one feeder serves. A part's cursor holds its position in each replica's buffer of
+// recent changes, from which it can resume.
 
 import { intersects } from '../../core/cluster/partition-set.js';
 import { toKeyString, type KeyStringRange } from '../../core/watch/range-table.js';
@@ -17,6 +18,7 @@ import type { WatchReplica, WatchPart, WatchPlan, WatchStep } from './watch-part
 export interface GroupProgress extends Pick<WatchCursor, 'positions'> {
   /** The sequence number of that poll. */
   readonly sequence: number;
+  /** The time before which all acknowledged writes have been delivered, or 0 if unknown. */
   readonly resolvedMs: number;
   readonly replicas: readonly WatchReplica[];
   /**
@@ -86,6 +88,8 @@ export class Subscription implements KeyStringRange {
   get part(): WatchPart {
     const { progress } = this.group;
     if (this.#hasLeft || progress.sequence < this.addedInPoll) return this.#part;
+    // Parts with the same partitions can use one object, built from the group's progress alone. A
+    // part needs its own only if it knows something that the shared one lacks.
     let shared = progress.parts.get(this.#partitionsName);
     if (shared === undefined) {
       shared = this.#mergeProgress(progress, new Map(), 0);
@@ -101,7 +105,10 @@ export class Subscription implements KeyStringRange {
     return this.#hasLeft || this.records.length > 0 ? undefined : this.part;
   }
 
-  /** Combines the progress of the group with what the part already knows. */
+  /**
+   * Combines the group's progress with the part's own. For each replica that stores some of the
+   * part's partitions, it keeps the later position.
+   */
   #mergeProgress(
     progress: GroupProgress,
     known: WatchCursor['positions'],
@@ -121,6 +128,7 @@ export class Subscription implements KeyStringRange {
     };
   }
 
+  /** Hands the buffered records to the watch as a page, and advances the part past them. */
   take(): WatchStep {
     const records = this.records.map(copyRecord);
     this.records.length = 0;

@@ -1,6 +1,7 @@
 // Fetches the pages of one watch and merges them into one sequence. The watch's partitions are
-// divided into parts, and each part is served by one replica, its feeder. The watch's resume token
-// is the tokens of all parts, joined with dots.
+// divided into parts, and each part is served by one replica, its feeder. A part's cursor holds the
+// positions from which replicas can resume it. The watch's resume token is the encoded cursors of
+// all parts, joined with dots.
 
 import { Cancellation } from '../../core/cancellation.js';
 import {
@@ -29,7 +30,9 @@ export interface FeedPage {
    */
   readonly tokenBefore: () => string;
   readonly tokenAfter: () => string;
-  /** The lowest resolved timestamp of all parts, or 0 if a part has none yet. */
+  /**
+   * The time before which all parts have delivered all writes, or 0 if a part has no such time yet.
+   */
   readonly resolvedMs: number;
 }
 
@@ -57,8 +60,10 @@ interface Source {
  * causes no buffering.
  */
 export class WatchFeed {
+  /** The sources that have a result to take, in arrival order. */
   readonly #ready: Source[] = [];
   #onReady: (() => void) | undefined;
+  /** The current state of each part, by the source of its next page. */
   readonly #parts = new Map<Source, WatchPart>();
   #fromNow: boolean;
   /**
@@ -66,6 +71,7 @@ export class WatchFeed {
    * cluster is unreachable.
    */
   #needsReset = false;
+  /** Returns the resume token as of the last page. */
   #token: () => string;
 
   /**
@@ -84,6 +90,7 @@ export class WatchFeed {
       for (const part of parts) this.#requestPage(part);
     } else this.#startFromScratch();
     this.#token = this.#joinTokens();
+    // Start over if the connection's endpoints turn out to belong to a different cluster.
     connection.onReplaced.add(this.#reset);
   }
 
@@ -141,6 +148,8 @@ export class WatchFeed {
       // happened yet.
       const atMs = Math.min(step.next.resolvedMs, Math.floor(this.connection.wallMs()));
       const next = atMs === step.next.resolvedMs ? step.next : { ...step.next, resolvedMs: atMs };
+      // A part that stays in the shared poll ('grouped') keeps its subscription. Any other part
+      // needs a new source.
       if (part.mode === 'grouped' && next.mode === 'grouped') this.#parts.set(source, next);
       else {
         this.#parts.delete(source);
@@ -155,6 +164,8 @@ export class WatchFeed {
       for (const other of this.#parts.values()) resolvedMs = Math.min(resolvedMs, other.resolvedMs);
       return { reset, records: step.records, tokenBefore, tokenAfter: this.#token, resolvedMs };
     }
+    // 'split' means that the chosen feeder stores only some of the part's partitions. The only
+    // other result is that no replica can resume the part, so the watch starts over.
     if (step.kind === 'split') {
       const { partitions, feeder, failures } = step;
       this.#parts.delete(source);
@@ -167,6 +178,10 @@ export class WatchFeed {
     return undefined;
   }
 
+  /**
+   * Advances the other parts that share a poll and have nothing to deliver, so that the resume
+   * token and the resolved time include their progress.
+   */
   #collectProgress(taken: Source): void {
     for (const source of this.#parts.keys()) {
       const part = source === taken ? undefined : source.idlePart;
@@ -226,6 +241,7 @@ export class WatchFeed {
     return { mode: 'starting', cursor: { ...cursor, partitions }, resolvedMs };
   }
 
+  /** Captures the parts' current cursors, and returns a function that encodes them on first use. */
   #joinTokens(): () => string {
     const { plan } = this;
     const parts = [...this.#parts.values()];

@@ -35,6 +35,9 @@ export interface WatchPart {
    *   groups.
    */
   readonly mode: 'starting' | 'grouped' | 'alone';
+  /**
+   * Where the part can resume: its partitions, and its position in each replica's recent changes.
+   */
   readonly cursor: WatchCursor;
   /**
    * The time before which all acknowledged writes have been delivered, or 0 until a node has
@@ -57,6 +60,7 @@ export type WatchStep =
   /** No node can resume from the part's cursor, so the watch must reset. */
   | { readonly kind: 'forgotten' };
 
+/** Returns whether the node announced in its handshake that it supports shared polls. */
 export function hasWatchGroups({ link }: NodeState): boolean {
   return link.welcome?.knows?.includes('watch-groups') === true;
 }

@@ -25,10 +25,14 @@ class WatchRegistry {
   /** Registers a watch. Throws OVERLOADED if the connection has reached its limit. */
   add(watch: object): void {
     if (this.#open.size >= MAX_WATCHES) {
-      throw new KvError('OVERLOADED', `This connection has ${MAX_WATCHES} watches, the limit.`, {
-        advice:
-          'End watches that are no longer needed, watch a common prefix, or open another connection.',
-      });
+      throw new KvError(
+        'OVERLOADED',
+        `This connection has ${MAX_WATCHES} watches, which is the limit.`,
+        {
+          advice:
+            'End watches that are no longer needed, watch a common prefix, or open another connection.',
+        },
+      );
     }
     this.#open.add(watch);
   }

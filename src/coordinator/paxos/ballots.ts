@@ -22,10 +22,13 @@ export class BallotBound {
   constructor(
     requestId: Version,
     /**
-     * The highest version that has preempted the request, encoded for replicas. Empty if none has.
+     * The highest version that has preempted the request, encoded. Empty if none has. Prepares cite
+     * it, so that replicas allow a ballot just above it even if a faulty clock put it in the
+     * future.
      */
     public preemptedBy: Uint8Array,
   ) {
+    // The "horizon" helpers work on any encoded version, and treat no bytes as the lowest one.
     this.version = higherVersion(requestId, horizonVersion(preemptedBy));
   }
 
@@ -37,14 +40,18 @@ export class BallotBound {
 }
 
 /**
- * Chooses a ballot higher than `above`, the highest version that the key is known to have promised
- * or stored.
+ * Chooses a ballot higher than `lowerBound`, the highest version that the key is known to have
+ * promised or stored.
  *
- * The ballot is usually `stamp`, a new version from the node's clock. The stamp cannot be used if a
- * faulty clock has left a higher version on the key, or if this node's clock went back, so that its
- * stamps are too far ahead for other nodes. The ballot is then the next version after `above`. It
- * gets a random writer id, because the node's own stamps will reach this time later and must not
- * repeat the ballot.
+ * The ballot is usually `stamp`, a new version from the node's clock. The stamp cannot be used in
+ * two cases:
+ *
+ * - A faulty clock has left a higher version on the key.
+ * - This node's wall clock went back. Its stamps never go back, so they are now too far ahead for
+ *   other nodes.
+ *
+ * The ballot is then the next version after `lowerBound`. It gets a random writer id, because the
+ * node's own stamps will reach this time later and must not repeat the ballot.
  */
 export function chooseBallot(
   stamp: Version,
@@ -71,7 +78,7 @@ export function chooseBackoff(competesWithTransactions: boolean, roundTripMs: nu
   return { baseMs, maxMs: Math.max(maxMs, 2 * baseMs) };
 }
 
-/** Returns a version higher than `above`, with the given 8-byte writer id. */
+/** Returns a version higher than `lowerBound`, with the given 8-byte writer id. */
 export function createVersionAbove(above: Version, nowMs: number, writer: Uint8Array): Version {
   return nextVersion(above, nowMs, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
 }

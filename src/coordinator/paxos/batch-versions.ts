@@ -43,8 +43,8 @@ export class BatchVersions {
   }
 
   /**
-   * Returns the next unused stamp if it exceeds `above`. Otherwise returns undefined, and the write
-   * uses the ballot.
+   * Returns the next unused stamp if it exceeds `lowerBound`. Otherwise returns undefined, and the
+   * write uses the ballot.
    */
   peekNext(above: Version): Version | undefined {
     const version = this.#versions[0];
@@ -58,6 +58,7 @@ export class BatchVersions {
   markUsed(version: Version | undefined): void {
     invariant(this.mayChange, 'two values would have the same version');
     this.#isAtBallot = version === undefined;
+    // Drop the stamp that was used. Once the ballot is used, drop them all, because all are lower.
     this.#versions.splice(0, this.#isAtBallot ? Infinity : 1);
   }
 

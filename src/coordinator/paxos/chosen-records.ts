@@ -25,9 +25,10 @@ export interface ChosenRecord {
  * Caches, for each key, the record that this coordinator's last CASPaxos round chose. Keys are
  * given as Latin-1 strings.
  *
- * The next round on the key can then often skip its prepare phase, because the replicas have
- * reserved the following ballots for this coordinator (core/paxos/ballot-lease.ts). If it cannot,
- * replicas that still hold the record need not read or send it.
+ * The record may carry a "ballot lease": by accepting it, the replicas reserved the key's next
+ * ballots for this coordinator for a short time. The next round on the key can then skip its
+ * prepare phase. Even without a lease, replicas that still hold the record need not read or send
+ * it.
  *
  * During a round, the key stays in the map with the value undefined. Constantly adding and removing
  * entries would keep garbage in a Map from being collected (core/hash-chains.ts).
@@ -35,8 +36,9 @@ export interface ChosenRecord {
 export class ChosenRecords {
   readonly #records = new Map<string, ChosenRecord | undefined>();
   /**
-   * A single iterator is reused for all evictions, because a new one would first have to skip
-   * thousands of deleted entries.
+   * Yields keys oldest first. A Map iterator is live, so it also sees keys added later. It is
+   * reused for all evictions, because a new one would first have to skip thousands of deleted
+   * entries.
    */
   readonly #evictionOrder = this.#records.keys();
   #bytes = 0;
@@ -47,6 +49,7 @@ export class ChosenRecords {
     incarnationsVersion: number,
     placementVersion = 1,
   ): void {
+    // Release the bytes of the key's previous record, if any.
     this.take(keyName);
     // Copied, because a view would keep a larger buffer in memory.
     const copy = new Uint8Array(record);

@@ -1,10 +1,15 @@
-// The coordinator's side of guarded accepts, which save a Paxos round trip (core/paxos/accept-guard.ts).
+// The coordinator's side of guarded accepts, which save a Paxos round trip
+// (core/paxos/accept-guard.ts).
 //
 // The coordinator first collects one vote less than a majority from its "near" replicas: its own,
 // and others in its zone. It then sends the accept to the remaining replicas with a "guard", a
 // condition under which the receiver casts the missing vote itself. The guard "holds" if the
-// receiver does so and stores the record. A "slot" is an index into the key's replica list, and
-// `Slots` is a bit set of them.
+// receiver does so and stores the record.
+//
+// With replicas A (local), B and C: A promises the ballot. B and C get guarded accepts. B's guard
+// holds, so A and B form a majority of promises, and A is now sent an ordinary accept.
+//
+// A "slot" is an index into the key's replica list, and `Slots` is a bit set of them.
 
 import { GUARDED_ACCEPTS, type AcceptGuard } from '../../core/paxos/accept-guard.js';
 import { hasSlot, NO_SLOTS, slotBit, type Slots } from '../../core/quorums/slots.js';
@@ -35,6 +40,7 @@ export function chooseNearReplicas(
   if (!localPeer.local || quorum < 2) return NO_SLOTS;
   let near = NO_SLOTS;
   let healthyInZone = 0;
+  // In order of preference, the first `quorum - 1` replicas are the near ones.
   for (let rank = 0; rank < order.length; rank++) {
     const slot = order[rank] as number;
     const peer = peers[slot] as PeerState;
@@ -47,15 +53,21 @@ export function chooseNearReplicas(
       if (peer.zone !== localPeer.zone) return NO_SLOTS;
       near |= slotBit(slot);
     } else if (isReachable && !supportsGuards(context, peer)) {
-      // The round must not depend on fewer replicas than an ordinary one.
+      // This replica could not cast the missing vote, so the round would tolerate fewer failures
+      // than an ordinary one.
       return NO_SLOTS;
     }
   }
-  // Either a majority needs another zone, or the two other replicas in this zone are a majority.
-  return healthyInZone < quorum || (quorum === 2 && healthyInZone === 3) ? near : NO_SLOTS;
+  const majorityNeedsOtherZone = healthyInZone < quorum;
+  const othersInZoneAreMajority = quorum === 2 && healthyInZone === 3;
+  return majorityNeedsOtherZone || othersInZoneAreMajority ? near : NO_SLOTS;
 }
 
-/** Whether a replica can be sent a guarded accept. Earlier releases cannot. */
+/**
+ * Whether a replica can be sent a guarded accept. Its release must support them, and it must have
+ * reported its count of disk commits (`seenCommit`) on this connection, because a guard includes
+ * that count.
+ */
 function supportsGuards({ knownBy }: CoordinatorContext, { nodeId, peer }: PeerState): boolean {
   return peer.seenCommit !== undefined && knownBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true;
 }
@@ -90,6 +102,11 @@ export class GuardedAccepts {
     private readonly round: GuardedRound,
   ) {}
 
+  /**
+   * Sends the guarded accepts. The guard names what the near replicas voted on: `base` is the
+   * header of the record that the proposal builds on, or of the transaction decision stored under
+   * `decisionKey`. `horizon` is their tombstone GC horizon.
+   */
   start(near: Slots, { decisionKey, base, horizon }: Omit<AcceptGuard, 'seenCommit'>): void {
     const { context, peers, round } = this;
     for (let slot = 0; slot < peers.length; slot++) {
@@ -114,8 +131,8 @@ export class GuardedAccepts {
     if (call.guard !== undefined) {
       this.#guarded &= ~slotBit(slot);
       this.#hasGuardHeld ||= isStored(response);
-      // A failed guard reports the round's own ballot as promised, unless there is a competing
-      // round.
+      // A replica whose guard fails refuses with this round's own ballot as `promised`. Any other
+      // ballot there belongs to a competing round.
       const promised = response.kind === 'refused' ? response.promised : undefined;
       if (promised && Buffer.compare(promised, round.ballot) === 0) this.#failed |= slotBit(slot);
       this.#proceed();

@@ -15,8 +15,8 @@ import type { StepOptions } from './linear-task.js';
  */
 export class IntentConflicts {
   /**
-   * The known outcomes, by transaction attempt. Allocated on first use, because most requests never
-   * encounter a transaction.
+   * Whether each known transaction attempt committed or aborted, by attempt id. Allocated on first
+   * use, because most requests never encounter a transaction.
    */
   resolved: ResolvedAttempts | undefined;
   /** The intent that this request tries to place, if it is itself part of a transaction. */
@@ -36,10 +36,12 @@ export class IntentConflicts {
   }
 
   /**
-   * Returns the unresolved intent in the last record that this node's rounds stored for the key, if
-   * the intent is recent. A prepare would find it too, but could preempt the round that resolves
-   * it. An older intent is ignored, because it may be gone by now, along with its transaction's
-   * decision.
+   * Returns the intent in `lastChosen`, the record that this node's last Paxos round stored for the
+   * key, if that intent is recent and its outcome is unknown. The request can then wait for it
+   * without sending a prepare, which could preempt the round that is resolving the intent.
+   *
+   * An older intent is ignored. It may have been resolved by now, and the record of its
+   * transaction's outcome deleted.
    */
   findRecentIntent(
     lastChosen: Uint8Array | undefined,
@@ -53,7 +55,8 @@ export class IntentConflicts {
   /**
    * Records that the request is blocked, and decides how it waits. It normally releases the key's
    * latch (a node-local lock), which the blocking transaction may need. A stream of transactions
-   * could then starve a single write, so after INTENT_WAIT_MS such a write keeps the latch.
+   * could then starve a request that is not a transaction, so such a request keeps the latch once
+   * it has waited for INTENT_WAIT_MS.
    */
   beginWait(nowMs: number, roundTripMs: number): { waiter: IntentWaiter; keepsLatch: boolean } {
     const blockedAtMs = (this.#blockedAtMs ??= nowMs);

@@ -21,6 +21,10 @@ export interface LatchWaiter extends Waiter {
  * overlap.
  */
 export class KeyLatches<T extends LatchWaiter> {
+  /**
+   * A hash table of the latches that are held. `chain(hash)` returns the first entry of a bucket's
+   * linked list.
+   */
   readonly #queues = new HashChains<LatchQueue<T>>();
 
   constructor(private readonly clock: Clock) {}
@@ -34,7 +38,8 @@ export class KeyLatches<T extends LatchWaiter> {
       request.onAcquired();
       return;
     }
-    (queue.waiting ??= new WaitQueue(this.clock.monotonicMs())).add(request);
+    queue.waiting ??= new WaitQueue(this.clock.monotonicMs());
+    queue.waiting.add(request);
   }
 
   /**
@@ -45,8 +50,11 @@ export class KeyLatches<T extends LatchWaiter> {
     const queue = this.#findQueue(request);
     if (queue === undefined) return;
     const { holder, waiting } = queue;
+    // `delete` removes a queued request, and returns whether it was in the queue.
     if (waiting !== undefined && (request === holder || waiting.delete(request))) {
-      // Report the end of the request to the queue, which sheds waiting requests under overload.
+      // The queue detects overload by comparing arrivals with requests that end before their
+      // deadline. If it is overloaded, `shedOverdue` rejects the requests that have waited too
+      // long.
       const nowMs = this.clock.monotonicMs();
       waiting.countEnd(nowMs < request.deadlineMs, nowMs);
       if (request === holder) waiting.shedOverdue(nowMs);
@@ -67,6 +75,7 @@ export class KeyLatches<T extends LatchWaiter> {
   listWaiters(request: T, maxCount: number): readonly T[] {
     const waiters: T[] = [];
     for (const other of this.#findQueue(request)?.waiting?.values() ?? [])
+      // `push` returns the new length.
       if (waiters.push(other) === maxCount) break;
     return waiters;
   }

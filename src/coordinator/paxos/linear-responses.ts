@@ -13,16 +13,19 @@ import { SUCCESS_RESPONSE, type NodeResponse } from '../../io/messages/link.js';
 import { buildFailureResponse } from '../responses.js';
 
 /** The error message for a request that is too old to be found in its key's deduplication table. */
-export const FORGOTTEN_MESSAGE =
-  'it came too late: no record is left of whether it was applied before';
+export const FORGOTTEN_MESSAGE = 'the request is too old to tell whether it was already applied';
 
 /**
  * The error message for a write that was ruled out, because a query for its outcome arrived first.
  */
 const NEVER_APPLIED_MESSAGE =
-  'it has not taken effect and never will: its outcome was asked for first';
+  'the write has not taken effect and never will: a query for its outcome arrived first';
 
-/** Builds the response to request `id`, once a majority has accepted `record`. */
+/**
+ * Builds the response to request `id`, once a majority has accepted `record`. The result's `code`
+ * says what became of the request: it was `applied`, it `lost` (to a failed condition or a newer
+ * change), or it was ruled out and will `never` apply.
+ */
 export function buildChosenResponse(
   kind: LinearChange['kind'],
   record: Uint8Array,
@@ -33,20 +36,22 @@ export function buildChosenResponse(
     case 'read':
       return version === undefined ? SUCCESS_RESPONSE : { ...SUCCESS_RESPONSE, record };
     // A write below LINEARIZABLE that had to fall back to a round. If a newer change superseded it,
-    // the response carries that change's header as `shadow`.
+    // the response carries that change's header (its version and flags) as `shadow`.
     case 'plain':
       if (code === RESULT_CODES.never)
         return buildFailureResponse('REFUSED', 'none', NEVER_APPLIED_MESSAGE);
       if (code !== RESULT_CODES.applied) {
         return { ...SUCCESS_RESPONSE, shadow: buildShadowHeader(record, version as Version) };
       }
+      // Such a write's id is also its version. Return a version only if the round assigned another.
       return compareVersions(version as Version, id) === 0
         ? SUCCESS_RESPONSE
         : { ...SUCCESS_RESPONSE, version: encodeVersion(version as Version) };
     case 'write':
     case 'add':
     case 'outcome':
-      // Code 0 means that the deduplication table no longer knows the request's result.
+      // Code 0 means that the key's deduplication table, which lists the results of its recent
+      // requests, no longer has this request.
       if (code === 0) return buildFailureResponse('REFUSED', 'none', FORGOTTEN_MESSAGE);
       return {
         ...SUCCESS_RESPONSE,
@@ -60,7 +65,8 @@ export function buildChosenResponse(
 
 /**
  * Returns a copy of the record's header with the version that users see, which is that of its last
- * change.
+ * change. The record's own version is the ballot of the last round, even if that round changed
+ * nothing.
  */
 function buildShadowHeader(record: Uint8Array, changed: Version): Uint8Array {
   const header = Uint8Array.from(headerOf(record));

@@ -30,14 +30,23 @@ export class LinearRounds implements PaxosFallback {
     };
   }
 
-  /** Starts a read. With `step`, the round performs that step of a transaction on the key. */
+  /**
+   * Starts a round that returns the key's record. Without `step`, it is a read. With `step`, the
+   * round also writes: it performs that step of a transaction, such as locking the key, and returns
+   * the resulting record.
+   */
   read(target: RequestTarget, step?: StepOptions, scope?: RequestScope): void {
     const above = step && encodeVersion(step.above);
     const change = { kind: 'read' } as const;
+    // Reads and transaction steps are not deduplicated, so they need no request id.
     this.#start({ target, id: ZERO_VERSION, change, above, transaction: step, scope });
   }
 
-  /** Continues a write below LINEARIZABLE that could not complete without Paxos. */
+  /**
+   * Continues a write below LINEARIZABLE that could not complete without Paxos. `outcome` says
+   * whether that attempt may have taken effect, and `ballotMustExceed` is an encoded version from a
+   * faulty clock that it found on a replica.
+   */
   write(target: RequestTarget, outcome: Outcome, above?: Uint8Array): void {
     const { record } = target.operation;
     const change = { kind: 'plain', next: decodeNextValue(record) } as const;
@@ -60,6 +69,7 @@ export class LinearRounds implements PaxosFallback {
 }
 
 function decodeChange({ record, options }: Operation): LinearChange {
+  // `add` and `addWithTtl` are counter increments. At most one is set, and 0 means unset.
   const { add, addWithTtl, expect: expected } = options;
   if (add !== 0) return { kind: 'add', delta: add };
   if (addWithTtl !== 0) return { kind: 'add', delta: addWithTtl, ttlMs: ttlOf(record) };

@@ -34,10 +34,13 @@ export interface LinearTask {
 }
 
 /**
- * Turns a read task into one step of a transaction, such as locking a key with an intent (a
- * provisional write), writing the commit decision, or resolving an intent into its final value.
+ * Turns a read task into one step of a transaction. A transaction first locks each key with an
+ * intent (a provisional write), then writes its decision (commit or abort) to a record of its own,
+ * and finally resolves each intent into its final value. Each of these steps is a Paxos write to
+ * one key.
  */
 export interface StepOptions {
+  /** What the round does to the key. */
   readonly step: TransactionStep;
   /** The version that all ballots must exceed. */
   readonly above: Version;
@@ -51,8 +54,8 @@ export interface StepOptions {
   /** The chosen record on which `firstBallot` builds. Default: none. */
   readonly base?: Uint8Array | undefined;
   /**
-   * For a step that writes the decision at `firstBallot`: called when exactly the near replicas
-   * have accepted it.
+   * For a step that writes the decision at `firstBallot`: called when the decision lacks one accept
+   * of a majority (see {@link AlmostChosen}).
    */
   readonly onAlmostChosen?: ((decision: AlmostChosen) => void) | undefined;
   /**
@@ -68,7 +71,9 @@ export interface StepOptions {
  * it final by accepting it (core/paxos/accept-guard.ts).
  */
 export interface AlmostChosen {
+  /** The key of the decision record. */
   readonly key: Uint8Array;
+  /** The header of that record, by which a replica checks that it has accepted the same one. */
   readonly header: Uint8Array;
   readonly route: Route;
   /**

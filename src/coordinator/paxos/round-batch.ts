@@ -9,15 +9,20 @@ import type { LinearTask } from './linear-task.js';
 import type { Round } from './round.js';
 
 /**
- * The maximum number of queued requests in one round: half the size of a key's deduplication table.
+ * The maximum number of queued requests in one round: half the size of a key's deduplication table,
+ * which keeps the results of recent requests for their retries.
  */
 const MAX_BATCH_REQUESTS = Math.ceil(MAX_DEDUP_ENTRIES / 2);
 
 /** A request that can be part of a batch. */
 export interface BatchMember extends LatchWaiter {
   readonly task: LinearTask;
+  /** Holds the version that the request's ballot, and any version that it writes, must exceed. */
   readonly ballotBound: BallotBound;
-  /** Joins the round and returns the request's proposal, or undefined if it cannot join. */
+  /**
+   * Joins the round and returns the request's proposal, or undefined if it cannot join. If
+   * `mayChange` is false, it may join only if it leaves the value as it is.
+   */
   tryJoin(round: Round, prepared: PreparedState, mayChange: boolean): Proposal | undefined;
 }
 
@@ -40,8 +45,8 @@ export class RoundBatch<Member extends BatchMember> {
   ) {}
 
   /**
-   * Takes a stamp (a new version from the node's clock) for each queued write, and returns one more
-   * for the ballot.
+   * Takes a stamp (a new version from the node's clock) for each queued write, and one for the
+   * leader. Returns the last, which becomes the ballot.
    */
   takeStamps(context: CoordinatorContext): Promise<Version> {
     const writes = this.#listQueued().filter(({ task }) => task.change.kind === 'write');
@@ -53,8 +58,9 @@ export class RoundBatch<Member extends BatchMember> {
   }
 
   /**
-   * Applies the requests in order, up to the first that cannot join the round. Returns the record to
-   * propose, or undefined if not even the leader could join.
+   * Applies the requests in order to `prepared`, the key's state as the prepare phase found it, up
+   * to the first request that cannot join the round. Returns the record to propose, or undefined if
+   * not even the leader could join.
    */
   combine(round: Round, prepared: PreparedState): Uint8Array | undefined {
     const { leader } = this;
@@ -71,6 +77,7 @@ export class RoundBatch<Member extends BatchMember> {
     for (const member of [leader, ...this.#listQueued()]) {
       if (member !== leader && !canFollow(member.task, leader.task, ballot)) break;
       const isWrite = member.task.change.kind === 'write';
+      // The version of this write. Undefined means that it uses the ballot.
       const writeAt = isWrite ? versions.peekNext(member.ballotBound.version) : undefined;
       const current = { ...prepared, record: record ?? prepared.record, writeAt };
       const proposal = member.tryJoin(round, current, versions.mayChange);
@@ -78,7 +85,8 @@ export class RoundBatch<Member extends BatchMember> {
       if (member !== leader) followers.push(member);
       record = proposal.record;
       if (proposal.isChange) versions.markUsed(writeAt);
-      // The response to a counter increment carries no version. All other responses do.
+      // Every response except that of a counter increment shows its client a version. No later
+      // change in the batch may then reuse that version.
       if (isWrite || !proposal.isChange) versions.markExposed();
     }
     this.followers = followers;

@@ -55,16 +55,19 @@ export interface RoundEvents {
 
 /**
  * Runs one ballot on the replicas of one key. The round is itself the call object that is passed to
- * every replica, and core/paxos/round-tally.ts counts the responses. Responses that arrive after
- * the request has left the round still count for peer health and for hints.
+ * every replica, which reads its public fields and responds through `onPrepared` or `onApplied`.
+ * Responses that arrive after the request has left the round still count for peer health, and for
+ * hinted handoff.
  *
  * A *guarded* round saves a round trip. It collects one vote less than a majority, from the *near*
  * replicas (this node and others in its zone). Its accepts then carry a *guard*, a condition under
- * which the receiver casts the missing vote (core/paxos/accept-guard.ts). {@link GuardedAccepts} sends
- * them.
+ * which the receiver casts the missing vote (core/paxos/accept-guard.ts). {@link GuardedAccepts}
+ * sends them.
  */
 export class Round implements PrepareCall, GuardedRound {
+  /** Tells replicas that the record is a Paxos accept, and not a plain write or a repair. */
   readonly source = 'accept';
+  /** Only repairs carry a tombstone GC horizon (the version up to which tombstones are dropped). */
   readonly horizon = NO_HORIZON;
   readonly key: Uint8Array;
   readonly keyHash: number;
@@ -77,7 +80,11 @@ export class Round implements PrepareCall, GuardedRound {
    * promise.
    */
   readonly known: Uint8Array;
+  /** Counts the promises, and keeps the newest record among them. */
   readonly prepared: PrepareTally;
+  /**
+   * Counts the accepts. Its verdict is 'met' with a majority, and 'missed' once none is possible.
+   */
   readonly accepted: AcceptTally;
   /** The proposed record. */
   record: Uint8Array = NO_BYTES;
@@ -105,6 +112,7 @@ export class Round implements PrepareCall, GuardedRound {
   #preparedMs = 0;
   #proposedMs = 0;
   readonly #route: Route;
+  /** The count of known replica data losses when the round began. */
   readonly #incarnationsVersion: number;
 
   constructor(
@@ -170,6 +178,7 @@ export class Round implements PrepareCall, GuardedRound {
     this.#preparedMs = context.clock.monotonicMs();
     context.hedging.budget.deposit();
     if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#preparedMs);
+    // A guarded round needs one promise less than a majority.
     const count = this.prepared.needed - Number(this.isGuarded);
     for (let i = 0; i < count; i++) this.#prepareNextReplica();
     // If too few replicas can be called, no response will arrive to trigger this check.
@@ -193,6 +202,7 @@ export class Round implements PrepareCall, GuardedRound {
       if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
       if (isPreparing && this.isGuarded) this.#prepareMajority();
+      // Hedge with at most one more replica per tick.
       if (!isPreparing || !this.#prepareNextReplica()) continue;
       counters.hedges++;
       break;
@@ -224,6 +234,7 @@ export class Round implements PrepareCall, GuardedRound {
       this.responses[slot] = unavailable ?? 'pending';
       if (unavailable === undefined) this.accepted.recordSent(slot);
     }
+    // If too few replicas are reachable, send nothing, so that the request has no effect.
     if (this.accepted.verdict === 'missed') this.skip(this.#route.all);
     else if (decision !== undefined) this.#guardByDecision(decision);
     else if (this.isGuarded) this.#guardByPromises();
@@ -268,6 +279,7 @@ export class Round implements PrepareCall, GuardedRound {
     } else {
       this.responses[slot] = response;
       const { promised } = response;
+      // A refusal that names a promised version means that the round was preempted.
       if (isVersion(promised)) this.prepared.recordPreempted(slot, promised);
       else this.prepared.recordFailed(slot);
     }
@@ -281,6 +293,7 @@ export class Round implements PrepareCall, GuardedRound {
     this.count(slot, response);
   }
 
+  /** Counts a replica's response to the accept, and reports the round's result if there is one. */
   count(slot: number, response: ApplyResponse): void {
     invariant(this.responses[slot] === 'pending', 'a replica answered an accept twice, or unasked');
     this.responses[slot] = response;
@@ -317,6 +330,7 @@ export class Round implements PrepareCall, GuardedRound {
     }
   }
 
+  /** Records that the pending replicas among `slots` will not be sent the accept. */
   skip(slots: Slots): void {
     for (let slot = 0; slot < this.responses.length; slot++) {
       if (!hasSlot(slots, slot) || this.responses[slot] !== 'pending') continue;
@@ -350,7 +364,8 @@ export class Round implements PrepareCall, GuardedRound {
   /** Sends accepts whose missing vote is a promise for this ballot. */
   #guardByPromises(): void {
     const { record, horizon } = this.prepared;
-    // Only this node's replica has read the lock, so after a restart only it knows the lock's age.
+    // For the key of a distributed lock, take the lock's age from the local replica. Only that
+    // replica has read the lock, so after a restart only it knows the age.
     this.lockAgeMs = this.context.lockAges?.peek(this.key, this.record) ?? 0;
     this.#sendGuarded(undefined, record === undefined ? NO_BYTES : headerOf(record), horizon);
   }
@@ -383,6 +398,7 @@ export class Round implements PrepareCall, GuardedRound {
     this.#prepareNextReplica();
   }
 
+  /** Ends the prepare phase if it has a result, and otherwise calls more replicas as needed. */
   #checkPrepared(): void {
     if (this.#phase !== 'prepare') return;
     if (this.isGuarded) {
@@ -394,6 +410,7 @@ export class Round implements PrepareCall, GuardedRound {
         return this.events.onPromised();
       }
     }
+    // While the replicas called so far cannot form a majority, call one more.
     while (this.prepared.verdict === 'missed' && this.#prepareNextReplica());
     if (this.prepared.verdict === 'pending') return this.#giveUpIfStalled();
     const isPromised = this.prepared.verdict === 'promised';
@@ -402,6 +419,7 @@ export class Round implements PrepareCall, GuardedRound {
     else this.events.onQuorumMissed(this.prepared.preemptedBy);
   }
 
+  /** Reports the result of the accept phase, if there is one. */
   #checkAccepted(): void {
     const { verdict, preemptedBy } = this.accepted;
     if (verdict === 'met') this.#wasChosen = true;

@@ -16,6 +16,8 @@ import { readSnapshotPage } from './snapshot-page.js';
 /** How long to wait for the remaining replicas once enough of them hold the snapshot. */
 const STRAGGLER_WAIT_MS = 250;
 const RELEASE_TIMEOUT_MS = 1_000;
+/** The moment that a client sends to start a snapshot, leaving the choice to the node. */
+const NEW_SNAPSHOT = 0;
 const EMPTY_PAGE: NodePage = { kind: 'page', entries: [], token: NO_BYTES };
 
 /** Holds, reads or releases a snapshot. Rejects with a KvError. */
@@ -25,12 +27,15 @@ export async function handleSnapshotCall(
   deadlineMs: number,
 ): Promise<NodePage> {
   const table = context.routes();
+  // `isBackedUp` and `lacksRoles` are for a release. They tell the replicas whether a backup was
+  // completed from the snapshot, and whether that backup omits the access roles.
   const { step, momentMs, isBackedUp = false, lacksRoles = false } = request;
-  if (!Number.isSafeInteger(momentMs) || (momentMs === 0 && step !== 'hold')) {
+  if (!Number.isSafeInteger(momentMs) || (momentMs === NEW_SNAPSHOT && step !== 'hold')) {
     throw invalidArgument('moment_ms', `${momentMs} is not the moment of a snapshot`);
   }
   if (step === 'page') return readSnapshotPage({ context, table, request, deadlineMs });
-  // Access is checked on the range, and these calls need the right to read all keys.
+  // Access was checked on the request's key range. Holding or releasing needs the right to read all
+  // keys, so that range must be unbounded.
   if (request.gte.length + request.lt.length > 0) {
     throw invalidArgument('gte, lt', 'must be empty, because a snapshot has all keys');
   }
@@ -41,8 +46,8 @@ export async function handleSnapshotCall(
 
 /**
  * Asks all members to hold the snapshot, and succeeds if a majority of each partition's replicas
- * do. If `requestedMomentMs` is 0, it starts a new snapshot, whose moment is slightly in the future
- * to allow for clock skew.
+ * do. Given NEW_SNAPSHOT, it starts a new snapshot, whose moment is slightly in the future to allow
+ * for clock skew.
  */
 async function holdSnapshot(
   context: CoordinatorContext,
@@ -51,7 +56,7 @@ async function holdSnapshot(
   deadlineMs: number,
 ): Promise<NodePage> {
   const { clock, timers, maxDriftMs } = context;
-  const isNew = requestedMomentMs === 0;
+  const isNew = requestedMomentMs === NEW_SNAPSHOT;
   const momentMs = isNew
     ? Math.floor(clock.wallMs() + momentMarginMs(maxDriftMs))
     : requestedMomentMs;
@@ -64,6 +69,8 @@ async function holdSnapshot(
         majority(replicas.length),
     );
   let cancel: CancelTimer | undefined;
+  // Wait until all members have responded, or until STRAGGLER_WAIT_MS after enough of them hold the
+  // snapshot.
   await new Promise<unknown>((resolve, reject) => {
     const calls = table.members.map(async ({ nodeId, peer }, memberIndex) => {
       const response = await peer.callRpc('hold-snapshot', { momentMs, isNew }, deadlineMs);
@@ -71,7 +78,7 @@ async function holdSnapshot(
       // Release 0.1.0 returns this code for an RPC that it does not know. Later releases never
       // return it here.
       else if (response.code === 'INVALID_ARGUMENT') {
-        problems.push(`${nodeId}: release 0.1.0 makes no backups; upgrade it`);
+        problems.push(`${nodeId}: release 0.1.0 does not support backups; upgrade it`);
       } else problems.push(`${nodeId}: ${response.message}`);
       if (isHeld()) cancel ??= timers.after(STRAGGLER_WAIT_MS, () => resolve(undefined));
     });

@@ -29,7 +29,9 @@ import { MAX_PAGE_BYTES } from '../../core/scans/page-bytes.js';
 import { TICK_MS } from '../../core/load/tuning.js';
 
 const SNAPSHOTS_UNSUPPORTED = refused('STALE', 'runs a release without snapshots');
-/** A snapshot is never repaired, so only a later snapshot has the repaired record. */
+/**
+ * Replicas repair only their current data, so the backup must start again with a later snapshot.
+ */
 const DAMAGED = refused('STALE', 'has a damaged record in the snapshot, or has missed a change');
 
 export interface SnapshotPageCall {
@@ -56,6 +58,7 @@ export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage
   const scope = { clusterId: call.context.clusterId, gte, lt, reverse };
   const from = token.length === 0 ? gte : keyAfter(decodeResumeKey(scope, token));
   const failures: Failures = new Map();
+  // The second read, with full records from all replicas, runs only if the first lacks a value.
   const found =
     selectLiveEntries(call, await gather(call, from, 'fullRecordPartitions', failures)) ??
     selectLiveEntries(call, await gather(call, from, 'partitions', failures));
@@ -77,6 +80,7 @@ function gather(
   failures: Failures,
 ): Promise<MergedRange> {
   const { clock, timers } = call.context;
+  // If some nodes are overdue, the race runs this function again in parallel, without them.
   const pageRace = new PageRace<MergedRange>(call.context, async (race, overdue) => {
     for (;;) {
       const { parts, assigned } = planCover(call, failures, overdue);
@@ -95,7 +99,8 @@ function gather(
         return mergePages(pages, assigned, false, true);
     }
   });
-  return pageRace.result.finally(timers.every(TICK_MS, () => pageRace.onTick(clock.monotonicMs())));
+  const stopTicks = timers.every(TICK_MS, () => pageRace.onTick(clock.monotonicMs()));
+  return pageRace.result.finally(stopTicks);
 }
 
 /** Plans a cover without the failed and overdue nodes. Throws if too few replicas remain. */
@@ -153,6 +158,7 @@ async function requestPage(
   // An earlier release ignores the moment, and sends its current data.
   else if (page.momentMs !== momentMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
+  // `checked` lets the merge skip the checksums of records that did not cross the network.
   else return { ...page, checked: node.local };
   return undefined;
 }
@@ -167,6 +173,7 @@ function selectLiveEntries({ request }: SnapshotPageCall, { keys, scannedTo }: M
   for (const { key, newest, isFullRecord, corrupt } of keys) {
     if (isReserved(key)) continue;
     if (corrupt || newest === undefined) return undefined;
+    // A head passes the checksum only if it is the entire record. Otherwise the value is missing.
     if (!isFullRecord && !isIntact(hash32(key), newest)) return undefined;
     if (isTombstone(newest) || isExpired(newest, request.momentMs)) continue;
     bytes += key.length + newest.length;

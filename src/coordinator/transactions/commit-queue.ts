@@ -30,11 +30,19 @@ import type { MultiStepRequest } from './multi-step-request.js';
  * uses no CPU, so it returns its permit early.
  */
 export class CommitQueue {
-  /** One semaphore (window) per key, each with a single permit. */
+  /**
+   * One semaphore (a "window") per key, each with a single permit. A permit that has entered a
+   * window is 'waiting' or 'running'. It is 'outside' again once it has left or was refused.
+   */
   readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
+  /** Computes how many commits may run at once: additive increase, multiplicative decrease. */
   readonly #limit = new AimdWindow(INITIAL_COMMIT_WINDOW, COMMIT_WINDOW.calls);
-  /** The size of `#running`. It is updated from `#limit` whenever a run permit is released. */
+  /**
+   * The capacity of `#runWindow`, which reads this object. It is updated from `#limit` whenever a
+   * run permit is released.
+   */
   readonly #size = { ...COMMIT_WINDOW, calls: INITIAL_COMMIT_WINDOW };
+  /** The semaphore that grants run permits. */
   readonly #running = new Window(this.#size, OldestFirstQueue);
 
   constructor(private readonly context: CoordinatorContext) {}
@@ -53,6 +61,7 @@ export class CommitQueue {
     const arrivedMs = clock.monotonicMs();
     const keyPermits = keyNames.map(() => new Permit(arrivedMs, request.deadlineMs));
     const runPermit = new Permit(arrivedMs, request.deadlineMs);
+    // Releasing a permit again does nothing, so whichever timer or exit comes first may do it.
     const releaseRunPermit = (): void => {
       this.#size.calls = this.#limit.size;
       this.#running.leave(runPermit, clock.monotonicMs());
@@ -77,6 +86,8 @@ export class CommitQueue {
         if (runPermit.state === 'running') this.#limit.shrink(startedAtMs, clock.monotonicMs());
         releaseRunPermit();
       };
+      // If the request responds before the commit is done, free its run permit. If it has timed
+      // out, also lower the limit.
       request.onEnd = () =>
         clock.monotonicMs() < request.deadlineMs ? releaseRunPermit() : reduceLimitAndRelease();
       cancelTimer = timers.after(STUCK_CALL_MS, () => {
@@ -117,6 +128,7 @@ export class CommitQueue {
     if (table.members.every((peer) => peer.local || peer.isAvoided(nowMs))) return false;
     return items.some(({ key }) => {
       const { peers } = routeOf(table, hash32(key));
+      // True if at least half of the key's replicas are unresponsive.
       return (
         2 * peers.filter((peer) => !peer.local && peer.isAvoided(nowMs)).length >= peers.length
       );
@@ -127,7 +139,7 @@ export class CommitQueue {
     if (request.isInFlight) this.context.counters.shed++;
     return new KvError(
       'OVERLOADED',
-      'more transactions keep coming than end, on its keys or on this node',
+      'transactions are arriving faster than they complete, on these keys or on this node',
     );
   }
 }

@@ -55,16 +55,22 @@ import { asKvError, type MultiStepRequest } from './multi-step-request.js';
 /** The maximum total size of the records in a response, so that it fits in one network message. */
 const MAX_RESPONSE_RECORD_BYTES = 3 * MAX_TRANSACTION_BYTES;
 
+const WRITER_ID_BYTES = 8;
+const RANDOM_BATCH_BYTES = 512;
+
 type Applied = Extract<Decision, { kind: 'applied' }>;
 
-/** One coordinator's attempt at a transaction. A retry has its own intents, but the same decision. */
+/**
+ * One coordinator's attempt at a transaction. A retry places its own intents (provisional writes),
+ * but all attempts share one decision record, which is stored under `decisionKey`.
+ */
 interface Attempt extends Pick<Intent, 'decisionKey' | 'startedWallMs'> {
   /** The random writer id that marks this attempt's intents and commit version, in hexadecimal. */
   readonly id: string;
   readonly items: readonly TransactionItem[];
   readonly request: MultiStepRequest;
   /**
-   * A tombstone GC horizon from a faulty clock that predates the transaction. See
+   * Set if faulty clocks had moved tombstone GC past this transaction's id before it began. See
    * `#findEarlierHorizon`.
    */
   readonly earlierHorizon: Version | undefined;
@@ -113,6 +119,7 @@ export class Commits {
     const writerId = this.#generateWriterId();
     const attempt: Attempt = {
       id: toHex(writerId),
+      // A transaction's id is the version of the request's record, and is part of its decision key.
       decisionKey: decisionKey(key, versionOf(record)),
       startedWallMs,
       items,
@@ -167,11 +174,13 @@ export class Commits {
       'a transaction would commit below the ballot of one of its intents',
     );
     const proposed = { kind: 'applied', version, keys: items.map((item) => item.key) } as const;
-    // The transaction id is the lowest ballot that may decide, so it needs no prepare. It may be
-    // used only once, so only by a fresh request (one with no earlier attempt that can take
-    // effect). From here on the outcome is unknown, so the client marks no retry as fresh.
+    // The transaction id is the lowest ballot that may decide, so it needs no prepare. A ballot
+    // must never carry two proposals, so only a fresh request (one with no earlier attempt that can
+    // take effect) may use it. From here on the outcome is unknown, so the client marks no retry as
+    // fresh.
     const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
     request.outcome = 'unknown';
+    // If step 3 starts early, this resolves to whether it succeeded.
     let earlyResolution: Promise<boolean> | undefined;
     const resolveEarly = (decision: AlmostChosen): void => {
       earlyResolution ??= this.#resolveEarly(decision, proposed, placed, request);
@@ -183,15 +192,16 @@ export class Commits {
     if (deriveOutcome(attempt.id, decision).kind === 'aborted') {
       this.counts.aborted++;
       this.#removeIntents(attempt, items);
-      // If a check failed in another attempt, this one has no record to return, so report a plain
-      // abort.
+      // If a check failed in another attempt, this attempt has no record to return for it, so
+      // report an abort without that cause.
       return this.finish(key, decision.kind === 'aborted' ? ABORTED : decision, request);
     }
     this.counts.committed++;
     const reads = items.map((item, index) =>
       isRead(item) ? withoutIntent(item.key, placed[index] as Uint8Array) : undefined,
     );
-    // If the early resolution has failed, it has used up the ballot that needs no prepare.
+    // Passing `placed` lets step 3 skip the prepare. An early resolution that failed has already
+    // used the one ballot for which that is safe.
     const response = (await earlyResolution)
       ? this.#complete(key, decision as Applied)
       : await this.finish(key, decision, request, earlyResolution ? undefined : placed);
@@ -242,6 +252,7 @@ export class Commits {
 
     const failedRound = results.find((result) => result.kind === 'error');
     if (failedRound && !failedCheck) throw failedRound.error;
+    // One entry per item, which is set only for the first failed check.
     const found = results.map((result) => (result === failedCheck ? result.record : undefined));
     return attachRecords(await this.finish(key, proposed, request), attempt, found);
   }
@@ -258,7 +269,9 @@ export class Commits {
 
   /**
    * Carries out a chosen decision, and returns the response for the client. All keys get their
-   * values before the response, because reads below LINEARIZABLE do not look up decisions.
+   * values before the response, because reads below LINEARIZABLE do not look up decisions. A
+   * decision is 'forgotten' if tombstone GC may have dropped it. For `placed`, see
+   * {@link resolveIntents}.
    */
   async finish(
     key: Uint8Array,
@@ -289,8 +302,10 @@ export class Commits {
   /**
    * Step 3: applies or drops the intents of an attempt on a majority of each key's replicas.
    *
-   * Only the attempt that committed passes `placed`, its records from step 1. It then uses the commit
-   * version as its ballot and skips the prepare: lower ballots can only have repeated those records.
+   * Only the attempt that committed passes `placed`, its records from step 1. It then uses the
+   * commit version as its ballot and skips the prepare. That is safe because no lower ballot may
+   * apply an intent, so lower ballots can only have repeated those records. `almostChosen` is set
+   * if the decision still lacks one accept.
    */
   async resolveIntents(
     keys: readonly Uint8Array[],
@@ -324,6 +339,7 @@ export class Commits {
       this.context.clock.wallMs(),
       this.#generateWriterId(),
     );
+    // A commit decision that lists no keys is stored as a tombstone.
     const proposed = { kind: 'applied', version, keys: [] } as const;
     await this.decisions.decide(key, { proposed, firstBallot }, this.#createCleanupScope());
   }
@@ -355,9 +371,11 @@ export class Commits {
   /** Returns 8 random bytes. They are drawn in bulk, because each draw costs about 10 µs. */
   #generateWriterId(): Uint8Array {
     const bytes =
-      this.#unusedRandom.length > 0 ? this.#unusedRandom : this.context.random.bytes(512);
-    this.#unusedRandom = bytes.subarray(8);
-    return bytes.subarray(0, 8);
+      this.#unusedRandom.length > 0
+        ? this.#unusedRandom
+        : this.context.random.bytes(RANDOM_BATCH_BYTES);
+    this.#unusedRandom = bytes.subarray(WRITER_ID_BYTES);
+    return bytes.subarray(0, WRITER_ID_BYTES);
   }
 
   /** Creates a deadline for work that may outlast the request. If it fails, the replicas clean up. */

@@ -13,8 +13,14 @@ import type { CoordinatorContext, RequestScope } from '../context.js';
 import type { StepOptions } from '../paxos/linear-task.js';
 import type { KeyCalls } from './key-calls.js';
 
+/** Makes `backoffMs` return the full pause instead of a random fraction of it. */
+const NO_JITTER = 1;
+const MIN_PAUSE_MS = 1;
+
+/** The decision to propose, and the options of the Paxos round that proposes it. */
 interface DecideOptions
   extends Omit<DecideStep, 'kind'>, Pick<StepOptions, 'firstBallot' | 'onAlmostChosen'> {
+  /** A version that the round's ballot must exceed, in addition to the transaction id. */
   readonly above?: Version | undefined;
 }
 
@@ -45,7 +51,8 @@ export class Decisions {
   ): Promise<Decision> {
     const id = readTransactionId(key);
     const step = { kind: 'decide', ...decide } as const;
-    // No ballot that decides may be below the id, which the first attempt uses without a prepare.
+    // The transaction's first attempt uses the id itself as its ballot and skips the prepare. That
+    // is safe only if no lower ballot ever decides.
     const options = { step, above: higherVersion(id, above ?? id), firstBallot, onAlmostChosen };
     return decodeDecision(key, await this.calls.round(key, options, scope)) as Decision;
   }
@@ -65,14 +72,15 @@ export class Decisions {
     for (let polls = 0; clock.monotonicMs() < abortAtMs; polls++) {
       const decision = await this.read(key, scope);
       if (decision !== undefined) return decision;
+      // A decision usually comes within the first few polls, so only then probe the members.
       if (
         polls >= MAX_REREADS &&
         this.#isAnyMemberUnresponsive() &&
         clock.monotonicMs() >= earliestAbortMs
       )
         break;
-      const remainingMs = Math.max(abortAtMs - clock.monotonicMs(), 1);
-      await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, 1), remainingMs));
+      const remainingMs = Math.max(abortAtMs - clock.monotonicMs(), MIN_PAUSE_MS);
+      await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, NO_JITTER), remainingMs));
     }
     return this.decide(key, { proposed: ABORTED }, scope);
   }

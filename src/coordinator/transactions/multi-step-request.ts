@@ -63,7 +63,7 @@ export class MultiStepRequest extends InFlightRequest implements RequestScope {
    */
   cancel(): void {
     this.abandonAtMs = this.context.clock.monotonicMs() + LONG_SILENCE_MS;
-    this.#fail('CANCELLED', 'the caller cancelled it');
+    this.#fail('CANCELLED', 'the caller canceled the request');
   }
 
   #fail(code: ErrorCode, message: string): void {

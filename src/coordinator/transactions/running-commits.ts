@@ -28,7 +28,11 @@ export class RunningCommits {
     }
   }
 
-  /** Lists the keys and decision keys of this node's commits, unless they timed out or were cancelled. */
+  /**
+   * Lists the hashes of the keys that this node's commits use, including the key of each commit's
+   * decision record (which says whether it committed). Commits that timed out or were canceled are
+   * omitted.
+   */
   listKeyHashes(): number[] {
     return [...this.#running].flatMap(([{ isInFlight, operation }, items]) => {
       if (!isInFlight) return [];

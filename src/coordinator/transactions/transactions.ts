@@ -64,9 +64,11 @@ export class Transactions implements IntentHandler {
   /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */
   begin(operation: Operation): KvError | undefined {
     const { features } = this.context;
-    // A feature is finalized (enabled) once all nodes run a release that supports it.
+    // `own.final` lists the features that this node has finalized (enabled), which happens once all
+    // nodes run a release that supports them.
     if (features?.own.final.includes('transactions') !== true) {
-      // A new cluster finalizes by itself once all members have met, so the client should try again.
+      // A new cluster finalizes by itself once all members have met, so on a new node the error is
+      // temporary.
       return new KvError(
         features?.isNew === true ? 'UNAVAILABLE' : 'NOT_SUPPORTED',
         'transactions are not finalized: start all nodes with this release, then run kvctl cluster finalize',
@@ -83,6 +85,7 @@ export class Transactions implements IntentHandler {
     if (invalid !== undefined) return invalid;
     const id = readVersion(operation.options.requestId, 0);
     // An id may be of any age, but one from the future would leave a ballot ahead of all clocks.
+    // Comparing an old id with its own time makes the check reject only future ids.
     const driftError = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
     if (driftError !== undefined) return driftError;
     const key = decisionKey(operation.key, id);
@@ -129,9 +132,12 @@ export class Transactions implements IntentHandler {
     const { key, options, keepsIntent = false } = operation;
     const record = response.record as Uint8Array;
     const intent = decodeIntent(record) as Intent;
+    // The value from before the transaction is not enough at LINEARIZABLE, or if its version is
+    // below `minVersion` (which `horizonVersion` decodes, with no bytes as the zero version).
     const mustBeNewest =
       options.level === 'LINEARIZABLE' ||
       compareVersions(changedVersionOf(record), horizonVersion(options.minVersion)) < 0;
+    // An intent without a `write` only checks or reads the key, so it cannot change the value.
     if (keepsIntent) operation.onResponse(response);
     else if (!mustBeNewest || intent.write === undefined)
       operation.onResponse(stripIntent(key, response));
@@ -142,11 +148,15 @@ export class Transactions implements IntentHandler {
   }
 
   /**
-   * Continues a LINEARIZABLE read that has found an intent. It neither waits nor aborts.
+   * Continues a LINEARIZABLE read that has found an intent. It neither waits nor aborts. It looks
+   * up the decision, applies the intent if it has committed, and reads the key again.
    *
-   * A missing decision may have been deleted, so the key is read again. If the intent is still
-   * there, the transaction had not committed when the decision was read, and the old value was
-   * current then. Any other record was chosen during this read, and was current at that moment.
+   * The second read is needed even if there is no decision, because decisions are deleted once
+   * their intents are resolved:
+   *
+   * - If the intent is still there, the transaction had not committed when the decision was read,
+   *   so the old value was current then.
+   * - Any other record was chosen during this read, and was current at that moment.
    */
   async readPastIntent(
     { decisionKey: keyOfDecision, attempt }: Intent,
@@ -175,6 +185,7 @@ export class Transactions implements IntentHandler {
     const waitMs = Math.max(INTENT_WAIT_MS, commitMs);
     let abortAtMs = blockedAtMs + waitMs;
     if (ownIntent !== undefined) abortAtMs = isOlder(ownIntent, intent) ? nowMs : nowMs + waitMs;
+    // If the intent's coordinator may be down, the wait can end after only `commitMs`.
     return this.decisions
       .waitFor(intent.decisionKey, abortAtMs, nowMs + commitMs, scope)
       .catch(this.#rethrowDecisionError);
@@ -203,7 +214,10 @@ export class Transactions implements IntentHandler {
     return this.waitFor(intent, { blockedAtMs: nowMs }, scope);
   }
 
-  /** Finishes an abandoned round, intent or decision on a key, using a ballot above `above`. */
+  /**
+   * Finishes an abandoned Paxos round, intent or decision on a key, using a ballot above
+   * `ballotMustExceed`.
+   */
   async settle(key: Uint8Array, above: Version, scope: RequestScope): Promise<NodeResponse> {
     try {
       if (isDecisionKey(key)) await this.commits.finishOrAbort(key, scope, above);
@@ -221,7 +235,7 @@ export class Transactions implements IntentHandler {
   readonly #rethrowDecisionError = (error: unknown): never => {
     const { code, message } = asKvError(error);
     this.#lastDecisionError = message;
-    throw new KvError(code, `the key waits for the decision of a transaction: ${message}`);
+    throw new KvError(code, `the key is waiting for a transaction to commit or abort: ${message}`);
   };
 
   #run(

@@ -49,6 +49,7 @@ export function findChangedKeys(
   limit: number,
 ): ChangedKeys {
   const keys = new Map<string, ChangedKey>();
+  // `epoch.position` is the end of the log, where the next entry will go.
   const until = Math.min(epoch.position, from + MAX_EXAMINED_ENTRIES);
   let position = from;
   for (; position < until; position++) {
@@ -62,7 +63,10 @@ export function findChangedKeys(
       existing.version = epoch.versionAt(position);
     } else if (keys.size < limit) {
       keys.set(name, { name, first: position, last: position, version: epoch.versionAt(position) });
-    } else break;
+    } else {
+      // The page is full, so it ends before this entry.
+      break;
+    }
   }
   return { keys: [...keys.values()], end: position };
 }

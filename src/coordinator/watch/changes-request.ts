@@ -32,23 +32,28 @@ export function parseWatchCursor(
 ): WatchCursor {
   const { token } = watch;
   checkOptions(watch);
-  if (watch.reverse) throw invalidArgument('reverse', 'does not go with a watch');
+  if (watch.reverse) throw invalidArgument('reverse', 'cannot be combined with a watch');
   const partitions = watch.partitions.length === 0 ? ALL_PARTITIONS : watch.partitions;
   checkPartitions(partitions);
   if (!isSubset(partitions, localPartitions)) {
     const bitmap = Buffer.from(localPartitions).toString('base64');
     // A client that names partitions derives them from a member list. Either its list or this
-    // node's may be outdated, so the error is temporary.
+    // node's may be outdated, so the error is temporary. It is also temporary if this node stores
+    // no partitions at all.
     const isTransient = watch.partitions.length > 0 || !intersects(localPartitions, ALL_PARTITIONS);
     throw new KvError(
       isTransient ? 'UNAVAILABLE' : 'INVALID_ARGUMENT',
       `partitions: this node has only ${bitmap}; ask others for the rest`,
     );
   }
+  // An empty token starts a new watch, which has no position on any node yet.
   if (token.length === 0) return { partitions, positions: new Map() };
   const cursor = decodeResumeToken(scope, token);
   if (cursor === undefined || !isSubset(partitions, cursor.partitions)) {
-    throw invalidArgument('token', 'belongs to another cluster, other keys, or no watch at all');
+    throw invalidArgument(
+      'token',
+      'is invalid, or belongs to another cluster or to a watch of other keys',
+    );
   }
   return { ...cursor, partitions };
 }

@@ -3,11 +3,12 @@
 // reads their newest records, and returns them with a resume token.
 //
 // - A "position" is an index into a change buffer. It is valid within one "epoch", which ends on a
-//   restart, a failed sync or data loss.
+//   restart, a failed sync or data loss. `epoch.position` is the current end of the buffer.
 // - The "resolved timestamp" is a time before which all writes acknowledged at QUORUM have been
 //   delivered. Anti-entropy comparisons with other replicas prove it, and also yield the positions
-//   at which those replicas can take over the watch.
+//   at which those replicas can take over the watch. In a page, 0 means that none is known.
 // - A "watch group" is a set of watches of one client connection that share a single poll.
+// - A "replica group" is a set of this node's partitions that have the same other replicas.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
@@ -82,9 +83,11 @@ export class Feeder {
   readonly #locks: LockQueues | undefined;
   readonly #pages: PageReads;
   readonly #scans: InitialScans;
+  /** Fails calls if this node's disk hangs or its peers go silent. */
   readonly #stalls: StallCheck;
   readonly #watchGroups: WatchGroups;
   #cachedTopology: FeederTopology | undefined;
+  /** The polls that are waiting for a change in the current epoch. */
   #waiting: WaitingCalls | undefined;
   #callsInFlight = 0;
   #stopError: KvError | undefined;
@@ -113,10 +116,11 @@ export class Feeder {
     signal?: CallSignal,
   ): Promise<PageResponse> {
     try {
-      if (++this.#callsInFlight > MAX_CALLS) {
+      this.#callsInFlight++;
+      if (this.#callsInFlight > MAX_CALLS) {
         throw new KvError(
           'OVERLOADED',
-          `${this.context.nodeId} has ${MAX_CALLS} watches, the limit`,
+          `${this.context.nodeId} has ${MAX_CALLS} watches, which is the limit`,
         );
       }
       if (request.kind === 'lock-wait') return await this.#waitForLockTurn(request, signal);
@@ -137,6 +141,7 @@ export class Feeder {
    * The poll of a watch group counts once for each of its ranges.
    */
   status(): { calls: number; resolvedAgeMs?: number } {
+    // Each group's poll is already counted once in `#callsInFlight`.
     const calls = this.#watchGroups.pollingGroups.reduce(
       (sum, { byId }) => sum + Math.max(byId.size - 1, 0),
       this.#callsInFlight,
@@ -196,10 +201,13 @@ export class Feeder {
     const localPosition = isFirst
       ? { epoch: epoch.id, position: epoch.position }
       : cursor.positions.get(this.#hashOf(nodeId));
+    // The token must be from this epoch, and the node must have served all its partitions since.
     if (localPosition?.epoch !== epoch.id || !epoch.covers(partitions, localPosition.position))
       throw this.#createStaleTokenError();
     this.#checkPosition(epoch, localPosition.position);
 
+    // `reset` tells the client to discard its state, because all keys will be sent. `scan` is the
+    // progress of that initial scan, and is undefined if none is in progress.
     const reset = isFirst && !request.fromNow;
     let scan = reset ? { resolvedMs: clock.wallMs(), token: NO_BYTES } : cursor.scan;
     let provenMs = isFirst ? clock.wallMs() : 0;
@@ -214,7 +222,9 @@ export class Feeder {
 
     // Changed keys are read after the scan. Otherwise an older version could follow a newer one.
     const from = wakeup?.from ?? localPosition.position;
+    // The buffer may have dropped that position in the meantime.
     this.#checkPosition(epoch, from);
+    // `reached` is the position up to which the page delivers all changes.
     const { entries, reached, comparedMs } = await this.#fillPage(call, table, () =>
       this.#pages.fill(call, from, wakeup?.shared),
     );
@@ -266,6 +276,7 @@ export class Feeder {
     const { epoch } = group;
     if (!this.#canContinue(epoch, group)) throw this.#createStaleTokenError();
     const refused = [...(request.forbidden ?? [])];
+    // Start the page early enough for every new range that is behind the group.
     let from = group.position;
     for (const range of request.group.added) {
       if (
@@ -277,6 +288,7 @@ export class Feeder {
       else refused.push(range.id);
     }
     const call = { ...this.#admit(request, group.partitions, deadlineMs, signal), group };
+    // Respond at once if the client must learn of refused ranges, or has interrupted this poll.
     const mayWait = refused.length === 0 && group.sequence > group.interruptedUpTo;
     const wakeup = await this.#wait(
       call,
@@ -310,9 +322,9 @@ export class Feeder {
   }
 
   /**
-   * Fills a page, and adds `comparedMs`, the resolved timestamp that anti-entropy comparisons prove
-   * for it (-Infinity if there is none). `table` is the route table under which the call was
-   * admitted.
+   * Fills a page, and adds `resolvedByComparisonMs`, the resolved timestamp that anti-entropy
+   * comparisons prove for it (-Infinity if there is none). `table` is the route table under which
+   * the call was admitted.
    */
   async #fillPage<Page extends FilledPage>(
     call: WatchCall,
@@ -330,7 +342,8 @@ export class Feeder {
     if (table !== this.#topology.table)
       throw new KvError('UNAVAILABLE', 'the member list has changed');
     // While a membership change copies data, an acknowledged write may be on a minority of the new
-    // replicas.
+    // replicas, so comparisons prove nothing. Otherwise the last argument is a time at which the
+    // buffer had no entry beyond `reached`, if one is known.
     const sinceMs =
       table.placement.isSwitching === true
         ? -Infinity
@@ -339,15 +352,17 @@ export class Feeder {
             reached,
             reached === head ? headAtMs : -Infinity,
           );
+    // Convert from the monotonic clock to wall time.
     return { ...page, comparedMs: Math.floor(clock.wallMs() - (clock.monotonicMs() - sinceMs)) };
   }
 
+  /** Returns the current epoch, and has the change buffer start or continue recording. */
   #requireEpoch(): Epoch {
     const epoch = this.context.changes?.watch();
     if (epoch !== undefined) return epoch;
     throw new KvError(
       'UNAVAILABLE',
-      `the replica of ${this.context.nodeId} does not serve, or takes no writes`,
+      `the replica of ${this.context.nodeId} is not serving, or is not accepting writes`,
     );
   }
 
@@ -374,7 +389,7 @@ export class Feeder {
       );
     }
     this.#checkHealth(groups);
-    // The ranges of a group are filtered later, so its call covers all keys.
+    // The ranges of a group are filtered later, so its call covers all keys ('' means unbounded).
     const gte = request.kind === 'watch' ? toKeyString(request.gte) : '';
     const lt = request.kind === 'watch' ? toKeyString(request.lt) : '';
     return { gte, lt, partitions, request, deadlineMs, signal, groups, epoch, entries: [] };
@@ -396,7 +411,8 @@ export class Feeder {
     );
     for (const { others } of groups) {
       const missing = unreachable.map((peer) => peer.nodeId).filter((id) => others.includes(id));
-      if (others.length + 1 - missing.length >= majority(others.length + 1)) continue;
+      const replicaCount = others.length + 1;
+      if (replicaCount - missing.length >= majority(replicaCount)) continue;
       throw new KvError(
         'NO_QUORUM',
         `a watch needs a majority, and ${nodeId} cannot reach ${missing.join(', ')}`,
@@ -404,6 +420,9 @@ export class Feeder {
     }
   }
 
+  /**
+   * Throws STALE if the epoch has ended, or the buffer no longer has the entries from `position`.
+   */
   #checkPosition(epoch: Epoch, position: number): void {
     if (epoch !== this.context.changes?.epoch || !epoch.hasEntriesFrom(position))
       throw this.#createStaleTokenError();
@@ -435,16 +454,19 @@ export class Feeder {
       );
       this.#checkHealth(call.groups);
       this.#checkPosition(epoch, wakeup.from);
+      // That was the last slice of the wait.
       if (remainingMs <= HEALTH_CHECK_INTERVAL_MS) return wakeup;
-      // Skip the entries of other keys, and stop waiting if any entry remains.
+      // Skip the entries of other keys (a limit of 0 keys does only that), and stop waiting if any
+      // entry remains.
       from = findChangedKeys(epoch, wakeup.from, call, 0).end;
       if (from < epoch.position) return wakeup;
     }
   }
 
   /**
-   * Returns, for each replica, the position from which it can continue the watch. A position in the
-   * previous token stays valid.
+   * Returns, for each replica, the position in its own buffer from which it can continue a watch
+   * that has `reached` a position here. A position in the previous token stays valid, so the later
+   * of the two is used.
    */
   #computeResumePositions(
     { epoch, groups }: WatchCall,

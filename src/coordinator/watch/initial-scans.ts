@@ -11,8 +11,8 @@ import type { WatchCall } from './page-reads.js';
 
 /**
  * Limits concurrent initial scans. After a restart, the watches of all clients scan at once. They
- * may fill about a third of a replica's queue, so that other scans are still admitted. The `bytes`
- * limit counts keys here.
+ * may fill about a third of a replica's queue, so that other scans are still admitted. The limiter
+ * calls its size limit `bytes`, but here it bounds the total number of keys that the scans request.
  */
 const SCAN_WINDOW = { calls: 96, bytes: 10_000 };
 /**
@@ -26,6 +26,7 @@ const MAX_CACHED_PLANS = 1_024;
  * concurrency. The node that serves the watch calls it once per page.
  */
 export class InitialScans {
+  /** A semaphore with a queue, which rejects waiting scans under overload. */
   readonly #window = new Window(SCAN_WINDOW);
   /**
    * Caches the choice of nodes to scan, by partition set, because computing it costs more than a
@@ -46,7 +47,8 @@ export class InitialScans {
     const { clock, nodeId } = this.context;
     const { deadlineMs } = call;
     const arrivedMs = clock.monotonicMs();
-    // Wait until the concurrency limiter (`#window`) either admits or rejects this scan.
+    // Wait until `#limiter` calls `start` or `refuse` on the ticket. The ticket's state is
+    // 'outside' until it enters, and 'running' once it is admitted.
     let decide!: () => void;
     const decided = new Promise<void>((resolve) => void (decide = resolve));
     const ticket: WindowTicket = {
@@ -63,6 +65,8 @@ export class InitialScans {
       if (ticket.state !== 'running' || clock.monotonicMs() >= deadlineMs)
         throw new KvError('OVERLOADED', `too many watches are starting on ${nodeId}`);
       const plans = this.#getPlans(call.partitions);
+      // The callback fails the scan if rereading a key might skip a version that only the local
+      // replica holds.
       const scan = new ScanOperation(this.context, plans, request, deadlineMs, (response) =>
         this.reads.rejectUnsafeStale(response),
       );

@@ -29,6 +29,7 @@ export class SharedReads {
   readonly responsesAboveOne = new Map<number, Promise<KeyRecord | KvError>>();
   /** Whole pages, keyed by a string that contains every parameter of their request. */
   readonly pages = new Map<string, Promise<FilledPage>>();
+  /** The total size of the keys and records that were read. */
   bytes = 0;
 }
 
@@ -55,6 +56,8 @@ export class KeyReads {
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
     const responses = request.level === 'ONE' ? shared.responsesAtOne : shared.responsesAboveOne;
+    // `changed.last`, the position of the key's last change, identifies both the key and that
+    // change.
     let response = responses.get(changed.last);
     if (response === undefined) {
       response = this.#read(request, changed, shared);
@@ -66,9 +69,10 @@ export class KeyReads {
   /**
    * Turns a STALE response into UNAVAILABLE, unless the local replica was read successfully.
    *
-   * After STALE, callers read the key again without `minVersion`. That is unsafe if the local
-   * replica did not respond. It may hold the missing version, which gets no second change buffer
-   * entry when it reaches the other replicas, so the watch would never deliver it.
+   * STALE means that no replica that responded has the required version (`minVersion`). Callers
+   * then read the key again without that requirement, and move past the change. That is unsafe if
+   * the local replica did not respond, because it may hold the version. The change buffer lists
+   * that version only once, so the watch would never deliver it.
    */
   rejectUnsafeStale(response: NodeResponse): NodeResponse {
     if (response.code !== 'STALE') return response;
@@ -88,6 +92,7 @@ export class KeyReads {
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
+    // Take a permit, or wait until a finished read hands over its own.
     if (this.#inFlight < MAX_CONCURRENT_READS) this.#inFlight++;
     else await new Promise<void>((resolve) => void this.#waiting.add(resolve));
     const key = Buffer.from(changed.name, 'latin1');

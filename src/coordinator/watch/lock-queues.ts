@@ -34,6 +34,7 @@ interface Waiter {
   readonly ticket: Uint8Array;
   /** False if the waiter gets its turn immediately on arrival. */
   hasWaited: boolean;
+  /** Ends the wait with a turn, an error, or undefined if the waiter timed out or was canceled. */
   readonly end: (result: LockTurn | KvError | undefined) => void;
 }
 
@@ -71,14 +72,19 @@ export class LockQueues {
     }
     if (queue?.key.equals(key) === true) return queue.wait(ticket, waitMs, signal);
     // Either there are too many queues, or another lock's key has the same hash.
-    return Promise.reject(new KvError('OVERLOADED', 'there is no room for a queue of this lock'));
+    return Promise.reject(
+      new KvError('OVERLOADED', 'the node has no room to queue waiters for this lock'),
+    );
   }
 
   failAll(error: KvError): void {
     for (const queue of this.#queues.values()) queue.fail(error);
   }
 
-  /** Passes the records that the local replica has just stored to the queues of their keys. */
+  /**
+   * Passes the records that the local replica has just stored to the queues of their keys. `winner`
+   * is the record that was written for a key.
+   */
   readonly #onRecordsStored = (winners: readonly GroupKeyState[]): void => {
     for (const { key, keyHash, winner } of winners) {
       const queue = this.#queues.get(keyHash);
@@ -94,14 +100,15 @@ export class LockQueues {
 
 /**
  * The queue of one lock. A new queue assumes that the lock is free, and grants a turn immediately.
- * If that was wrong, the failed compare-and-set stores the record again, so the queue learns the
- * lock's state without a read.
+ * If that was wrong, the waiter's compare-and-set fails. Even a failed one is a Paxos round that
+ * stores the record again, so the queue learns the lock's state without a read.
  */
 class LockQueue {
   /** Sorted by ticket, oldest first. */
   readonly #waiters: Waiter[] = [];
   /** The version of the lock's last known change. */
   #lastChangeVersion = ZERO_VERSION;
+  /** Whether the lock's key currently exists, that is, is not deleted. */
   #hasRecord = false;
   #nextTurnAtMs = -Infinity;
   #turnMs = TURN_MS;
@@ -142,6 +149,7 @@ class LockQueue {
       signal?.addEventListener('abort', leave);
       if (signal?.aborted === true) leave();
       else this.#advance();
+      // Set last, so that a turn that `#advance` granted just now reports that there was no wait.
       waiter.hasWaited = true;
     });
   }
@@ -158,6 +166,7 @@ class LockQueue {
     this.#lastChangeVersion = changed;
     this.#hasRecord = hasRecord;
     this.#currentTicket = undefined;
+    // `parseLockTtl` returns the lease duration, or 0 if the value is not a lock.
     this.#nextTurnAtMs = this.time.clock.monotonicMs() + parseLockTtl(decodeRecord(record)?.value);
     if (this.#waiters.length > 0) this.#advance();
   }
@@ -181,6 +190,8 @@ class LockQueue {
       this.#missedTicket = this.#currentTicket;
       this.#currentTicket = first.ticket;
       const hasOtherWaiters = this.#waiters.length > 1;
+      // If the key still exists, its holder has probably handed the lock over instead of deleting
+      // it.
       first.end({ isHandedOver: this.#hasRecord, hasWaited: first.hasWaited, hasOtherWaiters });
     }
     this.#cancelTimer?.();

@@ -37,7 +37,9 @@ export interface WatchCall extends WatchedRange {
   readonly request: EntriesCall;
   readonly deadlineMs: number;
   readonly signal: CallSignal | undefined;
+  /** The watched partitions, grouped by the other replicas that store them. */
   readonly groups: readonly ReplicaGroup[];
+  /** The change buffer's current log. Positions are valid only within it. */
   readonly epoch: Epoch;
   readonly entries: KeyRecord[];
 }
@@ -51,8 +53,10 @@ export class PageReads {
   ) {}
 
   /**
-   * Fills the page of a single watch. Calls that were woken together and have the same parameters
-   * share one page, which is safe because such calls have no entries from an initial scan.
+   * Fills the page of a single watch. Calls that were woken together get the same `shared` cache,
+   * and share one page if their parameters are equal. That is safe because such a page holds only
+   * changes: a call that is still scanning existing keys never waits, so it gets a cache of its
+   * own.
    */
   fill(call: WatchCall, from: number, shared = new SharedReads()): Promise<FilledPage> {
     const { epoch, entries, gte, lt } = call;
@@ -82,6 +86,8 @@ export class PageReads {
       entries,
       request: { limit },
     } = call;
+    // Find one key more than fits, to report where the page stopped. `first` and `last` are the
+    // positions of a key's first and last change.
     const { keys, end } = findChangedKeys(epoch, from, call, limit + 1);
     const fitting = { keys: keys.slice(0, limit), end: keys[limit]?.first ?? end };
     const reached = await this.#read(call, fitting, shared);
@@ -96,8 +102,8 @@ export class PageReads {
 
   /**
    * Adds the newest records of the keys to `call.entries`, and returns the position that the page
-   * has reached. The page ends before a key that does not fit or cannot be read, so that no key is
-   * skipped.
+   * has reached. The page ends before a key that does not fit or cannot be read. The result is then
+   * the position of that key's first change, so that the next page starts with it.
    */
   async #read(call: WatchCall, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
     const { request, entries } = call;
@@ -122,6 +128,7 @@ export class PageReads {
       }
       const response = responses[i - batchStart] as KeyRecord | KvError;
       if (response instanceof KvError) {
+        // A single watch that would get an empty page gets the error instead.
         if (entries.length === 0 && call.group === undefined) throw response;
         return first;
       }
@@ -141,10 +148,10 @@ export class PageReads {
   /** Returns the leading keys that fill one page, judging by the record sizes that are known. */
   #takeFittingKeys(keys: readonly ChangedKey[]): readonly ChangedKey[] {
     let bytes = 0;
-    const last = keys.findIndex(
-      ({ name }) =>
-        (bytes += this.sizes.sizeOf(Buffer.from(name, 'latin1'))) >= MAX_WATCH_PAGE_BYTES,
-    );
+    const last = keys.findIndex(({ name }) => {
+      bytes += this.sizes.sizeOf(Buffer.from(name, 'latin1'));
+      return bytes >= MAX_WATCH_PAGE_BYTES;
+    });
     return last < 0 ? keys : keys.slice(0, last + 1);
   }
 }

@@ -17,8 +17,9 @@ const STALL_MS = 300;
  * watch calls are in flight, this class checks for both conditions and fails the calls, so that
  * clients move to another node.
  *
- * The checks continue from one page to the next. Their probes also keep the peers' typical response
- * times current. Otherwise a peer that was once frozen would be expected to take that long again.
+ * The timer is not restarted for each call: it runs until a check finds no call in flight. Its
+ * probes (dummy reads) also keep the peers' mean response times current. Without them, a peer that
+ * was once frozen would keep a high mean, and its next silence would be noticed late.
  */
 export class StallCheck {
   /** For each page that is in progress, the function that rejects it. */
@@ -63,13 +64,13 @@ export class StallCheck {
    */
   #findProblem(): string | undefined {
     const { clock, isDiskStalled } = this.context;
-    if (isDiskStalled?.(STALL_MS) === true) return 'waits for its disk';
+    if (isDiskStalled?.(STALL_MS) === true) return 'is waiting for its disk';
     const { routes, placement } = this.context.routes();
     const peers = routes.find((route) => route.peers.some(({ local }) => local))?.peers ?? [];
     const nowMs = clock.monotonicMs();
     const silent = peers.filter(({ reads }) => reads.isSilent(nowMs, STALL_MS));
     for (const peer of peers) peer.probe(placement.version);
     if (peers.length - silent.length >= majority(peers.length)) return undefined;
-    return `gets no answer from ${silent.map(({ nodeId }) => nodeId).join(', ')}`;
+    return `is getting no response from ${silent.map(({ nodeId }) => nodeId).join(', ')}`;
   }
 }

@@ -29,12 +29,16 @@ export interface WatchWakeup {
 }
 
 interface WaitingCall extends WatchedRange {
+  /** The position at which the call's page will start. */
   from: number;
+  /** Ends the wait, and settles the call's promise. */
   readonly end: (result: WatchWakeup | KvError) => void;
 }
 
 /**
- * The calls that wait for a change in one epoch. Each new entry is examined once for all of them.
+ * The calls that wait for a change in one epoch. A call is "idle" until one of its keys changes or
+ * its wait is over, and then "due" until the next batch is woken. Each new entry is examined once
+ * for all calls.
  */
 export class WaitingCalls {
   readonly #calls = new Set<WaitingCall>();
@@ -59,6 +63,7 @@ export class WaitingCalls {
     readonly epoch: Epoch,
     private readonly clock: Clock,
     private readonly timers: Timers,
+    /** The key ranges of all watch groups on this node. */
     private readonly groupRanges: RangeTable<RegisteredRange>,
   ) {}
 
@@ -82,6 +87,8 @@ export class WaitingCalls {
       };
       const onAbort = (): void => end(new KvError('CANCELLED', 'the caller ended the watch'));
       const call: WaitingCall = { gte, lt, partitions, group, from, end };
+      // With a limit of 0 keys, this only skips the entries of other keys. If it reaches
+      // `epoch.position`, the end of the buffer, there is nothing to deliver yet.
       const next = findChangedKeys(this.epoch, from, watched, 0).end;
       const isIdle = next === this.epoch.position && waitMs > 0;
       const cancelTimer = isIdle
@@ -117,6 +124,7 @@ export class WaitingCalls {
     // one.
     if (!epoch.hasEntriesFrom(this.#scannedTo))
       for (const call of this.#calls) this.#makeDue(call, this.#scannedTo);
+    // The loop stops early once no call is idle.
     for (
       let position = this.#scannedTo;
       position < epoch.position && this.#calls.size > this.#due.size;
@@ -152,6 +160,7 @@ export class WaitingCalls {
     if (this.#isScheduled) return;
     this.#isScheduled = true;
     const pauseMs = this.#notBeforeMs - this.clock.monotonicMs();
+    // A pause below 1 ms is too short for a timer, so use the next event loop turn.
     if (pauseMs >= 1) this.timers.after(pauseMs, this.#wake);
     else this.timers.turn(this.#wake);
   }
@@ -161,6 +170,7 @@ export class WaitingCalls {
     this.#isScheduled = false;
     if (this.#due.size === 0) return;
     const { size } = this.#due;
+    // For example, waking 100 calls pauses for 50 ms, 500 calls for 100 ms, and 5,000 for 500 ms.
     const pauseMs = Math.max(
       size / MAX_PAGES_PER_MS,
       Math.min(size / SLOW_PAGES_PER_MS, MAX_SLOW_PAUSE_MS),

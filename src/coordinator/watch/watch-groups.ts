@@ -18,6 +18,9 @@ const ENTRY_BYTES = 640;
 /** A group that is not polled for this long is dropped, because its client may be gone. */
 const IDLE_GROUP_TTL_MS = 10_000;
 
+/** The sequence number of the poll that creates a group. */
+const FIRST_SEQUENCE = 1;
+
 /** One watch in a group. `position` is where the watch was when it joined. */
 export interface RegisteredRange
   extends KeyStringRange, Pick<GroupRange, 'partitions' | 'position'> {
@@ -28,7 +31,9 @@ export interface RegisteredRange
 
 /** The ranges that one connection watches through a single poll. */
 export class WatchGroup {
+  /** The group's ranges, by the id that the client gave them. */
   readonly byId = new Map<number, RegisteredRange>();
+  /** The same ranges, indexed for finding those that contain a key. */
   readonly table = new RangeTable<RegisteredRange>();
   /** Includes the partitions of every range. It does not shrink when ranges are removed. */
   partitions: PartitionSet = emptyPartitionSet();
@@ -52,8 +57,8 @@ export class WatchGroup {
   ) {}
 
   /**
-   * Whether any range needs the change to key `name` at `position`. Only ranges that the latest
-   * poll added can be behind the group's position.
+   * Whether any range needs the change to key `name` at `position`. A change before the group's
+   * position has already been delivered, except to the ranges that the latest poll added.
    */
   needs(name: string, partition: number, position: number): boolean {
     return this.table.some(
@@ -95,18 +100,20 @@ export class WatchGroups {
    */
   beginPoll(request: NodeGroupPoll, epoch: Epoch): WatchGroup {
     const { id, sequence, position, removed } = request.group;
-    if (sequence === 1 && !this.#groups.has(id)) {
+    if (sequence === FIRST_SEQUENCE && !this.#groups.has(id)) {
       if (!this.#reserve(ENTRY_BYTES))
         throw new KvError('OVERLOADED', 'the node has no memory for another watch group');
       this.#groups.set(id, new WatchGroup(id, epoch, request.role));
     }
     const group = this.find(request);
+    // The sequence number advances by 0 for a repeated poll, and by 1 for the next.
     if (group?.epoch !== epoch || group.isPolled || ![0, 1].includes(sequence - group.sequence))
       throw new KvError('STALE', 'the node cannot continue this watch group; begin a new one');
     group.cancelExpiry?.();
     group.isPolled = true;
     group.sequence = sequence;
-    group.position = sequence === 1 ? epoch.position : position;
+    // A new group starts at the current end of the change buffer. Later polls give their position.
+    group.position = sequence === FIRST_SEQUENCE ? epoch.position : position;
     for (const rangeId of removed) this.#remove(group, rangeId);
     return group;
   }
@@ -133,7 +140,8 @@ export class WatchGroups {
 
   endPoll(group: WatchGroup): void {
     group.isPolled = false;
-    // Unlike `after`, `every` does not keep the process of a stopped node alive.
+    // The timer fires only once, because `drop` cancels it. Unlike `after`, `every` does not keep
+    // the process of a stopped node alive.
     group.cancelExpiry = this.timers.every(IDLE_GROUP_TTL_MS, () => this.drop(group));
   }
 

@@ -89,6 +89,7 @@ export interface RemovedRules extends RoleRules {
 export function listRemovedRules(before: AccessRecord, after: AccessRecord): RemovedRules[] {
   return [...before.roles].flatMap(([role, old]) => {
     const rules: RoleRules = after.roles.get(role) ?? { read: [], write: [] };
+    // A writable prefix is also readable.
     const read = findUncovered(old.read, [...rules.read, ...rules.write]);
     const write = findUncovered(old.write, rules.write);
     const perSecond = rules.perSecond === undefined ? old.perSecond : undefined;

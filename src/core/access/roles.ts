@@ -31,6 +31,7 @@ export function buildRoles(custom: ReadonlyMap<string, RoleRules>, previous?: Ro
 /** A token bucket that holds one second's worth of calls, and starts full. */
 class RateLimit {
   #tokens = 0;
+  /** Starts at -Infinity, so that the first call fills the bucket. */
   #refilledAtMs = Number.NEGATIVE_INFINITY;
 
   constructor(readonly perSecond: number) {}

@@ -24,6 +24,7 @@ export interface ClockHealth {
  */
 export function checkClockHealth(offsetsMs: readonly number[], maxDriftMs: number): ClockHealth {
   const [low, high] = findMedianInterval([0, ...offsetsMs]);
+  // This is `low` if the interval is above 0, `high` if it is below 0, and 0 if it contains 0.
   const offsetMs = Math.max(low, 0) + Math.min(high, 0);
   return { offsetMs, quarantined: Math.abs(offsetMs) > maxDriftMs };
 }
@@ -39,9 +40,11 @@ export function medianOffset(healthyOffsetsMs: readonly number[]): number {
 }
 
 /**
- * Returns the latest time that the clocks of at least half of the members, and at least two, have
- * reached. Neither one wrong clock nor a minority can move it ahead. Half is enough, because one of
- * two regions must be able to continue alone. Returns -Infinity if too few clocks are known.
+ * Returns the latest time that at least half of the members' clocks, and at least two clocks, have
+ * reached. For example, five clocks at 10, 11, 12, 90 and 99 confirm 12. So neither one wrong clock
+ * nor a minority can move the result ahead. It takes half rather than a majority so that, in a
+ * cluster with two regions, either can continue alone. Returns -Infinity if too few clocks are
+ * known.
  */
 export function findConfirmedTime(knownClocksMs: readonly number[], memberCount: number): number {
   const needed = Math.max(Math.ceil(memberCount / 2), 2);

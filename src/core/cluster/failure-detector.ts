@@ -4,8 +4,8 @@
 /** The number of recent round trips that are kept. */
 const MAX_SAMPLES = 32;
 /**
- * At this many standard deviations above the mean, phi is 8: only one response in a hundred million
- * would take longer.
+ * The timeout is this many standard deviations above the mean round trip. Only one response in 10^8
+ * would take longer (phi = 8: see {@link FailureDetector}).
  */
 const TIMEOUT_DEVIATIONS = 5.225;
 
@@ -36,6 +36,7 @@ export class FailureDetector {
   #deviationMs: number;
 
   constructor(private readonly bounds: DetectorBounds) {
+    // With a mean of 0, this makes `timeoutMs` start at `initialTimeoutMs`.
     this.#deviationMs = bounds.initialTimeoutMs / TIMEOUT_DEVIATIONS;
   }
 

@@ -10,6 +10,7 @@ export interface LevelInZone {
   readonly zone: string;
 }
 
+/** QUORUM ignores the zone, so it is left empty. */
 export const QUORUM: LevelInZone = { level: 'QUORUM', zone: '' };
 
 /** The fraction of all keys, from 0 to 1, that is available at one consistency level. */
@@ -35,6 +36,7 @@ export function computeAvailableFraction(
 ): number {
   const counts = members.map((member) => countsTowardLevel(request, member));
   const serves = members.map(({ id }, index) => counts[index] && !unavailable.includes(id));
+  // `preference` has one list for each partition: its replicas, as indexes into `members`.
   const served = preference.filter((replicas) => {
     const needed = neededReplicas(request.level, replicas.filter((index) => counts[index]).length);
     return replicas.filter((index) => serves[index]).length >= needed;
@@ -76,6 +78,7 @@ export function isCutOff(
   const ownFraction = computeAvailableFraction(placement, unreachable, QUORUM);
   const isOnWorseSide =
     reached.length < majority(placement.members.length) &&
+    // The other side is the unreachable members, for which the reached ones are unavailable.
     ownFraction < computeAvailableFraction(placement, reached, QUORUM);
   return (ownFraction === 0 || isOnWorseSide) && !hasRegionalQuorum(placement, nodeId, unreachable);
 }

@@ -21,7 +21,10 @@ export function featuresForReplication(replication: number): string[] {
   return replication > 5 ? ['nine-replicas'] : [];
 }
 
-/** The progress of finalization on one node. Both lists only grow. */
+/**
+ * The progress of finalization on one node. A feature is first added to `needs`, and then, once
+ * every member has done that, to `final`. Both lists only grow.
+ */
 export interface FinalizedFeatures {
   /**
    * The features that a release must support to open this node's folder, or to work with this node.
@@ -89,6 +92,7 @@ export function mayFinalizeWithout(placement: Placement, dead: readonly string[]
   const isDead = placement.members.map(({ id }) => dead.includes(id));
   return (
     isDead.filter((is) => !is).length >= majority(isDead.length) &&
+    // `preference` has one list for each partition: its replicas, as indexes into `members`.
     placement.preference.every(
       (replicas) => replicas.filter((index) => isDead[index]).length < majority(replicas.length),
     )

@@ -103,6 +103,7 @@ export class Membership {
    * The members with updates to spread, and how often each was sent. The first entry is sent next.
    */
   readonly #sendCounts = new Map<string, number>();
+  /** All member ids, sorted. */
   readonly #order: readonly string[];
   #next = 0;
 
@@ -158,6 +159,7 @@ export class Membership {
   apply(update: GossipUpdate, nowMs: number): GossipUpdateOutcome {
     const { nodeId, generation } = update;
     const entry = this.#entries.get(nodeId);
+    // The negated comparison also rejects NaN.
     if (entry === undefined || !(generation <= MAX_GENERATION)) return 'stranger';
     if (nodeId === this.selfId) return this.#applyToSelf(update, entry.update, nowMs);
     if (!isNewer(update, entry.update)) return 'old';
@@ -220,6 +222,7 @@ export class Membership {
     }
     const sentIds: string[] = [];
     for (const id of this.#sendCounts.keys()) {
+      // The last place is kept for the round-robin update.
       if (updates.length === MAX_GOSSIP_UPDATES - 1) break;
       if (id === to) continue;
       updates.push(this.get(id) as GossipUpdate);
@@ -244,6 +247,7 @@ export class Membership {
     const isTrue = update.status === 'alive' && update.address === self.address;
     if (update.generation < self.generation) return 'old';
     if (update.generation === self.generation && isTrue) return 'old';
+    // Refute the update by announcing a generation above it.
     // A generation higher than our own can only come from an earlier start of this node, when its
     // clock was ahead.
     this.#setState({ ...self, generation: update.generation + 1 }, nowMs);

@@ -27,7 +27,10 @@ export const PARTITIONS = 256;
 export interface Placement {
   /** The version of the last member list that moved a partition. Calls to replicas include it. */
   readonly version: number;
-  /** For each partition, the version of the last member list that moved it. Default: `version`. */
+  /**
+   * For each partition, the version of the last member list that changed its replicas. Default:
+   * `version`.
+   */
   readonly moved?: readonly number[];
   /** Whether a membership change is still copying data to new replicas. Default: false. */
   readonly isSwitching?: boolean;
@@ -44,8 +47,8 @@ export interface Placement {
 }
 
 /**
- * Caches preference lists. A membership change needs the same two many times, and each takes
- * milliseconds to compute.
+ * Caches preference lists, which take milliseconds to compute. A membership change needs those of
+ * the old and the new members many times.
  */
 const preferenceCache = new Map<string, Placement['preference']>();
 const MAX_CACHED_PLACEMENTS = 16;
@@ -82,7 +85,8 @@ export function createPlacement(
 }
 
 /**
- * Maps each partition's list, calling `convert` only once for a list that several partitions share.
+ * Like `lists.map(convert)`, but calls `convert` only once for each distinct array. Partitions with
+ * the same replicas share one array, so this saves most of the calls.
  */
 export function mapShared<From extends object, To>(
   lists: readonly From[],

@@ -19,6 +19,8 @@ export function buildReplicaGroups(placement: Placement, nodeId: string): readon
   const { members, preference } = placement;
   const zone = members.find(({ id }) => id === nodeId)?.zone;
   const groups = new Map<string, ReplicaGroup>();
+  // `list` holds one partition's replicas, as indexes into `members`. `mapShared` is a `map` that
+  // runs the callback only once for partitions that have the same list.
   const groupByPartition = mapShared(preference, (list) => {
     const replicas = list.map((index) => members[index] as (typeof members)[number]);
     if (!replicas.some(({ id }) => id === nodeId)) return undefined;
@@ -49,12 +51,14 @@ export function buildReplicaGroups(placement: Placement, nodeId: string): readon
 //
 // - A node detects that it has lost data. Before it serves anything, M - 1 others record its
 //   incarnation. When it starts without data, it asks N - M + 1 others whether they have recorded
-//   one. There are N - 1 others, and the two sets have N members in total, so they overlap.
+//   one. The two sets have N members in total, out of only N - 1 others, so they overlap. For
+//   example, with N = 5 and M = 3, two of the four others record it, and three are asked.
 // - A rebuild restores whatever the node acknowledged. N - M + 1 others first record the new
-//   incarnation, and then send the node their data. By the same overlap, at least one of them had
-//   its response counted together with the node's old one. If it stored the record before it sent
-//   its data, the node has the record again. If it stored the record later, its response names the
-//   new incarnation, and the coordinator discards the node's old response.
+//   incarnation, and then send the node their data. By the same overlap, for each write whose
+//   quorum included the node, one of these sources is in that quorum too. If the source stored the
+//   write before it sent its data, the node has the write again. If it stored the write later, its
+//   response names the new incarnation, and the coordinator discards the node's old
+//   acknowledgement.
 //
 // The same holds for majorities within a zone.
 

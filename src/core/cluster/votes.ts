@@ -16,6 +16,7 @@ export interface Votes {
 }
 
 export interface IdentityVotes extends Votes {
+  /** The cluster identity that the member accepted, or empty if it has accepted none. */
   readonly identity: string;
 }
 
@@ -47,7 +48,9 @@ export function voteOn<V extends Votes>(votes: V, ballot: string, value?: Omit<V
 }
 
 /**
- * Whether the member granted the prepare or accept. Votes copied from other members do not count.
+ * Whether a member that responded with `votes` granted this prepare or accept: it has promised
+ * exactly this ballot and, for an accept, has accepted it. Votes copied from other members do not
+ * count.
  */
 export function isGranted(votes: IdentityVotes, { ballot, identity }: IdentityBallot): boolean {
   return votes.promised === ballot && (identity === '' || votes.accepted === ballot);
@@ -67,7 +70,9 @@ export function mergeVotes<V extends Votes>(own: V, others: readonly V[]): V {
   );
 }
 
-/** Returns a ballot in the round after that of `promised`. */
+/**
+ * Returns a ballot in the round after that of `promised`. An empty `promised` counts as round 0.
+ */
 export function ballotAbove(promised: string, nonce: Uint8Array): string {
   const round = Number.parseInt(promised.slice(0, ROUND_CHARACTERS) || '0', 16) + 1;
   return round.toString(16).padStart(ROUND_CHARACTERS, '0') + toHex(nonce);

@@ -27,7 +27,9 @@ export class AimdWindow {
   }
 
   /**
-   * Records a timely response. `share` is the fraction of one window slot that its call occupied.
+   * Records a timely response. After slow start, a full window of responses grows the window by
+   * about `min`. `share` scales the growth down, for a caller that sends several calls for each
+   * unit of the window.
    */
   grow(share = 1): void {
     const step = this.#isSlowStart ? 1 : this.min / this.#size;

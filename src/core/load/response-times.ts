@@ -6,6 +6,8 @@ import { LONG_SILENCE_MS, MIN_SILENCE_MS, SILENCE_FACTOR, RESPONSE_TIME_WEIGHT }
  */
 const P99_STEP_UP = 1.1;
 const P99_STEP_DOWN = P99_STEP_UP ** (-1 / 99);
+/** The steps multiply the estimate, so it must stay above 0. */
+const MIN_P99_MS = 0.01;
 
 /**
  * Tracks how long a node usually takes for one class of calls, and whether it is *silent*: it has
@@ -19,8 +21,8 @@ export class ResponseTimes {
    */
   typicalMs = 0;
   /**
-   * An estimate that is used only for metrics ("Frugal Streaming for Estimating Quantiles": Ma et
-   * al. 2013).
+   * The estimated 99th percentile, which is used only for metrics. It starts at a guess, and moves
+   * a step with each response ("Frugal Streaming for Estimating Quantiles": Ma et al. 2013).
    */
   p99Ms = 10;
   /** When the node last responded. */
@@ -42,8 +44,9 @@ export class ResponseTimes {
   }
 
   /**
-   * Records a successful call. If no later call was sent, earlier calls that are still in flight
-   * may be lost, and do not count as silence.
+   * Records a successful call, which ends the silence. If later calls were sent, a new silence is
+   * timed from now. Otherwise none is timed: any calls still in flight are older than this one, and
+   * may simply be lost.
    */
   recordResponse(sentAtMs: number, nowMs: number): void {
     this.recordLatency(nowMs - sentAtMs, nowMs);
@@ -60,12 +63,14 @@ export class ResponseTimes {
     if (--this.#inFlight === 0) this.#waitingSinceMs = Infinity;
   }
 
+  /** Updates the estimates with one response time. It does not affect the calls in flight. */
   recordLatency(elapsedMs: number, nowMs: number): void {
+    // The first sample replaces the initial mean.
     const weight = this.lastResponseMs === -Infinity ? 1 : RESPONSE_TIME_WEIGHT;
     this.typicalMs += (elapsedMs - this.typicalMs) * weight;
     this.p99Ms = Math.max(
       this.p99Ms * (elapsedMs > this.p99Ms ? P99_STEP_UP : P99_STEP_DOWN),
-      0.01,
+      MIN_P99_MS,
     );
     this.lastResponseMs = nowMs;
   }

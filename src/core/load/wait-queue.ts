@@ -69,7 +69,9 @@ export abstract class SheddingQueue<T extends Waiter> {
    * before serving `first`.
    */
   shedOverdue(nowMs: number): void {
-    for (let call; (call = this.first) && this.#growingIntervals >= OVERLOAD_INTERVALS;) {
+    for (let call = this.first; call !== undefined; call = this.first) {
+      const isOverloaded = this.#growingIntervals >= OVERLOAD_INTERVALS;
+      if (!isOverloaded) return;
       if (nowMs - call.arrivedMs <= MAX_WAIT_FRACTION * (call.deadlineMs - call.arrivedMs)) return;
       this.delete(call);
       this.#hasRefused = true;
@@ -111,6 +113,7 @@ export class WaitQueue<T extends Waiter> extends SheddingQueue<T> {
   delete(call: T): boolean {
     const rest = this.#rest;
     if (call !== this.#first) return rest?.delete(call) ?? false;
+    // Promote the oldest call in `#rest`, if there is one, to be the first.
     this.#first = rest?.size ? (this.#restIterator ??= rest.values()).next().value : undefined;
     if (this.#first !== undefined) rest?.delete(this.#first);
     return true;

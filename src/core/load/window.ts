@@ -8,8 +8,10 @@ import { WaitQueue, type SheddingQueue, type Waiter } from './wait-queue.js';
  * object.
  */
 export interface WindowTicket extends Waiter {
+  /** `outside` means not in the window: the call has not entered yet, has left, or was shed. */
   state: 'outside' | 'waiting' | 'running';
   readonly bytes: number;
+  /** Called when the window lets the call run. */
   start(nowMs: number): void;
 }
 
@@ -26,6 +28,7 @@ export class Window {
    * Exists only while calls are waiting, so that overload detection starts afresh for each backlog.
    */
   #queue: SheddingQueue<WindowTicket> | undefined;
+  /** True while `#startWaiting` runs, to keep it from being reentered. */
   #isStarting = false;
 
   constructor(
@@ -56,6 +59,8 @@ export class Window {
 
   /**
    * Removes a running or waiting call, and starts any waiting calls that now fit. It is idempotent.
+   * `wasServed` is false for a call that timed out, which the queue's overload detection does not
+   * count as a completion.
    */
   leave(ticket: WindowTicket, nowMs: number, wasServed = nowMs < ticket.deadlineMs): void {
     const { state } = ticket;
@@ -113,7 +118,9 @@ export class KeyWindows<K> {
 export class Permit implements WindowTicket {
   state: WindowTicket['state'] = 'outside';
   readonly bytes = 0;
-  /** Called when the call starts or is refused. */
+  /**
+   * Called when the call starts or is shed. `state` is then `running` or `outside`, respectively.
+   */
   onDecided: (() => void) | undefined;
 
   constructor(

@@ -17,9 +17,12 @@ export function findAddress(members: readonly MemberAddress[], id: string): stri
 }
 
 /**
- * Whether two nodes' member lists agree on no member's address, although both have an address for
- * some member other than `selfId`. A cluster that was started from a copy of another's data has the
- * same identity as the original, so only the addresses tell them apart.
+ * Whether another node seems to belong to a clone of this cluster. A cluster that was started from
+ * a copy of another's data has the same cluster identity, so only the addresses tell them apart.
+ *
+ * It compares the members for which both lists have an address. The result is true if every one of
+ * these addresses differs. At least one must be of a member other than `selfId`, because this node
+ * alone may simply have moved.
  */
 export function haveDisjointAddresses(
   own: readonly MemberAddress[],

@@ -37,6 +37,8 @@ export class Layout {
     readonly list: MemberList,
     excludedId?: string,
   ) {
+    // `moved` has, for each partition, the version of the list that last changed its replicas.
+    // `lost` has the ids of the nodes that a rescue gave up.
     const { members, replication, moved, next, before, lost } = list;
     this.placement = {
       ...createPlacement(members, replication, Math.max(...moved)),
@@ -48,6 +50,8 @@ export class Layout {
     };
     const ids = idsOf(members);
     const nodes = [...members];
+    // Add the joining or leaving members, and the stand-ins: earlier replicas that still hold a
+    // partition whose former replicas were all lost.
     for (const node of [
       (next ?? before)?.members ?? [],
       ...Object.values(before?.standIns ?? {}),
@@ -71,8 +75,8 @@ export class Layout {
   }
 
   /**
-   * Whether a membership change must wait for this node, which it does unless the node was declared
-   * dead.
+   * Whether a membership change must wait for this node, which it does unless the operator has
+   * declared the node dead (`list.absent`).
    */
   mustWaitFor(nodeId: string): boolean {
     return this.has(nodeId) && !this.list.absent.includes(nodeId);
@@ -114,6 +118,7 @@ export class Layout {
     const usual = majority(replicas.length);
     if (!this.isMoving(partition)) return usual;
     const surviving = replicas.filter(({ id }) => !this.list.lost.includes(id)).length;
+    // `blockingCount(n)` is the fewest of n replicas that overlap every majority: 3 of 6.
     return Math.max(
       usual,
       Math.min(blockingCount(this.formerReplicasOf(partition).length), surviving),
@@ -123,8 +128,12 @@ export class Layout {
   /**
    * Whether requests at this level must wait until the membership change ends.
    *
-   * A joining replica copies the writes that only a leaving one holds. If no replica joins, ALL
-   * must wait. So must the LOCAL levels if a remaining replica has moved into their zone.
+   * A write may exist only on a replica that is leaving. Normally a joining replica copies it
+   * before serving the partition. Requests must wait in two cases where that does not happen:
+   *
+   * - At ALL, if the partition only loses replicas, so that none joins.
+   * - At the LOCAL levels, if a replica stays but changes its zone. It counts toward the new zone
+   *   without having joined.
    */
   mustWaitForChange(partition: number, level: Consistency): boolean {
     if ((level !== 'ALL' && !isLocal(level)) || !this.isMoving(partition)) return false;

@@ -41,11 +41,15 @@ export type MemberChange = { readonly absent: readonly string[] } & (
  */
 const RESCUE_VERSION_STEP = 1_000;
 
-/** Whether the change is already reflected in the list, or in the change that is in progress. */
+/**
+ * Whether the change is already reflected in the list, or in the change that is in progress. It is
+ * if applying it again would make no difference.
+ */
 export function includesChange(list: MemberList, change: MemberChange): boolean {
   if (change.kind === 'abort') return (list.next ?? list.before) === undefined;
   const goal = list.next ?? list;
   if (change.kind === 'replace' || change.kind === 'zone') {
+    // `applyChange` ignores an unknown node, which must not look like a completed change.
     const { id } = change.kind === 'replace' ? change.by : change;
     if (!idsOf(goal.members).includes(id)) return false;
   }
@@ -70,11 +74,13 @@ export function planMemberChange(
   if (change.kind === 'rescue') return planRescue(layout, change.lost, nonce);
   if (change.kind === 'abort') {
     if (!layout.isChanging) return undefined;
+    // Only a change that is still in the planned stage, and is not part of a rescue, can be
+    // aborted.
     if (list.before === undefined && list.lost.length === 0)
       return { ...list, version, next: undefined, absent: [] };
     throw createRefusedChangeError(
       'it is too late to abort',
-      'Let the change end, and undo it by another one.',
+      'Let the change complete, then undo it with another membership change.',
     );
   }
   const absent = [...new Set([...list.absent, ...change.absent])];
@@ -111,6 +117,7 @@ export function findEndangeredPartitions(layout: Layout, lost: readonly string[]
   return EVERY_PARTITION.filter((partition) =>
     [layout.replicasOf(partition), layout.formerReplicasOf(partition)].some(
       (replicas) =>
+        // `blockingCount(n)` is the fewest of n replicas that overlap every majority: 2 of 3.
         replicas.length > 0 && countWithout(replicas, lost) < blockingCount(replicas.length),
     ),
   );
@@ -154,8 +161,8 @@ export function createRefusedChangeError(message: string, advice: string): KvErr
 }
 
 /**
- * Returns the members and replication factor after a change. Applying a change twice has the same
- * result as applying it once.
+ * Returns the roster (the members and replication factor) after a change. Applying a change twice
+ * has the same result as applying it once. `version` only serves to make a new seat name unique.
  */
 export function applyChange(
   { members, replication }: Roster,
@@ -165,9 +172,9 @@ export function applyChange(
   const byId = new Map(members.map((member) => [member.id, member]));
   if (change.kind === 'add') {
     for (const { id, address, zone } of change.nodes) {
-      // Placement hashes a member's seat, which defaults to its id. If a replacement node has
-      // inherited this id as its seat, the new node needs another, or both would have the same
-      // scores.
+      // A member's *seat* is the name that placement hashes to assign it partitions. It defaults to
+      // the id, but a replacement node inherits the seat of the node that it replaces. If this id
+      // is taken as a seat, the new node needs another, or both would hash alike.
       const seat = members.some((member) => member.seat === id) && { seat: `${id}#${version}` };
       if (!byId.has(id)) byId.set(id, { id, address, zone: zone || 'default', ...seat });
     }
@@ -177,7 +184,7 @@ export function applyChange(
   if (old !== undefined) {
     if (change.kind === 'replace') {
       const { id, address } = change.by;
-      if (byId.has(id)) throw invalidArgument('with', `${id} is a member already`);
+      if (byId.has(id)) throw invalidArgument('with', `${id} is already a member`);
       byId.set(id, { id, address, zone: old.zone, seat: old.seat ?? old.id });
     }
     if (change.kind === 'zone') byId.set(old.id, { ...old, zone: change.zone });
@@ -226,6 +233,8 @@ function checkReplicaShrinkage(from: Roster, to: Roster): void {
 function checkCanComplete(list: MemberList): MemberList {
   const { next, absent } = list;
   if (next === undefined || list.lost.length > 0) return list;
+  // Each partition needs enough live old replicas to overlap every majority, so that all
+  // acknowledged writes can be copied. The new roster needs live majorities.
   const isPossible =
     computeReplicas(list).every((set) => countWithout(set, absent) >= blockingCount(set.length)) &&
     hasMajorities(next, absent);
@@ -237,7 +246,7 @@ function checkCanComplete(list: MemberList): MemberList {
 }
 
 /**
- * Returns the list that gives up on the `named` nodes, or undefined if none of them is still
+ * Returns the list that gives up on the `namedIds` nodes, or undefined if none of them is still
  * active.
  */
 function planRescue(layout: Layout, named: readonly string[], id: string): MemberList | undefined {

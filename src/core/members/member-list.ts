@@ -127,16 +127,19 @@ export function advanceChange(list: MemberList): MemberList {
   invariant((next ?? before) !== undefined, 'a member change would advance that has not begun');
   const version = list.version + 1;
   if (next === undefined) {
+    // Switched to final. If a rescue has given up members meanwhile, their removal comes next.
     const final = { ...list, version, before: undefined };
     const hasLost = members.some(({ id }) => lost.includes(id));
     if (!hasLost) return { ...final, absent: [], lost: [] };
     const standIns = findStandIns(list);
     if (Object.keys(standIns).length === 0) return planLostRemoval(final);
-    // Under a list without `before`, the stand-ins would delete the last copies. So the next switch
-    // follows immediately.
+    // Some partitions now survive only on former replicas, the stand-ins. Those would delete their
+    // copies under a list without `before`. So skip the final list, and switch to the removal of
+    // the lost members immediately.
     const switched = advanceChange(planLostRemoval(list));
     return { ...switched, before: { members, replication, moved, standIns } };
   }
+  // Planned to switched. Each partition whose replicas change gets the new version in `moved`.
   const [from, to] = [list, next].map((roster) =>
     mapShared(computeReplicas(roster), toMemberSetKey),
   );

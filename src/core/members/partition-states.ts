@@ -43,17 +43,20 @@ export function advancePartitionStates(
 ): PartitionState[] {
   const includesNode = (members: readonly Member[]): boolean => idsOf(members).includes(nodeId);
   return states.map((state, partition) => {
+    // `moved[partition]` is the version of the list that last switched the partition's replicas.
+    // `isMoving` means that such a switch has happened, and its change has not ended yet.
     const fromVersion = from.moved[partition];
     const isMoving = to.isMoving(partition);
     // The partition has not been switched between the two lists.
     if (fromVersion === to.list.moved[partition]) {
       if (state === 'ahead') return includesNode(to.plannedReplicasOf(partition)) ? state : 'none';
       if (state === 'left' && !isMoving) return 'none';
+      // A node that is still copying when the change ends has missed it.
       return state === 'arriving' && !isMoving ? 'lacking' : state;
     }
-    // The partition has been switched. The node's data is still complete only if it had the data
-    // under the placement immediately before the latest switch, as a replica or in place of lost
-    // replicas.
+    // The partition has been switched. The node's data is still complete only if it has missed no
+    // switch before the latest one, and it either held the partition or is a stand-in: a node that
+    // had left, but is still listed as a source because its successors were lost.
     const isStandIn = state === 'left' && includesNode(to.formerReplicasOf(partition));
     const hasData =
       (state === 'held' || isStandIn) && fromVersion === to.list.before?.moved[partition];

@@ -11,20 +11,26 @@ import type { PartitionState } from './partition-states.js';
 /** A replica's progress in copying one partition from the other replicas. */
 export interface SourceProgress {
   readonly layout: Layout;
+  /** The replica that is copying. */
   readonly partition: number;
   readonly nodeId: string;
   /**
-   * Whether the given node's data was copied after that node had stored the current member list.
+   * Whether this replica has copied the given node's data, after that node had stored the current
+   * member list.
    */
   readonly hasRead: (nodeId: string) => boolean;
   /**
    * Returns the partition's state on the given node under this list, or undefined if it has not
-   * reported one.
+   * reported one. The states that matter here are `arriving` (a new replica that is still copying),
+   * `left` (a former replica) and `none` (a node without the partition).
    */
   readonly stateOf: (nodeId: string) => PartitionState | undefined;
 }
 
-/** Lists the other nodes that may have records of the partition. */
+/**
+ * Lists the other nodes that may have records of the partition. `layout.has` excludes nodes that no
+ * longer take part in the cluster.
+ */
 export function listSources(layout: Layout, partition: number, nodeId: string): string[] {
   const ids = idsOf([...layout.formerReplicasOf(partition), ...layout.replicasOf(partition)]);
   return [...new Set(ids)].filter((id) => id !== nodeId && layout.has(id));
@@ -52,9 +58,12 @@ export function isSynced(progress: SourceProgress): boolean {
 }
 
 /**
- * Whether the replica has all writes that were acknowledged before the change. QUORUM writes
- * require a source from every majority, regardless of which nodes were declared dead. LOCAL_QUORUM
- * requires the same within the zone, and ONE requires every replica that is leaving.
+ * Whether the replica has all writes that were acknowledged before the change. What it must have
+ * copied depends on the level at which they were written:
+ *
+ * - QUORUM: at least one node of every majority, regardless of which nodes were declared dead.
+ * - LOCAL_QUORUM: the same, within its zone.
+ * - ONE: every replica that is leaving, because each may hold the only copy.
  */
 function coversFormer(progress: SourceProgress): boolean {
   const { layout, partition, nodeId, hasRead } = progress;
@@ -68,9 +77,9 @@ function coversFormer(progress: SourceProgress): boolean {
 }
 
 /**
- * Whether the replica has all writes that it may have acknowledged under the current list (see
- * ../cluster/replica-groups.ts). An `arriving` replica has never served the partition, so it has
- * none of them and counts as copied. Otherwise, two replicas could wait for each other.
+ * Whether the replica has all writes that it may have acknowledged under the current list, before
+ * it lost its data. Another replica that is still `arriving` has never served the partition, so it
+ * has none of them and counts as copied. Otherwise, two replicas could wait for each other.
  */
 function coversCurrent(progress: SourceProgress): boolean {
   const { layout, partition, hasRead, stateOf } = progress;
@@ -100,7 +109,8 @@ function covers(
 }
 
 /**
- * Whether the copied nodes overlap every majority of `ids`, or else include all that are available.
+ * Whether the copied nodes overlap every majority of `ids` (it takes 2 of 3, or 3 of 5), or else
+ * include all that are available.
  */
 function overlapsMajorities(
   ids: readonly string[],
@@ -114,8 +124,8 @@ function overlapsMajorities(
 }
 
 /**
- * Whether to wait for a source. A leaving replica that has lost its data reports `none`, and
- * waiting for it would gain nothing.
+ * Whether the replica must wait until it has copied from this source. It need not if the source was
+ * declared dead, or reports `none`, as a leaving replica does that has lost its data.
  */
 function mustBeRead({ layout, stateOf }: SourceProgress, id: string): boolean {
   return layout.mustWaitFor(id) && stateOf(id) !== 'none';

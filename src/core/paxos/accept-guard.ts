@@ -28,12 +28,16 @@ export const GUARDED_ACCEPTS = 'guarded-accepts';
 // tentative, so reads, repair and backups need not know about guards. The near replicas get an
 // ordinary accept once one guard has held.
 //
-// The receiver counts votes that it has not seen, and a near replica may have lost its vote with
-// its disk while the call was delayed. Before that replica votes again, it fetches the list of
-// promises from enough others to overlap every majority (core/cluster/replica-groups.ts). If one of
-// these is a near replica, it gets its vote back. Otherwise one of them is the receiver, which from
-// then on rejects all guards that were sent before it listed its promises. Repairing a corrupt
-// record and transferring a partition fetch promises in the same way.
+// One hazard remains. The receiver counts the votes of the near replicas without seeing them, and a
+// near replica may lose its disk, and so its vote, while the accept is in transit. Before such a
+// replica votes again, it fetches the promises of enough others to overlap every majority
+// (core/cluster/replica-groups.ts). So it asks at least one of the following:
+//
+// - Another near replica, which gives it the lost vote back.
+// - The receiver. Once a replica has handed out its promises, it rejects all guards that were sent
+//   earlier (see `seenCommit`).
+//
+// Repairing a corrupt record and transferring a partition fetch promises in the same way.
 //
 // test/features/guards/model.ts checks the guards for every order of events on three replicas, with
 // one lost disk. Repairs, membership changes and more replicas are left to scripted tests in that
@@ -47,25 +51,27 @@ export interface AcceptGuard {
    */
   readonly decisionKey: Uint8Array | undefined;
   /**
-   * The header of the decision, or of the record on which the proposal builds. Empty if there is
-   * none.
+   * The header (checksum, flags and version) of the decision, or of the record on which the
+   * proposal builds. Empty if there is no such record.
    */
   readonly base: Uint8Array;
   /**
-   * For a promise, the highest tombstone GC horizon that a near replica has committed. Empty if
-   * there is none.
+   * For a promise, the highest tombstone GC horizon (the version up to which tombstones may have
+   * been dropped) among the near replicas. Empty if there is none.
    */
   readonly horizon: Uint8Array;
   /**
-   * The receiver's commit counter, as the coordinator last saw it while the votes of the near
-   * replicas still counted. It tells the receiver whether it has listed its promises since.
+   * Dates the guard. It is the receiver's count of disk commits, as the coordinator last saw it
+   * while the votes of the near replicas were still valid. The receiver rejects the guard if it has
+   * handed out its promises since it had that count.
    */
   readonly seenCommit: number;
 }
 
 /**
- * Whether a replica's promise would leave the proposal unchanged. `stored` is the replica's record
- * or header, and `committed` is its tombstone GC horizon.
+ * Whether the coordinator would have proposed the same record if it had waited for the receiver's
+ * promise. `stored` is the receiver's record or header, and `receiverHorizon` is its committed
+ * tombstone GC horizon.
  */
 export function isProposalUnchanged(
   { base, horizon }: AcceptGuard,
@@ -74,9 +80,11 @@ export function isProposalUnchanged(
 ): boolean {
   if (compareHorizons(committed, horizon) > 0) return false;
   if (stored === undefined) return true;
+  // The near replicas had no record. The receiver's record is irrelevant only if their horizon
+  // hides it, as a tombstone or expired value that counts as dropped.
   if (base.length === 0) return isHidden(stored, horizon);
   const order = compareRecords(stored, base);
-  // An older record still matters if it has a transaction's intent, because the base may be a plain
-  // write that was stored without seeing that intent.
+  // An older record still matters if it has an intent (a transaction's provisional operation),
+  // because the base may be a non-Paxos write that was stored without seeing that intent.
   return order === 0 || (order < 0 && !hasIntent(stored));
 }

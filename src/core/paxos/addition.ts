@@ -21,9 +21,10 @@ export function decodeCount(value: Uint8Array): number | undefined {
 }
 
 /**
- * Packs an addition's sum into a version, so that a retry gets the same sum. A deduplication table
- * entry can hold only one version as its result. An addition does not need that version's writer
- * id, so the sum replaces it, as a signed 64-bit integer.
+ * Packs an addition's sum into a version, so that a retry gets the same sum. A version is a
+ * timestamp plus an 8-byte writer id, and is the only result that a deduplication table entry can
+ * hold. An addition does not need the writer id, so the sum replaces it, as a signed 64-bit
+ * integer.
  */
 export function withSum({ wallMs, logical }: Version, sum: number): Version {
   return { wallMs, logical, writerHi: Math.floor(sum / UINT32_RANGE) >>> 0, writerLo: sum >>> 0 };
@@ -31,12 +32,13 @@ export function withSum({ wallMs, logical }: Version, sum: number): Version {
 
 /** Extracts the sum that {@link withSum} packed into a version. */
 export function unpackSum({ writerHi, writerLo }: Version): number {
+  // `| 0` reads the upper half as signed, which restores a negative sum.
   return (writerHi | 0) * UINT32_RANGE + writerLo;
 }
 
 /**
- * Returns the version that users see. It is at most that of the addition, and above all earlier
- * ones.
+ * Returns the version that users see for an addition, with zeros in place of the packed sum. It is
+ * at most the addition's real version, and above the key's earlier versions.
  */
 export function withoutSum({ wallMs, logical }: Version): Version {
   return { wallMs, logical, writerHi: 0, writerLo: 0 };

@@ -1,25 +1,32 @@
-// Ballot leases let a coordinator that repeatedly writes a key skip the Paxos prepare phase, like a
-// Multi-Paxos leader. Replicas use these functions to reject other writers' ballots during a lease.
-// A ballot is a version: a timestamp plus the id of its *writer*, the process that issued it.
+// A ballot lease reserves a range of a key's Paxos ballots for one coordinator, which can then
+// write the key repeatedly without the prepare phase, like a Multi-Paxos leader. Replicas use these
+// functions to reject other coordinators' ballots in that range.
+//
+// A ballot is a *version*: a wall-clock timestamp, a counter, and the id of the *writer* (the
+// process that issued it). Ballots sort by timestamp first, so a range of ballots is expressed in
+// milliseconds. For example, a leased record whose ballot has timestamp 1000 reserves all higher
+// ballots with timestamps below 1024, the next multiple of LEASE_MS.
+//
+// A replica compares only these timestamps, and never consults its clock. So a lease is safe with
+// any clocks, and nobody waits for it to expire: another coordinator can immediately prepare a
+// ballot with timestamp 1024, which preempts the lease holder.
 
 import { maxVersionAt } from '../clocks/hlc.js';
 import { isLeased, isPlainRecord, VERSION_OFFSET } from '../records/record.js';
 import { compareBytesAt, encodeVersion, readWallMs, VERSION_BYTES } from '../records/version.js';
 
-/** Each lease ends at the next multiple of this many milliseconds. */
+/** A lease covers the ballots whose timestamps are below the next multiple of this number. */
 export const LEASE_MS = 128;
 
 /** The offset of the writer id in a version. */
 const WRITER_OFFSET = 8;
 const WRITER_BYTES = VERSION_BYTES - WRITER_OFFSET;
 
-// A CASPaxos round needs two round trips to a majority: prepare, then accept.
+// Why skipping the prepare is safe:
 //
-// A record that is proposed at ballot b may be marked as leased. A replica that stores it also
-// promises the next ballots exclusively to the writer of b: all ballots after b and before the next
-// multiple of LEASE_MS. So once a majority has accepted b, its writer may send an accept at a
-// ballot b2 in that interval without a prepare. This is as safe as if that majority had promised b2
-// and reported the record of b:
+// A replica that stores a leased record with ballot b also promises the reserved ballots to the
+// writer of b. Once a majority has accepted b, that writer may send an accept at a reserved ballot
+// b2. This is as safe as if the majority had promised b2 and reported the record of b:
 //
 // - No other writer can get a record chosen between b and b2. It would need a replica of that
 //   majority. Each of them holds b, or a later record of the same writer with the same lease, and
@@ -27,33 +34,33 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_OFFSET;
 // - The writer cannot overlook a record of its own between b and b2. It runs one round per key at a
 //   time, and builds on what a majority accepted last. If it does not know whether a ballot was
 //   accepted, it prepares again.
-// - No two processes share a writer id, because it is generated at every start. The node's clock
-//   issues b2, so no ballot is used twice. Plain (non-Paxos) writes that the node stamps for its
-//   clients have the same writer id, so replicas reject all plain writes in the interval as well.
-// - A replica may forget a lease, or lose it with a corrupt record. It then learns of the lease
-//   from other replicas, like any other promise, before it votes again
-//   (maintenance/bootstrap/rebuild.ts, maintenance/record-repair.ts).
+// - No ballot is used twice: each process generates a new writer id when it starts, and its clock
+//   never repeats a version. That clock also issues versions for *plain* (non-Paxos) writes, which
+//   therefore have the same writer id. So replicas reject all plain writes in the range as well.
+// - A replica that forgets a lease, or loses it with a corrupt record, fetches it from the other
+//   replicas before it votes again, like any other promise (maintenance/bootstrap/rebuild.ts,
+//   maintenance/record-repair.ts).
 //
-// A lease covers ballots, not time. So it is safe with any clocks, and nobody waits for it to end:
-// another coordinator simply prepares a ballot above the lease, which preempts b2.
+// When a coordinator marks a record as leased (linear-decision.ts):
 //
-// Ballots must not run ahead of the clocks. So a record is leased only if the same writer proposed
-// the previous one, and only if its ballot is not ahead of the writer's clock.
+// - It must also have proposed the previous record, and its ballot must not be ahead of its clock.
+//   Preempting a lease makes ballots jump ahead, and they must not run away from real time.
+// - The record must not be a delete, or expire within the reserved range. Garbage collection drops
+//   such records, and would drop the lease with them. A record that expires later is safe. It is
+//   dropped only once the *GC horizon*, the version up to which replicas have agreed to collect
+//   garbage, has passed its expiry. Replicas reject all ballots up to that horizon, which by then
+//   includes the whole range. This does not depend on any clock either.
 //
-// Tombstone GC may drop a record together with its promise. So a delete is never leased, and an
-// expiring record only if it expires after the last ballot of the lease. A GC horizon that drops
-// such a record is above all of those ballots, and rejects them itself. This does not depend on any
-// clock: an expired record keeps its promise until a horizon has passed its expiry
-// (records/horizon.ts).
-//
-// "Paxos Made Simple" (Lamport 2001) calls such a writer a distinguished proposer. CASPaxos
-// (Rystsov, arXiv 1802.07000, 2.2.1) instead piggybacks the next prepare on an accept. That
-// requires knowing the next ballot in advance, but ours must be above the id of a request that has
-// not arrived yet.
+// "Paxos Made Simple" (Lamport 2001) calls the lease holder a distinguished proposer. CASPaxos
+// (Rystsov, arXiv 1802.07000, 2.2.1) instead piggybacks the next prepare on an accept, which
+// requires choosing the next ballot in advance. That is impossible here: each request has an id
+// that is itself a version, and its ballot must be above that id, which is unknown until it
+// arrives.
 
 /**
- * Whether a replica must reject `record`, because the lease on its `stored` record promises that
- * version to another writer. Takes records or headers.
+ * Whether a replica must reject the incoming `record`, because its version is in the range that the
+ * replica's `stored` record reserves, and it is a plain write or comes from another writer. Each
+ * argument may be a whole record or just its header (checksum, flags and version).
  */
 export function leaseRefuses(stored: Uint8Array, record: Uint8Array): boolean {
   if (!isLeased(stored) || readWallMs(record, VERSION_OFFSET) >= leasedUntilMs(stored))
@@ -61,7 +68,7 @@ export function leaseRefuses(stored: Uint8Array, record: Uint8Array): boolean {
   return isPlainRecord(record) || !isSameWriter(stored, record, VERSION_OFFSET);
 }
 
-/** Like {@link leaseRefuses}, but for an encoded ballot of 16 bytes. */
+/** Like {@link leaseRefuses}, but for a bare ballot: an encoded version, starting at offset 0. */
 export function leaseRefusesBallot(stored: Uint8Array, ballot: Uint8Array): boolean {
   return (
     isLeased(stored) &&
@@ -70,7 +77,7 @@ export function leaseRefusesBallot(stored: Uint8Array, ballot: Uint8Array): bool
   );
 }
 
-/** Returns the wall time of the first version that the lease does not cover. */
+/** Returns the lowest ballot timestamp that the lease does not cover: 1024 in the example above. */
 export function leasedUntilMs(stored: Uint8Array): number {
   return (Math.floor(readWallMs(stored, VERSION_OFFSET) / LEASE_MS) + 1) * LEASE_MS;
 }
@@ -80,6 +87,7 @@ export function encodeLastLeasedBallot(stored: Uint8Array): Uint8Array {
   return encodeVersion(maxVersionAt(leasedUntilMs(stored) - 1));
 }
 
+/** Whether `stored` has the same writer id as the version at `versionOffset` in `other`. */
 function isSameWriter(stored: Uint8Array, other: Uint8Array, versionOffset: number): boolean {
   const writerOffset = VERSION_OFFSET + WRITER_OFFSET;
   return (

@@ -1,7 +1,7 @@
 // The overflow area of a key's deduplication table. That table lists recent LINEARIZABLE requests,
-// so that a retry gets its original result. Its *floor* is the highest request id that it has
-// evicted, and unlisted requests at or below the floor are rejected. A *writer* is the client that
-// issued an id.
+// so that a retry gets its original result. A request id is a `Version`: a timestamp plus the id of
+// the *writer*, the client that issued it. A table's *floor* is the highest id that it has evicted.
+// An unlisted request at or below the floor is rejected, because it may already have taken effect.
 
 import { NO_BYTES } from '../bytes.js';
 import {
@@ -28,6 +28,8 @@ import {
  * Enough for about 1,500 requests, or 300 writers. Beyond this, the least active writer is evicted.
  */
 const MAX_OVERFLOW_BYTES = 16 * 1024;
+/** The size of the length prefix before each writer's table. */
+const LENGTH_BYTES = 2;
 
 /**
  * The requests that a deduplication table has evicted for lack of space, grouped by writer.
@@ -48,19 +50,28 @@ const MAX_OVERFLOW_BYTES = 16 * 1024;
  * drop the overflow, which is what earlier releases do.
  */
 export class DedupOverflow {
+  /** Covers the evicted requests that no writer's table accounts for: see the invariant above. */
   floor: Version;
   /** One table per writer. The writer id in a table's floor identifies its writer. */
   readonly tables: Uint8Array[] = [];
 
-  /** Decodes an overflow. If `bytes` is empty, only `mainFloor` bounds what was evicted. */
+  /**
+   * Decodes an overflow. Empty `bytes` mean that no evicted request is tracked, so `floor` starts
+   * at `mainFloor`, the floor of the main table.
+   */
   constructor(bytes: Uint8Array, mainFloor: Version) {
     this.floor = bytes.length === 0 ? mainFloor : readVersion(bytes, 0);
-    for (let offset = VERSION_BYTES; offset < bytes.length; offset += 2 + readU16(bytes, offset))
-      this.tables.push(bytes.subarray(offset + 2, offset + 2 + readU16(bytes, offset)));
+    let offset = VERSION_BYTES;
+    while (offset < bytes.length) {
+      const end = offset + LENGTH_BYTES + readU16(bytes, offset);
+      this.tables.push(bytes.subarray(offset + LENGTH_BYTES, end));
+      offset = end;
+    }
   }
 
   /**
-   * Finds a writer's table. A table starts with its floor, whose writer id is at offsets 8 and 12.
+   * Finds the table of the writer that issued this request id. A table starts with its floor, whose
+   * writer id is at offsets 8 and 12.
    */
   findTable({ writerHi, writerLo }: Version): Uint8Array | undefined {
     return this.tables.findLast(
@@ -69,20 +80,23 @@ export class DedupOverflow {
   }
 
   /**
-   * Adds `added`, if given, to the table of `writer`, and evicts that table's requests from before
-   * `fromMs`.
+   * Rewrites the table of the writer that issued `requestId`: evicts its requests from before
+   * `keepFromMs`, and inserts `added` if given. The table becomes the most recently changed one.
    */
   update(writer: Version, fromMs: number, added?: DedupEntry): void {
     const found = this.findTable(writer);
     if (found !== undefined) this.tables.splice(this.tables.indexOf(found), 1);
     else if (added === undefined) return;
+    // A new table is empty, and its floor is the lowest id that this writer can have.
     const table = found ?? encodeDedupTable({ ...writer, wallMs: 0, logical: 0 });
     const reader = new DedupTableReader(table);
     let floor = floorOf(table);
     let hasRequest = reader.next();
     const isFull = (): boolean => added !== undefined && reader.remaining + 1 === MAX_DEDUP_ENTRIES;
+    // Evict the oldest requests, by raising the floor over them.
     for (; hasRequest && (reader.id.wallMs < fromMs || isFull()); hasRequest = reader.next())
       floor = higherVersion(floor, { ...reader.id });
+    // Copy the remaining requests, with `added` at its place in id order.
     const builder = new DedupTableBuilder(floor);
     if (added !== undefined) {
       for (; hasRequest && compareVersions(reader.id, added.id) < 0; hasRequest = reader.next())
@@ -99,14 +113,17 @@ export class DedupOverflow {
    */
   encode(oldestMs: number): Uint8Array {
     const { tables } = this;
-    let length = tables.reduce((sum, table) => sum + 2 + table.length, VERSION_BYTES);
-    for (let table; (table = tables[0]); tables.shift()) {
+    let length = tables.reduce((sum, table) => sum + LENGTH_BYTES + table.length, VERSION_BYTES);
+    // Evict tables from the front, until the rest fit and the first has a recent enough request.
+    for (let table = tables[0]; table !== undefined; table = tables[0]) {
       const reader = new DedupTableReader(table);
+      // Advance to the table's last request, which has its highest id.
       while (reader.next());
       const highest = higherVersion(floorOf(table), reader.id);
       if (length <= MAX_OVERFLOW_BYTES && highest.wallMs >= oldestMs) break;
       this.floor = higherVersion(this.floor, highest);
-      length -= 2 + table.length;
+      length -= LENGTH_BYTES + table.length;
+      tables.shift();
     }
     if (tables.length === 0) return NO_BYTES;
     const bytes = Buffer.allocUnsafe(length);
@@ -114,8 +131,8 @@ export class DedupOverflow {
     let offset = VERSION_BYTES;
     for (const table of tables) {
       writeU16(bytes, offset, table.length);
-      bytes.set(table, offset + 2);
-      offset += 2 + table.length;
+      bytes.set(table, offset + LENGTH_BYTES);
+      offset += LENGTH_BYTES + table.length;
     }
     return bytes;
   }

@@ -22,8 +22,8 @@ import {
 //   16       1     number of requests
 //   17       1     number of writers
 //   18             the requests, in the order of their ids
-//                  the overflow, if there is one (dedup-overflow.ts)
-//                  the writers, 8 bytes each, in the order in which requests first name them
+//                  the overflow, if any: evicted requests that may be retried (dedup-overflow.ts)
+//                  the writer ids, 8 bytes each, in the order in which requests first name them
 //
 // Each request:
 //
@@ -158,6 +158,7 @@ export class DedupTableReader implements DedupEntry {
     this.id.wallMs = readWallMs(dedupTable, 0);
   }
 
+  /** Advances to the next request. Returns false at the end, or if the bytes are truncated. */
   next(): boolean {
     if (this.remaining === 0) return false;
     this.remaining -= 1;
@@ -181,6 +182,10 @@ export class DedupTableReader implements DedupEntry {
     return this.dedupTable.subarray(this.#offset, this.#writersOffset);
   }
 
+  /**
+   * Reads a writer index and returns it. Copies that writer's id into `version`, unless the index
+   * is `previousIndex`, in which case `version` has it already.
+   */
   #readWriter(version: MutableVersion, previousIndex: number): number {
     const index = this.dedupTable[this.#offset++] as number;
     if (index === previousIndex) return index;
@@ -220,6 +225,7 @@ export class DedupTableBuilder {
   #offset = 0;
   #requestCount = 0;
   #writerCount = 0;
+  /** The wall time of the previous id. Each id is stored as the difference from it. */
   #wallMs: number;
 
   constructor(private readonly floor: Version) {
@@ -257,6 +263,9 @@ export class DedupTableBuilder {
     return dedupTable;
   }
 
+  /**
+   * Appends the index of the version's writer, and first adds the writer to the list if it is new.
+   */
   #addWriter({ writerHi, writerLo }: Version): void {
     let index = 0;
     for (; index < this.#writerCount; index++) {

@@ -31,9 +31,11 @@ import { compareVersions, higherVersion, type Version } from '../records/version
 //   b4 completes                 a1     b2 b3 b4      a1        found in the overflow
 //   a5 says that a1 has ended    b2     b3 b4 a5      b2        forgotten
 //
-// A node with a wrong clock can push the floor into the future, where it says nothing about current
-// requests. A *floor mark* then substitutes for it: an entry just above the highest current request
-// that was evicted.
+// A node with a wrong clock can push the floor into the future. Every request from a correct clock
+// (a *current* request) is then below the floor, so the lookup has to ignore the floor. A *floor
+// mark* substitutes for it: a dummy entry, with an unknown result, just above the highest current
+// request that was evicted. For example, if the time is 10, the floor is 99 and a7 is evicted, a
+// mark at 7 makes a retry of a7 count as forgotten, while a8 still counts as new.
 
 /** The result of looking up a request. The kind `answered` means that its result is recorded. */
 export type DedupLookup =
@@ -71,6 +73,7 @@ export function findFutureFloor(
 ): FutureFloor | undefined {
   let highest = floorOf(dedupTable);
   if (highest.wallMs <= maxAcceptedWallMs(nowMs, maxDriftMs)) return undefined;
+  // Replicas accept timestamps up to this far ahead of their clocks.
   const thresholdMs = nowMs + REPLICA_DRIFT_FACTOR * maxDriftMs;
   let listedCount = 0;
   for (const reader = new DedupTableReader(dedupTable); reader.next();) {
@@ -103,7 +106,8 @@ export function lookUpRequest(
       };
     }
     if (order < 0) continue;
-    // This entry is newer than `id`. It may have replaced the request, or be a floor mark above it.
+    // This entry is newer than `id`. The request counts as forgotten if the entry is a later serial
+    // request of the same client, which would have replaced it, or is a floor mark.
     if (isSerial && isSerialOfWriter(reader, id)) isForgotten = true;
     const isCurrent = futureFloor !== undefined && reader.id.wallMs <= futureFloor.thresholdMs;
     if (isCurrent && reader.result === UNKNOWN_RESULT) isForgotten = true;
@@ -111,6 +115,7 @@ export function lookUpRequest(
   if (isForgotten) return { kind: 'forgotten' };
   const floor = floorOf(dedupTable);
   if (futureFloor !== undefined || compareVersions(id, floor) > 0) return { kind: 'new' };
+  // The id is at or below the floor, so only the overflow can tell whether it was evicted.
   const overflow = new DedupOverflow(reader.overflow, floor);
   const writerTable = overflow.findTable(id);
   const known: DedupLookup =
@@ -140,8 +145,9 @@ function isSerialOfWriter(
 /**
  * Adds a request that the table does not list yet, and returns the new table.
  *
- * `maxDriftMs` is how far a healthy clock may be from the median. The request's writer has no
- * request in flight that is more than `openMs` older than this one.
+ * `maxDriftMs` is how far a healthy clock may be from the median. `openMs` is how much older than
+ * this request its client's oldest request in flight for the key is. That client's requests from
+ * before then have ended, so the overflow can drop them.
  */
 export function recordRequest(
   dedupTable: Uint8Array,
@@ -156,8 +162,9 @@ export function recordRequest(
 }
 
 /**
- * One pass over a table, from its oldest request to its newest, in the three steps of
- * `recordRequest`.
+ * One pass over a table, from its oldest request to its newest. Call `evictOldest`, `insert` and
+ * `moveEvictedToOverflow` in that order: they share a reader, and each continues where the previous
+ * one stopped.
  */
 class TableUpdate {
   readonly #reader: DedupTableReader;
@@ -197,6 +204,8 @@ class TableUpdate {
   evictOldest(): void {
     const reader = this.#reader;
     for (; this.#hasRequest; this.#advance()) {
+      // The new table needs space for the completed request, and for the floor mark if there is
+      // one. Future requests need none, because they are dropped.
       const added = this.#toMark === undefined ? 1 : 2;
       const hasCapacity =
         reader.remaining - (this.#futureFloor?.listedCount ?? 0) + added < MAX_DEDUP_ENTRIES;
@@ -209,6 +218,10 @@ class TableUpdate {
     }
   }
 
+  /**
+   * Raises the floor to an evicted id, if that is higher. The lower of the id and the old floor
+   * gets the floor mark, if it is a current request and the new floor may be in the future.
+   */
   #raiseFloor(id: Version): void {
     const isHigher = compareVersions(id, this.#floor) > 0;
     const lower = isHigher ? this.#floor : id;
@@ -260,6 +273,7 @@ class TableUpdate {
     return withOverflow(table, overflow.encode(oldestMs));
   }
 
+  /** Moves to the next request. Future requests come last, and stopping at them drops them. */
   #advance(): void {
     this.#hasRequest = this.#reader.next() && this.#reader.id.wallMs <= this.#endMs;
   }

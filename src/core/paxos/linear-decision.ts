@@ -1,9 +1,13 @@
 // Computes the record that a coordinator proposes in a CASPaxos round for a LINEARIZABLE request,
 // given what the prepare phase found. Start at `decide`.
 //
-// Each record carries a deduplication table of recent request results, so that a retry gets its
-// original result. The table's *floor* is the highest request id that it has evicted. A *plain*
-// write is one at any other consistency level, which normally bypasses Paxos.
+// Terms:
+//
+// - Ballots, request ids and record versions are all `Version`s, so they can be compared.
+// - Each record carries a *deduplication table* of recent request results, so that a retry gets its
+//   original result. The table's *floor* is the highest request id that it has evicted.
+// - A *plain* write is one at any other consistency level, which normally bypasses Paxos.
+// - The *tombstone GC horizon* is the version up to which tombstones may have been dropped.
 
 import { NO_BYTES } from '../bytes.js';
 import { decodeCount, encodeCount, withoutSum, withSum } from './addition.js';
@@ -67,7 +71,8 @@ export interface LinearRequest {
   readonly id: Version;
   readonly change: LinearChange;
   /**
-   * Whether the client has no other serial request in flight for this key. See {@link SERIAL_FLAG}.
+   * Whether the request is *serial*: its client sends such requests for this key one at a time. It
+   * then replaces the client's previous serial request in the deduplication table.
    */
   readonly isSerial?: boolean;
   /** How much older than `id` the client's oldest request in flight for this key is. Default: 0. */
@@ -90,7 +95,10 @@ export interface PreparedState {
    */
   readonly horizon: Version;
   readonly ballot: Version;
-  /** The version of a put or delete that shares its round with later ones. Default: the ballot. */
+  /**
+   * The version for a put or delete when several requests are batched into one round, and so cannot
+   * all use the ballot as their version. It is below the ballot. Default: the ballot.
+   */
   readonly writeAt?: Version | undefined;
   /** The wall clock of the coordinator. It decides what has expired. */
   readonly nowMs: number;
@@ -122,7 +130,7 @@ export interface Proposal {
 }
 
 export interface LinearResult {
-  /** 0 for a read, and for an outcome that is no longer known. */
+  /** 0 (`UNKNOWN_RESULT`) for a read, and for an outcome that is no longer known. */
   readonly code: DedupResultCode | 0;
   /**
    * The version of the change that took effect, or of the last change that was found. Absent when
@@ -182,12 +190,14 @@ function decideRetry(register: Register, lookup: DedupLookup): Proposal | Forgot
 }
 
 /**
- * A time to live counts from now, not from the stamp of the request. Otherwise a delayed request
- * could start a window that has already ended, and a rate limiter would stop counting under load.
+ * Proposes the counter's new value. If the counter gets a time to live, that counts from now, not
+ * from the request's timestamp. Otherwise a delayed request could create a counter that has already
+ * expired, and a rate limiter would stop counting under load.
  */
 function decideAddition(register: Register, delta: number, ttlMs: number | undefined): Proposal {
   const { current, prepared } = register;
   const count = current === undefined ? 0 : decodeCount(current.value);
+  // NaN stands for a value that is not a counter. It fails the next check, as an overflow does.
   const sum = count === undefined ? Number.NaN : count + delta;
   if (!Number.isSafeInteger(sum)) return register.proposeLost();
   const expiresAtMs =
@@ -222,6 +232,7 @@ function decideOutcome(register: Register, lookup: DedupLookup): Proposal {
   }
 }
 
+/** Applies a plain write unless the key has changed since the write's version (its id). */
 function decidePlainWrite(
   register: Register,
   lookup: DedupLookup,
@@ -240,18 +251,22 @@ function decidePlainWrite(
   const { id } = request;
   if (compareVersions(id, changed) > 0)
     return register.proposeWrite(next, RESULT_CODES.applied, id, id);
-  // A wrong clock may have stamped the last change ahead of this write, although it is older. A
-  // write that has not taken effect yet is then placed above it.
+  // The last change has a higher version, so the write normally loses. But if that version is in
+  // the future, a wrong clock issued it, and the change may really be the older one. A write that
+  // has not taken effect yet is then applied at the ballot, which is above that version.
   const isAhead = changed.wallMs > prepared.maxAcceptedWallMs;
   if (isAhead && lookup.kind === 'new') return register.proposeWrite(next);
-  // A second attempt cannot tell whether the write has taken effect. If it recorded a loss, the
-  // first attempt would find that, and the older value would hide an acknowledged write.
+  // A retry cannot tell whether its first attempt has taken effect, so it records nothing. If it
+  // recorded a loss, the first attempt would find that result, and the older value would hide an
+  // acknowledged write.
   if (
     isAhead &&
     request.isFresh !== true &&
     !hasChangedAfter(register.table, id, prepared.maxAcceptedWallMs)
   )
     return { kind: 'forgotten', floor: floorOf(register.table) };
+  // Without a record, the write is at or below the GC horizon: it may have taken effect, and then
+  // been deleted and garbage collected.
   return stored === undefined
     ? { kind: 'forgotten', floor: prepared.horizon }
     : register.proposeLost();
@@ -266,6 +281,7 @@ class Register {
   readonly current: RecordFields | undefined;
   /** The version of the last change, or the tombstone GC horizon if the key has no record. */
   readonly changed: Version;
+  /** The key's deduplication table, before this request is recorded in it. */
   readonly table: Uint8Array;
   readonly #futureFloor: FutureFloor | undefined;
 
@@ -314,7 +330,10 @@ class Register {
     return this.proposeUnchanged(RESULT_CODES.lost, lastChangeOf(this.stored), table);
   }
 
-  /** Proposes a new value. The version of the change is the ballot, unless `changedAt` is given. */
+  /**
+   * Proposes a new value. `version` goes into the request's result. `changedAt` is stored as the
+   * version of the change, and defaults to the ballot.
+   */
   proposeWrite(
     next: NextValue,
     code: DedupResultCode = RESULT_CODES.applied,
@@ -324,6 +343,7 @@ class Register {
     return this.#propose(next, changedAt, this.recordResult(code, version), { code, version });
   }
 
+  /** Encodes the record. An undefined `changedAt` means that the value changes at the ballot. */
   #propose(
     { value, expiresAtMs }: NextValue,
     changedAt: Version | undefined,
@@ -338,10 +358,12 @@ class Register {
       expiresAtMs,
       changed: changedAt === undefined || isSameVersion(ballot, changedAt) ? undefined : changedAt,
       dedupTable,
-      // A lease lets this coordinator skip its next prepare (ballot-lease.ts). It is taken only if
-      // the same coordinator proposed the previous record, and the ballot is not ahead of the
-      // clock. Tombstone GC must not drop the record, and its promise with it, before the lease
-      // ends.
+      // A lease lets this coordinator skip its next prepare (ballot-lease.ts). It requires that:
+      // - The record is not a delete and outlives the lease. Otherwise tombstone GC could drop the
+      //   lease with the record.
+      // - This coordinator also proposed the previous record. If `stored` has this very ballot, it
+      //   comes from an earlier request in the same batch, and its choice is kept.
+      // - The ballot is not ahead of the clock.
       leased:
         value !== undefined &&
         (expiresAtMs === undefined || expiresAtMs >= ballot.wallMs + LEASE_MS) &&

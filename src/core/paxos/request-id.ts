@@ -5,7 +5,10 @@
 import { toLatin1 } from '../bytes.js';
 import { formatVersion, parseVersion, type Version } from '../records/version.js';
 
-/** The id of a LINEARIZABLE request. The version is unique among the requests on its key. */
+/**
+ * The id of a LINEARIZABLE request: its key, and a version (a timestamp plus a writer id) that is
+ * unique among the requests on that key.
+ */
 export interface RequestId {
   readonly key: Uint8Array;
   readonly version: Version;
@@ -24,7 +27,10 @@ const UNSAFE_CHARACTER = /[^A-Za-z0-9._~:/-]/gs;
  */
 export function formatRequestId({ key, version, isCommit = false }: RequestId): string {
   const text = toLatin1(key);
-  return `${formatVersion(version)}${isCommit ? '-tx' : ''}@${ALL_SAFE_CHARACTERS.test(text) ? text : text.replaceAll(UNSAFE_CHARACTER, percentEncode)}`;
+  const escapedKey = ALL_SAFE_CHARACTERS.test(text)
+    ? text
+    : text.replaceAll(UNSAFE_CHARACTER, percentEncode);
+  return `${formatVersion(version)}${isCommit ? '-tx' : ''}@${escapedKey}`;
 }
 
 function percentEncode(character: string): string {
@@ -33,6 +39,7 @@ function percentEncode(character: string): string {
 
 /** The inverse of {@link formatRequestId}. Returns undefined if the text is not a request id. */
 export function parseRequestId(text: string): RequestId | undefined {
+  // Matches `VERSION[-tx]@KEY`, and captures the version and the percent-encoded key.
   const match = /^([^@]+?)(?:-tx)?@((?:[A-Za-z0-9._~:/-]|%[0-9A-Fa-f]{2})+)$/.exec(text);
   const version = parseVersion(match?.[1] ?? '');
   if (match === null || version === undefined) return undefined;

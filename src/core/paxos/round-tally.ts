@@ -80,7 +80,10 @@ export class PrepareTally {
     this.#promised &= ~slotBit(slot);
   }
 
-  /** `missed`: even if all pending replicas promise, there is no majority. */
+  /**
+   * `promised`: a majority has promised. `missed`: even if all pending replicas promise, there is
+   * no majority.
+   */
   get verdict(): 'pending' | 'promised' | 'missed' {
     if (this.responseCount >= this.needed) return 'promised';
     return countSlots(this.#promised | this.#inFlight) < this.needed ? 'missed' : 'pending';
@@ -96,8 +99,8 @@ export class PrepareTally {
   }
 
   /**
-   * The highest tombstone GC horizon among the replicas that have promised. An absent key has this
-   * version.
+   * The highest tombstone GC horizon (the version up to which tombstones may have been dropped)
+   * among the replicas that have promised. An absent key counts as deleted at this version.
    */
   get horizon(): Uint8Array {
     let highest: Uint8Array = NO_HORIZON;
@@ -110,8 +113,8 @@ export class PrepareTally {
 
   /**
    * The newest record among the replicas that have promised. A record at or below the highest
-   * horizon counts only if its replica has committed that horizon, as for reads
-   * (core/quorums/read-tally.ts).
+   * horizon is ignored if its replica has a lower horizon: that replica is behind in garbage
+   * collection, and may still hold what the others have dropped.
    */
   get record(): Uint8Array | undefined {
     const { horizon } = this;
@@ -139,8 +142,9 @@ export class PrepareTally {
 }
 
 /**
- * Counts the responses to an accept, like those to a plain write. The verdict `met` means that the
- * record is chosen. After `missed`, a later round may still find the record and choose it.
+ * Counts the responses to an accept, like those to a plain write. The inherited `verdict` is `met`
+ * once a majority has stored the record, which is then chosen. It is `missed` once this round
+ * cannot get a majority, although a later round may still find the record and choose it.
  */
 export class AcceptTally extends WriteTally {
   preemptedBy: Uint8Array | undefined;

@@ -49,8 +49,12 @@ const DIFFER: ReadStep = { kind: 'differ' };
  * (core/records/horizon.ts). Replicas commit a horizon one after another. One that has committed it
  * has dropped the tombstones below it, while another may still hold those tombstones and expired
  * records. So at or below the highest horizon among the responses, only replicas that have
- * committed that horizon count. An absent key has that horizon as its version. A tombstone below it
- * equals absence and is not copied back, so what was dropped cannot return.
+ * committed that horizon count. An absent key has that horizon as its version.
+ *
+ * For example, replica A has horizon 10 and no record, and B has horizon 5 and a tombstone at 8.
+ * The key is absent, and B's tombstone is not copied back to A, so what was dropped cannot return.
+ *
+ * Methods that return a slot return -1 if there is none.
  */
 export class ReadTally {
   /** The record or header that each slot holds; undefined for absence. */
@@ -263,6 +267,7 @@ export class ReadTally {
       this.#fetching = holder;
       return { kind: 'ask', slot: holder, part: 'record' };
     }
+    // A LINEARIZABLE read tries further replicas until `needed` of them hold the same record.
     if (this.needsAgreement && !this.#isAgreed()) {
       return this.#queryAnother(needsRecord) ?? (expected === 0 ? DIFFER : WAIT);
     }
@@ -338,6 +343,7 @@ export class ReadTally {
     return minVersion.some((byte) => byte !== 0) && compareHorizons(this.#horizon, minVersion) < 0;
   }
 
+  /** Fixes `record` as the result, and notes which replicas hold it already. */
   #choose(record: Uint8Array): void {
     invariant(!this.#isStale(record), 'a read would return a record below its minVersion');
     this.#isChosen = true;
@@ -370,6 +376,7 @@ export class ReadTally {
     return { kind: 'repair', slot };
   }
 
+  /** Asks the best replica that was not queried yet. Returns undefined if all have been. */
   #queryAnother(needsRecord: boolean): ReadStep | undefined {
     const slot = this.#findPreferred(~this.#queried);
     if (slot === -1) return undefined;

@@ -73,7 +73,7 @@ export function checkExpiry(version: Version, expiresAtMs: number): KvError | un
   return invalidArgument(
     'expiresAtMs',
     ttlMs < 1
-      ? `has passed, ${-ttlMs} ms before the stamp of the write`
+      ? `is in the past, ${-ttlMs} ms before the stamp of the write`
       : `${ttlMs} ms after the stamp of the write, the limit is ${MAX_TTL_MS}`,
   );
 }

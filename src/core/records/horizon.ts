@@ -20,15 +20,16 @@ import {
  * which they drop tombstones together. There are three steps. Each must be on the disk of every
  * replica before the next begins.
  *
- * 1. *Promised*: replicas reject new writes at or below the horizon. They still accept copies of
- *    existing records there, so anti-entropy can make them equal. The promise returns a *mark*, a
- *    counter that changes with every such copy.
+ * 1. *Promised*: replicas reject new writes at or below the horizon. They still accept *copies*
+ *    (existing records that another replica sends), so anti-entropy can make them equal. Each
+ *    replica responds with its *mark*, a counter that changes with every such copy.
  * 2. *Sealed*, after a comparison has found no difference below the horizon: replicas reject copies
  *    as well. Each checks that its mark has not changed since the promise. From now on, all
  *    replicas hold the same records at or below the horizon, or newer ones.
- * 3. *Committed*, once all have sealed it: the horizon hides tombstones, and records that expired
- *    before it, and they are dropped. A key without a record counts as deleted at that version.
- *    Copies below it are accepted again, but only from replicas that have committed it too.
+ * 3. *Committed*, once all have sealed it: the horizon *hides* tombstones, and records that expired
+ *    before it: they count as absent, and are dropped. A key without a record counts as deleted at
+ *    the horizon. Copies below it are accepted again, but only from replicas that have committed it
+ *    too.
  *
  * Without the seal, a copy could reach one replica after the comparison and before the commit. A
  * client could read it there, and later find it missing on the others.

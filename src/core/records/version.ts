@@ -44,6 +44,7 @@ export function higherVersion(a: Version, b: Version): Version {
  */
 export function successorOf(version: Version): Version {
   const bytes = encodeVersion(version);
+  // Add 1 to the 16 bytes as one big-endian integer: trailing 0xff bytes carry over and become 0.
   const offset = bytes.findLastIndex((byte) => byte < 0xff);
   bytes[offset] = (bytes[offset] as number) + 1;
   return readVersion(bytes.fill(0, offset + 1), 0);
@@ -55,6 +56,7 @@ export function versionBelow(version: Version, steps: number): Version {
   for (let offset = VERSION_BYTES - 1, borrow = steps; borrow > 0 && offset >= 0; offset--) {
     const rest = (bytes[offset] as number) - borrow;
     bytes[offset] = rest & 0xff;
+    // If `rest` is negative, this is how many times 256 must be borrowed from the next byte.
     borrow = -(rest >> 8);
   }
   return readVersion(bytes, 0);

@@ -26,7 +26,7 @@ export interface ScanCover {
   readonly assigned: readonly (readonly number[])[];
   /**
    * Whether the coordinator itself returns all full records, and every other node only headers of
-   * the same partitions.
+   * the same partitions. The other nodes can then return one digest instead of their headers.
    */
   readonly isMirrored: boolean;
 }
@@ -56,6 +56,7 @@ export function coverPartitions(
   rank: readonly number[],
   self: number,
 ): ScanCover | UncoveredPartition {
+  // For each partition, how many more nodes must still be chosen.
   const missing = [...needed];
   const uncovered = missing.findIndex(
     (count, partition) => (reachable[partition] ?? []).length < count,
@@ -112,7 +113,9 @@ export function coverPartitions(
   };
 }
 
+/** Whether all other parts have the same partitions as the first, and return no full records. */
 function areMirrors([first, ...others]: readonly CoverPart[]): boolean {
+  // Partition sets are bitmaps, so `compareKeys` serves as a byte-wise equality test.
   const none = emptyPartitionSet();
   return others.every(
     ({ partitions, fullRecordPartitions }) =>

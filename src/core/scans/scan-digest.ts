@@ -9,7 +9,9 @@ import { DIGEST_BYTES } from '../records/record.js';
 /** A page of a scan (`ReplicaPage` of `io/messages/peer.ts`), with its entries or with a digest of them. */
 export interface DigestedPage {
   readonly entries: readonly { readonly record: Uint8Array }[];
+  /** The last key that the node scanned. Undefined if it reached the end of the range. */
   readonly scannedTo?: Uint8Array;
+  /** The keys whose records the node could not read. */
   readonly corrupt: readonly Uint8Array[];
   readonly digest?: Uint8Array;
 }
@@ -25,6 +27,7 @@ export class PageDigest {
 
   add(record: Uint8Array): void {
     if (this.#bytes === this.#digests.length) {
+      // The buffer is full. `concat` with a larger length copies it into one of twice the size.
       this.#digests = Buffer.concat([this.#digests], 2 * this.#bytes);
     }
     for (let i = 0; i < DIGEST_BYTES; i++) this.#digests[this.#bytes++] = record[i] as number;

@@ -57,11 +57,13 @@ export function mergePages(
 ): MergedRange {
   const sign = reverse ? -1 : 1;
   const order = (a: Uint8Array, b: Uint8Array): number => sign * compareKeys(a, b);
+  // The earliest point at which a node stopped. Undefined if all reached the end of the range.
   const [scannedTo] = pages.flatMap((page) => page.scannedTo ?? []).sort(order);
   const cursors = pages.flatMap((page, pageIndex) => createCursors(page, pageIndex, order));
   const keys: MergedKey[] = [];
   let last: Uint8Array | undefined;
 
+  // Each round merges one key. `findNextKey` marks the cursors that are at that key with the round.
   for (let round = 1; ; round++) {
     const key = findNextKey(cursors, order, round);
     if (key === undefined || (scannedTo !== undefined && order(key, scannedTo) > 0)) break;
@@ -77,6 +79,7 @@ export function mergePages(
     const assignedPages = assigned[partitionOf(keyHash)] ?? NO_PAGES;
     let newest: Uint8Array | undefined;
     let isFullRecord = false;
+    // The number of nodes that hold `newest`.
     let holders = 0;
     let corrupt = false;
     for (const cursor of cursors) {
@@ -154,6 +157,8 @@ function findNextKey(
     if (comparison > 0) continue;
     if (comparison < 0) {
       first = key;
+      // This key comes before the one found so far, so unmark the cursors that were marked for
+      // that.
       for (let earlier = 0; earlier < i; earlier++) (cursors[earlier] as Cursor).lastRound = 0;
     }
     cursor.lastRound = round;

@@ -24,15 +24,16 @@ import { MAX_TRANSACTION_KEYS } from './transaction.js';
 /** Whether a transaction has taken effect. Once a decision is chosen, its kind never changes. */
 export type Decision =
   /**
-   * The transaction committed. `keys` may still lack their new values. The list is empty once the
-   * decision is deleted.
+   * The transaction committed. `keys` are its keys, which may still lack their new values. Once
+   * they all have them, the decision record is deleted, and its tombstone has an empty list.
    */
   | { readonly kind: 'applied'; readonly version: Version; readonly keys: readonly Uint8Array[] }
   /** `isLost` means that the transaction aborted because one of its conditions failed. */
   | { readonly kind: 'aborted'; readonly isLost?: boolean }
   /**
-   * The tombstone GC horizon has passed the transaction's id, so its decision may have been
-   * dropped. Either it was applied to all its keys before that horizon, or it never takes effect.
+   * The decision may have been garbage collected: the tombstone GC horizon (the version up to which
+   * tombstones are dropped) has passed the transaction's id, which is also a version. Either the
+   * transaction was applied to all its keys before that, or it never takes effect.
    */
   | { readonly kind: 'forgotten'; readonly horizon: Version };
 
@@ -50,8 +51,8 @@ export interface DecideStep {
   readonly kind: 'decide';
   readonly proposed: Decision;
   /**
-   * A horizon that wrong clocks had set ahead before the transaction began. It is above the id, but
-   * it cannot have dropped this decision.
+   * Set if wrong clocks had pushed the GC horizon into the future before the transaction began.
+   * That horizon is above the id, but cannot have dropped this decision. Only a higher one can.
    */
   readonly earlierHorizon?: Version | undefined;
 }
@@ -62,8 +63,8 @@ const NUMBER_OFFSET = HASH_OFFSET + 4;
 
 /**
  * Builds the key of a decision: the prefix, the transaction id, the hash of the transaction's first
- * key, and the lowest number that puts the result in that key's partition. So a decision needs no
- * replicas beyond those of the transaction's keys.
+ * key, and a counter. The counter is incremented until the whole key hashes to the partition of
+ * that first key. So a decision needs no replicas beyond those of the transaction's keys.
  */
 export function decisionKey(firstKey: Uint8Array, id: Version): Uint8Array {
   const firstHash = hash32(firstKey);
@@ -71,8 +72,8 @@ export function decisionKey(firstKey: Uint8Array, id: Version): Uint8Array {
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
   writeU32(key, HASH_OFFSET, firstHash);
-  // The search takes 256 tries on average. The two 16-byte stripes before the number are hashed
-  // only once.
+  // The search takes 256 tries on average. `hashStripes` hashes the 32 bytes before the counter
+  // only once, and `hash32` continues from there.
   const stripes = hashStripes(key);
   for (let number = 1; partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash); number++) {
     writeU32(key, NUMBER_OFFSET, number);
@@ -90,9 +91,10 @@ export function readTransactionId(key: Uint8Array): Version {
 }
 
 /**
- * Decodes a decision. It is stored as the result for the transaction's id in the record's
- * deduplication table, so that its tombstone still has it. The record's value lists the keys.
- * Returns undefined if there is no decision, as in a record that only a read has stored.
+ * Decodes a decision. It is stored in the record's deduplication table (the list of request results
+ * that Paxos keeps for each key), as the result for the transaction's id. Unlike the value, which
+ * lists the keys, that table survives in a tombstone. Returns undefined if there is no decision, as
+ * in a record that only a read has stored.
  */
 export function decodeDecision(
   key: Uint8Array,
@@ -101,6 +103,7 @@ export function decodeDecision(
   const fields = record && decodeRecord(record);
   if (fields?.dedupTable === undefined) return undefined;
   const lookup = lookUpRequest(fields.dedupTable, readTransactionId(key));
+  // `answered` means that the table lists a result for the id.
   if (lookup.kind !== 'answered') return undefined;
   const { result, version } = lookup;
   if (result === UNKNOWN_RESULT) return { kind: 'forgotten', horizon: floorOf(fields.dedupTable) };
@@ -110,8 +113,8 @@ export function decodeDecision(
 }
 
 /**
- * Builds the record that a Paxos round proposes for a decision's key. An existing decision is kept,
- * unless the step deletes it.
+ * Builds the record that a Paxos round proposes for a decision's key, given what its prepare phase
+ * found. An existing decision is kept, unless the step deletes it.
  */
 export function proposeDecision(
   key: Uint8Array,
@@ -122,13 +125,16 @@ export function proposeDecision(
   const { proposed, earlierHorizon } = step;
   const id = readTransactionId(key);
   const stored = record && decodeRecord(record);
+  // The version up to which a decision may have been dropped. Once a round has written this key,
+  // that version is kept as the floor of the record's deduplication table.
   const horizon = stored?.dedupTable
     ? floorOf(stored.dedupTable)
     : (stored?.version ?? prepared.horizon);
   const mayBeDropped = compareVersions(horizon, earlierHorizon ?? id) > 0;
   let decision = isDeleted(proposed) ? proposed : decodeDecision(key, record);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
-  // Another node stored `forgotten`, unaware that the horizon predates the transaction.
+  // Another node stored `forgotten`, unaware that the horizon predates the transaction. This node
+  // knows that no commit was dropped, so the transaction counts as aborted.
   if (decision.kind === 'forgotten' && !mayBeDropped) decision = ABORTED;
   const { version = id, keys = [] } = decision.kind === 'applied' ? decision : {};
   return encodeRecord(key, {

@@ -18,7 +18,10 @@ export const MAX_TRANSACTION_KEYS = 32;
  */
 export const MAX_TRANSACTION_BYTES = 1_048_576;
 
-/** An encoded value and its optional expiry. `ttlMs` counts from the id of the transaction. */
+/**
+ * An encoded value and its optional expiry. `ttlMs` counts from the timestamp in the transaction's
+ * id.
+ */
 export interface ValueWithExpiry {
   readonly value: Uint8Array;
   readonly ttlMs?: number | undefined;
@@ -48,7 +51,10 @@ export interface TransactionItem {
 }
 
 export interface TransactionBody {
-  /** When its client first tried it, under any id. In a conflict, the older one wins. */
+  /**
+   * When the client first tried the transaction, even if it has since retried under a new id. In a
+   * conflict, the older transaction wins.
+   */
   readonly startedWallMs: number;
   readonly items: readonly TransactionItem[];
 }
@@ -83,8 +89,9 @@ export function decodeWrite(bytes: Uint8Array): ItemWrite | undefined {
 }
 
 /**
- * Encodes a transaction as a record for its first key, whose version is the transaction's id. The
- * value is a list: `startedWallMs`, followed by the key, expectation and write of each item.
+ * Encodes a transaction in the format of a stored record, as if it were a write to its first key.
+ * The record's version is the transaction's id. Its value is a list: `startedWallMs`, followed by
+ * the key, expectation and write of each item.
  */
 export function encodeTransaction(
   id: Version,
@@ -136,10 +143,11 @@ export function checkItems(
   if (countError !== undefined) return countError;
   let [written, expected] = [0, 0];
   for (const [index, { key, expect, write }] of items.entries()) {
+    // The defaults pass the checks below, for an item without a value or an expiry.
     const { value = NO_BYTES, ttlMs = 1, expiresAtMs = 0 } = asPut(write) ?? {};
     const error = checkKey(key, limits) ?? checkValue(value.length, limits);
     if (error !== undefined) return error;
-    if (isReserved(key)) return invalidArgument('key', 'belongs to the store itself');
+    if (isReserved(key)) return invalidArgument('key', 'is reserved for internal use');
     if (
       items.some((other, otherIndex) => otherIndex < index && Buffer.compare(other.key, key) === 0)
     ) {
@@ -157,7 +165,10 @@ export function checkItems(
   }
   const bytes = Math.max(written, expected);
   if (bytes <= MAX_TRANSACTION_BYTES) return undefined;
-  return invalidArgument('values', `${bytes} bytes in all, the limit is ${MAX_TRANSACTION_BYTES}`);
+  return invalidArgument(
+    'values',
+    `${bytes} bytes in total, the limit is ${MAX_TRANSACTION_BYTES}`,
+  );
 }
 
 /** For each item, the record that it read or that failed its check. Otherwise undefined. */

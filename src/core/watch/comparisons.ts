@@ -27,7 +27,7 @@ export interface Comparison {
 
 /**
  * The comparisons of one epoch (an uninterrupted period) of the change buffer. In all methods,
- * `reached` is the buffer position that a watch has reached.
+ * `watchPosition` is the position up to which a watch has read this replica's buffer.
  */
 export class Comparisons {
   readonly #byNode = new Map<string, Comparison[]>();
@@ -53,13 +53,17 @@ export class Comparisons {
   }
 
   /**
-   * Computes the watch's resolved timestamp. Every write that a majority had before that time, or a
-   * newer write to the same key, has a buffer entry before `reached`. With N replicas and a
-   * majority of M, this replica and N - M compared ones overlap every majority.
+   * Computes the watch's resolved timestamp: every write that a majority had before that time, or a
+   * newer write to the same key, has a buffer entry before `watchPosition`. Each of `groups` is a
+   * set of partitions that have the same other replicas.
    *
-   * Returns -Infinity if too few replicas were compared. With one or two replicas, this one is in
-   * every majority, so the result may be `reachedAtMs`: a time at which the buffer had no entry
-   * beyond `reached`.
+   * With N replicas and a majority of M, this replica and N - M others overlap every majority. So a
+   * group's time is that of the (N - M)th most recently compared peer. For example, with five
+   * replicas and peers compared at 40, 30, 20 and 10, it is 30. The result is the earliest time of
+   * any group, and is -Infinity if too few peers were compared.
+   *
+   * With one or two replicas, this one is in every majority, so the result may be `caughtUpAtMs`: a
+   * time at which the buffer had no entry beyond `watchPosition`.
    */
   resolvedMs(groups: readonly ReplicaGroup[], reached: number, reachedAtMs: number): number {
     let resolvedMs = Infinity;
@@ -67,11 +71,13 @@ export class Comparisons {
       const needed = others.length + 1 - majority(others.length + 1);
       const times = others.map((id) => this.#findLatest(id, reached)?.startedAtMs ?? -Infinity);
       times.sort((a, b) => b - a);
+      // The fallback applies when `needed` is 0, with one or two replicas.
       resolvedMs = Math.min(resolvedMs, times[needed - 1] ?? Math.max(reachedAtMs, ...times));
     }
     return resolvedMs;
   }
 
+  /** Returns the latest comparison with the node whose entries the watch has all read. */
   #findLatest(nodeId: string, reached: number): Comparison | undefined {
     return this.#byNode.get(nodeId)?.findLast(({ ownPosition }) => ownPosition <= reached);
   }

@@ -14,7 +14,10 @@ import { Comparisons } from './comparisons.js';
 const LENGTH_OFFSET = 1;
 const ENTRY_VERSION_OFFSET = 3;
 const KEY_OFFSET = ENTRY_VERSION_OFFSET + VERSION_BYTES;
-/** The ring holds at most one entry for this many bytes of its size. */
+/**
+ * Sizes `#starts`, which has one slot for this many bytes of the ring. That also limits the number
+ * of entries.
+ */
 const BYTES_PER_SLOT = 56;
 
 /**
@@ -23,13 +26,16 @@ const BYTES_PER_SLOT = 56;
  * oldest entries.
  */
 export class Epoch {
+  /** The anti-entropy comparisons with other replicas that completed during this epoch. */
   readonly comparisons = new Comparisons();
   readonly #bytes: Buffer;
   /**
-   * The start offsets of the latest entries. Like `#end`, they keep growing when the ring wraps
-   * around.
+   * The start offset of each recent entry, indexed by its position modulo the array's length. Like
+   * `#end`, these offsets keep growing when the ring wraps around, and are reduced modulo its size
+   * on use.
    */
   readonly #starts: Float64Array;
+  /** The offset just after the newest entry. */
   #end = 0;
   /** How many entries the epoch has received. */
   position = 0;
@@ -85,8 +91,8 @@ export class Epoch {
    */
   recordGainedPartitions(partitions: readonly number[]): void {
     if (partitions.length === 0) return;
-    // Add an entry for a reserved key, which watches skip, so that no earlier resume token has the
-    // new position.
+    // Advance the position with a dummy entry, so that watches from before the gain have a lower
+    // position than those after it. Any reserved key would do, because watches skip them.
     this.add(ACCESS_KEY, 0, undefined);
     for (const partition of partitions) this.#gainedAt.set(partition, this.position);
   }

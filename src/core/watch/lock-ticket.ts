@@ -13,8 +13,9 @@ const HAS_OTHER_WAITERS = 4;
 /** Tells a waiter that it may try to acquire the lock now. */
 export interface LockTurn {
   /**
-   * Whether the key has a record, probably of a lock that its holder handed over. Otherwise the key
-   * is absent.
+   * Whether the lock's key has a value, probably the marker that a holder leaves when it hands the
+   * lock to the next waiter. Otherwise the key is absent. This tells the waiter what its
+   * compare-and-set should expect.
    */
   readonly isHandedOver: boolean;
   /** Whether this waiter had to wait in the queue. */

@@ -31,6 +31,7 @@ export function isInRange(keyString: string, { gte, lt }: KeyStringRange): boole
  * lookup for each distinct prefix length.
  */
 export class RangeTable<R extends KeyStringRange> {
+  /** The ranges, by the length of their common prefix, and then by that prefix. */
   readonly #byLength = new Map<number, Map<string, Set<R>>>();
 
   get isEmpty(): boolean {
@@ -72,6 +73,7 @@ export class RangeTable<R extends KeyStringRange> {
   }
 }
 
+/** Returns a prefix that all keys in the range share. */
 function findCommonPrefix({ gte, lt }: KeyStringRange): string {
   let length = 0;
   while (length < gte.length && gte[length] === lt[length]) length++;

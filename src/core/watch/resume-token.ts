@@ -52,10 +52,12 @@ export interface WatchScope {
 
 /** The first byte of a resume token. Scan tokens use format 1. */
 const FORMAT = 2;
+/** The body follows the format byte and the 4-byte checksum. */
 const BODY_OFFSET = 5;
 // The flags say whether the token includes a partition set, and an initial scan.
 const SOME_PARTITIONS = 1;
 const SCANNING = 2;
+/** The size of a position or a timestamp. */
 const NUMBER_BYTES = 6;
 const POSITION_BYTES = 4 + EPOCH_BYTES + NUMBER_BYTES;
 const ALL_PARTITIONS = allPartitions();
@@ -65,8 +67,8 @@ export function hashNodeId(nodeId: string): number {
 }
 
 /**
- * Chooses a replica's position for the next token. The `known` one stays valid until a later one is
- * `proven`.
+ * Chooses a replica's position for the next token. It keeps `previous` if there is no `candidate`,
+ * or if the candidate is earlier in the same epoch. A candidate from another epoch always wins.
  */
 export function laterPosition(
   known: BufferPosition | undefined,
@@ -99,6 +101,7 @@ export function encodeResumeToken(scope: WatchScope, cursor: WatchCursor): Buffe
   const body = token.subarray(BODY_OFFSET);
   body[0] = flags;
   body[1] = positions.size;
+  // The positions follow the flags and their count. Each `writeUInt…` returns the next offset.
   let offset = 2;
   for (const [node, { epoch, position }] of positions) {
     offset = body.writeUInt32BE(node, offset);

@@ -30,8 +30,9 @@ const COMPRESSION_TYPES = [table.UNCOMPRESSED, table.SNAPPY];
 
 /**
  * Corrects the footer, the index and the data blocks of a table, where each has one wrong byte.
- * Returns whether it changed the table. A corrected Bloom filter could not be confirmed, so bad
- * filters are left to table-repair.ts, which drops them without losing data.
+ * `isPlausible` is the replica's check that a corrected entry looks valid. Returns whether the
+ * table changed. A corrected Bloom filter could not be confirmed, so bad filters are left to
+ * table-repair.ts, which drops them without losing data.
  */
 export async function correctTable(path: string, isPlausible: EntryCheck): Promise<boolean> {
   const patches: TablePatch[] = [];
@@ -52,6 +53,7 @@ async function correctBlock(
   { kind, offset, length, bounds }: TableBlock,
   isPlausible: EntryCheck,
 ): Promise<Buffer | undefined> {
+  // The offset is negative if the file is too short to have a footer.
   const bytes =
     kind === 'filter' || offset < 0 ? undefined : await table.tryRead(file, offset, length);
   if (bytes === undefined) return undefined;
@@ -72,8 +74,8 @@ async function correctBlock(
 }
 
 /**
- * Yields the blocks that pass the checksum and differ from `bytes` in at most one byte and the
- * type.
+ * Yields every version of the block that passes its checksum after setting its compression type and
+ * changing at most one other byte. Overwrites the type byte in `bytes`.
  */
 function* generateCorrections(bytes: Buffer): Generator<Buffer> {
   const crcOffset = bytes.length - table.CRC_BYTES;
@@ -124,6 +126,7 @@ async function isValidIndex(file: FileHandle, index: Buffer): Promise<boolean> {
   return true;
 }
 
+/** Whether the block's keys are in ascending order, and lie between `first` and `last`. */
 function isOrdered(block: Buffer, [first, last]: KeyBounds): boolean {
   const keys = [...parseStoreEntries(block).map(([key]) => key), last];
   return keys.every((key, i) => compareKeys(keys[i - 1] ?? first, key) <= 0);
@@ -148,7 +151,9 @@ export async function readEntryRuns(path: string, bad: TableBlock): Promise<Entr
   const bytes = await withFile(path, 'r', (file) => table.tryRead(file, bad.offset, bad.length));
   if (bytes === undefined) return [];
   const stored = bytes.subarray(0, -table.TRAILER_BYTES);
-  // The block may or may not be compressed, so try both. Its last words list the restart points.
+  // The block may or may not be compressed, so try both. A block ends with the 4-byte offsets of
+  // its restart points and their count. The count may be damaged, so every word that could be such
+  // an offset is tried.
   return [stored, table.uncompress(stored).plain].flatMap((plain) => {
     const starts = new Set([0]);
     for (let i = 1; i <= MAX_RESTARTS + 1 && 4 * i <= plain.length; i++)

@@ -29,6 +29,7 @@ function computeRemainder(word: number, zeros: number): number {
 /** Returns the unsigned CRC32C of `bytes` from `start` up to, but excluding, `end`. */
 export function crc32c(bytes: Uint8Array, start = 0, end = bytes.length): number {
   const words = new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+  // The CRC starts with all 32 bits set, and is inverted at the end.
   let crc = -1;
   let i = start;
   for (; i + 8 <= end; i += 8) {
@@ -64,13 +65,16 @@ export function findSingleByteErrors(
 ): [at: number, bits: number][] {
   const found: [number, number][] = [];
   const crc = crc32c(data);
-  // The wrong byte may be in the stored CRC itself.
+  // The wrong byte may be in the stored CRC itself. The two CRCs then differ only in byte `i`.
   for (let i = 0, difference = maskCrc(crc) ^ stored; i < 4; i++)
     if ((difference & ~(0xff << (8 * i))) === 0)
       found.push([data.length + i, difference >>> (8 * i)]);
+  // Undo `maskCrc`: subtract the constant here, and rotate back below.
   const rotated = (stored - MASK_DELTA) >>> 0;
-  // A CRC is linear. When the difference between the two CRCs is run backwards, it shrinks to just
-  // the wrong bits at the offset where they entered.
+  // A CRC is linear: the XOR of the actual and the stored CRC is the CRC remainder of the wrong
+  // bits alone, followed by the zero bytes up to the end of the data. Each iteration undoes one of
+  // those bytes. If the remainder then fits in one byte, flipping those bits at `offset` would
+  // explain the mismatch.
   let remainder = crc ^ ((rotated >>> 17) | (rotated << 15));
   for (let offset = data.length - 1; offset >= 0 && remainder !== 0; offset--) {
     for (let bit = 0; bit < 8; bit++)

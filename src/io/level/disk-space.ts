@@ -16,8 +16,8 @@ import { readLiveFiles } from './level-manifest.js';
 
 const MIB = 1024 * 1024;
 /**
- * The size of the largest compaction, in write buffers. It rewrites the twelve tables of level 0,
- * level 1, and two memtables.
+ * The size of the largest compaction, in write buffers (the size of LevelDB's memtable). It
+ * rewrites the twelve tables of level 0, level 1, and two memtables.
  */
 const MAX_COMPACTION_BUFFERS = 15;
 /**
@@ -30,11 +30,14 @@ const MIN_HEADROOM_BYTES = 2 * MIB;
  * files.
  */
 const OPEN_OVERHEAD_BYTES = MIB / 4;
+/** A table is larger than its log: it adds an index, a filter, and a sequence number per entry. */
+const TABLE_TO_LOG_RATIO = 1.25;
 /**
  * Other programs can fill the disk too, so this file occupies the space that opening the store and
  * some deletes need. It is shrunk when the store cannot be opened otherwise.
  */
 const BALLAST_NAME = 'ballast';
+/** A temporary file that tests whether the disk is writable. */
 const PROBE_NAME = 'write-probe';
 
 export interface DiskSpaceOptions {
@@ -48,12 +51,17 @@ export interface DiskSpaceOptions {
 
 /**
  * Decides when the store must stop growing. LevelDB frees space only by rewriting its data, and a
- * delete is a write, so a store that has filled its disk can never shrink.
+ * delete is a write, so a store that has filled its disk can never shrink. The disk is therefore
+ * divided into:
  *
- * ```
- * disk = store + one compaction + ballast + headroom for deletes and repairs + capacity for new
- * data
- * ```
+ * - the store itself,
+ * - a reserve for the output of one compaction,
+ * - the ballast file,
+ * - the *headroom*, which only deletes and repairs may use, and
+ * - the *capacity* for new data, which is whatever remains.
+ *
+ * Measuring the disk is slow, so between measurements the capacity is estimated from the bytes that
+ * `admit` has allowed.
  */
 export class DiskSpace implements StoreSpace {
   reservedBytes = 0;
@@ -64,7 +72,8 @@ export class DiskSpace implements StoreSpace {
   #headroom = MIN_HEADROOM_BYTES;
   #wasFull = false;
   /**
-   * Running totals of the bytes that were admitted, written, and covered by the last measurement.
+   * Running totals of the bytes that `admit` has allowed, of those that have been written since,
+   * and of those that had been written when the last measurement began.
    */
   #admitted = 0;
   #written = 0;
@@ -93,6 +102,8 @@ export class DiskSpace implements StoreSpace {
   recordWritten(): void {
     this.#written = this.#admitted;
     const unmeasured = this.#written - this.#measured;
+    // The estimate is stale once the unmeasured bytes exceed the headroom, or a quarter of the
+    // distance to the point where the store becomes full or stops being full.
     if (unmeasured > Math.min(Math.abs(this.#capacity) / 4, this.#headroom)) void this.measure();
   }
 
@@ -111,6 +122,7 @@ export class DiskSpace implements StoreSpace {
 
   /** Shrinks the ballast before a compaction, if another program has used up the reserve. */
   async shrinkBallastIfNeeded(): Promise<void> {
+    // Leave the ballast alone as long as some of the headroom is left.
     if (this.#remainingBytes > -this.#headroom) return;
     const path = join(this.options.folder, BALLAST_NAME);
     if (((await readFileSize(path)) ?? 0) > 2 * OPEN_OVERHEAD_BYTES)
@@ -150,7 +162,9 @@ export class DiskSpace implements StoreSpace {
     [this.#capacity, this.#headroom, this.#measured] = [capacity, headroom, written];
     this.reservedBytes = compaction + headroom;
     this.#notifyIfChanged();
-    // The ballast also covers the size of the logs, but gives up that part as the store needs it.
+    // The ballast should be the headroom plus the size of the write-ahead logs, because opening the
+    // store rewrites those as tables. As capacity runs out, it shrinks to just the headroom. It
+    // grows only while some headroom is left.
     const maxBallast = headroom + Math.max(capacity, 0);
     const targetBallast = Math.min(headroom + logBytes, maxBallast);
     if (ballast > (trim ? targetBallast : maxBallast))
@@ -183,8 +197,8 @@ export function computeReserve(
  */
 export async function freeSpaceForOpen(folder: string, store: 'open' | 'closed'): Promise<boolean> {
   const names = await readdir(folder);
-  // A table is larger than its log: it adds an index, a filter, and a sequence number per entry.
-  const needed = OPEN_OVERHEAD_BYTES + 1.25 * (await sumFileSizes(folder, filterLogs(names)));
+  const logBytes = await sumFileSizes(folder, filterLogs(names));
+  const needed = OPEN_OVERHEAD_BYTES + TABLE_TO_LOG_RATIO * logBytes;
   const fits = async () => (await readFreeBytes(folder)) >= needed && (await canWrite(folder));
   if (await fits()) return true;
   // Whatever filled the disk may also take the freed space, so keep as much ballast as possible.
@@ -211,6 +225,10 @@ export async function readFreeBytes(folder: string): Promise<number> {
   return blocks === 0 ? Infinity : bavail * bsize;
 }
 
+/**
+ * Returns the table files that are not part of the store: the output of a running or failed
+ * compaction, or tables that await deletion.
+ */
 function findNonLiveTables(
   live: { has(number: number): boolean },
   names: string[],

@@ -11,6 +11,9 @@ export class FieldReader {
     return this.offset >= this.data.length;
   }
 
+  /**
+   * Reads a varint: seven bits per byte, lowest first. A set top bit means that more bytes follow.
+   */
   readVarint(): number {
     const byte = this.data[this.offset++] ?? 0;
     return byte < 0x80 ? byte : byte - 0x80 + 0x80 * this.readVarint();
@@ -20,7 +23,9 @@ export class FieldReader {
    * Returns a view of the next `length` bytes. By default, the length is read from a varint prefix.
    */
   readBytes(length = this.readVarint()): Buffer {
-    return this.data.subarray(this.offset, (this.offset += length));
+    const start = this.offset;
+    this.offset += length;
+    return this.data.subarray(start, this.offset);
   }
 
   /** Reads an unsigned little-endian integer of `length` bytes. */

@@ -99,6 +99,7 @@ async function lockByInode(folder: string): Promise<Pick<FolderLock, 'release'>>
   };
 }
 
+/** Locks a folder on systems other than Linux, by opening a file in it with an exclusive lock. */
 async function lockByFile(folder: string): Promise<Pick<FolderLock, 'release'>> {
   const flags = constants.O_RDONLY | constants.O_CREAT | O_EXLOCK;
   // Some network file systems do not support this lock. There, only LevelDB's own lock applies.
@@ -121,7 +122,8 @@ async function checkLevelLock(folder: string): Promise<void> {
     await probe.open().catch((cause: unknown) => cause),
     `cannot open ${folder}`,
   );
-  // The attempt started a new diagnostic file LOG. Restore the one from the last run.
+  // The attempt renamed LevelDB's diagnostic file LOG to LOG.old, and started a new one. Undo that,
+  // to keep the diagnostics of the last run.
   await rename(join(folder, 'LOG.old'), join(folder, 'LOG')).catch(() => {});
   if (error.reason === 'locked') throw error;
 }

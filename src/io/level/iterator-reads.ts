@@ -7,8 +7,8 @@ import type { Database } from './level-database.js';
 import { recordNativeGarbage } from './native-garbage.js';
 
 /**
- * Each key is a job for LevelDB's four threads, and a commit waits behind all jobs queued before
- * it.
+ * How many keys are read at once. Each read is a job for the four threads that run LevelDB's calls,
+ * and a commit waits behind all jobs that were queued before it.
  */
 const MAX_CONCURRENT_KEYS = 32;
 /**
@@ -37,6 +37,7 @@ export async function readByIterators(
   database: Database,
   keys: readonly Uint8Array[],
 ): Promise<(Uint8Array | undefined)[]> {
+  // All iterators are created up front from one snapshot, so that they see the same data.
   const iterators = withSnapshot(database, (snapshot) =>
     keys.map((key) =>
       database.iterator<Uint8Array, Uint8Array>({
@@ -56,8 +57,11 @@ export async function readByIterators(
     while (values.length < keys.length) {
       const chunk = iterators.slice(values.length, values.length + MAX_CONCURRENT_KEYS);
       for (const [entry] of await Promise.all(chunk.map((iterator) => iterator.nextv(1)))) {
+        // `values.length` is the index of the key that this entry belongs to.
         void iterators[values.length]?.close();
         const keyBytes = (keys[values.length] as Uint8Array).length;
+        // The binding frees a closed iterator's memory only in a full garbage collection. This call
+        // triggers one when enough has accumulated.
         recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (entry?.[1].length ?? 0));
         values.push(entry?.[1]);
       }

@@ -51,9 +51,13 @@ export class LevelBatches {
 
   async write(native: NativeBatch, bytes: number, entries: number, sync: boolean): Promise<void> {
     try {
+      // The gate runs one write at a time, after the point reads that a flush could otherwise make
+      // stale.
       await this.gate.write(async () => {
         this.#checkOpen();
         await native._write({ sync });
+        // If the write went to a new write-ahead log, this syncs the folder so that the file is
+        // durable.
         return entries > 0 ? this.logs.afterWrite() : undefined;
       });
     } catch (error) {
@@ -64,6 +68,7 @@ export class LevelBatches {
     this.onWritten(bytes, entries);
   }
 
+  /** Clears a native batch that held `bytes`, and either keeps it for reuse or closes it. */
   release(native: NativeBatch, bytes: number): void {
     native._clear();
     if (this.#spare === undefined && bytes <= MAX_SPARE_BYTES) this.#spare = native;

@@ -25,6 +25,7 @@ const FIRST_READ_ENTRIES = 128;
  */
 const MAX_RETAINED_BYTES = 8 * 1024;
 
+/** Keys up to this length are converted to bytes in JavaScript. See `encodeKey`. */
 const SHORT_KEY_BYTES = 64;
 
 /** The character that replaces invalid UTF-8 in decoded text. */
@@ -38,10 +39,10 @@ type RawEntry = [key: Uint8Array | string, value: Uint8Array | string | undefine
  * Iterates over the database as it was when the cursor was created.
  *
  * Reading keys as bytes is slow: the binding allocates a buffer for each, which takes as long as
- * reading the rest of the entry. Keys are therefore read as text and encoded here. A key that is
- * not valid UTF-8 comes back with a replacement character, and from the first such key on, the
- * cursor uses a second iterator that reads bytes. If both iterators must see the same snapshot, the
- * second one is opened in advance.
+ * reading the rest of the entry. Keys are therefore read as text (encoding 'utf8') and converted to
+ * bytes here. A key that is not valid UTF-8 comes back with a replacement character, and from the
+ * first such key on, the cursor uses a second iterator that reads bytes (encoding 'view'). If both
+ * iterators must see the same snapshot, the second one is opened in advance.
  */
 export class LevelCursor implements StoreCursor {
   readonly #range: StoreRange;
@@ -52,13 +53,13 @@ export class LevelCursor implements StoreCursor {
   /** The last key that was returned. */
   #lastKey: Uint8Array | undefined;
   /**
-   * Whether LevelDB has had the chance to report errors for all reads so far. See
-   * `checkReadErrors`.
+   * False if LevelDB may have skipped an unreadable block without reporting it yet. It reports such
+   * errors only when an iterator reaches the end of its range.
    */
   #areErrorsChecked = true;
   /**
-   * The memory that the binding retains: the slots of the longest read, and the bytes of the last
-   * one.
+   * The size of the largest read so far, in entries, and of the last read, in bytes. The binding
+   * retains memory for both.
    */
   #slots = 0;
   #lastBytes = 0;
@@ -66,7 +67,8 @@ export class LevelCursor implements StoreCursor {
   constructor(database: Database, range: StoreRange) {
     this.#database = database;
     this.#range = range;
-    // The bounds have the same encoding as the keys.
+    // Keys can be read as text only if both bounds are valid UTF-8, because the iterator uses one
+    // encoding for keys and bounds.
     const isText = isUtf8(range.gte) && isUtf8(range.lt);
     [this.#byteIterator, this.#iterator] = withSnapshot(database, (snapshot) => {
       const needsTwo = isText && range.snapshot !== false;
@@ -91,6 +93,7 @@ export class LevelCursor implements StoreCursor {
       }
       const converted = convertEntries(entries);
       if (converted > 0) this.#lastKey = entries[converted - 1]?.[0] as Uint8Array;
+      // A key is not valid UTF-8. Return the entries before it, and read the rest again as bytes.
       if (converted < entries.length) {
         entries.length = converted;
         await this.#continueAsBytes();
@@ -113,6 +116,8 @@ export class LevelCursor implements StoreCursor {
       // After a range was read to its end, an error can only concern keys outside of it.
       if (!this.#areErrorsChecked) throw toStoreError(error, 'a scan failed');
     } finally {
+      // Count the memory that only a full garbage collection frees, so that one is triggered in
+      // time.
       recordNativeGarbage(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
       this.#areErrorsChecked = true;
       this.#slots = this.#lastBytes = 0;
@@ -133,6 +138,7 @@ export class LevelCursor implements StoreCursor {
     }
     this.#iterator = this.#byteIterator;
     if (this.#lastKey === undefined) return;
+    // Step over the last key, which has already been returned.
     this.#iterator.seek(this.#lastKey);
     await this.#iterator.nextv(1);
   }
@@ -253,6 +259,7 @@ function convertEntries(entries: RawEntry[]): number {
     const key = typeof entry[0] === 'string' ? encodeKey(entry[0]) : entry[0];
     if (key === undefined) return index;
     entry[0] = key;
+    // If values were not requested, each is empty text or undefined.
     if (typeof entry[1] !== 'object') entry[1] = NO_BYTES;
   }
   return entries.length;
@@ -266,6 +273,8 @@ function encodeKey(text: string): Uint8Array | undefined {
   if (text.length <= SHORT_KEY_BYTES) {
     const key = Buffer.allocUnsafe(text.length);
     let bits = 0;
+    // Copy each character, and OR them all together: the result is below 0x80 only if all are
+    // ASCII.
     for (let i = 0; i < text.length; i++) bits |= key[i] = text.charCodeAt(i);
     if (bits < 0x80) return key;
   }

@@ -24,7 +24,10 @@ export function hasLostLog(names: readonly string[]): boolean {
   return !names.some((name) => name.endsWith('.log')) && hasBeenOpened(names);
 }
 
-/** A used store has data files, or a manifest numbered above 1, which the first open writes. */
+/**
+ * Whether the folder has data files, or a manifest numbered above 1. LevelDB creates a store with
+ * manifest 1, and replaces that with a higher one when it first opens the store.
+ */
 function hasBeenOpened(names: readonly string[]): boolean {
   return names.some((name) => DATA_FILE.test(name) || Number(MANIFEST.exec(name)?.[1] ?? 0) > 1);
 }

@@ -17,7 +17,8 @@ const REQUIRED_METHODS = [
 
 /** Throws if the packages behind `level` lack a private method that the store relies on. */
 export function checkLevelInternals(): void {
-  // An application may have several copies, so resolve them as `level` itself does.
+  // An application may have several copies of these packages, so follow the chain that `level`
+  // itself uses: from `level` to `classic-level`, and from there to the modules above.
   const level = createRequire(import.meta.url).resolve('level');
   const load = createRequire(createRequire(level).resolve('classic-level'));
   for (const { module, name, methods } of REQUIRED_METHODS) {
@@ -26,7 +27,7 @@ export function checkLevelInternals(): void {
       // An inherited method is no substitute: the `_write` of the base class silently does nothing.
       const found = Object.hasOwn(prototype, method) ? prototype[method] : undefined;
       if (typeof found !== 'function' || found.length !== parameters)
-        throw new Error(`${name}.${method} is missing or takes other parameters`);
+        throw new Error(`${name}.${method} is missing or takes different parameters`);
     }
   }
 }

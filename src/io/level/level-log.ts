@@ -15,6 +15,7 @@ import { filterLogs } from './level-files.js';
 const BLOCK_BYTES = 32_768;
 const HEADER_BYTES = 7;
 const TYPE_OFFSET = 6;
+// The record types: a whole batch, or the first, a middle or the last piece of one.
 const FULL = 1;
 const FIRST = 2;
 const MIDDLE = 3;
@@ -51,9 +52,10 @@ export function* parseLog(log: Uint8Array): Generator<LogBatch, LogCondition, un
     const end = findIntactRecordEnd(log, offset);
     if (end === undefined) return isTornRecord(log, offset) ? 'torn' : 'damaged';
     const type = log[offset + TYPE_OFFSET];
-    // This is a middle or last record without a first one, or a new batch inside another one. In
-    // both cases, records have been lost.
-    if ((type === MIDDLE || type === LAST) !== pieces.length > 0) return 'damaged';
+    const continuesBatch = type === MIDDLE || type === LAST;
+    const isInsideBatch = pieces.length > 0;
+    // Records have been lost if a batch continues without having begun, or begins inside another.
+    if (continuesBatch !== isInsideBatch) return 'damaged';
     pieces.push(log.subarray(offset + HEADER_BYTES, end));
     if (type === FULL || type === LAST) {
       yield { pieces, end };
@@ -64,6 +66,7 @@ export function* parseLog(log: Uint8Array): Generator<LogBatch, LogCondition, un
   return pieces.length > 0 ? 'torn' : 'intact';
 }
 
+/** Returns the condition of a log, discarding its batches. */
 export function inspectLog(log: Uint8Array): LogCondition {
   for (const batches = parseLog(log); ;) {
     const { done, value } = batches.next();
@@ -111,6 +114,7 @@ function hasValidChecksum(log: Uint8Array, offset: number, end: number): boolean
 function isTornRecord(log: Uint8Array, offset: number): boolean {
   if (offset + HEADER_BYTES > log.length) return true;
   if (hasBatchAfter(log, offset) || hasValidChecksum(log, offset, log.length)) return false;
+  // No record is written across the end of a block, but the file may end partway through one.
   const end = offset + HEADER_BYTES + lengthAt(log, offset);
   if (end > endOfBlock(offset)) return false;
   if (end > log.length) return true;
@@ -140,6 +144,7 @@ function hasBatchAfter(log: Uint8Array, offset: number): boolean {
 function hasUnwrittenPart(log: Uint8Array, offset: number, end: number): boolean {
   for (let sector = offset - (offset % SECTOR_BYTES); sector < end; sector += SECTOR_BYTES) {
     const sectorEnd = Math.min(sector + SECTOR_BYTES, log.length);
+    // The bytes from the record's last byte in this sector to the end of the sector.
     const rest = log.subarray(Math.min(sectorEnd, end) - 1, sectorEnd);
     if (rest.every((byte) => byte === 0)) return true;
   }

@@ -18,7 +18,8 @@ const NEW_TABLE = 7;
 /**
  * A manifest is a log of edits to the list of tables (LevelDB's db/version_edit.cc). An edit is a
  * series of changes, each with a tag followed by these fields: `n` is a varint, and `b` is a varint
- * length followed by that many bytes.
+ * length followed by that many bytes. For example, a new table has its level, file number and size,
+ * then its first and last key. The unnamed tags are listed only so that they can be skipped.
  */
 const FIELDS_BY_TAG: Readonly<Record<number, string>> = {
   1: 'b',
@@ -99,9 +100,9 @@ async function isManifestUsable(folder: string, manifest: string): Promise<boole
 }
 
 /**
- * Returns the store's files according to its manifest. With `truncate`, it also removes the edits
- * that never took effect, and the store must be closed. Rejects with a `corrupt` StoreError if data
- * is missing.
+ * Returns the store's files according to its manifest. With the option `cut`, it also truncates the
+ * manifest to remove the edits that never took effect, and the store must be closed. Rejects with a
+ * `corrupt` StoreError if data is missing.
  *
  * A failed write leaves half an edit, followed by more edits. A power failure leaves zeros, or an
  * edit that names a missing file. LevelDB refuses to open any of these. However, it deletes files
@@ -123,7 +124,7 @@ async function readManifestFiles(
 ): Promise<LiveFiles> {
   const names = await readdir(folder);
   if (!name.startsWith('MANIFEST-') || !names.includes(name))
-    throw new StoreError('corrupt', 'CURRENT names no manifest that exists');
+    throw new StoreError('corrupt', 'CURRENT does not name an existing manifest');
   const manifest = await readFile(join(folder, name));
   const edits = parseEdits(manifest);
   const present = new Set(
@@ -136,6 +137,8 @@ async function readManifestFiles(
   const missing = new Set<number>();
   // Find the longest prefix of edits after which all of the store's files exist.
   let usableEdits = 0;
+  // The first log as of the current edit. It is -1 until an edit names one, and -1 is never
+  // present.
   let log = -1;
   for (const [index, { firstLog, removed, added }] of edits.entries()) {
     for (const number of removed) missing.delete(number);
@@ -181,9 +184,10 @@ function parseEdits(manifest: Buffer): Edit[] {
         if (field === 'n') numbers.push(reader.readVarint());
         else keys.push(stripKeySuffix(reader.readBytes()));
       }
-      const [first, number = 0] = numbers;
-      if (tag === FIRST_LOG) edit.firstLog = first;
-      if (tag === LAST_SEQUENCE) edit.lastSequence = first;
+      // In a change about a table, the first number is its level and the second is its file number.
+      const [firstNumber, number = 0] = numbers;
+      if (tag === FIRST_LOG) edit.firstLog = firstNumber;
+      if (tag === LAST_SEQUENCE) edit.lastSequence = firstNumber;
       if (tag === REMOVED_TABLE) edit.removed.push(number);
       if (tag === NEW_TABLE) edit.added.push({ number, range: keys as KeyRange });
     }

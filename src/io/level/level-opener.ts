@@ -116,7 +116,7 @@ export function createLevelStoreOpener(
         );
       }),
     restoreSetAside: () =>
-      withStoreErrors(`cannot put back the damaged store in ${folder}`, () =>
+      withStoreErrors(`cannot move back the damaged store in ${folder}`, () =>
         restoreSetAsideStore(folder),
       ),
     salvage: () =>
@@ -152,9 +152,10 @@ export async function openLevelStore(
     try {
       const { isOrdered, isChecked } = await prepareFolder(folder, lock, log);
       database = await openDatabase(folder, options, isOrdered);
+      // If a repair of bad blocks has saved replacements for the lost entries, write them now.
       await applyRepairPlan(folder, database);
-      // Unless the store is marked as ordered, `get` may return old versions of a key until a
-      // one-time compaction has run. See version-order.ts.
+      // Unless the store is marked as ordered, `get` may return old versions of a key until this
+      // one-time compaction has run.
       if (!isOrdered) {
         await orderVersions(folder, database, log);
         await markOrdered(folder);
@@ -174,14 +175,19 @@ export async function openLevelStore(
 
 /**
  * Detects damage that LevelDB would miss, and repairs harmless problems that it would reject.
- * Returns whether the store is marked as ordered (version-order.ts), and whether its tables have
- * been checked.
+ * Returns two facts about the store:
+ *
+ * - `isOrdered`: a marker file confirms that newer versions of a key are in shallower levels than
+ *   older ones, which LevelDB's `get` relies on.
+ * - `isChecked`: the checksums of its tables have been verified. For a large store, that is usually
+ *   left to a background check.
  */
 async function prepareFolder(
   folder: string,
   lock: FolderLock,
   log: Log,
 ): Promise<{ isOrdered: boolean; isChecked: boolean }> {
+  // Rejects if another process has the store open.
   await lock.check();
   await removeUnfinishedStore(folder);
   if (!(await hasStore(folder))) return { isOrdered: true, isChecked: true };
@@ -213,7 +219,7 @@ async function openDatabase(...parameters: Parameters<typeof tryOpenDatabase>): 
   // Retry once, because the failure may be transient.
   const database = (await tryOpenDatabase(...parameters)) ?? (await tryOpenDatabase(...parameters));
   if (database !== undefined) return database;
-  const problem = 'LevelDB could not read its log, or not write its file LOG';
+  const problem = 'LevelDB could not read its log, or could not write its LOG file';
   throw new StoreError('failed', `cannot open ${parameters[0]}: ${problem}. Nothing is lost`);
 }
 
@@ -227,6 +233,7 @@ async function tryOpenDatabase(
   isOrdered: boolean,
 ): Promise<Database | undefined> {
   const isNew = (await readFileSize(join(folder, 'CURRENT'))) === undefined;
+  // LevelDB deletes a log even if it could not read it, so keep a backup hard link to each log.
   const pending = isNew ? { logs: [], areLinked: true } : await linkOrRestoreLogs(folder);
   const { writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   // The encoding 'view' passes bytes through unchanged. 'buffer' would wrap every Uint8Array that
@@ -240,6 +247,7 @@ async function tryOpenDatabase(
   });
   await database.open();
   try {
+    // The marker names the manifest, and every open starts a new one, so renew the marker.
     if (isOrdered) await markOrdered(folder);
     // LevelDB has renamed a file to CURRENT, but does not sync the folder.
     await syncFolder(folder);
@@ -247,6 +255,7 @@ async function tryOpenDatabase(
       await removeLogLinks(folder);
       return database;
     }
+    // Without backup links, a skipped log cannot be restored.
     if (!pending.areLinked) {
       await markDamaged(folder);
       throw new StoreError('corrupt', 'LevelDB may have skipped a log');

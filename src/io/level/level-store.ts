@@ -67,16 +67,20 @@ export interface LevelStoreDeps {
 export class LevelStore implements Store {
   readonly space: DiskSpace;
   readonly #database: Database;
+  /** Makes each write wait for earlier point reads, which avoids a stale-read bug in LevelDB. */
   readonly #gate = new SnapshotGate();
   readonly #batches: LevelBatches;
   readonly #merger: TableMerger;
   readonly #stopMeasuring: CancelTimer;
+  /** The size of the tables in level 1 and deeper, as last measured. */
   #compactedBytes = 0;
+  /** The iterator reads in flight, which `close` waits for. */
   readonly #iteratorReads = new Set<Promise<unknown>>();
   /** How many more bytes may be written before the write buffer is flushed early. */
   #bytesUntilFlush: number;
   /** The background check that starts on opening, if the tables were not checked beforehand. */
   #firstCheck: Promise<void> | undefined;
+  /** The check of all tables that is running, if any. */
   #checking: Promise<void> | undefined;
   #isDamaged = false;
 
@@ -112,7 +116,10 @@ export class LevelStore implements Store {
     return (await this.getMany([key]))[0];
   }
 
-  /** Whether the store is so large that keys with an expected prefix are read with iterators. */
+  /**
+   * Whether the store is so large that keys are read with iterators where possible. In a large
+   * store, many `get` calls would make LevelDB compact constantly.
+   */
   isLarge(): boolean {
     return this.#compactedBytes > this.deps.grownBytes;
   }
@@ -129,7 +136,10 @@ export class LevelStore implements Store {
     return reading;
   }
 
-  /** Reads the keys that have an expected prefix with iterators, and all others with `get`. */
+  /**
+   * Reads a key with an iterator if the caller knows the first bytes of its current value
+   * (`expected`), because the result can then be verified. Reads all other keys with `get`.
+   */
   async #readFromLargeStore(
     keys: readonly Uint8Array[],
     expected: ExpectedPrefix,
@@ -214,6 +224,7 @@ export class LevelStore implements Store {
         await this.space.shrinkBallastIfNeeded();
         await this.#flush();
       }
+      // Merges one table with those that it overlaps, and returns the key at which to continue.
       const next = await this.#merger.step(from ?? FIRST_KEY);
       if (next === undefined) await this.space.measure({ trim: true });
       return next;
@@ -233,6 +244,10 @@ export class LevelStore implements Store {
     return error;
   }
 
+  /**
+   * Verifies the tables whose file number modulo `sliceCount` is `slice`. Stops at the first
+   * damaged table.
+   */
   #check(slice: number, sliceCount: number): Promise<void> {
     return withStoreErrors('cannot check the tables', async () => {
       for (const number of parseTableSizes(this.listing()).keys()) {
@@ -241,6 +256,7 @@ export class LevelStore implements Store {
         const damage = await checkTable(this.deps.folder, formatFileName(number, 'ldb'));
         if (damage === undefined) continue;
         this.#isDamaged = true;
+        // Leave a marker file that makes the next start check all tables before it opens the store.
         await markSuspect(this.deps.folder, true);
         this.deps.onDamage(damage);
         throw new StoreError('corrupt', damage);
@@ -300,6 +316,7 @@ export class LevelStore implements Store {
     countStoreBytes(bytes);
     this.#bytesUntilFlush -= Math.min(bytes, entries * MAX_COUNTED_ENTRY_BYTES);
     if (this.#bytesUntilFlush > 0) return;
+    // Start no further flush until this one has finished.
     this.#bytesUntilFlush = Infinity;
     // If the flush fails, either the store has been closed or the next write reports the error.
     this.#flush()
@@ -315,7 +332,7 @@ export class LevelStore implements Store {
     }
     log.warn(
       { event: 'disk.full', reservedBytes: this.space.reservedBytes },
-      `the disk of ${this.deps.folder} is full but for the room that deletes and compactions need: puts are refused, and reads and deletes still work. Delete keys, or free space`,
+      `the disk of ${this.deps.folder} is full, except for the space reserved for deletes and compactions: puts are refused, but reads and deletes still work. Delete keys, or free space`,
     );
     this.deps.onFull();
     // With an empty log, reopening the store needs very little free space.

@@ -30,6 +30,7 @@ export const SNAPPY = 1;
 const INVALID_TYPE = 0xff;
 /** At best, Snappy encodes 64 bytes in three. */
 const MAX_SNAPPY_RATIO = 22;
+/** How much is read at once when adjacent blocks are verified. */
 const READ_BYTES = 1024 * 1024;
 const PAGE_BYTES = 4096;
 
@@ -200,6 +201,7 @@ export async function* verifyBlocks(
       chunk = await tryRead(file, offset, buffered.length, buffer);
     }
     const bytes = chunk?.subarray(offset - buffered.offset, offset - buffered.offset + length);
+    // If the shared read failed, read this block alone: the bad sector may be in another block.
     yield verifyBlock(block, bytes ?? (await tryRead(file, offset, length)));
   }
 }
@@ -261,6 +263,7 @@ export function parseBlock(block: Buffer): [key: Buffer, value: Buffer][] {
     type === SNAPPY ? uncompress(stored) : { plain: stored, isWhole: type === UNCOMPRESSED };
   if (!isComplete) throw new RangeError('a block cannot be uncompressed');
   const restarts = plain.readUInt32LE(plain.length - 4);
+  // A block that `replaceBadBlocks` has emptied is all zeros.
   if (restarts === 0 && plain.every((byte) => byte === 0)) return [];
   const end = plain.length - 4 * (restarts + 1);
   const entries = [...parseEntries(plain.subarray(0, end), 0)];
@@ -301,7 +304,8 @@ export function* parseEntries(
 
 /**
  * Decompresses Snappy data, which consists of literals and copies of earlier output (see Snappy's
- * format_description.txt). If the data is malformed, this returns as much as it could decode.
+ * format_description.txt). If the data is malformed, `isWhole` is false, and `plain` has as much as
+ * could be decoded.
  */
 export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
   const reader = new FieldReader(data);
@@ -315,11 +319,15 @@ export function uncompress(data: Buffer): { plain: Buffer; isWhole: boolean } {
       const [kind, size] = [tag & 3, tag >>> 2];
       // Kind 0 is a literal. Kinds 1, 2 and 3 are copies, with a distance of 11, 16 or 32 bits.
       if (kind === 0) {
+        // A size below 60 is the length minus one. Sizes 60 to 63 mean that it follows in 1 to 4
+        // bytes.
         const count = 1 + (size < 60 ? size : reader.readUint(size - 59));
         reader.readBytes(count).copy(plain, offset);
         offset += count;
         continue;
       }
+      // In kind 1, the upper three bits of `size` belong to the distance, and the lower three are
+      // the length minus four.
       const distance =
         kind === 1 ? 256 * (size >>> 3) + reader.readUint(1) : reader.readUint(2 * kind - 2);
       const end = offset + (kind === 1 ? 4 + (size & 7) : 1 + size);

@@ -33,6 +33,7 @@ export function recordNativeGarbage(bytes: number): void {
  * because it would slow down a program with a large heap.
  */
 export function collectBuffersEarly(): void {
+  // The lowest buffer memory seen since the last collection, from which growth is measured.
   let minBytes = Infinity;
   setInterval(() => {
     const bytes = getHeapStatistics().external_memory;

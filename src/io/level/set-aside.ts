@@ -9,8 +9,9 @@ import { sumSizesByName } from './level-files.js';
 import { syncFolder } from '../sync-folder.js';
 
 /**
- * Matches a store's files, including our repair plan and log links. It excludes LOG, which every
- * open recreates.
+ * Matches LevelDB's files, plus two kinds that we add: a pending repair plan (`replacements`), and
+ * backup links to write-ahead logs (`.kept`). It excludes the diagnostic file LOG, which every open
+ * recreates.
  */
 const LEVELDB_FILE =
   /^(?:CURRENT|replacements|MANIFEST-\d+|\d+\.(?:ldb|sst|log|dbtmp)|\d+-\d+\.kept)$/;
@@ -55,6 +56,7 @@ export async function setStoreAside(folder: string, failure: string): Promise<st
   const reason = failure.replace(/^.*(?:Corruption|IO error): /s, '');
   const files = await listStoreFiles(folder);
   const unfinished = (await readMarker(folder)) ?? '';
+  // Resume if the marker names a subfolder that exists, and moving there would overwrite nothing.
   const isResumed =
     SET_ASIDE_FOLDER.test(unfinished) && (await hasNoneOf(join(folder, unfinished), files));
   const target = isResumed ? unfinished : buildFolderName(reason);
@@ -64,8 +66,8 @@ export async function setStoreAside(folder: string, failure: string): Promise<st
     await mkdir(path);
     await writeFile(join(path, REASON_NAME), `${reason}\n`, { flush: true });
   }
-  // Move tables and logs last. As long as one of them is left, the store is recognized as
-  // incomplete.
+  // Move tables and logs last: their names begin with digits, so they come last in reverse order.
+  // As long as one of them is left, the store is recognized as incomplete.
   for (const name of files.sort().reverse()) await rename(join(folder, name), join(path, name));
   await syncFolder(path);
   await syncFolder(folder);

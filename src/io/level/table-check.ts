@@ -33,7 +33,7 @@ export async function checkBeforeOpening(
     if ((await readFileSize(join(folder, SUSPECT_MARKER_NAME))) === undefined) return false;
     log.info(
       { event: 'disk.checking', bytes },
-      'checking all tables, because the last run found damage or may have died of it; the node serves when that is done',
+      'checking all tables, because the last run found damage or may have crashed because of it; the node starts serving afterward',
     );
   }
   for (const { name } of tables) {

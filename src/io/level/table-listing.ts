@@ -54,8 +54,8 @@ export function parseTableSizes(listing: string): Map<number, number> {
 }
 
 /**
- * Returns the key above `from` at which a compaction step should end, or undefined for the last
- * step.
+ * Returns the key above `from` at which a compaction step should end: the first key of the table
+ * that follows `COMPACTION_STEP_BYTES` of tables. Returns undefined for the last step.
  */
 export function findCompactionStepEnd(listing: string, from: Uint8Array): Uint8Array | undefined {
   const following = parseTables(listing)

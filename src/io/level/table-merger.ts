@@ -51,10 +51,12 @@ export class TableMerger {
     const overlap = findFirstOverlap(parseTables(listing), from);
     if (overlap === undefined) return undefined;
     const { key, top, end } = overlap;
-    this.#steps =
-      this.#key !== undefined && compareKeys(key, this.#key) === 0 ? this.#steps + 1 : 1;
+    const isSameKey = this.#key !== undefined && compareKeys(key, this.#key) === 0;
+    this.#steps = isSameKey ? this.#steps + 1 : 1;
     this.#key = key;
     if (this.#steps > MAX_STEPS_PER_KEY) return end;
+    // Read the absent key often enough to make LevelDB compact the top table. Then wait for the
+    // listing to change, which shows that a compaction has finished.
     const misses = Math.max(Math.ceil(top.bytes / BYTES_PER_MISS), MIN_MISSES);
     await this.store.getMany(Array.from({ length: misses }, () => key));
     for (let polls = 0; polls < MAX_POLLS_PER_STEP && this.store.listing() === listing; polls++)
@@ -76,9 +78,11 @@ interface Overlap {
 
 /** Finds the first key at or after `from` that lies within the ranges of at least two tables. */
 function findFirstOverlap(tables: readonly LevelTable[], from: Uint8Array): Overlap | undefined {
+  // An overlap can begin only at `from` or just after the first key of a table.
   const starts = tables.map(({ first }) => Buffer.concat([first, UNUSED_SUFFIX]));
   const keys = [from, ...starts.filter((key) => compareKeys(key, from) > 0).sort(compareKeys)];
   for (const key of keys) {
+    // Sort the tables as a read searches them: by level, and newest first within a level.
     const covering = tables
       .filter(({ first, last }) => compareKeys(first, key) < 0 && compareKeys(key, last) < 0)
       .sort((a, b) => a.level - b.level || b.number - a.number);

@@ -44,8 +44,8 @@ const BATCH_BYTES = 4 * 1024 * 1024;
 type RepairPlan = [key: string, value?: string, mode?: 'prepend' | 'put'][];
 
 /**
- * Repairs a closed store, and returns false if it has no bad blocks. See
- * `StoreOpener.repairBlocks`.
+ * Repairs a closed store, and returns false if it has no bad blocks. `replace` is step 2 above.
+ * Rejects with a `corrupt` StoreError if a table's index or footer is damaged.
  */
 export async function repairTables(
   folder: string,
@@ -61,6 +61,7 @@ export async function repairTables(
     const index = bad.find(({ kind }) => kind === 'index' || kind === 'footer');
     if (index !== undefined) throw new StoreError('corrupt', `table ${name}: ${index.problem}`);
     if (bad.length > 0) damaged.push({ path, bad });
+    // Only data blocks have key bounds. A bad Bloom filter loses no entries.
     for (const block of bad)
       if (block.bounds)
         blocks.push({
@@ -105,6 +106,7 @@ export async function applyRepairPlan(folder: string, database: Database): Promi
   if (plan.length === 0) return;
   let batch = database.batch();
   let bytes = 0;
+  // The map keeps only the last entry for each key.
   for (const [hexKey, hexValue, mode] of new Map(plan.map((line) => [line[0], line])).values()) {
     const key = Buffer.from(hexKey, 'hex');
     const existing = (mode === 'prepend' && (await database.get(key))) || NO_BYTES;
@@ -136,6 +138,7 @@ async function readPlan(folder: string): Promise<RepairPlan> {
  * logs into tables, so the tables contain all keys.
  */
 function createDamageReader(folder: string, database: Database): Omit<StoreDamage, 'blocks'> {
+  // Repeat until no compaction has changed the tables between listing them and pinning them.
   let listing: string;
   do {
     listing = database.getProperty('leveldb.sstables');

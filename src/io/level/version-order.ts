@@ -11,10 +11,11 @@ import { measureStoreBytes } from './set-aside.js';
 // A one-time compaction that makes LevelDB's `get` reliable. It runs when a store is opened without
 // a valid marker file.
 //
-// `get` is correct only if the store is *ordered*: newer versions of a key are in shallower levels
-// than older ones. That may not hold if the store was used without snapshot-gate.ts, or was
-// salvaged, because LevelDB's repair puts all tables into one level regardless of their age.
-// Iterators compare sequence numbers, so they are always correct.
+// `get` stops at the first level that has the key, so it is correct only if the store is *ordered*:
+// newer versions of a key are in shallower levels than older ones. Two things can break that order.
+// One is a LevelDB bug, if the store was used by a program without our workaround
+// (snapshot-gate.ts). The other is a salvage, because LevelDB's repair puts all tables into one
+// level regardless of their age. Iterators compare sequence numbers, so they are always correct.
 
 /**
  * The marker file. It holds the name of the manifest from the last time that the store was open and
@@ -63,7 +64,7 @@ export async function orderVersions(folder: string, database: Database, log: Log
   const bytes = await measureStoreBytes(folder);
   log.info(
     { event: 'disk.compacting', bytes },
-    'compacting the data folder once, because it was salvaged or last opened by another release or program; the node serves when that is done',
+    'compacting the data folder once, because it was salvaged or last opened by another release or program; the node starts serving afterward',
   );
   await rewriteSplitKeys(folder, database);
   // A compaction merges versions by sequence number, which corrects their order. However, LevelDB
@@ -71,6 +72,7 @@ export async function orderVersions(folder: string, database: Database, log: Log
   // changing. The range is then in a single level.
   let from: Uint8Array | undefined = FIRST_KEY;
   for (let step = 1; from !== undefined; step++) {
+    // The end of this step's key range, or undefined for the last step.
     const next: Uint8Array | undefined = findCompactionStepEnd(readListing(), from);
     for (let before = ''; before !== readListing();) {
       before = readListing();
@@ -102,6 +104,8 @@ async function rewriteSplitKeys(folder: string, database: Database): Promise<voi
   try {
     const ranges = await readTableRanges(folder);
     const lastKeys = new Set(ranges.map(([, last]) => last.toString('hex')));
+    // Both cases concern the first key of a table. The view reads with an iterator, so it finds the
+    // key's true state.
     for (const [key] of ranges) {
       const [entry] = await view.cursor({ gte: key, lt: keyAfter(key) }).next(1);
       if (entry === undefined) await database.del(key, SYNC);

@@ -49,12 +49,14 @@ export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
     filterLogs(names).filter(({ number }) => number >= firstLog),
   );
   const areAllLinked = logs.every((log) => links.some(({ inode }) => inode === log.inode));
+  // The links are already up to date.
   if (areAllLinked && logs.length === links.length) return { logs, areLinked: true };
   // If links outnumber logs, LevelDB has deleted a log. Restore the logs, unless another program
   // has since written to the store, either to a log of its own or to a table.
   if (areAllLinked && lastSequence <= (await readLastSequence(folder, links))) {
     // Remove the existing logs first, because an earlier restore may have been interrupted.
     for (const { name } of logs) await unlink(join(folder, name));
+    // Restored logs get numbers above all existing files, so that LevelDB replays them.
     const next =
       Math.max(...filterNumberedFiles(names, /^\d/).map(({ number }) => number), firstLog) + 1;
     const restored = links.map((_, i) => ({
@@ -65,6 +67,7 @@ export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
       await link(join(folder, name), join(folder, (restored[i] as NumberedFile).name));
     return { logs: restored, areLinked: true };
   }
+  // Otherwise any existing links are outdated, so link the current logs afresh.
   await removeLogLinks(folder);
   try {
     for (const { name, number } of logs)
@@ -84,6 +87,7 @@ export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
  */
 export async function wereReplayed(folder: string, { logs }: PendingLogs): Promise<boolean> {
   const text = await readFile(join(folder, 'LOG'), 'latin1').catch(() => '');
+  // LevelDB logs one line when it starts to replay a log, and one when it deletes it (type 0).
   const isReportedReplayed = ({ number }: NumberedFile): boolean =>
     text.includes(`Recovering log #${number}\n`) && text.includes(`Delete type=0 #${number}\n`);
   return logs.every(isReportedReplayed) && !/ignoring error.*IO error/i.test(text);
@@ -109,7 +113,8 @@ async function readLastSequence(folder: string, logs: readonly NumberedFile[]): 
   for (const { name } of logs) {
     last = Math.max(last, Number(LINK_NAME.exec(name)?.[1]));
     for (const { pieces } of parseLog(await readFile(join(folder, name)))) {
-      // A batch begins with the sequence number of its first entry, and the number of its entries.
+      // A batch begins with the sequence number of its first entry (8 bytes, of which the low 6 are
+      // read), and the number of its entries (4 bytes).
       const start = Buffer.concat(pieces, 12);
       last = Math.max(last, start.readUIntLE(0, 6) + start.readUInt32LE(8) - 1);
     }

@@ -14,7 +14,10 @@ import { formatFileName, findNewestLog } from './level-files.js';
  * log, which happens when someone mistakes the `.log` file for diagnostic output.
  */
 export class WalMonitor {
-  /** The file number, path and last seen size of the known log. */
+  /**
+   * The file number, path and last seen size of the known log. Before the first write, no log is
+   * known, and the size of the empty path reads as 0.
+   */
   #number = 0;
   #path = '';
   #bytes = 0;
@@ -33,7 +36,8 @@ export class WalMonitor {
 
   async #switchToNewestLog(): Promise<void> {
     const number = await findNewestLog(this.folder);
-    if (number < Math.max(this.#number, 1))
+    // Log numbers only increase, and 0 means that the folder has no log.
+    if (number === 0 || number < this.#number)
       throw new StoreError('failed', `the .log file in ${this.folder} has been deleted`);
     await syncFolder(this.folder);
     this.#number = number;

@@ -13,6 +13,7 @@ const CHECK_EVERY_BYTES = MIB;
  */
 const MAX_GROWTH_BYTES = 8 * MIB;
 
+/** V8's `gc` function, or undefined unless `collectYoungBuffers` has been called. */
 let collect: ((options: { type: 'minor' }) => void) | undefined;
 let uncheckedBytes = 0;
 /** The lowest buffer memory measured since the last collection. */

@@ -1,9 +1,16 @@
 // The interface through which the SDK calls a node (a *link*), with its requests and responses.
-// wire/ implements it over gRPC, and the simulation implements it in memory.
+// wire/ implements it over gRPC, and the simulation implements it in memory. Most fields are named
+// after those of quorate.proto.
 //
-// A *record* is the stored form of a key: checksum, version, flags and value. Its *header* is the
-// first 25 bytes, and its *head* is the header plus any expiry and last-change fields. A *stamp* is
-// the version that the SDK gave a write, from its hybrid logical clock.
+// Terms:
+//
+// - A *version* is a hybrid logical clock timestamp plus a writer id, 16 bytes in all. A write's
+//   *stamp* is the version that the SDK gave it.
+// - A *record* is the stored form of a key: checksum, flags, version, optional fields and value. A
+//   delete stores a record called a *tombstone*.
+// - LINEARIZABLE requests run Paxos. Each key remembers the results of its recent ones, so that a
+//   retry gets the original result instead of taking effect twice.
+// - A *feature* is a named capability that nodes of older releases may lack.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
@@ -145,27 +152,36 @@ export function operationName(kind: string): string {
  * field of `Call` in quorate.proto. The compiler checks the codec against this table.
  */
 const RARE_DEFAULTS = {
-  /** For a LINEARIZABLE put: the amount to add to the key's counter. Requires the feature `add`. */
+  /**
+   * For a LINEARIZABLE put: the amount to add to the key's counter, or 0 for an ordinary put.
+   * Requires the feature `add`.
+   */
   add: 0,
   /**
-   * Replaces `add`, and also applies the record's TTL to a counter that has no expiry. Requires the
-   * feature `add-with-ttl`.
+   * Like `add`, but a counter that has no expiry also gets the TTL of the put's record. A request
+   * may set only one of `add` and `addWithTtl`. Requires the feature `add-with-ttl`.
    */
   addWithTtl: 0,
   /**
-   * For a LINEARIZABLE put: the client has no other put with this flag in flight for the key, so
-   * the key can forget the result of its previous one. See SERIAL in `core/paxos/dedup-table.ts`.
+   * For a LINEARIZABLE put: true if the client sends its puts for this key one at a time ("in
+   * turn"), each after the response to the previous one. This put then proves that the previous one
+   * will not be retried, so the key need remember only one result for this client. Puts without the
+   * flag are not part of that sequence.
    */
   inTurn: false,
   /** For a LINEARIZABLE get: whether to return {@link NodeResponse.lockAgeMs}. */
   lockAge: false,
   /**
-   * For a write with a TTL: how far its stamp may lag behind the node's clock. 0 means no limit.
+   * For a write with a TTL, which counts from the write's stamp: the node rejects a `fresh` write
+   * whose stamp is further behind its clock than both this and its `maxDriftMs`, because the value
+   * would expire too early. 0 means no limit.
    */
   maxLagMs: 0,
   /**
-   * For a LINEARIZABLE put: how much older the client's oldest unfinished request for the key is.
-   * The key retains the results of requests from that time on, for their retries.
+   * For a LINEARIZABLE put: how far back the client's open (unfinished) requests for this key
+   * reach, measured from this put's stamp. For example, a put stamped at 1,500 ms sends 300 if one
+   * stamped at 1,200 ms is still open. The key then keeps the results from 1,200 ms on, because
+   * those requests may be retried. 0 means that no older request is open.
    */
   openMs: 0,
   /**
@@ -226,8 +242,12 @@ export interface NodeCall {
   readonly record: Uint8Array;
   readonly options: CallOptions;
   /**
-   * For a put: true if no earlier attempt has taken effect or still can. Only then may the
-   * coordinator raise the write's version above one that a faulty clock has set in the future.
+   * For a put: true if this is the first attempt, or if every earlier attempt has definitely
+   * failed. It is false after a timeout, for example, because that attempt may still take effect.
+   *
+   * If a faulty clock has given the stored record a version in the future, the coordinator may
+   * raise a fresh write's version above it. Doing that to any other write could apply it twice,
+   * under two versions.
    */
   readonly fresh: boolean;
   readonly timeoutMs: number;
@@ -237,7 +257,9 @@ export interface NodeCall {
 export interface NodeResponse {
   /** The error code, or undefined if the call succeeded. */
   readonly code: ErrorCode | undefined;
-  /** Whether a failed call may have taken effect. */
+  /**
+   * For a failed call: `none` if it certainly had no effect, and `unknown` if it may have had one.
+   */
   readonly outcome: Outcome;
   readonly message: string;
   /**
@@ -249,24 +271,34 @@ export interface NodeResponse {
   readonly record: Uint8Array | undefined;
   /** Set if the link failed the call itself, without sending it. */
   readonly isUnsent?: true;
-  /** For a put that is shadowed (hidden) by a newer record: the header of that record. */
+  /**
+   * For a put that lost to a newer stored record, which "shadows" it: the header of that record
+   * (its first 25 bytes: checksum, flags and version).
+   */
   readonly shadow: Uint8Array | undefined;
+  /** How each replica responded. See {@link CallOptions.receipt}. */
   readonly receipt: Receipt | undefined;
-  /** For a LINEARIZABLE put or an outcome query: what happened to the request. */
+  /**
+   * For a LINEARIZABLE put or an outcome query, one of `RESULT_CODES`: the write was applied, its
+   * comparison failed, it will never take effect, or its amount was added.
+   */
   readonly result?: DedupResultCode;
   /**
-   * A 16-byte version, whose meaning depends on the call:
+   * A version, which three kinds of response use for different purposes:
    *
-   * - With `result`: the user-visible version of the change that took effect or was found. It is
-   *   absent if nothing was found.
-   * - For any other put: the version at which it took effect, if that differs from its stamp.
-   * - For a request that was rejected because its result may have been forgotten: the version that
-   *   a new request id must exceed.
+   * 1. A response with a `result` (LINEARIZABLE): the version that the write was given. If its
+   *    comparison failed, this is instead the version of the value that it found, and is absent if
+   *    it found none. For an addition, these bytes contain the sum.
+   * 2. The response to any other put: the version under which the write was stored. It is present
+   *    only if that differs from the write's stamp (see {@link NodeCall.fresh}).
+   * 3. An error saying that the key may have forgotten this request's result: the version that the
+   *    id of a new request must exceed.
    */
   readonly version?: Uint8Array;
   /**
-   * A lower bound on how long a replica has had a lock's last change on disk. It is returned if a
-   * get requested it or a compare-and-set failed, and is absent if unknown.
+   * For a key that is used as a lock: a replica has had the lock's last change on disk for at least
+   * this long. It is returned if a get set `lockAge` or a compare-and-set failed, and is absent if
+   * unknown.
    */
   readonly lockAgeMs?: number;
 }
@@ -292,6 +324,7 @@ export interface PageCall extends Pick<CallOptions, 'level' | 'zone' | 'tracepar
 /** A call that returns a page of at most `limit` entries. */
 export interface EntriesCall extends PageCall {
   readonly limit: number;
+  /** Whether to leave out the values. */
   readonly keysOnly: boolean;
 }
 
@@ -313,7 +346,9 @@ export interface RangeCall extends EntriesCall {
 export interface NodeScan extends RangeCall {
   readonly kind: 'scan';
   /**
-   * Requests only the page's newest and last entries, and a count of the rest. Nodes before 0.6.0
+   * Asks the node to count the page's entries (`omitted`) instead of sending them. It still sends
+   * up to two: the entry with the highest version, so that the client's clock advances past it, and
+   * the final entry in scan order, so that the client can report its progress. Nodes before 0.6.0
    * send all entries.
    */
   readonly countOnly?: boolean;
@@ -330,7 +365,8 @@ export interface NodeSnapshot extends RangeCall {
   /** The snapshot's timestamp, which identifies it. For `hold`, 0 creates a new snapshot. */
   readonly momentMs: number;
   /**
-   * Records that last changed at or before this time are returned as heads, without their values.
+   * For an incremental backup: records that last changed at or before this time are returned
+   * without their values.
    */
   readonly valuesAfterMs: number;
   /** For `let-go`: whether a backup of all keys was completed. Nodes before 0.6.0 ignore this. */
@@ -339,12 +375,13 @@ export interface NodeSnapshot extends RangeCall {
   readonly lacksRoles?: boolean;
 }
 
-/** Waits in a lock's queue until it is the client's turn to try the lock. */
+/** Waits in a node's queue of waiters for a lock, until the client may try to acquire the lock. */
 export interface NodeLockWait extends PageCall {
   readonly kind: 'lock-wait';
   readonly lockKey: Uint8Array;
-  /** The client's place in the queue (`core/watch/lock-ticket.ts`). */
+  /** The client's encoded place in the queue. */
   readonly ticket: Uint8Array;
+  /** How long to wait at most. */
   readonly waitMs: number;
 }
 
@@ -378,6 +415,8 @@ export interface NodeGroupPoll extends EntriesCall {
 
 /**
  * Identifies a watch group, and lists the ranges that joined or left it since the previous poll.
+ * The *change buffer* is a node's in-memory list of recent writes, and a *position* counts the
+ * writes that were added to it.
  */
 export interface GroupUpdate {
   /** A random id that the client generates. */
@@ -387,6 +426,7 @@ export interface GroupUpdate {
   /** The position in the node's change buffer that the ranges of earlier polls have reached. */
   readonly position: number;
   readonly added: GroupRange[];
+  /** The ids of the ranges that left. */
   readonly removed: number[];
   /**
    * If true, the call only ends the wait of poll number `sequence`, and its own response is empty.
@@ -401,9 +441,11 @@ export interface GroupRange extends BufferPosition, Pick<NodeWatch, 'gte' | 'lt'
   readonly id: number;
 }
 
+/** The extra fields of a page that responds to a {@link NodeGroupPoll}. */
 export interface GroupPage {
   /**
-   * The position of each entry's last change. Ranges past that position have already received it.
+   * For each entry of the page: the position of its last change in the change buffer. A range that
+   * is past that position has already received the entry.
    */
   readonly positions: number[];
   /** The ids of the ranges that were not added. The page does not cover them. */
@@ -418,8 +460,8 @@ export interface GroupPage {
 export interface NodePage {
   readonly kind: 'page';
   /**
-   * The entries in order, without deleted or expired keys. With `keysOnly`, each record is only a
-   * head.
+   * The entries in order, without deleted or expired keys. With `keysOnly`, each record is cut off
+   * after its checksum, flags, version, expiry and time of last change.
    */
   readonly entries: readonly { readonly key: Uint8Array; readonly record: Uint8Array }[];
   /**
@@ -445,6 +487,7 @@ export interface NodePage {
 
 export type PageResponse = NodePage | NodeFailure;
 
+/** The response to a ping. Its fields are the current values of those in {@link Welcome}. */
 export interface NodePong {
   readonly kind: 'pong';
   readonly wallMs: number;

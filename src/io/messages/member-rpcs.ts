@@ -11,6 +11,7 @@ import type { PartitionState } from '../../core/members/partition-states.js';
 
 /** The fields that all member list messages share. `version` is that of the sender's list. */
 export interface MemberListMessage {
+  /** The random id that the cluster was given when it first started. */
   readonly clusterIdentity: string;
   readonly version: number;
   /** The sender's list. It is included if the receiver may have an older one. */
@@ -21,7 +22,10 @@ export interface MemberListMessage {
  * A node's progress in applying its member list. It is sent as JSON, so the field names are fixed.
  */
 export interface MemberReport {
-  /** The state of each partition on the node. Empty while the node is not serving. */
+  /**
+   * For each partition (hash range of keys): whether the node holds its data, is copying it, or is
+   * not a replica. Empty while the node is not serving.
+   */
   readonly places: readonly PartitionState[];
   /** A human-readable reason why the next list must wait for this node. Empty if there is none. */
   readonly obstacle: string;
@@ -37,7 +41,8 @@ export interface MemberReport {
    */
   readonly zone?: string | undefined;
   /**
-   * Whether the node would start a new cluster if it lost its data folder, because it has no seeds.
+   * Whether the node was started without seeds (addresses of other members), and so would start a
+   * new cluster if it lost its data folder.
    */
   readonly needsSeeds: boolean;
   /** The number of records in the partitions that the node already serves. */
@@ -50,7 +55,10 @@ export interface MemberReport {
 export interface MemberRpcs {
   /** Exchanges member lists, so that both nodes end up with the newer one. */
   readonly 'member-list': {
-    /** `knock` is set by a node that is waiting to be added as a member, and holds its address. */
+    /**
+     * `from` is the sender's id. `knock` is the sender's address, which it includes only while it
+     * is waiting to be added as a member.
+     */
     readonly request: MemberListMessage & {
       readonly from: string;
       readonly knock?: string | undefined;
@@ -79,7 +87,10 @@ export interface ChangeProgress {
   readonly listVersion: number;
   readonly members: readonly Member[];
   readonly replication: number;
-  /** The stage of the change: `none`, `copying` or `switched`. */
+  /**
+   * The stage of the change: `none`, `copying` (new replicas are copying data) or `switched`
+   * (requests go to the new replicas, but the list is not final yet).
+   */
   readonly step: string;
   /** A human-readable description of the change. Empty if none is in progress. */
   readonly change: string;
@@ -99,6 +110,7 @@ export interface ChangeProgress {
 /** The membership section of one node's status. */
 export interface MemberChangeReport {
   readonly listVersion: number;
+  /** The number of members. */
   readonly members: number;
   /** The number of partitions that the list assigns to the node, but that it does not serve yet. */
   readonly partitionsArriving: number;
@@ -106,6 +118,7 @@ export interface MemberChangeReport {
   readonly change: string;
   /** A human-readable reason why the change is waiting for this node. Empty if there is none. */
   readonly obstacle: string;
+  /** See {@link MemberReport.needsSeeds}. */
   readonly needsSeeds: boolean;
 }
 
@@ -116,8 +129,9 @@ export interface MemberChangeStarted {
   /** A human-readable description of the change. Empty if there is nothing to do. */
   readonly change: string;
   /**
-   * If true, the request only declared a node dead in another change. Repeat it when that change is
-   * complete.
+   * If true, the requested change has not started, because another change is in progress. The
+   * request only declared a node dead for the purposes of that other change. Send the request again
+   * when the other change is complete.
    */
   readonly again: boolean;
   /** For a rescue: the partitions that may have lost acknowledged writes. */

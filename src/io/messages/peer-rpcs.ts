@@ -9,12 +9,16 @@ import type { MemberRpcs } from './member-rpcs.js';
 /**
  * The background RPCs between nodes, each with its request and response: handshakes, anti-entropy,
  * tombstone GC, hints, gossip and snapshots. They are sent with `Peer.callRpc`. A replica that
- * fails or refuses returns a `ReplicaFailure` instead.
+ * fails or refuses returns a `ReplicaFailure` instead. Most fields are named after those of
+ * quorate.proto.
  *
  * - An *incarnation* is an id that a node changes when it loses writes.
- * - A *horizon* is the version up to which a partition's replicas agree to drop tombstones. All
- *   replicas first promise it, then compare their data, then seal it, and finally commit it.
+ * - A *horizon* is the version up to which the replicas of a partition (a hash range of keys) agree
+ *   to drop tombstones. All replicas first *promise* it (they refuse writes at or below it), then
+ *   compare their data, then *seal* it (they refuse such copies too), and finally *commit* it (they
+ *   drop the tombstones).
  * - A *copy* is a record that one replica passes to another, as opposed to a new write.
+ * - A *group commit* is a batch of writes that a node stores with one disk sync.
  *
  * A new RPC also needs an entry in {@link RPC_RULES} and in wire/messages/rpc-codecs.ts. The
  * compiler enforces both.
@@ -57,8 +61,9 @@ export interface Rpcs extends MemberRpcs {
    * committed it. The seal is on disk before the response. Once all replicas have sealed the
    * horizon, it may be committed.
    *
-   * Refused if a higher horizon is promised. Also refused if `mark` has changed since the promise,
-   * because a copy has then arrived, which invalidates the comparison of the replicas.
+   * Refused if a higher horizon is promised. `mark` is the {@link HorizonPromise.mark} that this
+   * replica returned with its promise. The seal is also refused if the replica's mark has changed
+   * since, because a copy may then have arrived after the replicas were compared.
    */
   readonly 'seal-horizon': {
     readonly request: HorizonRequest & { readonly mark: number };
@@ -119,8 +124,8 @@ export interface Rpcs extends MemberRpcs {
       /** 8 bytes for each partition of the set, in order. */
       readonly digests: Uint8Array;
       /**
-       * If `watched` was set: the position of the receiver's change buffer when the digests were
-       * taken.
+       * If `watched` was set: how far the receiver's change buffer (its in-memory list of recent
+       * writes, which watches read) had advanced when the digests were taken.
        */
       readonly changes?: BufferPosition;
     };
@@ -149,7 +154,10 @@ export interface Rpcs extends MemberRpcs {
       readonly committed: Uint8Array;
     };
   };
-  /** Lists the keys in some segments of a partition, with the headers of their records. */
+  /**
+   * Lists the keys in some segments (hash tree leaves) of a partition, with the header of each
+   * record: its checksum, flags and version.
+   */
   readonly keys: {
     readonly request: PlacementVersioned & {
       readonly from: string;
@@ -170,8 +178,8 @@ export interface Rpcs extends MemberRpcs {
     readonly response: { readonly kind: 'reply'; readonly reached: boolean };
   };
   /**
-   * A Paxos prepare or accept for the cluster's identity. An empty ballot only queries the node's
-   * votes.
+   * A Paxos prepare or accept for the cluster's identity, a random id that the members agree on
+   * when the cluster first starts. An empty ballot only queries the node's votes.
    */
   readonly 'vote-identity': {
     readonly request: IdentityBallot;
@@ -260,8 +268,11 @@ interface RpcRule<Request> {
   /** Whether a node that is not in the member list gets a response. */
   readonly toNonMembers: boolean;
   /**
-   * How the replica checks that it holds the partitions (replica/membership/placement-gate.ts). The
-   * `never` branch makes it a compile error for a request to name partitions without a
+   * The check that the replica makes on the partitions that the request names. With `read`, it must
+   * hold their data. With `horizon`, it must be serving them, and no membership change may be
+   * moving them. Undefined for a request that names no partitions.
+   *
+   * The `never` branch makes it a compile error for a request to name partitions without a
    * `placementVersion`.
    */
   readonly placement: Request extends PartitionRpc
@@ -271,6 +282,9 @@ interface RpcRule<Request> {
       : undefined;
 }
 
+/**
+ * The default rule: only between members, after the handshake, and while the replica is serving.
+ */
 const SERVING = {
   beforeIntroduction: false,
   whileNotServing: false,
@@ -332,7 +346,8 @@ interface HorizonOutcome extends HorizonRequest {
 export interface HorizonPromise extends HorizonState {
   readonly kind: 'reply';
   /**
-   * Changes at every node start, and whenever a copy at or below the promised horizon is stored.
+   * A change marker, which the caller passes back in `seal-horizon`. It changes at every node
+   * start, and whenever a copy at or below the promised horizon is stored.
    */
   readonly mark: number;
 }
@@ -365,13 +380,16 @@ export interface Introduction extends IntroductionInfo {
   /** The sender's advertised address. Releases before 0.5.0 send neither this nor `starts`. */
   readonly address?: string;
   /**
-   * The most recent starts on the sender's data folder, which show the commits that the folder
-   * lacks.
+   * The most recent times that a node was started on the sender's data folder. Each shows a range
+   * of commit numbers that the folder does not contain.
    */
   readonly starts?: readonly NodeStartRecord[];
 }
 
-/** One start of a node on a data folder that already had commits. */
+/**
+ * One start of a node on a data folder that already had commits. For example, `found` 70 and
+ * `commitCounter` 100 mean that the folder has no commits numbered 71 to 99.
+ */
 export interface NodeStartRecord {
   /** The number of the last commit in the folder before the start. */
   readonly found: number;

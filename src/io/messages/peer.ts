@@ -1,9 +1,12 @@
 // The interface through which a coordinator calls a replica (a *peer*), with its requests and
 // responses. wire/ implements it for remote replicas, and replica/ for the local one.
 //
-// A *record* is the stored form of a key: checksum, version, flags and value. Its *header* is the
-// first 25 bytes. A *horizon* is the version up to which a partition's replicas agree to drop
-// tombstones. It is first promised, and later committed.
+// - A *record* is the stored form of a key. Its *header* is the first 25 bytes (checksum, flags and
+//   version), which are enough to tell which of two records is newer.
+// - A *horizon* is the version up to which the replicas of a partition (a hash range of keys) agree
+//   to drop tombstones. A replica first *promises* it, and refuses writes at or below it from then
+//   on. Once the horizon is *committed*, the replica drops those tombstones.
+// - A *group commit* is a batch of writes that a node stores with one disk sync.
 
 import type { ErrorCode, KvError } from '../../core/errors.js';
 import type { GossipUpdate } from '../../core/cluster/membership.js';
@@ -49,7 +52,10 @@ export interface Peer {
     request: RpcRequest<K>,
     deadlineMs: number,
   ): Promise<RpcResponse<K> | ReplicaFailure>;
-  /** A hook for metrics, called just before the coordinator counts a response from this replica. */
+  /**
+   * A hook for metrics, called just before the coordinator counts a response from this replica
+   * toward a quorum. `latency` is the coordinator's response time statistics for this replica.
+   */
   onResponseCounted?(latency: ResponseTimes): void;
 }
 
@@ -135,8 +141,9 @@ export interface ApplyCall extends KeyCall {
   /** For a copy: the committed horizon of the source replica (16 bytes), or empty. */
   readonly horizon: Uint8Array;
   /**
-   * Makes an accept conditional (core/paxos/accept-guard.ts). Code that forwards a call must never drop
-   * it.
+   * Set if the coordinator sends an accept while one vote of a majority is still missing. The
+   * replica may store the record only if it can cast that vote itself, and the guard says which
+   * vote is needed. Code that forwards a call must never drop the guard.
    */
   readonly guard?: AcceptGuard | undefined;
   onApplied(slot: number, response: ApplyResponse): void;
@@ -152,13 +159,17 @@ export type ApplyResponse =
   | { readonly kind: 'kept'; readonly header: Uint8Array }
   | ReplicaFailure;
 
-/** The first phase of a CASPaxos round: core/paxos/round-tally.ts explains what a promise means. */
+/**
+ * The first phase of a Paxos round: asks the replica to promise that it will accept nothing below
+ * `ballot` for the key, and to return its current record.
+ */
 export interface PrepareCall extends KeyCall {
   /** 16 bytes: the version of the record that the round will propose. */
   readonly ballot: Uint8Array;
   /**
-   * The {@link ReplicaFailure.promised} with which an earlier ballot was refused (16 bytes), or
-   * empty.
+   * If a replica refused an earlier ballot of this request: the version that it said the next
+   * ballot must exceed ({@link ReplicaFailure.promised}, 16 bytes). Otherwise empty. It shows the
+   * receiver why `ballot` may be far ahead of its clock.
    */
   readonly above: Uint8Array;
   /**
@@ -281,8 +292,9 @@ export interface ReplicaScan {
 export interface ReplicaPage {
   readonly kind: 'page';
   /**
-   * The entries in order, including tombstones. Outside the `whole` partitions, `record` has only
-   * the header, expiry and last change (`headOf`).
+   * The entries in order, including tombstones. Unless the request listed a key's partition in
+   * `whole`, its `record` has no value: only the header, the expiry and the version of the last
+   * change.
    */
   readonly entries: readonly { readonly key: Uint8Array; readonly record: Uint8Array }[];
   /**
@@ -345,6 +357,7 @@ export interface PingResponse {
 export interface Incarnations {
   /** 8 bytes. A later incarnation is greater, byte by byte. */
   readonly incarnation: Uint8Array;
+  /** The incarnations that the node has recorded for other nodes. */
   readonly known: readonly { readonly nodeId: string; readonly incarnation: Uint8Array }[];
 }
 

@@ -45,8 +45,9 @@ export interface Store {
 
 /**
  * Returns the first bytes of the key's current value, which must distinguish it from all earlier
- * values of the key. Returns undefined if the caller does not know them, or if the key may be
- * absent.
+ * values of the key. A store can then use a faster kind of read that may return a stale value, and
+ * verify the result. Returns undefined if the caller does not know those bytes, or if the key may
+ * be absent.
  */
 export type ExpectedPrefix = (key: Uint8Array) => Uint8Array | undefined;
 
@@ -127,8 +128,8 @@ export type EntryCheck = (entry: StoreEntry) => boolean;
 export type ReplaceLostEntries = (damage: StoreDamage) => Promise<readonly Replacement[]>;
 /**
  * One write of a repair. A key without a value is deleted. With `prepend`, the value is added in
- * front of the value that the key has once the bad blocks are gone. After a crash, that may happen
- * twice.
+ * front of the value that the key has once the bad blocks are gone. If a crash interrupts the
+ * repair, the value may be prepended twice.
  */
 export type Replacement = readonly [key: Uint8Array, value?: Uint8Array, mode?: 'prepend'];
 
@@ -235,7 +236,11 @@ export class StoreError extends Error {
  */
 export async function* readCursorPages(cursor: StoreCursor, count: number) {
   try {
-    for (let page; (page = await cursor.next(count)).length > 0;) yield page;
+    for (;;) {
+      const page = await cursor.next(count);
+      if (page.length === 0) break;
+      yield page;
+    }
   } finally {
     await cursor.close();
   }

@@ -50,13 +50,15 @@ const MAX_EXTENSIONS = 2;
 /**
  * Wraps timers for use as deadlines. After the event loop has been blocked, Node.js runs timers
  * before it reads sockets, so a deadline could expire although the response has arrived. These
- * timers let the sockets be read first.
+ * timers fire at the end of the event loop turn, after the sockets have been read. If they are late
+ * because of a stall, they first wait a little longer.
  */
 export function createDeadlineTimers(timers: Timers, clock: Clock): Timers {
   return {
     every: (intervalMs, action) => timers.every(intervalMs, action),
     turn: (action) => timers.turn(action),
     after(delayMs, action) {
+      // Undefined once the caller has canceled the deadline.
       let cancel: CancelTimer | undefined;
       const wait = (waitMs: number, extensions: number): void => {
         const dueMs = clock.monotonicMs() + waitMs;

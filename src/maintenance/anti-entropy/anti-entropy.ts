@@ -37,8 +37,9 @@ export interface AntiEntropyOptions
   /** Whether hints are being delivered to that member. If so, comparing with it is postponed. */
   readonly isCatchingUp: (nodeId: string) => boolean;
   /**
-   * The change buffer that feeds watches. While watched, it records each comparison that left no
-   * difference.
+   * The replica's list of recently changed keys, which feeds watches. While there are watches, it
+   * is told of each comparison that left no difference, so that a watch can fail over between the
+   * two replicas.
    */
   readonly changes?: ChangeBuffer;
 }
@@ -96,9 +97,12 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     bytesRepaired: 0,
   };
   readonly #comparisons = new Map<string, PeerComparison>();
-  /** Peers that are compared before the others, in order. */
+  /**
+   * Peers that have just connected, or whose last comparison was busy or timed out. They are
+   * compared before the others, in order.
+   */
   readonly #urgent = new Set<string>();
-  /** Whether the last peer was picked from `#urgent`. */
+  /** Whether the last peer was picked from `#urgentPeerIds`. */
   #wasUrgent = false;
   /** The id of the last peer that was picked in round-robin order. */
   #lastRoundRobinId = '';
@@ -118,6 +122,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
       undefined,
       signal,
     );
+    // One side was busy with another comparison, or this one ran out of time. Retry soon.
     if (end === 'busy' || end === 'late') this.#urgent.add(peer.nodeId);
   }
 
@@ -215,7 +220,8 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     const { nodeId } = peer;
     this.#urgent.delete(nodeId);
     const before = this.#lastComparisonWith(nodeId);
-    // The epoch is defined only while this node serves watches.
+    // An epoch is an uninterrupted period of the change buffer. It is undefined unless this node
+    // serves watches.
     const epoch = options.changes?.watchedEpoch;
     const startedAtMs = clock.monotonicMs();
     let peerPosition: BufferPosition | undefined;
@@ -238,6 +244,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     });
     this.#recordResult(nodeId, before, result);
     const isInSync = result.reason === undefined && result.partitionsLeft === 0;
+    // `peers()` returns a different array if the member list changed during the comparison.
     if (epoch !== undefined && isInSync && peers === options.peers())
       await options.changes?.recordComparison(epoch, nodeId, startedAtMs, peerPosition);
     return result;
@@ -275,7 +282,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     });
     const isNewReason = reason !== undefined && reason !== before.reason;
     if (isNewReason && (end === 'failed' || end === 'complete')) {
-      const what = end === 'failed' ? 'failed' : 'skipped a part';
+      const what = end === 'failed' ? 'failed' : 'skipped some data';
       log.warn(
         { event: 'repair.incomplete', peer: nodeId, reason },
         `comparing with ${nodeId} ${what}: ${reason}`,

@@ -1,6 +1,7 @@
 // The RPC layer of one comparison between two replicas, used by anti-entropy and `kvctl verify`. A
-// `ComparisonSession` sends the requests for digests and key lists, applies timeouts and
-// throttling, counts the traffic, and records how the comparison ended.
+// `ComparisonSession` sends the requests for digests (hashes from the replicas' Merkle trees) and
+// key lists, applies timeouts and throttling, counts the traffic, and records how the comparison
+// ended.
 
 import { isReplicaFailure, type Peer, type ReplicaFailure } from '../../io/messages/peer.js';
 import type { RpcBody, RpcKind, RpcResponse, RpcRequest } from '../../io/messages/peer-rpcs.js';
@@ -40,7 +41,9 @@ type Outcome =
 /** The RPCs that are used to compare two replicas. */
 type ComparisonRpcKind = 'digests' | 'segments' | 'keys';
 
-/** The responses of both replicas to the same request. */
+/**
+ * The responses to the same request: `own` from the session's `self`, and `theirs` from its `peer`.
+ */
 export interface ResponsePair<K extends RpcKind> {
   readonly own: RpcResponse<K>;
   readonly theirs: RpcResponse<K>;
@@ -65,12 +68,17 @@ export interface Traffic {
 export interface ComparisonSessionOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   /** The id of the node that sends the requests. */
   readonly from: string;
-  /** Whether this side only pulls newer records and pushes none. Default: false. */
+  /**
+   * Whether this side only pulls newer records and pushes none. The peer then responds even while
+   * it is comparing with another node. The name is that of the request field. Default: false.
+   */
   readonly takes?: boolean;
+  /** The version of the member list, which is sent with every request. */
   readonly placementVersion: number;
   /** The first replica, which is usually this node's own. */
   readonly self: Peer;
   readonly peer: Peer;
+  /** Pauses the comparison periodically while the node is serving client requests. */
   readonly pace: Pacer;
   readonly deadlineMs: number;
   readonly signal: AbortSignal | undefined;
@@ -206,7 +214,7 @@ export class ComparisonSession {
       own.length === length ? [this.peer.nodeId, theirs.length] : [this.self.nodeId, own.length];
     this.finish({
       end: 'failed',
-      reason: `${nodeId}: answered ${got} bytes of digests instead of ${length}`,
+      reason: `${nodeId}: returned ${got} bytes of digests instead of ${length}`,
     });
     return false;
   }

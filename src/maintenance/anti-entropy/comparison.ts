@@ -46,14 +46,23 @@ export interface ComparisonSettings {
    * likely to suffice. A difference that they hide is found by a later comparison.
    */
   readonly exact: boolean;
-  /** Only differences that persist for this long are examined further. 0 means that all are. */
+  /**
+   * The delay after which the trees are compared a second time. Only segments that differ both
+   * times have their keys listed. 0 skips the second comparison.
+   */
   readonly recheckMs: number;
-  /** Called with the position of the peer's change buffer at the start, if the peer reports one. */
+  /**
+   * Called at the start with the peer's position in its change buffer (its list of recently changed
+   * keys), if it reports one. Watches need it to fail over to that peer.
+   */
   readonly onPosition?: ((theirs: BufferPosition) => void) | undefined;
 }
 
 export interface ComparisonOptions extends ComparisonSettings {
-  /** Called with the number of differing partitions, before their keys are compared. */
+  /**
+   * Called with the number of differing partitions before their keys are compared, and again once
+   * their trees have narrowed that number down.
+   */
   readonly onPartitions?: (count: number) => void;
   /**
    * Called with the differences in a batch of segments. The next batch starts when this resolves.
@@ -104,6 +113,8 @@ function computePartitionConcurrency(
   segments: DifferingSegments,
 ): number {
   const longest = Math.max(...[...segments.values()].map(({ length }) => length));
+  // The memory budget is `MAX_CONCURRENT_PARTITIONS` full requests. If no partition needs more than
+  // a quarter of a request, for example, four times as many fit.
   const memoryLimit = MAX_CONCURRENT_PARTITIONS * Math.max(MAX_SEGMENTS_PER_REQUEST / longest, 1);
   const wanted =
     (pace.busy ? BUSY_CONCURRENT_PARTITIONS : MAX_CONCURRENT_PARTITIONS) * pace.latencyScale;
@@ -130,8 +141,10 @@ async function findSegmentsByPartition(
 
 /**
  * Waits, and then removes from `segments` whatever no longer differs, so that an in-flight write
- * costs only an in-memory tree comparison. If a partition differs in exactly the same way as
- * before, nothing was written to it, and its tree is not compared again.
+ * costs only an in-memory tree comparison.
+ *
+ * `first` maps each partition to the XOR of its two root digests before the wait. If that value is
+ * unchanged, nothing was written to the partition, and its tree is not compared again.
  */
 async function recheck(
   session: ComparisonSession,
@@ -175,6 +188,7 @@ async function compareSegments(
     );
     const both = await session.listBoth({ from, partition, segments: requested });
     if (both === undefined) return;
+    // Only an `UnreadableReplica` has a `nodeId`.
     if ('nodeId' in both) {
       onUnreadable(partition, both.nodeId, describeUnreadable(partition, both));
       return;
@@ -182,11 +196,11 @@ async function compareSegments(
     const { own, theirs } = both;
     if (!isWellFormed(own, requested.length) || !isWellFormed(theirs, requested.length)) {
       const { nodeId } = isWellFormed(own, requested.length) ? session.peer : session.self;
-      const reason = `${nodeId}: sent a list of keys that is malformed`;
+      const reason = `${nodeId}: sent a malformed list of keys`;
       session.finish({ end: 'failed', reason });
       return;
     }
-    // A replica may list only the first few of the requested segments.
+    // A replica may list only the first few of the requested segments. Its `listed` says how many.
     const listed = Math.min(own.listed, theirs.listed);
     offset += listed;
     const compared = new Set(requested.slice(0, listed));

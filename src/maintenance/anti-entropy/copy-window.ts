@@ -25,8 +25,8 @@ export interface CopyCounts {
   /** Records that the peer stored, or for which it already had a newer one. */
   pushed: number;
   /**
-   * Records that were rejected because the receiver has committed a tombstone GC horizon that the
-   * sender has not.
+   * Records that the receiver refused. For example, they lie below its tombstone GC horizon (the
+   * version up to which it has dropped tombstones), which the sender has not committed yet.
    */
   rejected: number;
   /** Keys that one of the replicas cannot read. An unreadable key list counts as one. */
@@ -65,6 +65,7 @@ export class CopyWindow {
     return new Promise((resolve) => {
       const batch: CopyBatch = { counts, remaining: keys.length, resolve };
       for (const { key, keyHash, winner } of keys) {
+        // `winner` is the side with the newer record.
         const [from, to] = winner === 'own' ? [self, peer] : [peer, self];
         this.#queue.push({ context: batch, key, keyHash, from, to });
       }
@@ -87,6 +88,7 @@ export class CopyWindow {
     const isPull = copy.from === this.session.peer;
     this.#countTraffic(copy, isPull);
     const { counts } = copy.context;
+    // `taken` means that the receiver now has this record or a newer one.
     if (end === 'taken') {
       if (isPull) counts.pulled += 1;
       else counts.pushed += 1;

@@ -64,6 +64,7 @@ export class ExchangeQueue {
     compare: (ports: ExchangePorts, signal: AbortSignal) => Promise<T>,
     signal: AbortSignal | undefined,
   ): Promise<T> {
+    // Wait until the previous comparison in the queue has ended.
     await previous;
     const current = new AbortController();
     const onAbort = (): void => current.abort();

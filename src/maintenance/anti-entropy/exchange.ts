@@ -29,8 +29,9 @@ export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
 }
 
 /**
- * By default, `recheckMs` is 50, so that in-flight writes are not copied, and `exact` is true only
- * if `horizon` is set.
+ * Two settings are inherited. `recheckMs` is how long a difference must persist before it is
+ * copied, so that in-flight writes are not (default: 50). `exact` compares full rather than
+ * half-length digests (default: only if `horizon` is set).
  */
 export interface ExchangeOptions extends Partial<ComparisonSettings> {
   /** The time, on the monotonic clock, at which the exchange ends even if it is unfinished. */
@@ -40,8 +41,8 @@ export interface ExchangeOptions extends Partial<ComparisonSettings> {
    */
   readonly onlyPulls?: boolean;
   /**
-   * A tombstone GC horizon (a 16-byte version). Differing keys at or below it are counted in
-   * `belowHorizon`.
+   * A proposed tombstone GC horizon: the version (16 bytes) up to which tombstones are to be
+   * dropped. Differing keys at or below it are counted in `belowHorizon`.
    */
   readonly horizon?: Uint8Array;
   /**
@@ -182,6 +183,8 @@ class ExchangeTally {
   selectKeysToCopy(counts: PartitionCounts, keys: readonly KeyDifference[]): KeyDifference[] {
     const { onlyPulls = false, horizon = NO_HORIZON, onDifference } = this.options;
     return keys.filter((difference) => {
+      // `winner` is the side with the newer record, and `header` is that record's header.
+      // `olderHeader` is undefined if the other side has no record.
       const { winner, header, olderHeader, wouldBeRejected } = difference;
       counts.differing += 1;
       onDifference?.(counts.partition, difference);

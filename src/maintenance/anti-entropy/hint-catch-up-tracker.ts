@@ -14,13 +14,13 @@ interface DeliveryProgress {
 }
 
 /**
- * Tracks whether hinted handoff is still bringing a reconnected node up to date. Anti-entropy skips
- * that node in the meantime, because running both would copy the same keys twice.
+ * Tracks whether hinted handoff is still bringing a reconnected node up to date. A hint is a note
+ * that the node missed a write. Anti-entropy skips the node while its hints are delivered, because
+ * running both would copy the same keys twice.
  */
 export class HintCatchUpTracker {
   readonly #deliveries = new Map<string, DeliveryProgress>();
 
-  /** `hintedTo` returns the number of pending hints for a node. */
   constructor(
     private readonly clock: Clock,
     private readonly hintedTo: (nodeId: string) => number,

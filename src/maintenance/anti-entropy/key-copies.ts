@@ -34,7 +34,8 @@ export interface CopyReadLimits {
 }
 
 /**
- * Reads the record headers of the keys from all their replicas, in batches, until done or aborted.
+ * Reads the record headers (version and flags, without the value) of the keys from all their
+ * replicas, in batches, until done or aborted.
  */
 export async function* readCopies(
   ports: KeyReadPorts,
@@ -61,14 +62,18 @@ async function readKey(
     const peer = peerOf(node);
     return { node, response: peer ? await readFromPeer(peer, 'header', call) : NOT_CONNECTED };
   };
+  // `preference` lists each partition's replicas, as indexes into `members`.
   const nodes = (preference[partition] as readonly number[]).map((index) => members[index]?.id);
   return { key, partition, copies: await Promise.all(nodes.map((id) => read(id as string))) };
 }
 
 /**
- * Returns whether the replicas disagree about the key. A replica with no record agrees with a
- * tombstone at or below its tombstone GC horizon, because it has dropped the same tombstone. A
- * corrupt record counts as a difference. A replica that did not respond is ignored.
+ * Returns whether the replicas disagree about the key.
+ *
+ * - A replica with no record agrees with a tombstone at or below its tombstone GC horizon (the
+ *   version up to which it has dropped tombstones), because it has dropped the same tombstone.
+ * - A corrupt record counts as a difference.
+ * - A replica that did not respond is ignored.
  */
 export function copiesDiffer({ copies }: KeyCopies): boolean {
   let newest: Uint8Array | undefined;

@@ -9,7 +9,10 @@ import { hash32 } from '../../core/records/hash.js';
 import { compareRecords, isDroppableTombstone } from '../../core/records/record.js';
 import type { KeysResponse } from '../../io/messages/peer-rpcs.js';
 
-/** The keys of some segments on one replica, with the headers of their records. */
+/**
+ * The keys of some segments on one replica. `headers[i]` is the header (version and flags, without
+ * the value) of the record of `keys[i]`.
+ */
 export type ListedKeys = Omit<KeysResponse, 'kind' | 'listed'>;
 
 export interface KeyDifference {
@@ -22,8 +25,9 @@ export interface KeyDifference {
   /** The header of the older record, or undefined if that replica has no record. */
   readonly olderHeader: Uint8Array | undefined;
   /**
-   * Whether the replica with the older record would reject a copy, because it has committed a later
-   * horizon.
+   * Whether a copy would be rejected: the newer record is at or below the receiver's horizon, and
+   * the sender has not committed that horizon yet. To the receiver, it may be a deleted record
+   * whose tombstone is gone.
    */
   readonly wouldBeRejected: boolean;
 }
@@ -53,6 +57,7 @@ export function findKeyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDiff
   ): void => {
     const [newerSide, olderSide] = winner === 'own' ? [own, theirs] : [theirs, own];
     const belowHorizon = isAtOrBelow(header, olderSide.committed);
+    // The side without a record has already dropped this tombstone, so the two agree.
     if (belowHorizon && olderHeader === undefined && isDroppableTombstone(header)) return;
     const wouldBeRejected =
       belowHorizon && compareHorizons(newerSide.committed, olderSide.committed) < 0;

@@ -29,13 +29,17 @@ export type DifferingPartitions = ReadonlyMap<number, Uint8Array>;
 /**
  * Returns the partitions whose root digests differ, or undefined if the session has ended. The peer
  * is sent one combined digest, and returns its per-partition digests only if that does not match.
- * `onPosition` receives the position of the peer's change buffer, which watches need.
+ *
+ * `onPosition` receives the peer's position in its change buffer (its list of recently changed
+ * keys), which a watch needs in order to fail over to that peer.
  */
 export async function findDifferingPartitions(
   session: ComparisonSession,
   partitions: PartitionSet,
   onPosition?: (theirs: BufferPosition) => void,
 ): Promise<DifferingPartitions | undefined> {
+  // `from` is this node's id. `takes` tells the peer that this node only pulls records, so that it
+  // responds even while it is comparing with another node.
   const { from, takes } = session;
   // An all-zero digest never matches, so the replica returns all its digests.
   const own = await session.callSelf('digests', { from, partitions, combined: NO_DIGEST, takes });
@@ -118,6 +122,7 @@ async function findSegmentsInGroups(
   if (!session.expectBytes(both.own.digests, both.theirs.digests, length)) return undefined;
   const segments: number[] = [];
   const unexplainedGroups = new Set(groups);
+  // The digests are those of all segments of `groups[0]`, then of `groups[1]`, and so on.
   for (const index of findDifferingIndexes(both.own.digests, both.theirs.digests, width)) {
     const group = groups[Math.floor(index / SEGMENTS_PER_GROUP)] as number;
     unexplainedGroups.delete(group);

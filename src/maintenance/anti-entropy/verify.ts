@@ -20,6 +20,7 @@ import { Pacer } from '../pace.js';
 
 /** The delay before suspects are read again, which lets in-flight writes finish. */
 const RECHECK_DELAY_MS = 1_000;
+/** The pause before retrying a replica that is comparing with another node. */
 const BUSY_PAUSE_MS = 250;
 const TIMEOUT_MS = 5_000;
 /** The time that is reserved before the deadline for reading the suspects again. */
@@ -121,12 +122,14 @@ class Verification {
     this.#placement = ports.placement();
     const { deadlineMs, timeoutMs = TIMEOUT_MS } = options;
     this.#timeoutMs = timeoutMs;
+    // Reserve time for the second phase, but never more than half of the remaining time.
     const halfMs = (deadlineMs - ports.clock.monotonicMs()) / 2;
     this.#compareUntilMs = deadlineMs - Math.min(RECHECK_DELAY_MS + RECHECK_BUDGET_MS, halfMs);
   }
 
   async run(): Promise<VerifyReport> {
     let partitions = Array.from({ length: PARTITIONS }, (_, partition) => partition);
+    // Each pass returns the partitions whose base failed. The next pass gives them another base.
     while (partitions.length > 0) partitions = await this.#compareAll(this.#buildPairs(partitions));
     const keys = await this.#recheckSuspects();
     const incomplete = [...this.#uncompared.values()].flatMap((found) => [...found.partitions]);
@@ -152,6 +155,8 @@ class Verification {
       this.#reportProgress(pairs.length, done);
       const { base, other, partitions } = pair;
       const reason = this.#hasAnyFailed(base, other) ? undefined : await this.#compare(pair);
+      // Blame the nodes that have failed. If neither has, but the comparison is incomplete (for
+      // example, it ran out of time), report `other` as not compared.
       const failedPeers = [base, other].filter((peer) => this.#hasAnyFailed(peer));
       for (const { nodeId } of failedPeers) {
         this.#markUncompared(nodeId, partitions, this.#failedNodes.get(nodeId) as string);
@@ -202,6 +207,7 @@ class Verification {
 
   #replicasOf(partition: number): { readonly nodeId: string; readonly peer: Peer | undefined }[] {
     const { members, preference } = this.#placement;
+    // `preference` lists each partition's replicas, as indexes into `members`.
     return (preference[partition] as readonly number[]).map((index) => {
       const { id } = members[index] as { readonly id: string };
       return { nodeId: id, peer: this.ports.peerOf(id) };
@@ -215,6 +221,7 @@ class Verification {
   async #compare({ base, other, partitions }: Pair): Promise<string | undefined> {
     const { clock, timers, nodeId } = this.ports;
     const deadlineMs = this.#compareUntilMs;
+    // A pacer that never pauses, so the check is not throttled.
     const pace = new Pacer(clock, timers, () => false, 0);
     for (;;) {
       const session = new ComparisonSession({
@@ -239,6 +246,7 @@ class Verification {
         onUnreadable: (partition, unreadable, reason) =>
           this.#markUncompared(unreadable, [partition], reason),
       });
+      // If the session has already ended early, `finish` returns that outcome instead.
       const { end, reason } = session.finish({ end: 'complete' });
       if (end === 'complete') return undefined;
       if (session.failedNodeId !== undefined) this.#failedNodes.set(session.failedNodeId, reason);
@@ -288,6 +296,7 @@ class Verification {
     for (const { node, response } of copies) {
       if (!isReplicaFailure(response) || response.code === 'RECORD_CORRUPT') continue;
       const reason = this.#failedNodes.get(node) ?? `${node}: ${response.message}`;
+      // A node that refused the read is still responding, so it is asked for the other keys.
       if (response.kind !== 'refused') this.#failedNodes.set(node, reason);
       this.#markUncompared(node, [partition], reason);
     }

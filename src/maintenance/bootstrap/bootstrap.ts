@@ -9,7 +9,12 @@
 //   (`#rejoin`).
 //
 // An incarnation is an id that a node changes when it loses data. Members report the one that they
-// remember in the introduction, which is the handshake between two nodes.
+// remember in the introduction, which is the handshake between two nodes. A replica group is a set
+// of this node's partitions that all have the same other replicas. The cluster identity is a random
+// id that the members agreed on at the cluster's first start.
+//
+// `servingState.explain(text)` sets the reason that operators see for why the node is not serving,
+// and `servingState.cause` says what happened to the folder.
 
 import { KvError } from '../../core/errors.js';
 import {
@@ -49,7 +54,7 @@ interface BootstrapPeer extends Peer {
 
 /**
  * A refusal by member `nodeId`, which knows another process under this node's name. `incarnation`
- * is this node's at that time.
+ * is the one that this node had when it was refused.
  */
 interface NameClash extends ReplicaFailure {
   readonly nodeId: string;
@@ -60,12 +65,20 @@ export interface BootstrapOptions extends OmitDeps<'peerOf' | 'busy'> {
   /** The node's partitions, grouped by the other replicas that they have. */
   readonly groups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
+  /**
+   * Starts a rebuild. `from` copies a source's data, `ahead` only prefetches its records, and
+   * `finish` completes the rebuild after the last source.
+   */
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
   /**
-   * Returns why a node that started at a new address must not serve yet, if so. See `AddressBook`.
+   * If the node has started at a new address and no member has accepted it there, returns why it
+   * must not serve yet: it may be running on a copy of another node's folder.
    */
   readonly whyCutOff: () => string | undefined;
-  /** Replaces the rebuild once the membership has changed. See `Reconfiguration.rejoin`. */
+  /**
+   * Makes one attempt to find the newest member list, and returns why it must wait, if so. It
+   * replaces the rebuild once the membership has changed.
+   */
   readonly rejoin: (signal: AbortSignal) => Promise<BlockedReason | undefined>;
 }
 
@@ -78,7 +91,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
   #changeReported = false;
   /** The state that each member last reported. */
   readonly #memberStates = new Map<string, ReplicaState>();
-  /** The cluster identity that each member last reported. */
+  /** The cluster identity that each member last reported, or '' if it has none yet. */
   readonly #clusterIdentities = new Map<string, string>();
   /** Members that refused this node because another one uses its name, each with its refusal. */
   readonly #nameClashes = new Map<string, NameClash>();
@@ -96,10 +109,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   protected onFailure(err: unknown): void {
-    this.options.log.error(
-      { event: 'replica.stuck', err },
-      'the replica cannot be brought to serve',
-    );
+    this.options.log.error({ event: 'replica.stuck', err }, 'the replica cannot start serving');
   }
 
   /** Called when a member has responded to this node's introduction. */
@@ -108,6 +118,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     this.#clusterIdentities.set(nodeId, response.clusterIdentity ?? '');
     this.#nameClashes.delete(nodeId);
     this.#changeReported ||= response.listVersion !== undefined;
+    // Switches to state 'refilling' if the member remembers commits that this folder lacks.
     this.options.replica.servingState.checkRememberedProgress(nodeId, response.remembers);
     this.wake.raise();
   }
@@ -183,9 +194,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { incarnation } = servingState;
     if (await this.#waitIfBlocked()) return;
     const blockedReason = await this.options.rejoin(this.signal);
+    // A different incarnation means that the node lost data again during the attempt.
     if (servingState.incarnation !== incarnation) return;
     if (blockedReason === undefined) return this.#serve();
-    // If too few others have kept their data to confirm the list, only an operator can help.
+    // If too few other voters have kept their data to confirm the list, only an operator can help.
+    // Confirming takes `blockingCount` of them, enough to overlap every majority (2 of 3, or 3 of
+    // 5).
     const { nodeId, list } = this.options.replica;
     const { voters } = list.layout;
     const lostData = voters.filter((id) => this.#memberStates.get(id) === 'refilling');
@@ -246,8 +260,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       return false;
     }
     const responded = new Set(this.#clusterIdentities.keys());
-    // A node that is already serving needs no witnesses: an operator allowed it, or it shares no
-    // data.
+    // `witnessesNeeded` is how many members of a group must respond (2 with three replicas). A node
+    // that is already serving needs none: an operator allowed it to serve, or it shares no data.
     const shortGroups =
       servingState.state === 'serving'
         ? []
@@ -287,7 +301,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
       const limitMs = everyGroupResponded ? timing.gossipMs : NO_RESPONSE_WAIT_MS;
       const remainingMs = startedMs + limitMs - clock.monotonicMs();
       if (missing.length === 0 || remainingMs <= 0) return this.#serve();
-      servingState.explain(`it has just started, and waits to hear from ${missing.join(', ')}`);
+      servingState.explain(
+        `it has just started, and is waiting to hear from ${missing.join(', ')}`,
+      );
       await this.wake.wait(remainingMs);
     }
   }
@@ -306,9 +322,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /**
-   * Decides whether an empty folder belongs to a new node or to one that lost its data. The node is
-   * new if enough other members do not remember it. It serves once enough of them have recorded its
-   * incarnation.
+   * Decides whether an empty folder belongs to a new node or to one that lost its data.
+   *
+   * The node is new if enough other members (`witnessesNeeded` per replica group) do not remember
+   * it. It serves once enough of them (`recordersNeeded`) have recorded its incarnation. The two
+   * sets always overlap, so a later data loss is detected. With three replicas, they are 2 and 1 of
+   * the 2 others.
    */
   async #join(): Promise<void> {
     const { replica } = this.options;
@@ -337,7 +356,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
         continue;
       }
       servingState.explain(
-        `it is new, and waits for ${listMissingMembers(this.options.groups(), recorded).join(', ')} to record it on disk`,
+        `it is new, and is waiting for ${listMissingMembers(this.options.groups(), recorded).join(', ')} to record it on disk`,
       );
       await this.wake.wait(RETRY_PAUSE_MS);
     }
@@ -358,15 +377,15 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { servingState } = replica;
     const names = missing.join(', ');
     if (names !== this.#lastLoggedMissing)
-      log.info({ event: 'replica.waiting' }, `does not serve yet: it waits for ${names}`);
+      log.info({ event: 'replica.waiting' }, `not serving yet: waiting for ${names}`);
     this.#lastLoggedMissing = names;
     servingState.explain(
       servingState.state === 'refilling'
         ? `${servingState.cause}; ${this.#describeBlockedRebuild(missing)}`
-        : `it needs ${names}, to learn whether its empty data folder is new or has lost data. ` +
+        : `it needs ${names} to determine whether its empty data folder is new or has lost data. ` +
             `If the cluster is new, start ${names}, or check their addresses; on Kubernetes, see "Fix a stuck rollout" in the production guide. ` +
             'If this node has had data, first check that its volume is mounted, and restart it. ' +
-            'Only if no member has any data, restart it once with --trust-folder, which begins a new, empty cluster',
+            'Only if no member has any data, restart it once with --trust-folder, which creates a new, empty cluster',
     );
   }
 
@@ -415,8 +434,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
       servingState.incarnation === incarnation;
     if (!(await this.#saveIncarnation())) return;
     const rebuild = this.options.newRebuild(this.signal);
-    // `sources` are the members that count toward the rebuild. `copiedAhead` are those that were
-    // only copied in advance.
+    // `sources` are the members whose data has been copied, and counts toward the rebuild.
+    // `copiedAhead` are those whose records were only prefetched.
     const sources = new Set<string>();
     const copiedAhead = new Set<string>();
     const startedAtMs = clock.monotonicMs();
@@ -429,7 +448,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (incompleteGroups.length === 0) {
         const problem = await rebuild.finish();
         if (problem === undefined) return isCurrent() ? this.#serve() : undefined;
-        servingState.explain(`${servingState.cause}; ${problem.blocked}, and it tries again`);
+        servingState.explain(`${servingState.cause}; ${problem.blocked}; retrying`);
         await this.wake.wait(RETRY_PAUSE_MS);
         continue;
       }
@@ -439,14 +458,14 @@ export class Bootstrap extends Task<BootstrapOptions> {
         ...new Set([...sameZone, ...incompleteGroups.flatMap(({ others }) => others)]),
       ];
       const available = candidates.filter((id) => sources.has(id) || peerOf(id)?.connected);
-      // Once others record the new incarnation, the previous folder counts as outdated. That folder
-      // may simply be on a volume that is not mounted yet, so a rebuild that cannot finish records
-      // nothing.
+      // Whether the available members are enough to complete the rebuild. If not, no member is
+      // asked to record the new incarnation. That would mark the previous folder as outdated,
+      // although it may simply be on a volume that is not mounted yet.
       const canFinish = incompleteGroups.every((group) =>
         canRebuildFrom(group, new Set(available)),
       );
-      // If that persists, copy in advance, so that the node has all surviving data in case an
-      // operator decides to trust its folder.
+      // If the rebuild still cannot finish after `POLL_MS`, prefetch records anyway, so that the
+      // node has all surviving data in case an operator decides to trust its folder.
       const mayCopyAhead = clock.monotonicMs() - startedAtMs >= POLL_MS;
       const next = available.find((id) => !sources.has(id) && (canFinish || !copiedAhead.has(id)));
       if (next === undefined || !canFinish) {
@@ -460,6 +479,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
         await this.wake.wait(POLL_MS);
         continue;
       }
+      // A copy counts only if its source has first recorded the new incarnation. A prefetch needs
+      // no such step.
       const mayCopy =
         !canFinish || (await untilAborted(this.#recordIncarnationAt(peerOf(next)), this.signal));
       if (!isCurrent()) return;
@@ -467,8 +488,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
         servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
       // `from` makes a copy that counts toward the rebuild, whereas `ahead` only prefetches
       // records.
+      const copyMethod = canFinish ? 'from' : 'ahead';
       const problem = mayCopy
-        ? await rebuild[canFinish ? 'from' : 'ahead'](peerOf(next) as Peer, sharedWith(next))
+        ? await rebuild[copyMethod](peerOf(next) as Peer, sharedWith(next))
         : { blocked: `${next} could not record that this node lost its data` };
       if (!isCurrent()) return;
       if (problem === undefined && !canFinish) copiedAhead.add(next);
@@ -476,7 +498,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
         sources.add(next);
         log.info({ event: 'replica.rebuilt', source: next }, `rebuilt from ${next}`);
       } else {
-        const message = `the rebuild is tried again: ${problem.blocked}`;
+        const message = `retrying the rebuild: ${problem.blocked}`;
         if (message !== lastLogged) log.info({ event: 'replica.waiting', source: next }, message);
         lastLogged = message;
         servingState.explain(`${servingState.cause}; ${message}`);
@@ -510,6 +532,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
+  /** Pauses before a retry if the error is an expected one, and otherwise rethrows it. */
   async #pauseAfter(error: unknown): Promise<void> {
     if (!(error instanceof KvError)) throw error;
     if (!this.signal.aborted) await this.wake.wait(RETRY_PAUSE_MS);
@@ -522,7 +545,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
  * soon detectable, even without client writes.
  */
 class MemberStateSaver extends Loop<BootstrapOptions> {
-  protected readonly name = 'noting on disk what was heard of the other members';
+  protected readonly name = 'saving the state of the other members to disk';
 
   protected pauseMs(): number {
     return this.options.timing.gossipMs;
@@ -530,10 +553,13 @@ class MemberStateSaver extends Loop<BootstrapOptions> {
 
   protected async work(): Promise<void> {
     const { memory, introductions, clusterIdentity, features, problem } = this.options.replica;
+    // `problem` is set while the disk accepts no writes.
     if (problem !== undefined) return;
     try {
       await clusterIdentity.persist();
       await features.persist();
+      // `memory` is how far each member is known to have progressed, and is saved by
+      // `introductions`.
       if (memory.dirty) await introductions.persist();
     } catch (error) {
       if (!(error instanceof KvError)) throw error;

@@ -22,12 +22,13 @@ interface IntentPorts {
 
 /**
  * Keeps a rebuild (rebuild.ts) from losing transaction intents, which are a transaction's
- * provisional writes.
+ * provisional writes. A rebuild copies data from other replicas, its sources, and keeps only the
+ * newest record of each key.
  *
- * A rebuild keeps only the newest record of each key. If that is a plain (non-linearizable) write,
- * it may cover, or hide, an older intent that another source holds and that this replica had also
- * accepted. A majority could then miss an intent of a committed transaction. The replica therefore
- * stores both in one record, which a later Paxos round resolves.
+ * For example, this replica and source A accepted an intent, and source B missed it but has a newer
+ * plain (non-linearizable) write. That write "covers" the intent: the rebuild would keep only the
+ * write. The intent would then be on A alone, and a majority could miss it although its transaction
+ * committed. The replica therefore stores both in one record, which a later Paxos round resolves.
  */
 export class CoveredIntents {
   /** The keys on which an intent was seen, indexed by their Latin-1 string. */
@@ -74,6 +75,7 @@ export class CoveredIntents {
       .filter((record) => record !== undefined)
       .sort(compareRecords)
       .at(-1);
+    // If `newest` is a plain write, this attaches the latest intent that is found in `copies`.
     const merged = withCoveredIntent(key, newest, copies) as Uint8Array;
     if (compareRecords(merged, own) >= 0) return new KeyRecord(key, merged);
     throw new KvError('UNAVAILABLE', 'other replicas must first settle a transaction');

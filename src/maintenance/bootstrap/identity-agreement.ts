@@ -34,15 +34,16 @@ type Votes = RpcResponse<'vote-identity'>;
 /**
  * Runs single-decree Paxos (core/cluster/votes.ts) to choose the cluster identity, a random id that
  * distinguishes this cluster from others with the same name. It runs from startup until this node
- * knows the identity.
+ * knows the identity. In this file, '' stands for "no identity" and "no ballot".
  *
  * A member that has lost its data has also lost its votes, and could help to choose a second
- * identity. It therefore votes again only after m - q + 1 others have recorded its new incarnation
- * (the id that changes with each data loss) and then reported their votes, where q of m members are
- * a majority. Every majority that it belonged to includes one of them. If that member had already
- * voted, this node adopts its vote. If it votes later, the proposer learns of the new incarnation
- * first, and starts again. core/cluster/replica-groups.ts makes the same argument for the replicas
- * of a key.
+ * identity. Before it votes again, enough other members must record its new incarnation (the id
+ * that changes with each data loss), and then report their votes. "Enough" is one from every
+ * majority that it can have been part of: 2 others in a cluster of 3, or 3 in a cluster of 5. For
+ * that overlapping member, there are two cases:
+ *
+ * - It has already voted. The recovering member adopts its vote.
+ * - It votes later. The proposer then learns of the new incarnation first, and starts again.
  */
 export class IdentityAgreement extends Task<AgreementOptions> {
   readonly #members: readonly Peer[] = [this.options.replica, ...this.options.others];
@@ -65,6 +66,7 @@ export class IdentityAgreement extends Task<AgreementOptions> {
         await this.wake.wait(RETRY_BACKOFF.maxMs);
         continue;
       }
+      // `mayVote` is false if this node may have lost votes that it cast.
       if ((clusterIdentity.mayVote || (await this.#recoverVotes())) && (await this.#decide()))
         return;
       await this.wake.wait(backoffMs(RETRY_BACKOFF, retry++, 0.5 + random.fraction()));
@@ -83,8 +85,8 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const { replica, others, clock } = this.options;
     const { incarnation } = replica;
     const request = { nodeId: replica.nodeId, incarnation };
-    // A node that is waiting for its rebuild must not have its incarnation recorded yet
-    // (bootstrap.ts), so it only reads the votes.
+    // A node that is waiting for its rebuild only reads the votes. Recording its new incarnation
+    // would mark its previous folder as outdated, and that folder may still come back.
     const onlyListens = replica.servingState.state === 'refilling';
     const results = await this.#awaitAll(
       others.map(async (peer) => {
@@ -113,10 +115,12 @@ export class IdentityAgreement extends Task<AgreementOptions> {
    */
   async #decide(): Promise<boolean> {
     const { replica, random } = this.options;
+    // This counter grows whenever any member is found to have lost its data.
     const { version } = replica.memory;
     const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
     const promises = await this.#collectVotes({ ballot, identity: '' });
     if (promises === undefined) return false;
+    // As Paxos requires, propose an identity that was already accepted, if there is one.
     const identity =
       mergeVotes(NO_VOTES, promises).identity || toHex(random.bytes(CLUSTER_IDENTITY_BYTES));
     if ((await this.#collectVotes({ ballot, identity })) === undefined) return false;

@@ -1,15 +1,20 @@
 // Builds the status messages that tell an operator why a node that has lost its data cannot finish
 // copying it back, and what to do about it. The bootstrap and partition transfers use them.
+//
+// The last resort that they suggest is `--trust-folder`, which makes a node treat its data folder
+// as complete, even if it is empty or outdated.
 
 const REMOUNT_ADVICE =
-  'If their folders still exist, such as on volumes that were not mounted, restart them with those';
+  'If their folders still exist, such as on volumes that were not mounted, restart them with those folders';
 
 /**
  * Explains why no member can supply the data, and what an operator can do.
  *
- * `lostData` lists those of the `missing` members that have also lost data. `isRecorded` means that
- * other members have recorded this node's data loss, so that its previous folder counts as
- * outdated. That folder still holds its writes, but the operator must tell the node to trust it.
+ * - `missing`: The members that the rebuild needs, but cannot copy from.
+ * - `lostData`: Those of them that have also lost data. The rest are unreachable.
+ * - `isLossRecorded`: Whether other members have recorded this node's data loss. Its previous
+ *   folder then counts as outdated, so restoring that folder may not be enough without
+ *   `--trust-folder`.
  */
 export function describeBlockedRebuild(
   nodeId: string,
@@ -25,10 +30,10 @@ export function describeBlockedRebuild(
   const needs = `to be rebuilt it needs ${describeMissing(missing, lostData)}`;
   if (unreachable.length > 0) {
     const mount = `If the folder of ${[nodeId, ...lostData].sort().join(' or ')} still exists, such as on a volume that was not mounted, restart that node with it first`;
-    return `${needs}. ${mount}. Should ${unreachable.join(', ')} never come back, ${trust}: what only the nodes that are gone or empty knew is then lost`;
+    return `${needs}. ${mount}. If ${unreachable.join(', ')} will never come back, ${trust}: data held only by the missing or empty nodes is then lost`;
   }
   const remount = `${needs}. ${REMOUNT_ADVICE}`;
-  const lost = 'If not, what only they knew is lost';
+  const lost = 'If not, data held only by them is lost';
   return isRecorded
     ? `${remount} first. ${lost}. In either case, if this message remains, ${trust}`
     : `${remount}. ${lost}. To continue without it, ${trust}`;

@@ -5,6 +5,10 @@
 // Besides records, the replica must restore its Paxos promises and its tombstone GC horizons (the
 // versions up to which tombstones have been dropped). Both are suspended during the rebuild, so
 // that the replica accepts every copy, and are adopted from the sources at the end.
+//
+// A record is "in doubt" if it lies below a ballot that its replica has promised. It cannot be read
+// normally until a Paxos round settles its key. A ballot lease is a mark in a record that reserves
+// the key's next ballots for one coordinator, and so acts as a promise.
 
 import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -89,6 +93,7 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly self: Peer;
   readonly horizons: Pick<LocalReplica['horizons'], 'suspend' | 'adopt'>;
   readonly promises: Pick<LocalReplica['promiseTransfer'], 'open' | 'suspend' | 'adopt'>;
+  /** `sweeper.rebuild` rebuilds the local index and hash trees from the records on disk. */
   readonly sweeper: Pick<LocalReplica['sweeper'], 'rebuild'>;
   readonly placementVersion: () => number;
   /** Set if only some partitions are rebuilt, while the node serves the others. */
@@ -96,6 +101,7 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
     readonly partitions: PartitionSet;
     /** The partitions that are only compared, and not copied in pages first. */
     readonly begun: PartitionSet;
+    /** Throttles the copying in favor of requests. Undefined for full speed. */
     readonly pace: Pacer | undefined;
     /**
      * The number of sources that are copied in parallel. Pages shrink by this factor, to fit in the
@@ -124,7 +130,10 @@ export class Rebuild {
    * copied.
    */
   #skipBulkCopy: PartitionSet | undefined;
-  /** The progress of the bulk copy, so that it can resume after a failure. */
+  /**
+   * The progress of the bulk copy, so that it can resume after a failure. `next` is the first key
+   * that is not yet known to be stored.
+   */
   #bulkCopyProgress: { readonly partitions: PartitionSet; next: Uint8Array } | undefined;
 
   /** The highest horizons that any source reported, by partition. */
@@ -141,6 +150,7 @@ export class Rebuild {
    * after this folder was saved.
    */
   readonly #localOnly: (Map<string, LocalRecord> | undefined)[] = [];
+  /** Preserves the transaction intents (provisional writes) that newer copies would overwrite. */
   readonly #covered: CoveredIntents;
   readonly #pace: Pacer;
 
@@ -149,6 +159,7 @@ export class Rebuild {
     private readonly signal: AbortSignal,
   ) {
     this.#covered = new CoveredIntents(ports);
+    // The default pacer never pauses.
     this.#pace = ports.part?.pace ?? new Pacer(ports.clock, ports.timers, () => false, 0);
     this.#skipBulkCopy = ports.part?.begun;
     ports.horizons.suspend(ports.part?.partitions);
@@ -164,6 +175,7 @@ export class Rebuild {
    */
   async from(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
     this.#pace.resetRoundTrip();
+    // The three steps run in order, and the first one that returns a problem ends the attempt.
     const problem =
       // Promises must be read before records. A promise that is released in between has been
       // replaced by a record, which is then read.
@@ -207,9 +219,9 @@ export class Rebuild {
           isAtOrBelow(local.header, horizons.committed),
       ),
     );
-    // Each deleted record is overwritten by a tombstone of the same version, which wins the tie,
-    // and which the horizon later removes from disk. A transaction intent on an absent key would
-    // win that tie instead, so intents need the next version.
+    // Each deleted record is overwritten by a tombstone of the same version. A tombstone wins that
+    // tie, and the horizon later removes it from disk. The exception is a record with a transaction
+    // intent, which could win the tie, so its tombstone gets the next version.
     const tombstones = deleted.map(({ key, header }) => {
       const version = hasIntent(header) ? successorOf(versionOf(header)) : versionOf(header);
       return { key, record: encodeRecord(key, { version, tombstone: true, value: NO_BYTES }) };
@@ -223,10 +235,10 @@ export class Rebuild {
           this.ports.horizons.adopt(partition, horizons),
         ),
       );
-      // A record below a promised ballot is normally marked as in doubt, and is unreadable until a
-      // Paxos round settles it. That is unnecessary if the partition has only one other replica:
-      // every round needs both, so that replica has seen everything that is copied from it. The
-      // exception does not hold once the replicas have changed.
+      // A record below a promised ballot is normally marked as in doubt. That is unnecessary if the
+      // partition has only one other replica: every round needs both replicas, so the source has
+      // seen every round. This argument fails once the replicas have changed, so a partial rebuild
+      // (`part`) never relies on it.
       const mayBeInDoubt = (partition: number): boolean =>
         this.ports.part !== undefined || this.#sourceCounts[partition] !== 1;
       await this.ports.promises.adopt(this.#promises, mayBeInDoubt, partitions);
@@ -266,6 +278,8 @@ export class Rebuild {
   }
 
   async #readPromises(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+    // Promises are listed in pages, in key order. An empty `after` requests the first page, and
+    // undefined means that the last page has been read.
     let after: Uint8Array | undefined = NO_BYTES;
     while (after !== undefined) {
       const sentAtMs = this.ports.clock.monotonicMs();
@@ -293,6 +307,7 @@ export class Rebuild {
    */
   async #findPartitionsWithData(): Promise<PartitionSet | undefined> {
     const all = allPartitions();
+    // Scan the local replica from the first key, for a single entry.
     const page = await this.#fetchPage(this.ports.self, NO_BYTES, all, 1);
     if (isReplicaFailure(page)) return undefined;
     const isEmpty =
@@ -308,9 +323,11 @@ export class Rebuild {
   }
 
   /**
-   * Runs a hash tree comparison, which copies what was written during the bulk copy. If it takes
-   * longer than the bulk copy did, it is slower than the writes and would never catch up. It is
-   * therefore throttled only for the first `pacedMs`.
+   * Runs a hash tree comparison, which copies what was written during the bulk copy.
+   *
+   * It is throttled only for the first `pacedMs`, which after a bulk copy is the duration of that
+   * copy. A throttled comparison that takes longer is slower than the incoming writes, and would
+   * never catch up.
    */
   async #compare(
     source: Peer,
@@ -352,11 +369,12 @@ export class Rebuild {
   }
 
   /**
-   * Copies the records that the source withholds because they are in doubt, that is, below a ballot
-   * that it has promised (replica/paxos/promised-ballots.ts). Scan pages include these records, and
-   * this replica accepts them because its promises are suspended. The source's promises later put
-   * them in doubt here too. Waiting for a Paxos round to settle them would not work: with two
-   * replicas, the round needs this one.
+   * Copies the partitions in which the comparison could not copy some records, because the source
+   * refuses to read records that are in doubt.
+   *
+   * Scan pages do include such records, and this replica accepts them because its promises are
+   * suspended. Adopting the source's promises later puts them in doubt here too. Waiting for a
+   * Paxos round to settle them would not work: with two replicas, the round needs this one.
    */
   async #copyInDoubtRecords(
     source: Peer,
@@ -368,11 +386,12 @@ export class Rebuild {
   }
 
   /**
-   * Records a key on which this replica and the source differ.
+   * Records what {@link finish} must know about a key on which this replica and the source differ:
    *
-   * A record with a ballot lease acts as a promise to its writer (core/paxos/ballot-lease.ts), and
-   * this replica may have held that record before it lost data. If the newer record is one that the
-   * lease would reject, the promise is recorded so that it can be restored.
+   * - The older record has an intent, which the newer record may overwrite.
+   * - Only this replica has a record, so the key may have been deleted on the others.
+   * - The older record has a ballot lease that would reject the newer one. This replica may have
+   *   held that lease before it lost data, so it is restored as a promise.
    */
   #recordDifference(source: Peer, partition: number, differing: KeyDifference): void {
     const { key, winner, header, olderHeader } = differing;
@@ -420,7 +439,8 @@ export class Rebuild {
     while (nextPage !== undefined) {
       const page: ScanResponse = await nextPage;
       if (isReplicaFailure(page)) return blockedBy(source, page.message);
-      // Records that the source can't read are reported by the comparison.
+      // Records that the source can't read are reported by the comparison. `scannedTo` is the last
+      // key that this page covers, and is undefined on the last page.
       const scannedTo: Uint8Array | undefined = page.scannedTo;
       const pause = this.#pace.pauseIfDue();
       if (pause !== undefined) await pause;
@@ -455,6 +475,8 @@ export class Rebuild {
     const sizeFactor = (this.#pace.busy ? BUSY_PAGE_FRACTION : 1) * this.#pace.latencyScale;
     const maxBytes = Math.min(PAGE_BYTES * sizeFactor, MAX_PAGE_BYTES);
     const atOnce = this.ports.part?.atOnce ?? 1;
+    // An empty `lt` means no upper bound. `whole` selects the partitions for which full records are
+    // returned, including their values.
     return from.scan(
       {
         gte,
@@ -486,6 +508,7 @@ export class Rebuild {
         if (--remaining === 0) resolve(failure);
       };
       const shared = { deadlineMs, placementVersion, onApplied };
+      // The 0 is the slot, a tag that is passed back to `onApplied` and is not needed here.
       for (const { key, record } of entries)
         self.apply(buildCopyCall(key, hash32(key), record, shared), 0);
     });

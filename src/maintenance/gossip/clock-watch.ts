@@ -28,8 +28,8 @@ const MAX_CONFIRMATION_AGE_MS = 60_000;
  */
 const TOLERANCE_MS = 2;
 /**
- * If the wall clock shifts by more than `maxDriftMs` divided by this, it was set, since no clock
- * drifts that much.
+ * If the wall clock shifts against the monotonic clock by more than `maxDriftMs / JUMP_DIVISOR`, it
+ * must have been set, since no clock drifts that much.
  */
 const JUMP_DIVISOR = 10;
 
@@ -53,8 +53,9 @@ export interface WatchedPeer {
 export type ClockReading = Pick<PingResponse, 'wallMs' | 'quarantined'>;
 
 /**
- * One reading of a peer's wall clock. It is stored relative to this node's monotonic clock. So if
- * this node's wall clock is set, all offsets show it at once.
+ * One reading of a peer's wall clock. A clock's "base" is its wall time minus this node's monotonic
+ * time, so a peer's offset is its base minus this node's base. Storing the base, rather than the
+ * offset, makes all offsets change at once if this node's wall clock is set.
  */
 interface Sample {
   /** The peer's wall time minus the local monotonic time, accurate to half of the round trip. */
@@ -75,7 +76,7 @@ interface PeerClock {
 export class ClockWatch {
   readonly #peerClocks = new Map<string, PeerClock>();
   #health: ClockHealth = { offsetMs: 0, quarantined: false };
-  /** The local wall time minus the monotonic time, when the clock was last evaluated. */
+  /** This node's base at the last evaluation. NaN before the first, so that no jump is detected. */
   #evaluatedBaseMs = Number.NaN;
 
   constructor(private readonly options: ClockWatchOptions) {}
@@ -100,7 +101,8 @@ export class ClockWatch {
   evaluate(): void {
     const { peers, clock, maxDriftMs, log } = this.options;
     const oldestMs = clock.monotonicMs() - MAX_SAMPLE_AGE_MS;
-    const baseMs = (this.#evaluatedBaseMs = this.#ownBaseMs);
+    const baseMs = this.#ownBaseMs;
+    this.#evaluatedBaseMs = baseMs;
     const offsets: number[] = [];
     for (const peer of peers().flatMap((nodeId) => this.#peerClocks.get(nodeId) ?? [])) {
       peer.samples = peer.samples.filter(({ atMs }) => atMs > oldestMs);
@@ -108,19 +110,21 @@ export class ClockWatch {
       if (best !== undefined) offsets.push(provenOffsetMs(best, baseMs));
     }
     const before = this.#health;
-    const health = (this.#health = checkClockHealth(offsets, maxDriftMs));
+    const health = checkClockHealth(offsets, maxDriftMs);
+    this.#health = health;
     if (before.quarantined === health.quarantined) return;
-    // With the sign that the node status uses: positive if this node's clock is ahead.
+    // The sign is flipped to that of the node status: positive if this node's clock is ahead. `0 -
+    // x` avoids a negative zero.
     const fields = { offsetMs: Math.round(0 - health.offsetMs), maxDriftMs };
     if (health.quarantined) {
       log.warn(
         { event: 'clock.wrong', ...fields },
-        'the clock of this node is wrong; it accepts no writes from clients until the clock is right',
+        'the clock of this node is wrong; it accepts no writes from clients until the clock is corrected',
       );
     } else {
       log.info(
         { event: 'clock.right', ...fields },
-        'the clock of this node is right again; it accepts writes from clients',
+        'the clock of this node is correct again; it accepts writes from clients',
       );
     }
   }
@@ -181,6 +185,7 @@ function withSample(samples: readonly Sample[], sample: Sample): Sample[] {
   const agrees = (older: Sample): boolean =>
     Math.abs(older.baseMs - sample.baseMs) <=
     (older.roundTripMs + sample.roundTripMs) / 2 + TOLERANCE_MS;
+  // Keep only the newest `MAX_SAMPLES`.
   return [...samples.filter(agrees), sample].slice(-MAX_SAMPLES);
 }
 

@@ -1,5 +1,7 @@
 // The gossip protocol of one node. It detects failed members, and spreads each member's status
 // (alive, suspect or dead) and address as gossip updates that are piggybacked on pings.
+//
+// A round is one gossip interval. A seed is an address that is only asked where the members are.
 
 import {
   MAX_GOSSIP_UPDATES,
@@ -45,8 +47,9 @@ const SEED_TIMEOUT_ROUNDS = 5;
 const MAX_CONCURRENT_SEEDS = 8;
 
 /**
- * How many rounds can pass between two pings to a healthy member. In a large cluster, its turn can
- * come first in one pass and last in the next.
+ * How many rounds can pass between two pings to a healthy member. A large cluster is probed in
+ * passes that each cover all peers in a new random order. A member can come first in one pass and
+ * last in the next, so the gap is up to two passes.
  */
 export function maxRoundsBetweenPings(peers: number): number {
   return peers <= PROBES_PER_ROUND
@@ -74,12 +77,15 @@ export interface GossipOptions extends SystemPorts {
    * are alive.
    */
   readonly onStatus?: (nodeId: string, gossipStatus: MemberStatus) => void;
-  /** Called when a member has a new address, and no longer responds at the old one. */
+  /**
+   * Called when a member has a new address, and this node has no recognized connection to it at the
+   * old one.
+   */
   readonly onMoved?: (nodeId: string, address: string) => void;
   /**
    * Whether the peer is connected and, as far as is known, belongs to this cluster. Other peers
-   * exchange only clock readings with this node, not gossip updates. Default: all peers are
-   * recognized.
+   * exchange only clock readings with this node, not gossip updates. If omitted, updates are
+   * exchanged with all peers, and address changes are followed at once.
    */
   readonly isRecognized?: (nodeId: string) => boolean;
   /** The addresses to query while a member is unreachable, in case it has moved. */
@@ -111,11 +117,11 @@ export class Gossip implements BackgroundComponent {
   readonly #waits: CancelableWaits;
   #stopRounds: CancelTimer = () => {};
   /**
-   * The status that was last passed to {@link GossipOptions.onStatus}, for members that are not
-   * `alive`.
+   * The members that were last reported to {@link GossipOptions.onStatus} as suspect or dead, with
+   * that status. A member without an entry counts as alive.
    */
   readonly #reported = new Map<string, MemberStatus>();
-  /** The new addresses of members that still respond at their old ones. */
+  /** The new addresses of members that are still connected at their old ones. */
   readonly #pendingMoves = new Map<string, string>();
   /** The order of members in this pass, and the position in it. */
   #pass: readonly Probe[] = [];
@@ -125,6 +131,7 @@ export class Gossip implements BackgroundComponent {
   #extraPingsLeft = EXTRA_PINGS_PER_ROUND;
   /** Whether this round may still request a peer's full membership state. */
   #mayRequestMembers = true;
+  /** The total number of seed queries, which is used to rotate through the seeds. */
   #seedsQueried = 0;
   /**
    * The first round in which seeds may be queried. Round 1 is skipped, because connections are
@@ -135,7 +142,10 @@ export class Gossip implements BackgroundComponent {
   constructor(private readonly options: GossipOptions) {
     const { nodeId, members, clock, timers, intervalMs } = options;
     this.#roundAtMs = clock.monotonicMs();
-    this.#members = new Membership(nodeId, Math.max(1, clock.wallMs()), members, this.#roundAtMs);
+    // The update with the higher generation wins, so using the wall time lets a restarted node
+    // override what was said about it before. It is at least 1, because 0 means "never heard from".
+    const generation = Math.max(1, clock.wallMs());
+    this.#members = new Membership(nodeId, generation, members, this.#roundAtMs);
     this.#waits = new CancelableWaits(clock, timers);
     const ports: ProbePorts = {
       nodeId,
@@ -173,6 +183,8 @@ export class Gossip implements BackgroundComponent {
   handlePing({ from, rumours: updates }: PingRequest): readonly GossipUpdate[] {
     if (!this.#probesById.has(from)) return [];
     this.#applyUpdates(updates.slice(0, MAX_GOSSIP_UPDATES));
+    // The second argument is what the sender said about itself. If that is outdated, the response
+    // corrects it.
     return this.#members.selectUpdates(
       from,
       updates.find(({ nodeId }) => nodeId === from),
@@ -240,6 +252,8 @@ export class Gossip implements BackgroundComponent {
   #runRound(): void {
     const { clock, intervalMs, onRound, log } = this.options;
     const nowMs = clock.monotonicMs();
+    // If this process was paused, refutations may be waiting unread, so suspects get their full
+    // time again.
     if (wasPausedSince(this.#roundAtMs + intervalMs, nowMs, intervalMs))
       this.#members.restartSuspicions();
     this.#roundAtMs = nowMs;
@@ -248,6 +262,7 @@ export class Gossip implements BackgroundComponent {
     this.#mayRequestMembers = true;
     onRound?.();
     for (const nodeId of this.#pendingMoves.keys()) this.#followMove(nodeId);
+    // `endRound` returns the suspects whose time to refute has run out, and which are now dead.
     for (const nodeId of this.#members.endRound((id) => this.#hasResponded(id), nowMs)) {
       log.warn(
         { event: 'peer.dead', peer: nodeId },
@@ -269,6 +284,7 @@ export class Gossip implements BackgroundComponent {
     if (this.#probes.length <= PROBES_PER_ROUND) return this.#probes;
     const { suspects } = this.#members;
     const targets = new Set<Probe>();
+    // The starting index advances with each round, so that all suspects get their turn.
     for (let i = 0; i < Math.min(suspects.length, SUSPECT_PROBES_PER_ROUND); i++) {
       const nodeId = suspects[
         (this.#rounds * SUSPECT_PROBES_PER_ROUND + i) % suspects.length
@@ -286,8 +302,8 @@ export class Gossip implements BackgroundComponent {
   }
 
   /**
-   * Picks the members that will ping this one indirectly. There are none unless it is currently
-   * considered alive.
+   * Picks the relays, which are asked to ping the given member on this node's behalf. They must be
+   * connected and alive. A member that is already suspected or dead gets none.
    */
   #pickRelays({ nodeId }: Probe): readonly Probe[] {
     if (this.#members.get(nodeId)?.status !== 'alive') return [];
@@ -316,10 +332,12 @@ export class Gossip implements BackgroundComponent {
       const { nodeId } = update;
       const before = this.#members.get(nodeId);
       const outcome = this.#members.apply(update, nowMs);
+      // `refuted`: the update was a false claim about this node. `news`: it was newer than what
+      // this node knew about another member, and has been applied.
       if (outcome === 'refuted') {
         log.info(
           { event: 'node.suspected', said: update.status },
-          'others did not believe that this node is alive; they are told that it is',
+          'other nodes suspected this node or considered it dead; announcing that it is alive',
         );
       }
       if (outcome === 'news')
@@ -342,12 +360,16 @@ export class Gossip implements BackgroundComponent {
   }
 
   /**
-   * Switches to a member's new address, but only once the old one no longer responds. The update
-   * may have come from another process with the same name.
+   * Switches to a member's pending new address, unless this node still has a recognized connection
+   * to it at the old one. In that case, the new address may have come from another process with the
+   * same name, so the move stays pending and is checked again in every round.
    */
   #followMove(nodeId: string): void {
     const address = this.#pendingMoves.get(nodeId);
-    if (address === undefined || this.options.isRecognized?.(nodeId) === true) return;
+    if (address === undefined) return;
+    // Unlike in `#isRecognized`, a missing callback counts as false, or no move would be followed.
+    const isConnectedAtOldAddress = this.options.isRecognized?.(nodeId) === true;
+    if (isConnectedAtOldAddress) return;
     this.#pendingMoves.delete(nodeId);
     this.options.onMoved?.(nodeId, address);
   }
@@ -376,9 +398,11 @@ export class Gossip implements BackgroundComponent {
   }
 
   /**
-   * Direct observation overrides gossip. A member that has responded since its status changed is
-   * alive. A member whose connection still works is at most a suspect, until that connection or a
-   * probe fails.
+   * Returns the status that requests should assume, in which direct observation overrides gossip:
+   *
+   * - A member that has responded to this node since its status changed is alive.
+   * - A member that gossip calls dead is only a suspect while its connection is open, and no probe
+   *   from this node has failed since then.
    */
   #computeStatus({ nodeId, peer, missedAtMs }: Probe): MemberStatus {
     const status = this.#members.get(nodeId)?.status ?? 'alive';

@@ -11,8 +11,8 @@ import type { CancelableWaits } from '../cancelable-waits.js';
 /** The timeout before any round trip has been measured is the gossip interval divided by this. */
 const INITIAL_TIMEOUT_DIVISOR = 3;
 /**
- * The smallest standard deviation that {@link FailureDetector} assumes is the interval divided by
- * this.
+ * {@link FailureDetector} derives the ping timeout from past round-trip times. It assumes that
+ * their standard deviation is at least the gossip interval divided by this.
  */
 const MIN_DEVIATION_DIVISOR = 40;
 /** The maximum timeout of a direct ping, in rounds, however slow the link is. */
@@ -30,6 +30,7 @@ const PROBE_ROUND_FRACTION = 0.9;
  */
 const PAUSE_DETECTION_DIVISOR = 2;
 
+/** The result of a ping that could not be sent. */
 const UNREACHED = Promise.resolve(false);
 
 /** What all probes of a node share. */
@@ -117,10 +118,12 @@ export class Probe {
       startedAtMs +
       Math.max(PROBE_ROUND_FRACTION * intervalMs, (1 + RELAY_TIMEOUT_FACTOR) * timeoutMs);
     const direct = this.ping(endAtMs);
+    // Each wait resolves to true if the member responded, and otherwise to false by the given time.
     const reached =
       (await waits.within(direct, startedAtMs + timeoutMs)) ||
       (await waits.within(this.#probeIndirectly(relays(), direct, endAtMs), endAtMs)) ||
-      // Nobody has reached the member yet, but it may still respond to another call in time.
+      // This only sleeps until the end of the probe. The member may still respond to another call
+      // by then, which `lastResponseAtMs` reveals below.
       (await waits.until(endAtMs));
     const wasPaused = wasPausedSince(endAtMs, clock.monotonicMs(), intervalMs);
     // If the connection was opened in the meantime, another ping is in flight.
@@ -135,8 +138,11 @@ export class Probe {
     const { nodeId: from, clock, waits, updatesToSend, applyUpdates, onPing, onPong } = this.ports;
     const { nodeId } = this;
     const sentAtMs = clock.monotonicMs();
+    // `rumours` is the message field for gossip updates.
     const response = await this.peer.ping({ from, rumours: updatesToSend(nodeId) }, deadlineMs);
-    // A ping that was not sent says nothing. A refusal shows that the member is alive.
+    // `unreachable` means that the ping was never sent, which says nothing about the member.
+    // `failed` means that it got no response. Any other result, even a refusal, shows that the
+    // member is alive.
     if (waits.stopped || response.kind === 'unreachable') return false;
     if (response.kind === 'failed') {
       onPing(nodeId, undefined);

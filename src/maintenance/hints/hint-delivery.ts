@@ -53,12 +53,12 @@ export interface HintDeliveryOptions extends PickDeps<
 }
 
 /**
- * Delivers hints as soon as their target is reachable. Each record is sent with this replica's
- * committed tombstone GC horizon.
+ * Delivers hints as soon as their target is reachable. The node that keeps them, this one, is
+ * called the holder.
  *
- * A target that is slow or has just restarted must not be overloaded, so the number of records in
- * flight adapts to its response times (core/load/aimd-window.ts). While this node is serving
- * requests, delivery pauses periodically.
+ * `CopyFlow` does the copying. It adapts the number of records in flight (the window) to the
+ * target's response times, so that a target that is slow or has just restarted is not overloaded.
+ * While this node is serving requests, delivery pauses periodically.
  */
 export class HintDelivery extends Loop<HintDeliveryOptions> {
   protected readonly name = 'the delivery of hints';
@@ -129,6 +129,7 @@ class TargetDelivery {
       this.#flow.reset();
       this.#deliveredKeys = 0;
     }
+    // Keep the idle time before this delivery from counting as work, which would cause a pause.
     if (this.#flow.isIdle) this.#pace.begin();
     this.#flow.pump();
   }
@@ -141,6 +142,7 @@ class TargetDelivery {
     const { peer, options } = this;
     const { holder } = options;
     if (this.#awaitsRetry || !peer.connected || holder.problem !== undefined) return undefined;
+    // `#onEnd` must later confirm, drop or requeue each hint that is taken.
     const mark = holder.hints.take(peer.nodeId);
     if (mark === undefined) return undefined;
     const key = decodeHintMark(mark);
@@ -150,6 +152,7 @@ class TargetDelivery {
   #onEnd(copy: RecordCopy<HintMark>, end: CopyResult): void {
     const { hints } = this.options.holder;
     const { nodeId } = this.peer;
+    // `taken` means that the target now has this record or a newer one.
     if (end === 'taken') {
       hints.confirm(nodeId, copy.context);
       if (this.#deliveredKeys !== undefined) this.#deliveredKeys += 1;
@@ -171,7 +174,7 @@ class TargetDelivery {
     const { nodeId } = this.peer;
     this.options.log.info(
       { event: 'hints.delivered', peer: nodeId, keys },
-      `${nodeId} has the ${keys} keys that it missed`,
+      `${nodeId} has received the ${keys} keys that it missed`,
     );
   }
 
@@ -180,8 +183,10 @@ class TargetDelivery {
     // The holder or the target has left the partition. The membership change synchronizes the
     // replicas before it ends.
     if (this.options.shares?.(this.peer.nodeId, partitionOf(copy.keyHash)) === false) return true;
+    // The record was read, and the failure came from the target.
     if (copy.lastResponder !== holder) return kind === 'refused' && !TRANSIENT_ERRORS.has(code);
-    // A failed read need not mean a failed disk: only one block may be damaged.
+    // The local read failed. STORE_FAILED on a disk that still accepts writes means that only this
+    // record's block may be damaged, so it counts as permanent.
     return !TRANSIENT_ERRORS.has(code) || (code === 'STORE_FAILED' && holder.problem === undefined);
   }
 }

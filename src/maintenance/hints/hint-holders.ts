@@ -78,9 +78,15 @@ export class HintHolders {
 
   async #flush(batch: HintBatch): Promise<void> {
     while (batch.keys.length > 0 && !this.#isStopped) {
+      // Take as many keys from the front as fit in one request.
       let bytes = 0;
-      const end = batch.keys.findIndex(({ length }) => (bytes += length) > MAX_REQUEST_BYTES);
-      const keys = batch.keys.splice(0, end === -1 ? Infinity : end);
+      let keyCount = 0;
+      for (const key of batch.keys) {
+        bytes += key.length;
+        if (bytes > MAX_REQUEST_BYTES) break;
+        keyCount++;
+      }
+      const keys = batch.keys.splice(0, keyCount);
       const wasStored = await this.#send(batch, keys);
       this.#pendingKeys -= keys.length;
       if (!wasStored) this.dropped += keys.length;
@@ -100,6 +106,7 @@ export class HintHolders {
 export function createStoreHintsHandler(
   hints: Hints,
   limits: Limits,
+  /** Whether the node is another member of the cluster. */
   isTarget: (nodeId: string) => boolean,
 ): RpcHandlers['store-hints'] {
   return async ({ target, keys }) => {

@@ -4,20 +4,23 @@ import type { Peer, ReadCall } from '../../io/messages/peer.js';
 const INITIAL_LIMIT_MS = 1_000;
 
 /**
- * Caps the timeouts of calls to the nodes that data is copied from, once a membership change has
- * switched to the new replicas. Client requests may be waiting for that copy, and one lost call
- * would otherwise delay it beyond their own timeouts. The cap doubles after each attempt that times
- * out, so a slow source is still read eventually.
+ * Shortens the timeouts of the calls with which a new replica copies data from a source node.
+ *
+ * It is used late in a membership change, after requests have switched to the new replicas. Client
+ * requests may then be waiting for the copy. If a call is lost, waiting out its normal timeout
+ * would make those requests time out too, so each call gets only 1 s at first. That limit doubles
+ * after each copy attempt in which a call timed out, so a slow source is still read eventually.
  */
 export class AdaptiveTimeout {
   #limitMs = INITIAL_LIMIT_MS;
+  /** The version of the member list for which `#limitMs` was learned. */
   #listVersion = 0;
 
   constructor(private readonly clock: Clock) {}
 
   /**
-   * Returns a proxy of `source` with capped timeouts, for use in one attempt. A new member list
-   * version resets the cap.
+   * Returns a proxy of `source` whose reading calls (`callRpc`, `scan` and `read`) time out at the
+   * current limit. Use it for one copy attempt. A new member list version resets the limit.
    */
   wrap(source: Peer, listVersion: number): Peer {
     if (listVersion !== this.#listVersion) this.#limitMs = INITIAL_LIMIT_MS;
@@ -26,6 +29,7 @@ export class AdaptiveTimeout {
     const capDeadline = (deadlineMs: number): number =>
       Math.min(deadlineMs, this.clock.monotonicMs() + limitMs);
     const backOffOnTimeout = <T extends object>(response: T): T => {
+      // Doubles this attempt's limit, so several timeouts in one attempt double it only once.
       if ('code' in response && response.code === 'TIMED_OUT') this.#limitMs = 2 * limitMs;
       return response;
     };
@@ -49,6 +53,8 @@ export class AdaptiveTimeout {
           part,
         );
       },
+      // A copy only reads from its source, so it never writes to it, prepares a ballot on it or
+      // pings it. These three need no cap, and are here only because `Peer` requires them.
       apply: source.apply.bind(source),
       prepare: source.prepare.bind(source),
       ping: source.ping.bind(source),

@@ -3,7 +3,9 @@
 // from joining the original's cluster.
 //
 // Addresses come from three places: the agreed member list ("listed"), this node's settings
-// ("given"), and gossip. A seed is an address that is only asked where the members are.
+// ("given"), and gossip. A seed is an address that is only asked where the members are. A member
+// "accepts" this node by responding to its handshake without refusing it. `NO_ADDRESS` is a
+// placeholder at which nothing can listen.
 
 import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -32,9 +34,10 @@ interface Entry {
   /** The address in this node's settings at its last start. */
   readonly given?: string | undefined;
   /**
-   * For another member: it has not accepted this node since this node's address changed. For the
-   * node itself: it listens at a new address but advertises the old one, which may still belong to
-   * its original, and no member has accepted it yet.
+   * For another member: that member has not accepted this node since this node's address changed.
+   *
+   * For the node itself: it listens at a new address but advertises the old one, and no member has
+   * accepted it yet. If it is a clone, the advertised address leads to the original node.
    */
   readonly isUnconfirmed?: boolean | undefined;
   /** Where the member was before this node moved. Kept until any member has accepted this node. */
@@ -61,9 +64,9 @@ interface Entry {
  * - If its own address is the only new one in its settings, it queries those members as seeds,
  *   which has no effect on them. It trusts one that has seen it go down. It does not serve until a
  *   member accepts it.
- * - A node whose folder is damaged or was started with --trust-folder never queries them. It has a
- *   new incarnation (the id that changes with a data loss), so they could not tell that it is older
- *   than its original, and would accept it whenever the original restarts.
+ * - A node whose folder is damaged or was started with --trust-folder never queries those members.
+ *   It has a new incarnation (the id that changes with a data loss), so they could not tell that it
+ *   is older than the node it was copied from. They would accept it whenever that node restarts.
  * - It passes on a member's address only after that member has accepted it.
  * - If all addresses have changed at once, it ignores seeds that know none of the new ones.
  */
@@ -92,6 +95,7 @@ export class AddressBook {
     return this.#entries.get(nodeId)?.address ?? NO_ADDRESS;
   }
 
+  /** Returns false if this node has moved, and that member has not accepted it since. */
   isConfirmed(nodeId: string): boolean {
     return this.#entries.get(nodeId)?.isUnconfirmed !== true;
   }
@@ -134,8 +138,8 @@ export class AddressBook {
       ? `--members ${[[node, this.#self.address], ...lastKnown].map((pair) => pair.join('=')).join()}`
       : `--seeds ${lastKnown.map(([, address]) => address).join()}`;
     return (
-      'no member has accepted it at its new address yet, so it may run on a copy of the data folder. ' +
-      `If it has moved and this lasts, restart it with ${setting} while those nodes run. ` +
+      'no member has accepted it at its new address yet, so it may be running on a copy of the data folder. ' +
+      `If it has moved and this persists, restart it with ${setting} while those nodes are running. ` +
       'If it is a copy, or the others have moved too, name all members in --members. ' +
       `If they are all permanently lost, \`kvctl cluster rescue --lost ${lastKnown.map(([id]) => id).join()}\` shows what a rescue would lose`
     );
@@ -149,17 +153,20 @@ export class AddressBook {
     const { node } = this.settings;
     if (this.replacedAddresses.includes(seed)) return undefined;
     if (!this.#contacts.includes(seed)) {
-      if (!this.fallbackSeeds.includes(seed)) return 'this node has found its cluster meanwhile';
-      // Generation 0 means that the seed has restarted since it last saw this node, for example
-      // because the cluster was stopped to copy its disks.
-      const own = updates.find(({ nodeId }) => nodeId === node);
-      if (own !== undefined && own.generation > 0 && own.status !== 'alive') return undefined;
+      if (!this.fallbackSeeds.includes(seed)) return 'this node has already found its cluster';
+      // The seed is at a member's former address. Trust it only if it has seen this node go down.
+      // Generation 0 means that it has not heard from this node since it restarted itself, for
+      // example because the cluster was stopped to copy its disks.
+      const aboutSelf = updates.find(({ nodeId }) => nodeId === node);
+      const hasSeenSelfDown =
+        aboutSelf !== undefined && aboutSelf.generation > 0 && aboutSelf.status !== 'alive';
+      if (hasSeenSelfDown) return undefined;
       return `it has not seen ${node} go down, so this node may be a copy`;
     }
-    const own = Array.from(this.#entries, ([id, { address }]) => ({ id, address }));
+    const inBook = Array.from(this.#entries, ([id, { address }]) => ({ id, address }));
     const reported = updates.map(({ nodeId: id, address }) => ({ id, address }));
-    return this.#self.isApart === true && haveDisjointAddresses(own, reported, node)
-      ? "it knows every member at another address than this node's settings give, so this node may be a copy of its cluster"
+    return this.#self.isApart === true && haveDisjointAddresses(inBook, reported, node)
+      ? "its address for every member differs from this node's settings, so this node may be a copy of its cluster"
       : undefined;
   }
 
@@ -208,10 +215,11 @@ export class AddressBook {
     const { node, listensAt, given: members = [] } = this.settings;
     const { nodes } = this.replica.list.layout;
     const self = stored.get(node);
-    const former = self?.address ?? findAddress(nodes, node);
-    const own = this.settings.address ?? former ?? '';
-    const hasMoved =
-      (Boolean(former) && former !== own) || (self?.listensAt ?? listensAt) !== listensAt;
+    const formerOwnAddress = self?.address ?? findAddress(nodes, node);
+    const ownAddress = this.settings.address ?? formerOwnAddress ?? '';
+    const advertisesNewAddress = Boolean(formerOwnAddress) && formerOwnAddress !== ownAddress;
+    const listensAtNewAddress = (self?.listensAt ?? listensAt) !== listensAt;
+    const hasMoved = advertisesNewAddress || listensAtNewAddress;
     const hasNewIncarnation =
       this.settings.trustFolder === true || this.replica.servingState.state === 'refilling';
     const entries = new Map<string, Entry>();
@@ -220,23 +228,26 @@ export class AddressBook {
     let isAllNew = members.some(({ id }) => id !== node);
     for (const { id, address: listed } of nodes.filter((member) => member.id !== node)) {
       const entry = stored.get(id);
-      const known = entry && (self || entry.listed === listed) ? entry.address : listed;
+      // Without an entry for the node itself (release 0.4.0), a stored address counts only if the
+      // listed one has not changed since.
+      const lastKnown = entry && (self || entry.listed === listed) ? entry.address : listed;
       const given = findAddress(members, id);
-      const isNew = given !== undefined && given !== entry?.given;
+      const hasSettingChanged = given !== undefined && given !== entry?.given;
       // A folder from release 0.4.0 has no entry for the node itself, and does not record the
       // previous settings.
-      const settingOverrides = isNew && (hasMoved || self !== undefined);
+      const settingOverrides = hasSettingChanged && (hasMoved || self !== undefined);
       // Prefer a changed setting. After a move, forget members that the settings do not name.
       const address = settingOverrides
         ? given
         : hasMoved && given === undefined
           ? NO_ADDRESS
-          : known;
+          : lastKnown;
       const wasUnconfirmed = hasMoved || entry?.isUnconfirmed === true;
+      // Undefined rather than false, so that the field is left out of the JSON.
       const isUnconfirmed = wasUnconfirmed || address === NO_ADDRESS || undefined;
-      if (address !== known && !wasUnconfirmed) this.replacedAddresses.push(known);
-      if (given !== undefined && !isNew) isAllNew = false;
-      const beforeMove = hasMoved && !entry?.isUnconfirmed ? known : entry?.formerAddress;
+      if (address !== lastKnown && !wasUnconfirmed) this.replacedAddresses.push(lastKnown);
+      if (given !== undefined && !hasSettingChanged) isAllNew = false;
+      const beforeMove = hasMoved && !entry?.isUnconfirmed ? lastKnown : entry?.formerAddress;
       const formerAddress = hasNewIncarnation ? undefined : beforeMove;
       entries.set(id, { listed, address, given, isUnconfirmed, formerAddress });
     }
@@ -244,12 +255,13 @@ export class AddressBook {
     // since it moved.
     const isNewAtAddress = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
     const isApart = (isNewAtAddress && isAllNew) || (!hasMoved && self?.isApart);
-    const isUnconfirmed = entries.size > 0 && former === own && (hasMoved || self?.isUnconfirmed);
+    const isUnconfirmed =
+      entries.size > 0 && formerOwnAddress === ownAddress && (hasMoved || self?.isUnconfirmed);
     // Older folders have no contacts, but the node's former address is often among its seeds.
-    const contacts = self?.contacts ?? (former ? [former] : []);
+    const contacts = self?.contacts ?? (formerOwnAddress ? [formerOwnAddress] : []);
     return entries.set(node, {
-      listed: own,
-      address: own,
+      listed: ownAddress,
+      address: ownAddress,
       listensAt,
       contacts,
       isApart,

@@ -3,6 +3,10 @@
 //
 // In a report, `obstacle` is the reason why the node is not ready ('' if it is), and `places` is
 // the state of each partition on that node (empty if it is not serving).
+//
+// A `Layout` is a member list with its partition placement. The list has `next` while joining
+// replicas copy data, and `before` once requests have switched to them. `layout.mustWaitFor(id)` is
+// true unless an operator has declared that node dead.
 
 import type { Layout } from '../../core/members/layout.js';
 import { describeChange } from '../../core/members/member-change.js';
@@ -25,8 +29,9 @@ export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgre
   const isBack = (id: string): boolean =>
     layout.list.before !== undefined && Boolean(reports.get(id)?.places.length);
   const awaited = new Set(idsOf(layout.nodes).filter((id) => layout.mustWaitFor(id) || isBack(id)));
-  // Whichever nodes an operator has declared dead, a majority of the new replicas must have all the
-  // data.
+  // A majority of each moving partition's replicas must have all the data, whichever nodes were
+  // declared dead. If the ready and the awaited replicas are too few for that, wait for the dead
+  // ones too.
   for (const partition of EVERY_PARTITION.filter((candidate) => layout.isMoving(candidate))) {
     const replicas = idsOf(layout.replicasOf(partition));
     if (
@@ -55,10 +60,13 @@ export function buildChangeProgress(layout: Layout, reports: Reports): ChangePro
   const all = [...reports.values()];
   const partitionStates = all.flatMap((report) => report.places);
   const copied = all.reduce((sum, report) => sum + report.copied, 0);
-  // Keys are spread by hash, so all partitions have about the same size.
+  // Keys are spread by hash, so all partitions have about the same size. The average is taken from
+  // the partitions in state 'held' (served), whose records `report.held` counts. The divisor is at
+  // least 1, in case there are none.
   const servedPartitions = partitionStates.filter((state) => state === 'held').length;
   const recordsPerPartition =
     all.reduce((sum, report) => sum + report.held, 0) / Math.max(servedPartitions, 1);
+  // The partitions that are still being copied, either before the switch ('ahead') or after it.
   const gainedPartitions = partitionStates.filter(
     (state) => state === 'ahead' || isUnfilled(state),
   ).length;

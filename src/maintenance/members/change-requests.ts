@@ -2,8 +2,10 @@
 // their progress. It validates a change and gets the members to agree on it by Paxos.
 // `Reconfiguration` then carries it out.
 //
-// A change can declare nodes `absent`, so that it does not wait for them. A rescue is a forced
-// change without a majority, which gives up the `lost` nodes and can lose data.
+// A change can declare nodes dead (its `absent` list), so that it does not wait for them.
+// `layout.mustWaitFor(id)` is false for those. A rescue is a forced change without a majority,
+// which gives up the `lost` nodes and can lose data. A `Layout` is a member list with its partition
+// placement, and is a new object whenever the list changes.
 
 import { featuresForReplication, listMissing } from '../../core/cluster/features.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -72,13 +74,15 @@ export class ChangeRequests {
       declared.map(async (id) => {
         const peer = ports.peerOf(id);
         if (peer?.reachable !== true) return id === nodeId;
+        // Exchanging list versions serves as a ping. `Infinity` means that no list is sent up
+        // front.
         return !isReplicaFailure(await exchange.sync(peer.raw, Infinity, LIVENESS_TIMEOUT_MS));
       }),
     );
     const alive = declared.find((_, index) => responses[index]);
     if (alive === undefined) return this.begin(requested, deadlineMs, dryRun);
     throw createRefusedChangeError(
-      `${alive} is not down: it answers`,
+      `${alive} is not down: it is responding`,
       `Leave out --dead or --absent, or stop ${alive} first.`,
     );
   }
@@ -97,21 +101,25 @@ export class ChangeRequests {
     const unresponsive = await this.#findUnresponsiveNodes(requested);
     this.#validate(requested);
     if (requested.kind === 'rescue') checkVoters(replica.list.layout, requested, unresponsive);
+    // The nonce distinguishes this rescue from any other, if the change is one.
     const nonce = toHex(random.bytes(8));
-    // A change that is not allowed is refused before any new node is contacted.
+    // `planMemberChange` throws if the change is not allowed, so it is refused before any new node
+    // is contacted. It returns the list to propose, or undefined if the current list already has
+    // the change.
     if (planMemberChange(replica.list.layout, requested, nonce) !== undefined)
       checkVoters(replica.list.layout, requested, unresponsive);
     const change = await this.#resolveNewNodes(requested);
     const lost = change.kind === 'rescue' ? [...replica.list.layout.list.lost, ...change.lost] : [];
-    // Count the loss under a pending proposal too. The ballot adopts that proposal first, and former
-    // replicas may then delete their copies.
+    // A list that was proposed but not yet chosen may take effect first, and former replicas may
+    // then delete their copies. So count the loss under that list too.
     const { proposal } = replica.list.votes;
     const loss = computeLoss(
       [replica.list.layout, ...(proposal ? [new Layout(proposal)] : [])],
       lost,
     );
-    // A node votes only while it serves.
+    // A node votes only while it serves, so a sole survivor must stop waiting for the lost members.
     if (!dryRun && this.#isWaitingSurvivor(change)) await ports.startup.stopWaiting();
+    // Propose until the current list includes the change. Whenever the list changes, plan again.
     for (;;) {
       const { layout } = replica.list;
       const wanted = planMemberChange(layout, change, nonce);
@@ -131,6 +139,7 @@ export class ChangeRequests {
         const staying = members.filter(({ id }) => !list.lost.includes(id));
         return { ...result, planned: { members: staying, replication } };
       }
+      // An expected disk or peer error is ignored here, and the loop retries.
       await ballots.propose(layout, this.#withAddresses(wanted)).catch(messageOrRethrow);
       if (replica.list.layout !== layout) continue;
       if (clock.monotonicMs() + 2 * PAUSE_MS >= deadlineMs) throw noQuorumError(layout);
@@ -144,8 +153,9 @@ export class ChangeRequests {
       const { layout } = ports.replica.list;
       const reports = await exchange.collectReports(layout);
       if (ports.replica.list.layout !== layout) continue;
-      // kvctl connects to these addresses. In a cloned folder, the list has those of the original
-      // cluster, so only confirmed ones are returned.
+      // kvctl connects to these addresses. If this node runs on a copied data folder, the list has
+      // those of the original cluster, so only addresses that are confirmed to be in this cluster
+      // are returned.
       const members = layout.list.members.map((member) => ({
         ...member,
         address: (ports.isConfirmed(member.id) && ports.addressOf(member.id)) || NO_ADDRESS,
@@ -203,7 +213,7 @@ export class ChangeRequests {
         'NOT_SUPPORTED',
         old === ''
           ? 'members can change only once the cluster is finalized'
-          : `the release on ${old} cannot follow a member change`,
+          : `the release on ${old} does not support membership changes`,
         {
           advice: `Nothing was changed. ${old && `Upgrade ${old} first. `}Run \`kvctl cluster finalize\`.`,
         },
@@ -212,7 +222,7 @@ export class ChangeRequests {
     const lost = change.kind === 'rescue' ? change.lost : [];
     for (const id of [...change.absent, ...lost, ...('id' in change ? [change.id] : [])]) {
       if (!ids.includes(id) && !wasRemovedBySameChange(replica.list.layout.list, change, id))
-        throw invalidArgument('node', `"${id}" is none of the members ${ids.join(', ')}`);
+        throw invalidArgument('node', `"${id}" is not one of the members ${ids.join(', ')}`);
     }
     const alive = lost.find((id) => id === nodeId || peerOf(id)?.reachable === true);
     if (alive !== undefined) {
@@ -259,6 +269,7 @@ export class ChangeRequests {
     const { replica, withNonMember, addressOf, timers } = ports;
     const { id } = node;
     if (replica.list.layout.has(id)) return { ...node, address: addressOf(id) };
+    // A node that was started with seeds announces its address to the members. '' means unknown.
     const find = (): string => node.address || (exchange.joinAddressOf(id) ?? '');
     for (let ms = 0; find() === '' && ms < ANNOUNCE_WAIT_MS; ms += PAUSE_MS)
       await sleep(timers, PAUSE_MS);
@@ -280,7 +291,7 @@ export class ChangeRequests {
         `${REUSE_AFTER_RESCUE_ADVICE}.`,
       );
     }
-    if (response.version < version) throw cannotJoinError('it does not take the member list');
+    if (response.version < version) throw cannotJoinError('it does not accept the member list');
     if (response.report.isQuarantined) throw cannotJoinError('its clock is wrong');
     return { ...found, zone: node.zone || (response.report.zone ?? '') };
   }
@@ -343,7 +354,7 @@ function checkVoters(layout: Layout, change: MemberChange, unresponsive: readonl
   throw new KvError(
     'NO_QUORUM',
     `the change needs the votes of ${needed} members; no answer from ${missing.join(', ')}`,
-    { advice: `Start them. If they are gone for ever, ${remedy}.` },
+    { advice: `Start them. If they are permanently lost, ${remedy}.` },
   );
 }
 
@@ -351,6 +362,6 @@ function noQuorumError({ voters }: Layout): KvError {
   return new KvError('NO_QUORUM', `too few of ${voters.join(', ')} have voted on the change`, {
     outcome: 'unknown',
     advice:
-      'It may still begin: see `kvctl cluster changes`. It is safe to ask again. If a majority is gone for ever, see `kvctl cluster rescue --help`.',
+      'It may still begin: see `kvctl cluster changes`. It is safe to retry. If a majority is permanently lost, see `kvctl cluster rescue --help`.',
   });
 }

@@ -19,8 +19,8 @@ import { AdaptiveTimeout } from './adaptive-timeout.js';
 const COMPARE_TIMEOUT_MS = 10 * 60_000;
 const KEY_TIMEOUT_MS = 2_000;
 /**
- * The maximum number of differing keys that are tracked. Beyond that, rejected copies cannot be
- * checked.
+ * The maximum number of keys that are tracked for which the source has the newer record. If there
+ * are more, a partition with rejected copies cannot be checked, and is left for the next attempt.
  */
 const MAX_NEWER_KEYS = 4_096;
 
@@ -31,9 +31,11 @@ const MAX_NEWER_KEYS = 4_096;
  * former replica.
  */
 export class FinalSync {
+  /** The signal of the last attempt. A different one means that the work was restarted. */
   #signal: AbortSignal | undefined;
   /** By former replica: the partitions that have been copied from it completely. */
   readonly #copied = new Map<string, Set<number>>();
+  /** Shortens the timeouts of calls to the sources, so that a lost call is retried soon. */
   readonly #timeout: AdaptiveTimeout;
 
   constructor(
@@ -73,7 +75,7 @@ export class FinalSync {
           !copied.has(candidate) && idsOf(layout.formerReplicasOf(candidate)).includes(id),
       );
       if (source === undefined || pending.length === 0) return;
-      // `places` is the state of each partition on the source.
+      // `places` is the state of each partition on the source, which says whether it has the data.
       const available = pending.filter((candidate) => isSource(reports.get(id)?.places[candidate]));
       const done =
         available.length === 0 ? [] : await this.#pull(layout, source, available, signal);
@@ -81,6 +83,8 @@ export class FinalSync {
       if (done.length < pending.length) unfinished.push(id);
     };
     await untilAborted(forEachConcurrently(sources, layout.list.replication, copyFrom), signal);
+    // `isSynced` requires copies from enough former replicas to overlap every majority of them, and
+    // from each one that has data and was not declared dead.
     const isDone = moving.every((partition) =>
       isSynced({
         layout,
@@ -132,9 +136,11 @@ export class FinalSync {
   }
 
   /**
-   * Returns whether this replica has the source's record. If it does not, a Paxos promise here has
-   * rejected the copy, or the source withholds its record because of one. Only a Paxos round can
-   * decide such a key, so this runs one. The next comparison sees the result.
+   * Returns whether this replica has the source's record. If not, also runs a Paxos round on the
+   * key (`settle`), whose result the next comparison sees.
+   *
+   * The record can be missing because a Paxos promise here rejected the copy, or because the source
+   * withholds it due to a promise of its own. Only a Paxos round can decide such a key.
    */
   async #settleIfMissing(layout: Layout, difference: KeyDifference): Promise<boolean> {
     const deadlineMs = this.ports.clock.monotonicMs() + KEY_TIMEOUT_MS;
@@ -145,8 +151,9 @@ export class FinalSync {
   }
 
   /**
-   * Returns true if this replica has the source's record or a newer one. Also returns true at or
-   * below a sealed tombstone GC horizon, where all replicas were already found equal.
+   * Returns true if this replica has the source's record or a newer one. Also returns true if the
+   * record is at or below the sealed tombstone GC horizon, a version up to which all replicas were
+   * already found equal.
    */
   async #hasRecord(
     layout: Layout,

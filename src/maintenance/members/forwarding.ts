@@ -19,6 +19,8 @@ const TIMEOUT_MS = 5_000;
 
 /**
  * Chooses the replica from which a joining one copies a partition, preferring one that is leaving.
+ * `layout.replicasOf` gives a partition's current replicas, and `plannedReplicasOf` those after the
+ * change.
  */
 export function chooseCopySource(
   replicas: readonly string[],
@@ -52,10 +54,12 @@ export class Forwarding {
     const { nodeId, changes } = this.ports.replica;
     this.#joining = EVERY_PARTITION.map((partition) => {
       const replicas = idsOf(layout.replicasOf(partition));
+      // Nodes that were declared dead are not chosen as sources.
       const awaited = replicas.filter((id) => layout.mustWaitFor(id));
       if (chooseCopySource(awaited, layout, partition) !== nodeId) return [];
       return idsOf(layout.plannedReplicasOf(partition)).filter((id) => !replicas.includes(id));
     });
+    // The replica calls these listeners after each batch of writes that it stores.
     if (this.#joining.some((ids) => ids.length > 0)) changes.listeners.add(this.#send);
     else changes.listeners.delete(this.#send);
   }
@@ -75,14 +79,13 @@ export class Forwarding {
         const record = winner as Uint8Array;
         const call = buildCopyCall(key, keyHash, record, shared);
         this.#inFlightBytes += record.length + CALL_BYTES;
+        // The second argument is an arbitrary number that is passed back to `#onApplied`.
         peer.apply(call, record.length + CALL_BYTES);
       }
     }
   };
 
-  /**
-   * The `slot` argument, which `apply` passes back unchanged, carries the byte count to release.
-   */
+  /** Releases the byte count that `#send` passed to `apply`, once the call has ended. */
   readonly #onApplied = (bytes: number): void => {
     this.#inFlightBytes -= bytes;
   };

@@ -17,9 +17,13 @@ import type { MemberPorts } from './member-ports.js';
 /**
  * The Paxos proposer for member lists. Every step of a membership change is a new version of the
  * list, which the voters of the previous version choose. This class runs those ballots, and lets a
- * node that has lost its data find the newest list.
+ * node that has lost its data find the newest list. A `Layout` is a member list with its partition
+ * placement.
  */
 export class ListBallots {
+  /**
+   * The highest ballot that any voter has reported. Ballots sort as strings, and '' is the lowest.
+   */
   #highestBallot = '';
 
   constructor(
@@ -73,7 +77,9 @@ export class ListBallots {
     const { list, voters } = layout;
     await replica.servingState.persist();
     const others = voters.filter((id) => id !== nodeId);
-    // If it was the only voter, any other node may be the only one that knows what it chose.
+    // The witnesses are the nodes that are asked for their votes: normally enough other voters to
+    // overlap every majority (`blockingCount`). If this node was the only voter, any one of the
+    // other nodes may alone know what it chose, so all that were not declared dead must respond.
     const witnesses =
       others.length > 0
         ? others
@@ -96,10 +102,15 @@ export class ListBallots {
     );
     const reportedVotes = responses.filter((votes) => votes !== undefined);
     if (reportedVotes.length < needed || replica.incarnation !== incarnation) return waiting;
+    // `recover` adopts the votes and marks the partitions as lacking. It returns false if the list
+    // has changed, or data was lost again, in the meantime.
     if (!(await replica.list.recover(layout, reportedVotes))) return waiting;
     if (mergeVotes(NO_LIST_VOTES, reportedVotes).proposal === undefined) return undefined;
+    // A witness has accepted a next list, so complete that ballot before trying again.
     await this.propose(layout);
-    return { blocked: `it waits for the vote on the member list after ${list.version}` };
+    return {
+      blocked: `it is waiting for the vote on the member list after version ${list.version}`,
+    };
   }
 
   /**
@@ -118,8 +129,13 @@ export class ListBallots {
         const votes = await this.exchange.vote(id, list, ballot);
         if (votes === undefined) return;
         if (votes.promised > this.#highestBallot) this.#highestBallot = votes.promised;
-        if (votes.promised !== ballot.ballot) resolve(undefined);
-        else if (granted.push(votes) === needed) resolve([...granted]);
+        if (votes.promised !== ballot.ballot) {
+          // The voter has promised another ballot, so this one is preempted.
+          resolve(undefined);
+          return;
+        }
+        granted.push(votes);
+        if (granted.length === needed) resolve([...granted]);
       });
       Promise.all(requests).then(() => resolve(undefined), reject);
     });

@@ -1,6 +1,9 @@
 // Both sides of the RPCs that carry member lists. Every message states the sender's list version,
 // and includes the list itself if the receiver may be behind. The same RPCs carry Paxos votes on
 // the next list, and each node's report on its progress in a membership change.
+//
+// A `Layout` is a member list with its partition placement. The cluster identity is a random id
+// that tells clusters apart, and is '' until a node has learned it.
 
 import type { Layout } from '../../core/members/layout.js';
 import {
@@ -72,7 +75,8 @@ export class ListExchange {
 
   /**
    * Brings both nodes to the newer of their two lists. `peerVersion` is the version that the peer
-   * is assumed to have. By default, the list is sent only if the response shows that the peer is
+   * is assumed to have, and the list is included if it is newer than that. With the default,
+   * Infinity, the list is sent only in a second call, if the response shows that the peer is
    * behind.
    */
   async sync(
@@ -82,9 +86,11 @@ export class ListExchange {
   ): Promise<RpcResponse<'member-list'> | ReplicaFailure> {
     const { replica, clock, addressOf, certified, isConfirmed } = this.ports;
     const from = replica.nodeId;
+    // A node that is not a member sends its address, to ask to be added. `certified` holds the
+    // address in its identity file.
     const knock = replica.list.layout.has(from) ? undefined : addressOf(from) || certified?.address;
-    // Send no list to an unconfirmed peer: this node may be a clone, and the peer may belong to the
-    // original cluster.
+    // This node may be running on a copied data folder. Its list must not reach the original
+    // cluster, so it is sent only to peers that are confirmed to be in this one.
     const maySendList = isConfirmed(peer.nodeId);
     const request = { ...this.#buildMessage(maySendList ? peerVersion : Infinity), from, knock };
     const response = await peer.callRpc('member-list', request, clock.monotonicMs() + timeoutMs);
@@ -114,9 +120,12 @@ export class ListExchange {
         const peer = peerOf(id);
         // `raw` is the underlying connection, which works before the handshake (the introduction).
         if (peer?.raw.connected !== true || !layout.has(id)) return;
-        // Before its introduction, a node may not know that its folder is an old copy.
+        // `peer.connected` means that the handshake is complete. Before that, a node may not know
+        // that its folder is an old copy, so the partition states that it reports cannot be
+        // trusted.
         const wasIntroduced = peer.connected;
         const absentMs = Math.min(ABSENT_TIMEOUT_MS + 2 * (peer.roundTripMs ?? 0), TIMEOUT_MS);
+        // `mustWaitFor` is false for a node that was declared dead.
         const timeoutMs = layout.mustWaitFor(id) ? TIMEOUT_MS : absentMs;
         const response = await this.sync(peer.raw, peerVersion, timeoutMs);
         if (isReplicaFailure(response)) return;
@@ -181,6 +190,8 @@ export class ListExchange {
     const { known } = replica.clusterIdentity;
     const { isNew, state } = replica.servingState;
     const isOurs = known !== '' && known === clusterIdentity;
+    // A node without data cannot check the identity, so it accepts a list from any sender. Version
+    // 0 is a placeholder list that only names the nodes to contact.
     const isEmptyNode =
       known === '' && (isNew || state === 'refilling' || replica.list.layout.list.version === 0);
     try {
@@ -190,7 +201,7 @@ export class ListExchange {
       if (problem !== this.#lastStoreError)
         log.warn(
           { event: 'members.unrecorded' },
-          `a later member list was not recorded: ${problem}`,
+          `a newer member list could not be recorded: ${problem}`,
         );
       this.#lastStoreError = problem;
     }

@@ -44,6 +44,9 @@ export class MemberFeatures {
     this.replica.saveMeta(MEMBER_FEATURES_KEY, Buffer.from(text)).catch(messageOrRethrow);
   }
 
+  /**
+   * Returns each member's features: from its last handshake with this process, or else from disk.
+   */
   #collect(): [string, readonly string[]][] {
     const { list, features } = this.replica;
     const ids = idsOf(list.layout.nodes).filter((id) => list.layout.has(id));

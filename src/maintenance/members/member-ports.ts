@@ -27,16 +27,20 @@ export interface MemberPorts extends OmitDeps<'placement' | 'timing' | 'peerOf' 
   /** Returns the current address of any node, including this one, or '' if it is unknown. */
   readonly addressOf: (nodeId: string) => string;
   /**
-   * Returns false while this node may be a clone (started on a copied folder), and that node may
-   * belong to the original cluster.
+   * Whether that node is known to be in the same cluster as this one. It is false while this node
+   * may be a clone (started on a copied data folder), since that node may then belong to the
+   * original cluster.
    */
   readonly isConfirmed: (nodeId: string) => boolean;
   /** Connects to a node that is not a member, for the duration of `use`. Rejects with a KvError. */
   readonly withNonMember: <T>(node: Member, use: (peer: Peer) => Promise<T>) => Promise<T>;
   readonly startup: Startup;
-  /** Whether this node's flags name no node that it could contact after losing its data folder. */
+  /**
+   * Whether this node should be started with `--seeds`: its flags name no node that it could
+   * contact after losing its data folder.
+   */
   readonly needsSeeds: boolean;
-  /** The address and zone in this node's identity file, if it has one. */
+  /** The address and zone in this node's identity file (its key and certificate), if it has one. */
   readonly certified?: Member | undefined;
 }
 

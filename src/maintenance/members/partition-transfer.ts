@@ -9,6 +9,9 @@
 // A 'lacking' partition, whose data the node has lost or missed, is filled in the same way. The
 // records of a partition in state 'none' are deleted (`purge`). Other nodes report their partition
 // states as `places`.
+//
+// A source is a node that data is copied from. A `Layout` is a member list with its partition
+// placement, and `layout.mustWaitFor(id)` is true unless an operator has declared that node dead.
 
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
@@ -36,6 +39,7 @@ const BUSY_CHECK_MS = 1_000;
 
 /** Copies the partitions that this node gains, and deletes those that it has given up. */
 export class PartitionTransfer {
+  /** Shortens the timeouts of calls to the sources while requests may be waiting for the copy. */
   readonly #timeout: AdaptiveTimeout;
 
   constructor(
@@ -45,7 +49,7 @@ export class PartitionTransfer {
     this.#timeout = new AdaptiveTimeout(ports.clock);
   }
 
-  /** Whether enough sources of a partition have been read. */
+  /** Whether enough sources of a partition have been read to have every acknowledged write. */
   isFilled(progress: SourceProgress): boolean {
     return isFilled(progress);
   }
@@ -68,8 +72,8 @@ export class PartitionTransfer {
     const zones = new Map(layout.nodes.map(({ id, zone }) => [id, zone]));
     const zoneRank = (id: string): number => Number(zones.get(id) !== zones.get(nodeId));
     allSources.sort((a, b) => zoneRank(a) - zoneRank(b));
-    // After a data loss, sources must first record this node's new incarnation. See
-    // core/cluster/replica-groups.ts.
+    // After a data loss, sources must first record this node's new incarnation (the id that changes
+    // with each loss). Coordinators then stop counting the acknowledgments that it gave before.
     const candidates = isLacking
       ? await untilAborted(this.exchange.recordIncarnationAt(allSources), signal)
       : allSources;
@@ -114,6 +118,7 @@ export class PartitionTransfer {
       );
       if (source === undefined || wanted.length === 0) continue;
       const from = isLacking ? source : this.#timeout.wrap(source, layout.list.version);
+      // `rebuild.from` copies the source's records, promises and tombstone GC horizons.
       const failure = await untilAborted(rebuild.from(from, toPartitionSet(wanted)), signal);
       if (failure === undefined) readSources.push(id);
       else problem = failure;
@@ -176,7 +181,8 @@ export class PartitionTransfer {
     const copying = forEachConcurrently([...bySource], atOnce, async ([id, partitions]) => {
       if (problem !== undefined) return;
       const isBusy = this.#createBusyCheck(layout, id, reports);
-      // An empty partition makes the source scan all its records, so that is throttled in any pass.
+      // An empty partition is bulk-copied, for which the source scans all its records, so that is
+      // throttled in any pass. `trees.counts` returns the local record count.
       const isThrottled =
         isFirstPass ||
         partitions.some((candidate) => replica.trees.counts(candidate).records === 0);
@@ -196,6 +202,7 @@ export class PartitionTransfer {
     await this.#dropDamaged(released);
     for (const partition of released) {
       if (replica.trees.counts(partition).records === 0) continue;
+      // A sweep reads all records of the partition, and here drops each one. `rests` throttles it.
       await replica.sweeper.sweep(partition, { drop: () => true, rests: busy(), signal });
     }
   }
@@ -213,11 +220,15 @@ export class PartitionTransfer {
         polledAtMs = clock.monotonicMs();
         void this.exchange.collectReports(layout, [source]).then((later) => (reports = later));
       }
+      // A source that has not reported counts as busy.
       return busy() || reports.get(source)?.isBusy !== false;
     };
   }
 
-  /** Nobody relies on the records of partitions that are not served, so they need no repair. */
+  /**
+   * Deletes the damaged records of these partitions. The node does not serve them, so nobody relies
+   * on those records and they need no repair.
+   */
   async #dropDamaged(partitions: readonly number[]): Promise<void> {
     const { corruptKeys, sweeper } = this.ports.replica;
     for (const { key, keyHash } of corruptKeys) {
@@ -226,8 +237,9 @@ export class PartitionTransfer {
   }
 
   /**
-   * If `byPages` is set, empty partitions are bulk-copied in pages, for which a source scans all
-   * its records.
+   * Creates a rebuild of some partitions. If `byPages` is set, the empty ones are bulk-copied in
+   * pages, for which a source scans all its records. The rest (`begun`) are copied by hash tree
+   * comparison. `atOnce` is the number of sources that are read in parallel.
    */
   #createRebuild(
     layout: Layout,

@@ -3,6 +3,9 @@
 // Every connection starts with a handshake, called the introduction, which checks the peer's
 // cluster, features and claim to its name. That keeps out clones, which are processes that run on a
 // copy of a member's data folder. An `IntroducedPeer` wraps a `raw` connection with this handshake.
+//
+// An incarnation is an id that a node changes when it loses data. `replica.memory` holds the last
+// known incarnation of each member.
 
 import {
   emptyPartitionSet,
@@ -39,8 +42,9 @@ export interface ConnectionOptions {
   readonly isRefused: () => boolean;
   readonly newGossip: (nodes: readonly Member[], peers: readonly Peer[]) => Gossip;
   readonly onRefused: (nodeId: string, refusal: ReplicaFailure) => void;
-  /** Called with a member's response to this node's introduction. */
+  /** Called with a member's response to this node's introduction, whether or not it is serving. */
   readonly onMet: (nodeId: string, response: IntroductionResponse) => void;
+  /** Called once per connection, when the handshake is complete and the member is serving. */
   readonly onIntroduced: (nodeId: string) => void;
 }
 
@@ -54,12 +58,14 @@ export class PeerConnections implements BackgroundComponent {
   /** This node's partitions, grouped by their other replicas. */
   groups: readonly ReplicaGroup[] = [];
   readonly #peers = new Map<string, IntroducedPeer>();
+  /** Decides whether a peer belongs to this cluster. */
   readonly #recognition: PeerClassifier;
+  /** Checks that a process that introduces itself really is the member that it claims to be. */
   readonly #claims: MemberClaims;
   readonly #sharedPartitions = new Map<string, PartitionSet>();
   /**
-   * Members whose introduction this node has given a final response: `serving`, or a permanent
-   * refusal.
+   * Members that have received a final response to their introduction: either that this node is
+   * serving, or a permanent refusal.
    */
   readonly #notified = new Set<string>();
   #layout: Layout | undefined;
@@ -77,6 +83,8 @@ export class PeerConnections implements BackgroundComponent {
     const peers = this.#peers;
     this.#recognition = new PeerClassifier(clusterIdentity, memory);
     memory.onLaterIncarnation = (id) => peers.get(id)?.onLaterIncarnation();
+    // When this node's features change, refuse the peers that are no longer compatible, and repeat
+    // the introduction (`announce`) to the others.
     features.onChange = () => {
       for (const [id, peer] of peers) {
         const refusal = features.checkPeer(id);
@@ -103,6 +111,7 @@ export class PeerConnections implements BackgroundComponent {
       const unlisted = [request.nodeId, nodeId].find((id) => !replica.list.layout.has(id));
       if (unlisted !== undefined)
         return refused('UNAVAILABLE', `${unlisted} is not in the member list of ${nodeId}`);
+      // Each check returns a refusal, or undefined if it passes.
       const refusal =
         (await this.#claims.check(request)) ?? features.compareWith(request.nodeId, request);
       if (refusal !== undefined) {
@@ -146,12 +155,14 @@ export class PeerConnections implements BackgroundComponent {
   }
 
   /**
-   * Returns false while this node may be a clone, and the member may belong to the original
-   * cluster. Nothing may be passed on to such a member, and no client may be sent to it.
+   * Whether the member is known to be in the same cluster as this node. It is false while this node
+   * may be a clone, since the member may then belong to the original cluster. Nothing may be passed
+   * on to such a member, and no client may be sent to it.
    */
   readonly isConfirmed = (nodeId: string): boolean =>
     !this.options.isRefused() && this.options.addresses.isConfirmed(nodeId);
 
+  /** The clones that were refused and are still running. */
   get refusedCopies(): RefusedCopy[] {
     return this.#claims.copies;
   }
@@ -208,6 +219,7 @@ export class PeerConnections implements BackgroundComponent {
       );
       if (this.#state === 'started') this.#gossip.start();
     }
+    // Repeat the introduction now, since this node's member list has changed.
     for (const peer of this.others) peer.announce();
     this.ports.onList?.(layout);
     return true;
@@ -226,6 +238,7 @@ export class PeerConnections implements BackgroundComponent {
     const peer = peerTo(node, events, () => this.options.replica.clusterIdentity.known);
     await connected.wait(CONNECT_TIMEOUT_MS);
     if (peer.connected) return use(peer).finally(() => release?.(peer));
+    // `release` closes the connection, and returns why it failed if that is known.
     throw createRefusedChangeError(
       `${node.id} at ${node.address} cannot join: ${release?.(peer) ?? 'it does not answer'}`,
       'If it belongs to another cluster, leave it as it is, and check the address. A new node needs this release, a new folder, and --seeds.',
@@ -265,7 +278,10 @@ export class PeerConnections implements BackgroundComponent {
       onReachable: () => this.gossip.onConnected(id),
       onRefused: (refusal) => {
         const { message: reason } = refusal;
-        log.warn({ event: 'peer.refused', peer: id, reason }, `not working with ${id}: ${reason}`);
+        log.warn(
+          { event: 'peer.refused', peer: id, reason },
+          `refusing to work with ${id}: ${reason}`,
+        );
         // LOCKED means that the member knows another process under this node's name.
         if (refusal.code !== 'LOCKED' || !this.#mayIgnoreRefusal(id)) onRefused(id, refusal);
       },

@@ -8,6 +8,8 @@
 // 3. Final: Departing replicas delete their records.
 //
 // A `Layout` is a member list together with the partition placement that follows from it.
+// `layout.mustWaitFor(id)` is true unless an operator has declared that node dead. List version 1
+// is the initial list, and version 0 is a placeholder that only names the nodes to contact.
 
 import { isFilled, listSources } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
@@ -113,8 +115,8 @@ export class Reconfiguration implements BackgroundComponent {
     this.forwarding.applyLayout(layout);
     this.#logList();
     this.restart();
-    // Version 0 sends the list to every node at once. Asking first whether they have it would cost
-    // a round trip.
+    // Assuming that every node has version 0 sends the list to all of them at once. Asking first
+    // whether they have it would cost a round trip.
     void this.exchange.collectReports(layout, idsOf(layout.nodes), 0);
   }
 
@@ -156,10 +158,10 @@ export class Reconfiguration implements BackgroundComponent {
     const { nodeId, connected, list } = this.ports.replica;
     if (this.#layout.has(nodeId)) return undefined;
     if (list.isLost)
-      return `a rescue has given ${nodeId} up, so it serves nothing. Stop it. ${REUSE_AFTER_RESCUE_ADVICE}. Then run \`kvctl cluster add ${nodeId}\``;
+      return `a rescue declared ${nodeId} lost, so it serves no requests. Stop it. ${REUSE_AFTER_RESCUE_ADVICE}. Then run \`kvctl cluster add ${nodeId}\``;
     return connected
-      ? `removed from the cluster by list ${this.#layout.list.version} or earlier. Stop it; its data folder can be deleted`
-      : `it is no member. If it is new, run \`kvctl cluster add ${nodeId}\`; if it was removed, stop it`;
+      ? `removed from the cluster by member list ${this.#layout.list.version} or earlier. Stop it; its data folder can be deleted`
+      : `it is not a member. If it is new, run \`kvctl cluster add ${nodeId}\`; if it was removed, stop it`;
   }
 
   /**
@@ -171,12 +173,13 @@ export class Reconfiguration implements BackgroundComponent {
     const notMemberReason = this.whyNotMember();
     if (notMemberReason !== undefined) return { blocked: notMemberReason };
     if (this.#layout.list.version === 0 || replica.clusterIdentity.known === '')
-      return { blocked: 'it waits for the member list' };
+      return { blocked: 'it is waiting for the member list' };
     try {
       const blockedReason = await untilAborted(this.ballots.findNewest(), signal);
       if (blockedReason !== undefined) return blockedReason;
       await replica.clusterIdentity.persist();
-      // A damaged log may have lost an index entry but not its record.
+      // Rebuild the index from the records: a damaged log may have lost an index entry but not its
+      // record.
       await replica.sweeper.rebuild(signal);
       return undefined;
     } catch (error) {
@@ -240,6 +243,7 @@ export class Reconfiguration implements BackgroundComponent {
     // A blocked change may be waiting for damaged records to be repaired, so report those first.
     const isStuck = this.#layout.isChanging && this.#blockedReason !== undefined;
     if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
+    // The remaining checks apply only before the switch.
     if (this.#layout.list.next === undefined) return undefined;
     if (isStuck && replica.isFull && replica.list.states.includes('ahead')) return DISK_FULL;
     if (replica.corruptKeys.length > 0) return DAMAGED;
@@ -259,6 +263,7 @@ export class Reconfiguration implements BackgroundComponent {
       const { signal } = this.#step;
       let pauseMs = MAX_PAUSE_MS;
       try {
+        // A cluster that still has its initial member list has nothing to do.
         pauseMs = this.ports.replica.list.mayHaveChanged
           ? await step(this.#layout, signal)
           : IDLE_MS;
@@ -266,7 +271,7 @@ export class Reconfiguration implements BackgroundComponent {
         if (!signal.aborted && lastError !== String(error)) {
           this.ports.log.warn(
             { event: 'task.failed', err: error },
-            'a step of the member change failed, and is tried again',
+            'a step of the membership change failed and will be retried',
           );
         }
         lastError = String(error);
@@ -279,13 +284,18 @@ export class Reconfiguration implements BackgroundComponent {
   get #pauseMs(): number {
     const { clock, random } = this.ports;
     const ageMs = clock.monotonicMs() - this.#restartedAtMs;
-    return Math.min(MIN_PAUSE_MS + ageMs / 8, MAX_PAUSE_MS) * (0.5 + random.fraction());
+    // The pause grows by 1 ms for every 8 ms of age, and so reaches its maximum after about 2 s.
+    const baseMs = Math.min(MIN_PAUSE_MS + ageMs / 8, MAX_PAUSE_MS);
+    return baseMs * (0.5 + random.fraction());
   }
 
+  /** One run of the work loop. Returns the pause before the next. */
   async #work(layout: Layout, signal: AbortSignal): Promise<number> {
     const { replica } = this.ports;
     if (!replica.connected || layout.list.version === 0 || replica.list.isLost) return IDLE_MS;
     if (!replica.trees.ready) return this.#pauseMs;
+    // First copy the partitions that this node should be serving already. Only if none is blocked,
+    // do the work for the next list.
     const blockedReason =
       (await this.transfer.fill(layout, signal)) ?? (await this.#prepareNext(layout, signal));
     signal.throwIfAborted();
@@ -300,6 +310,7 @@ export class Reconfiguration implements BackgroundComponent {
     if (layout.list.before !== undefined) return this.finalSync.run(layout, signal);
     await this.transfer.purge(signal);
     if (!replica.trees.ready) return WORKING;
+    // If this node will be a partition's only replica, it first verifies its records on disk.
     const unchecked = await this.#soleReplicaCheck.check(layout, signal);
     if (unchecked !== undefined) return unchecked;
     const startedAtMs = clock.monotonicMs();
@@ -310,17 +321,20 @@ export class Reconfiguration implements BackgroundComponent {
     );
     if (blockedReason !== undefined) return blockedReason;
     const passMs = clock.monotonicMs() - startedAtMs;
-    // Under heavy writes or high latency, passes never get short, so also stop once they barely
-    // improve.
+    // Under heavy writes or high latency, passes never get short, so also stop once a pass is less
+    // than 20% faster than the previous one.
     const isCaughtUp = passMs < SHORT_PASS_MS || passMs > 0.8 * this.#lastPassMs;
     this.#lastPassMs = passMs;
     return isCaughtUp ? undefined : WORKING;
   }
 
+  /** One run of the vote loop. Returns the pause before the next. */
   async #vote(layout: Layout): Promise<number> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
+    // Proposing without a list of its own completes the ballot that was abandoned.
     if (this.#hasAbandonedProposal()) await this.ballots.propose(layout);
+    // Collecting reports also fetches any newer list, which may have added this node.
     if (!layout.has(nodeId)) await this.exchange.collectReports(layout);
     if (!layout.has(nodeId) || !layout.isChanging) return POLL_MS;
     const proposer = layout.voters.find(
@@ -336,7 +350,10 @@ export class Reconfiguration implements BackgroundComponent {
     return this.#pauseMs;
   }
 
-  /** Whether this node has accepted a list whose proposer seems to have died. */
+  /**
+   * Whether this node has accepted a list whose proposer seems to have died, because its votes have
+   * not changed for `POLL_MS`. It also updates `#lastVotes`, which tracks that time.
+   */
   #hasAbandonedProposal(): boolean {
     const { votes } = this.ports.replica.list;
     const nowMs = this.ports.clock.monotonicMs();

@@ -13,8 +13,8 @@ export const TREES_NOT_READY: BlockedReason = { blocked: 'it is building its has
  */
 export class SoleReplicaCheck {
   /**
-   * The verified partitions, keyed by the abort signal of the change's current step, so that a new
-   * step starts over.
+   * The verified partitions, by the caller's abort signal. The caller uses a new signal whenever
+   * the member list or serving state changes, so the check then starts over.
    */
   readonly #checked = new WeakMap<AbortSignal, Set<number>>();
 
@@ -28,6 +28,7 @@ export class SoleReplicaCheck {
     const { list, sweeper, nodeId } = this.replica;
     const checked = this.#checked.get(signal) ?? new Set();
     this.#checked.set(signal, checked);
+    // 'held' is the state of a partition that this node has and serves.
     const unchecked = list.partitions(
       (state, candidate) =>
         state === 'held' && !checked.has(candidate) && willBeSoleReplica(layout, candidate, nodeId),
@@ -35,6 +36,7 @@ export class SoleReplicaCheck {
     try {
       for (const partition of unchecked) {
         // A sweep reads the partition's records from disk, and compares them with its hash tree.
+        // `rests` throttles it. If the two differ, the trees are rebuilt from the disk.
         const swept = await sweeper.sweep(partition, { rests: true, signal });
         if (swept === undefined) return TREES_NOT_READY;
         if (swept.differing > 0) {
@@ -53,7 +55,10 @@ export class SoleReplicaCheck {
   }
 }
 
-/** Whether the node will be the partition's only replica, and another live replica exists now. */
+/**
+ * Whether the node will be the partition's only replica after the change, and another replica
+ * exists now that was not declared dead (`mustWaitFor`).
+ */
 function willBeSoleReplica(layout: Layout, partition: number, nodeId: string): boolean {
   const planned = idsOf(layout.plannedReplicasOf(partition));
   return (

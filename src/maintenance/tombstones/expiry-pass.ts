@@ -12,9 +12,9 @@ import type { PickDeps } from '../maintenance-deps.js';
 
 /**
  * A horizon can also stall with all replicas connected, for example because one is too full to
- * catch up. Once in this many rounds, values that have been overdue for that long are therefore
- * replaced too. This must be rare, because replacing a value forces a horizon vote in progress to
- * compare the replicas again.
+ * catch up. Every fifth run of this pass therefore covers all partitions, and replaces the values
+ * that the horizon should have passed five rounds ago. This must be rare, because replacing a value
+ * forces a horizon vote in progress to compare the replicas again.
  */
 const STALLED_ROUNDS = 5;
 const APPLY_TIMEOUT_MS = 10_000;
@@ -55,13 +55,17 @@ export class ExpiryPass {
     const { replica, placement, confirmedWallMs, allMembersHave, timing, log } = this.options;
     if (!allMembersHave(KEEPS_EXPIRY_TOMBSTONES)) return;
     const { expired } = replica.horizons;
-    const checksStalled = ++this.#rounds % STALLED_ROUNDS === 0;
+    this.#rounds += 1;
+    const checksStalled = this.#rounds % STALLED_ROUNDS === 0;
+    // Normally the horizon, which trails the clock by `horizonLagMs`, would have dropped the values
+    // that expired before `dueMs`.
     const dueMs = Math.min(replica.horizons.wallMs, confirmedWallMs()) - timing.horizonLagMs;
     const overdueMs = dueMs - STALLED_ROUNDS * timing.horizonEveryMs;
     const { members, preference } = placement();
     const absent = this.#findAbsentMembers();
     const replacedBefore = expired.replaced;
     const failures: unknown[] = [];
+    // `preference` lists each partition's replicas, as indexes into `members`.
     for (const [partition, memberIndexes] of preference.entries()) {
       if (!replica.connected || !replica.list.serves(partition)) continue;
       const lacksReplica = memberIndexes.some((index) => absent.has(members[index]?.id ?? ''));
@@ -75,7 +79,7 @@ export class ExpiryPass {
     }
     const values = expired.replaced - replacedBefore;
     if (values > 0) {
-      const message = `tombstone GC is held up, so ${values} expired values were replaced with tombstones`;
+      const message = `tombstone GC is blocked, so ${values} expired values were replaced with tombstones`;
       log.info({ event: 'horizon.stalled', values }, message);
     }
     if (failures.length > 0) throw failures[0];
@@ -89,6 +93,7 @@ export class ExpiryPass {
     return new Set(absent.map(({ nodeId }) => nodeId));
   }
 
+  /** Stores a tombstone on the local replica, and resolves with whether that succeeded. */
   readonly #apply = (copy: TombstoneCopy): Promise<boolean> => {
     const { replica, placement, clock } = this.options;
     return new Promise((resolve) => {
@@ -101,6 +106,7 @@ export class ExpiryPass {
           traceparent: NO_BYTES,
           onApplied: (_, response) => resolve(!isReplicaFailure(response)),
         },
+        // The slot, a tag that is passed back to `onApplied` and is not needed here.
         0,
       );
     });

@@ -4,8 +4,9 @@
 //
 // 1. All replicas promise the horizon, and reject new writes at or below it.
 // 2. This node compares itself with each replica, and repairs the differences.
-// 3. If nothing differed at or below the horizon, all replicas seal it and then commit it.
-//    Otherwise the vote repeats from step 1.
+// 3. If nothing differed at or below the horizon, all replicas seal it (they also reject repair
+//    copies there) and then commit it (they drop the tombstones). Otherwise the vote repeats from
+//    step 1.
 
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import {
@@ -70,7 +71,7 @@ const EMPTY_REPORT: HorizonRoundReport = { voted: 0, moved: 0, obstacles: [] };
  * takes over. Concurrent votes are harmless, because the later promise ends the earlier vote.
  */
 export class HorizonRounds extends Loop<HorizonRoundsOptions> {
-  protected readonly name = 'the round that lets tombstones be dropped';
+  protected readonly name = 'the tombstone GC round';
   readonly #expiry = new ExpiryPass(this.options);
   #lastReport = EMPTY_REPORT;
   #lastHorizonMs = 0;
@@ -109,6 +110,8 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
     // No horizon may be used twice.
     if (wallMs <= this.#lastHorizonMs) return EMPTY_REPORT;
     this.#lastHorizonMs = wallMs;
+    // A version is a wall time, a counter and a writer id. This node's writer id makes the horizon
+    // unique.
     const writer = Buffer.from(replica.writer, 'hex');
     const [writerHi, writerLo] = [writer.readUInt32BE(0), writer.readUInt32BE(4)];
     const horizon = encodeVersion({ wallMs, logical: 0, writerHi, writerLo });
@@ -155,7 +158,9 @@ class HorizonRound {
     const votes: HorizonVote[] = [];
     for (const [partition, memberIndexes] of preference.entries()) {
       const ids = memberIndexes.map((index) => members[index]?.id ?? '');
+      // Skip partitions that this node does not serve, or whose replicas are being changed.
       if (replica.gate.check(partition, version, 'horizon') !== undefined) continue;
+      // The first replica (rank 0) runs the vote. A later one does so only to take over.
       const rank = ids.indexOf(replica.nodeId);
       if (rank < 0 || (rank > 0 && !this.#isOverdue(partition, rank))) continue;
       const replicas = ids.map(peerOf).filter((peer) => peer?.connected === true) as Peer[];
@@ -170,13 +175,16 @@ class HorizonRound {
   }
 
   /**
-   * Whether the replica at index `rank` of the preference list should run the partition's vote. The
-   * higher the rank, the longer the tombstones must have waited.
+   * Whether the partition has something to drop that has waited long enough for the replica at
+   * index `rank` of the preference list to run the vote. Rank 0 waits only for `horizonLagMs`, and
+   * each further rank waits `TAKEOVER_ROUNDS` rounds longer.
    */
   #isOverdue(partition: number, rank: number): boolean {
     const { replica, timing } = this.options;
     const takeoverMs = rank * TAKEOVER_ROUNDS * timing.horizonEveryMs;
     const untilMs = replica.horizons.wallMs - timing.horizonLagMs - takeoverMs;
+    // `earliestMs` is the earliest time at which the partition has a tombstone or expired value to
+    // drop.
     return replica.trees.dropTimes(partition).earliestMs <= untilMs;
   }
 

@@ -30,8 +30,8 @@ const RPC_TIMEOUT_MS = 5_000;
  */
 export class HorizonVote {
   /**
-   * Each replica's count of changes below the horizon at the time of its promise. It seals only if
-   * that count is unchanged.
+   * Each replica's "mark": its count of changes below the horizon at the time of its promise. It
+   * seals only if that count is unchanged.
    */
   #marks: readonly number[] = [];
   #isSealed = false;
@@ -54,7 +54,7 @@ export class HorizonVote {
     const { partition, horizon } = this;
     const promises = await this.#callAll(() => ['promise-horizon', { partition, horizon }]);
     if (promises.some(({ promised }) => compareHorizons(promised, horizon) > 0)) {
-      throw new KvError('REFUSED', 'another node is moving the tombstone GC horizon already');
+      throw new KvError('REFUSED', 'another node is already advancing the tombstone GC horizon');
     }
     this.#marks = promises.map(({ mark }) => mark);
     await this.#finishEarlierVote(promises);
@@ -62,7 +62,7 @@ export class HorizonVote {
 
   /**
    * Makes all replicas seal the horizon. If one does not, the horizon will never be committed, and
-   * the others are told to release it.
+   * all are told to release it, which undoes the seal.
    */
   async seal(): Promise<void> {
     invariant(
@@ -88,7 +88,7 @@ export class HorizonVote {
 
   /**
    * Commits the horizon, after all replicas have sealed it. A replica that misses the commit is
-   * notified in the next vote. Until then, it behaves the same.
+   * notified in the next vote. Until then, its seal already rejects the same writes and copies.
    */
   async commit(): Promise<void> {
     invariant(this.#isSealed, 'tombstones would be dropped before all replicas sealed the horizon');
@@ -105,8 +105,11 @@ export class HorizonVote {
     const { partition } = this;
     await Promise.all(
       promises.map(async (one, replicaIndex) => {
+        // A replica is undecided if it has sealed a horizon, and does not know whether it was
+        // committed.
         if (!isUndecided(one)) return;
         const request = { partition, horizon: one.sealed, promised: this.horizon };
+        // `decideSealedHorizon` returns 'commit' or 'release', which selects the RPC.
         await this.#call(
           replicaIndex,
           `${decideSealedHorizon(one.sealed, committed)}-horizon`,

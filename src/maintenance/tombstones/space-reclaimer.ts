@@ -44,6 +44,7 @@ interface DeletedCounts {
 
 export interface SpaceReclaimerOptions extends Omit<SystemPorts, 'random'> {
   readonly replica: Pick<LocalReplica, UsedReplicaMembers> & {
+    /** `hidden.dropped` counts the records that tombstone GC has removed since startup. */
     readonly horizons: { readonly hidden: Pick<HiddenRecords, 'dropped'> };
   };
   /** Time between two checks. */
@@ -67,14 +68,17 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
 
   protected pauseMs(): number {
     const { replica, everyMs } = this.options;
+    // `replica.space` tracks the free disk space, and is undefined if space is unlimited.
     return replica.space ? Math.min(everyMs, FULL_DISK_INTERVAL_MS) : everyMs;
   }
 
   protected async work(signal: AbortSignal): Promise<void> {
     const { replica, clock, everyMs } = this.options;
+    // The loop wakes more often than `everyMs` only to notice a full disk.
     const isEarly = clock.monotonicMs() < this.#checkedAtMs + everyMs;
     if (isEarly && replica.space?.isFull === false && !this.#wasFull) return;
     this.#checkedAtMs = clock.monotonicMs();
+    // On the first run, add the count that the previous process saved. A missing entry parses as 0.
     if (this.#savedBytes === undefined) {
       this.#savedBytes = Number(
         Buffer.from((await replica.loadMeta(RELEASED_KEY)) ?? []).toString(),
@@ -93,10 +97,13 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
   }
 
   /**
-   * Decides whether to compact a full disk. It may be full of overwritten values, which are not
-   * counted, so one compaction runs as soon as it fills up. But if another program has used up the
-   * reserved space, a compaction fits only where keys were deleted, so it waits until the deletes
-   * have stopped.
+   * Decides whether to compact a full disk. The store keeps some space in reserve, and there are
+   * two cases:
+   *
+   * - Some of the reserve is left. Compact after any new deletes, and also once when the disk has
+   *   just filled up, since it may be full of overwritten values, which are not counted.
+   * - Another program has used up the reserve. A compaction then fits only where keys were deleted,
+   *   so wait until there were deletes and they have stopped.
    */
   #shouldCompactFullDisk(deleted: DeletedCounts): boolean {
     const hasNewDeletes = deleted.bytes > (this.#lastCompaction?.bytes ?? 0);
@@ -105,6 +112,10 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
     return hasNewDeletes && deleted.bytes === this.#lastCheck.bytes;
   }
 
+  /**
+   * Decides whether to compact a disk that is not full: once enough bytes or enough records have
+   * been deleted, and the deletes have stopped.
+   */
   async #isWorthwhile(deleted: DeletedCounts): Promise<boolean> {
     const { records, storeBytes = 0, liveBytes = Infinity } = await this.options.replica.status();
     const haveDeletesStopped = deleted.bytes - this.#lastCheck.bytes < MIN_RELEASED_BYTES;
@@ -128,12 +139,14 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
     this.#lastCompaction = deleted;
     const { storeBytes: before } = await replica.status();
     if (deleted.bytes >= MIN_RELEASED_BYTES) {
-      // Values that were recently written and deleted are flushed into one table together with
-      // their deletes. LevelDB compacts a table only with another one, and saving the count creates
-      // that second table.
+      // Values that were recently written and deleted are still in LevelDB's memory, and this first
+      // step flushes them into one table together with their deletes. LevelDB compacts a table only
+      // with another one, so the count is then saved to create that second table.
       await replica.compact();
       await this.#saveReleasedBytes();
     }
+    // Compact the key range in small steps. `from` is undefined for the first step, and each step
+    // returns where the next begins, or undefined at the end.
     for (let from: Uint8Array | undefined; ;) {
       signal.throwIfAborted();
       const startedAtMs = clock.monotonicMs();

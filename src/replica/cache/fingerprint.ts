@@ -65,7 +65,7 @@ function modulo(sum: number, prime: number): number {
 
 /**
  * Applies the MurmurHash3 finalizer, which is a bijection. Without it, sequential keys would give
- * evenly spaced sums, and crowd some buckets.
+ * evenly spaced sums, and crowd some buckets of the key index's hash table.
  */
 function scatter(sum: number): number {
   let mixed = Math.imul(sum ^ (sum >>> 16), 0x85ebca6b);

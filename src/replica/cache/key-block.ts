@@ -18,6 +18,7 @@ const OVERHEAD_BYTES = 1_024;
  * key, and a view of a key stays valid forever.
  */
 export class KeyBlock {
+  /** The inclusive start of the range. */
   readonly gte: Uint8Array;
   /** The exclusive end of the range. Empty if the range is unbounded. */
   lt: Uint8Array;
@@ -70,16 +71,21 @@ export class KeyBlock {
     if (this.#hasKeyAt(index, key)) return true;
     const fits = this.#end + LENGTH_BYTES + key.length <= this.#data.length;
     if (!fits || this.length === this.#offsets.length) return false;
-    this.#offsets.copyWithin(index + 1, index, this.length++);
+    this.#offsets.copyWithin(index + 1, index, this.length);
+    this.length += 1;
     this.#offsets[index] = this.#append(key);
     return true;
   }
 
+  /** Removes the key if it is present. Its bytes are not reclaimed. */
   remove(key: Uint8Array): void {
     const index = this.lowerBound(key);
-    if (this.#hasKeyAt(index, key)) this.#offsets.copyWithin(index, index + 1, this.length--);
+    if (!this.#hasKeyAt(index, key)) return;
+    this.#offsets.copyWithin(index, index + 1, this.length);
+    this.length -= 1;
   }
 
+  /** Writes the key's length and bytes at the end of `#data`, and returns their offset. */
   #append(key: Uint8Array): number {
     const offset = this.#end;
     writeU16(this.#data, offset, key.length);

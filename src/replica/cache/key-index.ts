@@ -1,14 +1,17 @@
 // The replica's in-memory index from each key to the header of its record (digest, flags and
-// version). It lets writes and header reads skip the disk. `KnownRecords` keeps it in sync with the
-// store.
+// version). It lets writes and header reads skip the disk. `KnownRecords`, which owns the replica's
+// caches, updates the index whenever the store changes.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { DIGEST_BYTES, HEADER_BYTES } from '../../core/records/record.js';
 import { Fingerprint, MAX_KEY_BYTES } from './fingerprint.js';
 import { KeyFilter } from './key-filter.js';
 
-// The byte offsets of the fields in a slot. Slot n holds the head pointer of bucket n, and one
-// entry, which may belong to any bucket's chain.
+// The index is an array of fixed-size *slots*. Slot n serves two independent purposes: it holds the
+// head pointer of hash bucket n, and one *entry* (the data of one key), which may belong to any
+// bucket's chain. These are the byte offsets of a slot's fields:
+//
+//   head of bucket (4) | next in chain (4) | fingerprint, used bit (11) | size (1) | header (25)
 const BUCKET_AT = 0;
 const NEXT_AT = 4;
 /** The three parts of the fingerprint. The third takes the upper 23 bits of its three bytes. */
@@ -21,6 +24,7 @@ const USED_AT = 18;
 /** The record's size, rounded up to a power of `SIZE_STEP` and stored as the exponent. */
 const SIZE_AT = 19;
 const SIZE_STEP = 1.07;
+/** The size in bytes that each stored exponent stands for. */
 const SIZES = Uint32Array.from({ length: 256 }, (_, power) => Math.ceil(SIZE_STEP ** power));
 const HEADER_AT = 20;
 const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
@@ -29,6 +33,7 @@ const SLOT_BYTES = HEADER_AT + HEADER_BYTES;
 const FILTER_BYTES = 5;
 export const INDEX_BYTES_PER_KEY = SLOT_BYTES + FILTER_BYTES;
 
+/** Slots are allocated in pages of 2^12. */
 const PAGE_BITS = 12;
 const PAGE_SLOTS = 1 << PAGE_BITS;
 /** The null slot number: the end of a chain, or a key that was not found. */
@@ -99,7 +104,10 @@ export class KeyIndex {
     return this.#sizeAt(slot);
   }
 
-  /** Like {@link recordSize}, but returns 0 if the size is at most `SMALL_BYTES` or is unknown. */
+  /**
+   * Returns the record's rounded size if it is known to exceed `SMALL_BYTES` (1 KiB), and otherwise
+   * 0. Memory budgets use this, and do not count small records.
+   */
   sizeOf(key: Uint8Array): number {
     const bytes = this.maxEntryBytes <= SMALL_BYTES ? 0 : (this.recordSize(key) ?? 0);
     return bytes <= SMALL_BYTES ? 0 : bytes;
@@ -128,8 +136,9 @@ export class KeyIndex {
   }
 
   /**
-   * Stores the header (the first 25 bytes of `record`) and the record's size. Returns approximately
-   * how many bytes larger the previous record was, or undefined if the key was not indexed.
+   * Stores the header (the first 25 bytes of `record`) and the record's size. Pass `recordBytes` if
+   * `record` is only a header. Returns approximately how many bytes larger the previous record was,
+   * or undefined if the key was not indexed.
    */
   set(key: Uint8Array, record: Uint8Array, bytes = record.length): number | undefined {
     this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + bytes);
@@ -153,6 +162,7 @@ export class KeyIndex {
 
   /** Drops the key's entry and adds the key to the filter: it may now have any record, or none. */
   markUnindexed(key: Uint8Array): void {
+    // `remove` also computes the key's fingerprint, which `#addToFilter` needs.
     this.remove(key);
     this.#addToFilter();
   }
@@ -203,7 +213,8 @@ export class KeyIndex {
   }
 
   /**
-   * Allocates an entry. It starts as unused, so that keys that are seen only once evict each other.
+   * Allocates an entry for the key that was last passed to `#find`, and returns its slot. The
+   * entry's used bit starts as 0, so that keys that are seen only once evict each other.
    */
   #insert(): number {
     if (this.size === this.capacity) this.#evict();
@@ -231,7 +242,9 @@ export class KeyIndex {
   }
 
   /**
-   * Evicts one entry; every slot must be occupied. The hand's travel is capped to bound latency.
+   * Evicts one entry; every slot must be occupied. The clock hand advances to the first entry whose
+   * used bit is 0, and clears the bits that it passes. It passes at most `PAGE_SLOTS` entries, to
+   * bound latency.
    */
   #evict(): void {
     let slot = this.#hand;
@@ -257,6 +270,7 @@ export class KeyIndex {
 
   /** Unlinks the entry from its bucket's chain, and puts its slot on the free list. */
   #release(slot: number): void {
+    // Find the pointer to `slot`: the bucket's head, or the next pointer of the previous entry.
     let before = this.#bucketOf(this.#readField(slot, FINGERPRINT_0_AT));
     let field = BUCKET_AT;
     for (; this.#readField(before, field) !== slot; field = NEXT_AT)
@@ -268,8 +282,9 @@ export class KeyIndex {
   }
 
   /**
-   * Adds a slot and returns its number. The new bucket is split off from the bucket whose number is
-   * the same without the highest bit.
+   * Adds a slot, and thus a bucket, and returns its number. The new bucket takes its entries from
+   * the bucket whose number is the same without the highest bit. For example, adding bucket 6
+   * (binary 110) redistributes the chain of bucket 2 (binary 10) between the two.
    */
   #grow(): number {
     const added = this.#slots++;
@@ -327,6 +342,7 @@ function toSizeExponent(bytes: number): number {
   return Math.ceil(Math.log(bytes) / Math.log(SIZE_STEP));
 }
 
+/** Returns the byte offset of the slot within its page. */
 function offsetOf(slot: number): number {
   return (slot & (PAGE_SLOTS - 1)) * SLOT_BYTES;
 }

@@ -1,6 +1,6 @@
-// The replica's cache of whole records, which lets reads and Paxos prepares skip the disk.
-// `KnownRecords` gets a key's current header from the key index, and looks the record up here by
-// that header.
+// The replica's cache of whole records, which lets reads and Paxos prepares skip the disk. Records
+// are looked up not by key, but by their *header*: their first 25 bytes, with digest, flags and
+// version. The caller (`KnownRecords`) gets a key's current header from the in-memory key index.
 
 import { HEADER_BYTES } from '../../core/records/record.js';
 import { compareBytesAt, readI32, readU16, writeU16 } from '../../core/records/version.js';
@@ -11,12 +11,19 @@ export const MAX_RECORD_BYTES = 4_096;
 const LENGTH_BYTES = 2;
 const INITIAL_RING_BYTES = 8 * 1024 * 1024;
 
-/** The lookup table is 4-way set-associative, with one set per `RING_BYTES_PER_SET` of the ring. */
+/**
+ * The lookup table is 4-way set-associative, like a CPU cache: a record's digest selects one *set*
+ * of four cells (*ways*), and any of them may hold the record's position. There is one set per
+ * `RING_BYTES_PER_SET` of the ring.
+ */
 const WAYS = 4;
 const RING_BYTES_PER_SET = 256;
 const SET_BYTES = WAYS * Float64Array.BYTES_PER_ELEMENT;
 
-/** The position that stands for a record that is not cached. */
+/**
+ * The position that stands for a record that is not cached. It lies below all valid positions, so
+ * it needs no special case: it counts as overwritten.
+ */
 export const NOT_CACHED = 0;
 const NO_WAY = -1;
 
@@ -32,10 +39,12 @@ export class RecordRing {
   /** The lookup table. It holds record positions, in the set that each record's digest selects. */
   #positions = new Float64Array(0);
   /**
-   * The position of the next record. Positions keep growing from one lap of the ring to the next.
-   * Those below `#end - #slab.length` have been overwritten.
+   * The position of the next record. A position is a byte offset that does not wrap: it keeps
+   * growing from one *lap* (pass through the ring) to the next. Records at positions below `#end -
+   * #ring.length` have been overwritten.
    */
   #end = NOT_CACHED + 1;
+  /** The number of records added during the current lap. */
   #addedInLap = 0;
 
   /** `bytes` is the memory limit for the ring and its lookup table together. */
@@ -53,7 +62,7 @@ export class RecordRing {
     const bytes = LENGTH_BYTES + record.length;
     if (record.length > MAX_RECORD_BYTES || bytes > this.#slab.length) return;
     const remainingBytes = this.#slab.length - this.#offsetOf(this.#end);
-    // A record does not wrap around the end.
+    // A record never wraps around the end of the ring. If it does not fit, it starts the next lap.
     if (bytes >= remainingBytes) this.#endLap(remainingBytes, keyCount);
     this.#put(this.#end, record);
     this.#end += bytes;
@@ -91,6 +100,7 @@ export class RecordRing {
     return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(slab, offset));
   }
 
+  /** Writes the record at `position`, and replaces the oldest position in its set with it. */
   #put(position: number, record: Uint8Array): void {
     const offset = this.#offsetOf(position);
     writeU16(this.#slab, offset, record.length);
@@ -131,7 +141,8 @@ export class RecordRing {
   }
 
   /**
-   * Wraps around, or grows the ring if the finished lap added fewer records than there are keys.
+   * Starts the next lap, or grows the ring if the finished lap held fewer records than there are
+   * keys. For example, if a lap held 1,000 records and there are 2,500 keys, the ring triples.
    */
   #endLap(remainingBytes: number, keyCount: number): void {
     const { length } = this.#slab;

@@ -13,7 +13,10 @@ const SPLIT_BYTES = 16 * 1024;
 /** The cache counts as full when it has less free memory than this. Few blocks are larger. */
 const MIN_FREE_BYTES = 256 * 1024;
 
-/** An empty `lt` means unbounded. The range *starts* at `gte`, or at `lt` if it is reversed. */
+/**
+ * The keys from `gte` (inclusive) to `lt` (exclusive; empty means unbounded). A range *starts*
+ * where its scan does: at `gte`, or at `lt` if it is reversed.
+ */
 export type KeyRange = Pick<ReplicaScan, 'gte' | 'lt' | 'reverse'>;
 
 /** The first consecutive keys of a range, in scan direction. */
@@ -48,6 +51,7 @@ export class SortedKeys {
   /** The new keys of the batch that is being written. */
   #writing: readonly Uint8Array[] = [];
 
+  /** `maxBytes` returns the memory limit, which shrinks as the replica's key index grows. */
   constructor(private readonly maxBytes: () => number) {}
 
   /** Whether another block can be loaded without evicting one. */
@@ -69,6 +73,8 @@ export class SortedKeys {
     const keys: Uint8Array[] = [];
     const length = Math.min(to - from, count);
     for (let i = 0; i < length; i++) keys.push(block.keyAt(reverse ? to - 1 - i : from + i));
+    // If `count` was reached, the range continues within this block. Otherwise it continues beyond
+    // the block, unless the block covers the range up to its end.
     if (length < to - from) return { keys, rest: rangeAfter(range, keys.at(-1) as Uint8Array) };
     const rest = reverse ? { gte, lt: block.gte, reverse } : { gte: block.lt, lt, reverse };
     const isLast = reverse
@@ -91,6 +97,7 @@ export class SortedKeys {
     this.#loads.add(added);
     try {
       const loaded = await readStore(gap);
+      // If the load is no longer registered, `clear` has discarded it.
       if (loaded !== undefined && this.#loads.has(added)) this.#insert(gap, loaded, added);
     } finally {
       this.#loads.delete(added);
@@ -105,14 +112,14 @@ export class SortedKeys {
 
   afterWrite(): void {
     this.#writing = [];
-    // The key index may have grown, which lowers the limit.
+    // The write may have enlarged the key index, which shares its memory budget with this cache.
     this.#evict();
   }
 
   /** Records that the key may be on disk. */
   add(key: Uint8Array): void {
-    // Only corruption produces such a key. No block can hold it, so its range must be read from the
-    // store.
+    // Only corruption produces an overlong key. No block can hold it, so drop the block for its
+    // range, which scans then read from the store.
     if (key.length > MAX_KEY_BYTES) return this.invalidate(key);
     for (const added of this.#loads) added.push(copyBytes(key));
     const index = this.#indexOf(key);
@@ -135,12 +142,13 @@ export class SortedKeys {
 
   /** Drops all blocks, and discards the results of the loads in flight. */
   clear(): void {
-    this.#blocks.length = this.bytes = 0;
+    this.bytes = 0;
+    this.#blocks.length = 0;
     this.#loads.clear();
     this.#writing = [];
   }
 
-  /** Creates a block from a finished load, plus the keys that were `added` while it ran. */
+  /** Creates a block from a finished load, plus the keys that were added while it ran. */
   #insert(
     requested: KeyRange,
     { keys, isComplete }: LoadedKeys,
@@ -149,6 +157,8 @@ export class SortedKeys {
     // Another load may have filled a part of the gap meanwhile.
     const gap = this.#findGap(requested);
     if (gap === undefined) return;
+    // The new block's range [gte, lt) is the intersection of what was read and what is still
+    // uncached.
     const read = isComplete ? requested : rangeThrough(requested, keys.at(-1) as Uint8Array);
     const gte = compareKeys(gap.gte, read.gte) > 0 ? gap.gte : read.gte;
     const lt = gap.lt.length > 0 && isBelow(gap.lt, read.lt) ? gap.lt : read.lt;
@@ -156,6 +166,7 @@ export class SortedKeys {
     const within = keys.filter(isWithin);
     if (requested.reverse) within.reverse();
     const block = new KeyBlock(gte, lt, within);
+    // If the keys that were added during the load do not fit, discard the block.
     if (!added.filter(isWithin).every((key) => block.add(key))) return;
 
     const index = this.#countUpTo(gte);
@@ -171,6 +182,8 @@ export class SortedKeys {
     if (!block.wasRead) return;
     const keys = Array.from({ length: block.length }, (_, keyIndex) => block.keyAt(keyIndex));
     keys.splice(block.lowerBound(key), 0, key);
+    // A large block is split in the middle. Otherwise `upperHalf` is empty, and one new block with
+    // spare capacity takes all keys.
     const isLarge = keys.length > 1 && keys.reduce((sum, one) => sum + one.length, 0) > SPLIT_BYTES;
     const upper = isLarge ? keys.splice(keys.length >> 1) : [];
     const [middle] = upper;
@@ -234,6 +247,7 @@ export class SortedKeys {
   #indexOfStart({ gte, lt, reverse }: KeyRange): number {
     if (!reverse) return this.#countUpTo(gte) - 1;
     if (lt.length === 0) return this.#blocks.length - 1;
+    // `lt` is exclusive, so a block that begins exactly at `lt` has no key of the range.
     const index = this.#countUpTo(lt) - 1;
     const block = this.#blocks[index];
     return block !== undefined && compareKeys(block.gte, lt) === 0 ? index - 1 : index;

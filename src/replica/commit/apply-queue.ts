@@ -9,6 +9,7 @@ export interface PendingGroup {
   readonly calls: ApplyCall[];
   /** For each call, the number that its caller uses to match the response. */
   readonly slots: number[];
+  /** The total size of the calls' keys and records. */
   bytes: number;
 }
 
@@ -17,8 +18,8 @@ export interface QueueBounds {
   readonly groupCalls: number;
   readonly groupBytes: number;
   /**
-   * The maximum calls and bytes in the queue. Further calls are rejected early, while that is
-   * cheap.
+   * The maximum calls and bytes in the queue. Further calls are rejected on arrival, before any
+   * work has been spent on them.
    */
   readonly queueCalls: number;
   readonly queueBytes: number;
@@ -32,7 +33,9 @@ export const DEFAULT_QUEUE_BOUNDS: QueueBounds = {
 };
 
 /**
- * Sizes the queue to hold the local coordinator's backlog plus the budget for other nodes' writes.
+ * Sizes the queue from the node's memory plan. It must hold the writes that this node's own
+ * coordinator may queue for one replica (`backlogBytes`), plus those that the node admits from
+ * other nodes (`callBytes`).
  */
 export function computeQueueBounds(memory: MemoryPlan | undefined): QueueBounds {
   if (memory === undefined) return DEFAULT_QUEUE_BOUNDS;

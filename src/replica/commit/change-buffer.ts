@@ -23,15 +23,21 @@ import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /** Recording continues this long after it was last needed, so that a watcher can resume. */
 const RECORDING_IDLE_MS = 3_600_000;
-/** A node counts as watched for this long after a watch call. No call waits as long as this. */
+/**
+ * A node counts as watched for this long after a watch call. It exceeds the longest time for which
+ * a watch call waits for changes.
+ */
 const WATCHED_MS = 60_000;
 
 /** What the change buffer needs from its replica. */
 interface ChangeSource {
-  /** Returns whether the replica is serving, and knows what is on its disk. */
+  /** Returns whether the replica is serving, and its disk has not failed. */
   isHealthy(): boolean;
+  /** Returns whether the replica currently serves this partition. */
   serves(partition: number): boolean;
-  /** Returns the partition's committed tombstone GC horizon. */
+  /**
+   * Returns the partition's tombstone GC horizon: the version up to which tombstones are dropped.
+   */
   horizonOf(partition: number): Uint8Array;
   /**
    * Resolves when the batch in flight has been reported to the buffer. Rejects if the disk fails.
@@ -41,7 +47,7 @@ interface ChangeSource {
 
 /** Records which keys have changed on this replica, as long as watches need that. */
 export class ChangeBuffer {
-  /** The capacity of the next epoch. Simulations reduce it to make the buffer overflow. */
+  /** The buffer size for the next epoch. Simulations reduce it to make the buffer overflow. */
   bytes = 32 * 1024 * 1024;
   /**
    * Called when entries were added or the epoch ended. It must not read the replica synchronously.
@@ -49,9 +55,13 @@ export class ChangeBuffer {
   onChange: () => void = () => {};
   /** Called when a node that had no watchers gets one. */
   onWatched: () => void = () => {};
-  /** Each listener receives the records that every group commit stores, even without an epoch. */
+  /**
+   * Each listener is called after every group commit, even while there is no epoch. `winners` are
+   * the keys for which the commit has stored a new record.
+   */
   readonly listeners = new Set<(winners: readonly GroupKeyState[]) => void>();
   #epoch: Epoch | undefined;
+  /** The monotonic times until which recording continues, and the node counts as watched. */
   #recordUntilMs = 0;
   #watchedUntilMs = -Infinity;
 
@@ -70,8 +80,8 @@ export class ChangeBuffer {
   }
 
   /**
-   * The current epoch, if this node has watchers. Its anti-entropy comparisons must then be
-   * reported to {@link recordComparison}.
+   * The current epoch, if this node has watchers. While it has, anti-entropy must report each
+   * comparison with another replica to {@link recordComparison}.
    */
   get watchedEpoch(): Epoch | undefined {
     return this.options.clock.monotonicMs() < this.#watchedUntilMs ? this.#epoch : undefined;
@@ -99,8 +109,9 @@ export class ChangeBuffer {
   }
 
   /**
-   * Adds entries for records that have been synced. If they were added before the sync, a watch
-   * page could advance past the entries while reads cannot find the records yet.
+   * Adds an entry for each key whose new record (`winner`) has replaced the old one (`stored`) on
+   * disk. Call this only after the sync. Otherwise a watch could advance past the entries while
+   * reads cannot find the records yet.
    */
   onWritten(winners: readonly GroupKeyState[]): void {
     for (const listener of this.listeners) listener(winners);
@@ -118,10 +129,13 @@ export class ChangeBuffer {
   }
 
   /**
-   * Returns whether a Paxos round has stored a tombstone for a key that was already absent, as it
-   * does to hold a transaction's intent. The record's last change is then the version of an absent
-   * key: zero or the horizon. Any other tombstone below the horizon may be a delete that this
-   * replica missed, of a value that a watcher received from another replica.
+   * Returns whether `record` is a tombstone that a Paxos round has stored for a key that was
+   * already absent, for example to attach a transaction's provisional write to it. Watchers need no
+   * event for that.
+   *
+   * Such a tombstone gives as the version of its last change that of an absent key: zero, or
+   * exactly the GC horizon. Other tombstones below the horizon do need an event. They may be
+   * deletes that this replica missed, of a value that a watcher received from another replica.
    */
   #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
     if (isPlainRecord(record) || !isTombstone(record) || !isTombstone(before ?? record))
@@ -144,8 +158,10 @@ export class ChangeBuffer {
   }
 
   /**
-   * Records a successful anti-entropy comparison with `nodeId` that began in `epoch`. `theirs` is
-   * that node's buffer position. core/watch/comparisons.ts explains how watches use this.
+   * Records a successful anti-entropy comparison with `nodeId` that began in `epoch`. It proves
+   * that this replica now has everything that the other node had at `startedAtMs`, and at
+   * `peerPosition` in its own change buffer. Watches use this to tell up to what time they have
+   * seen every write, and where they can resume on the other node.
    */
   async recordComparison(
     epoch: Epoch,
@@ -157,6 +173,7 @@ export class ChangeBuffer {
       // The comparison may have read records from disk whose entries have not been added yet.
       await this.source.whenReported();
     } catch {
+      // The disk has failed, which ends the epoch, so the comparison is of no use.
       return;
     }
     epoch.comparisons.add(nodeId, { startedAtMs, peerPosition, ownPosition: epoch.position });
@@ -170,6 +187,8 @@ export class ChangeBuffer {
 function isInvisibleChange(record: Uint8Array, before: Uint8Array | undefined): boolean {
   if (before === undefined) return false;
   if (isExpiryTombstone(record)) return compareVersions(versionOf(record), versionOf(before)) === 0;
+  // The version of the last change is compared below. Only records of Paxos rounds store one, and
+  // it is unavailable if `previousRecord` is just a header that ends before that field.
   if (isPlainRecord(record) || !isHead(before)) return false;
   return compareVersions(changedVersionOf(record), changedVersionOf(before)) === 0;
 }

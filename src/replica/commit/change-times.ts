@@ -10,7 +10,9 @@ const TABLE_SIZE = 8_192;
  * `KnownRecords` checks for that here before it caches the record.
  */
 export class ChangeTimes {
+  /** The logical time of the last change, indexed by the low bits of the key's hash. */
   readonly #changedAt = new Float64Array(TABLE_SIZE);
+  /** The logical time of the last event that may have changed any key, such as a failed batch. */
   #allChangedAt = 0;
   #now = 0;
 

@@ -1,6 +1,6 @@
 // The state of one batch of writes while group-commit.ts processes it. The group commit calls `add`
-// for each write, looks up the keys' current records, calls `decide`, syncs the winning records,
-// and finally calls `respond` or `respondWithFailure`.
+// for each write, looks up the keys' current records, calls `decide`, syncs the winning records
+// (the newest of each key), and finally calls `respond` or `respondWithFailure`.
 
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';
@@ -14,6 +14,7 @@ import type { PromisedBallots } from '../paxos/promised-ballots.js';
 
 /** What the calls of a group commit are checked against. */
 export interface CommitDeps extends GuardDeps {
+  /** The replica's in-memory view of its records on disk. */
   readonly known: KnownRecords;
   /**
    * Revalidates a call after its wait in the queue. Returns a rejection if it is no longer valid.
@@ -33,7 +34,7 @@ export class CommitGroup implements CommittingKeys {
   /** The rejections from {@link decide}, by call index. There are almost never any. */
   #refused: Map<number, ReplicaFailure> | undefined;
 
-  /** `calls` is the expected number of calls, which sizes the hash table. */
+  /** `expectedCalls` only sizes the hash table. */
   constructor(calls: number) {
     const chains = ceilPowerOfTwo(calls);
     for (let i = 0; i < chains; i++) this.#chains.push(undefined);
@@ -75,7 +76,12 @@ export class CommitGroup implements CommittingKeys {
     return find(this.#chains[this.#chainOf(keyHash)], keyHash, key);
   }
 
-  /** Applies the calls in order, in memory. Returns the keys that have a new record to write. */
+  /**
+   * Applies the calls in order, in memory, and returns the keys that have a new record to write.
+   * `applyRecord` checks each call against the tombstone GC horizons, the Paxos promises, the free
+   * disk space and, for a conditional Paxos accept, `checkGuard`. It yields 'taken' if the call's
+   * record becomes the key's winner, 'kept' if the current record stays, or a rejection.
+   */
   decide(
     horizons: HorizonTable,
     promises: PromisedBallots,

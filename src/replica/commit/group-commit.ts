@@ -18,14 +18,18 @@ import { lookUpGroupKeys } from '../store/lookup.js';
 import { COMMIT_COUNTER_KEY, requireCommits, sealNumber } from '../store/meta.js';
 import type { ReopeningStore } from '../store/reopening-store.js';
 
+/** The pause between attempts to reopen the store after a failed commit. */
 const REOPEN_PAUSE_MS = 1_000;
 
-const OVERLOADED = refused('OVERLOADED', 'too many writes wait for the disk of this replica');
+const OVERLOADED = refused(
+  'OVERLOADED',
+  'too many writes are waiting for the disk of this replica',
+);
 
 export interface GroupCommitOptions extends CommitDeps, Omit<SystemPorts, 'random'> {
   readonly store: ReopeningStore;
   readonly bounds: QueueBounds;
-  /** The commit counter that is currently on disk. */
+  /** The sequence number of the last batch on disk. */
   readonly commitCounter: number;
 }
 
@@ -51,11 +55,17 @@ export class GroupCommit {
   kept = 0;
   /** How often a stored record failed its checksum when it was looked up. */
   corrupt = 0;
+  /**
+   * Checks *guards*: conditions on Paxos accepts that lack one vote of a majority. The replica
+   * stores such a record only if it can cast the missing vote itself.
+   */
   readonly guards: Guards;
 
   readonly #store: ReopeningStore;
+  /** The in-memory view of the records on disk: key index, caches and Merkle trees. */
   readonly #known: KnownRecords;
   readonly #queue: ApplyQueue;
+  // The work that is waiting for the loop, besides the record writes in `#queue`.
   #prepares: PrepareGroup | undefined;
   #changes: PendingChange[] = [];
   #tasks: PendingTask[] = [];
@@ -91,9 +101,10 @@ export class GroupCommit {
   }
 
   /**
-   * Queues a write whose record has been validated. The call gets exactly one response, tagged with
-   * `slot`, and never synchronously. If a failure is returned instead, the call was not queued and
-   * will have no effect, and the caller must respond to it.
+   * Queues a write whose record has been validated. `call.onApplied` is called exactly once, and
+   * never synchronously. It receives `slot`, a number by which the caller matches the response. If
+   * a failure is returned instead, the call was not queued and will have no effect, and the caller
+   * must respond to it.
    */
   apply(call: ApplyCall, slot: number): ReplicaFailure | undefined {
     const refusal = this.#refusal();
@@ -123,9 +134,9 @@ export class GroupCommit {
   }
 
   /**
-   * Lets `fill` add entries to the next batch. They must belong to a key family
-   * (../store/layout.ts) that only the caller writes. Resolves when the batch is synced. Rejects
-   * with a KvError, whose outcome is unknown if the sync failed.
+   * Lets `fill` add entries to the next batch. No other component may write keys of the same kind
+   * (see the key prefixes in ../store/layout.ts). Resolves when the batch is synced. Rejects with a
+   * KvError, whose outcome is unknown if the sync failed.
    */
   change(fill: (batch: StoreBatch) => void): Promise<void> {
     return this.#enqueue((caller) => this.#changes.push({ fill, ...caller }));
@@ -145,8 +156,9 @@ export class GroupCommit {
   }
 
   /**
-   * Deletes the record of `key`, which has this header, and its segment index entry. This is for
-   * use in {@link runExclusive} tasks. Call the returned function once the batch is synced.
+   * Deletes the record of `key`, which has this header, and its entry in the segment index (the
+   * list of keys in each Merkle tree leaf). This is for use in {@link runExclusive} tasks. Call the
+   * returned function once the batch is synced.
    */
   remove(batch: StoreBatch, key: Uint8Array, keyHash: number, header: Uint8Array): () => void {
     batch.del(recordKey(key)).del(segmentEntryKey(keyHash, key));
@@ -189,6 +201,9 @@ export class GroupCommit {
     });
   }
 
+  /**
+   * The commit loop. Each iteration runs at most one exclusive task, and then commits one group.
+   */
   async #run(): Promise<void> {
     while (this.#hasWork) {
       const startedAtMs = this.options.clock.monotonicMs();
@@ -260,14 +275,17 @@ export class GroupCommit {
     const lookedUp = group === undefined ? [] : await this.#collectWrites(writes, group);
     await prepares?.lookUp(this.#store, this.#known);
     meter?.onLookupDone();
+    // `winners` are the keys for which a write in this group is newer than the record on disk.
     const winners = writes.decide(
       horizons,
       promises,
       this.#store.space,
       this.#createGuardCheck(writes),
     );
+    // Backup snapshots must see the writes before they change the disk.
     this.#known.snapshots?.beforeBatch(writes);
     prepares?.decide(clock.monotonicMs(), writes, this.options);
+    // `hasDue` means that there are new Paxos promises, which must be synced before the response.
     if (winners.length > 0 || changes.length > 0 || promises.entries.hasDue) {
       this.#known.beforeCommit(writes, winners);
       const failure = await this.#write(winners, changes);
@@ -281,8 +299,10 @@ export class GroupCommit {
       }
       promises.entries.onSynced();
     } else meter?.onCommitEnded(false);
+    // The records of all accepts whose guards have passed are now on disk.
     this.guards.isAnyUnsynced = false;
     this.#known.onSynced(winners);
+    // A Paxos promise ends once the key's record on disk has reached the promised ballot.
     for (const keyState of winners) promises.clearUpTo(keyState, keyState.winner as Uint8Array);
     const { applied, kept } = writes.respond();
     this.applied += applied;
@@ -293,8 +313,9 @@ export class GroupCommit {
   }
 
   /**
-   * Creates the guard check for a group. The guard of a Paxos accept may depend on a transaction
-   * decision in the same batch. That is safe, because both reach the disk together.
+   * Creates the guard check for a group. A guard may require a transaction's decision to commit or
+   * abort, which is looked up first in this batch, and then among the unresolved ones on disk.
+   * Using the same batch is safe, because the decision and the accept reach the disk together.
    */
   #createGuardCheck(writes: CommitGroup): CheckGuard {
     const findDecision: FindDecision = (key, keyHash) =>
@@ -363,7 +384,7 @@ export class GroupCommit {
       const problem = describeStoreError(error);
       this.#failure = refused(
         'STORE_FAILED',
-        `${problem}; no write is taken until the disk works again, which needs no restart`,
+        `${problem}; writes are refused until the disk works again (no restart is needed)`,
       );
       const message = `it may or may not be on disk: ${problem}`;
       return { kind: 'failed', code: 'STORE_FAILED', message };
@@ -394,19 +415,20 @@ export class GroupCommit {
           this.#failure = undefined;
           this.options.log.info(
             { event: 'disk.recovered' },
-            'the store has been opened again and takes writes',
+            'the store has been reopened and accepts writes',
           );
           this.#known.reloadIndex();
           return;
         }
-        logOnce('the disk is full or cannot be written: writes are refused until that has changed');
+        logOnce('the disk is full or cannot be written: writes are refused until that is fixed');
       } catch (error) {
-        logOnce(`the store cannot be opened again yet: ${describeStoreError(error)}`);
+        logOnce(`the store cannot be reopened yet: ${describeStoreError(error)}`);
       }
       await sleep(this.options.timers, REOPEN_PAUSE_MS);
     }
   }
 
+  /** Throws if the reopened store has lost synced batches. Otherwise adopts its commit counter. */
   async #verify(store: Store): Promise<void> {
     this.commitCounter = await requireCommits(store, this.commitCounter);
   }

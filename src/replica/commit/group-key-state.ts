@@ -11,7 +11,9 @@ export interface GroupKeyState {
   readonly keyHash: number;
   /** The next key in the same chain of the group's hash table. */
   readonly next: GroupKeyState | undefined;
-  /** The record on disk, or its header; undefined if there is none. */
+  /**
+   * The record on disk, or only its header (digest, flags and version); undefined if there is none.
+   */
   stored: Uint8Array | undefined;
   /**
    * The size of the record on disk. Set if a large record was read, and `stored` is only its
@@ -23,8 +25,8 @@ export interface GroupKeyState {
   /** The record from this group that will be written. Undefined until one wins over `stored`. */
   winner: Uint8Array | undefined;
   /**
-   * If `winner` is a client's lock, the time since the lock last changed. It is set after the sync
-   * (../paxos/lock-ages.ts).
+   * If `winner` is the value of an SDK lock, the time since that lock last changed on this replica.
+   * It is set after the sync, and returned in the response to the write.
    */
   lockAgeMs?: number | undefined;
 }

@@ -42,13 +42,15 @@ export interface CommittingKeys {
 /**
  * Owns a replica's in-memory view of its records on disk: the index of record headers (digest,
  * flags and version), the record cache, the sorted keys for scans, the Merkle trees, and the set of
- * corrupt keys. Reads, scans and the group commit consult it before they go to the disk.
+ * corrupt keys. Reads, scans and the group commit consult it before they go to the disk. A key that
+ * is marked *unindexed* has no header in the index, and must be read from disk.
  *
  * This view must match the disk exactly, because it decides which writes win. Two rules ensure that
  * (../README.md has the full argument):
  *
  * - The group commit, the store's only writer, reports each batch here: {@link beforeCommit}, then
- *   {@link onSynced} and {@link finishCommit}, or {@link onCommitFailed}.
+ *   {@link onSynced} and {@link finishCommit}, or {@link onCommitFailed}. The batch's `winners` are
+ *   the keys that get a new record. For each, `winner` is the new record and `stored` the old one.
  * - The result of a read is cached only if no batch has changed the key since the read began.
  *   Readers capture {@link changeSeq} beforehand for that check.
  */
@@ -69,8 +71,12 @@ export class KnownRecords {
 
   readonly index: KeyIndex;
   readonly sortedKeys: SortedKeys;
+  /** How long ago each SDK lock last changed on this replica. */
   readonly lockAges: LockAges;
-  /** The transaction intents and decisions that are still unresolved. */
+  /**
+   * The records of unfinished transactions: their provisional writes (*intents*), and their
+   * decisions to commit or abort.
+   */
   readonly open: OpenRecords;
   /** Loads the key index in the background, and reports whether it is complete. */
   readonly indexLoader: KeyIndexLoader;
@@ -104,10 +110,10 @@ export class KnownRecords {
   }
 
   /**
-   * Returns the exclusive end, at most `last`, of the items from `start` that one store read should
-   * fetch. LevelDB reveals a record's size only by reading it. A read therefore takes as many keys
-   * as would fit into a sixteenth of the memory if each record of unknown size were the largest,
-   * and at least one key.
+   * Decides how many of `items[start..limit)` one store read should fetch, and returns the
+   * exclusive end index. The read takes at least one key, and stops once the records may fill a
+   * sixteenth of the node's memory. LevelDB reveals a record's size only by reading it, so a record
+   * of unknown size is assumed to be the largest possible.
    */
   findReadEnd(items: readonly { readonly key: Uint8Array }[], start: number, last: number): number {
     const { index, indexLoader } = this;
@@ -149,15 +155,19 @@ export class KnownRecords {
     return this.index.get(key);
   }
 
-  /** Like {@link header}, with the calling convention of {@link KeyIndex.copyHeader}. */
+  /**
+   * Like {@link header}, but copies the header into `target`, and returns the record's rounded
+   * size.
+   */
   copyHeader(key: Uint8Array, keyHash: number, target: Uint8Array): number | undefined {
     if (this.#committing?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.copyHeader(key, target);
   }
 
   /**
-   * Like {@link header}, but takes a raw store key. It does not mark the key as recently used,
-   * because background work reads all keys.
+   * Like {@link header}, but takes a LevelDB key instead of a user key. The store calls this to
+   * learn which value a read should find. It does not mark the key as recently used, because
+   * background work reads all keys.
    */
   expectedHeader(storeKey: Uint8Array): Uint8Array | undefined {
     if (!isRecordKey(storeKey)) return undefined;
@@ -222,12 +232,15 @@ export class KnownRecords {
       this.markCorrupt(key, keyHash);
       return false;
     }
+    // The index can be compared with the result only if no write may have overlapped the read.
     if (this.isRemoving || !this.isUnchanged(keyHash, changeSeq)) return true;
     if (!this.index.contradicts(key, record)) return true;
-    // If this finds a damaged file, the store itself notifies the code that opened it.
+    // Verify the store's files in the background. The rejection can be ignored, because the store
+    // also reports damage to the code that opened it.
     this.store.checkFiles?.().catch(() => {});
     this.invalidate(key, keyHash);
-    this.corrupt.add(key, keyHash, true);
+    const isHidden = true;
+    this.corrupt.add(key, keyHash, isHidden);
     return false;
   }
 
@@ -243,8 +256,8 @@ export class KnownRecords {
 
   /**
    * Returns whether the record with this header is known to be on disk. It is always false for
-   * expiring records: the tombstone GC horizon may hide them, and a header lacks the expiry time.
-   * No batch may be in flight.
+   * expiring records: once tombstone GC has passed them they count as absent, and a header lacks
+   * the expiry time that would show this. No batch may be in flight.
    */
   isOnDisk(key: Uint8Array, header: Uint8Array): boolean {
     invariant(this.#committing === undefined, DURING_BATCH);
@@ -292,8 +305,9 @@ export class KnownRecords {
     }
     for (const { key, keyHash, stored, storedBytes = stored?.length, winner } of winners) {
       const record = winner as Uint8Array;
-      // If the index lacks the previous record's size, that record was read, so `storedBytes` has
-      // it.
+      // Count by how much the record has shrunk. `index.set` returns that if the key was indexed.
+      // Otherwise the old record, if there was one, was read from disk, and `storedBytes` is its
+      // size.
       this.#addReleasedBytes(
         this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length,
       );
@@ -325,18 +339,23 @@ export class KnownRecords {
     this.corrupt.add(key, keyHash);
   }
 
-  /** Reports that the key has been repaired, and its Merkle tree segment has been recomputed. */
+  /**
+   * Reports that the key has been repaired, and that the digest of its Merkle tree leaf (segment)
+   * has been recomputed. `record` is undefined if the key now has none.
+   */
   onRepaired(key: Uint8Array, keyHash: number, record?: Uint8Array): void {
     this.changeBuffer?.onRepaired(key, keyHash, record);
     this.invalidate(key, keyHash);
     this.lockAges.clear();
     this.corrupt.delete(key);
+    // If the record is a tombstone or expires, note when tombstone GC can drop it.
     if (record) this.trees.dropTimes(partitionOf(keyHash)).track(segmentOf(keyHash), record);
     this.open.onStored(key, record);
   }
 
   /** Forgets everything, because the disk may have changed. */
   clear(): void {
+    // Watches may have missed changes, so end the recording from which they read.
     this.changeBuffer?.end();
     this.#invalidateAllKeys();
     this.#changes.invalidateReads();

@@ -18,7 +18,10 @@ const MAX_HINTS_PER_BATCH = 256;
 const RETRY_MS = 1_000;
 
 export interface HintSaverOptions {
-  /** Adds to the next synced batch; see {@link GroupCommit.change}. */
+  /**
+   * Has `fill` add entries to the next batch that the replica writes to disk. Resolves when that
+   * batch is synced.
+   */
   readonly change: (fill: (batch: StoreBatch) => void) => Promise<void>;
   readonly timers: Timers;
   /** The hints by target node id, including which of them are not on disk yet. */
@@ -40,6 +43,7 @@ export class HintSaver {
     this.#isStopping = true;
     this.#cancelTimer?.();
     await this.#saving;
+    // Save until no hint is left unsaved.
     if (this.#unsavedCount > 0) await this.#save(1).catch(() => {});
   }
 
@@ -67,7 +71,8 @@ export class HintSaver {
       await this.#save(MAX_HINTS_PER_BATCH);
       this.#isFailing = false;
     } catch {
-      // The group commit logs the failure. The hints remain flagged as unsaved, and are retried.
+      // The failure has been logged by `change`. The hints remain flagged as unsaved, and are
+      // retried.
       this.#isFailing = true;
     }
     this.#saving = undefined;

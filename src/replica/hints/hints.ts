@@ -194,7 +194,7 @@ export class Hints {
     this.#overflowing.add(nodeId);
     this.options.log.warn(
       { event: 'hints.dropped', peer: nodeId, keys },
-      `${nodeId} has missed more keys than there is room for hints; anti-entropy will copy the rest when it is back`,
+      `${nodeId} has missed more keys than can be stored as hints; anti-entropy will copy the rest when it is back`,
     );
   }
 
@@ -250,7 +250,8 @@ export class Hints {
     if (parsed === undefined) return;
     const nodeId = toLatin1(parsed.target);
     const mark = toLatin1(parsed.userKey);
-    // If the disk has more hints than the current limits allow, delete this one.
+    // A hint that was neither added nor already present exceeds the current limits. Flagging it as
+    // unsaved makes the saver delete it from the disk.
     if (!this.#add(nodeId, mark) && !this.#getOrCreateQueue(nodeId).has(mark))
       this.#markUnsaved(nodeId, mark);
   }

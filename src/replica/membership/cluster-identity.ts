@@ -17,19 +17,26 @@ import { catchWriteFailure, refused } from '../failure.js';
 import type { GroupCommit } from '../commit/group-commit.js';
 import { CLUSTER_KEY, sealJson } from '../store/meta.js';
 
-/** The maximum number of stored incarnations. A folder goes through fewer during an upgrade. */
+/**
+ * The maximum number of stored incarnations. A folder goes through fewer than this while its
+ * cluster is upgraded to a release that has identities.
+ */
 const MAX_INCARNATIONS = 32;
 const MAY_HAVE_VOTED = refused(
   'UNAVAILABLE',
-  'it does not know yet whether it has voted on the identity of the cluster before',
+  'it does not know yet whether it has already voted on the cluster identity',
 );
 
 /** The cluster identity state, as stored in the data folder. Incarnations are in hexadecimal. */
 export interface StoredIdentity {
   /** The identity of the cluster; empty while it is not known. */
   readonly identity: string;
+  /** This node's Paxos state: the ballots that it has promised and accepted, and the value. */
   readonly votes: IdentityVotes;
-  /** The incarnation in which the node cast `votes`. In any other one, it may have lost votes. */
+  /**
+   * The incarnation in which the node cast `votes`, or empty after a data loss. If the node is in
+   * any other incarnation, it may have lost votes.
+   */
   readonly votesOf: string;
   /**
    * Whether `votes` is complete. False if the node may have voted from a folder that it has lost.
@@ -53,8 +60,8 @@ export interface StoredIdentity {
 export type FolderHistory = 'new' | 'whole' | 'forgot' | 'trusted';
 
 /**
- * Builds the entry to store at startup. `current` is the incarnation in which the node starts.
- * `before` and `found` are the entry and the incarnation that were on disk.
+ * Builds the entry to store at startup, from the entry and the incarnation that were found on disk.
+ * `currentIncarnation` is the one in which the node starts.
  */
 export function buildStartupIdentity(
   before: StoredIdentity | undefined,
@@ -68,8 +75,9 @@ export function buildStartupIdentity(
   const rest = { identity, votes, incarnations: all.slice(-MAX_INCARNATIONS) };
   if (history === 'trusted') return { ...rest, votesOf: incarnation, votesAreAll: true };
   if (history === 'forgot') return { ...rest, votesOf: '', votesAreAll: false };
-  // If there is no entry, the folder was used by an earlier release, which never votes but may have
-  // lost data.
+  // Keep what the previous entry says about the votes. Without an entry, the folder is either
+  // empty, so that votes may have been lost with an earlier one, or comes from a release that never
+  // voted, so that no vote is missing if the folder is intact.
   const { votesOf = incarnation, votesAreAll = history === 'whole' } = before ?? {};
   return { ...rest, votesOf, votesAreAll };
 }
@@ -124,14 +132,17 @@ export class ClusterIdentity {
   }
 
   /**
-   * Handles a vote request: a prepare if `identity` is empty, and otherwise an accept. An empty
-   * `ballot` only queries the votes.
+   * Handles a Paxos request: a prepare if `identity` is empty, and otherwise an accept. An empty
+   * `ballot` only queries the votes. In the response, `decided` is the agreed identity, or empty.
    */
   async vote(request: IdentityBallot): Promise<RpcResponse<'vote-identity'> | ReplicaFailure> {
     const { ballot, identity } = request;
     const before = this.#stored.votes;
     if (this.known !== '') return { kind: 'reply', ...before, decided: this.known };
+    // A node whose votes may be incomplete can report them, but not vote. After a data loss, it can
+    // do neither.
     if (this.#hasLostData || (ballot !== '' && !this.mayVote)) return MAY_HAVE_VOTED;
+    // `voteOn` applies the Paxos acceptor rules, and returns the same object if nothing changes.
     const votes = voteOn(before, ballot, identity === '' ? undefined : { identity });
     if (votes !== before) {
       this.#change({ ...this.#stored, votes });
@@ -142,8 +153,9 @@ export class ClusterIdentity {
   }
 
   /**
-   * Adopts the votes that other members reported after they had recorded this node's current
-   * incarnation. From then on, this node may vote too.
+   * Replaces the votes that this node may have lost by merging in those of other members, after
+   * which it may vote again. The members must have recorded this node's current incarnation before
+   * they reported their votes.
    */
   adoptVotes(reported: readonly IdentityVotes[]): void {
     const { promised, accepted, identity } = mergeVotes(this.#stored.votes, reported);

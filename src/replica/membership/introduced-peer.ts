@@ -1,6 +1,10 @@
 // Wraps the connection to another member, and rejects calls until the two nodes have completed a
-// handshake (an *introduction*). An *incarnation* is an id that a node changes whenever it loses
-// data. A *commit counter* numbers the batches that a node has written to its disk.
+// handshake (an *introduction*). Before that, the transport exchanges a *greeting* on each new
+// connection, which has the peer's cluster id, incarnations and commit counter.
+//
+// An *incarnation* is an id that a node replaces with a later one whenever it loses data. A *commit
+// counter* numbers the batches that a node has written to its disk. Together, they are a node's
+// *progress*.
 
 import { KvError } from '../../core/errors.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
@@ -48,7 +52,8 @@ export function needsOperator(refusal: ReplicaFailure): boolean {
 }
 
 /**
- * Returns whether the rejection says that another process is the member that this one claims to be.
+ * Returns whether the rejection says that another process is the member that this one claims to be:
+ * that process is either serving (LOCKED), or has newer data than this one (STALE).
  */
 export function isNameClash({ code }: ReplicaFailure): boolean {
   return code === 'LOCKED' || code === 'STALE';
@@ -58,6 +63,7 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
   readonly nodeId: string;
   /** Opens the connection to that node. */
   readonly connect: (events: PeerEvents) => Peer;
+  /** The last known progress of every other node. */
   readonly memory: PeerMemory;
   /** Builds this node's introduction: its own state, and what it remembers of the peer. */
   readonly introduction: () => Introduction;
@@ -105,9 +111,10 @@ export class IntroducedPeer extends ForwardingPeer {
   /** The incarnations that the peer sent last: its own, and those it knows of other nodes. */
   #incarnations: Incarnations | undefined;
   /**
-   * The peer's latest commit counter. It is copied to `PeerMemory` only when the next one arrives,
-   * because it may come from the greeting of a new connection. It must not then overwrite the
-   * earlier counter, from which the peer finds out that it has lost data.
+   * The peer's latest commit counter. It is copied to `PeerMemory` only when the next one arrives.
+   * The reason is that the latest counter may come from the greeting of a peer that has restarted
+   * and lost data. `PeerMemory` must then keep the earlier counter, because the introduction sends
+   * it to the peer to reveal the loss.
    */
   #counter: number | undefined;
   /** Incremented by each new connection or incarnation, which invalidates earlier introductions. */
@@ -150,6 +157,7 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.inner.connected ? this.#refusal : undefined;
   }
 
+  /** The peer's latest commit counter. */
   override get seenCommit(): number | undefined {
     return this.#counter;
   }
@@ -192,7 +200,8 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /** Handles the peer's own introduction. If its state has changed, retries this node's at once. */
   onPeerIntroduction({ commitCounter }: Introduction): void {
-    // The peer had mistaken another process for this node, and has now reached this one.
+    // LOCKED means that the peer had mistaken another process for this node. It has now reached
+    // this process, so start over.
     if (this.refusal?.code === 'LOCKED') return this.#startIntroducing();
     if (commitCounter === this.#lastIntroducedCounter) return;
     this.#lastIntroducedCounter = commitCounter;
@@ -208,9 +217,9 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   /**
-   * Handles news of a later incarnation of the peer than the one in which it is serving. That means
-   * its folder is an old copy, and it has not yet met the nodes that recorded the later
-   * incarnation. Its responses stop counting, and a new introduction informs it.
+   * Called when another node reports a later incarnation of the peer. If the peer is still serving
+   * in an earlier one, it runs on an old copy of its folder without knowing that. Calls to it then
+   * stop, and a new introduction informs it.
    */
   onLaterIncarnation(): void {
     if (this.#incarnation !== undefined && this.#isSuperseded(this.#incarnation))
@@ -225,9 +234,9 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   /**
-   * Handles the incarnations that a frame carries. The sender's own is not recorded yet: the sender
-   * may not be serving in it, and it can detect a data loss only from what this node remembers of
-   * its earlier ones.
+   * Handles the incarnations that the peer sends with its messages. Those of other nodes are
+   * recorded. The peer's own is recorded only after an introduction, which needs the earlier one to
+   * reveal a data loss. If the peer's own has changed, the handshake is repeated.
    */
   #onIncarnations(incarnations: Incarnations): void {
     const { incarnation, known } = incarnations;
@@ -238,6 +247,9 @@ export class IntroducedPeer extends ForwardingPeer {
     if (this.inner.connected) this.#startIntroducing();
   }
 
+  /**
+   * Returns an error if both nodes know their cluster's id (it is not empty), and the ids differ.
+   */
   #onGreeted(clusterIdentity: string): KvError | undefined {
     this.#clusterIdentity = clusterIdentity;
     this.#recognized = false;
@@ -281,6 +293,7 @@ export class IntroducedPeer extends ForwardingPeer {
       // that process's place at its next restart.
       if (this.#refusal?.code === 'LOCKED') return;
       const isForeign = this.#refusal?.code === 'WRONG_CLUSTER';
+      // The 1 selects the full backoff, without jitter.
       await this.#pause(isForeign ? FOREIGN_PAUSE_MS : backoffMs(RETRY_BACKOFF, retry, 1));
     }
   }
@@ -324,7 +337,7 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /** Builds the response to a request that is not sent because the handshake is incomplete. */
   #buildUnavailableFailure(): ReplicaFailure {
-    const activity = this.#isRebuilding ? 'it is being rebuilt' : 'not known to serve yet';
+    const activity = this.#isRebuilding ? 'it is being rebuilt' : 'not known to be serving yet';
     const state = this.inner.connected ? activity : 'not connected';
     return { kind: 'unreachable', code: 'UNAVAILABLE', message: this.refusal?.message ?? state };
   }
@@ -353,10 +366,13 @@ export class IntroducedPeer extends ForwardingPeer {
     this.ports.onReachable();
   }
 
-  /** Records why the nodes cannot work together. A permanent reason also stops further requests. */
+  /**
+   * Records why the nodes cannot work together. A reason that needs an operator also stops further
+   * requests. Returns undefined, which is also the result of a failed introduction.
+   */
   refuse(failure: ReplicaFailure): undefined {
-    // If only an announcement failed, the nodes still work together, and nothing would ever clear
-    // the recorded reason.
+    // Ignore a transient failure after the handshake, which comes from `announce`. The nodes still
+    // work together, and nothing would ever clear the recorded reason.
     if (this.#incarnation !== undefined && !needsOperator(failure)) return undefined;
     const isNewReason = this.#refusal?.message !== failure.message;
     this.#refusal = failure;
@@ -368,6 +384,7 @@ export class IntroducedPeer extends ForwardingPeer {
     return undefined;
   }
 
+  /** Returns whether a later incarnation of the peer than this one is known. */
   #isSuperseded(incarnation: Uint8Array): boolean {
     const known = this.ports.memory.of(this.nodeId)?.incarnation;
     return known !== undefined && compareIncarnations(known, incarnation) > 0;

@@ -1,7 +1,13 @@
-// Builds and responds to *introductions*: the handshake in which two nodes exchange who they are
-// and what they remember of each other, so that a node finds out if it has lost data. A node that
-// has lost data takes a new *incarnation* id, and has the others record it. introduced-peer.ts
-// drives the sending side.
+// Builds and responds to *introductions*: the handshake by which a node finds out that it has lost
+// data. (introduced-peer.ts decides when to send one.)
+//
+// A node's *progress* is its *incarnation* (an id that it replaces with a later one after each data
+// loss) plus its *commit counter* (the number of the last batch that it wrote to disk). In an
+// introduction, each node sends its own progress, and the progress that it remembers of the other.
+//
+// For example, A has seen B at commit 900, and B then restarts from an old copy of its disk, at
+// commit 700. A's introduction tells B about commit 900, so B knows that it has lost writes. B
+// stops serving, takes a new incarnation, has the other nodes record it, and is rebuilt from them.
 
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
 import { DONE, type RpcResponse, type RpcRequest, type Done } from '../../io/messages/peer-rpcs.js';
@@ -16,19 +22,29 @@ import type { ServingState } from '../serving-state.js';
 import type { MemberListStore } from './member-list-store.js';
 import type { NodeFeatures } from './node-features.js';
 
+/** The commit counter to record when only a node's incarnation is known. It precedes all others. */
+const NO_COMMIT_SEEN = 0;
+/** The wire format reads a list version of 0 as absent, so a node that has no list yet reports 1. */
+const MIN_REPORTED_LIST_VERSION = 1;
+
 /** The components of the local replica whose state an introduction reports. */
 export interface IntroducedReplica extends RpcServer {
+  /** Whether this node may serve, and its own progress. */
   readonly servingState: ServingState;
+  /** The last known progress of every other node. */
   readonly memory: PeerMemory;
+  /** The random id that tells this cluster from others. */
   readonly clusterIdentity: ClusterIdentity;
+  /** The features of this node's release, by which nodes check that they are compatible. */
   readonly features: NodeFeatures;
   readonly list: MemberListStore;
-  /** A random id that identifies this process. */
+  /** A random id of this process. It is named for its other use, in the versions of writes. */
   readonly writer: string;
 }
 
 /** Handles the `introduce` and `record-incarnation` RPCs. */
 export class Introductions {
+  /** The cached result of the `incarnations` getter. */
   #incarnations: Incarnations | undefined;
 
   constructor(
@@ -40,7 +56,8 @@ export class Introductions {
   }
 
   /**
-   * The incarnations sent with every response. This is the same object until one of them changes.
+   * This node's incarnation and those that it knows of other nodes, which are sent with every
+   * response. This is the same object until one of them changes.
    */
   get incarnations(): Incarnations {
     const { incarnation } = this.replica.servingState;
@@ -51,56 +68,70 @@ export class Introductions {
     return this.#incarnations;
   }
 
-  /** Builds the introduction that this node sends to `nodeId`. */
-  buildIntroduction(nodeId: string, selfId: string): RpcRequest<'introduce'> {
-    const { writer: start, servingState } = this.replica;
-    return { nodeId: selfId, start, starts: servingState.starts, ...this.#describeTo(nodeId) };
+  /** Builds the introduction that this node, `selfId`, sends to the node `peerId`. */
+  buildIntroduction(peerId: string, selfId: string): RpcRequest<'introduce'> {
+    const { writer: processId, servingState } = this.replica;
+    return {
+      nodeId: selfId,
+      // Tells apart two processes that claim the same node id.
+      start: processId,
+      // The commit counters at this node's recent restarts, which show the commits that it lacks.
+      starts: servingState.starts,
+      ...this.#describeTo(peerId),
+    };
   }
 
-  /** Handles another node's introduction. */
+  /** Handles another node's introduction, and returns this node's side of the handshake. */
   introduce(request: RpcRequest<'introduce'>): RpcResponse<'introduce'> {
-    // The request does not say whether its sender is serving. Only serving nodes have data to lose,
-    // so the sender's progress is not recorded here.
+    // If the sender remembers more progress than this node has, this call stops it from serving.
+    // The sender's own progress is not recorded here: only serving nodes have data to lose, and the
+    // request does not say whether the sender is serving.
     this.replica.servingState.checkRememberedProgress(request.nodeId, request.remembers);
     const { list, servingState } = this.replica;
     return {
       kind: 'reply',
       ...this.#describeTo(request.nodeId),
       state: servingState.state,
-      ...(list.mayHaveChanged && { listVersion: Math.max(list.layout.list.version, 1) }),
+      // The presence of this field tells the sender that the membership may have changed.
+      ...(list.mayHaveChanged && {
+        listVersion: Math.max(list.layout.list.version, MIN_REPORTED_LIST_VERSION),
+      }),
     };
   }
 
   /** Builds the fields that an introduction and its response have in common. */
-  #describeTo(nodeId: string) {
+  #describeTo(peerId: string) {
     const { servingState, clusterIdentity, features, memory } = this.replica;
-    const remembers = memory.of(nodeId);
-    const own = { clusterIdentity: clusterIdentity.known, features: features.own };
-    return { ...servingState.progress, ...own, ...(remembers && { remembers }) };
+    // The peer's progress as this node last saw it, if it has ever met the peer.
+    const remembers = memory.of(peerId);
+    const identityAndFeatures = { clusterIdentity: clusterIdentity.known, features: features.own };
+    return { ...servingState.progress, ...identityAndFeatures, ...(remembers && { remembers }) };
   }
 
   /**
    * Records the new incarnation of a node that has lost data. From now on, even before it is on
-   * disk, every response from this node carries it. Coordinators can thus avoid counting those
-   * responses together with one from an earlier incarnation.
+   * disk, every response from this node carries it. A coordinator thus learns of the loss, and does
+   * not count a response that the other node gave before the loss towards the same quorum.
    */
   async recordIncarnation(
     request: RpcRequest<'record-incarnation'>,
   ): Promise<Done | ReplicaFailure> {
     const { nodeId, incarnation } = request;
-    const known = this.replica.memory.of(nodeId);
-    if (known !== undefined && compareIncarnations(incarnation, known.incarnation) < 0) {
+    const remembered = this.replica.memory.of(nodeId);
+    if (remembered !== undefined && compareIncarnations(incarnation, remembered.incarnation) < 0) {
       return refused('STALE', `a later incarnation of ${nodeId} is known here`);
     }
-    this.replica.memory.learn(nodeId, incarnation, 0);
+    this.replica.memory.learn(nodeId, incarnation, NO_COMMIT_SEEN);
     return (await catchWriteFailure(this.persist())) ?? DONE;
   }
 
   /** Writes what this node remembers of the others to disk. Rejects with a KvError. */
   async persist(): Promise<void> {
     try {
+      // `seal` adds a checksum.
       await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.replica.memory.encode()));
     } catch (error) {
+      // `encode` has marked the entries as saved, so undo that.
       this.replica.memory.markDirty();
       throw error;
     }

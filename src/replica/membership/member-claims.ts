@@ -1,6 +1,10 @@
 // Guards against two processes that use the same node id. When a process introduces itself as a
-// member (a *claim*), this node checks the claim here before it trusts the process. An
-// *incarnation* is an id that a node changes whenever it loses data.
+// member in the handshake (a *claim*), this node checks the claim here before it trusts the
+// process.
+//
+// An *incarnation* is an id that a node changes whenever it loses data, and a *commit* is a batch
+// that it has written to disk. The field `start` is a random id of one process. The *incumbent* is
+// the process that responds at the member's known address.
 
 import { toHex } from '../../core/bytes.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
@@ -36,7 +40,9 @@ export interface ClaimPorts {
    * other members only by their addresses.
    */
   readonly isNew: () => boolean;
+  /** Tells whether a node belongs to this cluster. */
   readonly recognition: PeerClassifier;
+  /** The last known incarnation and commit of every other node. */
   readonly memory: PeerMemory;
   readonly clock: Clock;
   /** Called when a copy is rejected, unless a copy of that member was rejected recently. */
@@ -84,32 +90,39 @@ export class MemberClaims {
     const { nodeId } = claim;
     const identity = { ...claim, remembers: claim.remembers?.incarnation };
     if (recognition.classify(identity) === 'foreign') {
-      return refused('WRONG_CLUSTER', `${selfId} belongs to another cluster than this ${nodeId}`);
+      return refused(
+        'WRONG_CLUSTER',
+        `${selfId} belongs to a different cluster than this ${nodeId}`,
+      );
     }
     const incumbent = await this.#pingKnownAddress(nodeId);
     if (incumbent === undefined) {
+      // No process responds at the known address, so the member may have moved.
       if (this.#hasOldFolder(claim)) {
         const where = `${nodeId} was last at ${addressOf(nodeId)}`;
-        return this.#refuseCopy(claim, `${where}, with later data than this folder has`);
+        return this.#refuseCopy(claim, `${where}, with newer data than this folder has`);
       }
       return isNew() || !this.#isGone(claim) ? this.#refuseAsNotReached(nodeId) : undefined;
     }
     this.#newcomers.delete(nodeId);
+    // A process responds at the known address. Usually, it is the claimant itself.
     if (isSameProcess(incumbent, claim)) return undefined;
     if (isNew()) return this.#refuseAsNotReached(nodeId);
     if (this.#isSuperseded(incumbent, claim)) return undefined;
-    const clash = `${nodeId} serves at ${addressOf(nodeId)} already`;
+    const clash = `${nodeId} is already serving at ${addressOf(nodeId)}`;
     // Older releases, which send no address, refrain from serving only if they get LOCKED.
     return claim.address !== undefined && this.#hasOldFolder(claim)
       ? this.#refuseCopy(claim, clash)
       : refused('LOCKED', clash);
   }
 
+  /** Returns whether the claimant's folder lacks commits that the member is known to have made. */
   #hasOldFolder(claim: Introduction): boolean {
     const remembered = this.ports.memory.of(claim.nodeId);
     return remembered !== undefined && hasLostCommits(remembered, claim, claim.starts ?? []);
   }
 
+  /** Returns STALE. If the claimant is at another address than the member, also reports a copy. */
   #refuseCopy({ nodeId, address }: Introduction, reason: string): ReplicaFailure {
     const { addressOf, clock, onCopy } = this.ports;
     if (address !== undefined && address !== addressOf(nodeId)) {
@@ -133,15 +146,17 @@ export class MemberClaims {
   }
 
   /**
-   * Returns whether the member at the known address can be considered gone. It does not respond,
-   * but it may just have restarted and not reconnected yet. A newcomer that was accepted then would
-   * receive the member's data and take its place. A process without the member's folder must
-   * therefore keep repeating its claim for RECONNECT_MS.
+   * Returns whether the member, which does not respond at its known address, can be considered
+   * gone. It may just have restarted and not reconnected yet. A newcomer that was accepted then
+   * would receive the member's data and take its place. A process without the member's folder must
+   * therefore keep repeating its claim for RECONNECT_MS, and its first claim is recorded here.
    */
   #isGone({ nodeId, incarnation, start = toHex(incarnation) }: Introduction): boolean {
     const { clock, memory } = this.ports;
     const nowMs = clock.monotonicMs();
     const remembered = memory.of(nodeId)?.incarnation;
+    // The claimant has the member's own folder. Wait only until this node has been up long enough
+    // to have reached the known address.
     if (remembered !== undefined && compareIncarnations(remembered, incarnation) === 0) {
       return nowMs - this.#startedMs > PING_TIMEOUT_MS;
     }
@@ -152,8 +167,8 @@ export class MemberClaims {
   }
 
   /**
-   * Returns whether the claimant has the member's remembered incarnation while the process at the
-   * known address does not, which makes that process the newcomer.
+   * Returns whether the claimant is the real member and the incumbent is not, because only the
+   * claimant has the incarnation that this node remembers.
    */
   #isSuperseded(incumbent: PingResponse, { nodeId, incarnation }: Introduction): boolean {
     const remembered = this.ports.memory.of(nodeId)?.incarnation;

@@ -1,6 +1,9 @@
 // Persists this node's membership state: the cluster's member list, the node's Paxos votes on the
-// next list, and its state for each partition (for example 'held' if it serves the partition, or
-// 'lacking' if it has lost the data). A *rescue* is a forced membership change without a majority.
+// next list, and its state for each partition (hash range of keys). The states used here are 'held'
+// (it serves the partition), 'lacking' (it should, but has lost the data) and 'none'.
+//
+// A *rescue* is a forced membership change without a majority. An *incarnation* is an id that a
+// node changes whenever it loses data. A *group commit* is one batch of writes to disk.
 
 import { mergeVotes, voteOn } from '../../core/cluster/votes.js';
 import { KvError } from '../../core/errors.js';
@@ -44,8 +47,10 @@ export interface StoredList {
 
 interface OwnReplica {
   readonly nodeId: string;
+  /** Whether the node is serving, and its incarnation. */
   readonly servingState: ServingState;
   readonly clusterIdentity: ClusterIdentity;
+  /** The recently changed keys, which watches read. */
   readonly changes: ChangeBuffer;
 }
 
@@ -58,13 +63,16 @@ export class MemberListStore {
   /** Called when the list, the partition states or the votes have changed. */
   onChange: () => void = () => {};
   #stored: StoredList;
+  /** False while `#stored` has changes that are only in memory: see {@link persist}. */
   #isOnDisk = true;
   #layout: Layout;
+  /** The partition states in effect: the stored ones, or all 'none' if the node {@link isLost}. */
   #states: readonly PartitionState[];
   /** Cached, because every scan needs it. */
   #hasAllPartitions: boolean;
   /**
-   * Set by {@link recover}. A node that has lost its votes may vote only on this list's successor.
+   * Set by {@link recover}: the list for which the node has restored its votes after a data loss.
+   * Until it serves again, it may vote only on the successor of that list.
    */
   #recovered: { readonly list: MemberList; readonly incarnation: Uint8Array } | undefined;
 
@@ -78,6 +86,7 @@ export class MemberListStore {
     const singleNode = { members: [{ id: replica.nodeId, address: '', zone: '' }], replication: 1 };
     const list = stored?.list ?? options.firstList ?? createInitialList(singleNode);
     this.#layout = this.#buildLayout({ list, ...stored });
+    // A list with version 0 only names the nodes from which to request the real list.
     this.#stored = stored ?? {
       list,
       places: buildPartitionStates(
@@ -119,7 +128,8 @@ export class MemberListStore {
   }
 
   /**
-   * Whether the list of the cluster's first start may be outdated, or the node has to assume so.
+   * Whether the membership may have changed since the cluster's first start. It is false only if
+   * this node is a member with all its data, has the first list, and has not voted on a second.
    */
   get mayHaveChanged(): boolean {
     return (
@@ -149,11 +159,13 @@ export class MemberListStore {
     const { nodeId, servingState } = this.replica;
     await this.#update((own) => {
       if (list.version <= this.#layout.list.version) return own;
+      // A node without data can adopt any list. A node with data must check the list's rescues: it
+      // has to include all that this node knows, and a newer one may have excluded this node.
       const hasData = this.isLost || (!servingState.isNew && servingState.state !== 'refilling');
       if (hasData && !descendsFrom(list, own.list)) {
         throw new KvError(
           'WRONG_CLUSTER',
-          `${nodeId} and the other node have gone on after different rescues, and are two clusters now; stop one of them`,
+          `${nodeId} and the other node went through different rescues, and are now separate clusters; stop one of them`,
         );
       }
       if (hasData && isLostSince(own.list, list, nodeId)) return { ...own, rescuedList: list };
@@ -237,8 +249,9 @@ export class MemberListStore {
   }
 
   /**
-   * Applies and persists `change` between group commits. Returns false if the node's incarnation
-   * has changed in the meantime, which means that it has lost data.
+   * Applies and persists `change` between group commits. `change` returns its argument to change
+   * nothing. Returns false if the node's incarnation has changed in the meantime, which means that
+   * it has lost data.
    */
   async #update(change: (own: StoredList) => StoredList): Promise<boolean> {
     const { servingState, clusterIdentity } = this.replica;
@@ -249,6 +262,7 @@ export class MemberListStore {
       // Until the node knows its cluster identity, the list may have come from a wrong address.
       const isWritten = clusterIdentity.known !== '';
       if (isWritten) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
+      // This callback runs once the batch is on disk.
       return () => {
         this.#isOnDisk = isWritten;
         this.#adopt(stored);
@@ -259,6 +273,8 @@ export class MemberListStore {
 
   /** Makes `stored` the current state, and updates the change buffer that watches read. */
   #adopt(stored: StoredList): void {
+    // `epoch` is the change buffer's current recording, if any. It has no entries for records that
+    // were copied in, so it must know which partitions this node has only now begun to serve.
     const { epoch } = this.replica.changes;
     const places = toEffectiveStates(stored);
     epoch?.recordGainedPartitions(
@@ -266,6 +282,7 @@ export class MemberListStore {
     );
     if ((stored.rescuedList ?? stored.list) !== this.#layout.list) {
       this.#layout = this.#buildLayout(stored);
+      // Watches rely on earlier anti-entropy comparisons, which were made under the old list.
       epoch?.comparisons.clear();
     }
     this.#stored = stored;

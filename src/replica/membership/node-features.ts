@@ -23,14 +23,15 @@ interface OwnReplica extends RpcServer {
 }
 
 /**
- * Tracks release features for rolling upgrades, and rejects peers whose release is too old. Each
- * node reports three lists of feature names:
+ * Tracks release features for rolling upgrades, and rejects peers whose release is too old. When
+ * all nodes have been upgraded, the upgrade is *finalized* in two steps, after which nodes may
+ * store data that the old release cannot read. Each node reports three lists of feature names:
  *
  * - `knows`: the features that its release supports.
- * - `needs`: those that every member must support, set by the first step of finalizing an upgrade.
- * - `final`: those that may be used, set by the second step.
+ * - `needs`: those that every member must support. The first step adds to this list.
+ * - `final`: those that may be used. The second step adds to this list.
  *
- * maintenance/finalize.ts drives these steps through the `finalize` RPC, which this class handles.
+ * maintenance/finalize.ts sends each step as a `finalize` RPC, which this class handles.
  */
 export class NodeFeatures {
   /** Called when features were added to `needs` or `final`, once that is on disk. */
@@ -39,8 +40,8 @@ export class NodeFeatures {
   /** The features that each other member reported in its last handshake. */
   readonly #peerFeatures = new Map<string, readonly string[]>();
   /**
-   * If this process started with an empty folder, the incarnation (data loss id) that it began
-   * with.
+   * If this process started with an empty folder, the incarnation that it began with. An
+   * incarnation is an id that a node changes when it finds that it has lost data.
    */
   readonly #freshIncarnation: Uint8Array | undefined;
   /** The latest `needs` and `final`, which may not be on disk yet. */
@@ -55,8 +56,8 @@ export class NodeFeatures {
   ) {
     this.knows = features.knows;
     this.#freshIncarnation = isUnused ? replica.servingState.incarnation : undefined;
-    // A new cluster's replication factor comes from its settings, so no membership change has
-    // finalized the features that it requires.
+    // Some replication factors require features. A membership change would add those to `needs`,
+    // but a new cluster takes its factor from the settings, so add them here.
     this.#latest = mergeFinalized(features, {
       needs: featuresForReplication(replication),
       final: [],
@@ -66,13 +67,14 @@ export class NodeFeatures {
   }
 
   /**
-   * Takes effect before it is known to be on disk, because a failed sync may still have written it.
+   * The features that every member must support. A new one is listed even before it is known to be
+   * on disk, because a failed sync may still have written it.
    */
   get needs(): readonly string[] {
     return this.#latest.needs;
   }
 
-  /** The features reported to other nodes and operators. One is final only once that is on disk. */
+  /** The features reported to other nodes and operators. `final` has only what is on disk. */
   get own(): Features {
     return { knows: this.knows, needs: this.needs, final: this.#onDisk.final };
   }
@@ -98,7 +100,8 @@ export class NodeFeatures {
     this.#peerFeatures.set(nodeId, features.knows);
     const refusal = this.#checkSupported(features) ?? this.checkPeer(nodeId);
     if (refusal !== undefined) return refusal;
-    // A node of another cluster, reached through a wrong address, must not finalize this one.
+    // Adopt features only from a node with the same cluster id. A node of another cluster, reached
+    // through a wrong address, must not finalize this cluster's upgrade.
     const { known } = this.replica.clusterIdentity;
     if (known !== '' && clusterIdentity === known && this.#merge(features)) {
       // If this fails, maintenance/bootstrap/bootstrap.ts calls it again.
@@ -121,6 +124,8 @@ export class NodeFeatures {
     // first.
     await this.replica.clusterIdentity.persist();
     await this.commit.change((batch) => void writeFormat(batch, this.#latest));
+    // If more features were added during the write, leave the two different, so that the next call
+    // writes again.
     this.#onDisk = latest === this.#latest ? latest : mergeFinalized(this.#onDisk, latest);
     this.onChange();
   }
@@ -142,6 +147,7 @@ export class NodeFeatures {
     return { kind: 'reply', features: this.own, isNew: this.isNew };
   }
 
+  /** Returns a rejection if this node's release lacks a feature that either side needs. */
   #checkSupported(other: FinalizedFeatures): ReplicaFailure | undefined {
     const { needs } = mergeFinalized(this.#latest, other);
     return toIncompatibleFailure(explainTooOld(this.replica.nodeId, this.knows, needs));

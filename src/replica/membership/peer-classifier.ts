@@ -40,14 +40,18 @@ export class PeerClassifier {
     clusterIdentity = '',
   }: PeerIdentity): ClusterAffiliation {
     const own = this.identity.known;
+    // If both nodes know their cluster's identity (it is not empty), that decides it.
     if (own !== '' && clusterIdentity !== '') return own === clusterIdentity ? 'member' : 'foreign';
     // Incarnations are random, so a node never remembers one from another cluster.
     const remembered = this.memory.of(nodeId)?.incarnation;
     const haveMet =
       this.identity.incarnations.some((one) => isSame(one, remembers)) ||
       isSame(incarnation, remembered);
+    // Each node remembers a different folder under the other's name.
     if (!haveMet && remembers !== undefined && remembered !== undefined) return 'foreign';
+    // The other node knows no identity yet, and nothing suggests that it is foreign.
     if (own !== '' || clusterIdentity === '') return 'member';
+    // Only the other node knows an identity. Adopt it only if the two have met before.
     if (!haveMet) return 'unsure';
     this.identity.learn(clusterIdentity);
     return 'member';

@@ -5,12 +5,15 @@ import type { CommitProgress, NodeStartRecord } from '../../io/messages/peer-rpc
 import { lacksCommit } from '../store/starts.js';
 
 const NO_NODES: Incarnations['known'] = Object.freeze([]);
+/** The commit counter to record when only a node's incarnation is known. It precedes all others. */
+const NO_COMMIT_SEEN = 0;
 
 /**
- * Remembers how far each other node has progressed: its last known incarnation (an id that the node
- * changes whenever it loses data), and its commit counter in that incarnation. A node that comes
- * back with less progress has lost data, which the handshake between nodes detects. Entries only
- * move forward, and are persisted through {@link encode}.
+ * Remembers each other node's *progress*: its last known incarnation (an id that the node replaces
+ * with a later one whenever it loses data), and its commit counter (the number of its last disk
+ * write) in that incarnation. A node that comes back with less progress has lost data, which the
+ * handshake between nodes detects. Entries only move forward, and are persisted through
+ * {@link encode}.
  */
 export class PeerMemory {
   /** Called when a later incarnation of a node has been learned. */
@@ -19,6 +22,7 @@ export class PeerMemory {
   readonly #changedAt = new Map<string, number>();
   /** Incremented each time a later incarnation of any node is learned. */
   version = 0;
+  /** The cached result of {@link known}, or undefined if it must be recomputed. */
   #known: Incarnations['known'] | undefined = NO_NODES;
   /** Whether anything has changed since the last {@link encode}. */
   dirty = false;
@@ -42,7 +46,8 @@ export class PeerMemory {
 
   /**
    * Returns the {@link version} at which the node's incarnation last changed, or 0 if it has not
-   * changed since this process started.
+   * changed since this process started. Comparing it with an earlier `version` tells whether the
+   * node has lost data since then.
    */
   changedAt(nodeId: string): number {
     return this.#changedAt.get(nodeId) ?? 0;
@@ -66,6 +71,7 @@ export class PeerMemory {
    */
   learn(nodeId: string, incarnation: Uint8Array, commitCounter: number): void {
     const before = this.#nodes.get(nodeId);
+    // Positive for a later incarnation or an unknown node, and 0 for the same incarnation.
     const order = before === undefined ? 1 : compareIncarnations(incarnation, before.incarnation);
     if (order < 0 || (order === 0 && commitCounter <= (before?.commitCounter ?? 0))) return;
     this.dirty = true;
@@ -75,7 +81,8 @@ export class PeerMemory {
     }
     this.#nodes.set(nodeId, { incarnation: Uint8Array.from(incarnation), commitCounter });
     this.#known = undefined;
-    // If the node was unknown until now, none of its responses can have been counted here.
+    // The first incarnation that is learned of a node is not a change: no response from an earlier
+    // one can have been counted here.
     if (before === undefined) return;
     this.#changedAt.set(nodeId, ++this.version);
     this.onLaterIncarnation(nodeId);
@@ -84,7 +91,7 @@ export class PeerMemory {
   /** Records the incarnations that another node has reported. */
   learnAll(known: Incarnations['known']): void {
     for (const { nodeId, incarnation } of known) {
-      if (nodeId !== this.self) this.learn(nodeId, incarnation, 0);
+      if (nodeId !== this.self) this.learn(nodeId, incarnation, NO_COMMIT_SEEN);
     }
   }
 
@@ -110,7 +117,9 @@ export function isAhead(remembered: CommitProgress, own: CommitProgress): boolea
 }
 
 /**
- * Like {@link isAhead}, but also detects commits that were lost before one of the node's restarts.
+ * Like {@link isAhead}, but also detects lost commits after the node's counter has passed them
+ * again. The counter jumps ahead at each start, and `starts` lists these jumps. If it jumped from
+ * 700 to 5000, for example, a remembered commit 900 was lost.
  */
 export function hasLostCommits(
   remembered: CommitProgress,

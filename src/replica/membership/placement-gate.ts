@@ -11,18 +11,22 @@ import type { MemberListStore } from './member-list-store.js';
 
 const OUTDATED_LIST = refused(
   'PLACEMENT_CHANGED',
-  'the request went by an older member list than that of the replica',
+  'the request used an older member list than the replica has',
 );
 const UNKNOWN_LIST = refused(
   'PLACEMENT_CHANGED',
   'the replica has not recorded that member list yet',
 );
-const NOT_HELD = refused('PLACEMENT_CHANGED', 'the replica does not hold the partition at present');
-const MOVING = refused('PLACEMENT_CHANGED', 'tombstones are kept until the member change is over');
+const NOT_HELD = refused('PLACEMENT_CHANGED', 'the replica does not currently hold the partition');
+const MOVING = refused(
+  'PLACEMENT_CHANGED',
+  'tombstones are kept until the membership change is complete',
+);
 
 /**
- * How a request uses a partition. `horizon` is a step that advances its tombstone GC horizon.
- * `fill` copies records to a replica, which is allowed before that replica serves the partition.
+ * How a request uses a partition (a hash range of keys). `horizon` advances the version up to which
+ * the partition's tombstones are garbage-collected. `fill` copies records to a replica, which is
+ * allowed before that replica serves the partition.
  */
 export type PartitionUse = 'read' | 'write' | 'horizon' | 'fill';
 
@@ -42,9 +46,11 @@ export class PlacementGate {
   /** Returns a rejection unless a request routed with list `version` may use the partition. */
   check(partition: number, version: number, use: PartitionUse): ReplicaFailure | undefined {
     const { layout, states } = this.list;
+    // `moved` has, for each partition, the version of the list that last changed its replicas.
     if (version < (layout.list.moved[partition] as number)) return OUTDATED_LIST;
     if (version > layout.list.version) return UNKNOWN_LIST;
-    // A horizon that advanced now could pass a record that only a departing replica has.
+    // While the partition moves, a departing replica may have a record that the others lack, and
+    // tombstone GC must not advance past that record.
     if (use === 'horizon' && layout.isMoving(partition)) return MOVING;
     const state = states[partition];
     if (state === 'held' || use === 'fill' || (state === 'left' && use === 'read'))
@@ -59,7 +65,10 @@ export class PlacementGate {
     return this.check(partitionOf(call.keyHash), call.placementVersion, use);
   }
 
-  /** Checks the list version again, since a new list may have arrived while the call was queued. */
+  /**
+   * Checks the list version again, since a new list may have arrived while the call was queued.
+   * Passing 'fill' skips the check of the partition's state.
+   */
   recheck(call: ApplyCall | PrepareCall): ReplicaFailure | undefined {
     return this.checkCall(call, 'fill');
   }
@@ -78,6 +87,7 @@ export class PlacementGate {
     return undefined;
   }
 
+  /** Checks a background RPC. Kinds that concern no partition have no `use`, and always pass. */
   checkRpc(kind: RpcKind, request: object): ReplicaFailure | undefined {
     const use = RPC_RULES[kind].placement;
     if (use === undefined) return undefined;
@@ -85,7 +95,8 @@ export class PlacementGate {
     const version = placed.placementVersion;
     const partitions =
       'partitions' in placed ? placed.partitions : toPartitionSet([placed.partition]);
-    // Watches assume that every shared partition was compared, so refuse an outdated list.
+    // `watched` marks an anti-entropy comparison on which watches rely. They assume that it covered
+    // all partitions that the two nodes share, so refuse any list from before the last move.
     if (placed.watched === true && version < this.list.layout.placement.version)
       return OUTDATED_LIST;
     return this.checkSet(partitions, version, use);

@@ -3,13 +3,15 @@ import { hasExpiry, HEADER_BYTES, isTombstone, VERSION_OFFSET } from '../../core
 import { readWallMs } from '../../core/records/version.js';
 
 /**
- * Tells tombstone garbage collection where to look in a partition. For the partition and each of
- * its segments (Merkle tree leaves), it stores the *drop time*: the earliest wall time, in ms, at
- * which the tombstone GC horizon could drop a tombstone or an expired value. Without these times, a
- * single delete would make a node read all keys of the partition to find its tombstone.
+ * Tells tombstone garbage collection where to look in a partition. GC drops the tombstones and
+ * expired values that are older than its *horizon*, an advancing timestamp. A record's *drop time*
+ * is the wall time, in ms, that the horizon must reach to drop it. This class stores the earliest
+ * drop time of the partition, and of each of its segments (Merkle tree leaves). A segment is *due*
+ * when the horizon has reached its time. Without these times, a single delete would make a node
+ * read all keys of the partition to find its tombstone.
  *
- * A time may be too low, but never too high. Only a corrupt record may be missed, until the recount
- * that follows its repair.
+ * A time may be too low, which costs a needless read, but never too high. Only a corrupt record may
+ * be missed, until the partition is counted again after its repair.
  */
 export class DropTimes {
   /** The time of each segment. Undefined as long as they all equal `earliestMs`. */
@@ -20,7 +22,10 @@ export class DropTimes {
   /** `earliestMs` is the partition's drop time, or Infinity if no record can be dropped. */
   constructor(public earliestMs = Infinity) {}
 
-  /** Lowers the times to cover a record in this segment. Its header suffices unless it expires. */
+  /**
+   * Lowers the times to cover a record in this segment. For a record without an expiry, its header
+   * (the leading bytes with version and flags) is enough.
+   */
   track(segment: number, record: Uint8Array): void {
     if (!isTombstone(record) && !hasExpiry(record)) return;
     const expiresAtMs = hasExpiry(record) ? readWallMs(record, HEADER_BYTES) : 0;
@@ -32,9 +37,10 @@ export class DropTimes {
   }
 
   /**
-   * Returns separate drop times that cover only expiring values. While the horizon is stalled,
-   * tombstones keep their segments due, so the search for expired values needs its own times. They
-   * start as a copy of these times, and are discarded when the horizon has advanced.
+   * Returns a second set of drop times, which covers only expiring values and no tombstones. While
+   * a replica is down, the horizon cannot advance, and old tombstones would make the search for
+   * expired values read their segments again and again. The second set starts as a copy of this
+   * one, and is discarded when the horizon has advanced.
    */
   trackValues(): DropTimes {
     if (this.#values === undefined) {
@@ -65,6 +71,7 @@ export class DropTimes {
     try {
       await read();
     } catch (error) {
+      // The true times are unknown now, so fall back to the partition's, which is never too high.
       for (const segment of segments) times[segment] = this.earliestMs;
       this.#values = undefined;
       throw error;

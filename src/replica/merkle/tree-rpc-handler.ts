@@ -1,7 +1,10 @@
 // The responding side of anti-entropy. Another node narrows down how its records differ from this
-// replica's by descending the Merkle trees in three RPCs: `digests` (which partitions differ),
-// `segments` (which groups of leaves, and which leaves, called segments) and `keys` (the keys and
-// record headers in those segments).
+// replica's by descending the Merkle trees, of which there is one per partition. A tree's leaves
+// are called *segments*, and their parents *groups*. A comparison uses three RPCs:
+//
+// 1. `digests`: which partitions differ.
+// 2. `segments`: which groups differ, and then which of their segments.
+// 3. `keys`: the keys in those segments, with their record headers (checksum, version and flags).
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { GROUPS, SEGMENTS } from '../../core/hash-tree.js';
@@ -35,7 +38,12 @@ const REBUILDING = refused('UNAVAILABLE', 'the hash trees of this replica are be
 export interface TreeRpcHandlerOptions {
   readonly replica: RpcServer & { readonly nodeId: string };
   readonly store: Store;
+  /** What is known in memory about the stored records, including the trees and corrupt keys. */
   readonly known: KnownRecords;
+  /**
+   * Each partition's tombstone GC horizon: the version up to which tombstones are dropped. It is
+   * first `promised` and later `committed`. Tombstones below a committed one count as absent.
+   */
   readonly horizons: HorizonTable;
   readonly clock: Clock;
 }
@@ -47,6 +55,7 @@ export interface TreeRpcHandlerOptions {
 export class TreeRpcHandler {
   /** Returns whether hinted handoff is bringing that node up to date. If so, it gets `busy`. */
   isCatchingUp: (nodeId: string) => boolean = () => false;
+  /** The id of the node that holds the lease until `#leaseEndsMs`. */
   #leasedTo = '';
   #leaseEndsMs = 0;
   /** The number of comparisons in flight that this node has started itself. */
@@ -82,6 +91,8 @@ export class TreeRpcHandler {
     const { from, partitions, combined, takes = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const { trees } = this.options.known;
+    // `watched` means that the caller serves watches, which may fail over to this node. Keep
+    // recording changed keys for them, and report the current position in that recording (`epoch`).
     const epoch =
       request.watched === true ? this.options.known.changeBuffer?.keepRecording() : undefined;
     const watchFields = epoch && { changes: { epoch: epoch.id, position: epoch.position } };
@@ -100,7 +111,10 @@ export class TreeRpcHandler {
     return { ...baseResponse, digests: trees.digests(partitions) };
   }
 
-  /** Returns the digests of the segments in `groups`, or of all groups if `groups` is empty. */
+  /**
+   * Returns the digests of the segments in `groups`. If `groups` is empty, returns the digests of
+   * all groups instead. Digests have half their length unless `wide` is set.
+   */
   async segments(request: RpcBody<'segments'>): Promise<RpcResponse<'segments'> | ReplicaFailure> {
     const { from, partition, groups, wide } = request;
     if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
@@ -145,6 +159,7 @@ export class TreeRpcHandler {
     const listed: Uint8Array[] = [];
     let bytes = 0;
     let segmentsListed = 0;
+    // The store has an index of keys by segment. Each iteration yields one segment's index entries.
     for await (const entries of readScattered(
       this.options.store,
       partition,
@@ -163,7 +178,8 @@ export class TreeRpcHandler {
   }
 
   /**
-   * Reads the headers for these index entries. `unread` is the first segment beyond the read limit.
+   * Reads the headers for these index entries. If that reaches MAX_READ_BYTES, it stops at the next
+   * segment, and returns that segment as `firstUnreadSegment`.
    */
   async #readHeaders(
     entries: readonly Uint8Array[],
@@ -208,8 +224,8 @@ export class TreeRpcHandler {
     // This node's own comparison needs no lease, because it ends explicitly: see
     // {@link beginExchange}.
     if (from === this.options.replica.nodeId) return;
-    // A rebuild that is waiting for a corrupt record compares repeatedly, and would lock others
-    // out.
+    // Grant no lease while this replica has corrupt records. A node that is rebuilding from it
+    // compares repeatedly until they are repaired, and would lock out all other nodes.
     if (this.options.known.corrupt.size > 0) return;
     this.#leasedTo = from;
     this.#leaseEndsMs = this.options.clock.monotonicMs() + LEASE_MS;

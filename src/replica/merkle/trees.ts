@@ -1,6 +1,7 @@
 // A replica's in-memory Merkle trees for anti-entropy, one per partition, together with each
 // partition's record counts. A tree's leaves are called *segments*, and the level above them
-// *groups*.
+// *groups*. A record's *header* is its leading bytes, with checksum, version and flags. A *drop
+// time* is the time from which tombstone GC may remove a tombstone or an expired value.
 
 import {
   combineDigests,
@@ -24,6 +25,7 @@ import { DropTimes } from './drop-times.js';
 
 /** The saved form starts with three 4-byte counts and the 6-byte earliest drop time. */
 const COUNTS_BYTES = 3 * 4 + 6;
+/** Each non-empty segment follows as its 2-byte number and its digest. */
 const SAVED_SEGMENT_BYTES = 2 + TREE_DIGEST_BYTES;
 
 /** How many records a partition has, by kind. */
@@ -48,7 +50,7 @@ class Counts implements PartitionCounts {
     this.dropTimes.track(segment, record);
   }
 
-  /** `before` may be just a header. Its drop time is not withdrawn. */
+  /** `before` may be just a header. Its drop time stays, because a time that is too low is safe. */
   replace(segment: number, before: Uint8Array | undefined, after: Uint8Array | undefined): void {
     if (before !== undefined) this.#count(before, -1);
     if (after !== undefined) this.add(segment, after);
@@ -65,7 +67,10 @@ class Counts implements PartitionCounts {
   }
 }
 
-/** The state of a recount of one partition, which proceeds by segment while writes continue. */
+/**
+ * The state of a recount, which recomputes one partition's counts from the disk. It proceeds by
+ * segment while writes continue.
+ */
 export class Recount {
   readonly counts = new Counts();
   /** All segments below this one have been counted. Later changes to them also update `counts`. */
@@ -106,7 +111,7 @@ export class Trees {
     for (const counts of this.#counts) counts.clearUnusedDropTimes();
   }
 
-  /** Empties the trees. They are not ready until {@link complete}. */
+  /** Empties the trees. They are not ready until {@link markReady}. */
   clear(): void {
     this.#ready = false;
     this.#trees.fill(undefined);
@@ -122,12 +127,13 @@ export class Trees {
     const partition = partitionOf(keyHash);
     const tree = (this.#trees[partition] ??= new HashTree());
     const segment = segmentOf(keyHash);
+    // `toggle` XORs a record into its segment's digest, which either adds or removes it.
     if (before !== undefined && after !== undefined) tree.replace(segment, before, after);
     else if (before !== undefined) tree.toggle(segment, before);
     else if (after !== undefined) tree.toggle(segment, after);
     const counts = this.#counts[partition] as Counts;
     counts.replace(segment, before, after);
-    // During a rebuild, a record that could be dropped may still have to be added.
+    // While the trees are being rebuilt, counts of zero do not prove that nothing can be dropped.
     if (this.#ready) counts.clearUnusedDropTimes();
     const recount = this.#recount;
     if (recount?.isValid && recount.partition === partition && segment < recount.countedTo) {
@@ -140,8 +146,8 @@ export class Trees {
   }
 
   /**
-   * A recount or rebuild replaces the returned object, after which changes to the old one are
-   * harmless.
+   * Returns the partition's drop times. A recount or rebuild replaces the returned object, after
+   * which changes to the old one are harmless.
    */
   dropTimes(partition: number): DropTimes {
     return (this.#counts[partition] as Counts).dropTimes;
@@ -226,8 +232,9 @@ export class Trees {
     const counts = this.#counts[partition] as Counts;
     if (tree === undefined) return undefined;
     const saved = Buffer.alloc(COUNTS_BYTES + SEGMENTS * SAVED_SEGMENT_BYTES);
-    // A corrupt record that became readable again was never counted, so a count may be negative.
-    // That must not prevent a clean shutdown, and the scrub corrects it.
+    // A count may be negative: a record that was corrupt when it should have been counted is still
+    // subtracted when it is replaced. That must not prevent a clean shutdown. The next periodic
+    // check of the disk corrects the count.
     saved.writeUInt32BE(Math.max(counts.records, 0), 0);
     saved.writeUInt32BE(Math.max(counts.tombstones, 0), 4);
     saved.writeUInt32BE(Math.max(counts.expiring, 0), 8);

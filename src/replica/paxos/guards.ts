@@ -1,7 +1,14 @@
 // The acceptor's side of *guarded accepts*, which save a Paxos round trip. The coordinator collects
-// one vote less than a majority, and sends its accept with a *guard* that describes the missing
-// vote: a promise, or the accept of a transaction's decision. This replica stores the record only
-// if it can cast that vote itself. core/paxos/accept-guard.ts has the full protocol.
+// one vote less than a majority, and then sends its record with a *guard* that describes the
+// missing vote. This replica stores the record only if it can cast that vote itself. The vote is
+// either:
+//
+// - a promise for the record's ballot, or
+// - if the guard has a `decisionKey`, the accept of the record that commits a transaction (its
+//   *decision*).
+//
+// A guard also has `seenCommit`: this replica's commit counter (the number of its last disk batch)
+// as the coordinator last saw it. That dates the guard, so that old guards can be rejected.
 
 import { listPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
@@ -13,11 +20,13 @@ import type { HorizonTable } from '../tombstones/horizon-table.js';
 import { copyOfVersion, preempted, type PromisedBallots } from './promised-ballots.js';
 
 /**
- * Returns the transaction decision, or its header, that the key will have after the current batch.
+ * Returns the transaction decision that the key will have after the current batch, or just its
+ * header (checksum, version and flags).
  */
 export type FindDecision = (key: Uint8Array, keyHash: number) => Uint8Array | undefined;
 
 export interface GuardDeps {
+  /** For each partition, the version up to which tombstones are garbage-collected. */
   readonly horizons: HorizonTable;
   readonly promises: PromisedBallots;
   /**
@@ -28,7 +37,7 @@ export interface GuardDeps {
   ) => ReplicaFailure | undefined;
 }
 
-/** Checks the guard of each accept while its group commit is being decided. */
+/** Checks the guard of each accept while the batch of writes that contains it is being prepared. */
 export class Guards {
   /** Whether a guard has passed for a record that is not yet known to be on disk. */
   isAnyUnsynced = false;
@@ -45,7 +54,10 @@ export class Guards {
     this.#validFrom = new Float64Array(PARTITIONS).fill(commitCounter);
   }
 
-  /** Invalidates all guards for these partitions that coordinators may have sent so far. */
+  /**
+   * Invalidates all guards for these partitions that coordinators may have sent so far. This is
+   * needed when another replica has lost data, because a guard may count one of its lost votes.
+   */
   expire(partitions: PartitionSet, commitCounter: number): void {
     for (const partition of listPartitions(partitions))
       this.#validFrom[partition] = commitCounter + 1;
@@ -74,7 +86,8 @@ export class Guards {
   }
 
   /**
-   * Returns whether this replica's promise would have left the coordinator's proposal unchanged.
+   * Returns whether this replica's promise would have left the coordinator's proposal unchanged,
+   * had the coordinator waited for it and seen this replica's record.
    */
   #completesPromises(
     call: ApplyCall,
@@ -86,8 +99,9 @@ export class Guards {
   }
 
   /**
-   * Returns whether this replica has accepted the decision, by the same rules as a direct call
-   * about it.
+   * Returns whether this replica has accepted the decision whose header is `guard.base`. As for a
+   * read of the decision's key, the replica must serve that key, and the record must not be *in
+   * doubt* (stored by a repair rather than by Paxos).
    */
   #completesDecision(
     { placementVersion }: ApplyCall,

@@ -67,7 +67,10 @@ export class LockAges {
     return undefined;
   }
 
-  /** Returns the age that {@link onStored} would return for a proposed record, or 0. */
+  /**
+   * Like {@link onStored} for a record that is only proposed: it changes nothing, and returns 0
+   * instead of undefined.
+   */
   peek(key: Uint8Array, record: Uint8Array): number {
     const tracked = this.#locks.size === 0 ? undefined : this.#locks.get(toLatin1(key));
     const changed = tracked && decodeLockChange(record);
@@ -77,7 +80,8 @@ export class LockAges {
   }
 
   /**
-   * Starts tracking a lock that was read between batches, since the next round may store it again.
+   * Starts tracking a lock that a Paxos prepare has read from disk. The round may store the same
+   * lock again, which would otherwise look like a change.
    */
   onRead(key: Uint8Array, record: Uint8Array): void {
     const changed = isPlainRecord(record) ? undefined : decodeLockChange(record);

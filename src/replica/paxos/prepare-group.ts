@@ -13,22 +13,27 @@ import { lookUp, type Lookup } from '../store/lookup.js';
 const DAMAGED = new Uint8Array(0);
 
 /**
- * The Paxos prepare calls of one group commit. ../commit/group-commit.ts calls `lookUp` and
- * `decide`, syncs the batch, and then calls `respond` or `respondWithFailure`.
+ * The Paxos prepare calls that share one *group commit*: a batch that is synced to disk at once.
+ * ../commit/group-commit.ts calls `lookUp` and `decide`, syncs the batch, and then calls `respond`
+ * or `respondWithFailure`.
  *
- * Prepares are decided after the group's writes. A promise is therefore returned with the record
+ * Prepares are decided after the batch's writes. A promise is therefore returned with the record
  * that will be on disk along with it, and all later writes are checked against the promise.
+ *
+ * A call's `known` field is the header (checksum, version and flags) of a record that the
+ * coordinator already has. If that record is still current, it is neither read nor sent.
  */
 export class PrepareGroup {
   /**
-   * For each call, the record on disk, or just `call.known` if the coordinator has that record
-   * already.
+   * For each call, what the lookup found: the record on disk, `call.known`, undefined for no
+   * record, DAMAGED, or the StoreError of a failed read.
    */
   readonly #found: Lookup[] = [];
   readonly #responses: PrepareResponse[] = [];
 
   // The arrays are parallel, so that nothing is allocated per call.
   readonly #calls: PrepareCall[] = [];
+  /** For each call, the number by which its caller matches the response. */
   readonly #slots: number[] = [];
 
   get length(): number {
@@ -63,17 +68,19 @@ export class PrepareGroup {
     for (const [position, found] of (await lookUp(store, keys)).entries()) {
       const index = indexes[position] as number;
       const { key, keyHash } = this.#calls[index] as PrepareCall;
+      // `verifyRead` checks the checksum, and that the result agrees with the in-memory key index.
       const isValid =
         found instanceof StoreError || known.verifyRead(key, keyHash, found, known.changeSeq);
       this.#found[index] = isValid ? found : DAMAGED;
     }
   }
 
-  /** Call this after the writes of the group have been decided. */
+  /** Promises or rejects each ballot. Call this after the writes of the batch have been decided. */
   decide(nowMs: number, writes: CommitGroup, deps: CommitDeps): void {
     const { known, recheck } = deps;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
+      // `recheck` rejects a call if the member list has changed while it was queued.
       const response =
         call.deadlineMs <= nowMs
           ? DEADLINE_PASSED
@@ -116,12 +123,16 @@ export class PrepareGroup {
     writes: CommitGroup,
     { horizons, promises }: CommitDeps,
   ): PrepareResponse {
+    // If this batch also writes the key, the winning write is its current record.
     const applied = writes.find(call.key, call.keyHash);
     if (applied?.failure !== undefined) return applied.failure;
     const current = applied?.winner ?? found;
     if (current instanceof StoreError) return refused('STORE_FAILED', describeStoreError(current));
     if (current === DAMAGED) return CORRUPT;
+    // The partition's tombstone GC horizon is a version. Ballots must be above the `promised` one,
+    // and tombstones below the `committed` one (empty if there is none) count as absent.
     const { promised, committed } = horizons.of(partitionOf(call.keyHash));
+    // Unless it returns a rejection, this call makes the promise.
     const refusal = promises.prepare(call, current, promised);
     if (refusal !== undefined) return refusal;
     const horizon = committed.length === 0 ? undefined : committed;

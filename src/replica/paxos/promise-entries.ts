@@ -1,6 +1,6 @@
 // Persists the Paxos promises that promised-ballots.ts holds in memory. An *entry* is one LevelDB
-// value that contains many promises. The group commit calls `write` for each batch, and `onSynced`
-// once the batch is on disk.
+// value that contains many promises. The replica calls `write` for each batch that it writes to
+// disk (a *group commit*), and `onSynced` once the batch is synced.
 
 import type { StoreBatch } from '../../io/ports/store.js';
 import { promisesKey } from '../store/layout.js';
@@ -17,7 +17,10 @@ export interface TrackedPromise extends StoredPromise {
   entry: PromiseEntry | undefined;
   /** Whether the promise must be written with the next batch. */
   isDue: boolean;
-  /** Whether a record or a horizon at or above its ballot has ended the promise. */
+  /**
+   * Whether the promise is no longer needed, because a stored record or tombstone GC has reached
+   * its ballot, and rejects lower ballots in its place.
+   */
   hasEnded: boolean;
 }
 
@@ -146,7 +149,9 @@ export class PromiseEntries {
     this.#writing.push({ number, size: promises.length, promises, live: 0, mayCompact: false });
   }
 
-  /** Moves the promises of the latest entry on disk to it, from any earlier entries. */
+  /**
+   * Makes `entry`, which is now on disk, the holder of its promises in place of earlier entries.
+   */
   #adopt(entry: PromiseEntry): void {
     for (const promise of entry.promises) {
       if (promise.hasEnded) continue;

@@ -44,19 +44,22 @@ export class PromiseTransfer {
   }
 
   /**
-   * Invalidates the guarded accepts in flight. Such an accept relies on other replicas' votes
-   * (core/paxos/accept-guard.ts), and the requesting replica may have lost one of those. Afterwards, every
-   * guarded accept sent so far is either on disk, where that replica will find it, or will be
-   * rejected. Returns a failure if a failed sync may have stored one.
+   * Invalidates the *guarded accepts* in flight. Such an accept is sent before a majority has
+   * voted, and its receiver completes the majority by counting other replicas' votes unseen. The
+   * requesting replica may have lost one of those votes. After this call, every guarded accept sent
+   * so far is either on disk, where the requester will find it, or will be rejected. Returns a
+   * failure if a failed sync leaves that uncertain.
    */
   async #expireGuards(partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     const { commit } = this;
     commit.guards.expire(partitions, commit.commitCounter);
+    // An empty exclusive task resolves once the batch in flight is on disk.
     return commit.guards.isAnyUnsynced
       ? catchWriteFailure(commit.runExclusive(async () => undefined))
       : undefined;
   }
 
+  /** Returns one page of the promises for the keys after `after`. */
   #list({ partitions, after }: RpcRequest<'promises'>): RpcResponse<'promises'> {
     const keys: Uint8Array[] = [];
     const ballots: Uint8Array[] = [];
@@ -81,11 +84,15 @@ export class PromiseTransfer {
   }
 
   /**
-   * Enforces these promises from now on, together with the replica's own. They are durable when
-   * this resolves. A promise is dropped if the record on disk has reached its ballot. A lower
-   * record may have been copied in despite the promise. It is therefore marked as in doubt
-   * (unreadable until a new Paxos round), unless `mayDoubt` returns false for its partition.
-   * Rejects with a KvError.
+   * Enforces the promises fetched from other replicas from now on, together with this replica's
+   * own. They are durable when this resolves. Rejects with a KvError.
+   *
+   * Each promise is compared with the key's record on disk:
+   *
+   * - If the record has reached the ballot, the promise is no longer needed.
+   * - If the record is lower, it may have been copied in despite the promise. It is marked as *in
+   *   doubt* (unreadable until a new Paxos round), unless `mayMarkInDoubt` is false for its
+   *   partition.
    */
   async adopt(
     adopted: readonly StoredPromise[],
@@ -93,6 +100,7 @@ export class PromiseTransfer {
     partitions = allPartitions(),
   ): Promise<void> {
     const wanted = adopted.filter(({ key }) => hasPartition(partitions, partitionOf(hash32(key))));
+    // The empty key starts the listing at the first key.
     const all = [...this.#promises.listSorted(partitions, NO_BYTES), ...wanted];
     const toInstall: StoredPromise[] = [];
     for (let start = 0; start < all.length; start += MAX_PAGE_KEYS) {

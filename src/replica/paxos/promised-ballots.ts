@@ -1,8 +1,13 @@
 // The replica's state as a Paxos acceptor: the highest ballot that it has promised for each key.
-// The group commit checks every prepare and every write against it.
+// Every prepare and every write is checked against it before it goes to disk.
 //
-// A record's version is also its ballot. A *copy* is a record replicated by a hint, repair or
-// rebuild. A *ballot lease* in a record reserves the key's next ballots for one coordinator.
+// - A record's version is also its ballot.
+// - A *plain* write is one that does not use Paxos. A *copy* is a record replicated by a hint,
+//   repair or rebuild.
+// - A *ballot lease* in a record reserves the key's next ballots for one coordinator.
+// - An *intent* in a record is a transaction's provisional write.
+// - The tombstone GC *horizon* is the version up to which a partition drops its tombstones. It
+//   rejects all ballots up to that version.
 
 import { invariant } from '../../core/invariant.js';
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
@@ -39,7 +44,7 @@ const MAX_REFUSED_COPIES = 10_000;
 
 const OVERLOADED = refused(
   'OVERLOADED',
-  'too many LINEARIZABLE requests on this replica have not ended yet',
+  'too many LINEARIZABLE requests are in progress on this replica',
 );
 
 /**
@@ -51,7 +56,10 @@ type CheckBallot = (ballot: Uint8Array, highestKnownMs: number) => ReplicaFailur
 interface Promised extends Chained<Promised>, TrackedPromise {
   /** 16 bytes. */
   ballot: Uint8Array;
-  /** Whether the next call of {@link PromisedBallots.collectUnsettled} reports the key. */
+  /**
+   * Whether the round seems abandoned, so that the next {@link PromisedBallots.collectUnsettled}
+   * reports the key. Each such call sets this, and a new ballot clears it.
+   */
   isStale: boolean;
   /** Whether the record on disk may have been copied in despite the promise: see `markInDoubt`. */
   isInDoubt: boolean;
@@ -74,9 +82,10 @@ interface Promised extends Chained<Promised>, TrackedPromise {
  * lookup.
  */
 export class PromisedBallots {
+  /** A hash table by key. Promises in the same bucket are linked through `next`. */
   readonly #promised = new HashChains<Promised>();
   readonly #inDoubt = new Set<Promised>();
-  /** The on-disk form of the promises, which the group commit writes. */
+  /** Writes the promises to disk. */
   readonly entries = new PromiseEntries();
   /** The keys for which a ballot lease has caused a copy to be rejected, by the key as a string. */
   readonly #refusedCopies = new Map<string, UnsettledKey>();
@@ -213,6 +222,7 @@ export class PromisedBallots {
     current: Uint8Array | undefined,
     promisedHorizon: Uint8Array,
   ): ReplicaFailure | undefined {
+    // `above` is the ballot with which a replica rejected the coordinator's last attempt, or empty.
     const { key, keyHash, ballot, above } = call;
     const existing = this.#find(key, keyHash);
     const before = existing?.ballot;
@@ -251,8 +261,8 @@ export class PromisedBallots {
   }
 
   /**
-   * Ends the promises up to a tombstone GC horizon that is on disk, and rejects those ballots
-   * itself.
+   * Ends the partition's promises up to a horizon that is on disk. The horizon rejects those
+   * ballots from now on.
    */
   drop(partition: number, horizon: Uint8Array): void {
     this.#endAll(
@@ -359,7 +369,7 @@ export function preempted(promised: Uint8Array): ReplicaFailure {
   return {
     kind: 'refused',
     code: 'REFUSED',
-    message: 'a higher ballot of the key has been promised to another round',
+    message: 'a higher ballot for the key has been promised to another round',
     promised,
   };
 }

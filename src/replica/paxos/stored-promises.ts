@@ -1,6 +1,7 @@
 // The on-disk format of Paxos promises, and their loading at startup. Promises are stored in
-// numbered, checksummed *entries*, each of which holds promises from one group commit
-// (promise-entries.ts).
+// numbered, checksummed *entries*, each of which holds the promises of one disk batch. A promise
+// has *ended* once the key's record, or the version up to which its partition drops tombstones (the
+// tombstone GC *horizon*), has reached its ballot.
 
 import { KvError } from '../../core/errors.js';
 import { compareHorizons, type HorizonState } from '../../core/records/horizon.js';
@@ -26,7 +27,10 @@ export interface StoredPromise {
   readonly key: Uint8Array;
   /** 16 bytes. */
   readonly ballot: Uint8Array;
-  /** Whether the key's record is in doubt (see `PromisedBallots.markInDoubt`). Default: false. */
+  /**
+   * Whether the key's record was stored by a repair despite this promise, and so must not be read
+   * until a new Paxos round. Default: false.
+   */
   readonly isInDoubt?: boolean;
 }
 
@@ -110,7 +114,7 @@ function unsealPromises(storeKey: Uint8Array, sealed: Uint8Array): StoredPromise
   if (bytes === undefined) {
     throw new KvError(
       'STORE_FAILED',
-      'the data folder is damaged: a promise of a ballot fails its checksum',
+      'the data folder is damaged: a stored Paxos promise fails its checksum',
     );
   }
   const promises: StoredPromise[] = [];

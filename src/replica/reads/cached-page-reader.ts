@@ -1,5 +1,6 @@
 // Fills a scan page from memory, given the keys that come next. range-scan.ts tries this before it
-// falls back to iterating over the records in LevelDB.
+// falls back to iterating over the records in LevelDB. A page that returns no values often needs
+// only each record's *header* (digest, flags and version), which the in-memory key index has.
 
 import { hash32 } from '../../core/records/hash.js';
 import { HEADER_BYTES } from '../../core/records/record.js';
@@ -26,7 +27,7 @@ type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
  * cached record. A few missing records are fetched with point reads.
  */
 export class CachedPageReader {
-  /** The header and the rounded size of the record that `#find` found last. */
+  /** The header and the rounded size of the record that `#findInMemory` found last. */
   readonly #header = new Uint8Array(HEADER_BYTES);
   #size: number | undefined;
 
@@ -36,10 +37,15 @@ export class CachedPageReader {
   ) {}
 
   /**
-   * Adds `keys`, which must be the page's next keys, until the page is `full` or the keys are
-   * `exhausted`. After `missing`, the caller must continue the page with an iterator over the
-   * store. Records that are read are cached only if `isRepeated`, meaning that the same page was
-   * requested recently.
+   * Adds `keys`, which must be the page's next keys, to the page. Returns:
+   *
+   * - 'full' if the page is complete.
+   * - 'exhausted' if all keys were added, and the page can take more.
+   * - 'missing' if records are unavailable. The caller must continue with an iterator over the
+   *   store.
+   *
+   * Records that are read are cached only if `isRepeated`, meaning that the same page was requested
+   * recently.
    */
   async fill(
     page: PageFiller,
@@ -51,6 +57,7 @@ export class CachedPageReader {
       if (page.isFull) return 'full';
       const key = keys[position] as Uint8Array;
       const keyHash = hash32(key);
+      // Skip keys of partitions that the scan did not request.
       if (!page.covers(keyHash)) {
         page.skip(key);
         continue;
@@ -58,8 +65,8 @@ export class CachedPageReader {
       const cached = this.#find(page, key, keyHash);
       const size = cached && this.#size;
       if (cached === undefined && read?.has(position) !== true) {
-        // Point reads trigger compactions, which is too high a price for values that are read only
-        // once.
+        // Many point reads make LevelDB compact its files, which is too high a price for values
+        // that are read only once.
         if (!isRepeated && page.needsValue(keyHash)) return 'missing';
         read = await this.#readMissing(page, keys, position, isRepeated);
         if (read === undefined) return 'missing';
@@ -68,6 +75,7 @@ export class CachedPageReader {
       if (record === undefined) page.skip(key);
       else if (!page.add(key, keyHash, record, cached !== undefined, size)) return 'full';
     }
+    // A page may examine only a limited number of keys, even if it skips them.
     return page.examineBudget === 0 ? 'full' : 'exhausted';
   }
 
@@ -108,6 +116,7 @@ export class CachedPageReader {
       positions.length * KEYS_PER_POINT_READ > position - from
     )
       return undefined;
+    // The change counter lets the checks below detect writes that overlap this read.
     const { changeSeq } = known;
     const records = await this.store.getMany(
       positions.map((keyIndex) => recordKey(keys[keyIndex] as Uint8Array)),
@@ -120,7 +129,8 @@ export class CachedPageReader {
       if (!known.verifyRead(key, keyHash, record, changeSeq)) return undefined;
       read.set(keyIndex, record);
       if (record === undefined) {
-        // A key that is being added or removed may have no record. Any other should not be listed.
+        // A key that is being added or removed may have no record. If the key is unchanged, the
+        // cached key list is wrong, so its block is dropped.
         if (!known.isUnchanged(keyHash, changeSeq)) continue;
         known.sortedKeys.invalidate(key);
         return undefined;

@@ -17,7 +17,9 @@ const MAX_READ_BYTES = 64 * 1024 * 1024;
 
 export class KeyCursor {
   readonly #cursor: StoreCursor;
+  /** 1 for ascending keys, and -1 for descending keys. */
   readonly #direction: 1 | -1;
+  /** The byte budget for the next read. */
   #readBytes = FIRST_READ_BYTES;
   #last: Uint8Array | undefined;
 
@@ -39,8 +41,8 @@ export class KeyCursor {
 
   /**
    * Returns up to `count` keys, or an empty array at the end. Returns undefined if the keys are out
-   * of order: corruption can turn one key into another that the index has, and only the record's
-   * checksum could tell them apart.
+   * of order, which reveals corruption. The caller must then read whole records: a corrupt key may
+   * equal another valid key, and only the record's checksum can expose that.
    */
   async next(count: number): Promise<Uint8Array[] | undefined> {
     const maxKeys = Math.ceil(this.#readBytes / this.index.maxEntryBytes);

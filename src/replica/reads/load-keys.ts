@@ -12,20 +12,22 @@ import { MAX_READ_BYTES } from './page-filler.js';
 
 /** The first read of a load is short, because the records may be large. */
 const FIRST_READ_KEYS = 32;
+/** Each further read multiplies the total number of keys by this. */
 const GROWTH_FACTOR = 4;
 /** A load stops when it reaches either of these limits. */
 const MAX_KEYS = 1_024;
 const MAX_BLOCK_BYTES = 64 * 1024;
 /**
- * For the sake of later scans, a load reads on until it has this many keys, or bytes of records.
+ * Even if the scan needs fewer keys, a load reads ahead for later scans, until it has this many
+ * keys or this many bytes of records.
  */
 const READ_AHEAD_KEYS = 128;
 const READ_AHEAD_BYTES = 32 * 1024;
 
 /**
- * Loads a block that begins at the start of `range`, with up to `wanted` of the range's keys, or
- * more by reading ahead. On any sign of corruption it loads nothing, and leaves it to the scan to
- * report the corruption if that lies within its range.
+ * Loads a block that begins at the start of `range`, with up to `wantedKeys` of the range's keys,
+ * or more by reading ahead. On any sign of corruption it loads nothing, and reports nothing: the
+ * scan then reads the records itself, and finds the corruption if it lies within its range.
  */
 export async function loadKeys(
   store: Store,
@@ -34,6 +36,7 @@ export async function loadKeys(
   wanted: number,
 ): Promise<void> {
   try {
+    // `gap` is the uncached range from the start of `range` to the next cached block.
     await known.sortedKeys.load(range, async (gap) => {
       const cursor = new KeyCursor(store, known.index, gap);
       try {
@@ -47,6 +50,7 @@ export async function loadKeys(
   }
 }
 
+/** Reads keys in growing batches. Returns undefined if one of them appears to be corrupt. */
 async function readKeys(
   cursor: KeyCursor,
   known: KnownRecords,
@@ -59,6 +63,7 @@ async function readKeys(
   while (keys.length < MAX_KEYS && keyBytes < MAX_BLOCK_BYTES && recordBytes < MAX_READ_BYTES) {
     const total = Math.min(Math.max(GROWTH_FACTOR * keys.length, FIRST_READ_KEYS), MAX_KEYS);
     const read = await cursor.next(total - keys.length);
+    // The cursor returns undefined if the keys are out of order.
     if (read === undefined) return undefined;
     if (read.length === 0) return { keys, isComplete: true };
     for (const key of read) {
@@ -72,6 +77,7 @@ async function readKeys(
     }
     const last = keys.at(-1) as Uint8Array;
     const isInRange = compareKeys(last, range.gte) >= 0 && isBelow(last, range.lt);
+    // Continue while the scan needs more keys, and after that until the read-ahead is complete.
     if (isInRange && keys.length < wanted) continue;
     if (keys.length >= READ_AHEAD_KEYS || recordBytes >= READ_AHEAD_BYTES) break;
   }

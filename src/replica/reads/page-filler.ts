@@ -1,6 +1,14 @@
-// Builds one page of a replica's response to a range scan. Depending on the request, a page holds
-// whole records, their *heads*, or only a digest of them. A record's *header* is its digest, flags
-// and version. Its head is the header plus its expiry time and the version of its last change.
+// Builds one page of a replica's response to a range scan. A stored record begins with two nested
+// prefixes:
+//
+// - Its *header* is its digest, flags and version. The in-memory key index has only this.
+// - Its *head* is the header, plus the expiry time and the version of the last change if the record
+//   has them.
+//
+// A page holds whole records for the partitions in the bitmap `request.whole`, and heads for the
+// other requested partitions. With `request.asDigest`, it holds only one digest of all its records.
+// Tombstones and expired records below the *tombstone GC horizon*, the version up to which they may
+// be dropped, are *hidden*: the page omits them.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
@@ -32,18 +40,22 @@ const MAX_COPIES_BYTES = 64 * 1024;
  */
 export class PageFiller {
   readonly #entries: KeyRecord[] = [];
+  /** Set only if the request asks for a digest instead of entries. */
   readonly #digest: PageDigest | undefined;
   readonly #corrupt: Uint8Array[] = [];
   /**
    * The buffer that copied records share. Allocating one per record would cost more than the copy.
    */
   #copies = NO_BYTES;
-  /** Caches `#copies.buffer`, because reading that property calls into V8. */
+  /** Caches `#copyBuffer.buffer`, because reading that property calls into V8. */
   #buffer: ArrayBufferLike | undefined;
+  /** The number of bytes of `#copyBuffer` that are in use. */
   #copied = 0;
   #length = 0;
   #examined = 0;
+  /** The size of the page so far, which `request.maxBytes` limits. */
   #bytes = 0;
+  /** The size of the records that were processed, which {@link MAX_READ_BYTES} limits. */
   #readBytes = 0;
   #lastKey: Uint8Array | undefined;
   /** How many more keys the page may examine, including those that it skips. */
@@ -67,6 +79,7 @@ export class PageFiller {
    * plus one, which shows whether the range continues.
    */
   get keysWanted(): number {
+    // Adding 1 to both counts makes the ratio 1 for an empty page.
     const examinedPerEntry = (this.#examined + 1) / (this.#length + 1);
     return Math.min(Math.ceil((this.remainingEntries + 1) * examinedPerEntry), this.examineBudget);
   }
@@ -112,22 +125,24 @@ export class PageFiller {
    * Returns whether this header can substitute for its record, given that the value is not needed.
    */
   acceptsHeader(keyHash: number, header: Uint8Array): boolean {
+    // A header is a complete head if the record has neither of the optional fields.
     if (this.#digest === undefined) return isHead(header);
-    // The tombstone GC horizon hides expired records, and a header lacks the expiry time.
+    // A digest needs only the header, unless the record has an expiry and is at or below the
+    // horizon. Whether it is hidden then depends on the expiry time, which the header lacks.
     return (
       !hasExpiry(header) || !isAtOrBelow(header, this.horizons.of(partitionOf(keyHash)).committed)
     );
   }
 
   /**
-   * Adds an intact record of a partition that the page covers, or a header that it accepts. If
-   * `isView`, the retained part is copied. A head is always copied, since it would keep its whole
-   * record in memory. Returns false, without counting the key as examined, if the record does not
-   * fit.
+   * Adds an intact record of a requested partition, or a header for which {@link acceptsHeader} is
+   * true. Returns false, without counting the key as examined, if the record does not fit.
    *
-   * Records count with the rounded `size` that the index stores for them. A page thus ends at the
-   * same key whether it is built from records or from headers, which is necessary for comparing
-   * digests.
+   * Pass `isView` if `record` points into memory that will be reused, so that it must be copied. A
+   * head is always copied, since it would keep its whole record in memory.
+   *
+   * `size` is the record's size, rounded up as in the key index. A page thus ends at the same key
+   * whether it is built from records or from headers, which is necessary for comparing digests.
    */
   add(
     key: Uint8Array,
@@ -138,8 +153,9 @@ export class PageFiller {
   ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
-      // A snapshot's page always counts whole records. The combined page ends where those do, so
-      // heads beyond that point would be read in vain.
+      // A scan of a backup snapshot (`momentMs` is set) counts the full size even for heads. The
+      // coordinator's merged page ends where the pages of whole records end, so heads beyond that
+      // point would be read in vain.
       const counted = isWhole || this.request.momentMs !== undefined ? size : headBytes(record);
       const bytes = this.#bytes + key.length + counted;
       if (this.#length > 0 && bytes > this.request.maxBytes) return false;
@@ -152,6 +168,7 @@ export class PageFiller {
       this.#length += 1;
       this.#bytes = bytes;
     }
+    // Whether it was added or hidden, the key now counts as examined.
     this.skip(key);
     this.#readBytes += size;
     if (this.#readBytes >= MAX_READ_BYTES) this.examineBudget = 0;

@@ -1,9 +1,13 @@
 // Serves range scans on a replica, one page per call. A page is filled from the cheapest source
 // that has its data, and each source continues where the previous one stopped:
 //
-// 1. Cached sorted keys, with record headers from the key index, or cached records.
+// 1. Cached sorted keys. The rest comes from the record cache, or from the in-memory key index,
+//    which has each record's header (digest, flags and version).
 // 2. A keys-only LevelDB iterator, with the rest from memory.
 // 3. A LevelDB iterator over whole records.
+//
+// A page is *repeated* if a recent page began at the same key, as when a client polls a range.
+// Repeated pages get more caching.
 
 import { KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -33,7 +37,10 @@ const ENTRIES_PER_READ = 1_024;
  */
 const RECENT_PAGES = 256;
 
-/** A page of up to this many records is a lookup rather than part of an export, so it is cached. */
+/**
+ * A page of up to this many records is likely a lookup rather than part of a bulk export, so its
+ * records are cached.
+ */
 const SHORT_PAGE_RECORDS = 256;
 
 type FoundRecord = [key: Uint8Array, keyHash: number, record: Uint8Array];
@@ -63,7 +70,10 @@ export class RangeScans {
     this.#cachedReader = new CachedPageReader(store, known);
   }
 
-  /** Queues the request, and reads one page: from a backup snapshot if `momentMs` is set. */
+  /**
+   * Queues the request, and reads one page. If `momentMs` is set, it reads the backup snapshot that
+   * was taken at that time.
+   */
   async page(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
     const problem = checkScan(request);
     if (problem !== undefined) return refused('INVALID_ARGUMENT', problem);
@@ -82,7 +92,8 @@ export class RangeScans {
   ): Promise<ScanResponse> {
     const page = await this.known.snapshots?.page(momentMs, request);
     if (page?.kind === 'page' && page.corrupt.length > 0) {
-      // Only a current record can be repaired, and it may be intact by now, so check the live data.
+      // Only a live record can be repaired, and it may be intact by now. So read the same page from
+      // the live data, and mark the keys that are corrupt there.
       const livePage = await this.#readPage(request, deadlineMs);
       if (livePage.kind === 'page')
         for (const key of livePage.corrupt) this.known.markCorrupt(key, hash32(key));
@@ -121,7 +132,8 @@ export class RangeScans {
       const keysResult = await this.#fromStoreKeys(page, isRepeated, deadlineMs);
       if (keysResult !== 'no records') return keysResult;
     }
-    // If the range's keys did not fit in memory, its records are unlikely to.
+    // Cache the records of a repeated page, and of a short page whose keys were in memory.
+    // Otherwise cache none: if the range's keys did not fit in memory, its records are unlikely to.
     const maxCached = isRepeated ? ENTRIES_PER_READ : end === 'no records' ? SHORT_PAGE_RECORDS : 0;
     return this.#fromStoreRecords(page, maxCached, deadlineMs);
   }
@@ -134,11 +146,15 @@ export class RangeScans {
     return isRepeated;
   }
 
+  /** Whether the key index is fully loaded, and has capacity for every key. */
   get #hasAllHeaders(): boolean {
     const { index, indexLoader } = this.known;
     return indexLoader.isComplete && index.size < index.capacity;
   }
 
+  /**
+   * Takes the keys from the sorted key cache, loading blocks as needed, and the rest from memory.
+   */
   async #fromSortedKeys(
     page: PageFiller,
     isRepeated: boolean,
@@ -159,8 +175,8 @@ export class RangeScans {
         // Even if loading is not worthwhile, a repeated page loads one block per request, so that a
         // polled range ends up in memory.
         if (!isWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
-        // Load only the minimum for a page of values, which will have to iterate over the records
-        // anyway.
+        // With 0, only the minimum read-ahead is loaded. That suits a page of values, which will
+        // have to iterate over the records anyway.
         const wanted = isWorthwhile && !page.hasValues ? page.keysWanted : 0;
         await loadKeys(this.store, this.known, range, wanted);
         hasLoaded = true;
@@ -168,6 +184,7 @@ export class RangeScans {
       }
       if (run === undefined) return 'no keys';
       const result = await this.#cachedReader.fill(page, run.keys, isRepeated);
+      // 'exhausted' means that all these keys were used, and the page can take more.
       if (result !== 'exhausted') return result === 'full' ? result : 'no records';
       examined += run.keys.length;
       range = run.rest;
@@ -186,6 +203,7 @@ export class RangeScans {
       for (;;) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
         const keys = await cursor.next(Math.min(page.keysWanted, ENTRIES_PER_READ));
+        // The keys were out of order, which indicates corruption.
         if (keys === undefined) return 'no records';
         if (keys.length === 0) return 'end';
         const result = await this.#cachedReader.fill(page, keys, isRepeated);
@@ -202,6 +220,7 @@ export class RangeScans {
     maxCached: number,
     deadlineMs: number,
   ): Promise<PageEnd> {
+    // The change counter lets `verifyRead` and `cacheRead` detect writes that overlap this read.
     const { changeSeq } = this.known;
     const { gte, lt } = recordRange(page.rest.gte, page.rest.lt);
     const cursor = this.store.cursor({ gte, lt, reverse: page.request.reverse, snapshot: false });
@@ -217,14 +236,18 @@ export class RangeScans {
     } finally {
       await cursor.close();
     }
-    // Only after closing the cursor is it certain that it skipped no corrupt block with newer
-    // records.
+    // Cache only now. Closing the cursor throws if it has skipped a corrupt block, which may have
+    // held newer records than those that were found.
     if (found.length > maxCached) return end;
     for (const one of found) this.known.cacheRead(...one, changeSeq);
     return end;
   }
 
-  /** Returns false if the page is full. Stops adding to `found` once that exceeds `maxCached`. */
+  /**
+   * Adds records to the page, and returns false if it is full. Also collects the cacheable ones in
+   * `recordsToCache`, until there is one more than `maxCached`, which tells the caller to cache
+   * none.
+   */
   #addRecords(
     page: PageFiller,
     entries: readonly StoreEntry[],
@@ -246,8 +269,9 @@ export class RangeScans {
   }
 }
 
+/** Returns what is wrong with the request, or undefined if it is valid. */
 function checkScan(request: ReplicaScan): string | undefined {
-  if (request.limit < 1) return `limit: ${request.limit}, the least is 1`;
+  if (request.limit < 1) return `limit: ${request.limit}, the minimum is 1`;
   if (request.partitions.length !== PARTITION_SET_BYTES)
     return `partitions: not ${PARTITION_SET_BYTES} bytes`;
   if (request.whole.length !== PARTITION_SET_BYTES)

@@ -1,5 +1,9 @@
 // Serves a replica's single-key reads. A read requests either the whole record or only its header
 // (digest, flags and version).
+//
+// A response also carries the partition's tombstone GC *horizon*: the version up to which
+// tombstones and expired records may be dropped. The horizon *hides* such records, so they are
+// reported as absent. An empty horizon means that the partition has none.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { copyBytes } from '../../core/bytes.js';
@@ -23,14 +27,16 @@ const MAX_GROUP_KEYS = 1_024;
  * them for syncs and scans.
  */
 const MAX_GROUPS_IN_FLIGHT = 2;
+/** The maximum number of queued reads. */
 const MAX_WAITING = 16_384;
 
-const OVERLOADED = refused('OVERLOADED', 'too many reads wait for the disk of this replica');
+const OVERLOADED = refused('OVERLOADED', 'too many reads are waiting for the disk of this replica');
 const ABSENT: ReadResponse = { kind: 'absent' };
 const NOTHING: readonly Lookup[] = [];
 
 type Part = 'record' | 'header';
 
+/** Reads that share one store read. The arrays are parallel, with one element per call. */
 interface ReadGroup {
   readonly calls: ReadCall[];
   /** For each call, the number that its caller uses to match the response. */
@@ -89,7 +95,8 @@ export class ReadBatching {
   }
 
   /**
-   * Schedules a group for the next turn. If too many are in flight, the first to finish does that.
+   * Schedules a group for the next event loop turn. If too many groups are in flight, it does
+   * nothing: the next group to finish calls this again.
    */
   #scheduleGroup(): void {
     if (this.#isScheduled || this.#inFlight >= MAX_GROUPS_IN_FLIGHT) return;
@@ -100,6 +107,10 @@ export class ReadBatching {
     });
   }
 
+  /**
+   * Removes as many pending reads from the queue as fit the key and memory limits of one store
+   * read.
+   */
   #take(): ReadGroup {
     const gathered = this.#pending;
     const end = this.known.findReadEnd(
@@ -119,6 +130,7 @@ export class ReadBatching {
     const storeKeys = this.#respondFromMemory(group);
     this.#inFlight += 1;
     if (this.#pending.calls.length > 0) this.#scheduleGroup();
+    // The change counter lets the verification below detect writes that overlap this read.
     const { changeSeq } = this.known;
     const found = storeKeys.length > 0 ? await this.#lookUp(group, storeKeys) : NOTHING;
     this.#inFlight -= 1;
@@ -138,6 +150,7 @@ export class ReadBatching {
    * partition's keys are therefore read again.
    */
   async #lookUp(group: ReadGroup, storeKeys: readonly Buffer[]): Promise<Lookup[]> {
+    // `commits` counts the horizons that have been committed, in all partitions.
     let { commits } = this.horizons;
     const found = await lookUp(this.store, storeKeys);
     while (this.horizons.commits !== commits) {
@@ -171,6 +184,7 @@ export class ReadBatching {
         call.onRead(slot, this.#buildResponse(call, cached, part));
         continue;
       }
+      // Move the call forward, over those that already have their responses.
       const position = storeKeys.push(recordKey(call.key)) - 1;
       calls[position] = call;
       slots[position] = slot;
@@ -206,6 +220,7 @@ export class ReadBatching {
     changeSeq: number,
   ): ReadResponse {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
+    // `verifyRead` fails if the checksum is wrong, or the key index shows another record.
     if (!this.known.verifyRead(call.key, call.keyHash, record, changeSeq)) {
       this.corrupt += 1;
       return CORRUPT;

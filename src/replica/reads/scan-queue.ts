@@ -21,7 +21,7 @@ const PAGE_COST = 50;
  */
 const MAX_WAITING_COST = 40_000;
 
-const OVERLOADED = refused('OVERLOADED', 'too many scans wait for the disk of this replica');
+const OVERLOADED = refused('OVERLOADED', 'too many scans are waiting for the disk of this replica');
 
 /** Reads one page. It rejects only if there is a bug. */
 export type PageWork = () => Promise<ScanResponse>;

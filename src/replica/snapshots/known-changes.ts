@@ -17,10 +17,11 @@ const OVERHEAD_BYTES = 200;
  * Detects LINEARIZABLE writes that are missing from this replica's part of a backup snapshot, which
  * holds the data as of a wall time called the *moment*.
  *
- * A write that only a minority has accepted can be completed by the next change to its key, and is
- * then acknowledged. If that change is after the moment, a majority may lack the write in their
- * snapshots. But they find it in the later record's deduplication table, which lists the key's
- * recent requests. They then abstain on that key, rather than report an older value.
+ * For example, write W1 from before the moment reaches only a minority. W2, after the moment,
+ * builds on W1 and reaches a majority, so W1 is acknowledged too. The backup must then have W1, but
+ * most replicas never stored it. They do find W1 in the *deduplication table* of W2's record, which
+ * lists the key's recent requests. They then abstain on that key, rather than report an older
+ * value.
  */
 export class KnownChanges {
   /**
@@ -33,18 +34,22 @@ export class KnownChanges {
    * Collects the changes listed by a record from after the moment. Throws if memory is exhausted.
    */
   collect(key: Uint8Array, record: Uint8Array, momentMs: number): void {
+    // Records written without Paxos have no table, and the store's internal keys are skipped.
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
     for (const one of listAllTables(table)) this.#collectFromTable(toLatin1(key), one, momentMs);
-    if (this.#bytes > MAX_BYTES) throw new Error('too many keys changed just after the moment');
+    if (this.#bytes > MAX_BYTES)
+      throw new Error('too many keys changed just after the snapshot time');
   }
 
   #collectFromTable(name: string, table: Uint8Array, momentMs: number): void {
     for (const request = new DedupTableReader(table); request.next();) {
+      // The result is a code plus a flag bit, which is irrelevant here.
       const code = request.result & ~SERIAL_FLAG;
       // Only successful writes and counter additions have changed the key.
       if (code !== RESULT_CODES.applied && code !== RESULT_CODES.added) continue;
+      // A counter addition stores its sum in the writer id of its version, so clear that part.
       const version = code === RESULT_CODES.added ? withoutSum(request.version) : request.version;
       const known = this.#versions.get(name);
       if (version.wallMs > momentMs || compareVersions(version, known ?? ZERO_VERSION) <= 0)
@@ -55,11 +60,13 @@ export class KnownChanges {
   }
 
   /**
-   * Returns the page with the keys added to `corrupt` for which it lacks a known change. That is
-   * how a replica abstains on a key.
+   * Abstains on each key in the page's range whose record is missing or older than a known change.
+   * It does so by adding the key to `corrupt`, the page's list of keys not to be trusted.
    */
   flagMissingChanges(page: ReplicaPage, { gte, lt, partitions }: ReplicaScan): ReplicaPage {
     if (this.#versions.size === 0) return page;
+    // The page covers the keys in [from, to). Appending a zero byte gives the key just after the
+    // last one scanned. An empty `to` means no upper bound.
     const from = toLatin1(gte);
     const to = page.scannedTo === undefined ? toLatin1(lt) : `${toLatin1(page.scannedTo)}\0`;
     const corrupt = [...page.corrupt];

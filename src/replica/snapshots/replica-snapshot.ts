@@ -25,8 +25,8 @@ const LATE_OVERHEAD_BYTES = 300;
 /** The entries per read. This is small, because writes wait while the entries are checked. */
 const ENTRIES_PER_READ = 256;
 /**
- * Snapshots ignore tombstone GC horizons, which could hide values that expired only after the
- * moment.
+ * An empty table of tombstone GC horizons (the times up to which tombstones and expired values
+ * count as absent). The real ones could hide values that expired only after the moment.
  */
 const NO_HORIZONS = new HorizonTable();
 
@@ -37,15 +37,17 @@ const NO_HORIZONS = new HorizonTable();
  *
  * A view (a LevelDB snapshot) is taken before the first change after the moment is written. But
  * writes with versions from before the moment may still arrive after that. These *late* records are
- * kept in memory, and each page merges them with the view.
+ * kept in memory, and each page merges them with the view. An *intent* is a transaction's
+ * provisional write, which becomes the key's value if the transaction commits.
  *
- * The lifecycle is {@link beforeBatch} for every batch, then {@link close}, {@link complete}, and
- * any number of {@link page} calls.
+ * The lifecycle is {@link beforeBatch} for every batch written to disk, then {@link close},
+ * {@link complete}, and any number of {@link page} calls.
  */
 export class ReplicaSnapshot {
   #view: StoreView | undefined;
   /** The newest late record of each key, until the snapshot is complete. */
   readonly #lateByKey = new Map<string, KeyRecord>();
+  /** Writes from before the moment that this replica knows of only through later records. */
   readonly #knownChanges = new KnownChanges();
   #lateBytes = 0;
   /** The records with transaction intents that may have committed at or before the moment. */
@@ -88,6 +90,7 @@ export class ReplicaSnapshot {
     }
   }
 
+  /** Keeps the record if it has an intent that was placed at or before the moment. */
   #collectIntent(key: Uint8Array, record: Uint8Array): void {
     if ((decodeIntent(record)?.placedAt.wallMs ?? Infinity) > this.momentMs) return;
     this.#intents.push(this.#copy(key, record));
@@ -100,9 +103,10 @@ export class ReplicaSnapshot {
     this.#lateByKey.set(name, this.#copy(key, record));
   }
 
+  /** Copies a record, and counts it towards the memory limit. Throws if that is exceeded. */
   #copy(key: Uint8Array, record: Uint8Array): KeyRecord {
     this.#lateBytes += 2 * key.length + record.length + LATE_OVERHEAD_BYTES;
-    if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records came late');
+    if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records arrived late');
     // Copy both, because views would keep whole messages in memory.
     return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
   }
@@ -132,9 +136,11 @@ export class ReplicaSnapshot {
       const outcome = await fetchOutcome(decodeIntent(record) as Intent);
       if (outcome.kind === 'aborted' || outcome.version.wallMs > this.momentMs) return;
       const fields = resolveIntent(record, outcome);
-      // The transaction only read the key, or a newer plain write supersedes its value.
+      // If the key's last change is not this transaction's, then the transaction only read the key,
+      // or a newer write supersedes its value.
       if (fields.changed !== outcome.version) return;
-      // The value must win over the intent, which a read may have stored again at a higher ballot.
+      // The value must win over the record with the intent, whose version may be higher than the
+      // transaction's if a LINEARIZABLE read has stored it again.
       const version = higherVersion(outcome.version, successorOf(fields.version));
       this.#collectLate(key, encodeRecord(key, { ...fields, version }));
     });
@@ -149,7 +155,9 @@ export class ReplicaSnapshot {
     const all = this.#late ?? [];
     const indexOf = (bound: Uint8Array): number => lowerBound(all, bound, ({ key }) => key);
     const from = indexOf(request.gte);
+    // An empty `lt` means no upper bound.
     const to = request.lt.length === 0 ? all.length : indexOf(request.lt);
+    // Take one more than the page may examine, so that a page that cannot hold all is not final.
     const late = all.slice(from, Math.min(to, from + page.examineBudget + 1));
     const cursor = (this.#view as StoreView).cursor(recordRange(request.gte, request.lt));
     try {
@@ -181,6 +189,7 @@ async function fill(
     for (const [storeKey, stored] of entries) {
       const key = userKeyOf(storeKey);
       let lateRecord: Uint8Array | undefined;
+      // Add the late records that sort before this key, and pick up the one for the key itself.
       for (let next = late[lateIndex]; next !== undefined; next = late[++lateIndex]) {
         const order = compareKeys(next.key, key);
         if (order > 0) break;
@@ -201,6 +210,7 @@ function addNewest(
 ): boolean {
   if (page.isFull) return false;
   const keyHash = hash32(key);
+  // Keys of partitions that were not requested are skipped.
   if (!page.covers(keyHash)) page.skip(key);
   else if (!isIntact(keyHash, record)) page.addCorrupt(key);
   else return page.add(key, keyHash, late && compareRecords(late, record) > 0 ? late : record);

@@ -1,10 +1,13 @@
 // Manages the point-in-time snapshots that a replica holds for backups. Each is identified by its
 // *moment*, a wall time that is still slightly in the future when the `hold-snapshot` RPC requests
-// it.
+// it. A snapshot goes through these steps:
 //
-// The snapshot collects writes until a margin after the moment, is closed, resolves its transaction
-// intents, and can then be scanned. It ends on `release-snapshot`, on an error, or when it is idle
-// for too long. README.md explains why the result is consistent.
+// 1. When the moment passes, it takes a *view* of the store (a LevelDB snapshot).
+// 2. It collects delayed writes from before the moment, until a margin after it. It is then
+//    *closed*.
+// 3. For each *intent* (a transaction's provisional write), it looks up the *decision*: whether
+//    that transaction committed. It can then be scanned.
+// 4. It ends on `release-snapshot`, on an error, or when it is idle for too long.
 
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -47,13 +50,21 @@ export interface SnapshotPorts {
    */
   readonly latestMs: () => number;
   readonly serves: (partition: number) => boolean;
+  /** Returns the version of the last member list that moved a partition. */
   readonly placementVersion: () => number;
+  /** Runs a task between two batches of writes. */
   readonly commit: { runExclusive(task: () => Promise<undefined>): Promise<void> };
 }
 
 interface Replica extends RpcServer {
+  /** The records of unfinished transactions. */
   readonly open: OpenRecords;
+  /**
+   * `ready` is false until the replica has read all its records after a crash. Until then, it may
+   * not know all unfinished transactions.
+   */
   readonly trees: { readonly ready: boolean };
+  /** An id that changes whenever the replica loses data. */
   readonly incarnation: Uint8Array;
   loadMeta(key: Uint8Array): Promise<Uint8Array | undefined>;
   saveMeta(key: Uint8Array, value: Uint8Array): Promise<void>;
@@ -89,6 +100,7 @@ export class Snapshots {
   ) {
     replica.registerHandler('hold-snapshot', async ({ momentMs, isNew }) => {
       if (isNew) return this.#checkCanStart(momentMs) ?? this.#hold(momentMs);
+      // The request renews an existing snapshot.
       return this.#use(momentMs) === undefined ? NOT_HELD : DONE;
     });
     replica.registerHandler('release-snapshot', async ({ momentMs, isBackedUp, lacksRoles }) => {
@@ -104,8 +116,8 @@ export class Snapshots {
   }
 
   /**
-   * Call this after a group commit is decided and before it is written. It never throws, so it
-   * cannot fail a write.
+   * Shows the accepted writes of a batch to each open snapshot, just before the batch is written.
+   * It never throws, so it cannot fail a write.
    */
   beforeBatch(group: { accepted(): readonly ApplyCall[] }): void {
     if (this.#active.size === 0) return;
@@ -118,14 +130,14 @@ export class Snapshots {
     }
   }
 
+  /** Reads one page. Refuses unless the snapshot has all the requested partitions. */
   async page(momentMs: number, request: ReplicaScan): Promise<ScanResponse> {
     const snapshot = this.#use(momentMs);
-    if (
-      !snapshot?.served.every(
-        (isServed, partitionIndex) => isServed || !hasPartition(request.partitions, partitionIndex),
-      )
-    )
-      return NOT_HELD;
+    if (snapshot === undefined) return NOT_HELD;
+    const hasRequestedPartitions = snapshot.served.every(
+      (isServed, partition) => isServed || !hasPartition(request.partitions, partition),
+    );
+    if (!hasRequestedPartitions) return NOT_HELD;
     try {
       return { ...(await snapshot.page({ ...request, reverse: false })), momentMs };
     } catch (error) {
@@ -139,6 +151,7 @@ export class Snapshots {
 
   /** Reads {@link lastBackupMs} and {@link lastBackupWithoutRolesMs} from the data folder. */
   async loadLastBackup(): Promise<void> {
+    // A missing entry becomes the empty string, and so 0.
     const load = async (key: Uint8Array): Promise<number> =>
       Number(Buffer.from((await this.replica.loadMeta(key)) ?? []).toString());
     this.lastBackupMs = await load(LAST_BACKUP_KEY);
@@ -161,14 +174,15 @@ export class Snapshots {
     const { clock, maxDriftMs, quarantined } = this.options;
     const aheadMs = momentMs - clock.wallMs();
     if (quarantined()) return WRONG_CLOCK;
+    // The moment was set one margin ahead of the coordinator's clock. Allow another for drift.
     if (aheadMs > 2 * momentMarginMs(maxDriftMs)) {
-      return refused('CLOCK_DRIFT', `has a clock that is ${aheadMs} ms before the moment`);
+      return refused('CLOCK_DRIFT', `has a clock that is ${aheadMs} ms behind the snapshot time`);
     }
     if (aheadMs < 0 || this.ports.latestMs() > momentMs) {
-      return refused('STALE', 'has seen a later time already');
+      return refused('STALE', 'is already past the snapshot time');
     }
     if (this.#active.has(momentMs))
-      return refused('OVERLOADED', 'holds this moment for another backup');
+      return refused('OVERLOADED', 'already holds a snapshot at this time for another backup');
     return this.#active.size < MAX_SNAPSHOTS
       ? undefined
       : refused('OVERLOADED', `holds ${MAX_SNAPSHOTS} snapshots, the limit`);
@@ -180,7 +194,7 @@ export class Snapshots {
     const { snapshot, intents, ended } = this.#begin(momentMs);
     const closeAtMs = momentMs + momentMarginMs(maxDriftMs);
     try {
-      // Both the timer and the wall clock must agree, so that a jump cannot close it early.
+      // Check the wall clock again after each sleep, in case it was set back in the meantime.
       while (clock.wallMs() <= closeAtMs) {
         await sleep(
           timers,
@@ -202,8 +216,9 @@ export class Snapshots {
 
   async #fetchOutcome(intent: Intent, momentMs: number): Promise<AttemptOutcome> {
     const decision = await this.forceDecision(intent);
-    // If the decision was garbage-collected before the moment, a majority has the transaction's
-    // values in the snapshot.
+    // 'forgotten' means that the decision may have been garbage-collected, along with everything up
+    // to the time `horizon`. If that is not after the moment, a majority has the transaction's
+    // values in the snapshot anyway. Otherwise, the outcome is unknown.
     if (decision.kind === 'forgotten' && decision.horizon.wallMs > momentMs) {
       throw new Error('the decision of a transaction is no longer known');
     }
@@ -215,6 +230,7 @@ export class Snapshots {
     const { repaired } = corrupt;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intents: Uint8Array[] = [];
+    // The snapshot calls this function when it takes its view.
     const snapshot = new ReplicaSnapshot(momentMs, served, () => {
       // A repair bypasses `beforeBatch`, and may have stored a record from after the moment.
       if (corrupt.repaired !== repaired) throw new Error('a damaged record was replaced');
@@ -235,8 +251,9 @@ export class Snapshots {
   }
 
   /**
-   * Returns the snapshot if it is complete and still counts towards a majority, which it does not
-   * after a data loss or a placement change. Restarts its idle timer.
+   * Returns the snapshot, and restarts its idle timer. Returns undefined unless it is readable and
+   * may still count towards a majority, which it may not once this replica has lost data or
+   * partitions have moved.
    */
   #use(momentMs: number): ReplicaSnapshot | undefined {
     const active = this.#active.get(momentMs);
@@ -250,7 +267,7 @@ export class Snapshots {
   #resetIdleTimer(active: ActiveSnapshot): void {
     active.cancelExpiry?.();
     active.cancelExpiry = this.options.timers.after(SNAPSHOT_IDLE_MS, () => {
-      this.#release(active.snapshot.momentMs, 'nobody has asked for it');
+      this.#release(active.snapshot.momentMs, 'it was idle for too long');
     });
   }
 
@@ -266,6 +283,6 @@ export class Snapshots {
         'a snapshot could not be released',
       );
     });
-    return refused('STALE', `has given up the snapshot: ${reason}`);
+    return refused('STALE', `has released the snapshot: ${reason}`);
   }
 }

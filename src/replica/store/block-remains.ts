@@ -19,16 +19,21 @@ export interface BlockRemains {
 }
 
 /**
- * Splits the block's key range into proven entries and gaps. `runs` are sequences of adjacent
- * entries as parsed from the block, and may contain garbage.
+ * Splits the block's key range [gte, lt) into proven entries and gaps. `runs` are sequences of
+ * adjacent entries as parsed from the block, and may contain garbage.
  *
  * A block is sorted by key, and the newest entry of a key comes first. So if two adjacent entries
  * are intact, the block has no key between them, and the second one is the newest of its key.
+ *
+ * For example, take a block that begins with the entries a, b, (garbage), d, e. Then a, b and e are
+ * proven. Entry d is not, because the garbage may have been a newer entry of d. One gap extends
+ * from just after b through d, and another from just after e to `lt`.
  */
 export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
-  // Each span says that the block has no key from `from` up to that of its entry.
+  // A span proves that the block has no key from `from` up to the key of `entry`, exclusive.
   const spans: { from: Uint8Array; entry: StoreEntry }[] = [];
   for (const { startsBlock, entries } of runs) {
+    // `from` is undefined unless the entry follows an intact one or begins the block.
     let from = startsBlock ? gte : undefined;
     for (const entry of entries) {
       const isValid = rangeContains({ gte, lt }, entry[0]) && passesChecksum(entry);
@@ -37,6 +42,7 @@ export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
     }
   }
   const remains: BlockRemains = { proven: [], gaps: [] };
+  // Walk through the spans in key order. Whatever they leave uncovered is a gap.
   let next = gte;
   for (const { from, entry } of spans.sort((a, b) => compareKeys(a.from, b.from))) {
     // Runs overlap, so a span can occur several times.
@@ -50,17 +56,21 @@ export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
 }
 
 /**
- * Returns whether a node could have written this entry. Deletions and hints have no checksum, so
- * they always pass.
+ * Returns whether a node could have written this entry. Deletions (empty values) and hints have no
+ * checksum, so they always pass. A record may also be the placeholder for one that was lost
+ * earlier.
  */
 export function isPlausibleEntry(entry: StoreEntry): boolean {
   const [key, value] = entry;
+  // An entry of the segment index, which lists the keys in each Merkle tree leaf, has no checksum.
+  // But its prefix is derived from the hash of its user key, and can be recomputed.
   if (rangeContains(layout.ALL_SEGMENT_ENTRIES, key))
     return toSegmentEntryKey(layout.userKeyOfEntry(key)).equals(key);
   if (value.length === 0 || rangeContains(layout.ALL_HINTS, key)) return true;
   return passesChecksum(entry) || (rangeContains(layout.ALL_RECORDS, key) && isPlaceholder(value));
 }
 
+/** Verifies the checksum of a record, or the checksum that prefixes any other value (`unseal`). */
 function passesChecksum([key, value]: StoreEntry): boolean {
   return rangeContains(layout.ALL_RECORDS, key)
     ? isIntact(hash32(layout.userKeyOf(key)), value)

@@ -9,25 +9,28 @@ import type { SystemPorts } from '../../io/ports/system-ports.js';
 export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'> {
   readonly hlc: HybridClock;
   readonly commit: GroupCommit;
+  /** How far the wall clocks of two nodes may differ. */
   readonly maxDriftMs: number;
 }
 
 /**
- * Issues versions from the node's hybrid logical clock, and keeps them increasing across restarts.
+ * Issues versions from the node's hybrid logical clock (HLC), and keeps them increasing across
+ * restarts.
  *
  * After a restart, the wall clock may be behind the versions that the node has issued. The node
- * therefore stores a limit on disk, and issues no version beyond it. After a restart, the clock
- * starts at that limit. The limit is raised ahead of time through the group commit, usually in a
- * batch with other writes. A node that issues no versions never writes it.
+ * therefore stores a limit on disk, and issues no version beyond it. After a restart, the HLC
+ * starts at that limit. The limit is raised ahead of time, usually in a batch with other writes. A
+ * node that issues no versions never writes it.
  *
- * The limit is `maxDriftMs` ahead of the wall clock, or at the next version if that is later. After
- * any number of crashes, versions are thus ahead of the wall clock by only about that much, and
- * every healthy replica accepts them. The limit is set further ahead only if a sync takes longer
- * than that, because versions would otherwise always catch up with it.
+ * A new limit is the wall clock plus `maxDriftMs`, or the time of the next version if that is
+ * later. It is not counted from the old limit, so repeated crashes do not push versions ever
+ * further ahead, and replicas keep accepting them. On a slow disk, twice the duration of the last
+ * sync is used if that exceeds `maxDriftMs`. Otherwise the limit would already be reached by the
+ * time it is stored.
  *
- * If the wall clock is set back by more, the clock or its limit is so far ahead that every replica
- * would reject new versions. The clock then restarts near the wall clock with a new writer id, so
- * that no version is issued twice.
+ * If the wall clock is set far back, the HLC ends up so far ahead that every replica would reject
+ * its versions. The HLC is then reset to near the wall clock. It also gets a new writer id (the
+ * random part of each version), so that no version is issued twice.
  */
 export class ClockBound {
   #raiseInFlight: Promise<void> | undefined;
@@ -44,10 +47,11 @@ export class ClockBound {
     const { hlc, maxDriftMs } = this.options;
     for (;;) {
       this.#startOverIfAhead();
+      // The HLC returns undefined if the version would exceed the limit.
       const version = hlc.stamp();
       if (version !== undefined) {
-        // Raise the limit early. A failure is ignored: a later call that reaches the limit retries
-        // and reports it.
+        // Raise the limit early, when less than half of `maxDriftMs` is left. A failure is ignored:
+        // a later call that reaches the limit retries and reports it.
         if (hlc.needsRaise(maxDriftMs / 2) && this.#raiseInFlight === undefined)
           this.#raiseLimit().catch(() => {});
         return version;
@@ -57,7 +61,7 @@ export class ClockBound {
   }
 
   /**
-   * Returns the highest wall time issued or observed, after restarting the clock if it is too far
+   * Returns the highest wall time issued or observed, after resetting the HLC if it is too far
    * ahead.
    */
   latestMs(): number {
@@ -83,23 +87,27 @@ export class ClockBound {
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
       // The limit may be on disk or not, but no version was issued.
-      throw new KvError(error.code, `no stamp can be issued: ${error.message}`, { cause: error });
+      throw new KvError(error.code, `no timestamp can be issued: ${error.message}`, {
+        cause: error,
+      });
     }
     this.#raiseTookMs = Math.ceil(clock.monotonicMs() - startedAtMs);
-    // If the clock has restarted in the meantime, it has a limit of its own.
+    // A different writer id means that the HLC was reset meanwhile, so this limit no longer
+    // applies.
     if (writer === hlc.writer) hlc.raiseLimit(limitMs);
   }
 
   /**
-   * Restarts the clock if it is too far ahead of the wall clock. It restarts `maxDriftMs` ahead,
-   * because it may have observed other nodes' versions up to that time, and new versions must be
-   * above those.
+   * Resets the HLC if it is further ahead of the wall clock than replicas accept. It resumes
+   * `maxDriftMs` ahead, because it may have observed other nodes' versions up to that time, and new
+   * versions must be above those.
    */
   #startOverIfAhead(): void {
     const { hlc, clock, random, maxDriftMs } = this.options;
     const aheadMs = driftMs(hlc.latest, clock.wallMs());
     if (aheadMs <= REPLICA_DRIFT_FACTOR * maxDriftMs) return;
     const after = maxVersionAt(Math.floor(clock.wallMs()) + maxDriftMs - 1);
+    // The new writer id has 64 random bits, in two halves.
     const writer = random.bytes(8);
     hlc.restartAt(after, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
   }

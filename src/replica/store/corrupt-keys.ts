@@ -8,9 +8,10 @@ import { CORRUPT } from '../failure.js';
 
 const MAX_KEYS = 10_000;
 /**
- * A margin that is added to deadlines. A node shortens the deadline of each call that it receives,
- * to leave time for the response, and clocks run at slightly different rates. The margin covers
- * both, because it exceeds 1% of the maximum request duration.
+ * A margin that is added to deadlines, because a coordinator may wait longer than the deadline that
+ * this replica sees. There are two causes: a node shortens the deadline of each call that it
+ * receives, to leave time for the response, and clocks run at slightly different rates. The margin
+ * exceeds 1% of the maximum request duration, which covers both.
  */
 const DEADLINE_MARGIN_MS = 1_000;
 
@@ -19,8 +20,8 @@ export interface CorruptKey {
   readonly key: Uint8Array;
   readonly keyHash: number;
   /**
-   * The monotonic time after which no coordinator can still count an earlier response from this
-   * replica about the key.
+   * The monotonic time after which no coordinator can still count toward a quorum a response that
+   * this replica sent about the key before the damage was found.
    */
   readonly responsesExpireAtMs: number;
   /** Whether the damage hides the record, so that the disk shows an intact older one or none. */
@@ -31,9 +32,11 @@ export interface CorruptKey {
  * The replica neither serves nor stores these keys until they are repaired. The set is bounded.
  * Keys that do not fit are detected again after some have been repaired.
  *
- * A repair may have to wait until no coordinator can count an earlier response from this replica
- * about the key. A response counts until its request's deadline, so the set tracks the latest
- * deadline of all calls. For calls to an earlier process, it assumes the maximum request duration.
+ * Before the damage, the replica may have acknowledged a write that it has now lost, and a
+ * coordinator may still count that response toward a quorum. A repair may have to wait until that
+ * is impossible, which is at the request's deadline. The set therefore tracks the latest deadline
+ * of all calls. For calls from before this process started, it assumes the maximum request
+ * duration.
  */
 export class CorruptKeys {
   readonly #keys = new Map<string, CorruptKey>();
@@ -67,7 +70,7 @@ export class CorruptKeys {
     return this.#keys.size > 0 && this.#keys.has(toLatin1(key)) ? CORRUPT : undefined;
   }
 
-  /** Moves the entries of keys that are known to be damaged to the page's `corrupt`. */
+  /** Returns the scan page with the listed keys moved from its `entries` to its `corrupt` list. */
   checkPage(page: ReplicaPage): ReplicaPage {
     if (this.#keys.size === 0) return page;
     const found = page.entries.filter(({ key }) => this.check(key) !== undefined);
@@ -80,6 +83,7 @@ export class CorruptKeys {
     return this.#keys.get(toLatin1(key))?.isHidden === true;
   }
 
+  /** Lists a key, unless the set is full. For `isHidden`, see {@link CorruptKey.isHidden}. */
   add(key: Uint8Array, keyHash: number, isHidden = false): void {
     const name = toLatin1(key);
     if (this.isFull || this.#keys.has(name)) return;

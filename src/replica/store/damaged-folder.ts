@@ -1,11 +1,12 @@
 // Opens a node's data folder at startup, and recovers if its LevelDB store is corrupt. The remedies
 // are tried in order of increasing loss:
 //
-// 1. Correct single wrong bytes, which loses nothing.
-// 2. Drop the corrupt blocks, and mark only their keys as damaged (lost-entries.ts).
+// 1. Correct single wrong bytes, which loses nothing (`openOrCorrect`).
+// 2. Drop the corrupt blocks, and mark only their keys as damaged (`openOrDropBadBlocks`).
 // 3. Move all files aside and start empty, to be rebuilt from the other nodes.
 //
-// With `trustFolder`, the node instead salvages whatever can still be read, and serves that.
+// If the operator passes `--trust-folder` (`trustFolder`), the node instead salvages whatever can
+// still be read, and serves that.
 
 import { KvError } from '../../core/errors.js';
 import { formatRebuildAdvice } from '../../core/rebuild-advice.js';
@@ -30,7 +31,7 @@ export interface DamageOptions extends LossOptions {
 }
 
 const NO_COPIES_ADVICE =
-  'No other node has a copy of what it holds. Put back a copy of the folder, if there is one. ' +
+  'No other node has a copy of its data. Restore a copy of the folder, if there is one. ' +
   'If not, start the node once with --trust-folder: it keeps all that can still be read, and the rest is lost.';
 
 /**
@@ -47,10 +48,10 @@ export async function openOrReplaceFolder(
   const needsOperator = !hasCopies && !trustFolder;
   try {
     if (needsOperator && (await opener.verify()) === 'damaged') {
-      throw new StoreError('corrupt', 'its log has lost what was written');
+      throw new StoreError('corrupt', 'its write-ahead log has lost writes');
     }
     // If an earlier start moved the files aside and no node has rebuilt this one since, those files
-    // are all that is left. Put them back, and throw so that they are salvaged.
+    // are all that is left. Put them back, and throw so that the `catch` below salvages them.
     if (
       trustFolder &&
       opener.restoreSetAside &&
@@ -58,7 +59,8 @@ export async function openOrReplaceFolder(
       (await opener.restoreSetAside())
     )
       throw new StoreError('corrupt', 'the files that were set aside have been put back');
-    return await (trustFolder ? openDataFolder : openOrDropBadBlocks)(opener, options);
+    if (trustFolder) return await openDataFolder(opener, options);
+    return await openOrDropBadBlocks(opener, options);
   } catch (error) {
     const failure = toStoreKvError(error, nodeId);
     const reason = describeDamage(failure);
@@ -80,9 +82,14 @@ export async function openOrReplaceFolder(
       `the data folder is damaged: its files have been moved to ${place}, and the node is rebuilt from the others`,
     );
   }
+  // The damaged files have been moved aside, so this creates an empty store.
   return openDataFolder(opener, options);
 }
 
+/**
+ * Applies remedy 1, and then remedy 2 if the store is still corrupt. Rethrows the error if it is
+ * not corruption, or there are no bad blocks to drop.
+ */
 async function openOrDropBadBlocks(
   opener: StoreOpener,
   options: DamageOptions,
@@ -91,19 +98,20 @@ async function openOrDropBadBlocks(
     return await openOrCorrect(opener, options);
   } catch (error) {
     const reason = describeDamage(toStoreKvError(error, options.identity.nodeId));
-    if (
-      reason === undefined ||
-      !(await opener.repairBlocks?.((damage) => planReplacements(damage, options)))
-    )
-      throw error;
+    if (reason === undefined) throw error;
+    const isRepaired = await opener.repairBlocks?.((damage) => planReplacements(damage, options));
+    if (!isRepaired) throw error;
     options.log.warn(
       { event: 'disk.damaged', reason },
-      `the data folder is damaged (${reason}): its bad blocks have been given up, and any records that may have been lost with them count as damaged; check the health of the disk`,
+      `the data folder is damaged (${reason}): its bad blocks have been discarded, and any records that may have been lost with them count as damaged; check the health of the disk`,
     );
     return openDataFolder(opener, options);
   }
 }
 
+/**
+ * Opens the folder. If it is corrupt, corrects blocks that have one wrong byte, and tries again.
+ */
 async function openOrCorrect(opener: StoreOpener, options: DamageOptions): Promise<DataFolder> {
   try {
     return await openDataFolder(opener, options);
@@ -114,7 +122,7 @@ async function openOrCorrect(opener: StoreOpener, options: DamageOptions): Promi
     for (const table of tables)
       options.log.warn(
         { event: 'disk.corrected', table },
-        `a wrong byte in table ${table} has been corrected without loss; check the health of the disk`,
+        `a corrupt byte in table ${table} has been corrected without loss; check the health of the disk`,
       );
     return openDataFolder(opener, options);
   }
@@ -125,6 +133,7 @@ function describeDamage({ cause }: KvError): string | undefined {
   return cause instanceof StoreError && cause.reason === 'corrupt' ? cause.message : undefined;
 }
 
+/** Moves the store's files to another directory, and returns its location. */
 async function moveFilesAside(
   opener: StoreOpener,
   reason: string,
@@ -142,6 +151,7 @@ async function moveFilesAside(
   }
 }
 
+/** Rebuilds the store from whatever can still be read, recreates lost metadata, and opens it. */
 async function salvage(opener: StoreOpener, options: FolderOptions): Promise<DataFolder> {
   try {
     await opener.correctBlocks?.(isPlausibleEntry);

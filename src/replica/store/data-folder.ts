@@ -61,8 +61,8 @@ export interface FolderIdentity {
 /**
  * Whether the node may serve from the folder:
  *
- * - `serving`: the folder has every write that the node has acknowledged, unless another node
- *   remembers later commits.
+ * - `serving`: as far as the folder shows, it has every write that the node has acknowledged.
+ *   Another node may still reveal that it is an old copy, by remembering later commits.
  * - `waiting`: the folder was empty, so the node is new or has lost all its data.
  * - `refilling`: the node has lost data, and is being rebuilt.
  */
@@ -87,23 +87,30 @@ export interface DataFolder {
   readonly servingState: StoredServingState;
   /** Whether the folder is empty because no node has ever served from it. */
   readonly isUnused: boolean;
+  /**
+   * The random id that the members agreed on at the cluster's first start, and this node's votes on
+   * it. Unlike `clusterId`, it tells apart two clusters with the same configuration.
+   */
   readonly clusterIdentity: StoredIdentity;
+  /** The features that this release supports, and those that the folder requires. */
   readonly features: Features;
   /** The encoded membership state (`MemberListStore`). Absent until a membership change is seen. */
   readonly memberList?: Buffer | undefined;
-  /** What this node remembers of the others, if anything, as encoded by `PeerMemory`. */
+  /** The other nodes' last known incarnations and commit counters, as encoded by `PeerMemory`. */
   readonly peers: Uint8Array | undefined;
   /** False if the node crashed or its disk was taken away. True for a new folder. */
   readonly stoppedCleanly: boolean;
   /** The sequence number of the last batch written to the folder. */
   readonly commitCounter: number;
-  /** The counter before this start. It differs because opening the folder is itself a commit. */
+  /**
+   * The commit counter that was on disk before this start. Opening the folder is itself a commit.
+   */
   readonly foundCommitCounter: number;
   /** The last starts on this folder, including this one; empty for a new folder. */
   readonly starts: readonly NodeStartRecord[];
   /** The wall time of every version that the node has issued is at most this. */
   readonly clockBoundMs: number;
-  /** The tombstone GC horizons, by partition. */
+  /** For each partition, the versions up to which its tombstones are garbage-collected. */
   readonly horizons: readonly HorizonState[];
   /** The Paxos promises that have not ended. */
   readonly promises: readonly StoredEntry[];
@@ -141,8 +148,8 @@ export async function openDataFolder(
 }
 
 /**
- * Writes the clean shutdown marker, and closes the store. If `intact` is false, the store has
- * failed, and nothing is written. `fill` adds entries to the marker's batch.
+ * Writes the clean shutdown marker, and closes the store. If `isStoreHealthy` is false, the store
+ * has failed, and nothing is written. `fill` adds entries to the marker's batch.
  */
 export async function closeDataFolder(
   folder: DataFolder,
@@ -192,6 +199,10 @@ export async function restoreSalvagedMetadata(
   if ((await Promise.all(entries)).includes(undefined)) await initialize(store, options, false);
 }
 
+/**
+ * Writes the metadata of a new folder. `seal` and `sealJson` prefix each value with a checksum over
+ * it and its key.
+ */
 async function initialize(
   store: ReopeningStore,
   options: FolderOptions,
@@ -246,6 +257,7 @@ async function loadExisting(
   const clusterIdentity = buildStartupIdentity(known, history, incarnation, before);
   const foundCommitCounter = await readMetaNumber(store, COMMIT_COUNTER_KEY);
   const earlier = decodeStarts(await readMeta(store, STARTS_KEY));
+  // Each start makes the commit counter jump ahead, so that lost commits can be detected later.
   const starts = [...earlier, createStart(foundCommitCounter, options.random)];
   const { commitCounter } = starts.at(-1) as NodeStartRecord;
   const clockBoundMs = await readMetaNumber(store, CLOCK_BOUND_KEY);
@@ -287,6 +299,11 @@ const LOG_DAMAGED: StoredServingState = {
   state: 'refilling',
   reason: 'its data folder was damaged',
 };
+/**
+ * What each serving state says about the folder's past: it is intact ('whole'), was empty ('new'),
+ * or has lost data ('forgot'). That determines whether the node's stored votes on the cluster
+ * identity are complete. A fourth value, 'trusted', means that the operator vouches for the folder.
+ */
 const HISTORY_BY_STATE = { serving: 'whole', waiting: 'new', refilling: 'forgot' } as const;
 
 async function readServingState(store: Store): Promise<StoredServingState> {
@@ -300,9 +317,10 @@ async function readServingState(store: Store): Promise<StoredServingState> {
   );
 }
 
+/** Creates the incarnation that follows `previousIncarnation`, or the first one. */
 export function newIncarnation(before: Uint8Array | undefined, options: FolderOptions): Uint8Array {
-  const randomBytes = options.random.bytes(INCARNATION_NONCE_BYTES);
-  return nextIncarnation(before, options.clock.wallMs(), randomBytes);
+  const nonce = options.random.bytes(INCARNATION_NONCE_BYTES);
+  return nextIncarnation(before, options.clock.wallMs(), nonce);
 }
 
 async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<boolean> {
@@ -327,7 +345,7 @@ async function checkIdentity(store: Store, expected: FolderIdentity): Promise<vo
       {
         node: expected.nodeId,
         advice:
-          'The flags for name, members and replication are fixed at the first start. Give those again, or another data folder. To change members, see `kvctl cluster --help`.',
+          'The flags for name, members and replication are fixed at the first start. Use the original values, or another data folder. To change members, see `kvctl cluster --help`.',
       },
     );
   }
@@ -337,7 +355,7 @@ async function checkIdentity(store: Store, expected: FolderIdentity): Promise<vo
       `the data folder belongs to node '${found.nodeId}', not to '${expected.nodeId}'`,
       {
         node: expected.nodeId,
-        advice: 'Each node has a data folder of its own: correct the node or the folder.',
+        advice: 'Each node has its own data folder: correct the node id or the folder.',
       },
     );
   }

@@ -18,6 +18,7 @@ const RECORDS_PER_READ = 256;
 const MAX_REPORTED_KEYS = 100;
 
 export interface DiskCheck {
+  /** The number of records checked. */
   readonly records: number;
   /** The number of records for which a point read and a scan disagree. */
   readonly misread: number;
@@ -38,13 +39,18 @@ export async function checkDisk(
   const scan = (range: StoreRange) => readFirstPage(store.cursor(range), RECORDS_PER_READ);
   const found = { records: 0, misread: 0, misreadKeys: [] as Uint8Array[] };
 
-  /** Repeats both reads with writes paused, since a write between them may explain a mismatch. */
+  /**
+   * Repeats both reads with writes paused, since a write between them may explain a mismatch.
+   * Counts the key as misread if they still disagree, and marks it for repair if its checksum is
+   * wrong.
+   */
   const checkAgain = (storeKey: Uint8Array): Promise<void> =>
     commit.runExclusive(async () => {
       const [entry] = await scan({ gte: storeKey, lt: keyAfter(storeKey) });
       const key = userKeyOf(storeKey);
       if (!isSame(entry?.[1], await store.get(storeKey))) {
-        if (++found.misread <= MAX_REPORTED_KEYS) found.misreadKeys.push(key);
+        found.misread += 1;
+        if (found.misread <= MAX_REPORTED_KEYS) found.misreadKeys.push(key);
       } else if (entry !== undefined && !isIntact(hash32(key), entry[1])) {
         known.markCorrupt(key, hash32(key));
       }
@@ -52,14 +58,15 @@ export async function checkDisk(
     });
 
   await store.checkFiles?.();
-  for (let gte: Uint8Array = ALL_RECORDS.gte; ;) {
+  let gte: Uint8Array = ALL_RECORDS.gte;
+  for (;;) {
     signal.throwIfAborted();
     const entries = await scan({ ...ALL_RECORDS, gte });
     if (entries.length === 0) return found;
-    const records = await store.getMany(entries.map(([storeKey]) => storeKey));
+    const pointReadRecords = await store.getMany(entries.map(([storeKey]) => storeKey));
     for (const [index, [storeKey, record]] of entries.entries()) {
       const isValid =
-        isSame(record, records[index]) && isIntact(hash32(userKeyOf(storeKey)), record);
+        isSame(record, pointReadRecords[index]) && isIntact(hash32(userKeyOf(storeKey)), record);
       if (!isValid) await checkAgain(storeKey);
     }
     gte = keyAfter((entries.at(-1) as StoreEntry)[0]);

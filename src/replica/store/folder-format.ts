@@ -1,6 +1,9 @@
 // Reads and writes a data folder's format marker, which keeps a release from opening data that it
-// would misread. Once an operator *finalizes* an upgrade, the folder lists the features that a
-// release `needs` in order to open it, and those that are `final` and may be used.
+// would misread. After all nodes are upgraded, an operator *finalizes* the upgrade, which allows
+// new data formats (*features*) and rules out a downgrade. The folder then stores two lists:
+//
+// - `needs`: the features that a release must support to open the folder.
+// - `final`: those of them that every member has recorded, and that may therefore be used.
 
 import { listMissing, type FinalizedFeatures } from '../../core/cluster/features.js';
 import { KvError } from '../../core/errors.js';
@@ -37,14 +40,15 @@ export function writeFormat(batch: StoreBatch, { needs, final }: FinalizedFeatur
 }
 
 /**
- * Returns the folder's finalized features. Rejects with INCOMPATIBLE if a release that supports
- * only the features `knows` would misread the folder.
+ * Returns the folder's finalized features. Rejects with INCOMPATIBLE if a release with only the
+ * `supportedFeatures` would misread the folder.
  */
 export async function readFormat(
   store: Store,
   knows: readonly string[],
 ): Promise<FinalizedFeatures> {
   const format = await readMetaNumber(store, FORMAT_KEY);
+  // 0 means that the folder has no format entry.
   if (format === 0) {
     // Every commit writes the commit counter, so a folder that has one belongs to a Quorate node.
     if ((await readMetaNumber(store, COMMIT_COUNTER_KEY)) > 0) {
@@ -52,7 +56,7 @@ export async function readFormat(
     }
     throw new KvError(
       'INCOMPATIBLE',
-      'the data folder holds a LevelDB database that is not a node of Quorate',
+      'the data folder holds a LevelDB database that does not belong to Quorate',
       { advice: 'Use an empty folder.' },
     );
   }
@@ -63,8 +67,9 @@ export async function readFormat(
       { advice: USE_LATER_RELEASE },
     );
   }
-  // A damaged store may have lost the `needs` entry, but must not revert to the first format. The
-  // node relearns the other feature names from the members.
+  // A damaged store of format 5 may have lost its `needs` entry. An empty list would make
+  // `writeFormat` revert it to format 4, so assume the feature 'finalize'. The node relearns the
+  // other features from the members.
   const implied = format === FIRST_FORMAT ? NOT_FINALIZED : { needs: ['finalize'], final: [] };
   const finalized = (await readJson<FinalizedFeatures>(store, NEEDS_KEY)) ?? implied;
   const unknown = listMissing(knows, finalized.needs);

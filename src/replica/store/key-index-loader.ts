@@ -13,9 +13,12 @@ import { formatRebuildAdvice } from '../../core/rebuild-advice.js';
 const RECORDS_PER_TURN = 250;
 
 /**
- * Loads the in-memory key index by scanning all records in the background, at startup and whenever
- * the index has been discarded. Until the load is complete, a key that is missing from the index
- * may still be on disk. The same scan rebuilds the Merkle trees if they are not ready.
+ * Loads the in-memory key index, which maps each key to its record's header, by scanning all
+ * records in the background. This happens at startup and whenever the index has been discarded.
+ * Until the load is complete, a key that is missing from the index may still be on disk.
+ *
+ * If the Merkle trees are not ready, the same scan rebuilds them, along with the list of records
+ * that belong to unfinished transactions (`openRecords`).
  */
 export class KeyIndexLoader {
   /** Counts the calls of {@link clear}. A load stops when this changes. */
@@ -24,6 +27,7 @@ export class KeyIndexLoader {
   isComplete = false;
   /** Whether the last load could not read everything, so that another one is needed. */
   loadFailed = false;
+  /** Resolves when all loads started so far have ended. */
   #loading: Promise<unknown> = Promise.resolve();
   /** How many records had been repaired when the load began. */
   #repairedAtStart = 0;
@@ -69,8 +73,8 @@ export class KeyIndexLoader {
 
   async #addStored(generation: number, rebuildTrees: boolean): Promise<void> {
     try {
-      // A plain cursor skips an unreadable block, returns the older records that it masked, and
-      // fails only at the end. A view fails before it returns them.
+      // Use a snapshot (`view`) with its own cursor. The store's plain cursor would skip an
+      // unreadable block, return the older records that the block masked, and fail only at the end.
       const view = this.store.view();
       try {
         const cursor = view.cursor(ALL_RECORDS);
@@ -91,7 +95,7 @@ export class KeyIndexLoader {
         this.loadFailed = true;
         this.log.warn(
           { event: 'disk.unreadable', err: error },
-          `the walk over all records failed and will be tried again. Until it succeeds, writes are slower, and anti-entropy may be off. If it keeps failing, and ${formatRebuildAdvice('NODE')}`,
+          `the scan of all records failed and will be retried. Until it succeeds, writes are slower, and anti-entropy may be off. If it keeps failing, and ${formatRebuildAdvice('NODE')}`,
         );
       }
     }
@@ -101,14 +105,17 @@ export class KeyIndexLoader {
     const key = userKeyOf(storeKey);
     const keyHash = hash32(key);
     if (!isIntact(keyHash, record)) {
-      // If any record was repaired since the snapshot, it may have been this one. If it was not, a
-      // read or the scrub will find the corruption.
+      // The snapshot may show damage that has been repaired since. So report the key only if no
+      // repair has happened. Otherwise just make lookups of it go to the disk: if it is still
+      // corrupt, a read or the periodic scrub will notice.
       if (this.corrupt.repaired === this.#repairedAtStart) this.onCorrupt(key, keyHash);
       else this.index.markUnindexed(key);
       return;
     }
+    // A write since the snapshot may have indexed a newer header, which must stay.
     this.index.setIfUnknown(key, record);
     if (!rebuildTrees) return;
+    // Replacing no record (undefined) adds this one to the trees.
     this.trees.replace(keyHash, undefined, record);
     this.open.addIfOpen(key, record);
   }

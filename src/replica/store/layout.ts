@@ -25,6 +25,7 @@ const PROMISES = 0x03;
 const HINT = 0x04;
 const SEGMENT = 0x05;
 const HORIZON = 0x06;
+/** The size of a promise entry's number. */
 const NUMBER_BYTES = 6;
 const AFTER_RECORDS = Uint8Array.of(RECORD + 1);
 
@@ -34,6 +35,8 @@ const USER_KEY_AT = 1;
 const ENTRY_PARTITION_AT = 1;
 const ENTRY_SEGMENT_AT = 2;
 const ENTRY_USER_KEY_AT = 4;
+/** Offset of the node id in the key of a hint. The byte before it is the id's length. */
+const HINT_TARGET_AT = 2;
 
 /**
  * The value of an entry whose key holds all the information. It is never read, and may be empty on
@@ -103,9 +106,13 @@ export function hintKey(target: Uint8Array, userKey: Uint8Array): Buffer {
 export function parseHintKey(
   storeKey: Uint8Array,
 ): { readonly target: Uint8Array; readonly userKey: Uint8Array } | undefined {
-  const userKeyAt = 2 + (storeKey[1] ?? 0);
-  if (userKeyAt === 2 || storeKey.length <= userKeyAt) return undefined;
-  return { target: storeKey.subarray(2, userKeyAt), userKey: storeKey.subarray(userKeyAt) };
+  const targetLength = storeKey[1] ?? 0;
+  const userKeyAt = HINT_TARGET_AT + targetLength;
+  if (targetLength === 0 || storeKey.length <= userKeyAt) return undefined;
+  return {
+    target: storeKey.subarray(HINT_TARGET_AT, userKeyAt),
+    userKey: storeKey.subarray(userKeyAt),
+  };
 }
 
 export function metaKey(name: string): Uint8Array {

@@ -33,19 +33,24 @@ export async function lookUp(store: Store, keys: readonly Uint8Array[]): Promise
   return found;
 }
 
-/** The methods of `KnownRecords` that a lookup needs. */
+/**
+ * The methods that a lookup needs from `KnownRecords`, the replica's in-memory view of its records.
+ */
 interface LookupDeps {
   /**
-   * Returns where a read that begins at index `start` must end to stay within its memory budget.
+   * Returns the exclusive end index, at most `limit`, of the keys from `start` that one read can
+   * fetch within its memory budget.
    */
   findReadEnd(keys: readonly GroupKeyState[], start: number, last: number): number;
+  /** Marks the key for repair from other replicas. */
   markCorrupt(key: Uint8Array, keyHash: number): void;
 }
 
 /**
- * Reads the current record of each key in a group commit, and sets the key's `stored` or `failure`.
- * Large records are read a few at a time, and only their headers are kept. Returns the number of
- * corrupt records.
+ * Reads the current record of each key in a batch of writes. Sets the key's `stored` to the record,
+ * or its `failure` if the record is unreadable or corrupt. Large records are read a few at a time,
+ * and only their headers (digest, flags and version) are kept. Returns the number of corrupt
+ * records.
  */
 export async function lookUpGroupKeys(
   store: Store,
@@ -53,9 +58,11 @@ export async function lookUpGroupKeys(
   known: LookupDeps,
 ): Promise<number> {
   let corrupt = 0;
-  for (let start = 0, end: number; start < keys.length; start = end) {
-    end = known.findReadEnd(keys, start, keys.length);
+  let start = 0;
+  while (start < keys.length) {
+    const end = known.findReadEnd(keys, start, keys.length);
     corrupt += await lookUpChunk(store, keys.slice(start, end), known);
+    start = end;
   }
   return corrupt;
 }

@@ -1,7 +1,11 @@
-// Plans the recovery from corrupt LevelDB blocks at startup (see damaged-folder.ts). Entries that
-// are provably intact are kept. In the remaining key ranges (*gaps*), each record that may have
-// been lost is replaced by a placeholder that reads as corrupt, so that it is later repaired from
-// other replicas.
+// Plans the recovery from corrupt LevelDB blocks at startup (see damaged-folder.ts). Entries whose
+// own checksums show them to be intact and current (*proven*) are kept. In the remaining key ranges
+// (*gaps*), each record that may have been lost is replaced by a placeholder that reads as corrupt,
+// so that it is later repaired from other replicas.
+//
+// The lost keys can be named because each key is stored twice: with its record, and in the *segment
+// index*, which lists the keys in each Merkle tree leaf. `damage.get(key)` reads the damaged store,
+// and returns 'lost' if the key's newest entry may be in a corrupt block.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { toLatin1 } from '../../core/bytes.js';
@@ -41,13 +45,16 @@ const CLUSTER_STATE_KEYS = [
   ...Array.from({ length: PARTITIONS }, (_, partition) => layout.horizonKey(partition)),
 ];
 /**
- * This range excludes the family's bare first byte, which may be the separator between two blocks.
+ * The key range of the Paxos promises. It starts at the first real key, not at the bare prefix
+ * byte. LevelDB may use that byte as the boundary between two blocks, and a gap that merely
+ * includes it has lost no promise.
  */
 const PROMISES = { ...layout.ALL_PROMISES, gte: layout.promisesKey(0) };
 
 export interface LossOptions extends FolderOptions {
   /**
-   * Whether the cluster began with only this node. Until others join, none relies on its promises.
+   * Whether the cluster began with only this node. Until others join, no node relies on its Paxos
+   * promises or cluster metadata, so their loss is tolerable.
    */
   readonly isAlone: boolean;
 }
@@ -55,8 +62,10 @@ export interface LossOptions extends FolderOptions {
 /**
  * Returns the entries to write in place of the corrupt blocks. A replacement without a value is a
  * deletion. Rejects with a `corrupt` StoreError if the loss cannot be limited to individual keys.
- * Lost hints need no replacement, because anti-entropy does their work. Nor does the persisted
- * clock limit, which a rebuilt node lacks as well.
+ *
+ * Two kinds of entries need no replacement: hints, because anti-entropy delivers the same writes,
+ * and the stored limit of the node's clock, which a node that is rebuilt from scratch lacks as
+ * well.
  */
 export async function planReplacements(
   damage: StoreDamage,
@@ -65,13 +74,14 @@ export async function planReplacements(
   const remains = await examineBlocks(damage);
   const { proven, gaps } = remains;
   const isLost = (key: Uint8Array) => isLostIn(damage, gaps, key);
-  // A node that began alone stores a member list once others join it.
-  if (!options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined) {
+  // A stored member list shows that other nodes have joined a node that began alone.
+  const hasPeers = !options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined;
+  if (hasPeers) {
     if (
       overlaps(gaps, PROMISES) ||
       (await Promise.all(CLUSTER_STATE_KEYS.map(isLost))).includes(true)
     )
-      throw unboundedLossError('what the node knows of its cluster, or has promised to it');
+      throw unboundedLossError('the cluster metadata or Paxos promises of the node');
   }
   if (overlaps(gaps, ALL_RECORDS) && overlaps(gaps, ALL_SEGMENT_ENTRIES))
     throw unboundedLossError('both copies of the names of some keys');
@@ -91,7 +101,8 @@ async function examineBlocks(damage: StoreDamage): Promise<BlockRemains> {
     all.gaps.push(...gaps);
     for (const [key, value] of proven) {
       if ((await damage.get(key)) !== 'lost') continue;
-      // If the read may have failed at another corrupt block, that block may hold a newer entry.
+      // If another corrupt block covers the key too, it may hold a newer entry, so the key is a
+      // gap.
       if (damage.blocks.some((other) => other !== block && rangeContains(other, key)))
         all.gaps.push({ gte: key, lt: keyAfter(key) });
       else all.proven.push([key, value]);
@@ -100,6 +111,7 @@ async function examineBlocks(damage: StoreDamage): Promise<BlockRemains> {
   return all;
 }
 
+/** Returns whether the key lies in a gap, and no newer table has an entry for it. */
 async function isLostIn(
   damage: StoreDamage,
   gaps: StoreRange[],
@@ -126,25 +138,36 @@ function buildFreshMetadata(options: LossOptions): Replacement[] {
 }
 
 /**
- * Builds the replacements for lost records and segment index entries. Each key is stored twice,
- * with its record and in the segment index, and both copies are written and deleted together.
- * Either copy therefore names the keys that the other has lost, and shows whether they exist.
+ * Builds the replacements for lost records and segment index entries. A key's record and its index
+ * entry are written and deleted together. Either one therefore names the keys that the other has
+ * lost, and shows whether they exist.
  */
 async function replaceRecords(
   damage: StoreDamage,
   { proven, gaps }: BlockRemains,
 ): Promise<Replacement[]> {
   const found = new Map<string, Replacement>();
+  /**
+   * Plans `replacement`, or a deletion if the key's other copy (`counterpart`) shows that it is
+   * gone.
+   */
   const replace = async (replacement: Replacement, counterpart: Uint8Array): Promise<void> => {
     const [key] = replacement;
-    found.set(toLatin1(key), (await damage.get(counterpart)) === undefined ? [key] : replacement);
+    const isDeleted = (await damage.get(counterpart)) === undefined;
+    found.set(toLatin1(key), isDeleted ? [key] : replacement);
   };
+  /**
+   * Takes the store key of a record or an index entry, and replaces whichever of the two is lost.
+   */
   const check = async (key: Uint8Array): Promise<void> => {
     const isRecord = rangeContains(ALL_RECORDS, key);
     if (!isRecord && !rangeContains(ALL_SEGMENT_ENTRIES, key)) return;
     const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
     const [record, entry] = [layout.recordKey(userKey), toSegmentEntryKey(userKey)];
     if ((await isLostIn(damage, gaps, record)) && !found.has(toLatin1(record))) {
+      // The placeholder wraps the newest intact record that the corrupt blocks still have. With
+      // 'prepend', the store appends the key's older value from other tables. Both may help the
+      // repair.
       const survivor = findSurvivor(hash32(userKey), findCandidateValues(damage, record));
       await replace([record, encodePlaceholder(survivor), 'prepend'], entry);
     }
@@ -160,9 +183,10 @@ async function replaceRecords(
 }
 
 /**
- * Returns the values in the corrupt blocks that may belong to `key`. Damage to one key spreads to
- * all keys that share its prefix, but a record's checksum identifies its key. Every value that is
- * cheap to check is therefore included.
+ * Returns the values in the corrupt blocks that may belong to `key`. LevelDB compresses shared key
+ * prefixes, so damage to one key garbles the keys after it. A record's checksum still identifies
+ * its true key. All small values, which are cheap to verify, are therefore included, and large ones
+ * only if their parsed key matches.
  */
 function findCandidateValues({ blocks }: StoreDamage, key: Uint8Array): Uint8Array[] {
   const runs = blocks.filter((block) => rangeContains(block, key)).flatMap((block) => block.runs);

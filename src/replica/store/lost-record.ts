@@ -9,6 +9,7 @@ import { compareRecords, HEADER_BYTES, isIntact } from '../../core/records/recor
 //
 // The older entry is what the key has in lower LevelDB tables: a record, or another placeholder.
 
+/** Zeros in place of a record's header, so that the record checksum fails. */
 const PLACEHOLDER_PREFIX = Buffer.alloc(HEADER_BYTES);
 const RECORD_AT = PLACEHOLDER_PREFIX.length + 4;
 
@@ -37,6 +38,10 @@ export function findSurvivor(
   return intact.sort(compareRecords).at(-1);
 }
 
+/**
+ * Returns the records in a stored value: one for each nested placeholder, and then the remainder.
+ * Any of them may be empty or corrupt.
+ */
 function unwrap(stored: Uint8Array): Uint8Array[] {
   const records: Uint8Array[] = [];
   let rest = Buffer.from(stored.buffer, stored.byteOffset, stored.length);

@@ -10,13 +10,13 @@ import { KvError } from '../../core/errors.js';
 
 /** The number of the folder's format. All later formats must keep this entry as it is. */
 export const FORMAT_KEY = metaKey('format');
-/** The finalized features, as JSON (folder-format.ts). Absent in format 4. */
+/** The features that a release must support to open the folder, as JSON. Absent in format 4. */
 export const NEEDS_KEY = metaKey('needs');
 /** The folder's owner: the cluster id, cluster name and node id, as JSON. */
 export const IDENTITY_KEY = metaKey('identity');
 /**
- * The cluster's random identity, and this node's votes on it (cluster-identity.ts). Earlier
- * releases ignore this entry.
+ * The random id that the members agreed on at the cluster's first start, and this node's votes on
+ * it (cluster-identity.ts). Earlier releases ignore this entry.
  */
 export const CLUSTER_KEY = metaKey('cluster');
 /** The id that the node changes whenever it loses data (core/cluster/incarnation.ts). */
@@ -43,16 +43,20 @@ export const LAST_BACKUP_WITHOUT_ROLES_KEY = metaKey('last-backup-without-roles'
 export const CLEAN_STOP_KEY = metaKey('clean-stop');
 /** The sequence number of the last committed batch; 0 if absent. */
 export const COMMIT_COUNTER_KEY = metaKey('commit-counter');
-/** The commit counters at which the node was started (starts.ts). */
+/**
+ * The commit counters before and after each recent start, which reveal lost commits (starts.ts).
+ */
 export const STARTS_KEY = metaKey('starts');
 /**
  * The highest wall time that a version issued by this node may have; 0 if absent (clock-bound.ts).
  */
 export const CLOCK_BOUND_KEY = metaKey('clock-bound');
 /**
- * The Merkle trees saved at the last clean shutdown: the commit counter (6 bytes), and the set of
- * partitions that have an entry. An entry under the old name `trees` is ignored, because the
- * releases that write it can have stale reads (io/level/snapshot-gate.ts), which make a tree wrong.
+ * Describes the Merkle trees saved at the last clean shutdown: the commit counter (6 bytes), and
+ * the set of partitions that have a {@link treeKey} entry.
+ *
+ * Earlier releases used the name `trees`, and that entry is ignored. Their trees may be wrong,
+ * because their LevelDB reads could return stale records (io/level/snapshot-gate.ts).
  */
 export const TREES_KEY = metaKey('trees-2');
 
@@ -133,15 +137,15 @@ function checksumError(key: Uint8Array): StoreError {
 }
 
 /**
- * Returns the commit counter of a reopened store, and throws if it is below `synced`. A store that
- * lacks synced batches must not serve: its folder was removed, its volume is not mounted, or its
- * write-ahead log was damaged.
+ * Returns the commit counter of a reopened store, and throws if it is below `syncedCounter`, the
+ * number of the last batch known to be synced. A store that lacks synced batches must not serve:
+ * its folder was removed, its volume is not mounted, or its write-ahead log was damaged.
  */
 export async function requireCommits(store: Store, synced: number): Promise<number> {
   const commitCounter = await readMetaNumber(store, COMMIT_COUNTER_KEY);
   if (commitCounter >= synced) return commitCounter;
   throw new KvError(
     'STORE_FAILED',
-    `the store has lost what was on disk: it is at commit ${commitCounter}, and ${synced} was synced`,
+    `the store has lost synced writes: it is at commit ${commitCounter}, and ${synced} was synced`,
   );
 }

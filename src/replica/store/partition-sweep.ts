@@ -11,7 +11,10 @@ export interface SweepResult {
   readonly records: number;
   /** The number of kept records that are not tombstones. */
   readonly keys: number;
-  /** The size of those records and their keys, before compression. */
+  /**
+   * The size on disk of the kept records that are not tombstones, with their keys, before
+   * compression.
+   */
   readonly keyBytes: number;
   /** Records that were removed. */
   readonly dropped: number;
@@ -21,10 +24,14 @@ export interface SweepResult {
   readonly differing: number;
 }
 
-/** For each step, call `add` or `addCorrupt` for each record, then `check` and `advance`. */
+/**
+ * A sweep proceeds in steps of a few segments, between which writes continue. For each step, call
+ * `add` or `addCorrupt` for each record, then `reconcileTree` and `advance`.
+ */
 export class PartitionSweep {
   /** The first segment that has not been checked. */
   nextSegment = 0;
+  /** The new record counts, which replace the partition's old ones when the sweep ends. */
   readonly #recount: Recount;
   /** The digests of the records on disk. */
   readonly #diskTree = new HashTree();
@@ -42,6 +49,7 @@ export class PartitionSweep {
 
   /** Adds an intact record. Returns true if it is to be removed. */
   add(segment: number, key: Uint8Array, record: Uint8Array): boolean {
+    // A segment's digest is the XOR of its records' digests, so toggling adds the record.
     this.#diskTree.toggle(segment, record);
     const isDropped = this.drop(record);
     if (isDropped) {
@@ -64,9 +72,12 @@ export class PartitionSweep {
   }
 
   /**
-   * Compares the tree with the disk for the segments before `until`. A segment with a damaged
-   * record gets the digest of its intact ones. The segments' records must have been added, and
-   * those to be removed must still be in the tree.
+   * Compares the in-memory tree with the disk, for the segments from `nextSegment` to `until`
+   * (exclusive). If a segment differs and has a damaged record, its digest is corrected to that of
+   * its intact records. Any other difference is only counted.
+   *
+   * Call this after adding the segments' records, and before dropped records are removed from the
+   * in-memory tree, because `#diskTree` includes them.
    */
   check(until: number): void {
     for (let segment = this.nextSegment; segment < until; segment++) {
@@ -91,6 +102,7 @@ export class PartitionSweep {
     return this.#recount.isValid;
   }
 
+  /** Installs the new record counts, and returns the totals. */
   end(): SweepResult {
     this.trees.endRecount(this.#recount);
     return this.#result;

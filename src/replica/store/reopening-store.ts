@@ -21,8 +21,9 @@ export class ReopeningStore implements Store {
   /** Measures the latency of lookups. The group commit also reports its phases to this meter. */
   meter: DiskMeter | undefined;
   /**
-   * Returns the prefix that a key's value is expected to have, if it is cached. Every
-   * {@link getMany} passes this to the store.
+   * Returns the first bytes that a key's value should have, if the replica has them in memory.
+   * Every {@link getMany} passes this function to the store, which can then choose a cheaper way to
+   * read.
    */
   expected: ExpectedPrefix | undefined;
   readonly #opener: StoreOpener;
@@ -53,7 +54,7 @@ export class ReopeningStore implements Store {
       await store.close();
     }
     if ((await this.#opener.verify()) === 'damaged') {
-      throw new StoreError('corrupt', 'its log has lost what was written');
+      throw new StoreError('corrupt', 'its write-ahead log has lost writes');
     }
     const store = await this.#opener.open();
     try {
@@ -101,6 +102,10 @@ export class ReopeningStore implements Store {
     return this.#requireOpen().compact(from);
   }
 
+  /**
+   * Verifies the checksums of all files, or of one of `sliceCount` subsets. Does nothing while
+   * closed.
+   */
   async checkFiles(part?: number, parts?: number): Promise<void> {
     await this.#store?.checkFiles?.(part, parts);
   }
@@ -119,7 +124,7 @@ export class ReopeningStore implements Store {
     if (this.#store === undefined) {
       throw new StoreError(
         'failed',
-        'the store is closed after a failed write, to be opened again',
+        'the store is closed after a failed write, and will be reopened',
       );
     }
     return this.#store;

@@ -11,9 +11,13 @@ import { lookUp, type Lookup } from './lookup.js';
 const ENTRIES_PER_READ = 512;
 /** Opening a cursor costs about as much as skipping this many entries. */
 const CURSOR_COST_ENTRIES = 64;
+/**
+ * How many cursors {@link readScattered} uses at a time. Each reads one *run* of nearby segments.
+ */
 const CONCURRENT_RUNS = 4;
 /**
- * The initial and maximum number of records per read. It is halved after a read above LARGE_BYTES.
+ * The initial and maximum number of records per read. The number doubles after each read, but is
+ * halved after one that returned more than `LARGE_READ_BYTES`.
  */
 const FIRST_RECORDS = 8;
 const MAX_RECORDS = 32;
@@ -78,6 +82,9 @@ function splitIntoRuns(
   return runs;
 }
 
+/**
+ * Yields the entries of each of `segments` in turn, and skips the entries of segments in between.
+ */
 function* groupBySegment(
   entries: readonly Uint8Array[],
   segments: readonly number[],
@@ -109,6 +116,7 @@ export async function readPage(
   let segment = from;
   for await (const chunk of readCursorPages(cursor, ENTRIES_PER_READ)) {
     for (const [entryKey] of chunk) {
+      // Stop only at the start of a new segment, so that all returned segments are complete.
       if (segmentOfEntry(entryKey) !== segment && entries.length >= minEntries) {
         return { entries, until: segmentOfEntry(entryKey) };
       }

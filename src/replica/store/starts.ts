@@ -2,12 +2,17 @@
 // batch written to disk gets the next *commit counter*, and other nodes remember the last counter
 // that they saw. At each start, the counter jumps far ahead. A remembered counter that falls into
 // such a gap reveals a lost commit.
+//
+// For example, a node reaches commit 120, but is restored from a copy made at commit 100. It starts
+// with `found` = 100, and jumps to about 17 million. A peer that remembers 120 then proves the
+// loss.
 
 import type { NodeStartRecord } from '../../io/messages/peer-rpcs.js';
 import type { Random } from '../../io/ports/random.js';
 
 /**
- * The minimum jump: more commits than can be lost unnoticed, yet 48 bits allow millions of starts.
+ * The minimum jump. It exceeds the number of commits that could be lost unnoticed, and still leaves
+ * room for millions of starts in the 48-bit counter.
  */
 const MIN_COUNTER_JUMP = 2 ** 24;
 /** The size of the random number that is added to the jump. */
@@ -22,10 +27,11 @@ const MAX_STARTS = 64;
  * Creates the entry for a new start, whose counter is far above `found`, the last one in the
  * folder.
  *
- * The folder may be an old copy, or the disk may have lost commits that it had acknowledged. A torn
- * log looks the same in both cases. Without the gap, new commits would reuse the numbers of the
- * lost ones, and the loss would go unnoticed. The gap's width is random, so that two processes that
- * start from copies of one folder also differ.
+ * Every start jumps, because the node cannot tell whether it has lost commits. The folder may be an
+ * old copy, or the disk may have lost acknowledged writes, which looks like an ordinary crash.
+ * Without the gap, new commits would reuse the numbers of the lost ones, and the loss would go
+ * unnoticed. The gap's width is random, so that two processes that start from copies of one folder
+ * also differ.
  */
 export function createStart(found: number, random: Random): NodeStartRecord {
   const jitter = Buffer.from(random.bytes(JUMP_RANDOM_BYTES)).readUIntBE(0, JUMP_RANDOM_BYTES);

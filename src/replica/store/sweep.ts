@@ -1,6 +1,10 @@
 // Verifies and repairs a replica's records on disk. A *sweep* reads all records of a partition, one
-// Merkle tree leaf (*segment*) at a time. Scrubs use it to detect corruption, and membership
-// changes use it to delete a partition.
+// Merkle tree leaf (*segment*) at a time. It finds them through the *segment index*, the LevelDB
+// entries that list each segment's keys. Periodic scrubs use sweeps to detect corruption, and
+// membership changes use them to delete a partition.
+//
+// All changes go through `commit.runExclusive(task)`. It pauses other writes, runs the task, syncs
+// the batch that the task has filled, and then calls the function that the task returned.
 
 import { HashTree, SEGMENTS, segmentOf } from '../../core/hash-tree.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -58,6 +62,7 @@ export interface SweepOptions {
  * steps.
  */
 export class Sweeper {
+  /** Resolves when the last queued sweep or rebuild has ended. */
   #last: Promise<unknown> = Promise.resolve();
   /** How many sweeps have been completed. */
   swept = 0;
@@ -122,10 +127,13 @@ export class Sweeper {
       if (!trees.ready) return undefined;
       const [stored] = await lookUp(this.store, [recordKey(key)]);
       if (stored instanceof StoreError) throw stored;
+      // `isHidden` means that the damage masks the record, and the disk shows an older one or none.
       const isCorrupt =
         (stored !== undefined && !isIntact(keyHash, stored)) || this.known.corrupt.isHidden(key);
       const repairedRecord = isCorrupt ? record : stored;
       if (isCorrupt) this.#overwrite(batch, key, keyHash, record);
+      // Recompute the segment's digest from the repaired record and all other intact ones. Digests
+      // are combined by XOR, so `toggle` adds a record.
       const disk = new HashTree();
       if (repairedRecord !== undefined) disk.toggle(segment, repairedRecord);
       const entries = await readSegments(this.store, partition, segment, segment + 1);
@@ -208,11 +216,13 @@ export class Sweeper {
     const onDone: (() => void)[] = [];
     let to = until;
     let bytes = 0;
+    // The segment of the previous entry; -1 before the first.
     let segment = -1;
     for await (const { entryKey, key, keyHash, record } of readIndexedRecords(
       this.store,
       entries,
     )) {
+      // Once the byte limit is reached, stop at the next segment boundary.
       if (segmentOfEntry(entryKey) !== segment && bytes >= STEP_BYTES) {
         to = segmentOfEntry(entryKey);
         break;
@@ -220,11 +230,14 @@ export class Sweeper {
       if (record instanceof StoreError) throw record;
       segment = segmentOfEntry(entryKey);
       bytes += record?.length ?? 0;
+      // Each record is corrupt, missing (its index entry is then deleted), to be dropped
+      // (`sweep.add` returns true), or to be kept.
       if (!this.known.verifyRead(key, keyHash, record, this.known.changeSeq)) {
         sweep.addCorrupt(segment);
       } else if (record === undefined) {
         batch.del(entryKey);
-        // If the trees still include the missing record, their rebuild fixes that.
+        // The trees may still include the missing record. Its segment then counts as differing,
+        // which a rebuild of the trees fixes.
         this.known.invalidate(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
         onDone.push(this.commit.remove(batch, key, keyHash, record));
@@ -236,7 +249,7 @@ export class Sweeper {
     }
     return () => {
       sweep.check(to);
-      for (const done of onDone) done();
+      for (const onRemoved of onDone) onRemoved();
       sweep.advance(to);
     };
   }

@@ -17,6 +17,10 @@ import type { HiddenRecordsOptions } from './hidden-records.js';
 /** The approximate number of keys per step. Each step waits until its tombstones are on disk. */
 const STEP_KEYS = 256;
 
+/**
+ * A tombstone, in the form in which records are copied between replicas. `horizon` is the version
+ * up to which the partition had dropped its tombstones when the record was read.
+ */
 export type TombstoneCopy = Pick<ApplyCall, 'key' | 'keyHash' | 'record' | 'horizon'>;
 
 interface ExpiryPassOptions {
@@ -44,12 +48,16 @@ export class ExpiredValues {
     const { trees } = this.options.known;
     const { records, expiring } = trees.counts(partition);
     if (!trees.ready || expiring <= 0 || trees.dropTimes(partition).earliestMs > untilMs) return;
+    // For each segment, the earliest time at which one of its values expires.
     const times = trees.dropTimes(partition).trackValues();
     const keysPerSegment = Math.max(records, 0) / SEGMENTS;
     const due = times.findDueSegments(untilMs);
     while (due.length > 0) {
       signal.throwIfAborted();
+      // Take enough segments for about STEP_KEYS keys. Adding 1 avoids a division by zero.
       const segments = due.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
+      // `recompute` resets the times of these segments, and the callback tracks the remaining
+      // values.
       await times.recompute(segments, async () => {
         const entries = await this.#findCandidates(partition, segments, keysPerSegment);
         await this.#replaceAmong(entries, times, pass);
@@ -58,7 +66,8 @@ export class ExpiredValues {
   }
 
   /**
-   * Lists these segments' index entries, except those whose cached header rules out an expiring
+   * Lists the keys of these segments, as entries of the store's index by segment. Omits a key if
+   * its record's header (version and flags) is in memory and shows that it is not an expiring
    * value.
    */
   async #findCandidates(
@@ -87,7 +96,8 @@ export class ExpiredValues {
     { partition, untilMs, apply }: ExpiryPassOptions,
   ): Promise<void> {
     const { store, known, table } = this.options;
-    // As with every copied record, the tombstone GC horizon must be read before the record.
+    // Read the horizon before the records. With a later horizon, an old record could bring back a
+    // value whose tombstone has been dropped.
     const horizon = table.of(partition).committed;
     const copies: (TombstoneCopy & { readonly segment: number })[] = [];
     for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
@@ -97,8 +107,10 @@ export class ExpiredValues {
         known.markCorrupt(key, keyHash);
         continue;
       }
+      // A *hidden* record is below the horizon, so ordinary GC removes it.
       if (!isExpiringValue(record) || isHidden(record, horizon)) continue;
       const segment = segmentOfEntry(entryKey);
+      // A record with a transaction's provisional write (an intent) is left for a later pass.
       if (hasIntent(record) || !isExpired(record, untilMs)) times.track(segment, record);
       else
         copies.push({ segment, key, keyHash, horizon, record: buildExpiryTombstone(key, record) });

@@ -29,23 +29,30 @@ const MAX_REMOVAL_BYTES = 1024 * 1024;
 export interface HiddenRecordsOptions {
   readonly table: HorizonTable;
   readonly store: Store;
+  /** The store's only writer. */
   readonly commit: GroupCommit;
+  /**
+   * What is known in memory about the stored records: Merkle trees, cached headers (checksum,
+   * version and flags) and recent changes.
+   */
   readonly known: KnownRecords;
   readonly log: Log;
 }
 
+/** One pass over a partition. */
 interface Pass {
   readonly partition: number;
   readonly horizon: Uint8Array;
   /**
-   * For each segment (Merkle tree leaf), the earliest horizon that could hide one of its records.
+   * For each segment (Merkle tree leaf), its *drop time*: the earliest horizon that could hide one
+   * of its records. A segment is *due* when the horizon has reached that time.
    */
   readonly times: DropTimes;
   /** The estimated average. */
   readonly keysPerSegment: number;
 }
 
-/** Record headers, keyed by their segment index entry. */
+/** Record headers, by the record's entry in the store's index of keys by segment. */
 type HeaderByEntry = Map<Uint8Array, Uint8Array>;
 
 /**
@@ -83,6 +90,10 @@ export class HiddenRecords {
     await this.#work;
   }
 
+  /**
+   * Returns whether the partition has a committed horizon (not empty) that has reached its drop
+   * time, and removal can run now.
+   */
   #mayHide(partition: number): boolean {
     const { table, known } = this.options;
     const { committed } = table.of(partition);
@@ -99,14 +110,14 @@ export class HiddenRecords {
         await this.#dropFrom(partition);
         this.#unreadable.delete(partition);
       } catch (error) {
-        // If writing fails, it fails for all partitions. If reading fails, other partitions may
-        // be readable.
+        // A StoreError comes from a read, so other partitions may still work. Any other error comes
+        // from a write, which would fail for all partitions.
         if (!(error instanceof StoreError)) this.#waiting.clear();
         if (this.#stopping) break;
         if (this.#unreadable.has(partition)) continue;
         if (error instanceof StoreError) this.#unreadable.add(partition);
         const message =
-          'deleted records could not be removed from the disk yet; it will be tried again';
+          'deleted records could not be removed from the disk yet; the removal will be retried';
         this.options.log.warn({ event: 'task.failed', err: error, partition }, message);
       }
     }
@@ -121,11 +132,15 @@ export class HiddenRecords {
     const due = times.findDueSegments(readWallMs(horizon, 0));
     while (due.length > 0) {
       if (!this.#mayHide(partition)) return;
+      // Take enough segments for about STEP_KEYS keys. Adding 1 avoids a division by zero.
       const segments = due.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
+      // `recompute` resets the drop times of these segments, and the step tracks the remaining
+      // records.
       await times.recompute(segments, () =>
         this.#step({ partition, horizon, times, keysPerSegment }, segments),
       );
     }
+    // Raise the partition's own drop time to the earliest of its segments.
     times.raise();
   }
 
@@ -167,11 +182,12 @@ export class HiddenRecords {
 
   /**
    * Takes some entries out of `hidden`, and deletes their records unless they have been overwritten
-   * since they were read. `changeSeq` was captured before that read. If the caches cannot tell
-   * whether a record has changed, it is read again.
+   * since they were read. `changeSeq` is the value that the replica's change counter had before
+   * that read. If memory cannot tell whether a record has changed since, the record is read again.
    */
   #remove(hidden: HeaderByEntry, changeSeq: number): Promise<void> {
     const { commit, known } = this.options;
+    // No other write runs during this task. The function that it returns runs after the sync.
     return commit.runExclusive(async (batch) => {
       const onSynced: (() => void)[] = [];
       const removeIfSame = (entryKey: Uint8Array, current: Uint8Array): void => {

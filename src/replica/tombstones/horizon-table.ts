@@ -40,9 +40,9 @@ const COPY_BELOW_HORIZON = refused(
 /**
  * Holds the horizons of all partitions. They are enforced from here, before they reach the disk.
  *
- * Each partition also has a *mark*: a counter that changes whenever a record at or below the
- * promised horizon does. It shows whether the result of a comparison between replicas is still
- * valid.
+ * Each partition also has a *mark*: a counter of the changes to its records at or below the
+ * promised horizon. The replicas are compared between steps 1 and 2, and that comparison is valid
+ * only if the mark has not changed since step 1.
  */
 export class HorizonTable {
   readonly #states: HorizonState[];
@@ -55,7 +55,8 @@ export class HorizonTable {
   /**
    * - `states`: the initial horizons, by partition.
    * - `firstMark`: random at every start, so that the marks of different runs differ.
-   * - `reachMs`: returns the latest wall time that any correct clock can have put in a version.
+   * - `maxPlausibleWallMs`: returns the latest wall time that any correct clock can have put in a
+   *   version.
    */
   constructor(
     states: readonly HorizonState[] = [],
@@ -70,10 +71,7 @@ export class HorizonTable {
     return this.#states[partition] as HorizonState;
   }
 
-  /**
-   * Returns whether the partition has committed a horizon since the counter had the value
-   * `commits`.
-   */
+  /** Returns whether the partition has committed a horizon since {@link commits} had this value. */
   isCommittedSince(partition: number, commits: number): boolean {
     return (this.#committedAt[partition] as number) > commits;
   }
@@ -108,18 +106,21 @@ export class HorizonTable {
     const state = this.of(partitionOf(call.keyHash));
     if (state === NO_HORIZONS) return undefined;
     if (call.source === 'copy') {
+      // `call.horizon` is the horizon that the copy's sender had committed when it read the record.
       return refusesCopy(state, call.record, call.horizon) ? COPY_BELOW_HORIZON : undefined;
     }
     if (!isAtOrBelow(call.record, state.promised)) return undefined;
-    // A plain write below the horizon came too late, and retrying does not help. A Paxos round can
-    // be retried with a higher ballot, so its rejection includes the horizon. If the horizon is
-    // ahead of all correct clocks, a plain write was not really late, so it may be retried as a
-    // round too.
+    // The write is rejected. Adding `promised` tells the coordinator to retry it as a Paxos round
+    // with a ballot above the horizon. That suits a Paxos accept. An ordinary write simply came too
+    // late, unless the horizon is ahead of all correct clocks, so only then may it retry this way.
     const isForRounds = call.source === 'accept' || readWallMs(state.promised, 0) > this.reachMs();
     return isForRounds ? { ...WRITE_BELOW_HORIZON, promised: state.promised } : WRITE_BELOW_HORIZON;
   }
 
-  /** Whether the committed horizon hides this record, so that it counts as absent. */
+  /**
+   * Whether the committed horizon hides this record, so that it counts as absent. `head` is the
+   * record, or its leading metadata including the expiry time.
+   */
   hides(keyHash: number, head: Uint8Array): boolean {
     const state = this.of(partitionOf(keyHash));
     return state !== NO_HORIZONS && isHidden(head, state.committed);

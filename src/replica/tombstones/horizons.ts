@@ -1,11 +1,13 @@
 // The replica's side of tombstone garbage collection. A partition's *horizon* is the version up to
-// which all its replicas drop tombstones. A leader advances it with three RPCs
-// (core/records/horizon.ts has the protocol):
+// which all its replicas drop tombstones. One node advances it by sending three RPCs to all
+// replicas:
 //
-// 1. `promise`: reject new writes at or below it, and return a *mark* that counts later changes
-//    there.
-// 2. `seal`: the replicas were found equal. If the mark is unchanged, reject repair copies too.
-// 3. `commit`: all have sealed it, so drop the tombstones. `release` abandons the seal instead.
+// 1. `promise`: reject new writes at or below the horizon. Return a *mark*: a counter of the
+//    changes to records at or below it, which repairs can still make.
+// 2. `seal`: sent once the replicas were compared and found equal. If the mark is unchanged, the
+//    comparison still holds, so reject records copied by repair too.
+// 3. `commit`: all replicas have sealed it. Tombstones below it are now *hidden* (they count as
+//    absent), and are deleted. `release` abandons the seal instead.
 
 import {
   commitHorizon,
@@ -50,6 +52,7 @@ import { CautiousClock } from './cautious-clock.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 export interface HorizonsOptions extends HiddenRecordsOptions, Pick<SystemPorts, 'clock'> {
+  /** The Paxos promises, which are unrelated to the `promise` step of a horizon. */
   readonly promises: PromisedBallots;
   /** How far horizons stay behind the clock. */
   readonly horizonLagMs: number;
@@ -69,7 +72,9 @@ const MARK_CHANGED = refused(
 export class Horizons {
   readonly #table: HorizonTable;
   readonly #wall: CautiousClock;
+  /** Deletes the hidden records from the disk. */
   readonly hidden: HiddenRecords;
+  /** Frees the space of expired values while the horizon cannot advance. */
   readonly expired: ExpiredValues;
   /** By partition, the horizons that are not enforced while the replica is being rebuilt. */
   readonly #suspended: (HorizonState | undefined)[] = [];
@@ -94,8 +99,8 @@ export class Horizons {
 
   /**
    * Returns the partition's horizons. To send a record to another replica, get the committed
-   * horizon first, and then read the record. A record that is read afterwards may be hidden by a
-   * later horizon, but not by this one.
+   * horizon first, and then read the record. In the other order, the record could be deleted and
+   * its tombstone dropped in between, and the receiver would bring the deleted value back.
    */
   of(partition: number): HorizonState {
     return this.#table.of(partition);
@@ -123,8 +128,8 @@ export class Horizons {
     this.#table.set(partition, promiseHorizon(this.#table.of(partition), horizon));
     // Take the mark before the write, so that copies that arrive during the write count as changes.
     const mark = this.#mark(partition);
-    // Write even if nothing has changed. This ensures that all copies that the mark counts are on
-    // disk, and in the Merkle trees that will be compared.
+    // Write even if nothing has changed. Once this write is synced, so are all copies that the mark
+    // has counted, and they are in the Merkle trees that will be compared.
     const failure = await this.#write(partition);
     if (failure !== undefined) return failure;
     return { kind: 'reply', ...this.#table.of(partition), mark };
@@ -137,6 +142,7 @@ export class Horizons {
     const state = this.#table.of(partition);
     const sealed = sealHorizon(state, horizon);
     if (sealed === undefined) return OTHER_PROMISE;
+    // If the state is unchanged, this is a repeated request, and the mark no longer matters.
     if (sealed !== state && mark !== this.#mark(partition)) return MARK_CHANGED;
     return this.#store(partition, sealed);
   }
@@ -150,6 +156,7 @@ export class Horizons {
     const response = await this.#store(partition, committed);
     if (response.kind === 'reply') {
       this.hidden.drop(partition);
+      // The horizon now rejects all Paxos ballots up to it, so their promises are not needed.
       this.options.promises.drop(partition, horizon);
     }
     return response;
@@ -186,6 +193,7 @@ export class Horizons {
   async adopt(partition: number, state: HorizonState): Promise<void> {
     const own = mergeHorizons(this.#suspended[partition] ?? NO_HORIZONS, this.#table.of(partition));
     const joined = mergeHorizons(own, state);
+    // An empty promised horizon means that no replica has any horizon yet.
     if (joined.promised.length === 0) return;
     this.#table.set(partition, joined);
     this.#suspended[partition] = undefined;
@@ -196,13 +204,14 @@ export class Horizons {
   }
 
   /**
-   * Returns the partition's mark plus the number of repairs, because a repair also replaces a
-   * record.
+   * Returns the mark to report: the table's count, plus the number of corrupt records that were
+   * repaired, which also changes records.
    */
   #mark(partition: number): number {
     return this.#table.mark(partition) + this.options.known.corrupt.repaired;
   }
 
+  /** Enforces the state at once, and persists it unless it is already on disk. */
   async #store(partition: number, state: HorizonState): Promise<Done | ReplicaFailure> {
     this.#table.set(partition, state);
     if (this.#stored[partition] === state) return DONE;
@@ -234,7 +243,7 @@ export class Horizons {
     const { horizonLagMs } = this.options;
     const behindMs = this.wallMs - readWallMs(horizon, 0);
     if (behindMs >= horizonLagMs / 2) return undefined;
-    const message = `the tombstone GC horizon is ${behindMs} ms behind the clock of this replica; the least is ${horizonLagMs / 2}`;
+    const message = `the tombstone GC horizon is ${behindMs} ms behind the clock of this replica; the minimum is ${horizonLagMs / 2}`;
     return refused('CLOCK_DRIFT', message);
   }
 

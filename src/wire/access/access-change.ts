@@ -12,6 +12,7 @@ import type { NodeCall, Welcome } from '../../io/messages/link.js';
 /**
  * Validates a put of the access record, the single stored record that holds custom roles and
  * revocations. `GuardedBackend` calls this before it forwards such a put to the coordinator.
+ * `wallMs` is this node's current time, and `maxDriftMs` is the clock difference that it tolerates.
  *
  * Returns a description of each change, for the audit log. Throws a KvError if the put is rejected.
  */
@@ -32,17 +33,19 @@ export function checkAccessChange(
   if (fields === undefined || fields.tombstone || fields.expiresAtMs !== undefined) {
     throw invalidArgument('access record', 'cannot be deleted, and cannot expire');
   }
-  // Without a compare-and-set, one admin could overwrite another's revocation unnoticed. The
-  // expected value also tells the audit log what changes.
+  // The put must be a compare-and-set, or one admin could overwrite another's revocation unnoticed.
+  // It must expect a value (or absence) rather than a version, because the expected value tells the
+  // audit log what changes. An atomic add (`options.add`) is not allowed either.
   const expect = decodeExpectation(options.expect);
   if (expect === undefined || expect.kind === 'version' || options.add !== 0) {
-    throw invalidArgument('expect', 'must be the present access record, or that there is none');
+    throw invalidArgument('expect', 'must expect the current access record, or its absence');
   }
   const before = expect.kind === 'value' ? decodeAccessIfValid(expect.value) : undefined;
   const after = decodeAccess(fields.value);
   for (const [name, atMs] of after.revoked) {
-    // A revocation time in the future would reject even new certificates for that name until then.
-    // A time that is already stored is accepted, or it would block every other change.
+    // A revocation rejects the certificates of a name that were issued before its time. A time in
+    // the future would therefore reject even new certificates until then. A time that is already
+    // stored is accepted, or it would block every other change.
     if (atMs - wallMs > maxDriftMs && atMs !== before?.revoked.get(name)) {
       const aheadText = `is ${atMs - wallMs} ms ahead of the clock of the node`;
       throw invalidArgument(`revoked.${name}`, `${aheadText}, the limit is ${maxDriftMs}`);

@@ -1,5 +1,10 @@
-// The authorization check that wraps every gRPC method of a node. It identifies the caller from the
-// connection, checks the permission that `method-rules.ts` requires, and then runs the handler.
+// The authorization check ("gate") that wraps every gRPC method of a node. It identifies the caller
+// from the connection, checks the permission that `method-rules.ts` requires, and then runs the
+// handler.
+//
+// A caller is the remote end of one connection. Its `principal` is the role and name in its TLS
+// certificate, and is undefined without TLS. Each caller gets its own `AccessGuard`, which checks
+// its permissions, and its own service instances, which use that guard.
 
 import type { EventEmitter } from 'node:events';
 import type { ServiceDefinition, StatusObject, UntypedServiceImplementation } from '@grpc/grpc-js';
@@ -19,7 +24,7 @@ export interface GateOptions<Services> {
   readonly nodeId: string;
   /** Looks up the caller by the remote address of its connection. */
   readonly callerOf: CallerLookup;
-  /** Undefined on a node that has no TLS identity. */
+  /** The roles, revocations and audit log. Undefined on a node that does not use TLS. */
   readonly access: AccessControl | undefined;
   /** Creates the services for one connection. They must check every key with the given guard. */
   readonly createServices: (guard: Guard) => Services;
@@ -66,6 +71,7 @@ export class Gate<Services> {
     const gated: UntypedServiceImplementation = {};
     for (const [key, { path, requestStream, responseStream }] of Object.entries(service)) {
       const method: Method<Services> = {
+        // For example, `/quorate.v1.Kv/Get` becomes `Kv.Get`.
         name: path.slice(path.lastIndexOf('.') + 1).replace('/', '.'),
         permission: permissions[key as keyof Service],
         responseStream,
@@ -80,6 +86,7 @@ export class Gate<Services> {
           else this.#authorize(caller, method)(call, callback);
         } catch (error) {
           const status = toGrpcStatus(error, this.options.nodeId);
+          // A streaming call has no callback. grpc-js fails it when it emits `error`.
           if (callback === undefined) call.emit('error', status);
           else callback(status);
         }
@@ -117,19 +124,25 @@ export class Gate<Services> {
   }
 
   /**
-   * Handles `Cluster.Forward`, which wraps a call for a named member. If this node is that member,
-   * it authorizes and runs the call as if it had arrived directly. Otherwise it relays the call,
-   * unless another node has already relayed it.
+   * Handles `Cluster.Forward`, which wraps a call for a named member. `request.caller` is set only
+   * if another node has already relayed the call. There are three cases:
+   *
+   * - This node is that member. It authorizes and runs the call as if it had arrived directly.
+   * - It is not, and the call was already relayed. The call fails, so that it cannot loop.
+   * - Otherwise, this node relays the call to the member.
    */
   #forward(call: ForwardCall, sender: Caller): void {
     const request = decodeBody(() => v1.ForwardRequest.decode(call.request), 'ForwardRequest');
     const caller = request.caller ? this.#resolveForwardedCaller(request.caller, sender) : sender;
     const method = this.#forwardable.get(request.method);
-    if (method === undefined) throw invalidArgument('method', 'is none that can be forwarded');
+    if (method === undefined) throw invalidArgument('method', 'cannot be forwarded');
     const { nodeId } = this.options;
     if (request.node === nodeId) {
+      // Unwrap the call in place, so that the handler sees the inner request.
       Object.assign(call, { request: asBuffer(request.request) });
       const handler = this.#authorize(caller, method);
+      // `Forward` responds with a stream. A streaming handler writes to it directly, and a unary
+      // handler's response is written by this callback.
       handler(call, (error, response) => {
         if (error) return void call.emit('error', error);
         call.write(response as Buffer);
@@ -147,6 +160,7 @@ export class Gate<Services> {
    */
   #resolveForwardedCaller(claimed: v1.IForwardedCaller, sender: Caller): Caller {
     const from = `${claimed.from?.slice(0, 64)} through ${sender.principal?.name ?? sender.from}`;
+    // A sender without TLS cannot vouch for an identity, so the claim is ignored.
     if (sender.principal === undefined) return { from, principal: undefined };
     const forbidden = this.#createGuard(sender).checkMethod('Cluster.Forward for others', 'node');
     if (forbidden !== undefined) throw forbidden;

@@ -1,6 +1,10 @@
 // Role-based permission checks for one client connection: which methods it may call, which keys it
 // may read or write, and at what rate. Roles and revocations come from the access record, a single
 // stored record that every node reads. Denials are written to the audit log.
+//
+// The caller's `principal` is the role and name in its TLS certificate, and is undefined on a
+// plaintext connection. A role's `grant` lists the key prefixes that it may read and write.
+// Reserved keys are the store's internal keys, which no prefix covers.
 
 import { ACCESS_KEY } from '../../core/access/access-record.js';
 import type { Caller } from '../../core/access/caller.js';
@@ -39,7 +43,9 @@ const PLAINTEXT_ROLE: Role = { grant: ADMIN_GRANT, rate: undefined };
  * the call's name in the audit log.
  */
 export class Guard {
-  /** The caller's cached role. It is looked up again when the roles differ from `#cachedRoles`. */
+  /**
+   * The caller's role, as looked up in `#cachedRoles`. Both are refreshed when the roles change.
+   */
   #role: Role | undefined;
   #cachedRoles: Roles | undefined;
 
@@ -50,10 +56,15 @@ export class Guard {
     private readonly clock: Clock,
   ) {}
 
+  /**
+   * Checks whether the caller may start a gRPC method. The permission `keys` passes here, because
+   * each key is checked later. `audited` is like `admin`, but also logs the call.
+   */
   checkMethod(call: string, permission: MethodPermission): KvError | undefined {
     if (permission === 'any' || permission === 'keys') return undefined;
     if (permission === 'node') {
-      // This check cannot wait for the access record, which nodes read from each other.
+      // The role in the certificate is enough. This check cannot wait for the access record,
+      // because nodes need these very methods to read that record from each other.
       const { principal } = this.caller;
       if (principal === undefined || principal.role === 'node') return undefined;
       return this.#forbid(call, `may not call ${call}, which is for nodes`);
@@ -69,7 +80,7 @@ export class Guard {
   checkNodeId(call: string, nodeId: string): KvError | undefined {
     const { principal } = this.caller;
     if (principal === undefined || principal.name === nodeId) return undefined;
-    return this.#deny('UNAUTHENTICATED', call, `${principal.name} greets as another node`);
+    return this.#deny('UNAUTHENTICATED', call, `${principal.name} claims to be another node`);
   }
 
   checkKey(call: string, key: Uint8Array, use: 'read' | 'write'): KvError | undefined {
@@ -84,15 +95,17 @@ export class Guard {
     // `kvctl doctor --probe` uses.
     if (isProbeKey(key) && grant.rules.write.includes('')) return undefined;
     if (compareKeys(key, ACCESS_KEY) !== 0) {
-      return this.#forbid(call, `may not ${use} this key, which belongs to the store itself`, key);
+      return this.#forbid(call, `may not ${use} this key, which is reserved for internal use`, key);
     }
-    // The access record holds no secrets, and backups must include it without admin permissions.
+    // Any role that may scan all keys (empty bounds) may read the access record: it holds no
+    // secrets, and backups must include it without admin permissions. Only admins may write it.
     const isAllowed = use === 'read' ? grant.mayScan(NO_BYTES, NO_BYTES) : grant.isAdmin;
     if (isAllowed && role !== PLAINTEXT_ROLE) return undefined;
     const needs = use === 'read' ? 'admin or the right to read all keys' : 'admin';
     return this.#forbid(call, `may not ${use} the access record, which needs ${needs}`, key);
   }
 
+  /** Checks a read of the keys from `gte` (inclusive) to `lt` (exclusive). */
   checkRange(call: string, gte: Uint8Array, lt: Uint8Array): KvError | undefined {
     const role = this.#currentRole();
     if (role === undefined) return this.#missingRoleError(call);
@@ -100,7 +113,7 @@ export class Guard {
     const allowed = describeAllowedKeys('read', role.grant);
     return this.#forbid(
       call,
-      `may not read this range, which must lie in one prefix; ${allowed}`,
+      `may not read this range, which must be within a single prefix; ${allowed}`,
       gte,
     );
   }
@@ -135,6 +148,10 @@ export class Guard {
     this.access?.audit.record({ audit: 'admin', principal, from, call, message });
   }
 
+  /**
+   * Returns undefined if the caller is revoked, its role is not defined, or the node has not read
+   * the roles yet. `#missingRoleError` tells these cases apart.
+   */
   #currentRole(): Role | undefined {
     const { principal } = this.caller;
     if (principal === undefined) return PLAINTEXT_ROLE;

@@ -22,14 +22,18 @@ import { keyAfter } from '../../core/scans/key-range.js';
 import { decodeTransaction } from '../../core/transactions/transaction.js';
 
 /**
- * Wraps the coordinator with the permission checks for one caller. The `Kv` gRPC service and its
- * channel have no other access to the data, so every request is checked here, including each item
- * of a batch.
+ * Wraps the coordinator (`backend`) with the permission checks for one caller. The `Kv` gRPC
+ * service and its channel (the stream that SDKs use) have no other access to the data, so every
+ * request is checked here, including each item of a batch.
+ *
+ * Each `guard.check…` method returns the error that rejects the call, or undefined if it is
+ * allowed. Its first argument names the call in the audit log.
  */
 export class GuardedBackend implements KvBackend {
   constructor(
     private readonly backend: KvBackend,
     private readonly guard: Guard,
+    /** Returns the node's description of itself, which includes its time and clock drift limit. */
     private readonly welcome: () => Welcome,
   ) {}
 
@@ -43,6 +47,8 @@ export class GuardedBackend implements KvBackend {
         ? this.#checkCommit(operation)
         : guard.checkKey(operationName(kind), key, kind === 'get' ? 'read' : 'write')) ??
       guard.checkRate();
+    // The guard allows only two kinds of reserved (internal) keys: the test keys of `kvctl doctor
+    // --probe`, and the access record. So the second branch below is a put of the access record.
     if (refusal !== undefined) operation.onResponse(toErrorResponse(refusal));
     else if (kind === 'put' && isReserved(key) && !isProbeKey(key)) this.#changeAccess(operation);
     else this.backend.execute(operation);
@@ -52,10 +58,12 @@ export class GuardedBackend implements KvBackend {
     this.backend.cancel(operation);
   }
 
+  /** Reads one page of a scan, snapshot or watch, or waits in the queue of a lock. */
   async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
     if (request.kind === 'group-poll') return this.#poll(request, deadlineMs, signal);
     const { guard } = this;
     const isLockWait = request.kind === 'lock-wait';
+    // A wait for a lock is checked as a read of the range that holds only the lock's key.
     const gte = isLockWait ? request.lockKey : request.gte;
     const lt = isLockWait ? keyAfter(gte) : request.lt;
     const refusal =
@@ -70,6 +78,7 @@ export class GuardedBackend implements KvBackend {
     return laterRefusal === undefined ? page : toNodeFailure(laterRefusal);
   }
 
+  /** Generates a version for a write. It reveals no data, so it needs no permission. */
   stamp(): Promise<Version> {
     return this.backend.stamp();
   }
@@ -97,6 +106,7 @@ export class GuardedBackend implements KvBackend {
     }
     const checked = { ...request, group: { ...request.group, added }, role, forbidden };
     const page = await this.backend.page(checked, deadlineMs, signal);
+    // The guard returns a different role object once the rules have changed.
     if (guard.resolveRole('scan') === role) return page;
     return toNodeFailure(
       new KvError('STALE', 'the access rules have changed; begin a new watch group'),

@@ -11,24 +11,28 @@ import { v1 } from '../messages/messages.js';
 import type { OutgoingCall } from './outgoing-call.js';
 import { elementSize, putElement } from '../messages/protobuf-fields.js';
 
-/** The protobuf tag of `More.writes`: field 1, length-delimited. */
+/**
+ * The tag of `writes`, the only field of the protobuf message `More`: field 1, length-delimited.
+ */
 const WRITES_TAG = 10;
 /** The maximum number of calls that one request or response message can represent. */
 export const MAX_BATCH_CALLS = 4_096;
+/** Call ids are unsigned 32-bit integers. */
 const MAX_ID = 0xffff_ffff;
 /**
- * All calls in a batch get the deadline of the first. Another call can join only if its deadline is
- * later by at most this time, and by at most the following fraction of the remaining time.
+ * All calls in a batch get the deadline of the first call, so a call that joins loses some time. It
+ * may lose at most 10 ms, and at most 1/16 of the time that the first call has left.
  */
 const MAX_DEADLINE_SPREAD_MS = 10;
 const MAX_DEADLINE_SPREAD_FRACTION = 1 / 16;
 
 /**
- * The writes that follow the first one in a batch. Its encoding is identical to that of the
- * protobuf message `More`.
+ * The writes that follow the first one in a batch. It is encoded as the protobuf message `More`,
+ * which is a flat list: key, record, key, record, and so on.
  */
 export class BatchTail implements FrameBody {
   readonly #writes: KeyRecord[] = [];
+  /** The encoded size of the tail, in bytes. */
   length = 0;
   /** An upper bound on the size that these calls would have in a frame if they were not batched. */
   frameBytes = 0;
@@ -53,9 +57,9 @@ export class BatchTail implements FrameBody {
 }
 
 /**
- * Collects the calls that directly follow `queue[first]` and can share its message, up to a total
- * of `maxBytes`. `remainingMs` is the time until the first call's deadline. Returns undefined if
- * there are no such calls.
+ * Collects the calls that directly follow `queue[firstIndex]` and can share its message, up to a
+ * total of `maxBytes`. `remainingMs` is the time until the first call's deadline. Returns undefined
+ * if there are no such calls.
  */
 export function collectBatchTail(
   queue: readonly OutgoingCall[],
@@ -71,8 +75,12 @@ export function collectBatchTail(
   for (let i = first + 1; i < end; i++) {
     const next = queue[i] as OutgoingCall;
     const { deadlineMs } = next;
+    // The tail carries no ids, so they must be consecutive. A large record stays out of the tail,
+    // because a message of its own can send it without copying it.
     if (next.id !== call.id + i - first || next.frameBytes >= LARGE_RECORD_BYTES) break;
     if (deadlineMs < call.deadlineMs || deadlineMs > latestMs) break;
+    // `tryBatch` returns the key and record of `next` if all its other fields match those of
+    // `call`.
     const write = call.tryBatch(next);
     if (write === undefined || (tail?.frameBytes ?? 0) + next.frameBytes > maxBytes) break;
     tail ??= new BatchTail();

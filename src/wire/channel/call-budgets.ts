@@ -7,10 +7,11 @@ import { decodeTransaction } from '../../core/transactions/transaction.js';
 import { v1 } from '../messages/messages.js';
 
 /**
- * Returns the size of the stored records that a call will read, as far as the key index knows it.
- * Returns 0 if all stored records are too small to be charged.
+ * Returns the size of the stored records that a call will read, as far as `sizes` knows it without
+ * reading them. Records of up to `SMALL_BYTES` (1 KiB) are not charged, and count as 0.
  */
 export function estimateReadBytes(call: v1.Call, sizes: RecordSizes): number {
+  // `maxEntryBytes` is the size of the largest record that the node has seen.
   if (sizes.maxEntryBytes <= SMALL_BYTES) return 0;
   const { kind, key } = call;
   if (kind === v1.CallKind.CALL_COMMIT) return estimateCommitReadBytes(key, call.record, sizes);
@@ -20,7 +21,11 @@ export function estimateReadBytes(call: v1.Call, sizes: RecordSizes): number {
   return isPaxosRound || readsRecord(kind) ? sizes.sizeOf(key) : 0;
 }
 
-/** Returns the total size of the stored records of all keys in an encoded transaction. */
+/**
+ * Returns the total size of the stored records of all keys in a transaction. A commit call carries
+ * the transaction's first key in its `key` field, and the encoded transaction in its `record`
+ * field.
+ */
 export function estimateCommitReadBytes(
   firstKey: Uint8Array,
   record: Uint8Array,
@@ -30,6 +35,10 @@ export function estimateCommitReadBytes(
   return items.reduce((sum, { key }) => sum + sizes.sizeOf(key), 0);
 }
 
+/**
+ * Whether this kind of call reads its key's whole record: a client's get, a replica read, a Paxos
+ * prepare, or a query for the outcome of an earlier linearizable write.
+ */
 function readsRecord(kind: v1.CallKind): boolean {
   return (
     kind === v1.CallKind.CALL_GET ||
@@ -40,8 +49,9 @@ function readsRecord(kind: v1.CallKind): boolean {
 }
 
 /**
- * Returns whether a call has no side effects, so that the server may discard a response for which
- * it has no memory, and run the call again later.
+ * Returns whether a call can safely run twice, so that the server may discard a response for which
+ * it has no memory, and run the call again later. These calls are reads: `CALL_CHANGES` polls for a
+ * watch, and `CALL_HOLD` scans a backup's snapshot.
  */
 export function isRepeatable({ kind }: v1.Call): boolean {
   return (

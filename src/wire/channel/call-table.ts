@@ -19,6 +19,9 @@ export const DEFAULT_CHANNEL_BOUNDS: ChannelBounds = { calls: 16_384, bytes: 64 
  * The minimum interval between deadline checks, so a call may fail this long after its deadline.
  */
 const MIN_DEADLINE_CHECK_INTERVAL_MS = 10;
+/**
+ * Call ids run from 1 to this value and then wrap around. Id 0 marks a call that is not in flight.
+ */
 const MAX_ID = 0xffff_ffff;
 
 export interface CallTableOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
@@ -66,6 +69,7 @@ export class CallTable {
       this.failLater(call, 'OVERLOADED', message);
       return false;
     }
+    // Take the next id, skipping any that are still in use after a wraparound.
     let id = this.#lastId;
     do id = id === MAX_ID ? 1 : id + 1;
     while (this.#calls.has(id));
@@ -110,6 +114,7 @@ export class CallTable {
    * because no call may fail before `ChannelClient.send` returns.
    */
   failLater(call: OutgoingCall, code: ErrorCode, message: string): void {
+    // `written` is true if the call was written to the stream, so the server may have received it.
     const { written } = call;
     this.#pendingFailures.push(() => call.onFailure(code, message, written));
     if (this.#pendingFailures.length === 1) this.options.timers.turn(this.#deliverFailures);

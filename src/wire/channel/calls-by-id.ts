@@ -15,6 +15,9 @@ export class CallsById<Call extends { readonly id: number }> {
   #slots = emptySlots<Call>(INITIAL_SLOTS);
   readonly #overflow = new Map<number, Call>();
   size = 0;
+  /**
+   * The id that was added last. Iteration starts at the slot after it, where the oldest calls are.
+   */
   #lastId = 0;
 
   get(id: number): Call | undefined {
@@ -61,10 +64,12 @@ export class CallsById<Call extends { readonly id: number }> {
     return calls;
   }
 
+  /** Returns `id` modulo the number of slots, which is always a power of two. */
   #slotOf(id: number): number {
     return id & (this.#slots.length - 1);
   }
 
+  /** Doubles the array. Calls from different slots cannot collide in the larger one. */
   #grow(): void {
     const oldSlots = this.#slots;
     this.#slots = emptySlots(2 * oldSlots.length);

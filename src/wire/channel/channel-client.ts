@@ -36,7 +36,10 @@ const MAX_TIMEOUT_MARGIN_MS = 20;
  * No valid frame responds to more calls than this, because a channel never has that many in flight.
  */
 const MAX_RESPONSES_PER_FRAME = 65_536;
-/** The queue is compacted when its finished calls outnumber the calls in flight by this many. */
+/**
+ * Calls that time out or are cancelled before they are written stay in the queue. They are removed
+ * when they outnumber the calls in flight by this many.
+ */
 const MAX_FINISHED_IN_QUEUE = 1_024;
 
 export interface ChannelClientOptions extends Omit<ConnectionManagerOptions, 'redials'> {
@@ -45,18 +48,21 @@ export interface ChannelClientOptions extends Omit<ConnectionManagerOptions, 're
   readonly hello: v1.Hello.$Properties;
   /** Validates the server's welcome. Returning an error closes the channel as refused. */
   readonly checkPeer?: (welcome: Welcome) => KvError | undefined;
+  /** Called when the channel opens, and when it closes or fails to open. */
   readonly onState: (state: LinkState) => void;
   /**
-   * For channels between nodes: receives the sender's state from each frame, before the frame's
-   * responses are delivered. For the first frame, it is called before the channel opens.
+   * For channels between nodes: receives the state that the server reports in each frame, before
+   * the frame's responses are delivered. For the first frame, it is called before the channel
+   * opens.
    *
    * An incarnation is an id that a node changes when it loses writes. `incarnations` is undefined
-   * if they have not changed. `commitCounter` is the number of the sender's last group commit.
+   * if they have not changed. `commitCounter` counts the server's group commits to disk.
    */
   readonly onSenderState?: (incarnations: Incarnations | undefined, commitCounter: number) => void;
   /** Whether to keep reconnecting to a node of another cluster or with an incompatible protocol. */
   readonly retryRefused: boolean;
   readonly limits: Limits;
+  /** The limits on the calls and bytes in flight. */
   readonly bounds?: ChannelBounds;
 }
 
@@ -78,19 +84,24 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
    * clock.
    */
   #helloSentAtMs = 0;
-  /** When a partially transferred frame last made progress, in either direction. */
+  /**
+   * When a partially transferred frame last made progress, in either direction. It is -Infinity
+   * once a complete frame of responses has arrived.
+   */
   #lastProgressAtMs = -Infinity;
 
   /**
    * Calls that have not been written yet. A call that finishes while queued stays here with id 0.
    */
   #queue: OutgoingCall[] = [];
+  /** The ids of cancelled calls, which the next frame reports to the server. */
   #cancelledIds: number[] = [];
   #isFlushScheduled = false;
 
   constructor(private readonly options: ChannelClientOptions) {
     const { endpoint, bounds = DEFAULT_CHANNEL_BOUNDS, clock, timers } = options;
     this.#calls = new CallTable({ endpoint, bounds, clock, timers });
+    // A "foreign" node belongs to another cluster, or uses an incompatible protocol.
     const redials = options.retryRefused ? 'always' : 'unless-foreign';
     this.#connections = new ConnectionManager({ ...options, redials }, this);
     this.#connections.connect();
@@ -116,6 +127,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     );
   }
 
+  /** What the latest connection attempt is waiting for: DNS, TCP or the handshake. */
   get step(): ConnectStep {
     return this.#connections.step;
   }
@@ -157,12 +169,13 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
 
   /** Cancels a call in flight and notifies the server. The call then fails with CANCELLED. */
   cancel(call: OutgoingCall): void {
+    // Id 0 means that the call has already finished.
     if (call.id === 0) return;
     if (call.written) {
       this.#cancelledIds.push(call.id);
       this.#scheduleFlush();
     }
-    this.#calls.fail(call, 'CANCELLED', 'the caller cancelled it');
+    this.#calls.fail(call, 'CANCELLED', 'the caller canceled the request');
   }
 
   /**
@@ -185,10 +198,13 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     this.#connections.close(new KvError('UNAVAILABLE', message));
   }
 
+  // `ConnectionManager` calls the next three methods, and `ClientStream` calls the three after
+  // them.
   hasCallsInFlight(): boolean {
     return this.#calls.size > 0;
   }
 
+  /** Opens a stream on a new connection and sends the hello. `onFrame` receives the welcome. */
   onConnected(connection: NodeConnection): void {
     this.#helloSentAtMs = this.options.clock.monotonicMs();
     new ClientStream(connection, this.options, this).write(
@@ -196,11 +212,13 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     );
   }
 
+  /** Fails all calls, because the connection has ended or could not be opened. */
   onDown(reason: KvError): void {
     this.#stream = undefined;
     this.#queue = [];
     this.#cancelledIds = [];
     this.#calls.failAll('UNAVAILABLE', reason.message);
+    // Keep the error's code if the node is foreign, or if the node or a proxy rejected this client.
     const code =
       isForeign(reason) || isConnectionRejected(reason.code) ? reason.code : 'UNAVAILABLE';
     this.#setState(
@@ -213,12 +231,10 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   }
 
   onFrame(frame: v1.AnswerFrame, from: ClientStream): void {
-    if (
-      !(from === this.#stream
-        ? this.#readSenderState(frame, from)
-        : this.#handleWelcome(frame, from))
-    )
-      return;
+    // A frame from a stream that is not yet active must be that stream's welcome.
+    const isStillOpen =
+      from === this.#stream ? this.#readSenderState(frame, from) : this.#handleWelcome(frame, from);
+    if (!isStillOpen) return;
     const { answers: responses } = frame;
     // The server sends an empty frame to report that it is still receiving a large frame.
     if (responses.length === 0 && !frame.welcome) this.onPartialFrame();
@@ -226,7 +242,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     let responseCount = 0;
     for (let i = 0; i < responses.length; i++) {
       const response = responses[i] as v1.Answer;
-      // A response also covers the `more` consecutive ids that follow its own.
+      // `more` is a count: the same response also applies to that many ids after `response.id`.
       responseCount += 1 + response.more;
       if (response.more >= MAX_BATCH_CALLS || responseCount > MAX_RESPONSES_PER_FRAME)
         return from.connection.end(`answered ${responseCount} calls in a frame`);
@@ -253,14 +269,19 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     const { endpoint, checkPeer, clock } = this.options;
     const { connection } = stream;
     if (!frame.welcome) {
-      connection.end('sent no greeting in its first frame');
+      connection.end('sent no handshake in its first frame');
       return false;
     }
     const roundTripMs = clock.monotonicMs() - this.#helloSentAtMs;
     const welcome = welcomeFromWire(frame.welcome);
+    // `checkWelcome` refuses an incompatible protocol. `checkPeer` adds the owner's own checks.
     const refusal = checkWelcome(frame.welcome, endpoint) ?? checkPeer?.(welcome);
-    if (refusal !== undefined) connection.end(refusal);
-    if (refusal !== undefined || !this.#connections.accept(connection, roundTripMs)) return false;
+    if (refusal !== undefined) {
+      connection.end(refusal);
+      return false;
+    }
+    // `accept` makes the connection the active one. It returns false if it is no longer wanted.
+    if (!this.#connections.accept(connection, roundTripMs)) return false;
     if (!this.#readSenderState(frame, stream)) return false;
     this.#stream = stream;
     this.#setState({ kind: 'open', welcome, roundTripMs });
@@ -304,11 +325,16 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     this.options.onState(state);
   }
 
+  /**
+   * Registers the call as in flight. If the channel is closed or full, fails it and returns false.
+   */
   #admit(call: OutgoingCall): boolean {
     if (this.open) return this.#calls.admit(call);
     const state = this.#state;
     const reason =
-      state?.kind === 'closed' ? state.message : `${this.options.endpoint} has not greeted yet`;
+      state?.kind === 'closed'
+        ? state.message
+        : `${this.options.endpoint} has not completed the handshake yet`;
     this.#calls.failLater(call, 'UNAVAILABLE', `not connected: ${reason}`);
     return false;
   }
@@ -317,7 +343,9 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     if (this.#isFlushScheduled || this.#stream === undefined || this.#stream.isBackpressured)
       return;
     this.#isFlushScheduled = true;
-    // As in Nagle's algorithm (RFC 896), wait for more calls only if another call is in flight.
+    // As in Nagle's algorithm (RFC 896), a lone call is sent as soon as the current callback ends.
+    // If others are in flight, wait for the next event loop turn, so that more calls share the
+    // frame.
     if (this.#calls.size <= 1) afterCallback(this.#flush);
     else this.options.timers.turn(this.#flush);
   }
@@ -338,12 +366,14 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     let next = 0;
     for (; next < queue.length; next++) {
       const call = queue[next] as OutgoingCall;
+      // Skip a call that was cancelled or timed out while it was queued.
       if (call.id === 0) continue;
       if (call.deadlineMs <= nowMs) {
-        const message = `not sent to ${this.options.endpoint}: its time ran out in this process`;
+        const message = `not sent to ${this.options.endpoint}: the deadline passed in this process`;
         this.#calls.fail(call, 'TIMED_OUT', message);
         continue;
       }
+      // The frame is full, so send it and start another.
       if (frameBytes > 0 && frameBytes + call.frameBytes > FRAME_CUT_BYTES) {
         stream.write(frame);
         frame = new FrameWriter(estimateBufferBytes(queue, next));
@@ -354,16 +384,19 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
       call.written = true;
       const remainingMs = call.deadlineMs - nowMs;
       const message: OutgoingMessage = call.message(call.id, timeoutToSend(remainingMs));
+      // Similar writes that directly follow this call (the tail) travel in the body of its message.
       const tail = collectBatchTail(queue, next, remainingMs, FRAME_CUT_BYTES - frameBytes);
       if (tail !== undefined) {
         message.body = tail;
         frameBytes += tail.frameBytes;
+        // Mark the calls of the tail as written, and advance `next` past them.
         const last = next + tail.callCount;
         while (next < last) (queue[++next] as OutgoingCall).written = true;
       }
       frame.addCall(message);
     }
     if (!frame.empty) stream.write(frame);
+    // Start watching the connection for silence.
     this.#connections.expectResponse();
     this.#queue = next === queue.length ? [] : queue.slice(next);
   };
@@ -384,10 +417,15 @@ function estimateBufferBytes(queue: readonly OutgoingCall[], from: number): numb
   return bufferBytes;
 }
 
+/**
+ * Returns the timeout for the server: the remaining time minus a margin of up to 10%. It is at
+ * least 1 ms, because the server reads 0 as "use the default timeout".
+ */
 function timeoutToSend(remainingMs: number): number {
   return Math.max(1, Math.floor(remainingMs - Math.min(remainingMs / 10, MAX_TIMEOUT_MARGIN_MS)));
 }
 
+/** `fatal` means that the channel will not reconnect. */
 function closedState(code: ErrorCode, message: string, fatal: boolean): LinkState {
   return { kind: 'closed', code, message, fatal };
 }

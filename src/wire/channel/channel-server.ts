@@ -32,15 +32,15 @@ import { toGrpcStatus } from '../server/grpc-status.js';
 import { type SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
- * At any of these limits the server stops reading the channel, until all values have fallen to
- * half.
+ * When the running calls, their request bytes or the unwritten response bytes reach their limit,
+ * the server stops reading the channel. It resumes when all three have fallen to half.
  */
 const PAUSE_AT_CALLS = 8_192;
 const PAUSE_AT_BYTES = 32 * 1024 * 1024;
 const PAUSE_AT_UNWRITTEN_BYTES = 8 * 1024 * 1024;
 /**
- * A frame that was read before a pause still starts its calls. Calls beyond this limit are
- * rejected.
+ * A frame that was read before a pause still starts its calls, so a channel can exceed
+ * `PAUSE_AT_CALLS`. Calls beyond this hard limit are rejected.
  */
 const MAX_CALLS = 4 * PAUSE_AT_CALLS;
 
@@ -75,7 +75,7 @@ export interface SenderState {
    * when its contents change.
    */
   readonly incarnations: Incarnations;
-  /** The number of the node's last group commit. */
+  /** How many group commits to disk the node has made. */
   readonly commitCounter: number;
 }
 
@@ -88,7 +88,9 @@ export interface CancellableCall {
 }
 
 export interface ChannelPorts extends Pick<SystemPorts, 'clock' | 'timers' | 'log'> {
+  /** The memory budget that all connections of the node share. */
   readonly budget: ByteBudget;
+  /** The sizes of stored records, from which the memory that a read needs is estimated. */
   readonly sizes: RecordSizes;
   readonly refusals: RefusalLog;
   readonly maxMessageBytes: number;
@@ -117,10 +119,15 @@ export type ChannelStream = ServerDuplexStream<Buffer, Buffer>;
  * (`#dispatchWhenMemoryFree`), and is handed to the host (`#dispatch`). Its response is queued
  * until the next `#flush`.
  *
- * All connections of a node share one memory budget (`core/byte-budget.ts`). A call is charged to
- * `#incomingAccount` until it is dispatched, and then to `#account` until its response has been
- * written. In addition, `#updateFlowControl` stops reading a channel that has too many calls in
- * flight or too much unwritten data.
+ * All connections of a node share one memory budget, and a `ByteAccount` is one share of it.
+ * `charge` adds *work* bytes, which a call holds while it executes. `chargeBuffer` adds *buffer*
+ * bytes, which wait to be sent or started. A negative amount releases bytes. Calls wait when work
+ * bytes run out. When buffer bytes run out, the budget evicts the connection that has stalled
+ * longest. Calls and responses of up to `SMALL_BYTES` (1 KiB) never wait.
+ *
+ * A call is charged to `#incomingAccount` until it is dispatched, and then to `#account` until its
+ * response has been written. In addition, `#updateFlowControl` stops reading a channel that has too
+ * many calls in flight or too much unwritten data.
  */
 export class ServerChannel {
   /** The id of the node at the other end, or empty for an SDK. */
@@ -142,10 +149,11 @@ export class ServerChannel {
   #isFlushScheduled = false;
   #unwrittenBytes = 0;
   #paused = false;
+  /** The memory of the calls that have started, and of their responses. */
   readonly #account: ByteAccount;
   /**
-   * Received bytes of calls that have not started. They need a separate account: only starting a
-   * call frees them, so a call must never wait for them.
+   * The received bytes of calls that have not started. Only starting a call frees these bytes, so
+   * if they were in `#account`, a call could wait forever for memory that it holds itself.
    */
   readonly #incomingAccount: ByteAccount;
   /** The bytes received so far of an incomplete frame. */
@@ -155,11 +163,9 @@ export class ServerChannel {
    * any.
    */
   #waitingWrites = 0;
-  /**
-   * The bytes charged for completed calls and, below, for large queued responses. The next flush
-   * releases both from `#account`.
-   */
+  /** The work bytes of completed calls. The next flush releases them from `#account`. */
   #completedWorkBytes = 0;
+  /** The buffer bytes of large queued responses. The next flush releases them too. */
   #responseBytes = 0;
   /** When the latest frame arrived. */
   #frameAtMs = 0;
@@ -179,8 +185,10 @@ export class ServerChannel {
       onPartialFrame: (bytes) => this.#onPartialFrame(bytes),
       onTooLarge: (problem) => this.#abortWithError(new KvError('OVERLOADED', problem)),
     });
+    // For speed, use the underlying HTTP/2 stream directly, unless grpc-js must decompress
+    // messages.
     this.#frames.bypass(findUncompressedStream(stream));
-    // The client sends no more calls, but still waits for answers.
+    // The client sends no more calls, but still waits for responses.
     stream.on('end', () => this.#close());
     stream.on('cancelled', () => this.#abandon());
     stream.on('error', () => this.#abandon());
@@ -222,9 +230,11 @@ export class ServerChannel {
   #retryIfNoMemory(id: number, bytes: number): boolean {
     const running = this.#running.get(id);
     const call = running?.repeatable;
+    // Keep the response if the call cannot be repeated, has reserved memory already, or fits.
     if (!running || !call || running.workBytes > 0 || this.#account.canKeep(bytes)) return false;
     running.repeatable = undefined;
-    // A watch's timeout does not include the time that it has waited for changes.
+    // `CALL_CHANGES` is a watch's long poll. Its wait for changes must not count against the
+    // timeout.
     if (call.kind === v1.CallKind.CALL_CHANGES)
       running.timeoutStartMs = this.ports.clock.monotonicMs();
     this.#dispatchWhenMemoryFree(running, call, bytes);
@@ -239,7 +249,8 @@ export class ServerChannel {
     const running = this.#ended ? undefined : this.#running.get(id);
     if (running === undefined) return undefined;
     const incarnations = this.host.sender?.incarnations;
-    // A frame states one incarnation for all its responses, so first send those of an earlier one.
+    // A frame states one set of incarnations for all its responses. If the set has changed, first
+    // send the responses that were produced under the old one.
     if (this.#responses.length > 0 && incarnations !== this.#queuedIncarnations) this.#send();
     if (this.#responses.length === 0) this.#queuedIncarnations = incarnations;
     this.#remove(running);
@@ -335,6 +346,7 @@ export class ServerChannel {
     }
     for (let i = 0; i < calls.length && !this.#ended; i++) {
       const call = calls[i] as v1.Call;
+      // Only the first write of a batch has a body, which holds the other writes.
       if (isWrite(call) && call.body.length > 0) this.#admitBatch(call);
       else this.#admit(call);
     }
@@ -397,15 +409,17 @@ export class ServerChannel {
     if (this.#closing) {
       this.respond(this.#errorResponse(id, 'UNAVAILABLE', 'the node is stopping'));
     } else if (this.#running.size > MAX_CALLS) {
-      const reason = `${MAX_CALLS} calls of this channel are in flight, the limit`;
+      const reason = `${MAX_CALLS} calls are in flight on this channel, which is the limit`;
       this.respond(this.#errorResponse(id, 'OVERLOADED', reason));
     } else {
       const { budget, sizes } = this.ports;
+      // Start the call now if it fits. A large write is rejected if buffers are over half full and
+      // the whole budget is in use. Any other call waits, as a copy, because `call` may be reused.
       const workBytes = call.record.length + estimateReadBytes(call, sizes);
       if (this.#account.hasCapacityFor(workBytes)) this.#dispatch(running, call, workBytes);
       else if (call.record.length > SMALL_BYTES && budget.isUnderPressure && !budget.hasCapacity)
         this.respond(
-          this.#errorResponse(id, 'OVERLOADED', 'too many large writes wait for memory'),
+          this.#errorResponse(id, 'OVERLOADED', 'too many large writes are waiting for memory'),
         );
       else this.#dispatchWhenMemoryFree(running, Object.assign(new v1.Call(), call), workBytes);
     }
@@ -417,7 +431,8 @@ export class ServerChannel {
       this.#account.charge(workBytes);
     }
     const started = this.#startSafely(call);
-    // If the host responded synchronously and the read must be retried, `handle` is already set.
+    // The host may have responded synchronously, and `#retryIfNoMemory` may have made the read
+    // wait. `handle` then cancels that wait, and must not be overwritten.
     running.handle ??= started;
   }
 
@@ -425,6 +440,7 @@ export class ServerChannel {
   #dispatchWhenMemoryFree(running: RunningCall, call: v1.Call, workBytes: number): void {
     const refuse = (code: ErrorCode, reason: string) =>
       this.respond(this.#errorResponse(call.id, code, reason));
+    // This call's contribution to `#waitingWrites`.
     const writes = call.record.length > SMALL_BYTES ? 1 : 0;
     const endWait = (): void => {
       running.handle = undefined;
@@ -432,6 +448,7 @@ export class ServerChannel {
       this.#waitingWrites -= writes;
       this.#incomingAccount.chargeBuffer(-call.record.length);
     };
+    // The account invokes this callback when memory is free. A `timeoutMs` of 0 means the default.
     const claim: ByteClaim = () => {
       endWait();
       const waitedMs = this.ports.clock.monotonicMs() - running.timeoutStartMs;
@@ -442,7 +459,7 @@ export class ServerChannel {
     };
     const cancel = (): void => {
       endWait();
-      refuse('CANCELLED', 'the caller cancelled the call');
+      refuse('CANCELLED', 'the caller canceled the call');
     };
     running.handle = { cancel };
     this.#waitingWrites += writes;
@@ -472,10 +489,8 @@ export class ServerChannel {
   readonly #flush = (): void => {
     this.#isFlushScheduled = false;
     if (this.#ended) return;
-    const [releasedWorkBytes, releasedResponseBytes] = [
-      this.#completedWorkBytes,
-      this.#responseBytes,
-    ];
+    const releasedWorkBytes = this.#completedWorkBytes;
+    const releasedResponseBytes = this.#responseBytes;
     this.#completedWorkBytes = this.#responseBytes = 0;
     this.#send();
     // Release only after the frames are charged. A release may start other calls, which may respond
@@ -536,20 +551,24 @@ export class ServerChannel {
       this.stream.end();
       return;
     }
+    // The highest ratio of usage to limit. A single waiting write counts as full.
     const fullness = Math.max(
       calls / PAUSE_AT_CALLS,
       this.#runningBytes / PAUSE_AT_BYTES,
       this.#unwrittenBytes / PAUSE_AT_UNWRITTEN_BYTES,
       this.#waitingWrites,
     );
+    // Pause at full, and resume at half. In between, keep the current state.
     if (this.#paused ? fullness > 0.5 : fullness < 1) return;
     this.#paused = !this.#paused;
     if (this.#paused) this.#frames.pause();
     else this.#frames.resume();
-    // The client may still send one HTTP/2 window to a paused stream.
+    // The client may still send one flow-control window of data to a paused stream, so charge for
+    // it.
     this.#incomingAccount.chargeBuffer(this.#paused ? SERVER_WINDOW_BYTES : -SERVER_WINDOW_BYTES);
   }
 
+  /** Stops accepting calls. The stream ends when the running calls have their responses. */
   #close(): void {
     this.#closing = true;
     this.#updateFlowControl();
@@ -586,6 +605,7 @@ export class ServerChannel {
     this.#running.clear();
   }
 
+  /** Releases the channel's memory and notifies its owner. Every way of ending leads here. */
   #finish(): void {
     this.#ended = true;
     this.#responses = [];

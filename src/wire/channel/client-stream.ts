@@ -23,8 +23,9 @@ export interface ClientStreamListener {
 }
 
 /**
- * The gRPC stream under a `ChannelClient`. It writes frames (batches of calls), decodes response
- * frames and signals backpressure. It has a connection to itself, and the two end together.
+ * The gRPC stream under a `ChannelClient`, which multiplexes many calls over it. It writes frames
+ * (batches of calls), decodes response frames and signals backpressure. Each stream has its own
+ * connection, and when either one ends, so does the other.
  */
 export class ClientStream {
   readonly #frames: FrameStream;
@@ -40,6 +41,7 @@ export class ClientStream {
   ) {
     const http2 = beginCall(connection, {
       path,
+      // If the stream fails, the calls that were written to it may or may not have taken effect.
       outcome: 'unknown',
       sentBytes: () => this.#sentBytes,
       onEnd: (failure) => connection.end(failure ?? 'ended the channel'),
@@ -49,9 +51,11 @@ export class ClientStream {
       onPartialFrame: () => listener.onPartialFrame(),
       onTooLarge: (problem) => connection.end(`sent ${problem}`),
     });
+    // Make `FrameStream` split the raw HTTP/2 data into messages itself.
     this.#frames.bypass(http2);
   }
 
+  /** Writes a frame. Backpressure starts above `MAX_UNWRITTEN_BYTES`, and ends at half of it. */
   write(frame: FrameWriter): void {
     const { size } = frame;
     this.#sentBytes += size;

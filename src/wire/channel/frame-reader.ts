@@ -15,6 +15,9 @@ export class FrameReader extends protobuf.Reader {
     this.start = bytes.byteOffset;
   }
 
+  /**
+   * protobuf.js calls this to extract each `bytes` field. The offsets are relative to the frame.
+   */
   override raw(start: number, end: number): Uint8Array {
     return new Uint8Array(this.memory, this.start + start, end - start);
   }

@@ -28,12 +28,14 @@ export interface FrameListener {
  * keepalive, the headers and the status.
  */
 export class FrameStream {
+  /** The underlying HTTP/2 stream, once `bypass` has switched to it. */
   #http2: Http2Stream | undefined;
   /** The chunks received so far of an incomplete message. */
   #chunks: Uint8Array[] = [];
   #bufferedBytes = 0;
   /**
-   * The number of bytes needed for the next step: first the gRPC prefix, then the whole message.
+   * How many bytes of the current message must have arrived before parsing can continue: first the
+   * 5-byte gRPC prefix, and once that is read, the prefix plus the length that it states.
    */
   #neededBytes = MESSAGE_PREFIX_BYTES;
 
@@ -61,7 +63,8 @@ export class FrameStream {
    */
   write(frame: FrameWriter, onWritten: () => void): void {
     const http2 = this.#http2;
-    // grpc-js sends the headers with the first message.
+    // Write through grpc-js if it is not bypassed, or if the headers are still unsent, because
+    // grpc-js sends them with the first message.
     if (http2?.sentHeaders === undefined) {
       this.call.write(frame.finish(), onWritten);
     } else if (http2.writable) {
@@ -83,6 +86,7 @@ export class FrameStream {
     (this.#http2 ?? this.call).resume();
   }
 
+  /** Splits the HTTP/2 data into messages. A chunk may hold several messages, or part of one. */
   readonly #onChunk = (chunk: Uint8Array): void => {
     let rest = chunk;
     while (this.#bufferedBytes + rest.length >= this.#neededBytes) {
@@ -92,11 +96,15 @@ export class FrameStream {
         const length = readU32(this.#joinChunks(rest, taken), 1);
         if (length > this.maxBytes) return this.#rejectOversizedFrame(length);
         this.#neededBytes += length;
+        // Check again whether the whole message has arrived. An empty message is already complete.
         if (length > 0) continue;
       }
       const message = this.#joinChunks(rest, taken);
       rest = taken === rest.length ? NO_BYTES : rest.subarray(taken);
-      if (this.#bufferedBytes > 0) [this.#chunks, this.#bufferedBytes] = [[], 0];
+      if (this.#bufferedBytes > 0) {
+        this.#chunks = [];
+        this.#bufferedBytes = 0;
+      }
       this.#neededBytes = MESSAGE_PREFIX_BYTES;
       this.listener.onFrame(message.subarray(MESSAGE_PREFIX_BYTES));
     }

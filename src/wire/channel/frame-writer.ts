@@ -1,6 +1,17 @@
 // A hand-written protobuf encoder for frames. A frame is one message on a channel (a gRPC stream
 // that multiplexes calls), and carries a batch of calls (`CallFrame`) or of responses
-// (`AnswerFrame`). See proto/quorate.proto for the fields. Its `fence` is the tombstone GC horizon.
+// (`AnswerFrame`). The fields mirror proto/quorate.proto. The less obvious ones are:
+//
+// - `fence`: the tombstone GC horizon, the version up to which tombstones may have been dropped.
+// - `expect`: what a compare-and-set expects the key to hold.
+// - `above`: the version with which a replica refused an earlier Paxos ballot.
+// - `seenCommit`: the receiver's count of disk commits, as the sender last saw it.
+// - `receipt`: a report of how each replica responded, or in a call, the request for that report.
+// - `more`: how many calls with the next ids get the same response.
+//
+// Each `put...` helper writes one field at an offset and returns the next offset. Each `...Size`
+// helper returns a field's encoded size. As in proto3, zero and empty values are omitted, except by
+// `putElement` and `elementSize`.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { writeU32 } from '../../core/records/version.js';
@@ -34,8 +45,8 @@ export interface OutgoingMessage extends Omit<v1.Call.$Properties, 'body' | keyo
   body?: Uint8Array | FrameBody | null;
 }
 
-// The fields that `FrameWriter.addCall` encodes. A field that is missing here causes a compile
-// error. List a new field only after `addCall` writes it.
+// The fields that `FrameWriter.addCall` encodes. Its `Exhaustive` parameter type stops compiling if
+// a field is missing here. List a new field only after `addCall` writes it.
 type Envelope = 'id' | 'kind' | 'timeoutMs' | 'traceparent' | '$unknowns';
 type Payload = 'key' | 'record' | 'version' | 'body' | 'expect';
 type ClientOption = 'consistency' | 'zone' | 'receipt' | 'fresh' | 'rare';
@@ -70,8 +81,8 @@ const CALLS_TAG = 18;
 const RESPONSES_TAG = 18;
 const COMMIT_COUNTER_TAG = 24;
 /**
- * The encoding of `Call.fresh = true`: no earlier attempt of the write can take effect. Most puts
- * set it.
+ * The encoding of `Call.fresh = true` (a two-byte tag and the value 1), which states that no
+ * earlier attempt of the write can take effect. Most puts set it.
  */
 const ENCODED_FRESH_FIELD = Uint8Array.of(0x98, 1, 1);
 
@@ -85,6 +96,7 @@ const ENCODED_FRESH_FIELD = Uint8Array.of(0x98, 1, 1);
  */
 export class FrameWriter {
   #bytes: Buffer;
+  /** The write position in `#bytes`. The first bytes are reserved for the gRPC prefix. */
   #length = MESSAGE_PREFIX_BYTES;
   /** The large records, each with the offset in `#bytes` at which it belongs. */
   #largeRecords: { readonly offset: number; readonly record: Uint8Array }[] | undefined;
@@ -110,10 +122,12 @@ export class FrameWriter {
     this.#ensureCapacity(bytes);
   }
 
+  /** Adds the client's half of the handshake. */
   hello(hello: v1.Hello.$Properties): this {
     return this.#append(v1.CallFrame.encode({ hello }).finish());
   }
 
+  /** Adds the server's half of the handshake. */
   welcome(welcome: v1.Welcome.$Properties): this {
     return this.#append(v1.AnswerFrame.encode({ welcome }).finish());
   }
@@ -123,6 +137,7 @@ export class FrameWriter {
   ): void {
     const zone = message.zone ? Buffer.from(message.zone) : undefined;
     const { rare, fresh = false } = message;
+    // The pre-encoded `fresh` flag and rare options, which are copied into the message as they are.
     let extraFields: ArrayLike<number> = fresh ? ENCODED_FRESH_FIELD : NO_BYTES;
     if (rare) extraFields = v1.Call.encode({ ...pickRareOptions(rare), fresh }).finish();
     const size =
@@ -141,6 +156,7 @@ export class FrameWriter {
       bytesSize(message.fence) +
       bytesSize(message.expect) +
       bytesSize(message.above) +
+      // The extra byte is for this field's two-byte tag.
       (message.seenCommit ? 1 + numberSize(message.seenCommit) : 0) +
       extraFields.length;
     const out = this.#ensureCapacity(FIELD_PREFIX_BYTES + size - uncopiedBytesOf(message.record));
@@ -245,6 +261,7 @@ export class FrameWriter {
    * them.
    */
   toGrpcChunks(): Uint8Array[] {
+    // Fill in the prefix: 0 for "not compressed", then the message's length.
     this.#bytes[0] = 0;
     writeU32(this.#bytes, 1, this.size);
     if (this.#largeRecords === undefined) return [this.#bytes.subarray(0, this.#length)];
@@ -258,6 +275,10 @@ export class FrameWriter {
     return pieces;
   }
 
+  /**
+   * Writes a record field. For a large record, writes only its tag and length, and keeps a
+   * reference.
+   */
   #putRecord(out: Uint8Array, offset: number, tag: number, record?: Uint8Array | null): number {
     if (!record || record.length < LARGE_RECORD_BYTES) return putBytes(out, offset, tag, record);
     out[offset] = tag;

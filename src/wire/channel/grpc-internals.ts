@@ -4,9 +4,9 @@ import { Metadata, ServerInterceptingCall } from '@grpc/grpc-js';
 import { findUncompressedStream } from './http2-streams.js';
 
 /**
- * A startup check that throws if grpc-js no longer has the private fields through which
- * http2-streams.ts reaches a call's HTTP/2 stream. It wraps a dummy stream in call objects, as a
- * server would, and verifies that the stream can be found in them.
+ * A startup check that throws if grpc-js no longer has the private fields through which the server
+ * reaches a call's HTTP/2 stream. It wraps a dummy stream in call objects, as a grpc-js server
+ * would, and verifies that `findUncompressedStream`, which reads those fields, finds it again.
  */
 export async function checkGrpcInternals(): Promise<void> {
   // Import dynamically, so that a module that has moved fails this check rather than the whole
@@ -15,6 +15,8 @@ export async function checkGrpcInternals(): Promise<void> {
   const interceptors = await import('@grpc/grpc-js/build/src/server-interceptors.js');
   const stream = new PassThrough() as unknown as ServerHttp2Stream;
   const handler = { path: '/check', type: 'bidi' } as never;
+  // The arguments are: no interceptors, the stream, no headers, no event tracker, the handler and
+  // no options.
   const call = new ServerInterceptingCall(
     interceptors.getServerInterceptingCall([], stream, {}, null, handler, {}),
   );

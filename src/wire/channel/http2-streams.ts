@@ -24,6 +24,7 @@ export function streamOf(call: ServerCall): Http2Stream {
  */
 export function findUncompressedStream(call: ServerCall): Http2Stream | undefined {
   const innerCall = (call as Partial<GrpcCallInternals>).call?.nextCall;
+  // `identity` is gRPC's name for "no compression".
   return innerCall?.incomingEncoding === 'identity' ? innerCall.stream : undefined;
 }
 
@@ -40,6 +41,8 @@ export function widenReceiveWindow(call: ServerCall): void {
   // The client may have disconnected already.
   if (session === undefined || session.destroyed || widenedSessions.has(session)) return;
   widenedSessions.add(session);
+  // This window is shared by all streams of the connection. The setting below applies to each
+  // stream.
   session.setLocalWindowSize(MAX_WINDOW_BYTES);
   // A new setting also changes the windows of open streams (RFC 9113, 6.9.2).
   session.settings({ initialWindowSize: SERVER_WINDOW_BYTES });

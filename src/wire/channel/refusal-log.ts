@@ -10,8 +10,9 @@ const DEDUP_INTERVAL_MS = 60_000;
 const MAX_REMEMBERED_REFUSALS = 256;
 
 /**
- * Logs that the server has refused a client's channel: once per host and reason, not for every
- * retry.
+ * Logs that the server has refused a client's channel (the gRPC stream for its calls): once per
+ * host and reason, not for every retry. It remembers the refusals of the current and the previous
+ * interval.
  */
 export class RefusalLog {
   readonly stop: CancelTimer;
@@ -27,7 +28,10 @@ export class RefusalLog {
     });
   }
 
-  /** `from` is the client's address. Its port is ignored, because it differs for each attempt. */
+  /**
+   * Logs the refusal unless it is a repeat. The client's port is ignored, because it differs for
+   * each attempt.
+   */
   record(code: string, from: string, message: string): void {
     const dedupKey = `${from.replace(/:\d+$/, '')} ${message}`;
     const isKnown = this.#currentInterval.has(dedupKey) || this.#previousInterval.has(dedupKey);

@@ -37,7 +37,8 @@ export function estimateResponseBytes(response: QueuedResponse): number {
  * writes at least one, and returns the index of the first response that was not written.
  *
  * Successful calls with consecutive ids share one message, whose `more` field counts the additional
- * ids. A group commit usually completes such calls together.
+ * ids: 7, 8 and 9 become `{ id: 7, more: 2 }`. Writes that reach the disk in the same commit
+ * usually complete together in this way.
  */
 export function fillFrame(
   frame: FrameWriter,
@@ -53,6 +54,7 @@ export function fillFrame(
     if (next > first && bytes > FRAME_CUT_BYTES) break;
     next++;
     if (typeof response === 'number') {
+      // Advance past the queued ids that continue this one: `response + 1`, `response + 2`, ...
       const start = next;
       const end = start + MAX_BATCH_CALLS - 1;
       while (next < end && responses[next] === response + 1 + next - start) next++;

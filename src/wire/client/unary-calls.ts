@@ -54,6 +54,7 @@ interface Request {
   onMessage(bytes: Uint8Array): void;
 }
 
+/** A call that is waiting for a connection or for its response. */
 interface RunningCall {
   readonly outcome: Outcome;
   /** Does nothing if the call has already been sent. */
@@ -69,6 +70,7 @@ export class UnaryCaller implements ConnectionUser {
   #closedError: KvError | undefined;
 
   constructor(
+    /** The node's address, and how to connect to it. */
     readonly target: Omit<ConnectionManagerOptions, 'redials'>,
     private readonly timeoutMs: number,
     private readonly traceparent?: string,
@@ -81,10 +83,12 @@ export class UnaryCaller implements ConnectionUser {
     );
   }
 
+  // `ConnectionManager`, which dials and replaces connections, calls the next four methods.
   hasCallsInFlight(): boolean {
     return this.#calls.size > 0;
   }
 
+  /** A call that may have an effect is not safe to retry, so its connection should be kept. */
   hasNonRetryableCall(): boolean {
     return [...this.#calls].some(({ outcome }) => outcome === 'unknown');
   }
@@ -92,6 +96,8 @@ export class UnaryCaller implements ConnectionUser {
   onConnected(connection: NodeConnection): void {
     // While calls are in flight, their timers keep the process alive.
     connection.session.unref();
+    // There is no handshake to time, so the round trip is given as 0. `accept` makes the connection
+    // the active one, and returns false if it is no longer wanted.
     if (this.#connections.accept(connection, 0))
       for (const pending of this.#calls) pending.send(connection);
   }
@@ -123,6 +129,7 @@ export class UnaryCaller implements ConnectionUser {
     return new Promise((resolve, reject) => {
       let stream: ClientHttp2Stream | undefined;
       let sentOn: NodeConnection | undefined;
+      // Settles the promise. Only the first call of `end` finds the call in the set.
       const end = (failure: KvError | undefined): void => {
         if (!this.#calls.delete(running)) return;
         cancelTimer();
@@ -139,8 +146,11 @@ export class UnaryCaller implements ConnectionUser {
       let cancelTimer = startTimer();
       const onFrame = (bytes: Uint8Array): void => {
         if (!this.#calls.has(running)) return;
-        if (isStream) cancelTimer();
-        if (isStream) cancelTimer = startTimer();
+        if (isStream) {
+          // Each message of a stream restarts the timeout.
+          cancelTimer();
+          cancelTimer = startTimer();
+        }
         try {
           request.onMessage(bytes);
         } catch (error) {
@@ -157,6 +167,7 @@ export class UnaryCaller implements ConnectionUser {
             : buildHeaders(deadlineMs - clock.monotonicMs(), traceparent);
           const sentBytes = () => body.length;
           stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: end });
+          // Split the raw HTTP/2 data of the response into gRPC messages.
           new FrameStream(stream, maxMessageBytes(DEFAULT_LIMITS), {
             onFrame,
             onTooLarge: (problem) => fail('OVERLOADED', `${node} sent ${problem}`),
@@ -166,15 +177,16 @@ export class UnaryCaller implements ConnectionUser {
         },
         onConnectionLost: (reason) => {
           if (sentOn !== undefined && sentOn.failure === undefined) return;
-          // A node that refuses the connection has received no call, so the outcome is not in
-          // doubt.
+          // A node that refuses the connection has received no call, so report its error unchanged,
+          // without this call's `outcome`.
           if (reason.code === 'UNAUTHENTICATED' || reason.code === 'OVERLOADED') end(reason);
           else fail(reason.code, reason.message, reason.socketError);
         },
       };
       this.#calls.add(running);
-      request.signal?.addEventListener('abort', () => fail('CANCELLED', 'the caller has gone'));
+      request.signal?.addEventListener('abort', () => fail('CANCELLED', 'the caller disconnected'));
       if (this.#closedError !== undefined) return running.onConnectionLost(this.#closedError);
+      // If there is no connection yet, this starts dialing, and `onConnected` sends the call.
       const connection = this.#connections.connect();
       if (connection !== undefined) running.send(connection);
     });
@@ -191,6 +203,8 @@ export class UnaryCaller implements ConnectionUser {
   }
 
   #formatTimeoutMessage(wasSent: boolean, timeoutMs: number): string {
+    // `step` is what the connection attempt is waiting for: the DNS `lookup`, the TCP `dial` or the
+    // node's `greeting`. The message names the first two.
     const { step } = this.#connections;
     const stepSuffix = wasSent || step === 'greeting' ? '' : ` to the ${step}`;
     return `${this.target.endpoint}: no answer${stepSuffix} within ${Math.round(timeoutMs) / 1_000} s`;
@@ -198,6 +212,7 @@ export class UnaryCaller implements ConnectionUser {
 }
 
 function buildHeaders(leftMs: number, traceparent: string | undefined): OutgoingHttpHeaders {
+  // The suffix `m` stands for milliseconds.
   const timeout = `${Math.min(Math.max(Math.ceil(leftMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
   return { 'grpc-timeout': timeout, ...(traceparent === undefined ? {} : { traceparent }) };
 }
@@ -275,6 +290,7 @@ function decodeHealth(bytes: Uint8Array): HealthStatus {
   while (reader.pos < reader.len) {
     const tag = reader.uint32();
     if (tag === 8) status = reader.int32();
+    // Skip an unknown field. The low three bits of its tag are its wire type.
     else reader.skipType(tag & 7);
   }
   return HEALTH_STATUSES[status] ?? 'UNKNOWN';

@@ -88,6 +88,8 @@ export interface UnaryClientOptions extends Partial<Pick<SystemPorts, 'clock' | 
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock, timers } = { ...systemPorts, ...options };
   const [address = '', member] = endpoint.split('/');
+  // In the calls below, the last argument `'unknown'` marks a call that may have taken effect even
+  // if it fails. A failure of any other unary call is reported as having had no effect.
   const tls = identity && { identity };
   const target = { ...systemPorts, clock, timers, endpoint: address, tls };
   const caller = new UnaryCaller(target, timeoutMs, traceparent, member);
@@ -105,6 +107,7 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
 function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
   const { describe, status, explain, trace, slow, events } = CLUSTER_SERVICE;
   return {
+    /** Returns the node's id, its limits and the cluster's configuration. */
     describe: async (): Promise<Welcome> => welcomeFromWire(await call(caller, describe, {})),
     status: async (request: StatusRequestOptions = {}) =>
       statusFromWire(await call(caller, status, request)),
@@ -122,19 +125,24 @@ function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
       const { local } = await call(caller, explain, { key, local: true });
       return plainMessage(local ?? new v1.LocalKey()) as LocalKeyReport;
     },
+    /** Returns the spans that the node has recorded for a trace. */
     trace: (traceId: string) => awaitPlain<{ spans: Span[] }>(call(caller, trace, { traceId })),
+    /** Returns the node's recent slow requests. */
     slow: () => awaitPlain<SlowResponse>(call(caller, slow, {})),
+    /** Returns the node's recent log events. `after` skips those that an earlier call returned. */
     events: (after = 0) => awaitPlain<{ events: LoggedEvent[] }>(call(caller, events, { after })),
   };
 }
 
 function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: number) {
   const { verify, checkDisk, repair, finalize, changeMembers, followChange } = CLUSTER_SERVICE;
+  // Makes a server-streaming call, and passes each message to the callback as a plain object.
   const stream = <M extends Method>(rpc: M, fields: Fields<M['request']>, on: (_: never) => void) =>
     callStreaming(caller, rpc, fields, (message) => on(plainMessage(message) as never));
   return {
     /**
      * Compares all replicas of all keys. It does not time out as long as the node reports progress.
+     * A `limit` of 0 selects the node's default.
      */
     async verify({ limit = 0, ...callbacks }: VerifyCallOptions): Promise<VerifySummaryReport> {
       let summary: VerifySummaryReport | undefined;
@@ -162,11 +170,16 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
       stream(repair, { acceptLoss: true }, ({ givenUp }: RepairEvent) => {
         if (givenUp) onGivenUp(givenUp);
       }),
-    /** Finalizes an upgrade. Resolves with the features that this call has finalized. */
+    /**
+     * Finalizes an upgrade, which lets nodes store data that the previous release cannot read.
+     * `dead` lists members that are gone for good and are not waited for. Resolves with the
+     * features that this call has finalized.
+     */
     finalize: async (dead: readonly string[]): Promise<readonly string[]> =>
       (await call(caller, finalize, { dead }, 'unknown')).finalized,
     /** Starts a membership change, or joins it if it is in progress. `dryRun` only validates it. */
     async changeMembers(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
+      // A replacement names its new member in `by`, which the wire format carries in `nodes`.
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
       const { planned, ...begun } = await awaitPlain<MemberChangeStarted>(
         call(caller, changeMembers, fields, 'unknown'),
@@ -180,7 +193,10 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
      */
     followChange: (onProgress: (progress: ChangeProgress) => void, once = false) =>
       stream(followChange, { once }, onProgress),
-    /** Sets the stop intent in the node's status, and resolves with the previous one. */
+    /**
+     * Records in the node's status how far a planned stop has come (`none`, `waiting` or
+     * `stopping`), and resolves with the previous value.
+     */
     announceStop: async (intent: StopIntent) =>
       (await call(caller, CLUSTER_SERVICE.announceStop, { intent })).previous as StopIntent,
     /** Notifies the node that another member has been allowed to stop. */

@@ -10,9 +10,9 @@ import { NodeConnection, type DialTarget } from './node-connection.js';
  * that is down.
  */
 const STEPS = {
-  lookup: { timeoutMs: 30_000, failure: 'has a name whose lookup did not end' },
+  lookup: { timeoutMs: 30_000, failure: 'could not be resolved' },
   dial: { timeoutMs: 5_000, failure: 'did not accept a connection' },
-  greeting: { timeoutMs: 5_000, failure: 'sent no greeting' },
+  greeting: { timeoutMs: 5_000, failure: 'did not complete the handshake' },
 } as const satisfies Record<ConnectStep, object>;
 
 const DEFAULT_BACKOFF: Backoff = { baseMs: 50, maxMs: 2_000 };
@@ -27,21 +27,24 @@ const OVERLOADED_BACKOFF: Backoff = { baseMs: 2_000, maxMs: 8_000 };
 const FOREIGN_RETRY_MS = 5_000;
 
 /**
- * Silence is checked once per round trip, within these bounds. Two checks outlast a TCP
- * retransmission.
+ * While a response is expected, a periodic check tests whether the connection has transferred any
+ * data. The interval is the round-trip time, within these bounds. Even at the minimum, two
+ * intervals are longer than a TCP retransmission takes.
  */
 const CHECK_INTERVAL_MS = { min: 125, max: 1_000 };
 /**
- * The number of silent checks before a second connection is dialed. The first of them sends a ping.
+ * After this many consecutive checks without data, a second connection is dialed. The first such
+ * check sends a ping.
  */
 const SILENT_CHECKS = 3;
 /**
- * The same while a write is blocked. Node.js reads nothing then, and a slow link drains its buffer
- * in large steps.
+ * Replaces `SILENT_CHECKS` while the kernel's send buffer is full. Node.js reads nothing then, and
+ * a slow link drains that buffer in large steps, so longer silences are normal.
  */
 const SILENT_CHECKS_IF_BLOCKED = 12;
 /** A connection that is silent for this long is closed, even if there is no replacement. */
 const MAX_SILENT_MS = 7_000;
+/** How often an open connection is pinged. */
 const KEEPALIVE_MS = 5_000;
 
 export interface ConnectionManagerOptions extends DialTarget {
@@ -93,9 +96,16 @@ export interface ConnectionUser {
 export class ConnectionManager {
   /** The step that the latest connection attempt has reached. */
   step: ConnectStep = 'lookup';
+  /** The connection that carries new calls. */
   #active: NodeConnection | undefined;
+  /**
+   * The connection that is being opened, either because none is active or to replace a silent one.
+   */
   #attempt: NodeConnection | undefined;
-  /** All open connections, including those that are only finishing their calls after a GOAWAY. */
+  /**
+   * All open connections, including those that are only finishing their calls because the server
+   * has sent GOAWAY, HTTP/2's notice of a graceful shutdown.
+   */
   readonly #all = new Set<NodeConnection>();
   #isStopped = false;
   /**
@@ -103,6 +113,7 @@ export class ConnectionManager {
    * later.
    */
   #isDown = false;
+  /** The number of consecutive failures, which determines the backoff. */
   #failures = 0;
   #openedAtMs = 0;
   /** Cancels the timeout of the attempt's current step, or the backoff before the next attempt. */
@@ -110,10 +121,12 @@ export class ConnectionManager {
 
   #cancelCheck: CancelTimer | undefined;
   #stopKeepalive: CancelTimer | undefined;
-  /** The connection's byte counters (this field and the next) at the last silence check. */
+  /** The total bytes that the active connection had received at the last silence check. */
   #receivedBytes = 0;
+  /** The bytes that were waiting for space in the kernel's send buffer at that check. */
   #blockedBytes = 0;
   #silentChecks = 0;
+  /** The latest round-trip time, or 0 if none has been measured on this connection. */
   #roundTripMs = 0;
   #checkIntervalMs = CHECK_INTERVAL_MS.min;
 
@@ -131,6 +144,7 @@ export class ConnectionManager {
    * user of the result.
    */
   connect(): NodeConnection | undefined {
+    // Stop using a connection whose HTTP/2 session accepts no new calls.
     const session = this.#active?.session;
     if (session?.closed === true || session?.destroyed === true) this.#release();
     if (this.#active === undefined) this.#dial();
@@ -152,9 +166,12 @@ export class ConnectionManager {
    * the active one.
    */
   accept(connection: NodeConnection, roundTripMs: number): boolean {
+    // If a connection is already active, the new one was dialed to replace it. The old one wins if
+    // it has transferred data since (`#updateProgress` then ends the new one), or if it must be
+    // kept for its calls. Otherwise, it is ended. If the new one lost, it is no longer `#attempt`.
     if (this.#active !== undefined && !this.#checkProgress()) {
       if (!this.#isReplaceable) this.#endAttempt();
-      else this.#active.end('was silent on one connection, and has answered on a new one');
+      else this.#active.end('stopped responding on one connection, but responded on a new one');
     }
     if (connection !== this.#attempt) return false;
     const { clock, timers } = this.options;
@@ -194,6 +211,7 @@ export class ConnectionManager {
   }
 
   #dial(): void {
+    // A pending wait means that an attempt or a backoff is already in progress.
     if (this.#isStopped || this.#cancelWait !== undefined) return;
     const connection: NodeConnection = new NodeConnection(this.options, {
       onStep: (step) => this.#startStep(connection, step),
@@ -215,6 +233,10 @@ export class ConnectionManager {
     });
   }
 
+  /**
+   * Handles the end of any connection. One that is neither active nor the attempt needs no
+   * reaction.
+   */
   #onEnd(connection: NodeConnection, reason: KvError): void {
     this.#all.delete(connection);
     const wasActive = connection === this.#active;
@@ -238,13 +260,10 @@ export class ConnectionManager {
     this.#endWait();
     const mayRedial = redials === 'always' || (redials === 'unless-foreign' && !isForeign(reason));
     if (this.#isStopped || (this.#active === undefined && !mayRedial)) return;
+    const wasRefusedAsOverloaded = reason.code === 'OVERLOADED' && !wasOpen;
     const delayMs = isForeign(reason)
       ? FOREIGN_RETRY_MS
-      : reconnectDelayMs(
-          this.#failures,
-          reason.code === 'OVERLOADED' && !wasOpen,
-          random.fraction(),
-        );
+      : reconnectDelayMs(this.#failures, wasRefusedAsOverloaded, random.fraction());
     this.#cancelWait = timers.after(delayMs, () => {
       this.#cancelWait = undefined;
       // While there is an active connection, the next silence check does the dialing.
@@ -253,8 +272,9 @@ export class ConnectionManager {
   }
 
   /**
-   * Counts checks rather than elapsed time, because this process can receive nothing while it is
-   * stalled.
+   * Runs one silence check. A continued silence first triggers a ping, then a second connection,
+   * and finally closes this one. It counts checks rather than elapsed time, so that a stall of this
+   * process is not mistaken for silence of the node.
    */
   readonly #checkSilence = (): void => {
     const connection = this.#active as NodeConnection;
@@ -282,8 +302,9 @@ export class ConnectionManager {
   }
 
   /**
-   * Returns whether the active connection has transferred data since the last check. If so, it also
-   * abandons any attempt to replace that connection.
+   * Samples the active connection's byte counters, and returns whether it has received or sent data
+   * since the last sample. If so, it resets the silence count and abandons any attempt to replace
+   * that connection.
    */
   #checkProgress(): boolean {
     const { receivedBytes, blockedBytes } = this.#active as NodeConnection;
@@ -318,6 +339,7 @@ export class ConnectionManager {
     this.#roundTripMs = roundTripMs;
   }
 
+  /** Stops using and monitoring the active connection, without closing it. */
   #release(): void {
     this.#cancelCheck?.();
     this.#stopKeepalive?.();
@@ -356,5 +378,6 @@ export function reconnectDelayMs(
   fraction: number,
 ): number {
   if (isOverloaded) return backoffMs(OVERLOADED_BACKOFF, failures, fraction);
+  // Wait between half and all of the exponential bound. The overloaded case uses its whole range.
   return backoffMs(DEFAULT_BACKOFF, failures, 0.5 + fraction / 2);
 }

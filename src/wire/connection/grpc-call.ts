@@ -76,6 +76,7 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
   stream.on('response', (headers) => {
     const { ':status': status = 0, server } = headers;
     if (server !== undefined) proxy = `the proxy ${String(server)}`;
+    // A call that ends without a message may put its status in the headers ("Trailers-Only").
     if (headers['grpc-status'] !== undefined) trailers = headers;
     else if (status !== 200 || !headers['content-type']?.startsWith('application/grpc')) {
       const response = `${proxy ?? 'a proxy'} answered HTTP ${status} ${STATUS_CODES[status] ?? ''}`;
@@ -84,7 +85,7 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
       if (code !== undefined) end(new KvError(code, `${node}: ${response}`, details));
       else
         fail(
-          `${response}; ${status === 413 ? BODY_LIMIT_HINT : 'it has passed on no answer of a node'}`,
+          `${response}; ${status === 413 ? BODY_LIMIT_HINT : 'it did not relay a response from a node'}`,
         );
     }
   });
@@ -93,12 +94,12 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (trailers !== undefined) return end(parseTrailers(trailers, node, proxy, outcome));
     if (connection.session.destroyed || connection.failure !== undefined)
       return fail('the connection broke');
-    const cut = `cut the call after ${call.sentBytes()} bytes`;
+    const cut = `aborted the call after ${call.sentBytes()} bytes`;
     // A proxy that has started its response can only reset the stream, whatever the reason.
     fail(
       proxy === undefined
         ? `it ${cut}`
-        : `${proxy} ${cut}: it has lost the node, or ${BODY_LIMIT_HINT}`,
+        : `${proxy} ${cut}: it lost its connection to the node, or ${BODY_LIMIT_HINT}`,
     );
   };
   // Errors can be ignored, because `close` always follows.
@@ -108,6 +109,7 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     .on('close', onStreamEnd);
 }
 
+/** Returns the error that the gRPC trailers describe, or undefined for status 0 (OK). */
 function parseTrailers(
   trailers: IncomingHttpHeaders,
   endpoint: string,

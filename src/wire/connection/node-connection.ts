@@ -22,7 +22,7 @@ const SOCKET_ERRORS: Readonly<Record<string, string>> = {
   ECONNRESET: 'connection reset',
   EHOSTUNREACH: 'no route to the host',
   ENETUNREACH: 'no route to its network',
-  ETIMEDOUT: 'no answer to connecting',
+  ETIMEDOUT: 'the connection attempt timed out',
 };
 
 export interface DialTarget extends Pick<SystemPorts, 'timers' | 'random'> {
@@ -33,6 +33,7 @@ export interface DialTarget extends Pick<SystemPorts, 'timers' | 'random'> {
 }
 
 export interface ConnectionEvents {
+  /** Called when connecting moves on to TCP (`dial`), and then to the handshakes (`greeting`). */
   onStep(step: ConnectStep): void;
   /** Called when both sides have started HTTP/2. */
   onConnected(): void;
@@ -51,8 +52,9 @@ export class NodeConnection {
   /** Why the connection has ended; undefined until then. */
   failure: KvError | undefined;
   /**
-   * The sockets of each address that is being dialed, oldest first. Once connected, only the
-   * winner's remain.
+   * One entry for each address that is being dialed. An entry lists the sockets opened for that
+   * address (TCP, then TLS), oldest first. Removing an entry cancels its dial. Once connected, only
+   * the winner's entry remains.
    */
   readonly #dials = new Set<Socket[]>();
   #tcp: Socket | undefined;
@@ -98,7 +100,9 @@ export class NodeConnection {
     this.events.onEnd(this.failure);
   }
 
+  /** Resolves the host, and races its addresses. The first to complete the HTTP/2 setup wins. */
   async #connect(): Promise<void> {
+    // Matches `host:port` and `[IPv6]:port`.
     const [, host = '', port] = /^\[?(.*?)\]?:(\d+)$/.exec(this.target.endpoint) ?? [];
     if (host === '') throw this.#unavailableError(' is not host:port');
     const addresses = rotateAddresses(await resolveHost(host), this.target.random.fraction());
@@ -133,6 +137,7 @@ export class NodeConnection {
    */
   async #dial(host: string, port: number, sockets: Socket[]): Promise<ClientHttp2Session> {
     const { endpoint, tls } = this.target;
+    // Registers a socket for cleanup, and destroys it at once if this dial has been cancelled.
     const trackSocket: TrackSocket = (socket) => {
       sockets.push(socket.on('error', () => socket.destroy()));
       return this.#dials.has(sockets) ? socket : socket.destroy();
@@ -145,24 +150,29 @@ export class NodeConnection {
     const tcp = await openTcp();
     if (!this.#hasTcpConnected && this.failure === undefined) this.events.onStep('greeting');
     this.#hasTcpConnected = true;
+    // `dial` performs the TLS handshake. During a migration to TLS, it may instead fall back to a
+    // new plain connection from `openTcp`.
     const socket = tls === undefined ? tcp : await dial(tcp, endpoint, tls, trackSocket, openTcp);
     try {
       return await beginHttp2(socket);
     } catch (error) {
       if (tls !== undefined || tcp.bytesRead === 0 || !this.#dials.has(sockets)) throw error;
-      // The node may have sent a refusal, which the HTTP/2 client has discarded. Without TLS the
-      // client speaks first, so connect again, send the preface and read the raw response.
+      // A node refuses a client with a line of plain text, which the HTTP/2 client has discarded.
+      // To read that line, connect again and send the HTTP/2 preface, because without TLS the
+      // client speaks first.
       const probeSocket = await openTcp();
       probeSocket.write(HTTP2_PREFACE);
       throw parseRefusal(await peek(probeSocket), endpoint) ?? error;
     }
   }
 
+  /** Keeps the winning dial, and destroys the sockets of all others. */
   #adoptSession(session: ClientHttp2Session, sockets: Socket[]): void {
     this.#dials.delete(sockets);
     this.#endDials();
     this.#dials.add(sockets);
     this.session = session;
+    // Only a TLS socket has the property `encrypted`.
     this.#tcp = sockets.findLast((socket) => !('encrypted' in socket));
     if (session.closed || session.destroyed) return this.end('closed the connection');
     session.setLocalWindowSize(MAX_WINDOW_BYTES);
@@ -181,6 +191,7 @@ export class NodeConnection {
     if (error instanceof KvError) return error;
     const { code = '', syscall } = error as NodeJS.ErrnoException;
     if (syscall === 'getaddrinfo') return this.#unavailableError(': its name cannot be resolved');
+    // Only the error of a system call has a code that is worth reporting as `socketError`.
     return this.#unavailableError(`: ${SOCKET_ERRORS[code] ?? messageOf(error)}`, syscall && code);
   }
 
@@ -235,8 +246,9 @@ function resolveHost(host: string): Promise<readonly string[]> {
 }
 
 /**
- * Reorders the addresses to start at a random one of the preferred IP family, so that a reconnect
- * may reach another node.
+ * Reorders the addresses to start at a random one of the preferred IP family (that of the first
+ * address), so that a reconnect may reach another node. `fraction` is a random number from 0 to 1.
+ * For example, [a, b, c] with 0.5 becomes [b, c, a].
  */
 function rotateAddresses(addresses: readonly string[], fraction: number): string[] {
   const preferred = addresses.filter((address) => isIP(address) === isIP(addresses[0] ?? ''));

@@ -26,9 +26,9 @@ export class InjectedFaults {
   describe(): string[] {
     const { dropTo, dropFrom, delayMs, skewMs } = this.settings;
     return [
-      ...dropTo.map((node) => `sends nothing to ${node}`),
-      ...dropFrom.map((node) => `hears nothing of ${node}`),
-      ...(delayMs === 0 ? [] : [`delays by ${delayMs} ms`]),
+      ...dropTo.map((node) => `drops messages to ${node}`),
+      ...dropFrom.map((node) => `drops messages from ${node}`),
+      ...(delayMs === 0 ? [] : [`delays messages by ${delayMs} ms`]),
       ...(skewMs === 0 ? [] : [`clock skewed by ${skewMs} ms`]),
     ];
   }

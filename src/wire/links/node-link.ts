@@ -40,6 +40,8 @@ type LinkerOptions = Pick<ChannelClientOptions, 'clock' | 'timers' | 'random' | 
 /** Creates the factory with which the SDK opens a link to each node. */
 export function createGrpcLinker(options: LinkerOptions): Linker {
   const { clock } = options;
+  // These timers let Node.js read its sockets first, so that a call whose response has already
+  // arrived does not time out after a stall.
   const timers = createDeadlineTimers(options.timers, clock);
   const { path } = KV_SERVICE.channel;
   const shared = { ...options, timers, limits: DEFAULT_LIMITS, path, retryRefused: false };
@@ -59,14 +61,17 @@ class ChannelLink implements Link {
     private readonly clock: Clock,
   ) {}
 
+  /** Whether a large message is in transit on a slow connection, which explains late responses. */
   get isTransferring(): boolean {
     return this.channel.isTransferring;
   }
 
+  /** What the latest connection attempt is waiting for: DNS, TCP or the handshake. */
   get step(): ConnectStep {
     return this.channel.step;
   }
 
+  /** The node's handshake message, or undefined while the channel is not open. */
   get welcome(): Welcome | undefined {
     const { state } = this.channel;
     return state?.kind === 'open' ? state.welcome : undefined;
@@ -83,6 +88,7 @@ class ChannelLink implements Link {
     if (outgoing !== undefined) this.channel.cancel(outgoing);
   }
 
+  /** Fetches one page of a ranged read, such as a scan. A failure resolves the promise too. */
   fetchPage(request: PageRequest, signal?: CallSignal): Promise<PageResponse> {
     const { kind, level, zone, traceparent, timeoutMs } = request;
     const body = encodePageRequest(request);
@@ -146,6 +152,7 @@ class OutgoingOperation extends OutgoingCall {
       timeoutMs,
       key: call.key,
       record: call.record,
+      // True if no earlier attempt of this write has taken effect or still can.
       fresh: call.fresh,
       consistency: consistencyToWire(options.level),
       zone: options.zone,
@@ -154,10 +161,15 @@ class OutgoingOperation extends OutgoingCall {
       version: options.requestId.length > 0 ? options.requestId : options.minVersion,
       expect: options.expect,
       traceparent: options.traceparent,
+      // Rarely used options take a slower encoding path, so they are passed only if one is set.
       rare: hasRareOptions(options) ? options : undefined,
     };
   }
 
+  /**
+   * Returns the next call if it is a put that differs only in key and record, so both can share a
+   * message.
+   */
   override tryBatch(next: OutgoingCall): NodeCall | undefined {
     if (!(next instanceof OutgoingOperation)) return undefined;
     const { call } = this;
@@ -177,13 +189,15 @@ class OutgoingOperation extends OutgoingCall {
   }
 
   onFailure(code: ErrorCode, message: string, sent: boolean): void {
-    // A get changes nothing, even if it was sent.
+    // `unknown` means that the call may have taken effect. A get changes nothing, even if it was
+    // sent.
     const outcome = sent && this.call.kind !== 'get' ? 'unknown' : 'none';
     const response = buildFailureResponse(code, outcome, message);
     this.call.onResponse(sent ? response : { ...response, isUnsent: true });
   }
 }
 
+/** Whether the call is a put with no options other than those that `tryBatch` compares. */
 function isBatchablePut({ kind, options }: NodeCall): boolean {
   return kind === 'put' && isPlainPut(options);
 }
@@ -193,16 +207,19 @@ const KIND_ON_WIRE: Readonly<Record<CallKind, v1.CallKind>> = {
   put: v1.CallKind.CALL_PUT,
   outcome: v1.CallKind.CALL_OUTCOME,
   commit: v1.CallKind.CALL_COMMIT,
+  // A query for the outcome of a commit is sent as a commit without a record.
   'commit-outcome': v1.CallKind.CALL_COMMIT,
 };
 
 function decodeNodeResponse(response: v1.Answer): NodeResponse {
   const { code, record, header, version, lockAgeMs } = response;
-  // `SERIAL_FLAG` is a flag in the stored result code. A node that does not know the flag returns it
-  // unchanged, so clear it here.
+  // `result` says what a linearizable write did. Nodes store it together with `SERIAL_FLAG`, a bit
+  // for their own deduplication. A node that does not know the bit returns it, so clear it here.
   const result = response.result & ~SERIAL_FLAG;
   const isEmpty = record.length + header.length + version.length + result === 0;
   if (isEmpty && code === v1.ErrorCode.ERROR_NONE && !response.receipt) return SUCCESS_RESPONSE;
+  // Reject fields of impossible size. A header is the fixed-size start of a record: its checksum,
+  // flags and version.
   if (
     (record.length > 0 && record.length < HEADER_BYTES) ||
     (header.length > 0 && header.length !== HEADER_BYTES) ||

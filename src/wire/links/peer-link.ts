@@ -50,6 +50,7 @@ export interface PeerLinkOptions
   readonly address: string;
   /** The id of this node. */
   readonly selfId: string;
+  /** The configuration that all nodes of the cluster must share. It is sent in the handshake. */
   readonly facts: ClusterFacts;
   /** Returns the random id of this node's cluster. It is empty while unknown, and by default. */
   readonly clusterIdentity?: () => string;
@@ -106,6 +107,7 @@ export class PeerLink implements Peer, CallCarrier {
     return this.#channel.resolvedAddress;
   }
 
+  /** Whether a large message is in transit on a slow connection, which explains late responses. */
   get isTransferring(): boolean {
     return this.#channel.isTransferring;
   }
@@ -114,14 +116,20 @@ export class PeerLink implements Peer, CallCarrier {
     return this.#channel.open;
   }
 
+  /**
+   * Stores a record on the replica. Like `read` and `prepare`, it responds through a callback of
+   * `call`.
+   */
   apply(call: ApplyCall, slot: number): void {
     this.#send(new OutgoingApply(this, call, slot));
   }
 
+  /** Reads a key's record, or only its header (checksum, flags and version). */
   read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
     this.#send(new OutgoingRead(this, call, slot, part));
   }
 
+  /** Requests the replica's promise for a Paxos ballot. */
   prepare(call: PrepareCall, slot: number): void {
     this.#send(new OutgoingPrepare(this, call, slot));
   }
@@ -136,6 +144,7 @@ export class PeerLink implements Peer, CallCarrier {
     });
   }
 
+  /** Pings the node. Gossip updates, called `rumours` on the wire, travel in both directions. */
   async ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
     const { clock } = this.options;
     const startedMs = clock.monotonicMs();
@@ -152,6 +161,7 @@ export class PeerLink implements Peer, CallCarrier {
     return response;
   }
 
+  /** Makes a background call, such as one for repair or membership. */
   callRpc<K extends RpcKind>(
     kind: K,
     request: RpcRequest<K>,
@@ -160,7 +170,7 @@ export class PeerLink implements Peer, CallCarrier {
     return this.#request(deadlineMs, {
       fields: { kind: v1.CallKind.CALL_ASK, body: encodeRpc(kind, request) },
       decode: (response) => decodeRpcResponse(kind, request, response),
-      malformedDescription: `"${kind}" with what cannot be read`,
+      malformedDescription: `"${kind}" with a response that cannot be read`,
     });
   }
 
@@ -205,6 +215,8 @@ export class PeerLink implements Peer, CallCarrier {
       endpoint: address,
       path: PEER_SERVICE.channel.path,
       hello: buildNodeHello(selfId, facts, clusterIdentity),
+      // Refuse a node other than the expected one. `onGreeted` may refuse it too, by returning an
+      // error.
       checkPeer: (welcome) =>
         nodeId === ANY_NODE || welcome.nodeId === nodeId
           ? onGreeted?.(welcome.clusterIdentity ?? '')
@@ -219,6 +231,10 @@ export class PeerLink implements Peer, CallCarrier {
     });
   }
 
+  /**
+   * Passes on the state that the other node reports in each frame: its incarnations, if they have
+   * changed, and its count of group commits to disk.
+   */
   #onSenderState(incarnations: Incarnations | undefined, commitCounter: number): void {
     if (incarnations !== undefined) this.#pendingIncarnations = incarnations;
     // While an injected fault drops everything from the other node, report nothing. Its
@@ -238,6 +254,7 @@ export class PeerLink implements Peer, CallCarrier {
     });
   }
 
+  /** Sends the call after any injected delay, which never extends beyond the call's deadline. */
   #send(call: OutgoingCall): void {
     const { delayMs } = this.#faults;
     if (delayMs === 0) this.#sendNow(call);

@@ -1,7 +1,11 @@
 // The calls that a node sends to another node's replica through a `PeerLink`. Each class builds the
-// protobuf message for one kind of call, and validates and delivers its response. A `slot` is a
-// number that the caller uses to match a response with its call. On the wire, the tombstone GC
-// horizon is called `fence`.
+// protobuf message for one kind of call, and validates and delivers its response. Terms:
+//
+// - A `slot` is a number that the caller uses to match a response with its call.
+// - A `header` is the fixed-size start of a record: its checksum, flags and version.
+// - The `horizon` is the version up to which a partition's tombstones may have been dropped. On the
+//   wire, it is called `fence`.
+// - `placementVersion` is the version of the member list by which the caller chose the replicas.
 
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { ErrorCode } from '../../core/errors.js';
@@ -64,6 +68,8 @@ abstract class OutgoingReplicaCall extends OutgoingCall {
         kind: response.outcome === v1.Outcome.NONE ? 'refused' : 'failed',
         code,
         message: response.message,
+        // A replica that refuses a Paxos ballot returns the version that the next ballot must
+        // exceed.
         ...(response.version.length === VERSION_BYTES ? { promised: response.version } : {}),
       });
     }
@@ -109,7 +115,11 @@ export class OutgoingApply extends OutgoingReplicaCall {
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, record, source, horizon, guard, placementVersion, traceparent } = this.call;
-    // A guarded accept is stored only if the receiver can itself cast the last vote of a majority.
+    // A guard makes a Paxos accept conditional: the receiver stores the record only if it can
+    // itself cast the last vote of a majority. `base` is the header of the record that the proposal
+    // builds on. If `decisionKey` is set, `base` describes that transaction decision instead.
+    // `seenCommit` is the receiver's count of disk commits as the caller last saw it, which dates
+    // the guard.
     if (guard !== undefined) {
       return {
         id,
@@ -129,7 +139,10 @@ export class OutgoingApply extends OutgoingReplicaCall {
     return { id, kind, timeoutMs, key, record, fence: horizon, placementVersion, traceparent };
   }
 
-  /** Only plain writes are batched. Copies and accepts are rare, and some carry a horizon. */
+  /**
+   * Returns the next call if both can share one message. Only untraced plain writes are batched.
+   * Copies and accepts are rare, and some carry a horizon.
+   */
   override tryBatch(next: OutgoingCall): ApplyCall | undefined {
     if (!(next instanceof OutgoingApply)) return undefined;
     const { call } = this;
@@ -145,6 +158,7 @@ export class OutgoingApply extends OutgoingReplicaCall {
   protected onSuccess({ header, lockAgeMs }: v1.Answer): void {
     // A header in the response means that the replica kept its existing record, which has that
     // header.
+    // `lockAgeMs` is set only for a lock's record, and says how long it has been unchanged.
     if (header.length === 0) {
       this.call.onApplied(this.slot, lockAgeMs === 0 ? APPLIED : { kind: 'applied', lockAgeMs });
     } else if (header.length === HEADER_BYTES) {
@@ -214,6 +228,9 @@ export class OutgoingPrepare extends OutgoingReplicaCall {
   }
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
+    // `known` is the header of a record that the caller already has. If the replica holds that
+    // record, it returns only the header. `above` is the version with which an earlier ballot was
+    // refused.
     const { key, known: record, ballot: version, above, placementVersion, traceparent } = this.call;
     const kind = v1.CallKind.CALL_PREPARE;
     return { id, kind, timeoutMs, key, record, version, above, placementVersion, traceparent };
@@ -280,6 +297,11 @@ export class OutgoingPeerQuery<T> extends OutgoingReplicaCall {
   }
 }
 
+/**
+ * Validates and converts the response to a ping. `hlc` is the node's hybrid logical clock,
+ * `quarantined` means that its wall clock is wrong, `incarnation` changes when it loses writes,
+ * `rumours` are gossip updates, and `start` is a random id of its current process.
+ */
 export function pongFromWire(pong: v1.Pong): PingResponse {
   return {
     kind: 'pong',

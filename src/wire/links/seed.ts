@@ -4,8 +4,9 @@ import { ANY_NODE, PeerLink, type PeerLinkOptions } from './peer-link.js';
 
 /**
  * Queries a seed for the cluster's members, for gossip. A seed is a configured address, and
- * whichever node listens there is accepted. This opens a temporary link and closes it afterwards.
- * It keeps trying to connect until the deadline, or until `signal` fires.
+ * whichever node listens there is accepted. This opens a temporary link (a connection that redials
+ * by itself) and closes it afterwards. It gives up at the deadline, or when `signal` is aborted
+ * because this node is stopping.
  */
 export function querySeed(
   options: Omit<PeerLinkOptions, 'nodeId' | 'onState'>,
@@ -49,11 +50,13 @@ export async function queryConnectedSeed(
   from: string,
   deadlineMs: number,
 ): Promise<SeedResponse | ReplicaFailure> {
+  // The ping carries no gossip updates (`rumours`). It only obtains the seed's id and incarnation.
   const [pong, response] = await Promise.all([
     seed.ping({ from, rumours: [] }, deadlineMs),
     seed.callRpc('members', { from }, deadlineMs),
   ]);
   if (isReplicaFailure(pong)) return pong;
   if (isReplicaFailure(response)) return response;
+  // The incarnation is copied, because it may be a view into a network buffer.
   return { ...response, nodeId: pong.nodeId, incarnation: Uint8Array.from(pong.incarnation) };
 }

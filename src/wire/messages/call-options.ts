@@ -1,6 +1,13 @@
 // Converts the options of an SDK request to and from the protobuf message `Call`. This runs for
-// every request, so the options are listed by hand, and types verify that none is missed. Rare
-// options are those that most requests leave at their defaults.
+// every request, so the options are listed by hand, and types verify that none is missed.
+//
+// Rare options are those that most requests leave at their defaults (0 or false):
+// - `add`, `addWithTtl`: the amount of an atomic addition to a counter.
+// - `inTurn`: the client has no other such write in flight for this key.
+// - `lockAge`: asks how long a lock's record has been unchanged.
+// - `maxLagMs`: how far the write's timestamp may be behind the node's clock.
+// - `openMs`: how much older the client's oldest unfinished request for this key is.
+// - `probe`: marks a get with which the SDK tests the node.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { VERSION_BYTES } from '../../core/records/version.js';

@@ -42,7 +42,7 @@ export function requireConsistency(number: number): Consistency {
   if (level !== undefined) return level;
   throw invalidArgument(
     'consistency',
-    `${number} is not a level; known are 1 to ${CONSISTENCY_LEVELS.length} (${CONSISTENCY_LEVELS.join(', ')})`,
+    `${number} is not a consistency level; valid levels are 1 to ${CONSISTENCY_LEVELS.length} (${CONSISTENCY_LEVELS.join(', ')})`,
   );
 }
 
@@ -117,10 +117,15 @@ export function receiptFromWire(receipt: v1.Receipt.$Properties): Receipt {
   };
 }
 
+/** `release` is the node's package version. `PROTOCOLS` adds the supported protocol versions. */
 export function welcomeToWire(welcome: Welcome, release: string): v1.Welcome.$Properties {
   return { ...welcome, ...PROTOCOLS, clusterIdentity: hexToWire(welcome.clusterIdentity), release };
 }
 
+/**
+ * `knows` lists the features that the node supports, and `needs` those that it requires of other
+ * nodes. A `quarantined` node coordinates no writes, because its clock is wrong.
+ */
 export function welcomeFromWire(welcome: v1.Welcome.$Properties): Welcome {
   return {
     nodeId: welcome.nodeId ?? '',
@@ -152,6 +157,7 @@ export function membersFromWire(members: readonly v1.Member.$Properties[]): Welc
     id: member.id ?? '',
     address: member.address ?? '',
     zone: member.zone ?? '',
+    // If `seat` is set, replica placement hashes it instead of the id.
     ...(member.seat ? { seat: member.seat } : {}),
   }));
 }

@@ -1,5 +1,6 @@
 // Builds the report for `kvctl explain`: what each replica of a key stores, which record wins, and
-// why. A horizon is the version up to which the replicas have agreed to drop tombstones.
+// why. A "copy" is one replica's response to a read of the key. It has the whole record, or only
+// its header (checksum, flags and version), or says that the key is absent or that the read failed.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { isExpired } from '../../core/records/expiry.js';
@@ -42,8 +43,8 @@ export function explain(
 type ReplicaComparator = (a: ExplainedReplica, b: ExplainedReplica) => number;
 
 /**
- * Determines which replicas have the winning record, and why. The entries may come from the reports
- * of several nodes.
+ * Determines which replicas have the winning record, and why. The default comparison needs only the
+ * reported fields, not the records, so `replicas` may come from the reports of several nodes.
  */
 export function findWinner(
   replicas: readonly ExplainedReplica[],
@@ -70,8 +71,9 @@ export function toSortKey({ version, tombstone, digest }: ExplainedReplica): str
 }
 
 /**
- * Describes the transaction that has an intent (a provisional write) on any replica of the key, and
- * what each replica of its decision record says. Returns an empty string if there is no intent.
+ * Describes the transaction that has an intent (a provisional write) on any replica of the key.
+ * Whether it committed is stored in a decision record under another key, so this reads that key
+ * from each of its replicas too. Returns an empty string if there is no intent.
  */
 export async function explainIntent(
   copies: readonly ReplicaCopy[],
@@ -97,8 +99,9 @@ function recordOf({ response }: ReplicaCopy): Uint8Array | undefined {
 }
 
 /**
- * `horizons` are the committed horizons of the replicas that have no record. The record is reported
- * as `hidden` if all of them hide it.
+ * Describes one replica's copy. `horizons` are the tombstone GC horizons of the replicas that have
+ * no record: the versions up to which they have dropped tombstones and expired values. The record
+ * is reported as `hidden` if all those replicas would have dropped it.
  */
 function explainCopy(
   { node, response }: ReplicaCopy,
@@ -173,6 +176,6 @@ function describeWinner(
   const location = ` on ${winners.map(({ node }) => node).join(' and ')}`;
   if (!tied) return `The highest version wins: ${describeRecord(location)}.`;
   return winning.tombstone
-    ? `Of equal versions with different bytes the tombstone${location} wins, so the key is deleted.`
-    : `Of equal versions with different bytes the greater digest wins: ${describeRecord(location)}.`;
+    ? `The versions are equal but the bytes differ, so the tombstone${location} wins and the key is deleted.`
+    : `The versions are equal but the bytes differ, so the greater digest wins: ${describeRecord(location)}.`;
 }

@@ -55,6 +55,7 @@ export function checkHello(
   nodeId: string,
   facts: ClusterFacts,
 ): KvError | undefined {
+  // Only nodes send a node id. An SDK client leaves it empty.
   const sender = hello.nodeId === '' ? 'the client' : `node ${hello.nodeId}`;
   const refuse = (code: ErrorCode, reason: string) => new KvError(code, reason, { node: nodeId });
   const receiver = `node ${nodeId}`;
@@ -62,6 +63,8 @@ export function checkHello(
     const reason = `${receiver} speaks protocol ${formatProtocolRange(PROTOCOLS)}, ${sender} speaks ${formatProtocolRange(hello)}`;
     return refuse('INCOMPATIBLE', reason);
   }
+  // `clusterId` comes from the cluster's configuration, so two separate clusters can share it. The
+  // random `clusterIdentity` tells those apart. An empty value is unknown, and is not compared.
   if (hello.clusterId !== '' && hello.clusterId !== facts.clusterId) {
     const reason = `${receiver} belongs to cluster "${facts.clusterName}", ${sender} to "${hello.clusterName || hello.clusterId}"`;
     return refuse('WRONG_CLUSTER', `${reason}: ${describeDifferences(hello, facts)}`);
@@ -69,11 +72,12 @@ export function checkHello(
   const identity = toHex(hello.clusterIdentity);
   const ownIdentity = facts.clusterIdentity ?? '';
   if (identity !== '' && ownIdentity !== '' && identity !== ownIdentity) {
-    const reason = `${receiver} belongs to another cluster than ${sender}, though both are called "${facts.clusterName}"`;
+    const reason = `${receiver} belongs to a different cluster than ${sender}, though both are called "${facts.clusterName}"`;
     return refuse('WRONG_CLUSTER', `${reason} (${ownIdentity} here, ${identity} there)`);
   }
   // Clients store no data, so they need not support the features that the cluster has finalized.
   if (hello.nodeId === '') return undefined;
+  // Each of the two nodes must support every feature that the other requires.
   const tooOld =
     explainTooOld(hello.nodeId, hello.knows, facts.needs ?? []) ??
     explainTooOld(nodeId, facts.knows ?? [], hello.needs);
@@ -95,6 +99,7 @@ export function checkWelcome(
 
 type Protocols = Pick<v1.Hello.$Properties, 'protocol' | 'highestProtocol'>;
 
+/** `protocol` is the lowest supported version. Without `highestProtocol`, it is the only one. */
 function protocolRangeOf({
   protocol,
   highestProtocol,
@@ -107,6 +112,7 @@ function sharesProtocol(other: Protocols): boolean {
   return lowest <= PROTOCOLS.highestProtocol && highest >= PROTOCOLS.protocol;
 }
 
+/** Returns, for example, `3 to 4`, or `3` if only one version is supported. */
 function formatProtocolRange(protocols: Protocols): string {
   return [...new Set(protocolRangeOf(protocols))].join(' to ');
 }

@@ -45,7 +45,7 @@ export function linearizableWriteToWire(
   if (result === RESULT_CODES.never) {
     throw new KvError(
       'REFUSED',
-      'the outcome of this write was asked for before it took effect, so it never will',
+      'the write has not taken effect and never will: a query for its outcome arrived first',
     );
   }
   return result === RESULT_CODES.lost

@@ -13,8 +13,12 @@ import { decodeBody } from './range-codec.js';
 const count = v.pipe(v.number(), v.safeInteger(), v.minValue(0));
 const text = v.pipe(v.string(), v.maxLength(1_024));
 const ids = v.array(text);
-/** For each partition, the version of the list in which its replicas last changed. */
+/** The field `moved`: for each partition, the list version in which its replicas last changed. */
 const moved = v.pipe(v.array(count), v.length(PARTITIONS));
+/**
+ * The fields that define a membership: the nodes and the replication factor. If a node has a
+ * `seat`, replica placement hashes it instead of the id.
+ */
 const roster = {
   members: v.pipe(
     v.array(v.object({ id: text, address: text, zone: text, seat: v.optional(text) })),
@@ -25,10 +29,13 @@ const roster = {
   replication: v.pipe(count, v.minValue(1), v.maxValue(MAX_REPLICATION)),
 };
 /**
- * A member list. `absent` nodes were declared dead for the current change, and `lost` nodes were
- * given up by a rescue (a forced change without a majority). `next` is a planned membership.
- * `before` is the previous one, while a change is being completed. `standIns` substitute for former
- * replicas that are all lost.
+ * A member list:
+ *
+ * - `absent`: the nodes that the operator has declared dead for the current change.
+ * - `lost`: the nodes that were given up by a rescue (a forced change without a majority).
+ * - `next`: the planned membership, until the cluster switches to it.
+ * - `before`: the previous membership, from the switch until the change is complete. Its `standIns`
+ *   are the nodes to copy a partition from if all its former replicas are lost.
  */
 const list = v.optional(
   v.object({
@@ -46,11 +53,16 @@ const list = v.optional(
 );
 /** The fields that every request and response has. */
 const commonFields = { clusterIdentity: text, version: count, list };
+/** The tag of a successful response. */
 const kind = v.literal('reply');
 /**
- * A node's progress in a membership change. `places` is the state of each partition, and `obstacle`
- * is what blocks the node. `held` and `copied` count its records in the partitions that it has and
- * in those that it is gaining.
+ * A node's progress in a membership change:
+ *
+ * - `places`: the state of each partition.
+ * - `obstacle`: why the change is waiting for this node, or empty.
+ * - `isQuarantined`, `isBusy`: whether its clock is wrong, and whether it is serving clients.
+ * - `needsSeeds`: whether it has no seeds, and so would start a new cluster if it lost its data.
+ * - `held`, `copied`: its records in the partitions that it serves, and in those that it gains.
  */
 const report = v.object({
   places: v.array(v.picklist(PARTITION_STATES)),
@@ -63,6 +75,7 @@ const report = v.object({
   copied: count,
 });
 
+/** A Paxos acceptor's state: its promised and accepted ballots, and the list that it accepted. */
 const votes = v.optional(v.object({ promised: text, accepted: text, proposal: list }));
 /** `knock` is the address of a sender that is not a member, and is waiting to be added. */
 const decodeListRequest = createJsonReader<RpcRequest<'member-list'>>({

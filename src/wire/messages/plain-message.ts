@@ -4,15 +4,16 @@ import { v1 } from './messages.js';
 
 /**
  * The type of a generated protobuf message as a plain, read-only object with all its fields.
- * `Except` overrides the fields that are optional, or that have a narrower type than protobuf can
+ * `Overrides` overrides the fields that are optional, or that have a narrower type than protobuf can
  * express.
  *
  * A later release may send a string, such as a node state, that the narrower type does not list. It
  * is passed through, because operators need reports most during an upgrade. So code may compare and
  * display such strings, but must not assume that it knows them all.
  */
-export type Plain<Message, Except = object> = Readonly<Except> & {
-  readonly [Name in Exclude<keyof Message, keyof Except | `${'$' | '_'}${string}`>]: PlainField<
+export type Plain<Message, Overrides = object> = Readonly<Overrides> & {
+  // The generated members whose names start with `$` or `_` are not fields, and are left out.
+  readonly [Name in Exclude<keyof Message, keyof Overrides | `${'$' | '_'}${string}`>]: PlainField<
     NonNullable<Message[Name]>
   >;
 };
@@ -24,9 +25,12 @@ type PlainField<T> = T extends string | number | boolean | Uint8Array
     : Plain<T>;
 
 /**
- * Converts a decoded message to a plain object. A decoded message inherits the defaults of fields
- * that were not sent from its prototype, so JSON serialization and spreading would lose every 0.
- * Nested messages and optional fields that were not sent are omitted, and so is an expiry of 0.
+ * Converts a decoded message to a plain object.
+ *
+ * A decoded message has own properties only for the fields that were sent. It inherits the defaults
+ * of the others (such as 0) from its prototype, so JSON serialization and spreading would lose
+ * them. The result has these defaults as own properties. It omits only the nested messages and
+ * optional fields that were not sent, and an `expiresAtMs` of 0, which means no expiry.
  */
 export function plainMessage(decoded: unknown): unknown {
   if (Array.isArray(decoded)) return decoded.map(plainMessage);

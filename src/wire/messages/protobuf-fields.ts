@@ -66,6 +66,8 @@ export function putElement(
 export function putVarint(out: Uint8Array, start: number, value: number): number {
   let offset = start;
   let rest = value;
+  // The bit 128 means that more bytes follow. Shifts work only on 32 bits, so larger numbers are
+  // divided first.
   for (; rest > 0x7fff_ffff; rest = Math.floor(rest / 128)) out[offset++] = (rest & 127) | 128;
   for (; rest > 127; rest >>>= 7) out[offset++] = (rest & 127) | 128;
   out[offset] = rest;

@@ -2,6 +2,9 @@
 // reads, watch polls and lock waits. They share the protobuf messages `RangeRequest` and
 // `RangePage`. A node page goes from a coordinator to the SDK, and a replica page from a replica to
 // a coordinator.
+//
+// A range goes from `gte` (inclusive) to `lt` (exclusive). A `token` says where the previous page
+// ended. `momentMs` is the timestamp that identifies a snapshot, and is 0 if there is none.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { invalidArgument, messageOf } from '../../core/errors.js';
@@ -65,6 +68,8 @@ function toRangeFields(request: PageRequest): v1.RangeRequest.$Properties {
   if (request.kind === 'snapshot')
     return { ...request, step: SNAPSHOT_STEPS.indexOf(request.step) };
   if (request.kind !== 'lock-wait') return request;
+  // A lock wait is sent as a watch of the lock's key alone. Its token is the ticket, which is the
+  // client's place in the lock's queue.
   const { lockKey, ticket, waitMs } = request;
   return { gte: lockKey, lt: keyAfter(lockKey), token: ticket, waitMs, limit: 1, keysOnly: true };
 }
@@ -97,12 +102,15 @@ export function decodePageRequest(call: v1.Call): PageRequest {
   return request.countOnly ? { ...scan, countOnly: true } : scan;
 }
 
-/** Decodes the poll of a watch group. Its ranges are in `group`, so `range` must not have one. */
+/**
+ * Decodes the poll of a watch group, a set of watched ranges that share one long poll. The ranges
+ * are listed in `group`, so the request's own bounds and token must be empty.
+ */
 function groupPollFromWire(range: RangeCall, group: GroupUpdate, waitMs: number): NodeGroupPoll {
   const { gte, lt, token, reverse, ...call } = range;
-  if (reverse) throw invalidArgument('reverse', 'does not go with a watch');
+  if (reverse) throw invalidArgument('reverse', 'cannot be combined with a watch');
   if (gte.length + lt.length + token.length > 0)
-    throw invalidArgument('group', 'does not go with a range or a token');
+    throw invalidArgument('group', 'cannot be combined with a range or a token');
   return { ...call, kind: 'group-poll', group: toPlainGroupUpdate(group), waitMs };
 }
 
@@ -142,8 +150,11 @@ export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
 export function decodeReplicaScan(body: Uint8Array, placementVersion: number): ReplicaScan {
   const request = decodeBody(() => v1.RangeRequest.decode(body), 'RangeRequest');
   requirePartitions(request.partitions);
+  // `partitions` is a bitmap of the partitions to scan, and `whole` of those whose values are
+  // wanted.
   requirePartitions(request.whole, 'whole');
   const { gte, lt, reverse, maxBytes, partitions, whole, asDigest, momentMs } = request;
+  // An unset limit decodes as 0. Every page may have at least one record.
   const limit = Math.max(request.limit, 1);
   const scan = { gte, lt, reverse, limit, maxBytes, partitions, whole, asDigest, placementVersion };
   return momentMs > 0 ? { ...scan, momentMs } : scan;
@@ -151,6 +162,7 @@ export function decodeReplicaScan(body: Uint8Array, placementVersion: number): R
 
 export function buildNodePageBody(page: NodePage): FrameBody {
   const { entries, token, reset = false, resolvedMs = 0, omitted = 0, group = null } = page;
+  // A page has either the fields of a watch or count, or those of a snapshot, or none of them.
   const extraFields =
     reset || resolvedMs > 0 || omitted > 0 || group
       ? v1.RangePage.encode({ reset, resolvedMs, omitted, group }).finish()
@@ -178,6 +190,7 @@ export function buildReplicaPageBody(page: ReplicaPage): FrameBody {
   return new PageBody(entries, scannedTo, corrupt, NO_BYTES, digest, encodeSnapshotFields(page));
 }
 
+/** `holders` are the nodes that hold the snapshot. Returns no bytes for any other kind of page. */
 function encodeSnapshotFields({
   momentMs,
   holders = [],
@@ -225,9 +238,12 @@ class PageBody implements FrameBody {
 
   constructor(
     private readonly entries: readonly KeyRecord[],
+    /** For a replica page: the last key that the scan has passed. Empty at the end of the range. */
     private readonly scannedTo: Uint8Array,
+    /** For a replica page: the keys whose records cannot be trusted. */
     private readonly corrupt: readonly Uint8Array[],
     private readonly token: Uint8Array,
+    /** For a replica page: a hash of the entries, if it was requested instead of them. */
     private readonly digest: Uint8Array,
     /** The remaining fields, already encoded. */
     private readonly extraFields: Uint8Array,
@@ -256,8 +272,12 @@ function decodeEntries(page: v1.RangePage): readonly KeyRecord[] {
   }
   return keys.map((key, index) => {
     const record = records[index] as Uint8Array;
+    // A record may come without its value, but must include its head: the metadata at its start.
     if (!isHead(record)) {
-      throw invalidArgument(`page.records[${index}]`, `${record.length} bytes are no record`);
+      throw invalidArgument(
+        `page.records[${index}]`,
+        `${record.length} bytes are not a valid record`,
+      );
     }
     return new KeyRecord(key, record);
   });

@@ -10,8 +10,9 @@ import { plainMessage, type Plain } from './plain-message.js';
 // with narrower types for some fields. proto/quorate.proto documents the fields.
 
 /**
- * All node states, in the order in which metrics list them. A `quarantined` node has a wrong clock,
- * and a `refilling` node is being rebuilt after losing its data.
+ * All node states, in the order in which metrics list them. A `quarantined` node has a wrong clock.
+ * A `waiting` node does not know yet whether it is new or has lost data, and a `refilling` node is
+ * being rebuilt after losing its data.
  */
 export const NODE_STATES = [
   'serving',
@@ -27,8 +28,8 @@ export const NODE_STATES = [
 export const STOP_INTENTS = ['none', 'waiting', 'stopping'] as const;
 export type StopIntent = (typeof STOP_INTENTS)[number];
 /**
- * The intent that announces another member's stop. Releases before 0.7.0 reject it without any
- * effect.
+ * The value that `Cluster.AnnounceStop` takes instead of a stop intent, to announce that another
+ * member is stopping. Releases before 0.7.0 reject it without any effect.
  */
 export const PEER_STOPPING = 'peer-stopping';
 
@@ -140,6 +141,7 @@ export function statusToWire(report: NodeStatusReport): v1.NodeStatus.$Propertie
   return { ...report, hlc: versionToWire(report.hlc), contents: report.contents ?? null };
 }
 
+/** Omits `partitionDigests` if the node sent none, which protobuf decodes as empty bytes. */
 export function statusFromWire(decoded: v1.NodeStatus): NodeStatusReport {
   const { partitionDigests, ...status } = plainMessage(decoded) as NodeStatusReport;
   return partitionDigests?.length ? { ...status, partitionDigests } : status;

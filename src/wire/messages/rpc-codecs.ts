@@ -1,9 +1,12 @@
 // Encodes and validates the background RPCs between nodes, with one entry in `CODECS` for each
-// kind. `io/messages/peer-rpcs.ts` documents what each RPC does. On the wire, a request is an `Ask`
-// message, and its response is an `AskReply`.
+// kind. On the wire, a request is an `Ask` message, and its response is an `AskReply`. Each
+// `require*` function returns the valid value, or throws INVALID_ARGUMENT.
 //
-// The proto file uses older names: `fence` is the tombstone GC horizon, `life` is an incarnation
-// (an id that changes when a node loses writes), and `owe` stores hints.
+// - A horizon (`fence` in the proto file) is the version up to which a partition's replicas agree
+//   to drop tombstones. They agree in three steps: promise, seal and commit.
+// - An incarnation (`life` in the proto file) is an id that a node changes when it loses writes.
+// - Anti-entropy compares hash trees from the top down: partitions, groups, segments and keys.
+// - The placement version is the version of the member list by which a request was routed.
 
 import { toHex } from '../../core/bytes.js';
 import { CLUSTER_IDENTITY_BYTES, IDENTITY_BALLOT_BYTES } from '../../core/cluster/votes.js';
@@ -86,6 +89,8 @@ const EMPTY_RESPONSE = { responseFromWire: () => DONE };
 
 const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
   ...MEMBER_CODECS,
+  // The handshake between two nodes. `start` is a random id of the sender's process, and `starts`
+  // lists the recent starts on its data folder.
   introduce: {
     field: 'introduce',
     toWire: (request): v1.Introduce.$Properties => ({
@@ -141,6 +146,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       promised: requireBytesCopy(promised, HORIZON_BYTES, 'promised'),
       sealed: requireHorizon(sealed, 'sealed'),
       committed: requireHorizon(committed, 'committed'),
+      // `mark` changes when a record arrives below the promised horizon, which prevents the seal.
       mark: requireCount(mark, 'mark'),
     }),
   },
@@ -165,6 +171,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     fromWire: settleHorizonFromWire,
     ...EMPTY_RESPONSE,
   },
+  // Compares the digests of partitions. `combined` is the sender's digest of them all. `takes`
+  // means that the sender only pulls records, and `watched` that it serves watches.
   digests: {
     field: 'digests',
     fromWire: ({ partitions, combined, takes, watched }: v1.DigestsRequest, from) => ({
@@ -180,7 +188,11 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     responseFromWire: (response: v1.DigestsReply, { partitions }) => {
       const { ready, equal, busy, digests, epoch, position } = response;
+      // `epoch` and `position` locate a point in the receiver's buffer of recent changes, for
+      // watches.
       const hasChangePosition = epoch.length === EPOCH_BYTES && position <= MAX_POSITION;
+      // Digests are sent only if the receiver's trees are ready, some partition differs, and the
+      // receiver is not busy with another comparison.
       const isCompared = ready && !equal && !busy;
       const bytes = isCompared ? TREE_DIGEST_BYTES * countPartitions(partitions) : 0;
       return {
@@ -203,7 +215,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     responseFromWire: ({ digests, promised, committed }: v1.SegmentsReply, { groups, wide }) => {
       // A request without groups returns a digest per group, and otherwise one per segment (hash
-      // tree leaf).
+      // tree leaf). `wide` selects full digests instead of shortened ones.
       const count = groups.length === 0 ? GROUPS : groups.length * SEGMENTS_PER_GROUP;
       const bytes = count * digestBytes(wide);
       return {
@@ -227,6 +239,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     responseFromWire: keysFromWire,
   },
+  // Asks a replica to remember that `target` has missed writes to these keys (hinted handoff).
   'store-hints': {
     field: 'owe',
     fromWire: ({ target, keys }: v1.OweRequest) => ({
@@ -270,6 +283,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       members: gossipUpdatesFromWire(members, 'members'),
     }),
   },
+  // A Paxos vote on the cluster's random id.
   'vote-identity': {
     field: 'voteIdentity',
     toWire: ({ ballot, identity }): v1.IdentityBallot.$Properties => ({
@@ -294,6 +308,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       decided: hexFromWire(decided, CLUSTER_IDENTITY_BYTES, 'decided'),
     }),
   },
+  // Completes an upgrade, by recording which features nodes must support and may use.
   finalize: {
     field: 'finalize',
     fromWire(step: v1.Features) {
@@ -306,6 +321,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       isNew,
     }),
   },
+  // Lists the Paxos ballots that a replica has promised, for the keys that sort after `after`.
   promises: {
     field: 'promises',
     fromWire: ({ partitions, after }: v1.PromisesRequest) => ({
@@ -348,6 +364,7 @@ export function decodeRpc(body: Uint8Array, from: string): DecodedRpc {
     throw new KvError('NOT_SUPPORTED', 'ask: this release does not know this request');
   }
   const { field, fromWire } = CODECS[kind];
+  // Only RPCs about partitions have a placement version. An omitted one decodes as 0, and means 1.
   const version = RPC_RULES[kind].placement && { placementVersion: ask.placementVersion || 1 };
   return { kind, request: { ...fromWire(ask[field] as never, from), ...version } } as DecodedRpc;
 }
@@ -385,6 +402,9 @@ function introducedToWire(node: IntroductionInfo) {
   };
 }
 
+/**
+ * Decodes one start of a node: the last commit that it `found` on disk, and the number of its own.
+ */
 function startFromWire({ found, commitCounter }: v1.FolderStart.$Properties): NodeStartRecord {
   return {
     found: requireCount(found ?? 0, 'starts.found'),
@@ -404,6 +424,7 @@ function introducedFromWire(node: v1.Introduce | v1.Introduced): IntroductionInf
 function keysFromWire(response: v1.KeysReply, { segments }: RpcRequest<'keys'>): KeysResponse {
   const { keys, corrupt, listed } = response;
   const headers = requireRows(response.headers, keys.length, HEADER_BYTES, 'headers');
+  // `listed` is the number of requested segments that the response covers.
   requireOneToMax(listed, segments.length, 'listed');
   const committed = requireHorizon(response.committed, 'committed');
   return { kind: 'reply', keys, headers, corrupt, listed, committed };

@@ -81,6 +81,9 @@ export function requireName(name: string, field: string): string {
   );
 }
 
+/**
+ * Decodes a node's incarnation and its count of disk commits, by which peers detect lost writes.
+ */
 export function progressFromWire(
   progress: v1.NodeProgress.$Properties | null | undefined,
   field: string,
@@ -96,8 +99,8 @@ export function progressFromWire(
 }
 
 /**
- * Returns copies of the incarnations in a frame, or undefined if it has none. They are the sender's
- * own, and those that it knows of other nodes.
+ * Returns copies of the incarnations in a frame (a message of batched responses), or undefined if
+ * it has none. `incarnation` is the sender's own, and `known` lists those of other nodes.
  */
 export function incarnationsFromWire({
   incarnation,

@@ -100,7 +100,7 @@ const RESULTS = [undefined, 'applied', 'lost', 'never', 'forgotten'] as const;
 export function outcomeResponseFromWire(response: v1.OutcomeResponse) {
   const result = RESULTS[response.result];
   if (result !== undefined) return { ...(plainMessage(response) as EntryMetadata), result };
-  throw new KvError('INCOMPATIBLE', `${response.result} is no known result`);
+  throw new KvError('INCOMPATIBLE', `${response.result} is not a known result`);
 }
 
 export function batchItemToWire(item: UnaryBatchItem): v1.BatchItem.$Properties {

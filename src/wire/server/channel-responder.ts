@@ -36,7 +36,7 @@ export class ChannelResponder {
    * Rejects a kind of call that this release does not know, or that this channel does not accept.
    */
   protected refuseKind(channel: ServerChannel, { id, kind }: v1.Call): void {
-    const message = `kind: ${kind} is not a call that this channel takes`;
+    const message = `kind: ${kind} is not a call that this channel accepts`;
     this.respond(channel, { id, code: codeToWire('NOT_SUPPORTED'), message });
   }
 

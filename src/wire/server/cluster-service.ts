@@ -57,6 +57,7 @@ const MAX_SKEW_MS = 86_400_000;
 
 export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
+  /** Checks the caller's permissions, and writes its actions to the audit log. */
   readonly guard: Guard;
   /** Returns the node's current description of itself and its cluster, as sent in the handshake. */
   readonly welcome: () => Welcome;
@@ -65,6 +66,7 @@ export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'time
   /** Absent if the membership cannot change. */
   readonly members?: MemberChanges;
   readonly observer?: NodeDiagnostics;
+  /** Absent if the node does not accept announcements of planned stops. */
   readonly announcement?: StopAnnouncements;
   /**
    * Absent unless the node was started with --unsafe-faults. Without it, `Admin` rejects all calls.
@@ -100,9 +102,11 @@ export interface NodeRepairs {
     readonly onProgress: (progress: RepairProgressReport) => void;
     readonly onPeer: (repair: PeerRepairReport) => void;
   }): Promise<void>;
-  /** Abandons the node's damaged records, and reports each one. */
+  /** Gives up on recovering the node's damaged records, and reports each one. */
   acceptLoss(onGivenUp: (record: GivenUpRecord) => void, signal: AbortSignal): Promise<void>;
-  /** Returns the node's state for a key, other than its record. */
+  /**
+   * Returns what this node knows about a key besides its record, such as its tombstone GC state.
+   */
   local(key: Uint8Array): LocalKeyReport;
 }
 
@@ -126,16 +130,21 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
       const problem =
         checkKey(key, limits) ?? guard.checkKey('explain', key, 'read') ?? guard.checkRate();
       if (problem !== undefined) throw problem;
+      // With `local`, the report covers only this node, and no other replica is contacted.
       if (local) return { local: localKeyToWire(repairs.local(key)) };
+      // A `waitMs` of 0 means to wait for the replicas until the call's deadline.
       const readCopies = (targetKey: Uint8Array) =>
         copies(targetKey, Math.min(context.deadlineMs, clock.monotonicMs() + (waitMs || Infinity)));
       const replicaCopies = await readCopies(key);
       const report = explain(hash32(key), replicaCopies, clock.wallMs());
+      // An intent is a transaction's provisional write. The details are optional, so a failure to
+      // read them does not fail the call.
       const intentText = await explainIntent(replicaCopies, readCopies, clock.wallMs()).catch(
         () => ' The key has an intent of a transaction.',
       );
       return { ...report, why: report.why + intentText, replicas: replicasToWire(report) };
     },
+    // `dead` lists the members that are gone for good, and are not waited for.
     finalize: async ({ dead }, context) => ({
       finalized: await options.finalize(dead, context.deadlineMs),
     }),
@@ -229,7 +238,10 @@ function checkFaults(faults: v1.Faults, nodeId: string, members: Welcome['member
   }
 }
 
-/** The planned stops that `kvctl prepare-stop` has announced to this node. */
+/**
+ * The planned stops that `kvctl prepare-stop` has announced to this node. A stop intent is the
+ * progress of this node's own stop: `none`, `waiting` or `stopping`.
+ */
 interface StopAnnouncements {
   readonly intent: StopIntent;
   /** Sets this node's stop intent, and returns the previous one. */
@@ -238,6 +250,10 @@ interface StopAnnouncements {
   recordStoppingPeer(peerId: string): void;
 }
 
+/**
+ * Creates the handler of `Cluster.AnnounceStop`. A request either sets this node's own stop intent,
+ * or has the value `PEER_STOPPING` and names another member that is stopping.
+ */
 function createStopHandlers(
   record: StopAnnouncements,
   welcome: () => Welcome,

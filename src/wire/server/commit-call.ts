@@ -24,9 +24,9 @@ import type { KvBackend } from './kv-backend.js';
 const RETRY_PAUSE_MS = 5;
 
 /**
- * Handles the unary gRPC method `Kv.Commit`, which commits a multi-key transaction. If the
- * transaction is aborted (the result `never`), it is retried under a new id, unless the caller
- * supplied its own request id.
+ * Handles the unary gRPC method `Kv.Commit`, which commits a multi-key transaction. A transaction's
+ * id is a version: the caller's request id, or a new one from `backend.stamp()`. An aborted
+ * transaction (the result `never`) is retried under a new id, unless the caller supplied the id.
  *
  * `execute` makes one attempt. It rejects once the deadline has passed, which ends the loop.
  */
@@ -37,6 +37,7 @@ export async function handleCommit(
 ): Promise<v1.CommitResponse.$Properties> {
   const decodedItems = items.map(commitItemFromWire);
   let id = requestId ? versionFromWire(requestId, 'request_id') : await backend.stamp();
+  // Retries keep the first start time, because the older of two conflicting transactions wins.
   const startedWallMs = id.wallMs;
   const validationError = checkItems(decodedItems, startedWallMs, limits);
   if (validationError !== undefined) throw validationError;
@@ -71,11 +72,14 @@ function buildCommitResponse(
   const requestId = versionToWire(id);
   if (response.result === RESULT_CODES.never) {
     const advice = 'Send it again with another request_id, or with none.';
-    throw new KvError('REFUSED', 'the transaction was aborted, and never takes effect', { advice });
+    throw new KvError('REFUSED', 'the transaction was aborted and will never take effect', {
+      advice,
+    });
   }
   if (response.version)
     return { requestId, committed: true, version: versionToWire(readVersion(response.version, 0)) };
-  // Without a version, a condition has failed. Report a failing item's key and its current record.
+  // Without a version, a condition has failed. The response then has one slot per item, and only
+  // the slots of failed items hold a record. Report the first such item, and its current record.
   const found = decodeFound(response.record);
   const failedIndex = found.findIndex((record) => record !== undefined);
   return {

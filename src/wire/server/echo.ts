@@ -23,7 +23,9 @@ export function startEchoServer(): Promise<{ readonly endpoint: string; close():
       if (error === null) {
         resolve({ endpoint: `127.0.0.1:${port}`, close: () => server.forceShutdown() });
       } else {
-        reject(new KvError('UNAVAILABLE', `the echo server got no port: ${error.message}`));
+        reject(
+          new KvError('UNAVAILABLE', `the echo server could not bind a port: ${error.message}`),
+        );
       }
     });
   });

@@ -30,8 +30,9 @@ export interface ForwarderOptions {
     'nodeId' | 'address' | 'resolvedAddress' | 'state' | 'reconnectNow'
   >[];
   /**
-   * Returns false for a member that has not accepted this node, since this node may be a duplicate
-   * of another. Default: true.
+   * Returns false if this node may be a clone (started from a copy of another node's data), and the
+   * member has not accepted it yet. The member may then belong to the original cluster. Default:
+   * true.
    */
   readonly mayForwardTo?: (member: string) => boolean;
   /** Absent if the node does not use TLS, and so accepts every connection. */
@@ -55,7 +56,8 @@ export class Forwarder {
   constructor(private readonly options: ForwarderOptions) {}
 
   /**
-   * Relays the call and streams its responses back. Throws a KvError if the call could not be sent.
+   * Relays the call and streams its responses back. `isStream` says whether the wrapped method
+   * responds with a stream. Throws a KvError if the call could not be sent.
    */
   forward(
     call: ForwardCall,
@@ -65,8 +67,10 @@ export class Forwarder {
   ): void {
     const { node, method } = request;
     const connection = this.#getConnection(node, principal !== undefined);
+    // The account tracks the memory that the caller's connection holds on this node.
     const account = accountOf(call);
     const large = this.#largeCalls.get(account) ?? new Set();
+    // Every key-value call counts as large, because its response may contain large values.
     if (method.startsWith('/quorate.v1.Kv/') || request.request.length > SMALL_BYTES) {
       if (large.size >= MAX_LARGE_CALLS) {
         const reason = `a node forwards at most ${MAX_LARGE_CALLS} requests of a connection at once`;
@@ -78,11 +82,13 @@ export class Forwarder {
     const remainingMs = Number(call.getDeadline()) - systemClock.wallMs();
     let unreadBytes = 0;
     const callerAbort = new AbortController();
+    // Counts the responses that the caller has not read yet. A negative number releases bytes.
     const chargeBuffer = (bytes: number): void => {
       if (callerAbort.signal.aborted) return;
       unreadBytes += bytes;
       account.chargeBuffer(bytes);
     };
+    // grpc-js emits `cancelled` whenever a call ends, even after a normal response.
     call.once('cancelled', () => {
       large.delete(call);
       chargeBuffer(-unreadBytes);
@@ -91,7 +97,9 @@ export class Forwarder {
     const completion = connection.run({
       path: CLUSTER_SERVICE.forward.path,
       bytes: v1.ForwardRequest.encode(forwarded).finish(),
+      // If the connection fails, the member may or may not have executed the call.
       outcome: 'unknown',
+      // A call without a deadline is sent like a stream, for which no deadline is passed on.
       isStream: isStream || remainingMs === Infinity,
       timeoutMs: Math.min(remainingMs, MAX_TIMEOUT_MS),
       traceparent: call.metadata.get('traceparent')[0]?.toString(),
@@ -104,6 +112,7 @@ export class Forwarder {
     completion.then(
       () => call.end(),
       (error: KvError) => {
+        // An error from the member names its node id. One from the connection names the endpoint.
         const isTransportFailure = error.node === connection.target.endpoint;
         call.emit(
           'error',
@@ -129,8 +138,8 @@ export class Forwarder {
   }
 
   /**
-   * A caller without a TLS identity must not borrow this node's, so its calls are relayed without
-   * TLS.
+   * Returns the connection to the member, and opens it if necessary. A caller without a TLS
+   * certificate must not borrow this node's, so its calls are relayed without TLS.
    */
   #getConnection(member: string, hasIdentity: boolean): UnaryCaller {
     const { nodeId, links, mayForwardTo, security } = this.options;
@@ -138,12 +147,13 @@ export class Forwarder {
     if (link?.state.kind !== 'connected' || mayForwardTo?.(member) === false) {
       const reason = link
         ? link.state.reason || `it has not accepted ${nodeId}`
-        : 'it is no member';
+        : 'it is not a member';
       throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${reason}`);
     }
     const name = `${member} ${hasIdentity}`;
     const existing = this.#connections.get(name);
-    // A link can outlive its DNS name, for example while a Kubernetes namespace is being deleted.
+    // Prefer the IP address, because a link can outlive its DNS name, for example while a
+    // Kubernetes namespace is being deleted.
     const endpoint = link.resolvedAddress ?? link.address;
     if (existing?.target.endpoint === endpoint) return existing;
     existing?.close();

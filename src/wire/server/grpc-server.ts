@@ -65,6 +65,7 @@ export interface GrpcServerOptions
   readonly limits: Limits;
   /** The memory limits for calls. Default: those of a small node. */
   readonly memory?: ByteLimits | undefined;
+  /** Estimates the sizes of stored records, so that memory can be reserved before a read. */
   readonly sizes: RecordSizes;
   readonly timers: Timers;
   readonly log: Log;
@@ -75,6 +76,7 @@ export type GrpcServer = Awaited<ReturnType<typeof startGrpcServer>>;
 /** Starts the server. Throws UNAVAILABLE with the address if it cannot listen there. */
 export async function startGrpcServer(options: GrpcServerOptions) {
   const { listen, security, limits, clock, timers, log, sizes, memory = SMALL_MEMORY } = options;
+  // Logs refused clients, without repeating the same refusal.
   const refusals = new RefusalLog(log, timers);
   const ports = { clock, timers, log, refusals, sizes, maxMessageBytes: maxMessageBytes(limits) };
   const clientBudget = new ByteBudget(memory);
@@ -95,6 +97,8 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   });
   /** The open channels, each with the remote `ADDRESS:PORT` of its connection. */
   const channels = new Map<ServerChannel, string>();
+  // With TLS, the listener authenticates each connection. It calls back when a connection is to be
+  // closed gracefully. Its channels are then drained: they end once their calls have completed.
   const listener =
     security &&
     new TlsListener(security, server, (drained) => {
@@ -104,6 +108,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   const createChannelHandler =
     (host: ChannelHost, budget: ByteBudget): handleBidiStreamingCall<Buffer, Buffer> =>
     (stream: ChannelStream) => {
+      // Enlarge HTTP/2's flow-control window, so that large messages do not stall.
       widenReceiveWindow(stream);
       channels.set(
         new ServerChannel(stream, host, { ...ports, budget }, removeChannel),
@@ -112,6 +117,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
     };
   const forwarder = new Forwarder(options);
   const callerOf = (from: string) => (listener ? listener.callerOf(from) : ANONYMOUS_CALLER);
+  // The gate identifies the caller of each method, and checks its permission.
   const gate = new Gate({ ...options, callerOf }, forwarder);
   const addService = <S extends ServiceDefinition>(
     service: S,
@@ -143,6 +149,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   // Health checks and reflection need no permission. Any accepted connection may use them.
   health.addToServer(server);
   addReflection(server);
+  // grpc-js does not listen itself. It is handed each connection through an injector.
   const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
   const tcp = openPort((socket) =>
     listener ? listener.onConnection(socket) : injector.injectConnection(socket),
@@ -166,7 +173,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
       for (const channel of channels.keys()) calls += channel.inFlight;
       return calls;
     },
-    /** Lists the channels of SDK clients. */
+    /** Lists the channels of SDK clients, which are those without a peer node id. */
     clients: () =>
       [...channels]
         .filter(([{ peerNodeId }]) => peerNodeId === '')

@@ -122,6 +122,7 @@ function wrapUnary(
     }
     if (call.cancelled) return;
     // Charge the response to the connection until the call ends, which `cancelled` signals.
+    // A negative charge releases the bytes again.
     account.chargeBuffer(bytes.length);
     call.once('cancelled', () => account.chargeBuffer(-bytes.length));
     callback(null, bytes);

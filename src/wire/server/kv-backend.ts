@@ -11,12 +11,13 @@ import type { Version } from '../../core/records/version.js';
 export interface KvOperation extends Omit<NodeCall, 'timeoutMs'> {
   readonly deadlineMs: number;
   /**
-   * Set by a backend that delegates a different operation object, so that it can cancel that one.
+   * Set by a wrapping backend that passes another operation object on in place of this one. To
+   * cancel this operation, that backend cancels the delegate.
    */
   delegate?: KvOperation | undefined;
   /**
-   * Set by a backend that records metrics. The operation must report its response to the meter,
-   * which saves wrapping the callback.
+   * Set by a backend that records metrics. If it is set, `onResponse` must call
+   * `meter.recordResponse`. This spares the backend a wrapper around each callback.
    */
   meter?: ResponseMeter | undefined;
 }
@@ -27,7 +28,7 @@ export interface ResponseMeter {
 
 /** The part of the coordinator that the gRPC services use. */
 export interface KvBackend {
-  /** Calls `operation.onAnswer` exactly once, possibly before this method returns. */
+  /** Calls `operation.onResponse` exactly once, possibly before this method returns. */
   execute(operation: KvOperation): void;
   cancel(operation: KvOperation): void;
   /** Reads one page of a scan, snapshot or watch. */

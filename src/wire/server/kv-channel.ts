@@ -25,7 +25,9 @@ export interface KvChannelOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
   readonly backend: KvBackend;
   /** Returns the node's current description of itself and its cluster, for the handshake. */
   readonly welcome: () => Welcome;
+  /** The version of the package. */
   readonly release: string;
+  /** The injected network faults, which drop or delay responses. */
   readonly faults: LinkFaults;
 }
 
@@ -41,11 +43,13 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
     this.nodeId = options.welcome().nodeId;
   }
 
+  /** Handles the client's handshake. Returns the response, or the error that ends the channel. */
   greet(hello: v1.Hello): v1.Welcome.$Properties | KvError {
     const welcome = this.options.welcome();
     return checkHello(hello, this.nodeId, welcome) ?? welcomeToWire(welcome, this.options.release);
   }
 
+  /** Starts a call. Returns a handle to cancel it, or undefined if it has already completed. */
   start(call: v1.Call, channel: ServerChannel): CancellableCall | undefined {
     switch (call.kind) {
       case v1.CallKind.CALL_GET:
@@ -78,6 +82,7 @@ export class KvChannelHost extends ChannelResponder implements ChannelHost {
     return operation;
   }
 
+  /** Starts reading one page of a scan, a watch (`CALL_CHANGES`) or a snapshot (`CALL_HOLD`). */
   #startPage(call: v1.Call, channel: ServerChannel): CancellableCall {
     const signal = new Cancellation();
     this.respondAsync(channel, call, this.#readPage(call, signal));
@@ -113,7 +118,9 @@ class ChannelOperation implements KvOperation, CancellableCall {
   readonly key: Uint8Array;
   readonly record: Uint8Array;
   readonly options: CallOptions;
+  /** For a put: true if no earlier attempt has taken effect or still can. */
   readonly fresh: boolean;
+  /** This field and the next are set by wrapping backends, for cancellation and for metrics. */
   delegate: KvOperation | undefined;
   meter: ResponseMeter | undefined;
   readonly #id: number;

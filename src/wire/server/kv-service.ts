@@ -51,7 +51,9 @@ export interface KvServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
   readonly nodeId: string;
   readonly backend: KvBackend;
   readonly limits: Limits;
+  /** The injected network faults, of which only the delay applies here. */
   readonly faults: LinkFaults;
+  /** Estimates the sizes of stored records, so that memory can be reserved before a read. */
   readonly sizes: RecordSizes;
 }
 
@@ -126,6 +128,7 @@ class KvService {
     );
   }
 
+  /** Reports whether an earlier LINEARIZABLE write or commit has taken effect. */
   async outcome(
     request: v1.OutcomeRequest,
     context: UnaryContext,
@@ -162,6 +165,7 @@ class KvService {
     let valueBytes = 0;
     const maxValueBytes = this.options.limits.maxFrameBytes * BATCH_VALUE_FRACTION;
     const untraced = { ...context, traceparent: NO_BYTES };
+    // Several workers run at once. Each takes the next item until none is left.
     const work = async (): Promise<void> => {
       while (next < items.length && !signal.aborted) {
         const index = next++;
@@ -207,9 +211,10 @@ class KvService {
       const written = await this.write(kind === PUT ? { ...write, value } : write, context);
       return { version: written.version ?? null, shadowedBy: written.shadowedBy ?? null };
     }
-    throw invalidArgument('kind', `${String(kind)} is none of GET, PUT, DELETE`);
+    throw invalidArgument('kind', `${String(kind)} is not one of GET, PUT, DELETE`);
   }
 
+  /** Executes a put or a delete. If the caller gave no version, `backend.stamp()` generates one. */
   async write(write: Write, context: UnaryContext): Promise<v1.PutResponse.$Properties> {
     const { value, ttlMs = 0, zone, receipt } = write;
     const key = this.#requireValidKey(write.key);
@@ -243,8 +248,9 @@ class KvService {
   }
 
   /**
-   * Checks the TTL's limit. Also rejects a TTL that has already elapsed, counted from a version
-   * that the caller supplied.
+   * Checks the TTL's limit. A TTL counts from the write's version, so if the caller supplied an old
+   * version, the value may already have expired. Such a write is rejected too. Its outcome is
+   * `unknown`, because it may be a retry of a write that took effect.
    */
   #checkTtl(ttlMs: number, version: Version, isCallerVersion: boolean): void {
     requireAtMost(ttlMs, MAX_TTL_MS, 'ttl_ms');
@@ -266,8 +272,12 @@ class KvService {
     const { account, signal } = context;
     const storedBytes =
       kind === 'commit' ? estimateCommitReadBytes(key, record, sizes) : sizes.sizeOf(key);
+    // A size of 0 means small or unknown. `account.read` then reads first. If the result does not
+    // fit the budget, it waits for memory and reads again.
     if (kind === 'get' && storedBytes === 0)
       return account.read(signal, execute, (response) => response.record?.length ?? 0);
+    // Otherwise, reserve the memory first. Only a non-LINEARIZABLE put does not read the stored
+    // record.
     const isPlainWrite = kind === 'put' && options.level !== 'LINEARIZABLE';
     return account.runWithBytes(record.length + (isPlainWrite ? 0 : storedBytes), signal, execute);
   }
@@ -284,6 +294,7 @@ class KvService {
         key,
         record,
         options,
+        // A write is fresh if no earlier attempt of it can have taken effect.
         fresh: record.length > 0 && !mayBeRetry,
         deadlineMs,
         onResponse(result) {

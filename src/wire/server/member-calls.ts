@@ -34,6 +34,7 @@ export function createMembershipHandlers(
       while (!signal.aborted) {
         const progress = await node.progress();
         send(progress);
+        // The step `none` means that no change is in progress.
         if (once || progress.step === 'none') return;
         await sleep(timers, PROGRESS_INTERVAL_MS);
       }
@@ -81,6 +82,7 @@ function memberChangeFromWire(request: v1.ChangeMembersRequest): MemberChange {
   }
 }
 
+/** The address and the zone may be empty. */
 function requireValidMember({ id, address, zone }: Member): Member {
   const port = Number(ADDRESS.exec(address)?.[1]);
   if (address !== '' && !(port >= 1 && port <= 65_535))

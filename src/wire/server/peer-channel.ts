@@ -1,6 +1,10 @@
 // The server side of calls between nodes. It checks the handshake of each peer's channel (a gRPC
 // stream that multiplexes calls), validates each call, passes it to this node's replica, and
-// encodes the response. On the wire, the tombstone GC horizon is called `fence`.
+// encodes the response.
+//
+// All kinds of call share the protobuf message `Call`, so its fields mean different things for
+// different kinds. A record's header is its checksum, flags and version. A horizon (`fence` on the
+// wire) is the version up to which the replicas have agreed to drop tombstones.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { hash32 } from '../../core/records/hash.js';
@@ -45,6 +49,12 @@ import { listMissing, explainTooOld } from '../../core/cluster/features.js';
 import { idsOf, MEMBER_LIST_FEATURE } from '../../core/members/member-list.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
+/**
+ * The replica passes a call's slot number back with the response, so that one object can make
+ * several calls. Here every call has its own object.
+ */
+const UNUSED_SLOT = 0;
+
 const NOT_A_MEMBER: ReplicaFailure = {
   kind: 'refused',
   code: 'PLACEMENT_CHANGED',
@@ -53,21 +63,25 @@ const NOT_A_MEMBER: ReplicaFailure = {
 
 export interface PeerChannelOptions
   extends Pick<SystemPorts, 'clock' | 'timers'>, Pick<ForwarderOptions, 'links'> {
+  /** Access control: checks the peer's node id against its TLS certificate. */
   readonly guard: Guard;
   /** This node's own replica. */
   readonly replica: Peer;
+  /** Returns this node's current description of itself and its cluster, for the handshake. */
   readonly welcome: () => Welcome;
+  /** The version of the package. */
   readonly release: string;
   /** Returns the features that other nodes must currently support. */
   readonly needs: () => readonly string[];
   /**
-   * Returns whether a node is in the member list. If this is set, other nodes may connect too, but
-   * can only ping and make the RPCs that are open to non-members.
+   * Returns whether a node is in the member list. If this option is set, nodes outside the list may
+   * connect too, but can only ping and make the RPCs that are open to non-members.
    */
   readonly isListed?: ((nodeId: string) => boolean) | undefined;
-  /** The state of this node that response frames report. */
+  /** What this node reports along with its responses, so that peers can tell if it lost writes. */
   readonly sender: SenderState;
   readonly limits: Limits;
+  /** The injected network faults, which drop or delay calls. */
   readonly faults: LinkFaults;
 }
 
@@ -86,6 +100,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     this.#replica = options.replica;
   }
 
+  /** Handles the peer's handshake. Returns the response, or the error that ends the channel. */
   greet(hello: v1.Hello): v1.Welcome.$Properties | KvError {
     const welcome = this.options.welcome();
     const refusal =
@@ -93,12 +108,14 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       checkHello(hello, this.nodeId, welcome) ??
       this.#checkNode(hello, welcome);
     if (refusal !== undefined) return refusal;
+    // The peer is evidently running, so this node's own link to it can skip its reconnect backoff.
     this.options.links?.find(({ nodeId }) => nodeId === hello.nodeId)?.reconnectNow();
     return welcomeToWire(welcome, this.options.release);
   }
 
-  /** Returns no handle, because replica calls cannot be cancelled. */
+  /** Starts a call. Returns no handle, because replica calls cannot be cancelled. */
   start(call: v1.Call, channel: ServerChannel): undefined {
+    // `CALL_ASK` carries a background RPC. `#handleRpc` checks whether non-members may make it.
     const isOpenToNonMembers =
       call.kind === v1.CallKind.CALL_PING || call.kind === v1.CallKind.CALL_ASK;
     const tooOld = this.#olderPeerFeatures.size > 0 ? this.#tooOldReason(channel) : undefined;
@@ -110,23 +127,24 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   #serve(call: v1.Call, channel: ServerChannel): void {
-    // The 0 in these calls is the slot, which matches responses with calls. It is unused, because
-    // each call has its own object.
     switch (call.kind) {
+      // A client's write, sent by its coordinator.
       case v1.CallKind.CALL_APPLY:
-        return this.#replica.apply(new IncomingApply(this, call, channel, 'write'), 0);
+        return this.#replica.apply(new IncomingApply(this, call, channel, 'write'), UNUSED_SLOT);
+      // An existing record that another replica passes on, by read repair, a hint or anti-entropy.
       case v1.CallKind.CALL_COPY:
         return this.#copy(call, channel);
+      // The next three are the Paxos phases of a LINEARIZABLE request.
       case v1.CallKind.CALL_ACCEPT:
-        return this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), 0);
+        return this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), UNUSED_SLOT);
       case v1.CallKind.CALL_GUARDED_ACCEPT:
         return this.#guardedAccept(call, channel);
       case v1.CallKind.CALL_PREPARE:
         return this.#prepare(call, channel);
       case v1.CallKind.CALL_READ:
-        return this.#replica.read(new IncomingRead(this, call, channel), 0, 'record');
+        return this.#replica.read(new IncomingRead(this, call, channel), UNUSED_SLOT, 'record');
       case v1.CallKind.CALL_READ_HEADER:
-        return this.#replica.read(new IncomingRead(this, call, channel), 0, 'header');
+        return this.#replica.read(new IncomingRead(this, call, channel), UNUSED_SLOT, 'header');
       case v1.CallKind.CALL_REPLICA_SCAN:
         return this.respondAsync(channel, call, this.#scan(call));
       case v1.CallKind.CALL_PING:
@@ -147,10 +165,14 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     return this.options.isListed?.(peerNodeId) === false;
   }
 
+  /**
+   * Checks that the peer is a member, or a node that may ask to join. Also records its features
+   * (`hello.knows`) if it lacks some that this node supports.
+   */
   #checkNode(hello: v1.Hello, welcome: Welcome): KvError | undefined {
     const { nodeId } = hello;
     if (nodeId === this.nodeId) {
-      const clash = `another node calls itself ${nodeId} too, or it has dialled its own address`;
+      const clash = `another node also uses the id ${nodeId}, or this node dialed its own address`;
       return new KvError('WRONG_CLUSTER', clash, { node: this.nodeId });
     }
     const mayJoin =
@@ -164,28 +186,38 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       return undefined;
     }
     const who = nodeId === '' ? 'a client' : `node ${nodeId}`;
-    const message = `${who} is no member of cluster "${welcome.clusterName}", and only members use this channel`;
+    const message = `${who} is not a member of cluster "${welcome.clusterName}", and only members use this channel`;
     return new KvError('WRONG_CLUSTER', message, { node: this.nodeId });
   }
 
   /**
-   * Explains why the peer's release is too old, or returns undefined. A member that was declared
-   * dead may still have a channel from before an upgrade was finalized.
+   * Explains why the peer's release is too old, or returns undefined. The handshake checks this
+   * too, but the required features can grow later: an upgrade may be finalized without a member
+   * that was declared dead, while that member still has an open channel.
    */
   #tooOldReason({ peerNodeId }: ServerChannel): string | undefined {
     const knows = this.#olderPeerFeatures.get(peerNodeId);
     return knows && explainTooOld(peerNodeId, knows, this.options.needs());
   }
 
+  /** Stores a record that comes from another replica. `fence` is that replica's horizon. */
   #copy(call: v1.Call, channel: ServerChannel): void {
     const invalid = checkOptionalBytes('fence', call.fence, HORIZON_BYTES);
     if (invalid !== undefined) return this.refuse(channel, call, invalid);
-    this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), 0);
+    this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), UNUSED_SLOT);
   }
 
   /**
-   * Handles a Paxos accept that lacks one vote of a majority. The replica stores it only if it can
-   * cast that vote itself.
+   * Handles a conditional ("guarded") Paxos accept. To save a round trip, the coordinator sends it
+   * while it still lacks one vote of a majority. The replica stores the record only if it can cast
+   * that vote itself. The condition describes the missing vote:
+   *
+   * - `decisionKey`: if undefined, the vote is a Paxos promise. Otherwise it is the acceptance of a
+   *   transaction's commit decision, which is stored under this key.
+   * - `base`: the header of the record on which the proposal builds, or of that decision.
+   * - `horizon`: for a promise, the highest horizon among the replicas that have already voted.
+   * - `seenCommit`: this replica's count of disk commits, as the coordinator last saw it. It dates
+   *   the condition, so that the replica can reject one that is out of date.
    */
   #guardedAccept(call: v1.Call, channel: ServerChannel): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
@@ -193,10 +225,12 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       checkOptionalBytes('expect', base, HEADER_BYTES) ??
       checkOptionalBytes('fence', horizon, HORIZON_BYTES);
     if (invalid !== undefined) return this.refuse(channel, call, invalid);
-    const guard = { decisionKey: body.length === 0 ? undefined : body, base, horizon, seenCommit };
-    this.#replica.apply(new IncomingApply(this, call, channel, 'accept', guard), 0);
+    const decisionKey = body.length === 0 ? undefined : body;
+    const condition = { decisionKey, base, horizon, seenCommit };
+    this.#replica.apply(new IncomingApply(this, call, channel, 'accept', condition), UNUSED_SLOT);
   }
 
+  /** Handles a Paxos prepare. Its ballot is sent in the field `version`. */
   #prepare(call: v1.Call, channel: ServerChannel): void {
     const { version, above } = call;
     const invalid =
@@ -204,7 +238,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
         ? checkOptionalBytes('above', above, VERSION_BYTES)
         : invalidArgument('version', `${version.length} bytes, a ballot has ${VERSION_BYTES}`);
     if (invalid !== undefined) return this.refuse(channel, call, invalid);
-    this.#replica.prepare(new IncomingPrepare(this, call, channel), 0);
+    this.#replica.prepare(new IncomingPrepare(this, call, channel), UNUSED_SLOT);
   }
 
   async #scan(call: v1.Call): Promise<OutgoingResponse> {
@@ -223,12 +257,14 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     const pong = await this.#replica.ping(
       {
         from: channel.peerNodeId,
+        // `rumours` are gossip updates: which members are alive, suspected or dead.
         rumours: gossipUpdatesFromWire(ping.rumours, 'rumours'),
         ...(ping.diskFull && { diskFull: true }),
       },
       this.computeDeadline(call),
     );
     if (pong.kind !== 'pong') return buildReplicaFailureResponse(call.id, pong);
+    // `hlc` is this node's hybrid logical clock, and `start` is a random id of its process.
     const { kind: _, hlc, rumours, start, ...rest } = pong;
     const wire = {
       ...rest,
@@ -245,15 +281,16 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       return buildReplicaFailureResponse(call.id, NOT_A_MEMBER);
     const response = await this.#replica.callRpc(kind, request, this.computeDeadline(call));
     if (isReplicaFailure(response)) {
-      // Another process already uses the sender's node id. Log the address, so that the operator
-      // can find the duplicate.
+      // `LOCKED` means that another process already uses the sender's node id. Log the address, so
+      // that the operator can find the duplicate.
       if (response.code === 'LOCKED') {
-        const who = `a second process says that it is ${channel.peerNodeId}`;
+        const who = `a second process claims to be ${channel.peerNodeId}`;
         channel.logRefusal(response.code, `${who}, and is refused: ${response.message}`);
       }
       return buildReplicaFailureResponse(call.id, response);
     }
     const body = encodeRpcResponse(kind, response);
+    // Leave room for the other responses that may share the frame (one message on the channel).
     const maxBytes = this.options.limits.maxFrameBytes - FRAME_CUT_BYTES;
     if (body.length <= maxBytes) return { id: call.id, body };
     // A frame that exceeds the limit would close the whole channel, so fail only this call.
@@ -293,6 +330,7 @@ abstract class IncomingCall {
   }
 }
 
+/** A call that stores a record: a client's write, a copy from a replica, or a Paxos accept. */
 class IncomingApply extends IncomingCall implements ApplyCall {
   readonly record: Uint8Array;
   readonly horizon: Uint8Array;
@@ -302,6 +340,7 @@ class IncomingApply extends IncomingCall implements ApplyCall {
     call: v1.Call,
     channel: ServerChannel,
     readonly source: ApplySource,
+    /** The condition of a guarded accept. It is unrelated to access control. */
     readonly guard?: AcceptGuard,
   ) {
     super(host, call, channel);
@@ -309,6 +348,10 @@ class IncomingApply extends IncomingCall implements ApplyCall {
     this.horizon = call.fence;
   }
 
+  /**
+   * `applied` means that the record was stored. `kept` means that the replica kept an equal or
+   * newer one. For a lock's record, `lockAgeMs` is how long it has been unchanged.
+   */
   onApplied(_slot: number, response: ApplyResponse): void {
     const { host, channel, id } = this;
     if (response.kind === 'applied') {
@@ -322,7 +365,12 @@ class IncomingApply extends IncomingCall implements ApplyCall {
 
 class IncomingPrepare extends IncomingCall implements PrepareCall {
   readonly ballot: Uint8Array;
+  /** If an earlier ballot was refused: the version that this one had to exceed. Otherwise empty. */
   readonly above: Uint8Array;
+  /**
+   * The header of a record that the coordinator already has, or empty. If the replica stores that
+   * same record, it responds with only the header.
+   */
   readonly known: Uint8Array;
 
   constructor(host: PeerChannelHost, call: v1.Call, channel: ServerChannel) {
@@ -369,6 +417,7 @@ function buildRecordResponse(
 
 /**
  * Only `failed` has an unknown outcome. `refused` and `unreachable` mean that nothing was applied.
+ * `promised` is set if a ballot was too low, and is the version that the next one must exceed.
  */
 function buildReplicaFailureResponse(
   id: number,

@@ -15,8 +15,13 @@ import type { KvBackend } from './kv-backend.js';
 import type { UnaryContext } from './handlers.js';
 
 const DEFAULT_LIMIT = 1_000;
+/** A snapshot page has values only for records that changed after `valuesAfterMs`, so 0 means all. */
+const ALL_VALUES = 0;
 
-/** Handles `Kv.Scan`. A nonzero `momentMs` reads from the snapshot of that time. */
+/**
+ * Handles `Kv.Scan`. A nonzero `momentMs` reads from the snapshot of that time. The response's
+ * `token` lets the next request continue where this page ended.
+ */
 export async function handleScan(
   backend: KvBackend,
   request: v1.ScanRequest,
@@ -26,7 +31,7 @@ export async function handleScan(
   const range = { ...parseRange(request, context), reverse, zone };
   const scan: PageRequest =
     momentMs > 0
-      ? { ...range, kind: 'snapshot', step: 'page', momentMs, valuesAfterMs: 0 }
+      ? { ...range, kind: 'snapshot', step: 'page', momentMs, valuesAfterMs: ALL_VALUES }
       : { ...range, kind: 'scan' };
   const { token, entries } = await readPage(backend, scan, context);
   return {
@@ -35,7 +40,11 @@ export async function handleScan(
   };
 }
 
-/** Handles `Kv.Changes`, one long poll of a watch. */
+/**
+ * Handles `Kv.Changes`, one long poll of a watch. `reset` tells the client to discard its state,
+ * because all keys will be sent again. Every write acknowledged at QUORUM or above before
+ * `resolvedMs` has been delivered.
+ */
 export async function handleChanges(
   backend: KvBackend,
   request: v1.ChangesRequest,
@@ -51,8 +60,8 @@ export async function handleChanges(
 }
 
 /**
- * Handles `Kv.Hold`, which creates or retains a cluster-wide snapshot, or releases it if `letGo` is
- * set.
+ * Handles `Kv.Hold`, which creates a cluster-wide snapshot (if `momentMs` is 0) or renews one, or
+ * releases it if `letGo` is set. The response lists the nodes that hold the snapshot.
  */
 export async function handleHold(
   backend: KvBackend,
@@ -62,11 +71,15 @@ export async function handleHold(
   // An empty request has the default range, which covers all keys.
   const allKeys = parseRange(v1.ScanRequest.decode(NO_BYTES), context);
   const step = letGo ? 'let-go' : 'hold';
-  const hold = { ...allKeys, kind: 'snapshot', step, momentMs, valuesAfterMs: 0 } as const;
+  const hold = { ...allKeys, kind: 'snapshot', step, momentMs, valuesAfterMs: ALL_VALUES } as const;
   const page = await readPage(backend, hold, context);
   return { momentMs: page.momentMs ?? 0, nodes: [...(page.holders ?? [])] };
 }
 
+/**
+ * Validates the fields that all range requests share. The range is either a prefix, or goes from
+ * `gte` (inclusive) to `lt` (exclusive). An empty `lt` means no upper bound.
+ */
 function parseRange(request: v1.ScanRequest | v1.ChangesRequest, context: UnaryContext): RangeCall {
   const { gte, lt, prefix, limit, keysOnly, token } = request;
   requireAtMost(limit, MAX_SCAN_LIMIT, 'limit');
@@ -80,6 +93,7 @@ function parseRange(request: v1.ScanRequest | v1.ChangesRequest, context: UnaryC
     keysOnly,
     token,
     level: requireConsistency(request.consistency),
+    // `readPage` passes the deadline separately.
     timeoutMs: 0,
     traceparent: context.traceparent,
   };
@@ -92,6 +106,7 @@ async function readPage(
   context: UnaryContext,
 ): Promise<NodePage> {
   const read = () => backend.page(request, context.deadlineMs, context.signal);
+  // If the page does not fit the budget, `account.read` waits for memory and reads it again.
   const page = await context.account.read(context.signal, read, countPageBytes);
   if (page.kind === 'failure')
     throw new KvError(page.code, page.message, { outcome: page.outcome });

@@ -18,6 +18,7 @@ const require = createRequire(import.meta.url);
 type Handler = handleBidiStreamingCall<unknown, unknown>;
 type Method = MethodDefinition<unknown, unknown> & { readonly handle: Handler };
 
+/** The library's reflection methods, by gRPC path. Empty until the library is loaded. */
 const methods = new Map<string, Method>();
 
 /**
@@ -52,6 +53,8 @@ function loadMethod(path: string): Method {
     // The library reads only the file descriptors from a package definition, so one dummy type is
     // enough.
     const format = 'Protocol Buffer 3 EnumDescriptorProto';
+    // The library offers its handlers only by adding them to a server, so a fake server collects
+    // them.
     new ReflectionService({ all: { format, type: {}, fileDescriptorProtos } }).addToServer({
       addService(service, handlers) {
         for (const [name, method] of Object.entries(service)) {

@@ -1,5 +1,6 @@
 // Memory accounting for unary gRPC calls. Each connection gets accounts in the node's shared memory
 // budget, so that one client's large requests or unread responses cannot exhaust the node's memory.
+// `chargeBuffer` adds bytes to an account, or releases them if the number is negative.
 
 import type { Http2Session, Http2Stream } from 'node:http2';
 import { ServerInterceptingCall, type ServerInterceptor } from '@grpc/grpc-js';
@@ -15,13 +16,13 @@ interface Accounts {
   /** The bytes of executing calls, and of their responses until those have been sent. */
   readonly calls: ByteAccount;
   /**
-   * The first flow-control window of each request, which the client may send without permission.
-   * Nothing waits for these bytes.
+   * The start of each large request, up to HTTP/2's initial flow-control window. The client may
+   * send that much without permission, so these bytes are counted but cannot be made to wait.
    */
   readonly windows: ByteAccount;
   /**
-   * The remainder of large requests. Only executing a call frees these bytes, so execution must
-   * never wait for them.
+   * The remainder of large requests. It is separate from `calls` to avoid a deadlock: only
+   * executing a call frees these bytes, so execution must never wait for them.
    */
   readonly uploads: ByteAccount;
 }
@@ -36,13 +37,14 @@ export function accountOf(call: ServerCall): ByteAccount {
 }
 
 /**
- * Creates the interceptor that links each call with a single request to its connection's accounts,
- * before the request is read. grpc-js buffers a whole request, so a large one is paused until the
- * budget has memory for it.
+ * Creates the interceptor that links each unary or server-streaming call to its connection's
+ * accounts, before the request is read. grpc-js buffers a whole request, so a large one is paused
+ * until the budget has memory for it.
  *
- * grpc-js would also start the handler of a call whose deadline passed before its request ended,
- * and never emit `cancelled` for it. Wrapping it in a ServerInterceptingCall drops such a call. So
- * every handler receives that event when its call ends, and can release its memory then.
+ * The interceptor also ensures that every handler receives `cancelled` when its call ends, and can
+ * release its memory then. By itself, grpc-js would start the handler of a call whose deadline
+ * passed while its request was arriving, and never emit that event. The ServerInterceptingCall
+ * wrapper drops such a call.
  */
 export function createAccountingInterceptor(
   budget: ByteBudget,
@@ -51,6 +53,7 @@ export function createAccountingInterceptor(
 ): ServerInterceptor {
   const accountsBySession = new WeakMap<Http2Session, Accounts>();
   const openAccounts = (session: Http2Session, from: string): Accounts => {
+    // The budget calls this when memory runs out and it has chosen this connection to close.
     const evict = (reason: string): void => {
       refusals.record('OVERLOADED', from, reason);
       session.destroy();
@@ -63,6 +66,7 @@ export function createAccountingInterceptor(
   };
   return ({ requestStream }, nextCall) => {
     const call = new ServerInterceptingCall(nextCall);
+    // The call's underlying HTTP/2 stream. Its session is the connection.
     const stream = streamOf({ call });
     const { session } = stream;
     if (requestStream || session === undefined) return call;
@@ -70,13 +74,15 @@ export function createAccountingInterceptor(
     accountsByStream.set(stream, accounts);
     const { windows, uploads } = accounts;
     stream.prependOnceListener('data', (chunk: Buffer) => {
-      // Read the request's length from the gRPC message prefix.
+      // Read the request's length from the gRPC message prefix: one flag byte, then four bytes of
+      // length. Small requests need no accounting, and grpc-js rejects oversized ones.
       const bytes = chunk.length < MESSAGE_PREFIX_BYTES ? 0 : chunk.readUInt32BE(1);
       if (bytes <= SMALL_BYTES || bytes > maxMessageBytes) return;
       // Discard the remaining data once the call has ended, because a paused stream would never
       // close.
       stream.once('finish', () => stream.removeAllListeners('data').resume());
-      // Limit this connection's share, so that it cannot fill the buffers by itself.
+      // Limit this connection's share, so that it cannot fill the buffers by itself. It may have a
+      // quarter of all buffer memory, or only the per-connection limit while memory is scarce.
       const { connectionBytes, bufferBytes } = budget.limits;
       if (windows.bufferBytes > (budget.isUnderPressure ? connectionBytes : bufferBytes / 4)) {
         const reason = 'this connection has too many large requests in progress';

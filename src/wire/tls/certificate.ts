@@ -63,7 +63,7 @@ export function checkValidityPeriod(
   const what =
     nowMs < notBeforeMs
       ? `is not valid before ${formatCertificateTime(notBeforeMs)}`
-      : `ended at ${formatCertificateTime(notAfterMs)}`;
+      : `expired at ${formatCertificateTime(notAfterMs)}`;
   return `the certificate of ${holderName} ${what}, and it is ${formatCertificateTime(nowMs)} now`;
 }
 

@@ -19,6 +19,7 @@ export interface SecurityPorts extends Omit<SystemPorts, 'clock'> {
 
 /** An open connection of this node, in either direction. */
 export interface OpenConnection extends Caller {
+  /** The identity in the other side's certificate. Undefined on a connection without TLS. */
   readonly principal: CertificateHolder | undefined;
   /** Whether this node opened the connection. */
   readonly outgoing: boolean;
@@ -29,6 +30,7 @@ export interface OpenConnection extends Caller {
 
 interface ConnectionState {
   readonly openedAtMs: number;
+  /** Set once the connection is being retired. Cancels the timer of the next step. */
   cancelRetiring?: CancelTimer;
 }
 
@@ -44,7 +46,9 @@ export class ConnectionRegistry {
    * another.
    */
   readonly #nodeCertificates = new Map<string, CertificateHolder>();
+  /** The IP address at which each node was last seen, by node id. */
   readonly #nodeAddresses = new Map<string, string>();
+  /** The values of `#nodeAddresses`, for fast lookup. */
   #knownAddresses = new Set<string>();
 
   constructor(private readonly ports: SecurityPorts) {}
@@ -62,11 +66,14 @@ export class ConnectionRegistry {
     if (sameNameCount >= limits.clients / 2) {
       return {
         kind: 'is full',
-        reason: `${holder.name} has ${sameNameCount} connections, the limit for one name`,
+        reason: `${holder.name} has ${sameNameCount} connections, which is the limit for one name`,
       };
     }
     if (clients.length < limits.clients) return undefined;
-    return { kind: 'is full', reason: `clients have ${clients.length} connections, the limit` };
+    return {
+      kind: 'is full',
+      reason: `clients have ${clients.length} connections, which is the limit`,
+    };
   }
 
   add(connection: OpenConnection): void {
@@ -150,6 +157,11 @@ export class ConnectionRegistry {
     return holder.role === NODE_ROLE ? (this.#nodeCertificates.get(holder.name) ?? holder) : holder;
   }
 
+  /**
+   * Retires each TLS connection for which `isDue` returns true, unless it is already being retired.
+   * The connection is drained after a random delay, so that few reconnect at once, and is destroyed
+   * if it is still open after the grace period.
+   */
   #retire(
     isDue: (
       holder: CertificateHolder,

@@ -32,7 +32,8 @@ const NOT_TLS = /^ERR_SSL_(?:WRONG_VERSION_NUMBER|PACKET_LENGTH_TOO_LONG)$/;
 /**
  * Performs the client side of mutual TLS on a new TCP connection, and resolves when both sides have
  * accepted each other. Nothing but the handshake is sent before then. Rejects with a KvError if
- * either side refuses.
+ * either side refuses. If the node does not use TLS and `allowPlain` is set, it resolves with a new
+ * plain connection from `openPlainSocket` instead.
  *
  * Always destroy a TLS socket before its underlying TCP socket. Otherwise Node.js 20 frees the TLS
  * state immediately, even during a callback of that socket, and crashes when the callback returns.
@@ -45,6 +46,8 @@ export async function dial(
   trackSocket: TrackSocket,
   dialAgain: () => Promise<Socket>,
 ): Promise<Socket> {
+  // Reload the identity file. `context` holds its key and certificates, and is replaced if they
+  // change.
   const { context, holder: self } = options.identity.refresh();
   const refuse = (reason: string): KvError =>
     new KvError('UNAUTHENTICATED', `${endpoint} is not trusted: ${reason}`, { node: endpoint });
@@ -66,6 +69,8 @@ export async function dial(
     // trusted.
     if (options.identity.identity.context !== context)
       throw new Error('the identity file was replaced during the handshake');
+    // The result is the identity in the node's certificate, or a string that says why it is
+    // invalid.
     const holder = verifyPeerCertificate(socket, self.cluster, systemClock.wallMs());
     if (typeof holder === 'string') throw refuse(holder);
     if (holder.role !== NODE_ROLE)
@@ -73,13 +78,14 @@ export async function dial(
     const reason = options.admit?.(holder, socket);
     if (reason !== undefined) throw refuse(reason);
     // In TLS 1.3, the node verifies the client only after the client's handshake has completed. It
-    // then either starts HTTP/2 or sends a refusal.
+    // then either starts HTTP/2 or sends a refusal, so peek at its first bytes.
     const refusal = parseRefusal(await peek(socket), endpoint);
     if (refusal !== undefined) throw refusal;
     return socket;
   } catch (error) {
     socket.destroy();
     const { code = '' } = error as NodeJS.ErrnoException;
+    // A node that has no capacity for a handshake sends this TLS alert.
     if (code === OVERLOAD_ALERT.code)
       throw new KvError('OVERLOADED', `${endpoint} has too many new connections`, {
         node: endpoint,

@@ -10,8 +10,8 @@ const MAX_FILE_BYTES = 256 * 1024;
 /** The files that cert-manager and Vault write to a folder. */
 const FOLDER_FILES = ['tls.key', 'tls.crt', 'ca.crt'] as const;
 /**
- * Matches a base64-encoded identity. It could be mistaken for a path, but must never appear in an
- * error message.
+ * Matches a long run of base64, which suggests that an encoded identity was passed instead of a
+ * path. It contains a private key, so it must never appear in an error message.
  */
 const ENCODED = /[\w+/=\s]{160}/;
 
@@ -34,6 +34,7 @@ export class IdentitySource {
    * other side's clock determines whether they are valid.
    */
   constructor(pathOrPem: string) {
+    // PEM text has `-----BEGIN` lines. In an environment variable, its line breaks may be escaped.
     const isText = pathOrPem.includes('-----');
     this.label = isText || ENCODED.test(pathOrPem) ? 'the given text' : pathOrPem;
     this.#path = isText ? undefined : resolve(pathOrPem);
@@ -79,12 +80,14 @@ export class IdentitySource {
       ? join(this.#path, FOLDER_FILES[0])
       : this.#path;
     const { mode, uid, gid } = statSync(file);
-    // Kubernetes mounts secrets as owned by root, so a process can read them only through its
-    // group.
+    // 0o004 is read permission for everyone, and 0o044 adds the group. Group access is tolerated if
+    // this process needs it: Kubernetes mounts secrets as owned by root, so a process can read them
+    // only through its group.
     const needsGroup = uid !== process.geteuid?.() && process.getgroups?.().includes(gid) === true;
     return (mode & (needsGroup ? 0o004 : 0o044)) === 0 ? undefined : file;
   }
 
+  /** Switches to the identity in `text`. Throws if it is invalid, or belongs to someone else. */
   #load(text: string): void {
     const next = parseIdentity(text);
     const [previousHolder, nextHolder] = [

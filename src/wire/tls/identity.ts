@@ -15,6 +15,7 @@ import {
 
 /** The TLS credentials of a node or client, the CAs that it trusts, and its cluster's addresses. */
 export interface Identity extends Pick<PemContents, 'members' | 'founders'> {
+  /** The cluster, role and name that the certificate states. */
   readonly holder: CertificateHolder;
   readonly certificate: X509Certificate;
   /** The certificate's chain of CAs, from its issuer up to the root. */
@@ -66,6 +67,7 @@ export function parsePem(text: string): PemContents {
       throw new Error(`a ${label.toLowerCase()} in it is damaged`, { cause });
     }
   }
+  // Outside the PEM blocks, the file may have the lines `founders: LIST` and `members: LIST`.
   const founders = /(?:^|\s)founders: +(\S+)/.exec(text)?.[1];
   return {
     keys,
@@ -84,7 +86,8 @@ export function parseIdentity(text: string): Identity {
   const [key] = keys;
   if (key === undefined) throw new Error('it has no private key in PEM form');
   const certificate = certificates.find((each) => each.checkPrivateKey(key));
-  if (certificate === undefined) throw new Error('it has no certificate that fits its private key');
+  if (certificate === undefined)
+    throw new Error('it has no certificate that matches its private key');
   if (certificate.ca) {
     throw new Error('it is the file of a CA, not an identity; `kvctl cert add` makes one');
   }
@@ -100,6 +103,7 @@ export function parseIdentity(text: string): Identity {
   const issuers = buildIssuerChain(certificate, authorities, roots);
   const tlsOptions = (): SecureContextOptions => ({
     key: key.export({ type: 'pkcs8', format: 'pem' }),
+    // The chain that is presented omits its last element, the root, which the other side has.
     cert: [certificate, ...issuers.slice(0, -1)].map(String).join(''),
     ca: roots.map(String),
     minVersion: 'TLSv1.3',
@@ -114,7 +118,8 @@ function buildIssuerChain(
   roots: readonly X509Certificate[],
 ): X509Certificate[] {
   const issuer = authorities.find((each) => isSignedBy(certificate, each));
-  if (issuer === undefined) throw new Error('its certificate does not lead to a root CA in it');
+  if (issuer === undefined)
+    throw new Error('its certificate does not chain to a root CA in the file');
   if (roots.includes(issuer)) return [issuer];
   const others = authorities.filter((each) => each !== issuer);
   return [issuer, ...buildIssuerChain(issuer, others, roots)];
@@ -138,7 +143,10 @@ export function findIdentityProblem(
   ].find((problem) => problem !== undefined);
 }
 
-/** Returns the addresses in the member list, as `HOST:PORT,...`. */
+/**
+ * Returns the addresses in the member list. For example, `a=h1:7000/z1,b=h2:7000/z2` yields
+ * `h1:7000,h2:7000`.
+ */
 export function parseMemberEndpoints({ members }: Identity): string | undefined {
   return members?.replaceAll(/[^,=]*=|\/[^,]*/g, '');
 }

@@ -58,8 +58,12 @@ export class TlsListener {
   #tls: { readonly identity: Identity; readonly server: TlsServer } | undefined;
 
   constructor(
+    /** Provides this node's own TLS identity, and the registry of accepted connections. */
     private readonly security: NodeSecurity,
     private readonly grpc: Server,
+    /**
+     * Ends the long-lived streams of the connection from this address, once their calls complete.
+     */
     private readonly drainChannels: (from: string) => void,
   ) {
     const { limits, timers } = security.ports;
@@ -68,6 +72,7 @@ export class TlsListener {
     );
   }
 
+  /** Returns the accepted connection from this `ADDRESS:PORT`, if there is one. */
   callerOf(from: string): Caller | undefined {
     return this.#incoming.get(from)?.connection;
   }
@@ -121,6 +126,7 @@ export class TlsListener {
   #onFirstByte(incoming: IncomingConnection, firstByte: number | undefined): void {
     const { tcp } = incoming;
     if (firstByte === TLS_HANDSHAKE) {
+      // The callback runs when the rate limit allows another handshake.
       this.#unauthenticated.queue(incoming, () => {
         incoming.inHandshake = true;
         if (!tcp.destroyed) this.#tlsServer().emit('connection', tcp);
@@ -170,6 +176,8 @@ export class TlsListener {
       return;
     }
     incoming.outerSocket = socket;
+    // The result is the identity in the client's certificate, or a string that says why it is
+    // invalid.
     const holder = verifyPeerCertificate(socket, identity.holder.cluster, ports.clock.wallMs());
     if (typeof holder === 'string') {
       this.#refuse(incoming, socket, { kind: 'refused', reason: holder });
@@ -190,6 +198,8 @@ export class TlsListener {
     const { identity, ports } = this.security;
     ports.audit.record({ audit: 'refused', principal, from, message: refusal.reason });
     socket.end(formatRefusal(identity.holder.name, refusal));
+    // `timers.after` returns the function that cancels the timer, which runs if the socket closes
+    // first.
     socket.once(
       'close',
       ports.timers.after(LINGER_MS, () => socket.destroy()),
@@ -205,8 +215,9 @@ export class TlsListener {
     const { from, tcp } = incoming;
     if (tcp.destroyed) return;
     this.#unauthenticated.remove(incoming);
-    // grpc-js can drain only all the connections of an injector together, so each connection gets
-    // its own. "Insecure" means that grpc-js adds no TLS of its own.
+    // An injector hands connections to grpc-js. It can drain (gracefully close) only all its
+    // connections together, so each connection gets its own. "Insecure" means that grpc-js adds no
+    // TLS of its own.
     const injector = this.grpc.createConnectionInjector(ServerCredentials.createInsecure());
     const connection: OpenConnection = {
       from,

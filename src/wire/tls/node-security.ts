@@ -40,8 +40,12 @@ export class NodeSecurity {
   readonly connections: ConnectionRegistry;
   readonly #source: IdentitySource;
   #identity: Identity;
+  /** Why the identity file could not be loaded at the last check, or undefined if it could. */
   #problem: string | undefined;
-  /** When the last warning was logged for each certificate that expires soon, by `role/name`. */
+  /**
+   * When the last warning was logged for each certificate that expires soon, by `role/name`. It is
+   * rebuilt at every check, so it is empty if no certificate expires soon.
+   */
   #warnedAtMs = new Map<string, number>();
 
   constructor(
@@ -96,6 +100,8 @@ export class NodeSecurity {
     return {
       identity: this.#source,
       allowPlain: this.allowPlain,
+      // Runs once the other node's certificate is verified. Returns the reason to refuse that node,
+      // or registers the connection and returns undefined.
       admit: (principal, socket) => {
         if (nodeId !== undefined && principal.name !== nodeId) {
           return `it is node ${principal.name}, not ${nodeId}`;
@@ -123,6 +129,7 @@ export class NodeSecurity {
       tls: true,
       issuedAtMs: this.#identity.holder.notBeforeMs,
       insecure: this.allowPlain,
+      // Why the identity file could not be reloaded, or empty.
       stale: this.#problem ?? '',
       certificates: this.#listCertificates(),
       plainClients: [...plain]
@@ -139,18 +146,19 @@ export class NodeSecurity {
     const record = (message: string): void =>
       this.ports.audit.record({ audit: 'identity', principal, message });
     if (problem !== undefined && problem !== this.#problem) {
-      record(`cannot take ${label}: ${problem}. The identity before it stays in use`);
+      record(`cannot load ${label}: ${problem}. The previous identity stays in use`);
     }
     this.#problem = problem;
     if (this.#identity === previous) return;
     record(
-      `took a new identity from ${label}, valid until ${formatCertificateTime(principal.notAfterMs)}`,
+      `loaded a new identity from ${label}, valid until ${formatCertificateTime(principal.notAfterMs)}`,
     );
     const trusted = new Set(roots.map(exportPublicKey));
-    // If a root CA was removed, every connection must authenticate again. Otherwise only other
-    // nodes reconnect, to see the new certificate.
-    if (previous.roots.every((root) => trusted.has(exportPublicKey(root))))
-      this.connections.retireNodes();
+    // Retiring a connection closes it gracefully, so that the other side reconnects. If a root CA
+    // was removed, every connection must authenticate again. Otherwise only other nodes reconnect,
+    // to see the new certificate.
+    const keepsAllRoots = previous.roots.every((root) => trusted.has(exportPublicKey(root)));
+    if (keepsAllRoots) this.connections.retireNodes();
     else this.connections.retireAll();
   }
 
@@ -172,7 +180,10 @@ export class NodeSecurity {
     }
   }
 
-  /** Lists the earliest-expiring certificate of each name. Those that expire soon come first. */
+  /**
+   * Lists the earliest-expiring certificate of each name, among this node's own, its CAs' and those
+   * of its connections. Those that expire soon come first.
+   */
   #listCertificates(): CertificateReport[] {
     const nowMs = this.ports.clock.wallMs();
     const { holder, issuers } = this.#identity;

@@ -52,7 +52,7 @@ function detectHttp1Response(text: string, endpoint: string): KvError | undefine
   const status = /^HTTP\/1\.[01] ([ -~]{3,60})/.exec(text)?.[1];
   if (status === undefined) return undefined;
   const server = /^server: *([ -~]{1,60})/im.exec(text)?.[1] ?? 'a web server or proxy';
-  const message = `${endpoint}: ${server} answered HTTP ${status} in HTTP/1; it must pass on TCP or gRPC`;
+  const message = `${endpoint}: ${server} answered HTTP ${status} in HTTP/1; it must forward TCP or gRPC`;
   return new KvError('UNAVAILABLE', message, { node: endpoint });
 }
 

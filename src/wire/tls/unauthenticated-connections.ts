@@ -22,12 +22,15 @@ export class UnauthenticatedConnections {
   /** The connections, oldest first, each with the timer of its deadline. */
   readonly #connections = new Map<UnauthenticatedConnection, CancelTimer>();
   /**
-   * Handshakes that are never evicted. Without them, a flood of new connections would evict every
-   * handshake before it completes. They are few, so that stalled ones cannot use up the whole
-   * limit.
+   * Connections whose handshake has begun, and which are never evicted. Otherwise a flood of new
+   * connections would evict every handshake before it completes. The set holds at most half the
+   * per-address limit, so that stalled handshakes cannot use up that limit.
    */
   readonly #protected = new Set<UnauthenticatedConnection>();
   readonly #perAddress = new Map<string, number>();
+  /**
+   * The connections that wait for the rate limit, each with the function that begins its handshake.
+   */
   readonly #waiting = new Map<UnauthenticatedConnection, () => void>();
   #startedInInterval = 0;
   #cancelInterval: CancelTimer | undefined;
@@ -45,13 +48,16 @@ export class UnauthenticatedConnections {
   add(connection: UnauthenticatedConnection): void {
     const { unauthenticated, unauthenticatedPerAddress, authenticateWithinMs } = this.limits;
     const cancelDeadline = this.timers.after(authenticateWithinMs, () =>
-      this.#close(connection, `it proved no identity within ${authenticateWithinMs} ms`),
+      this.#close(connection, `it did not authenticate within ${authenticateWithinMs} ms`),
     );
     this.#connections.set(connection, cancelDeadline);
-    if (this.#adjustCount(connection.address, 1) > unauthenticatedPerAddress) {
+    const countFromAddress = this.#adjustCount(connection.address, 1);
+    if (countFromAddress > unauthenticatedPerAddress) {
+      // Evict from the same address: it gets rank 1, and all others get rank 0.
       this.#evictOne(connection, (address) => (address === connection.address ? 1 : 0));
     } else if (this.#connections.size > unauthenticated) {
-      // Evict from the address with the most connections. The addresses of known nodes rank last.
+      // Evict from the address with the most connections. Addresses that are not those of known
+      // nodes get a bonus as large as the total limit, so that nodes are evicted last.
       this.#evictOne(
         connection,
         (address) =>
@@ -84,13 +90,12 @@ export class UnauthenticatedConnections {
   }
 
   #startHandshakes(): void {
+    const maxPerInterval = (this.limits.handshakesPerSecond * HANDSHAKE_INTERVAL_MS) / 1_000;
     for (const [connection, begin] of this.#waiting) {
-      if (
-        this.#startedInInterval >=
-        (this.limits.handshakesPerSecond * HANDSHAKE_INTERVAL_MS) / 1_000
-      )
-        return;
-      if (this.#startedInInterval++ === 0) {
+      if (this.#startedInInterval >= maxPerInterval) return;
+      this.#startedInInterval++;
+      // The first handshake starts the interval.
+      if (this.#startedInInterval === 1) {
         this.#cancelInterval = this.timers.after(HANDSHAKE_INTERVAL_MS, () => {
           this.#startedInInterval = 0;
           this.#startHandshakes();
@@ -104,8 +109,8 @@ export class UnauthenticatedConnections {
   }
 
   /**
-   * Closes the oldest connection among those whose address has the highest rank. If all have rank
-   * 0, closes the newcomer.
+   * Closes the oldest unprotected connection among those whose address has the highest rank. A rank
+   * of 0 exempts an address. If no connection qualifies, closes the newcomer.
    */
   #evictOne(newcomer: UnauthenticatedConnection, rankOf: (address: string) => number): void {
     let chosen = newcomer;
@@ -115,7 +120,7 @@ export class UnauthenticatedConnections {
       if (rank > highest) [chosen, highest] = [connection, rank];
     }
     chosen.notifyOverloaded?.();
-    this.#close(chosen, 'too many connections have not proved an identity yet');
+    this.#close(chosen, 'too many connections have not authenticated yet');
   }
 
   #close(connection: UnauthenticatedConnection, reason: string): void {
@@ -123,6 +128,7 @@ export class UnauthenticatedConnections {
     connection.close(reason);
   }
 
+  /** Changes the number of connections from the address, and returns the new number. */
   #adjustCount(address: string, change: number): number {
     const count = (this.#perAddress.get(address) ?? 0) + change;
     if (count === 0) this.#perAddress.delete(address);

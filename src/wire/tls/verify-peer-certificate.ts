@@ -24,8 +24,9 @@ export function verifyPeerCertificate(
   if (holder.cluster !== cluster) {
     return `${subject} belongs to cluster ${holder.cluster}, not to ${cluster}`;
   }
-  // OpenSSL reports only the last problem that it finds. For a forged certificate, that may be
-  // merely that it has expired. So no error is ever ignored.
+  // `authorized` means that OpenSSL found no problem at all. No kind of problem may be tolerated,
+  // not even expiry: OpenSSL reports only the last one that it finds, so a forged certificate may
+  // be reported as merely expired. The rest only chooses the message.
   if (socket.authorized) return holder;
   const code = String(socket.authorizationError);
   return (

@@ -80,22 +80,22 @@ export async function fill(
 
 /** The stores take turns, so that a machine that is slow for a while slows all alike. */
 export async function byTurns(row: Row, all: readonly Entrant[], pace: Pace): Promise<Result> {
-  const lanes = all.map((entrant) => ({ entrant, exchangeQueue: [] as Turn[] }));
+  const lanes = all.map((entrant) => ({ entrant, turns: [] as Turn[] }));
   for (const entrant of all) await warmUp(row, entrant, (pace.turnMs * 2) / 3);
   for (let round = 0; round < pace.rounds; round++) {
-    for (const { entrant, exchangeQueue } of round % 2 === 0 ? lanes : lanes.toReversed()) {
+    for (const { entrant, turns } of round % 2 === 0 ? lanes : lanes.toReversed()) {
       const take = () => takeTurn(row, entrant, all, pace.turnMs * row.length);
       const turn = await take();
       if (turn.rivalCores <= QUIET_CORES) {
-        exchangeQueue.push(turn);
+        turns.push(turn);
       } else {
         tell(`another store was busy, so ${entrant.store.name} takes its turn again`);
         await Promise.all(all.map(({ store }) => untilQuiet(store.pids)));
-        exchangeQueue.push(await take());
+        turns.push(await take());
       }
     }
   }
-  const figures = lanes.map(({ entrant, exchangeQueue }) => figuresOf(entrant, exchangeQueue));
+  const figures = lanes.map(({ entrant, turns }) => figuresOf(entrant, turns));
   for (const { store, perSecond, serverMicros, foreignCores, doubts } of figures) {
     const cost = `${formatCount(perSecond)} per second, ${formatCount(serverMicros)} µs of CPU each`;
     const foreign = foreignCores > QUIET_CORES ? ['the machine was not idle'] : [];

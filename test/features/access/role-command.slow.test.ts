@@ -84,7 +84,7 @@ test('the advice for an unknown role defines it', async () => {
 const MANY = Array.from({ length: 14 }, (_, at) => `--read ${at}`).join(' ');
 
 test.each([
-  ['grant app', /^2: .*give --read, --write or --per-second/],
+  ['grant app', /^2: .*specify --read, --write or --per-second/],
   ['grant typo --per-second 5', /^3: .*no custom role "typo"/],
   ['grant writer --read a --dry-run', /^2: .*is built in/],
   ['set a/b --read a --dry-run', /^2: .*a name must be/],

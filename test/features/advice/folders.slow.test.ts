@@ -81,7 +81,7 @@ async function collectMessages(): Promise<string[]> {
   const lines = log.lines.filter((line) => line.startsWith('disk.unreadable'));
   expect(lines).toEqual([
     expect.stringContaining('a partition'),
-    expect.stringContaining('the walk'),
+    expect.stringContaining('the scan of all records'),
   ]);
   return [...lines, noRoom].map((message) => message.replaceAll('NODE', 'n1'));
 }
@@ -113,9 +113,9 @@ test.each(LAYOUTS)(
     await using cluster = await startWithData(size);
     await stopSome(cluster, down);
     rmSync(folderOf(cluster, 'n1'), { recursive: true });
-    const doctor = await untilPrinted(cluster, 'kvctl doctor', /stores no writes/);
+    const doctor = await untilPrinted(cluster, 'kvctl doctor', /cannot store writes/);
     await eventually('it is logged', () => cluster.log.join().includes('disk.gone'));
-    const advice = adviceIn(doctor, /stores no writes.*\n *-> (.*)\./);
+    const advice = adviceIn(doctor, /cannot store writes.*\n *-> (.*)\./);
     expect(cluster.log.find((line) => line.includes('disk.gone'))).toContain(advice);
 
     expect(await isAllowed(cluster, advice)).toBe(canRebuild);
@@ -226,7 +226,7 @@ test('the steps that shrink a cluster to one node say what they delete, and keep
   const status = await untilPrinted(cluster, 'kvctl cluster status', /cluster rescue/);
   const rescue = adviceIn(status, /`(kvctl cluster rescue .*?)`/);
   const preview = await shell(cluster, rescue);
-  expect(preview.text).toContain('a rescue gives up the writes');
+  expect(preview.text).toContain('a rescue loses the writes');
   const confirmed = await shell(cluster, `${rescue} ${adviceIn(preview.text, /add (--yes)/)}`);
   expect(confirmed).toMatchObject({ code: 0 });
   expect(await read(cluster)).toEqual(DATA);

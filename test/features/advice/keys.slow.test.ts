@@ -102,10 +102,10 @@ describe('an import from etcd', () => {
   });
 
   test.each([
-    ['--ttl 1h', /^warning: --ttl covers all keys/m, each({ ...PERMANENT, ...LEASED }, 3_600)],
+    ['--ttl 1h', /^warning: --ttl applies to all keys/m, each({ ...PERMANENT, ...LEASED }, 3_600)],
     [
       '--ttl 1h --lease-ttl 1m',
-      /^warning: --ttl covers all keys/m,
+      /^warning: --ttl applies to all keys/m,
       { ...each(PERMANENT, 3_600), ...each(LEASED, 60) },
     ],
   ])('warns that %s expires the permanent keys too', async (options, warning, expiring) => {
@@ -177,9 +177,11 @@ describe('an import from another source', () => {
   });
 
   test('warns that --ttl covers the keys that the source marks as permanent', async () => {
-    expect(await succeed(`${REDIS} --ttl-field ttl:s --ttl 1h`)).toContain('--ttl covers all keys');
+    expect(await succeed(`${REDIS} --ttl-field ttl:s --ttl 1h`)).toContain(
+      '--ttl applies to all keys',
+    );
     expect(await ttls()).toEqual({ stays: 3_600, token: 600 });
-    expect(await succeed(`${REDIS} --ttl 1h`)).toContain('--ttl covers all keys');
+    expect(await succeed(`${REDIS} --ttl 1h`)).toContain('--ttl applies to all keys');
     save('plain.jsonl', { id: 1 });
     expect(await succeed("kvctl import plain.jsonl --key '{id}' --ttl 1h")).not.toContain(
       'warning',
@@ -209,11 +211,14 @@ describe('a restore over other data', () => {
 
   test.each([
     [
-      /(--replace) +sets back 1 key \("k\/a"\), and deletes 1 key \("k\/new"\)/,
+      /(--replace) +rolls back 1 key \("k\/a"\), and deletes 1 key \("k\/new"\)/,
       { ...SAVED, other: 'later' },
     ],
-    [/(--missing) +keeps what is there/, { ...SAVED, ...LATER }],
-    [/(--to PREFIX) +puts the backup beside/, { ...LATER, PREFIXa: 'saved', PREFIXb: 'saved' }],
+    [/(--missing) +keeps the existing keys/, { ...SAVED, ...LATER }],
+    [
+      /(--to PREFIX) +restores under another prefix/,
+      { ...LATER, PREFIXa: 'saved', PREFIXb: 'saved' },
+    ],
   ])('offers options that each do what they say: %s', async (option, contents) => {
     const { text } = await run('kvctl restore saved');
     await succeed(`kvctl restore saved ${adviceIn(text, option)}`);
@@ -222,8 +227,8 @@ describe('a restore over other data', () => {
 
   test('with --missing advises a way to set a key back that deletes no other', async () => {
     const text = await succeed('kvctl restore saved --missing');
-    const key = adviceIn(text, /another value for 1 key \("(.*?)"\)/);
-    const options = adviceIn(text, /another value.*?((?:--key KEY )?--replace)/);
+    const key = adviceIn(text, /a different value for 1 key \("(.*?)"\)/);
+    const options = adviceIn(text, /a different value.*?((?:--key KEY )?--replace)/);
     await succeed(`kvctl restore saved ${options.replace('KEY', key)}`);
     expect(await contentsOf(kv)).toEqual({ ...LATER, ...SAVED });
   });
@@ -237,7 +242,9 @@ test('a del --prefix that was interrupted deletes the rest when repeated, and no
     Buffer.from('k/'),
     AbortSignal.abort('SIGINT'),
   );
-  await expect(stopped).rejects.toMatchObject({ advice: 'The same command deletes the rest.' });
+  await expect(stopped).rejects.toMatchObject({
+    advice: 'Run the same command again to delete the rest.',
+  });
   await succeed('kvctl del --prefix k/');
   expect(await contentsOf(kv)).toEqual({ k0: 'stays' });
 });
@@ -249,7 +256,7 @@ test('a backup goes on once a file from a later time is moved away, and restores
   renameSync(pathOf(`future/${name}`), pathOf(`future/3${name.slice(1)}`));
   await putAll({ b: '2' });
   const { text } = await run('kvctl backup future --full');
-  const file = adviceIn(text, /(\S+) is from a later time.*move that file away/s);
+  const file = adviceIn(text, /(\S+) is dated in the future.*move that file out of the folder/s);
   renameSync(pathOf(`future/${file}`), pathOf(file));
   await succeed('kvctl backup future');
   await succeed('kvctl del a b && kvctl restore future');

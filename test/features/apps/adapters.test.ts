@@ -298,7 +298,7 @@ test('while the cluster is away, calls in a line do not each wait a timeout long
   const deletes = Array.from({ length: 20 }, () =>
     takenByKeyv6(adapter).deleteMany(['k']).catch(String),
   );
-  expect((await Promise.all(deletes)).at(-1)).toContain('earlier calls of its key had not ended');
+  expect((await Promise.all(deletes)).at(-1)).toContain('for the same key had not completed');
 });
 
 test.each([

@@ -56,7 +56,7 @@ describe('with two copies of the SDK', () => {
     await at.kv.put('a/k', 'v');
     const entry = await theirs.namespace('a/').getEntry('k');
     expect(() => at.kv.namespace('b/').transaction().check('k', entry)).toThrow(
-      /of the key "a\/k"/,
+      /for the key "a\/k"/,
     );
   });
 });

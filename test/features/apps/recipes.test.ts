@@ -65,7 +65,7 @@ test('atomic takes keys of several views, each with its type, and refuses what i
   ]);
   await using other = await at.connect();
   const refusals = [
-    [[[other, 'k']], /keys\[0\].kv: must be made from the same connection/],
+    [[[other, 'k']], /keys\[0\].kv: must be derived from the same connection/],
     [['count/k', [counts, 'k']], /must all be different, but keys\[1\] repeats/],
     [[[counts]], /keys\[0\].key: must be a key, or a pair/],
   ] as const;

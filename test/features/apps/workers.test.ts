@@ -71,7 +71,7 @@ function stage({ scanMs = 5 * TRIP_MS, canWatch = true } = {}) {
   const connection = {
     timers: time.timers,
     sleepClock: new SleepClock(time.clock, time.timers),
-    leaving: new AbortController().signal,
+    closingSignal: new AbortController().signal,
     pause: (ms: number, ...signals: (AbortSignal | undefined)[]) =>
       Connection.prototype.pause.call({ timers: time.timers } as Connection, ms, ...signals),
     checkOpen() {},

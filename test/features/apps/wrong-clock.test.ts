@@ -119,7 +119,7 @@ test.each([true, false])(
       await other.put('late', 'v', { ttlMs: 60_000 });
       await sim.until(() => copy.size === 0);
       await sim.sleep(5_000);
-      expect([copy.size, Object.fromEntries(copy)]).toEqual([2, { earlyDeletes: 'v', late: 'v' }]);
+      expect([copy.size, Object.fromEntries(copy)]).toEqual([2, { early: 'v', late: 'v' }]);
       if (listens) expect(known).toEqual(new Map(copy));
     }),
 );

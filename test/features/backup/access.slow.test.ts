@@ -89,7 +89,7 @@ test('a writer restores the keys, and is warned that the roles are missing', asy
   await loseCluster();
   const result = await restoreAs('writer', folder);
   expect(result).toMatchObject({ written: 1, access: 'not-permitted' });
-  expect(result['notes']).toContain('1 role and 1 revocation are not restored');
+  expect(result['notes']).toContain('1 role and 1 revocation were not restored');
   expect(await resultOf(startAs('writer', 'restore', folder, '--print-roles'))).toEqual({
     format: 1,
     roles,

@@ -153,7 +153,7 @@ test('a file that is missing, swapped, of another chain or of a later format is 
   const [, second = '', third = ''] = await listBackupNames(folder);
   for (const [bytes, problem] of [
     [folder.get(third), `${second} has the contents of ${third}`],
-    [(await folderOf([{ a: '1' }, { a: '3' }])).get(second), 'of another chain'],
+    [(await folderOf([{ a: '1' }, { a: '3' }])).get(second), 'belongs to another chain'],
     [(await folderOf([{ a: '1' }, { a: '2' }], { identity: 'b' })).get(second), 'cluster c (b)'],
     [Buffer.from('{"backup":2}\n'), 'has format 2'],
   ] as const) {
@@ -264,7 +264,7 @@ test('--at needs a real day and a zone, and takes the time in the name of a file
   expect(parseSnapshotTime('2026-01-01T01:00+01:00')).toBe(START_MS - 500);
   expect(parseSnapshotTime('20260101T000000Z')).toBe(START_MS + 499);
   for (const text of ['2026-01-01T00:00', '2026-02-30T00:00Z', '2026-13-01T00:00Z', '1']) {
-    expect(() => parseSnapshotTime(text)).toThrow('with its zone');
+    expect(() => parseSnapshotTime(text)).toThrow('with a time zone');
   }
 });
 

@@ -120,7 +120,7 @@ test('neither a restore nor role load --spare-members locks out a member that is
   });
   const { stdout: input, stderr: warning } = await kvctl(['restore', backups, '--print-roles']);
   expect(input).toContain('"n3"');
-  expect(warning).toContain('give --identity');
+  expect(warning).toContain("pass that cluster's --identity");
   const plain = await kvctl('role load - --dry-run', { ...optionsOf(cluster), input });
   expect(plain.stdout).toContain('revoked n3');
   expect(plain.stderr).toContain('the file revokes n3, which is a member');
@@ -167,7 +167,7 @@ test('a backup of 0.6.0 keeps its revocations in a cluster of the same name, and
   expect(await restore(cluster, BACKUP_OF_0_6)).toMatchObject({
     access: 'restored',
     revocations: { added: ['app', 'n3'] },
-    notes: expect.stringContaining('does not name its CA'),
+    notes: expect.stringContaining('does not identify its CA'),
   });
   expect(await connectAs(cluster, 'app')).toBe('UNAUTHENTICATED');
 });

@@ -91,9 +91,9 @@ test('keys and values that the cluster would refuse are found before the first w
     };
     expect(await check('k'.repeat(20))).toBe(1);
     for (const to of ['', 'k'.repeat(21)]) await expect(check(to)).rejects.toThrow('1 to 20 bytes');
-    await expect(check(toLatin1(reservedKey('x')))).rejects.toThrow('store itself');
+    await expect(check(toLatin1(reservedKey('x')))).rejects.toThrow('reserved for internal use');
     await expect(check('k', 2)).rejects.toThrow('a value of 3 bytes');
-    expect(() => selectKeys(job.chain, ['a', 'b'], 'c')).toThrow('takes one --key');
+    expect(() => selectKeys(job.chain, ['a', 'b'], 'c')).toThrow('more than one --key');
   }));
 
 test('a scan that keeps failing is resumed for as long as it makes progress', () =>

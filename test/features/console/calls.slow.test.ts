@@ -136,7 +136,7 @@ test('a save keeps the moment of expiry, unless it is given another', async () =
   await kv.put(key, 'x', { ttlMs: 3_600_000 });
   const soonMs = Date.now() + 600_000;
   expect(Math.abs(((await save('', soonMs)) ?? 0) - soonMs)).toBeLessThan(30_000);
-  await expect(save('', Date.now() - 1)).rejects.toThrow('has expired meanwhile');
+  await expect(save('', Date.now() - 1)).rejects.toThrow('expired since you loaded it');
   expect(await save('1d')).toBeGreaterThan(Date.now() + 3_600_000);
   expect(await save('never')).toBeUndefined();
 });

@@ -76,7 +76,7 @@ test('behind a proxy, the page or its place says why the console refuses', async
   for (const { status, body } of [call, page])
     expect([status, body]).toEqual([
       403,
-      expect.stringMatching(/comes from .*console\.test.*ssh -L/s),
+      expect.stringMatching(/came from .*console\.test.*ssh -L/s),
     ]);
 });
 

@@ -41,7 +41,7 @@ test('a rebuilt node waits for a connected peer until that peer learns that it s
   n1.disk.wipe();
   await n1.start();
   await eventually('n2 connects', async () =>
-    (await n2.status()).peers.some(({ reason }) => reason.includes('does not serve yet')),
+    (await n2.status()).peers.some(({ reason }) => reason.includes('is not serving yet')),
   );
   expect(await awaitedBy(n1)).toContain('n2');
 

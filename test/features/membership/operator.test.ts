@@ -79,7 +79,7 @@ test('a replacement or a rescue that is over can be repeated, and changes nothin
     await crash(sim, ['n3']);
     await sim.change(replacing('n3', 'n4', 'n3'));
     expect((await sim.begin(replacing('n3', 'n4', 'n3'))).change).toBe('');
-    await expect(sim.begin(replacing('n9', 'n2'))).rejects.toThrow('none of the members');
+    await expect(sim.begin(replacing('n9', 'n2'))).rejects.toThrow('not one of the members');
     await crash(sim, rescue.lost);
     await sim.change(rescue);
     expect(await sim.begin(rescue)).toMatchObject({ change: '', endangered: [] });

@@ -73,7 +73,7 @@ describe('planning a change', () => {
   test.each([
     ['the last member', createList('a'), removing('n1')],
     ['the limit is', createList('a'.repeat(MAX_MEMBERS), 1), adding('extra')],
-    ['is a member already', THREE, replacing('n3', 'n2')],
+    ['is already a member', THREE, replacing('n3', 'n2')],
     ['would lose two replicas at once', THREE, replicating(1)],
     [
       'at once in zone a',

@@ -82,14 +82,14 @@ describe('a request for a change', () => {
 
   test('says why a node cannot take part', () =>
     withChangingCluster(ONE_AND_A_SPARE, async (sim) => {
-      await expect(sim.begin(adding('n2'), 'n2')).rejects.toThrow('n2: it is no member');
+      await expect(sim.begin(adding('n2'), 'n2')).rejects.toThrow('n2: it is not a member');
       await expect(sim.begin(adding('n9'))).rejects.toThrow('n9 has not announced itself');
       for (const change of [
         removing('n9'),
         replicating(2, 'n9'),
         { kind: 'rescue', lost: ['n9'], absent: [] } as const,
       ])
-        await expect(sim.begin(change)).rejects.toThrow('"n9" is none of the members');
+        await expect(sim.begin(change)).rejects.toThrow('"n9" is not one of the members');
       await expect(sim.begin({ kind: 'rescue', lost: ['n1'], absent: [] })).rejects.toThrow(
         'n1 is not lost',
       );
@@ -99,7 +99,7 @@ describe('a request for a change', () => {
       const sync = vi.spyOn(sim.node('n1').reconfiguration.exchange, 'sync');
       for (const [reason, answer] of [
         ['busy', refused('OVERLOADED', 'busy')],
-        ['it does not take the member list', { ...reply, version: 0 }],
+        ['it does not accept the member list', { ...reply, version: 0 }],
         ['its clock is wrong', { ...reply, report: { ...report, isQuarantined: true } }],
       ] as const) {
         sync.mockResolvedValue(answer);
@@ -193,7 +193,7 @@ describe('a node', () => {
       expect(reportWith(replica, 'isFull', true)).toBe('');
       expect(reportWith(replica.trees, 'ready', false)).toContain('hash trees');
       expect(reportWith(replica, 'problem', 'bad disk')).toBe('bad disk');
-      expect(reportWith(reconfiguration.ports, 'quarantined', () => true)).toContain('clock');
+      expect(reportWith(reconfiguration.ports, 'isQuarantined', () => true)).toContain('clock');
       reconfiguration.restart();
       expect(members.status().obstacle).toContain('too full');
       expect(reportWith(replica, 'corruptKeys', [{}])).toContain('damaged');

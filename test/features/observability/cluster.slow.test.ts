@@ -151,9 +151,9 @@ test('top, events and doctor show a healthy cluster', async () => {
   ]);
   expect(top.stdout).toMatch(/n3 +serving +\d+ +0 /);
   expect(events.stdout).toMatch(/n2 +info +peer\.connected +connected to n1/);
-  expect(doctor.stdout).toContain('work, also after one more failure: 3 of 3 replicas serve.');
+  expect(doctor.stdout).toContain('and can tolerate one more node failure: 3 of 3 replicas are');
   // A busy machine, or its full disk, may cause warnings.
-  expect(doctor.code).toBe(doctor.stdout.includes('Nothing found.') ? 0 : 1);
+  expect(doctor.code).toBe(doctor.stdout.includes('No problems found.') ? 0 : 1);
 });
 
 type Change = (load: LoadStatus) => Partial<NodeStatusReport>;
@@ -164,11 +164,11 @@ const having =
 test.each<[string, Change]>([
   ['n1 runs 0.0.9', () => ({ release: '0.0.9' })],
   ['of its 1.0 KiB of memory', having({ memoryLimitBytes: 1_024 })],
-  ['may take 2.0 TiB of memory', having({ memorySettingBytes: 2 ** 41 })],
+  ['is configured to use 2.0 TiB of memory', having({ memorySettingBytes: 2 ** 41 })],
   ['has only 9 B of 100 B free', having({ diskFreeBytes: 9, diskSizeBytes: 100 })],
   ['81 of 100 files', having({ openFiles: 81, maxFiles: 100 })],
   [
-    'n1 and n3 have not been found equal for 12 min',
+    'n1 and n3 have not been confirmed in sync for 12 min',
     (load) => ({
       load: { ...load, peers: load.peers.map((peer) => ({ ...peer, repairedAgoMs: 720_001 })) },
     }),
@@ -230,7 +230,7 @@ test('doctor works for a reader, who may not probe, and names a certificate that
   const identity = new IdentitySource(await secure.ca.identity('reader', 'cron', days(-90, 2)));
   const settings = { ...settingsFor(secure.endpoints), identity };
   const { notes, findings } = await diagnose(settings);
-  expect(notes.join()).toContain('need the role admin');
+  expect(notes.join()).toContain('require the admin role');
   expect(findings.map(({ trouble }) => trouble)).toContain('certificate-ends');
   // The node has read the access record by now.
   expect((await secure.node().status()).load?.requests.filter(({ count }) => count > 0)).toEqual(
@@ -245,6 +245,8 @@ test('doctor exits with 5 and names the nodes that are down', async () => {
   const { code, stdout } = await kvctl('--timeout 30s doctor --quiet', {
     endpoints: own.endpoints,
   });
-  expect(stdout).toMatch(/^Requests at QUORUM fail: 1 of 3 replicas serves.\n {2}n2 does not run/);
+  expect(stdout).toMatch(
+    /^Requests at QUORUM fail: 1 of 3 replicas is serving.\n {2}n2 is not running/,
+  );
   expect(code).toBe(5);
 });

@@ -87,6 +87,6 @@ function findBlocked(tombstones: number) {
 test('an absent node is named as holding up garbage collection once tombstones wait for it', () => {
   expect(findBlocked(0)).toEqual([]);
   expect(findBlocked(40)).toMatchObject([
-    { node: 'n3', sentence: expect.stringMatching(/^n3 holds up .* n1 has 40 tombstones\.$/) },
+    { node: 'n3', sentence: expect.stringMatching(/^n3 is blocking .* n1 has 40 tombstones\.$/) },
   ]);
 });

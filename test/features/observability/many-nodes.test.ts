@@ -50,6 +50,6 @@ test('a node that is cut off from 99 others is one finding', () => {
 
 test('a node that takes no connections is told with a few of its witnesses', () => {
   expect(failuresOf(() => false, 'n150').map(({ sentence }) => sentence)).toEqual([
-    'n150 takes no new connections, but still works with n100, n101, n102 and 96 more (no answer).',
+    'n150 accepts no new connections, but is still connected to n100, n101, n102 and 96 more (no answer).',
   ]);
 });

@@ -118,7 +118,7 @@ describe('a healthy cluster', () => {
       const { code, stderr } = await tunnel.kvctl(words);
       expect([code, stderr]).toEqual([
         5,
-        expect.stringContaining('Add a way to it to --endpoints'),
+        expect.stringContaining('Add a reachable address for it to --endpoints'),
       ]);
     }
   });

@@ -52,7 +52,7 @@ describe('a node', () => {
     await expect(start(cluster.ca.identity('node', 'n2'))).rejects.toThrow('belongs to node n2');
     await expect(start(cluster.ca.identity('admin', 'n1'))).rejects.toThrow('has the role admin');
     await expect(start(cluster.ca.identity('node', 'n1', days(-2, -1)))).rejects.toThrow(
-      'ended at',
+      'expired at',
     );
     await expect(cluster.node().start({ cluster: 'other' })).rejects.toThrow('n1 of cluster other');
   });

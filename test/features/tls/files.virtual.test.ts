@@ -66,10 +66,10 @@ describe('the folder of a CA', () => {
   });
 
   test('never overwrites a key unless it is told to renew', async () => {
-    await expect(CaFolder.init(prod, 'prod', MEMBERS)).rejects.toThrow('exists already');
+    await expect(CaFolder.init(prod, 'prod', MEMBERS)).rejects.toThrow('already exists');
     for (const name of ['ca', 'admin'])
-      await expect(CaFolder.open(prod).add(name, 'reader')).rejects.toThrow('exists already');
-    await expect(CaFolder.open(prod).renew(['ca'])).rejects.toThrow('file of a CA');
+      await expect(CaFolder.open(prod).add(name, 'reader')).rejects.toThrow('already exists');
+    await expect(CaFolder.open(prod).renew(['ca'])).rejects.toThrow('not a complete CA file');
     await expect(
       CaFolder.init(join(home, 'b'), 'b', [{ id: 'CA', address: 'localhost:1', zone: 'a' }]),
     ).rejects.toThrow('ca.pem');

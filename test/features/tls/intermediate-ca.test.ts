@@ -32,7 +32,7 @@ test('an identity needs every certificate of its chain', async () => {
   const pem = await intermediate.identity('writer', 'shop');
   for (const { own } of [root, intermediate]) {
     expect(() => parseIdentity(pem.replace(String(own.certificate), ''))).toThrow(
-      'does not lead to a root CA',
+      'does not chain to a root CA',
     );
   }
 });

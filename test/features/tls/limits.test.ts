@@ -52,7 +52,7 @@ describe('a node serves honest clients while it', () => {
     await using second = await connectAs(cluster, 'shop');
     await expect(another('shop')).rejects.toMatchObject({
       code: 'OVERLOADED',
-      message: 'n1 is full: shop has 2 connections, the limit for one name',
+      message: 'n1 is full: shop has 2 connections, which is the limit for one name',
     });
     await using third = await connectAs(cluster, 'till');
     await using fourth = await connectAs(cluster, 'till');

@@ -81,7 +81,7 @@ describe.each([
     [
       'has expired',
       days(-2, -1),
-      'n1 refused: the certificate of n2 ended at .*Z, and it is .*Z now',
+      'n1 refused: the certificate of n2 expired at .*Z, and it is .*Z now',
     ],
     ['is not valid yet', days(1, 2), 'n1 refused: .* not valid before .*Z, and it is .*Z now'],
     ['is of another cluster', { uris: ['quorate://other/node/n2'] }, 'cluster test, not to other'],
@@ -119,7 +119,7 @@ describe.each([
     const first = openTls(n1, await cluster.ca.identity('admin', 'a')).resume();
     const [session] = (await once(first, 'session')) as [Buffer];
     const second = openTls(n1, await cluster.ca.identity('admin', 'a', days(-2, -1)), { session });
-    expect(await verdictOn(second)).toContain('ended at');
+    expect(await verdictOn(second)).toContain('expired at');
     first.destroy();
   });
 
@@ -134,7 +134,7 @@ describe.each([
       () => cluster.ca.identity('admin', 'n1', { hosts: ['n1'] }),
       'role admin, not node',
     ],
-    ['an expired certificate', () => cluster.ca.identity('node', 'n1', days(-2, -1)), 'ended at'],
+    ['an expired certificate', () => cluster.ca.identity('node', 'n1', days(-2, -1)), 'expired at'],
     [
       'a certificate of another CA',
       async () => (await TestCa.create()).identity('node', 'n1'),
@@ -214,7 +214,7 @@ test('an outage stays UNAVAILABLE although one of three nodes has an expired cer
   await eventually('the SDK has seen the certificate', async () => {
     connectTimeoutMs *= 2;
     result = await resultOf(connect({ endpoints, identity, connectTimeoutMs }));
-    return result.includes('ended at');
+    return result.includes('expired at');
   });
   expect(result).toMatch(/^UNAVAILABLE: /);
 });

@@ -95,7 +95,7 @@ test('without a cluster it renews with a warning, and a new CA leaves former mem
   const renew = ['cert', 'renew', '--new-ca', '--in', prod, '--timeout', '100ms'];
   const { code, stderr } = await kvctl(renew);
   expect(code, stderr).toBe(0);
-  expect(stderr).toContain('did not say which names are revoked');
+  expect(stderr).toContain('could not read the revocations');
   for (const run of [2, 3]) expect(await CaFolder.open(prod).replaceCa()).toMatchObject({ run });
   expect(readdirSync(prod).filter((file) => file.endsWith('.old'))).toEqual([
     'n3.pem.old',

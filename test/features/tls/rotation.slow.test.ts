@@ -55,7 +55,7 @@ describe('three nodes under load', () => {
   }
 
   async function renewAll(ca: TestCa, options: IdentityOptions = {}): Promise<void> {
-    const taken = () => cluster.log.filter((line) => line.includes('took a new identity')).length;
+    const taken = () => cluster.log.filter((line) => line.includes('loaded a new identity')).length;
     const before = taken();
     cluster.write('shop', await ca.identity('writer', 'shop', options));
     for (const { id } of cluster.nodes) cluster.write(id, await ca.identity('node', id, options));
@@ -70,7 +70,7 @@ describe('three nodes under load', () => {
       [good.slice(0, 500), 'incomplete'],
       [await cluster.ca.identity('node', 'n2'), 'belongs to node n2'],
       [await cluster.ca.identity('admin', 'n1'), 'belongs to client n1'],
-      [await cluster.ca.identity('node', 'n1', days(-2, -1)), 'ended at'],
+      [await cluster.ca.identity('node', 'n1', days(-2, -1)), 'expired at'],
       [await cluster.ca.identity('node', 'n1', { hosts: [] }), 'both server and client'],
       [undefined, 'no such file'],
     ] as const) {
@@ -98,7 +98,7 @@ describe('three nodes under load', () => {
       connectTimeoutMs: 30_000,
     });
     await allSay(
-      '2 certificates end soon: till in 9 days, n2 in 12 days. Renew them: kvctl cert renew',
+      '2 certificates expire soon: till in 9 days, n2 in 12 days. Renew them: kvctl cert renew',
     );
     await eventually(
       'health warns',

@@ -22,6 +22,6 @@ test('a connection with TLS stays while its node speaks, and is replaced when a 
   proxy.forget();
   const lost = client.describe().catch((error: unknown) => error);
   await time.advance(4_000);
-  expect(await lost).toMatchObject({ message: expect.stringContaining('answered on a new one') });
+  expect(await lost).toMatchObject({ message: expect.stringContaining('responded on a new one') });
   expect(await client.describe()).toMatchObject({ nodeId: 'n1' });
 });

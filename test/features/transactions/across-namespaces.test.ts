@@ -22,8 +22,8 @@ test(
       if (change.type === 'put' && change.keyText === '1' && others.push(change)) break;
     // oxlint-disable-next-line typescript/no-misused-spread
     for (const entry of [read, { ...read }, ...others] as Entry<string>[]) {
-      expect(() => kv.transaction().check(entry)).toThrow('of the key "a/1", not of "1"');
-      expect(() => a.transaction().check('2', entry)).toThrow('not of "a/2"');
+      expect(() => kv.transaction().check(entry)).toThrow('for the key "a/1", not "1"');
+      expect(() => a.transaction().check('2', entry)).toThrow('not "a/2"');
       const tx = kv.transaction().check('a/1', entry).in(a).check(entry);
       expect(await tx.commit()).toMatchObject({ committed: true });
     }

@@ -330,7 +330,7 @@ describe('on a hot key', () => {
         expect.stringContaining('500 ms'),
         undefined,
         undefined,
-        expect.stringContaining('bytes in all'),
+        expect.stringContaining('bytes in total'),
         undefined,
       ]);
       expect([await kv.get('n'), (await queue.stats()).waiting]).toEqual([5, 2]);

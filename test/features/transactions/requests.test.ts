@@ -33,8 +33,8 @@ describe('a built transaction', () => {
     onOneNode(async (kv) => {
       const expiresAtMs = Math.floor(connectionOf(kv).wallMs());
       const transaction = kv.transaction().check('a', 'absent').check('a', undefined);
-      expect(() => transaction.check('a', { value: 'x' })).toThrow('another check');
-      expect(() => transaction.put('a', '', { expiresAtMs })).toThrow('has passed, 0 ms ago');
+      expect(() => transaction.check('a', { value: 'x' })).toThrow('already has a check');
+      expect(() => transaction.put('a', '', { expiresAtMs })).toThrow('is 0 ms in the past');
       for (const bad of [undefined, {}])
         expect(() => transaction.check(bad as never)).toThrow('takes an entry');
       await expect(kv.transaction().commit()).rejects.toThrow('0 keys');
@@ -77,7 +77,11 @@ describe('a built transaction', () => {
     }));
 
   test.each([
-    ['INVALID_ARGUMENT', 'kind: is unknown', 'n1 runs a release without transactions'],
+    [
+      'INVALID_ARGUMENT',
+      'kind: is unknown',
+      'n1 runs a release that does not support transactions',
+    ],
     ['NOT_SUPPORTED', 'not finalized', 'not finalized'],
   ] as const)('that an old cluster refuses with %s advises an upgrade', (code, refusal, message) =>
     onOneNode(async (kv) => {

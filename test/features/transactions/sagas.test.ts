@@ -250,7 +250,7 @@ describe('a saga', () => {
       const [run, onError] = [vi.fn(() => response), vi.fn()];
       const end = await kv.saga('s', [{ name: 'pay', run }], { onError }).run('1', 0);
       expect([end, run.mock.calls.length]).toEqual([{ state: 'done', results: {} }, 1]);
-      expect(String(onError.mock.calls[0])).toContain('the result of step "pay" is left out');
+      expect(String(onError.mock.calls[0])).toContain('the result of step "pay" was omitted');
     }),
   );
 

@@ -118,7 +118,7 @@ test('kvctl watch refuses a file that holds something else', async () => {
   writeFileSync(file, 'my notes');
   const run = kvctlWatch('--resume', file);
   expect(await run.code).toBe(2);
-  expect(run.text).toContain('holds no position');
+  expect(run.text).toContain('does not contain a watch position');
 });
 
 test('a change for which --exec failed comes again', async () => {

@@ -186,7 +186,7 @@ describe('a watch', () => {
     }));
 
   test.each([
-    [{}, 'has no watches'],
+    [{}, 'does not support watches'],
     [null, 'options:'],
     [{ key: 'a', prefix: 'a' }, 'key:'],
     [{ from: 'yesterday' }, 'from:'],

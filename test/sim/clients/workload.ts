@@ -277,7 +277,7 @@ export const WORKLOADS = {
   },
 
   /** Cancels its requests, which may or may not take effect. */
-  shortTimeoutClient: forever((client, { keys }) => {
+  impatient: forever((client, { keys }) => {
     const { stream } = client;
     const key = stream.pick(keys);
     const abort = new AbortController();

@@ -223,7 +223,11 @@ export class Channel {
     const server = this.#server;
     const call = this.#take(id);
     if (call === undefined || server === undefined) return;
-    const none: NoAnswer = { code: 'CANCELLED', message: 'the caller cancelled it', sent: true };
+    const none: NoAnswer = {
+      code: 'CANCELLED',
+      message: 'the caller canceled the request',
+      sent: true,
+    };
     this.client.post(0, () => call.onReply(undefined, none));
     this.#network.carry(this.client, server, 16, () => abandon(call));
   }

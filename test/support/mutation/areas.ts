@@ -13,7 +13,7 @@ export const AREAS: Readonly<Record<string, Area>> = {
   requests: {
     code: [
       /^src\/core\/(quorums|paxos|clocks|records)\//,
-      /^src\/coordinator\/(paxos\/|(read|write|plain)-operation|answers|keep-hints)/,
+      /^src\/coordinator\/(paxos\/|(read|write|plain)-operation|responses|keep-hints)/,
       /^src\/(replica\/commit|replica\/hints|maintenance\/hints)\//,
       /^src\/client\/requests\/operation\./,
     ],

@@ -132,10 +132,10 @@ test('a key is made by keyboard, never overwritten unseen, and deleted only afte
   await shows(page, 'Key', 'can still be lost');
   await store('note', 'theirs');
   await press(page, 'Save at QUORUM');
-  await shows(page, 'Key', 'The key has changed since you saw it');
+  await shows(page, 'Key', 'The key has changed since you loaded it');
   expect(await stored('note')).toBe('theirs');
   await shows(page, 'Value', 'theirs');
-  await press(page, 'Replace what is shown below');
+  await press(page, 'Overwrite the value below');
   await shows(page, 'Value', /does not expire.*mine/);
   await press(page, 'Delete');
   await page.getByRole('dialog').press('Escape');
@@ -168,12 +168,12 @@ test('a request is traced over all nodes, the log is filtered, and the probe rep
   await link('Log').click();
   await shows(page, 'Log', 'n2');
   await page.getByLabel('Filter').fill(MARKUP);
-  await shows(page, 'Log', 'No such lines');
+  await shows(page, 'Log', 'No matching lines');
   await link('Consistency').click();
   await press(page, 'Measure');
-  await shows(page, 'Pairs of levels', '0 %');
+  await shows(page, 'Results by level', '0 %');
   await press(page, 'Stop');
-  await shows(page, 'Pairs of levels', 'Measured at');
+  await shows(page, 'Results by level', 'Measured at');
 });
 
 test('a hidden page asks nothing, and goes on when it is shown', async () => {
@@ -207,9 +207,9 @@ test('a key whose replicas are late is not called absent, and is asked for again
   });
   await tab.go('keys?prefix=late');
   await link('late').click();
-  await page.getByText('No replica has answered').waitFor();
+  await page.getByText('No replica has responded').waitFor();
   first = 'nothing';
-  await page.getByText('No replica that answered has this key').waitFor();
+  await page.getByText('No replica that responded has this key').waitFor();
   await page.unrouteAll({ behavior: 'wait' });
   await shows(page, 'Value', 'in time');
 });
@@ -256,7 +256,7 @@ test('a node is loaded, skewed, delayed, paused, killed and started again', asyn
     await press(page, button);
     await shows(page, 'Nodes', new RegExp(`n3z3${state}`));
   }
-  await page.getByRole('heading', { name: '2 of 3 replicas serve' }).waitFor();
+  await page.getByRole('heading', { name: '2 of 3 replicas are serving' }).waitFor();
   await press(page, 'Start');
-  await page.getByRole('heading', { name: '3 of 3 replicas serve' }).waitFor();
+  await page.getByRole('heading', { name: '3 of 3 replicas are serving' }).waitFor();
 });

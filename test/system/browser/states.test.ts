@@ -80,7 +80,7 @@ test('a read-only page offers no change', async () => {
 test('a page needs the token, drops it from the address, keeps it against a wrong one, and says when the console ends', async () => {
   await using served = await consoleAs('admin');
   await using tab = await openPage(browser, new URL(served.address).origin);
-  await tab.page.getByText('This page needs its token').waitFor();
+  await tab.page.getByText('This page needs an access token').waitFor();
   await tab.page.goto(served.address);
   await shows(tab.page, 'Nodes', 'serving');
   expect(tab.page.url()).not.toContain('token');
@@ -97,12 +97,12 @@ test('a page recovers by itself when nodes come, go and come again', async () =>
   await cluster.node().stop();
   await using served = await consoleAs('admin');
   await using tab = await openPage(browser, served.address);
-  await tab.page.getByText('No answer from the cluster').waitFor();
+  await tab.page.getByText('No response from the cluster').waitFor();
   await cluster.node().start();
   await shows(tab.page, 'Nodes', 'serving');
   await tab.go('keys');
   await cluster.node().stop();
-  await shows(tab.page, 'Keys', 'No answer from the cluster');
+  await shows(tab.page, 'Keys', 'No response from the cluster');
   await cluster.node().start();
   await shows(tab.page, 'Keys', 'No keys yet');
   expect(tab.problems).toEqual([]);

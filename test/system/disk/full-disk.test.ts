@@ -34,7 +34,7 @@ test('full disks refuse new data without effect, serve reads over a restart, and
     if (++stored !== 64) continue;
     warning = (await kvctl('doctor', { endpoints: cluster.endpoints })).stdout;
   }
-  expect(warning).toMatch(/The disk of n1 has only .* free\. It takes no new data once/);
+  expect(warning).toMatch(/The disk of n1 has only .* free\. It stops accepting new data at/);
   expect(stored / 4).toBeGreaterThan(20);
   // A disk that is exactly at the limit may count as writable again after the next measurement.
   for (const disk of cluster.disks) disk.set({ kind: 'capacity', value: 59 * MIB });

@@ -97,5 +97,5 @@ test('a node whose first name server is dead finds its peers', async () => {
   );
   const program = n3.start();
   await n3.ready();
-  expect(program.output).not.toContain('greeting');
+  expect(program.output).not.toMatch(/greeting|complete the handshake/);
 });

@@ -44,7 +44,7 @@ describe('the cluster script, without a cluster', () => {
     const args = ['up', '--nodes', '1', '--base-port', String(layout.basePort)];
     const { code, stderr } = await script(...args);
     expect(code).toBe(1);
-    expect(stderr).toContain('n1 ended while it was starting (exit code');
+    expect(stderr).toContain('n1 exited during startup (exit code');
     expect(stderr).toContain(join(folder, 'n1'));
     await script('wipe', '--yes');
   });

@@ -127,7 +127,7 @@ describe('a command under a lock', () => {
 
   test('leaves no process running, and a warning says if some had to be ended', async () => {
     const program = held(`${LEAVE_ONE} exit 3`);
-    await program.said('ended processes that sh had left running');
+    await program.said('terminated processes that sh had left running');
     await program.said('released');
     expect(runs('child')).toBe(false);
     expect(await program.ended()).toBe(3);

@@ -319,7 +319,7 @@ describe('an error', () => {
     [['cluster', 'health'], 'kvctl cluster status'],
     [['del'], "missing required argument 'keys'"],
     [['del', '--prefix', ''], 'every key'],
-    [['del', 'x', '--prefix', 'y'], 'does not go with keys'],
+    [['del', 'x', '--prefix', 'y'], 'cannot be combined with keys'],
     [['get', 'x', '--consistency', 'MOST'], 'Allowed choices are ONE, TWO'],
     [['get', 'x', '--timeout', '5'], 'a positive duration with a unit'],
     [['get', 'x', '--endpoints', 'nowhere'], '"nowhere" is not HOST:PORT'],
@@ -327,8 +327,8 @@ describe('an error', () => {
     [['get', 'x', '--consistency', 'LOCAL_ONE'], 'zone: '],
     [['get', 'zz', '--key-hex'], 'hexadecimal'],
     [['import', 'x.json', '--key', '{'], '--key: '],
-    [['put', 'x', 'y', '--file', 'z'], 'both give the value'],
-    [['put', 'x', 'y', '--ttl', '30'], 'a duration of 1ms to 3650d'],
+    [['put', 'x', 'y', '--file', 'z'], 'VALUE cannot be combined with --file'],
+    [['put', 'x', 'y', '--ttl', '30'], 'a duration from 1ms to 3650d'],
   ] as const)('in usage exits with 2: %j', async (args, message) => {
     const { code, stdout, stderr } = await inProcess(args);
     expect({ code, stdout }).toEqual({ code: 2, stdout: '' });
@@ -367,7 +367,7 @@ describe('an error', () => {
     const { code, stdout, stderr } = await onCluster('del', 'first', '', 'third', '-o', 'raw');
     expect(code).toBe(2);
     expect(stdout.trim().split('\n')).toHaveLength(1);
-    expect(stderr).toContain('key 2 of 3, ""; 1 after it not tried: key: must not be empty');
+    expect(stderr).toContain('key 2 of 3, ""; 1 after it not attempted: key: must not be empty');
   });
 
   test.skipIf(process.platform !== 'linux')('while writing the output is reported', async () => {
@@ -488,7 +488,9 @@ describe('import and export', () => {
   test('the error for a truncated input names line and byte', async () => {
     expect(await withInput('[{"id":1},{"id"', 'import', '--key', 'broken/{id}')).toMatchObject({
       code: 1,
-      stderr: expect.stringContaining('line 1 (byte 15): the input ends before its array does'),
+      stderr: expect.stringContaining(
+        'line 1 (byte 15): the input ends in the middle of its array',
+      ),
     });
   });
 

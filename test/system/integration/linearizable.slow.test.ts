@@ -177,7 +177,7 @@ describe('kvctl lock', () => {
     const waiter = startOnCluster('lock', 'y', '--', 'echo', 'mine');
     await eventually('the waiting is told', () => waiter.output.stderr.includes('\n'));
     expect(waiter.output.stderr).toMatch(
-      /^waiting for lock y: held by the first since .*, free 1 min after/,
+      /^waiting for lock y: held by the first since .*, expires 1 min after/,
     );
     holder.child.kill('SIGTERM');
     expect(await holder.ended).toMatchObject({ code: 3, stdout: 'told\n' });

@@ -157,7 +157,7 @@ test('a restore into a new cluster that programs have used says so, and what eac
   const { code, stderr } = await inShell('restore counters', anew);
   expect(code).toBe(4);
   expect(stderr).toMatch(/re-created, applications have written.*Stop the applications/s);
-  expect(stderr).toContain('sets back 1 key ("counter"), and deletes 1 key ("order/1")');
+  expect(stderr).toContain('rolls back 1 key ("counter"), and deletes 1 key ("order/1")');
   expect(stderr).toMatch(/--missing .*does not restore 1 key \("counter"\)/);
 });
 

@@ -11,7 +11,7 @@ test.runIf(canUnshare)('a command is ended although /proc shows another PID name
     const { CommandGroup } = await import('${module}');
     const guard = { add() {}, delete() {} };
     const group = await CommandGroup.start(['sleep', '10'], { environment: {}, guard });
-    await group.end(5_000);
+    await group.terminate(5_000);
     process.exit((await group.ended).code);`;
   const args = [...UNSHARE, process.execPath, '--input-type=module', '-e', script];
   expect(spawnSync('unshare', args).status).toBe(143);

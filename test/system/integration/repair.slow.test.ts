@@ -130,7 +130,7 @@ describe('a difference between replicas', () => {
     });
     expect(await bench.run('explain', 'key/7')).toMatchObject({
       code: 0,
-      stdout: expect.stringMatching(/All replicas hold the same record[^]*n1 +nobody .*n3 equal/),
+      stdout: expect.stringMatching(/All replicas hold the same record[^]*n1 +none .*n3 equal/),
     });
   });
 
@@ -179,7 +179,7 @@ describe('a difference between replicas', () => {
     expect(await bench.run(...advised.split(' '), '-o', 'jsonl')).toEqual({
       code: 0,
       stdout: '{"key":"key/9","copied":true}\n',
-      stderr: 'n1 has given up 1 damaged record.\n',
+      stderr: 'n1 discarded 1 damaged record.\n',
     });
     expect(await bench.kv.getMany(KEYS)).toEqual(KEYS.map(() => 'as written'));
   });
@@ -224,7 +224,7 @@ describe('a network partition', () => {
     }
     expect(await bench.run('cluster', 'status')).toMatchObject({
       code: 0,
-      stdout: expect.stringMatching(/NODE +HINTS OWED[^]*n3 +none/),
+      stdout: expect.stringMatching(/NODE +PENDING HINTS[^]*n3 +none/),
     });
   });
 });

@@ -26,10 +26,10 @@ test('a node that waits for its seeds answers health checks, and stops on SIGTER
   expect(await node.stop()).toBe(0);
   expect(node.log).toContain('node.stopped');
   expect(node.log).toContain(`the data folder is ${data}`);
-  expect(node.log).toContain('may take 64.0 GiB of memory');
+  expect(node.log).toContain('may use up to 64.0 GiB of memory');
   expect(node.log.includes('Lower --memory')).toBe(memoryLimitBytes() < 2 ** 36);
   expect(node.log).toContain('--data overrides QUORATE_DATA');
-  expect(node.log).toContain('QUORATE_SEED is no setting');
+  expect(node.log).toContain('QUORATE_SEED is not a known setting');
 });
 
 test('if the metrics port is in use, a node says so, unless its folder is locked too', async () => {

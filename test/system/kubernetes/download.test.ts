@@ -127,7 +127,7 @@ test('an expired base of an older chain fails neither a restore nor a check', as
   expect(await kvctl(['restore', bucket, '--check'])).toMatchObject({
     code: 0,
     stdout: expect.stringContaining('6 files intact'),
-    stderr: expect.stringContaining('2 old increments cannot be restored'),
+    stderr: expect.stringContaining('2 old incremental backups cannot be restored'),
   });
 });
 

@@ -76,7 +76,7 @@ test('a role is in force on all nodes when kvctl role set ends', async () => {
   await succeeds('shop', `put orders/${MARK} ${MARK}`);
   expect(await succeeds('shop', `get orders/${MARK}`)).toContain(MARK);
   await fails('shop', `put ${'x'.repeat(128)}${MARK} ${MARK}`, 7, 'keys that begin with "orders/"');
-  await fails('shop', 'scan', 7, 'must lie in one prefix');
+  await fails('shop', 'scan', 7, 'must be within a single prefix');
   await fails('shop', 'verify', 7, 'needs admin');
   await fails('shop', 'role set orders --write x', 7, 'needs admin');
   await succeeds('shop', 'cluster status -o json');
@@ -86,7 +86,7 @@ test('a role is in force on all nodes when kvctl role set ends', async () => {
 
 test('bad input is refused with what is wrong', async () => {
   await fails('admin', 'role set writer --read a', 2, 'is built in');
-  await fails('admin', 'role set orders', 2, 'give --read or --write');
+  await fails('admin', 'role set orders', 2, 'specify --read or --write');
   await fails('admin', 'role delete nobody', 3, 'no custom role');
   await fails('admin', 'revoke orders/shop', 2, 'a name must be');
   await fails('admin', 'role load prod/shop.pem', 2, 'is not JSON');

@@ -67,7 +67,7 @@ describe('the cluster script', () => {
     expect(lines.filter((line) => line.length > 80)).toEqual([]);
     expect(lines.length).toBeLessThan(50);
     expect(stdout).toMatch(
-      /up to date +300 +300 +300\n[^]*they are equal\.\n[^]*Your nodes keep running/,
+      /up to date +300 +300 +300\n[^]*they are equal\.\n[^]*Your nodes are still running/,
     );
     expect(pids()).toEqual(before);
     for (const id of ['n1', 'n2', 'n3']) expect(await statusOf(id)).toMatchObject({ faults: [] });

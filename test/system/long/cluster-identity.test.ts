@@ -76,7 +76,9 @@ describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS },
     const crossed = launch('theirs-n3', 'n3', [0, 1, 5]);
     // Nodes of the wrong cluster refuse it. Those of its own cluster tell it the right addresses.
     await serves(crossed);
-    expect(crossed.log).toMatch(/belongs to another cluster than node n3, though both are called/);
+    expect(crossed.log).toMatch(
+      /belongs to a different cluster than node n3, though both are called/,
+    );
     expect(await incarnations()).toEqual(before);
     for (const [place, name] of [
       [0, 'ours'],
@@ -100,10 +102,10 @@ describe('a node that is started with wrong addresses', { timeout: TIMEOUT_MS },
     const twin = launch('copied-unit', 'n1', [6, 1, 2]);
     await eventually('it says why it waits', async () => {
       const status = await statusOf(twin);
-      return status?.reason.includes(`n1 serves at ${n1.endpoint} already`) === true;
+      return status?.reason.includes(`n1 is already serving at ${n1.endpoint}`) === true;
     });
     expect((await statusOf(twin))?.state).toBe('waiting');
-    expect(n2.log.match(/a second process says that it is n1, and is refused/g)).toHaveLength(1);
+    expect(n2.log.match(/a second process claims to be n1, and is refused/g)).toHaveLength(1);
     // It must not take the place of the real member while that restarts.
     await n1.stop('SIGTERM');
     n1.launch();

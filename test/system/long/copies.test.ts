@@ -183,7 +183,7 @@ test.each([false, true])(
     await establish('value');
     await stop(n1, n2);
     const [named] = ['n1', 'n2'].map((id) => launch(id, 'new')) as [NodeProcess];
-    await untilSaid(2, 'cluster status', 'what only they knew is lost');
+    await untilSaid(2, 'cluster status', 'data held only by them is lost');
     await stop(named);
     launch('n1', 'new', ORIGINAL, '--trust-folder');
     await untilDone(2, 'cluster status');

@@ -68,9 +68,9 @@ test('an operator aborts a change, replaces a dead node, and rescues the last on
   const waiting = kvctlOn(n1, 'cluster replace n2 --with n4');
   await untilSaid(n1, 'cluster changes', '--absent n2');
   expect(await kvctlOn(n1, 'cluster zone n1 b')).toMatch(/^4: .*another change is in progress/);
-  expect(await kvctlOn(n1, 'doctor')).toContain('Members are changing: n4 joins');
+  expect(await kvctlOn(n1, 'doctor')).toContain('change is in progress: n4 joins');
   expect(await kvctlOn(n1, `backup ${join(cluster.folder, 'backup')}`)).toMatch(/^0: /);
-  expect(await kvctlOn(n1, 'cluster abort')).toContain('given up. Members: n1, n2, n3;');
+  expect(await kvctlOn(n1, 'cluster abort')).toContain('canceled. Members: n1, n2, n3;');
   expect(await waiting).toMatch(/^4: .*the change was aborted/s);
   expect(await kvctlOn(n1, 'cluster replace n2 --with n4 --dead')).toContain(
     'Members: n1, n3, n4;',
@@ -141,13 +141,13 @@ test('an emptied first member that shared no keys asks the others for the member
   await using cluster = await ProcessCluster.start(2, ['--replication', '1']);
   const n1 = cluster.node('n1');
   await kvctlOn(n1, 'put key value');
-  await untilSaid(n1, 'cluster replication 2', 'The change is over');
+  await untilSaid(n1, 'cluster replication 2', 'The change is complete');
   await n1.stop('SIGKILL');
   rmSync(join(cluster.folder, 'n1'), { recursive: true });
   n1.log = '';
   n1.launch();
   await untilSaid(n1, 'get key --consistency ALL', '0: value');
-  expect(/member list 4|the replica serves/.exec(n1.log)?.[0]).toBe('member list 4');
+  expect(/member list 4|the replica is serving/.exec(n1.log)?.[0]).toBe('member list 4');
 });
 
 test('the others refuse a lone first member that was emptied, and rebuild it once it has seeds', async () => {

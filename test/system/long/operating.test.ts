@@ -101,7 +101,7 @@ describe('a node with a damaged data folder', () => {
     const toN2 = openUnaryClient(n2.endpoint, { timeoutMs: 2_000 });
     await untilState([n2], 'serving');
     const { setAside } = await n2.status();
-    expect(setAside).toMatchObject([{ reason: 'CURRENT names no manifest that exists' }]);
+    expect(setAside).toMatchObject([{ reason: 'CURRENT does not name an existing manifest' }]);
     expect(n2.log).toContain(setAside[0]?.folder);
     expect(await toN2.get(bytes('k'), { consistency: 'ONE' })).toMatchObject({ found: true });
     toN1.close();
@@ -116,7 +116,7 @@ test.each([
   await prepare(join(folder, 'n1'));
   node.launch(`ulimit -n ${limit}; exec "$@"`);
   const named = new RegExp(
-    `too many files and connections are open: the limit of this process is ${limit}`,
+    `too many files and connections are open: the limit for this process is ${limit}`,
   );
   if (what.includes('does not start')) {
     expect(await node.ended()).toBe(1);
@@ -203,7 +203,7 @@ test.skipIf(!canMount)(
         () => false,
       ),
     );
-    await eventually('its log is whole', () => /opened again/.test(log()));
+    await eventually('its log is whole', () => /has been reopened/.test(log()));
     for (const line of log().trimEnd().split('\n')) JSON.parse(line);
   },
 );

@@ -77,7 +77,7 @@ async function liveThrough(
     expect(await idle.get(`c/${round}`)).toBe('v');
     await eventually('the copy follows', () => cached.has(`c/${round}`) && cached.size === 1);
     await eventually('the worker goes on', () => done.includes(round));
-    expect(await following).toContain('the stream was set back');
+    expect(await following).toContain('the stream was rolled back');
     expect((await fresh.getMany(unknown)).filter(Boolean)).toEqual([]);
   }
   stopping.abort();

@@ -159,7 +159,7 @@ test('a client whose certificate expires goes on with its renewed file, and is o
     eventually('it is refused', () =>
       client.describe().then(
         () => false,
-        ({ message }: Error) => message.includes('ended at'),
+        ({ message }: Error) => message.includes('expired at'),
       ),
     ),
   );

@@ -82,11 +82,16 @@ type Scene = [
 
 test.each<Scene>([
   ['nothing', () => {}, [], []],
-  ['a node that is down', (_, n3) => n3.stop(), ['n3 does not run', 'n1 owes n3'], ['NodeDown']],
+  [
+    'a node that is down',
+    (_, n3) => n3.stop(),
+    ['n3 is not running', 'n1 has [0-9,]+ pending hints? for n3'],
+    ['NodeDown'],
+  ],
   [
     'two nodes down',
     (n2, n3) => Promise.all([n2.stop(), n3.stop()]),
-    ['n2 does not run', 'n3 does not run'],
+    ['n2 is not running', 'n3 is not running'],
     ['NodeDown', 'NoMajority', 'Errors'],
   ],
   [
@@ -97,20 +102,20 @@ test.each<Scene>([
       const states = async () => (await n2.status()).peers.map(({ state }) => state);
       await expect.poll(states, { timeout: 40_000 }).not.toEqual(['connected', 'connected']);
     },
-    ['n3 hears nothing from n2'],
+    ['n3 receives nothing from n2'],
     ['LinkDown'],
   ],
   ['a slow network', (_, n3) => n3.inject({ delayMs: 80 }), ['network-slow'], []],
   [
     'a wrong clock',
     (_, n3) => n3.inject({ skewMs: 2_000 }),
-    ['n3 is 2 s ahead. It coordinates no'],
+    ['n3 is 2 s ahead. The node refuses to coordinate'],
     ['ClockOff', 'NotServing'],
   ],
   [
     'a full disk',
     (_, n3) => (n3.disk.isFull = true),
-    ['disk of n3 takes no writes'],
+    ['disk of n3 is not accepting writes'],
     ['NotServing'],
   ],
   [
@@ -122,7 +127,7 @@ test.each<Scene>([
   [
     'slow disks',
     (n2, n3) => (n2.disk.syncMs = n3.disk.syncMs = 300),
-    ['A sync takes n3'],
+    ['A disk sync on n3 takes'],
     ['Slow', 'DiskSlow'],
   ],
   [
@@ -132,7 +137,7 @@ test.each<Scene>([
       n3.disk.wipe();
       await n3.start();
     },
-    ['n3 cannot serve before n2 runs'],
+    ['n3 cannot serve until n2 is running'],
     ['NodeDown', 'NotServing', 'Errors'],
   ],
   [
@@ -210,15 +215,15 @@ test('doctor names a process that hangs, its pause afterwards, and a lack of fil
   n3.launch('ulimit -n 300; exec "$@"');
   await cluster.ready();
   n3.signal('SIGSTOP');
-  await doctorNames(settings, 'n3 answers nobody');
+  await doctorNames(settings, 'n3 is not responding');
   n3.signal('SIGCONT');
-  await doctorNames(settings, 'n3 answered nothing for');
+  await doctorNames(settings, 'n3 was unresponsive for');
   await cluster.ready();
   for (let i = 0; i < 300; i++) {
     const socket = dial(Number(n3.endpoint.split(':')[1]), '127.0.0.1').on('error', () => {});
     onTestFinished(() => void socket.destroy());
   }
-  await doctorNames(settings, 'n3 takes no new connections');
+  await doctorNames(settings, 'n3 accepts no new connections');
 });
 
 test('doctor and an alert report a heap that is nearly full', async () => {
@@ -244,10 +249,10 @@ test('an hour later, doctor names a stalled upgrade, and replicas that were not 
   await cluster.ready();
   expect(JSON.stringify(await diagnose(settings))).not.toMatch(/mixed-releases|replicas-differ/);
   for (const node of cluster.nodes) node.signal('SIGUSR2');
-  await doctorNames(settings, 'mixed-releases', 'n2 runs 0.1.0, which cannot tell');
+  await doctorNames(settings, 'mixed-releases', 'n2 runs 0.1.0, which does not report');
   await cluster.node('n2').stop();
   cluster.node('n1').signal('SIGUSR2');
-  await doctorNames(settings, 'n1 and n2 have not been found equal');
+  await doctorNames(settings, 'n1 and n2 have not been confirmed in sync');
   await alertFires(settings, 'NotRepaired');
 });
 

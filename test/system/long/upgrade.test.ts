@@ -25,7 +25,7 @@ describe.each(RELEASES)('a cluster of release %s', (release) => {
       await using cluster = await ProcessCluster.start(3, [], kvctlOf(builtCheckout(commit)));
       using tunnel = await openTunnel(cluster.endpoints);
       const { stdout, stderr } = await tunnel.kvctl('doctor');
-      expect(stdout).toContain('3 of 3 replicas serve');
+      expect(stdout).toContain('3 of 3 replicas are serving');
       expect(stdout).not.toMatch(/n[23]/);
       expect(stderr).toMatch(/n2 was not examined: .* nodes before 0.4.0 cannot forward/);
     },
@@ -52,14 +52,14 @@ describe('a cluster of an earlier folder format', () => {
       await install(node, KVCTL);
       await cluster.ready();
     }
-    expect(await onN1('cluster status')).toContain('waits for the new release on n3');
+    expect(await onN1('cluster status')).toContain('waiting for the new release on n3');
     expect(await onN1('cluster finalize')).toContain('an earlier release still runs on n3');
 
     await eventually('both know the identity of the cluster', () =>
       [n1, n2].every(({ log }) => log.includes('the cluster has an identity')),
     );
     await n3.stop();
-    expect(await onN1('cluster finalize --dead n3')).toMatch(/^0: The upgrade is final/);
+    expect(await onN1('cluster finalize --dead n3')).toMatch(/^0: The upgrade is finalized/);
     rmSync(join(cluster.folder, 'n3'), { recursive: true });
     n3.launch();
     await eventually('n3 is told what to do', () => n3.log.includes('upgrade n3'));
@@ -92,6 +92,6 @@ test('nodes of 0.3.0 and of today are healthy together, to the kvctl of either',
     expect(status).toMatch(/^n2 .* 0\.3\.0/m);
     expect(await onCluster('cluster finalize')).toMatch(/^0: /);
     expect(await onCluster('verify')).toMatch(/^0: /);
-    expect(await onCluster('doctor --probe')).toContain('3 of 3 replicas serve');
+    expect(await onCluster('doctor --probe')).toMatch(/3 of 3 replicas (serve|are serving)/);
   }
 });

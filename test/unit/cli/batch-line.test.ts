@@ -34,10 +34,10 @@ describe('a line of a batch', () => {
     ['{"op":"toString","key":"a"}', /^op: must be/],
     ['{"op":"get"}', /^key: must be/],
     ['{"op":"put","key":"a"}', /^value: must be/],
-    ['{"op":"get","key":"a","value":"b"}', /^value: does not go/],
+    ['{"op":"get","key":"a","value":"b"}', /^value: cannot be combined/],
     ['{"op":"get","key":"a","tll":"1s"}', /^has an unknown field "tll"/],
-    ['{"op":"get","key":"a","ttl":"1s"}', /^ttl: does not go with "get"/],
-    ['{"op":"put","key":"a","value":"b","ttl":30}', /^ttl: must be a duration of 1ms to 3650d/],
+    ['{"op":"get","key":"a","ttl":"1s"}', /^ttl: cannot be combined with "get"/],
+    ['{"op":"put","key":"a","value":"b","ttl":30}', /^ttl: must be a duration from 1ms to 3650d/],
     ['{"op":"put","key":"a","value":"b","ttl":"0s"}', /^ttl: must be/],
   ])('%s is refused, naming the field', (text, problem) => {
     expect(parseOperation(text)).toEqual({ problem: expect.stringMatching(problem) });

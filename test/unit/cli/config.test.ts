@@ -166,7 +166,7 @@ describe('the configuration of a node', () => {
   test('a file with an unknown key is refused, naming the key', () => {
     const file = tomlFile('replicas = 3\n');
     expect(refusal({ flags: COMPLETE, file })).toMatch(
-      /unknown key "replicas"; known are .*cluster,/,
+      /unknown key "replicas"; valid keys are .*cluster,/,
     );
   });
 
@@ -309,7 +309,7 @@ describe('paths in the settings', () => {
     };
     load(started('data = "/a"\nreplication = 3', { environment }));
     expect(warnings).toEqual([
-      expect.stringContaining('QUORATE_REPLICAS is no setting'),
+      expect.stringContaining('QUORATE_REPLICAS is not a known setting'),
       `QUORATE_DATA overrides data in ${join(folder, 'etc/node.toml')}`,
     ]);
   });

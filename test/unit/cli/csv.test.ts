@@ -38,7 +38,7 @@ describe('a CSV file', () => {
     const { notes } = await readInput('Users\n\nid, name\n1, Ada\n', { key });
     expect(notes).toEqual([
       'The header is line 3. The lines above it are ignored.',
-      'Blanks around cells are removed, because the header has blanks around its names.',
+      'Spaces around cells are trimmed, because the header has spaces around its names.',
     ]);
     expect((await readInput('sep=;\n\nid;name\n1;Ada\n', { key })).notes).toEqual([]);
   });
@@ -68,7 +68,7 @@ describe('a CSV file', () => {
     const records = await stored(text, { key, value: 'name', chunkBytes: 5_000 });
     expect(records).toHaveLength(2_003);
     expect(records.filter((record) => record.startsWith('rejected'))).toEqual([records[1_000]]);
-    expect(records[1_000]).toContain('a cell begins with a quote, and no quote ends it');
+    expect(records[1_000]).toContain('a quoted cell has no closing quote');
     expect(records.slice(-2)).toEqual(['u/8 = a "b"', 'u/9 = ']);
   });
 
@@ -90,7 +90,7 @@ describe('the columns of --key', () => {
     expect(await stored('ID,Name\n1,Ada\n', { key })).toEqual(['u/1 = {"ID":"1","Name":"Ada"}']);
     expect(await stored('ID,id\n1,2\n', { key, value: 'ID' })).toEqual(['u/2 = 1']);
     await expect(readInput('ID,Id\n1,2\n', { key })).rejects.toThrow(
-      'line 1: more than one column is like "id"; the columns are: ID, Id',
+      'line 1: more than one column matches "id"; the columns are: ID, Id',
     );
   });
 

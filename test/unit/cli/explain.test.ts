@@ -7,7 +7,7 @@ test('behind a frozen replica, the waits of explain add up to no more than its t
   let nowMs = 0;
   using clock = vi.spyOn(performance, 'now');
   clock.mockImplementation(() => nowMs);
-  const kept = (_: string, timeoutMs: number) => ({
+  const getPooledClient = (_: string, timeoutMs: number) => ({
     describe: () => Promise.resolve({ nodeId: 'n1', members: [{ id: 'n2', address: 'n2:1' }] }),
     status: () => Promise.resolve({ nodeId: 'n2', peers: [] }),
     explain(_key: Uint8Array, waitMs = timeoutMs) {
@@ -19,7 +19,7 @@ test('behind a frozen replica, the waits of explain add up to no more than its t
       return Promise.reject(new KvError('TIMED_OUT', 'frozen'));
     },
   });
-  const settings = { endpoints: ['n1:1'], timeoutMs: 40, statusTimeoutMs: 40, kept };
+  const settings = { endpoints: ['n1:1'], timeoutMs: 40, statusTimeoutMs: 40, getPooledClient };
   const { states } = await gatherCopies(Buffer.from('k'), settings as unknown as Settings);
   expect(states).toMatchObject([{ node: 'n2', reason: 'frozen' }]);
   expect(nowMs).toBe(40);

@@ -6,7 +6,7 @@ import { errorFromStatus, errorToStatus } from '../../../src/wire/messages/statu
 test('a finalize that may have taken effect warns against going back', () => {
   const error = withFinalizeAdvice(new KvError('TIMED_OUT', 'no answer', { outcome: 'unknown' }));
   expect(error.outcome).toBe('unknown');
-  expect(error.advice).toContain('Do not go back');
+  expect(error.advice).toContain('Do not downgrade');
 });
 
 test('the advice of a node that refuses to finalize reaches the operator', () => {

@@ -60,9 +60,9 @@ describe('an export of etcdctl', () => {
 
   test.each([
     ['[]', 'does not look like output of etcdctl'],
-    [ETCD + ETCD, 'something follows the end of the array'],
-    [ETCD.slice(0, -40), 'ends before its array does'],
-    [ETCD.slice(0, -5), 'something follows the end of the array'],
+    [ETCD + ETCD, 'unexpected data after the end of the array'],
+    [ETCD.slice(0, -40), 'ends in the middle of its array'],
+    [ETCD.slice(0, -5), 'unexpected data after the end of the array'],
   ])('is refused when it is %s', async (text, problem) => {
     await expect(readInput(text, { from: 'etcd', chunkBytes: 1_000 })).rejects.toThrow(problem);
   });

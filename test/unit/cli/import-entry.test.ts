@@ -84,13 +84,16 @@ describe('an imported record', () => {
   });
 
   test.each([
-    ['{"key":"a","value":"b","expiresAt":1005}', /give --expires-field expiresAt:s if/],
+    ['{"key":"a","value":"b","expiresAt":1005}', /use --expires-field expiresAt:s if/],
     ['{"key":"a","value":"b","expiresAt":"2026-11-22T18:00:00"}', /with a time zone/],
     ['{"key":"a","value":"b","expiresAt":"2026-99-22T18:00:00Z"}', /^has an "expiresAt"/],
     ['{"key":"a","value":"b","expiresAt":"2030-02-30T00:00:00Z"}', /^has an "expiresAt"/],
     ['{"key":"a","value":"b","expiresAt":"2030-04-31T00:00+02:00"}', /^has an "expiresAt"/],
-    ['{"key":"a","value":"b","ttl":30}', /without a unit in "ttl": give --ttl-field ttl:s/],
-    ['{"key":"a","value":"b","ttl":"soon"}', /^has a "ttl" that is not a duration of 1ms to 3650d/],
+    ['{"key":"a","value":"b","ttl":30}', /without a unit in "ttl": use --ttl-field ttl:s/],
+    [
+      '{"key":"a","value":"b","ttl":"soon"}',
+      /^has a "ttl" that is not a duration from 1ms to 3650d/,
+    ],
     ['{"key":"a","value":"b!","base64":true}', /"value" is not base64/],
     ['{"key":"a","value":"b","ttl":"1s","expiresAt":"1970-01-01T00:00Z"}', /^has both/],
   ])('%s is rejected', (json, reason) => {

@@ -30,7 +30,7 @@ describe('the expiry in a field', () => {
     [ttl('f:s'), -1, undefined],
     [ttl('f:ms'), '-1', undefined],
     [ttl('f:s'), '', undefined],
-    [ttl('f:s'), 0, expect.stringContaining('never or already')],
+    [ttl('f:s'), 0, expect.stringContaining('"never expires" or "already expired"')],
     [ttl('f:s'), -2, EXPIRED],
     [ttl('f:s'), 1_800_000_000, expect.stringContaining('more than ten years')],
     [ttl('f:s'), '3,600', expect.stringContaining('neither a plain number')],
@@ -38,9 +38,13 @@ describe('the expiry in a field', () => {
     [expires('f:s'), 1_800_000_000.25, { expiresAtMs: 1_800_000_000_250 }],
     [expires('f'), '2027-01-15T08:00Z', { expiresAtMs: 1.8e12 }],
     [expires('f:s'), null, undefined],
-    [expires('f:s'), 0, expect.stringContaining('never or already')],
+    [expires('f:s'), 0, expect.stringContaining('"never expires" or "already expired"')],
     [expires('f:ms'), 1_800_000_000, expect.stringContaining('a time in 1970')],
-    [expires('f:s'), 1.8e12, expect.stringMatching(/^has in "f" .* --expires-field f:ms/)],
+    [
+      expires('f:s'),
+      1.8e12,
+      expect.stringMatching(/^has a time .* in "f": use --expires-field f:ms/),
+    ],
     [expires('f'), 1.8e12, expect.stringContaining('--expires-field f:ms')],
   ])('%j reads %j as %j', (field, value, expiry: unknown) => {
     expect(readExpiry({ f: value }, field)).toEqual(expiry);
@@ -105,7 +109,9 @@ describe('a field that is not used', () => {
 
   test('is not named beyond the first hundred', () => {
     const records = Array.from({ length: 500 }, (_, at) => ({ [`f${at}`]: 1 }));
-    expect(warnings(ENTRIES, ...records).slice(100)).toEqual([expect.stringMatching(/^more/)]);
+    expect(warnings(ENTRIES, ...records).slice(100)).toEqual([
+      expect.stringMatching(/^additional unused/),
+    ]);
   });
 });
 

@@ -26,8 +26,12 @@ describe('a key template', () => {
   test('rejects a record if a field is missing, null, an object or an array, and names the field', () => {
     expect(keyOf('{nmae}', city)).toBe('rejected: has no field "nmae"');
     expect(keyOf('{area.x}', city)).toBe('rejected: has no field "area.x"');
-    expect(keyOf('{area}', city)).toBe('rejected: field "area" is an object, not part of a key');
-    expect(keyOf('{a}', { a: null })).toBe('rejected: field "a" is null, not part of a key');
+    expect(keyOf('{area}', city)).toBe(
+      'rejected: field "area" is an object, which cannot be part of a key',
+    );
+    expect(keyOf('{a}', { a: null })).toBe(
+      'rejected: field "a" is null, which cannot be part of a key',
+    );
     expect(keyOf('{a}', 'text')).toBe('rejected: has no field "a"');
     expect(keyOf('{toString}', {})).toBe('rejected: has no field "toString"');
   });

@@ -22,14 +22,14 @@ describe('the message while waiting for a lock', () => {
     expect(
       formatWaitingMessage('lock jobs', entry(JSON.stringify(record)), RENEWED_MS + 2_000),
     ).toBe(
-      'waiting for lock jobs: held by db1:4711 since 2023-11-14T22:13:20.000Z, renewed 2 s ago, free 10 s after its last renewal',
+      'waiting for lock jobs: held by db1:4711 since 2023-11-14T22:13:20.000Z, renewed 2 s ago, expires 10 s after its last renewal',
     );
   });
 
   test('works without a name or a renewal, and with a holder whose clock is ahead', () => {
     const record = { holder: 'x', ttlMs: 500 };
     expect(formatWaitingMessage('lock jobs', entry(JSON.stringify(record)), RENEWED_MS - 1)).toBe(
-      'waiting for lock jobs: held since 2023-11-14T22:13:25.000Z, renewed 0 ms ago, free 500 ms after its last renewal',
+      'waiting for lock jobs: held since 2023-11-14T22:13:25.000Z, renewed 0 ms ago, expires 500 ms after its last renewal',
     );
   });
 

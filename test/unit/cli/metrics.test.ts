@@ -56,7 +56,7 @@ describe('the metrics server', () => {
     report = { ...STATUS, state: 'refilling', reason: 'it needs n3' };
     expect(await ask('ready')).toBe('503 refilling: it needs n3\n');
     report = { ...STATUS, state: 'serving', conditions: { cutOff: true } as Conditions };
-    expect(await ask('ready')).toMatch(/^503 cut off: it reaches no majority/);
+    expect(await ask('ready')).toMatch(/^503 cut off: it cannot reach a majority/);
     expect(await ask('live')).toBe('200 ok\n');
   });
 

@@ -3,12 +3,12 @@ import { LogOutput } from '../../../cli/commands/serve/node-log.js';
 
 /** A log on a disk with little space. */
 function smallDisk() {
-  const disk = { written: '', remainingEntries: 0, lost: [] as string[] };
+  const disk = { written: '', room: 0, lost: [] as string[] };
   const output = new LogOutput(
     (bytes) => {
-      if (disk.remainingEntries === 0) throw new Error('ENOSPC: no space left on device, write');
-      const taken = Buffer.from(bytes).toString().slice(0, disk.remainingEntries);
-      disk.remainingEntries -= taken.length;
+      if (disk.room === 0) throw new Error('ENOSPC: no space left on device, write');
+      const taken = Buffer.from(bytes).toString().slice(0, disk.room);
+      disk.room -= taken.length;
       disk.written += taken;
       return taken.length;
     },
@@ -20,11 +20,11 @@ function smallDisk() {
 describe('the log of a node on a full disk', () => {
   test('keeps its lines until there is space, and completes the line that was cut', () => {
     const { disk, output } = smallDisk();
-    disk.remainingEntries = 10;
+    disk.room = 10;
     output.write('first\n');
     output.write('second\n');
     expect(disk.written).toBe('first\nseco');
-    disk.remainingEntries = 1_000;
+    disk.room = 1_000;
     output.write('third\n');
     expect(disk.written).toBe('first\nsecond\nthird\n');
     expect(disk.lost).toEqual([]);
@@ -35,7 +35,7 @@ describe('the log of a node on a full disk', () => {
     const long = `${'x'.repeat(99_999)}\n`;
     for (let i = 0; i < 5; i++) output.write(long);
     output.write('short\n');
-    disk.remainingEntries = 1_000_000;
+    disk.room = 1_000_000;
     output.write('when there is room\n');
     expect(disk.written).toBe(`${long}${long}when there is room\n`);
     expect(disk.lost).toEqual(['4: ENOSPC: no space left on device, write']);

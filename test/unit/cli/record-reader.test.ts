@@ -111,7 +111,7 @@ describe('JSON lines', () => {
       ]);
     }
     const cut = readInput(`${objects.join('')}{"id":`, { chunkBytes: 40_000 });
-    await expect(cut).rejects.toThrow('the input ends before its last record does');
+    await expect(cut).rejects.toThrow('the input ends in the middle of its last record');
   });
 
   test('that are cut off do not affect other lines', async () => {
@@ -180,12 +180,12 @@ describe('a JSON array', () => {
   test.each([
     ['', 0, 'the input is empty'],
     ['{"a":1}', 0, 'must begin with ['],
-    ['[1,2', 1, 'ends before its array does'],
+    ['[1,2', 1, 'ends in the middle of its array'],
     ['[1,]', 1, 'a record was expected before ]'],
     ['[1,,2]', 1, 'a record was expected before ,'],
     ['[,1]', 0, 'a record was expected before ,'],
-    ['[1}', 0, 'a } that nothing opened'],
-    ['[1][2]', 1, 'something follows'],
+    ['[1}', 0, 'unmatched }'],
+    ['[1][2]', 1, 'unexpected data after'],
   ])('%j gives %i records, and then an error with the position', (text, count, problem) => {
     const splitter = new ArraySplitter();
     const records: unknown[] = [];

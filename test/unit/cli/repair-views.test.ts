@@ -255,10 +255,10 @@ describe('the status of repair', () => {
     ];
     expect(renderTable(REPAIR_COLUMNS, nodes)).toBe(
       [
-        'NODE  HINTS OWED   DIFFERING  REPAIRED  LAST COMPARED',
-        'n1    3 to n2              1   4.0 KiB  n2 equal 3 s ago',
-        'n2    none        rebuilding   4.0 KiB  n2 equal 3 s ago',
-        'n3    -                    -         -  -',
+        'NODE  PENDING HINTS   DIFFERING  REPAIRED  LAST COMPARED',
+        'n1    3 to n2                 1   4.0 KiB  n2 equal 3 s ago',
+        'n2    none           rebuilding   4.0 KiB  n2 equal 3 s ago',
+        'n3    -                       -         -  -',
         '',
       ].join('\n'),
     );
@@ -268,15 +268,15 @@ describe('the status of repair', () => {
     const repair = { ...STATUS.repair, treesReady: false, corruptKeys: 1 };
     expect(listRepairNotes(member('n1', { repair }))).toEqual([
       'n1 is rebuilding its hash trees, and cannot be compared with others until that is done',
-      'n1 has damaged records of 1 key (checksums fail). Start all replicas, and wait for the repair. Only if the records stay damaged then, `kvctl repair --node n1 --accept-loss` gives them up',
-      'n1 owes 3 keys to n2, and will deliver them once n2 is reachable again',
+      'n1 has damaged records for 1 key (checksum mismatch). Start all replicas, and wait for the repair. Only if the records are still damaged after that, discard them with `kvctl repair --node n1 --accept-loss`',
+      'n1 has 3 pending hints for n2, and will deliver them once n2 is reachable again',
     ]);
     expect(listRepairNotes(member('n1', undefined))).toEqual([]);
     const well = { ...STATUS.repair, corruptKeys: 0 };
     const peers = STATUS.peers.map((peer) => ({ ...peer, state: 'connected' as const }));
     const members = [believes('n2', 'alive')];
     expect(listRepairNotes(member('n1', { repair: well, peers, members }))).toEqual([
-      'n1 owes 3 keys to n2, and is delivering them now',
+      'n1 has 3 pending hints for n2, and is delivering them now',
     ]);
   });
 });

@@ -14,20 +14,20 @@ function shown(...reports: (NodeStatusReport | undefined)[]): string {
 
 test('the status of a cluster names the next step of an upgrade, and whom it waits for', () => {
   expect(shown(OLD, OLD)).toBe('Features of all nodes: those of release 0.1.0');
-  expect(shown(OPEN, OLD, OLD)).toContain('waits for the new release on n2, n3 (for finalize)');
-  expect(shown(OPEN, OPEN)).toContain('nodes can still go back');
+  expect(shown(OPEN, OLD, OLD)).toContain('waiting for the new release on n2, n3 (for finalize)');
+  expect(shown(OPEN, OPEN)).toContain('nodes can still be downgraded');
   expect(shown(OPEN, undefined)).toContain('`kvctl cluster finalize` when n2 can be reached');
-  expect(shown(NEEDED, OPEN)).toContain('no way back');
-  expect(shown(FINAL, OPEN)).toContain('no way back');
+  expect(shown(NEEDED, OPEN)).toContain('no longer possible');
+  expect(shown(FINAL, OPEN)).toContain('no longer possible');
   expect(shown(FINAL, FINAL)).toBe('Features of all nodes: finalize');
 });
 
 test('the status promises no way back while a node is silent, which may have begun to finalize', () => {
-  expect(shown(OPEN, OPEN, undefined)).not.toContain('can still go back');
+  expect(shown(OPEN, OPEN, undefined)).not.toContain('can still be downgraded');
 });
 
 test('the status says that there is no way back even while a node runs the earlier release', () => {
-  expect(shown(NEEDED, NEEDED, OLD)).toMatch(/new release on n3.*no way back/);
-  expect(shown(FINAL, FINAL, OLD)).toMatch(/new release on n3.*no way back/);
-  expect(shown(OPEN, OPEN, OLD)).not.toContain('no way back');
+  expect(shown(NEEDED, NEEDED, OLD)).toMatch(/new release on n3.*no longer possible/);
+  expect(shown(FINAL, FINAL, OLD)).toMatch(/new release on n3.*no longer possible/);
+  expect(shown(OPEN, OPEN, OLD)).not.toContain('no longer possible');
 });

@@ -85,7 +85,7 @@ describe('an operation', () => {
       kv.put('k', 'v', { timeoutMs: 999.7 }),
     )) as KvError;
     expect(error.code).toBe('TIMED_OUT');
-    expect(error.message).toMatch(/no success within 1000 ms, after \d+ attempts: /);
+    expect(error.message).toMatch(/did not succeed within 1000 ms, after \d+ attempts: /);
     expect(error.message).toContain(`${first}: STORE_FAILED, as told`);
     expect(error.message).toMatch(new RegExp(`${second}: no answer in \\d+ ms`));
   });

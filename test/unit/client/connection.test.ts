@@ -91,7 +91,7 @@ describe('connecting', () => {
     expect(kv.cluster().identity).toBe('aa');
     expect(kv.cluster().refused).toMatchObject([{ endpoint: 'n3:7101', code: 'WRONG_CLUSTER' }]);
     expect(kv.cluster().refused[0]?.message).toMatch(
-      /another cluster that is called test too .*bb/,
+      /another cluster that is also named test .*bb/,
     );
     for (let i = 0; i < 20; i++) await resultUnderTime(cluster, kv.put(`k${i}`, 'v'));
     expect(cluster.route).not.toContain('n3');

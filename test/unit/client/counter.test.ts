@@ -122,7 +122,7 @@ describe.each([
     const ended = deltas.map((delta) => outcomeUnderTime(cluster, most.add(delta)));
     const [, , beyond] = await Promise.all(ended);
     expect(beyond).toMatchObject({ code: 'INVALID_ARGUMENT', outcome: 'none' });
-    expect((beyond as KvError).message).toMatch(/^delta: 9007199254740991 plus 1 is beyond/);
+    expect((beyond as KvError).message).toMatch(/^delta: 9007199254740991 plus 1 is outside/);
     expect(await resultUnderTime(cluster, most.add(-1))).toBe(Number.MAX_SAFE_INTEGER - 1);
   });
 

@@ -81,7 +81,7 @@ describe('a value that is put with ttlMs', () => {
     expect(results.map((result) => result.ok || result.error.message)).toEqual([
       true,
       true,
-      expect.stringMatching(/^expiresAtMs: has passed/),
+      expect.stringMatching(/^expiresAtMs: is in the past/),
       'operations[3].ttlMs: must be a whole number from 1 to 315360000000, got 0',
     ]);
   });
@@ -91,7 +91,7 @@ describe('a value that is put with ttlMs', () => {
     [{ ttlMs: 1.5 }, /^ttlMs: must be a whole number/],
     [{ ttlMs: 315_360_000_001 }, /^ttlMs: must be a whole number/],
     [{ ttlMs: 1, expiresAtMs: 2 ** 47 }, /^ttlMs: cannot be combined with expiresAtMs/],
-    [{ expiresAtMs: 1 }, /^expiresAtMs: has passed, \d+ ms before the stamp/],
+    [{ expiresAtMs: 1 }, /^expiresAtMs: is in the past, \d+ ms before the stamp/],
     [{ expiresAtMs: 2 ** 47 }, /^expiresAtMs: \d+ ms after the stamp of the write, the limit is/],
   ])('%j is refused before anything is sent', async (options, problem) => {
     const cluster = new FakeCluster();

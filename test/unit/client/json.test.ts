@@ -104,12 +104,12 @@ describe('typed JSON', () => {
     const put = people.put('ada', { name: '', born: new Date(0) });
     expect(await outcomeUnderTime(cluster, put)).toMatchObject({
       code: 'INVALID_ARGUMENT',
-      message: expect.stringMatching(/^value: does not fit the schema: name: /) as string,
+      message: expect.stringMatching(/^value: does not match the schema: name: /) as string,
     });
     expect(cluster.sent).toEqual([]);
     await resultUnderTime(cluster, kv.put('ada', '{"name":"Ada"}'));
     const error = (await outcomeUnderTime(cluster, people.get('ada'))) as KvError;
-    expect(error.message).toMatch(/^value: does not fit the schema: born: /);
+    expect(error.message).toMatch(/^value: does not match the schema: born: /);
   });
 
   test('refuses asynchronous schemas, and objects that are not schemas', () => {

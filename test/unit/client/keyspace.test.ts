@@ -164,7 +164,7 @@ describe('bad arguments are refused before anything is sent, with the field and 
     ['a long key', (kv) => kv.get('x'.repeat(4_097)), /^key: 4097 bytes, the limit is 4096/],
     ['a long key in a namespace', (kv) => kv.namespace('abc').get('x'.repeat(4_094)), /4097 bytes/],
     ['a key that is no key', (kv) => kv.get(7 as unknown as Key), /^key: must be a string or a/],
-    ['half a surrogate pair', (kv) => kv.get('\ud800'), /^key: holds half a surrogate pair/],
+    ['half a surrogate pair', (kv) => kv.get('\ud800'), /^key: contains an unpaired surrogate/],
     [
       'a large value',
       (kv) => kv.put('k', 'x'.repeat(1_048_577)),
@@ -178,7 +178,7 @@ describe('bad arguments are refused before anything is sent, with the field and 
     [
       'a zone that UTF-8 cannot say',
       (kv) => kv.get('k', { zone: 'z\ud800' }),
-      /^zone: holds half a surrogate pair/,
+      /^zone: contains an unpaired surrogate/,
     ],
     [
       'a local level without a zone',
@@ -433,7 +433,7 @@ describe('a scan', () => {
     }
     const error = await outcomeUnderTime(cluster, gather(kv.scan({ timeoutMs: 500 })));
     expect(error).toMatchObject({ code: 'NO_QUORUM', outcome: 'none' });
-    expect((error as KvError).message).toMatch(/attempts at a page within 500 ms: /);
+    expect((error as KvError).message).toMatch(/attempts to fetch a page within 500 ms: /);
   });
 
   test('rejects with CANCELLED when its signal fires', async () => {

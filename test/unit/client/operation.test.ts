@@ -251,7 +251,7 @@ describe('the error of an operation', () => {
     expect(await end(kv.put('k', 'b', { ...LINEARIZABLE, timeoutMs: 50 }))).toMatchObject({
       code: 'TIMED_OUT',
       outcome: 'none',
-      message: 'an earlier write of the key by this connection had not ended within 50 ms',
+      message: 'an earlier write to the key on this connection had not completed within 50 ms',
     });
     expect(cluster.time.clock.monotonicMs() - sinceMs).toBe(50);
     await end(slow);

@@ -120,7 +120,7 @@ describe('a read', () => {
       const abort = new AbortController();
       const cancelled = codeOf(kv.get('k', { signal: abort.signal }));
       const weak = kv.get('k', { timeoutMs: 20, consistency: 'ONE' });
-      await expect(kv.get('k', { timeoutMs: 20 })).rejects.toThrow(/an earlier write of the key/);
+      await expect(kv.get('k', { timeoutMs: 20 })).rejects.toThrow(/an earlier write to the key/);
       abort.abort();
       expect([await cancelled, await weak, isWritten]).toEqual([
         'CANCELLED none',

@@ -63,7 +63,7 @@ describe('atomic', () => {
       await sim.sleep(0.1);
       const calls = Array.from({ length: 40 }, (_, n) => update(kv, `${n}`).catch(String));
       const messages = (await Promise.all(calls)).filter((end) => typeof end === 'string').join();
-      expect(messages).toContain('behind other calls of this connection');
+      expect(messages).toContain("waiting for this connection's other calls");
       expect(messages).not.toContain('0 times');
     }),
   );
@@ -224,9 +224,9 @@ describe('a cached copy', () => {
       ending.abort();
       await closed.close();
       await sim.until(() => signalled.signal.aborted);
-      expect(() => signalled.get('a')).toThrow('has ended');
+      expect(() => signalled.get('a')).toThrow('has stopped updating');
       await kv.close();
-      expect(() => left.has('a')).toThrow('has ended');
+      expect(() => left.has('a')).toThrow('has stopped updating');
       expect(closed.size).toBe(0);
     }));
 
@@ -298,14 +298,14 @@ describe('the follower of a stream', () => {
     const { stream, follower, remove } = await followed();
     await remove(kept, 3);
     for (const event of added) await stream.append([event]);
-    await expect(follower.next()).rejects.toThrow('set back');
+    await expect(follower.next()).rejects.toThrow('rolled back');
   });
 
   test('is told so too if it resumes beyond the end', async () => {
     const { stream, follower, remove } = await followed();
     await follower.return?.();
     await remove(1, 3);
-    await expect(first(stream.watch({ from: 3 }))).rejects.toThrow('set back');
+    await expect(first(stream.watch({ from: 3 }))).rejects.toThrow('rolled back');
   });
 
   test('goes on if only old events were deleted', async () => {

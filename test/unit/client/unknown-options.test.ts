@@ -38,7 +38,7 @@ const MISTAKES: [string, (kv: Untyped) => unknown][] = [
   ['delete: unknown option "prefix"', (kv) => kv.delete('k', { prefix: true })],
   ['batch: unknown option "atomic"', (kv) => kv.batch([], { atomic: true })],
   [
-    'a put of a batch: unknown option "ttl"',
+    'a put in a batch: unknown option "ttl"',
     (kv) =>
       kv.batch([
         { type: 'put', key: 'k', value: 1 },

@@ -76,9 +76,9 @@ describe('a node is ready', () => {
     expect(of({ process: 'paused' })).toBe('paused');
     expect(of({ isHealthy: false, report: { ...report, state: 'stopping' } })).toBe('stopping');
     const connecting = { ...report, peers: [peer('n2', 'connecting', 'no answer yet')] };
-    expect(of({ report: connecting })).toBe('waits for n2');
+    expect(of({ report: connecting })).toBe('waiting for n2');
     const refused = { ...report, peers: [peer('n2', 'refused', 'another cluster')] };
-    expect(of({ report: refused })).toBe('waits for n2 (another cluster)');
+    expect(of({ report: refused })).toBe('waiting for n2 (another cluster)');
   });
 
   test('only after its rebuild, if all other nodes are running', () => {
@@ -96,7 +96,7 @@ describe('a node is ready', () => {
 
   test('without connections while faults are injected', () => {
     const apart = { ...report, peers: [peer('n2', 'connecting')] };
-    const cut = view(1, { report: { ...report, faults: ['hears nothing of n1'] } });
+    const cut = view(1, { report: { ...report, faults: ['drops messages from n1'] } });
     expect(of({ report: apart }, [cut])).toBeUndefined();
   });
 });

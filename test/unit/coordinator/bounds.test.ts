@@ -103,7 +103,7 @@ test.for<[string, TestOperation, RegExp]>([
   [
     'what only a LINEARIZABLE round may write',
     putOf('k', recordAt('k', 'v', 0, { changed: versionAt(0) })),
-    /^record: carries what only a LINEARIZABLE round/,
+    /^record: contains fields that only a LINEARIZABLE round/,
   ],
   [
     'an addition with a time to live whose record has none',
@@ -113,12 +113,12 @@ test.for<[string, TestOperation, RegExp]>([
   [
     'an addition of both kinds',
     putOf('k', EXPIRING, { level: 'LINEARIZABLE', add: 1, addWithTtl: 1 }),
-    /^addWithTtl: .* does not go with add/,
+    /^addWithTtl: .* cannot be combined with add/,
   ],
   [
     'a plain addition with a time to live',
     putOf('k', EXPIRING, { addWithTtl: 1 }),
-    /^addWithTtl: only goes with LINEARIZABLE/,
+    /^addWithTtl: requires LINEARIZABLE/,
   ],
   [
     'a minVersion that is none',

@@ -54,7 +54,7 @@ describe('an answer from before a data loss', () => {
       {
         code: 'NO_QUORUM',
         outcome: 'unknown',
-        message: expect.stringContaining('n3 failed (it has lost data since it answered') as string,
+        message: expect.stringContaining('n3 failed (it lost data after responding') as string,
       },
     ]);
   });

@@ -209,7 +209,7 @@ describe('the answers of replicas', () => {
     const replicas = ['n1', 'n2'].map((node) => ({ node, result: 'pending' as const }));
     const receipt = { coordinator: 'n1', needed: 1, answered: 0, replicas };
     expect(describeUnmetLevel({ level: 'LOCAL_ONE', zone: 'b' }, receipt, [], 0b10)).toBe(
-      'LOCAL_ONE needs 1 of 1 replicas in zone b, 0 answered: n2 no answer yet',
+      'LOCAL_ONE needs 1 of 1 replicas in zone b, 0 answered: n2 still pending',
     );
   });
 });

@@ -110,7 +110,7 @@ describe('a round', () => {
     const put = cluster.put('v');
     await cluster.time.runReady();
     expect(put.answers).toMatchObject([{ code: 'NO_QUORUM', outcome: 'none' }]);
-    expect(put.answers[0]?.message).toMatch(/0 answered: n1 no answer yet, n2 unreachable, n3 un/);
+    expect(put.answers[0]?.message).toMatch(/0 answered: n1 still pending, n2 unreachable, n3 un/);
   });
 
   test('proposes nothing if a majority has gone down since its promises', async () => {

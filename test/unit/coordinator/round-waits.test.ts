@@ -59,7 +59,7 @@ describe('a silent replica', () => {
     await cluster.time.advance(50);
     expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
     const message =
-      'LINEARIZABLE needs 2 of 3 replicas, 1 answered: n1 ok, n2 no answer yet, n3 no answer yet';
+      'LINEARIZABLE needs 2 of 3 replicas, 1 answered: n1 ok, n2 still pending, n3 still pending';
     expect(put.answers).toMatchObject([{ code: 'TIMED_OUT', outcome: 'unknown', message }]);
   });
 
@@ -269,7 +269,7 @@ describe('a request that waits for another one of its key', () => {
     cluster.put('a');
     const put = cluster.put('b', { timeoutMs: 10 });
     await cluster.time.advance(10);
-    const message = 'it waited for other requests of the key';
+    const message = 'the request was waiting behind other requests for the same key';
     const receipt = { answered: 0, replicas: [{ node: 'n1', result: 'not-asked' }] };
     expect(put.answers).toMatchObject([{ code: 'TIMED_OUT', outcome: 'none', message, receipt }]);
     expect(await cluster.calls()).toBe('prepare n1');

@@ -394,8 +394,8 @@ test('invalid scans are refused with the name of the field', async () => {
     [{ limit: 0 }, /^limit: 0, must be 1 to 10000/],
     [{ limit: 10_001 }, /^limit/],
     [{ gte: new Uint8Array(5_000) }, /^gte: 5000 bytes, the limit is 4097/],
-    [{ level: 'THREE' }, /^consistency: THREE asks for 3 replicas, the limit is the 2/],
-    [{ level: 'LOCAL_ONE' }, /^zone: must be named/],
+    [{ level: 'THREE' }, /^consistency: THREE asks for 3 replicas, but a key has only 2/],
+    [{ level: 'LOCAL_ONE' }, /^zone: is required/],
     [{ level: 'LOCAL_ONE', zone: 'z' }, /^zone: partition 0 has no replica in zone "z"/],
   ] as const) {
     const refused = await cluster.scan(input);

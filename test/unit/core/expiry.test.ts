@@ -133,8 +133,8 @@ describe('an expiry', () => {
       checkExpiry(at(1_000), expiresAtMs),
     );
     expect(problems.map((problem) => [problem?.code, problem?.message])).toEqual([
-      ['INVALID_ARGUMENT', 'expiresAtMs: has passed, 0 ms before the stamp of the write'],
-      ['INVALID_ARGUMENT', 'expiresAtMs: has passed, 600 ms before the stamp of the write'],
+      ['INVALID_ARGUMENT', 'expiresAtMs: is in the past, 0 ms before the stamp of the write'],
+      ['INVALID_ARGUMENT', 'expiresAtMs: is in the past, 600 ms before the stamp of the write'],
       [
         'INVALID_ARGUMENT',
         'expiresAtMs: 315360000001 ms after the stamp of the write, the limit is 315360000000',

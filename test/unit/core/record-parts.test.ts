@@ -186,8 +186,8 @@ describe('a version', () => {
 
 test.each([
   [10, 11, undefined],
-  [10, 10, 'expiresAtMs: has passed, 0 ms before the stamp of the write'],
-  [10, 7, 'expiresAtMs: has passed, 3 ms before the stamp of the write'],
+  [10, 10, 'expiresAtMs: is in the past, 0 ms before the stamp of the write'],
+  [10, 7, 'expiresAtMs: is in the past, 3 ms before the stamp of the write'],
   [MAX_WALL_MS - 1, MAX_WALL_MS, undefined],
   [
     MAX_WALL_MS,

@@ -37,7 +37,10 @@ function createScripted(ids = ['n2', 'n9']) {
     begin: () => () => {},
   });
   const exchange = vi.spyOn(exchangeQueue, 'exchange').mockResolvedValue(EQUAL);
-  const changes = { watched: undefined as object | undefined, compared: vi.fn<() => void>() };
+  const changes = {
+    watchedEpoch: undefined as object | undefined,
+    recordComparison: vi.fn<() => void>(),
+  };
   const log = recordLog();
   const antiEntropy = new AntiEntropy({
     exchangeQueue,
@@ -98,7 +101,7 @@ describe('the result of a comparison', () => {
     expect([antiEntropy.peers[0]?.partitionsDiffering, antiEntropy.totals.rounds]).toEqual([5, 1]);
     await repair({ partitionsLeft: 1 });
     expect(antiEntropy.peers[0]?.partitionsDiffering).toBe(1);
-    expect(log.lines).toEqual(['repair.incomplete: comparing with n2 skipped a part: bad disk']);
+    expect(log.lines).toEqual(['repair.incomplete: comparing with n2 skipped some data: bad disk']);
   });
 
   test.each(['busy', 'stopped'] as const)(
@@ -120,12 +123,12 @@ describe('the result of a comparison', () => {
   test('reaches watches only if whole digests left no difference', async () => {
     const { repair, changes, exchange } = createScripted();
     await repair({});
-    changes.watched = {};
+    changes.watchedEpoch = {};
     await repair({ partitionsLeft: 1 });
     await repair({ reason: 'bad disk' });
-    expect(changes.compared).not.toHaveBeenCalled();
+    expect(changes.recordComparison).not.toHaveBeenCalled();
     await repair({});
-    expect(changes.compared).toHaveBeenCalledOnce();
+    expect(changes.recordComparison).toHaveBeenCalledOnce();
     expect(exchange.mock.calls.map((call) => call[2].exact)).toEqual([undefined, true, true, true]);
   });
 });

@@ -124,7 +124,7 @@ describe('a node that comes back', () => {
     await cluster.start('n1');
     await cluster.advance(29 * SECOND);
     expect(cluster.servingState('n1')).toBe(
-      'waiting: it has just started, and waits to hear from n2, n3',
+      'waiting: it has just started, and is waiting to hear from n2, n3',
     );
     await cluster.untilServing(['n1'], 2 * SECOND);
     expect(await cluster.held('n1', 'k')).toBe('first');
@@ -152,7 +152,7 @@ describe('a node that comes back', () => {
       await cluster.start('n3');
       await cluster.advance(5 * SECOND);
       expect(cluster.servingState('n3')).toMatch(
-        /^refilling: .*to be rebuilt it needs n2\. .*not mounted.*Should n2 never come back, restart n3 once/,
+        /^refilling: .*to be rebuilt it needs n2\. .*not mounted.*If n2 will never come back, restart n3 once/,
       );
       // One source is not enough: it may lack what n3 had acknowledged together with n2.
       expect(await cluster.get('n1', 'k')).toBe('NO_QUORUM');

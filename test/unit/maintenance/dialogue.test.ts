@@ -11,7 +11,7 @@ import { createVirtualTime, type VirtualTime } from '../../support/virtual-time.
 
 /** Answers each `keys` request with a different key. */
 function answering(nodeId: string, answer: () => object | Promise<object>): Peer {
-  return { nodeId, connected: true, ask: async () => answer() } as unknown as Peer;
+  return { nodeId, connected: true, callRpc: async () => answer() } as unknown as Peer;
 }
 
 function dialogueWith(

@@ -365,7 +365,7 @@ test.each([
   await three.hold(1, [put('a')]);
   const peer = three.far(1);
   peer.twist = (kind, _request, reply) => (kind === 'keys' ? { ...reply, ...wrong } : reply);
-  expect((await three.exchange(0, peer)).reason).toBe('n2: sent a list of keys that is malformed');
+  expect((await three.exchange(0, peer)).reason).toBe('n2: sent a malformed list of keys');
 });
 
 test.each([0, 1])(

@@ -114,7 +114,7 @@ describe('without an operator', () => {
     const { finalizer } = cluster.node('n2');
     expect(finalizer.whyNotReady()).toContain('`kvctl cluster finalize --dead n3`');
     // A minority cannot finalize, so the command would be refused there.
-    expect(cluster.node('n3').finalizer.whyNotReady()).toMatch(/waits for n1, n2$/);
+    expect(cluster.node('n3').finalizer.whyNotReady()).toMatch(/is waiting for n1, n2$/);
     expect(await finalize(cluster, 'n3')).toContain('transactions');
     expect(finalizer.whyNotReady()).toBeUndefined();
   });
@@ -254,7 +254,7 @@ describe('a member that was declared dead', () => {
 
   test('must be a member, must be away, and must leave enough others', async () => {
     const cluster = await upgraded('n1');
-    expect(await finalize(cluster, 'n9')).toMatch(/^INVALID_ARGUMENT.*none of the members/);
+    expect(await finalize(cluster, 'n9')).toMatch(/^INVALID_ARGUMENT.*not one of the members/);
     expect(await finalize(cluster, 'n2')).toBe('REFUSED, none: n2 is not dead: it is connected');
     await cluster.stop('n2');
     await cluster.stop('n3');

@@ -128,7 +128,7 @@ describe('a target that is back', () => {
     expect(replica.hints.status()).toEqual({ hinted: [], delivered: 300, dropped: 0 });
     await miss(world, 3);
     await time.advance(POLL_MS);
-    expect(world.told).toEqual(['n2 has the 300 keys that it missed']);
+    expect(world.told).toEqual(['n2 has received the 300 keys that it missed']);
     expect(await hintsOn(world, opener)).toBe(0);
   });
 

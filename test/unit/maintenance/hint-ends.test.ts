@@ -139,7 +139,7 @@ describe('a target', () => {
       if (isBack) delivery.onConnected('n2');
     }
     await time.advance(POLL_MS);
-    expect(told).toEqual(['n2 has the 2 keys that it missed']);
+    expect(told).toEqual(['n2 has received the 2 keys that it missed']);
   });
 });
 
@@ -152,7 +152,7 @@ function asking() {
     asked.push(`${nowMs} ms: ${keys.length} keys, for ${deadlineMs - nowMs} ms`);
     return new Promise((resolve) => void time.timers.after(50, () => resolve({ kind: 'done' })));
   };
-  const peerOf = () => ({ ask }) as unknown as Peer;
+  const peerOf = () => ({ callRpc: ask }) as unknown as Peer;
   const holders = new HintHolders({ clock: time.clock, timers: time.timers, peerOf });
   const keep = (size = 1): void => holders.keepHint('n1', 'n2', new Uint8Array(size));
   return { time, holders, asked, keep };

@@ -215,7 +215,9 @@ describe('a second process with the name of a member', () => {
     for (const id of ['n2', 'n3']) twin.misroute('n1', id, cluster);
     await twin.start('n1');
     await cluster.advance(MINUTE);
-    expect(twin.servingState('n1')).toMatch(/^waiting: n. refuses it: n1 serves at n1:1 already/);
+    expect(twin.servingState('n1')).toMatch(
+      /^waiting: n. refuses it: n1 is already serving at n1:1/,
+    );
     await cluster.stop('n1');
     await cluster.advance(5 * SECOND);
     await cluster.start('n1');

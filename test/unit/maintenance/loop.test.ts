@@ -54,7 +54,7 @@ test('a loop continues after a failure, and logs each reason once', async () => 
   loop.start();
   await time.advance(1_000);
   expect(begun).toHaveLength(10);
-  expect(warned).toEqual(Array(3).fill('the work failed, and is tried again'));
+  expect(warned).toEqual(Array(3).fill('the work failed and will be retried'));
 });
 
 test('the pause of a loop can be restarted, but only during a pause', async () => {

@@ -79,13 +79,13 @@ describe('a process that claims to be a member which cannot be reached', () => {
     expect(await n1.claim('second', 2)).toEqual(NOT_MET);
     n1.serve('again', 1);
     await n1.time.advance(3_000);
-    expect(await n1.claim('second', 2)).toBe('n1 serves at n1:1 already');
+    expect(await n1.claim('second', 2)).toBe('n1 is already serving at n1:1');
     expect(await n1.claim('again', 1)).toBeUndefined();
   });
 });
 
 describe('a process with an old folder of a member', () => {
-  const OLD = 'n1 was last at n1:1, with later data than this folder has';
+  const OLD = 'n1 was last at n1:1, with newer data than this folder has';
 
   test.each([
     ['an earlier incarnation', 0, {}],

@@ -263,7 +263,7 @@ describe('a failed sync', () => {
 
   test('is followed by an attempt to open the store every second, with each obstacle logged once', async () => {
     const { time, disk, known, logged, commit, write, prepare } = await started();
-    Object.assign(disk, { failNextCommit: 'lost', remainingEntries: false, openFailures: 2 });
+    Object.assign(disk, { failNextCommit: 'lost', room: false, openFailures: 2 });
     write(1);
     await time.advance(1_000);
     expect([write(2), prepare(3)].flat()).toMatchObject([

@@ -504,7 +504,7 @@ export class HorizonWorld {
           ? this.#soon(() => answer).catch(() => LOST)
           : LOST;
       }).catch(() => LOST);
-    return { nodeId: replica.nodeId, connected: true, ask } as unknown as Peer;
+    return { nodeId: replica.nodeId, connected: true, callRpc: ask } as unknown as Peer;
   }
 
   #soon<T>(happen: () => T | Promise<T>): Promise<T> {

@@ -20,7 +20,7 @@ function checkFeatures(reply: { current: IntroductionResponse }) {
   const way = {
     nodeId: 'n1',
     connected: true,
-    async ask(_: string, request: Introduction) {
+    async callRpc(_: string, request: Introduction) {
       told.push(request);
       return reply.current;
     },

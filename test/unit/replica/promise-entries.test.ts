@@ -150,7 +150,7 @@ describe('entries of promises', () => {
     await store.batch().put(promisesKey(1), sealed).commit({ sync: true });
     await expect(loadPromises(store, [])).rejects.toMatchObject({
       code: 'STORE_FAILED',
-      message: expect.stringContaining('a promise of a ballot fails its checksum') as unknown,
+      message: expect.stringContaining('a stored Paxos promise fails its checksum') as unknown,
     });
   });
 });

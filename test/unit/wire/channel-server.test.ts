@@ -318,9 +318,9 @@ describe('a greeting', () => {
 
   test('on the channel between nodes is accepted only from members, each with its own id', async () => {
     for (const [nodeId, message] of [
-      ['', /a client is no member/],
-      ['n7', /node n7 is no member/],
-      ['n1', /calls itself n1 too/],
+      ['', /a client is not a member/],
+      ['n7', /node n7 is not a member/],
+      ['n1', /also uses the id n1/],
     ] as const) {
       const channel = openRaw(client, PEER_SERVICE.channel);
       greet(channel, buildNodeHello(nodeId, facts));

@@ -138,7 +138,9 @@ test('a slow lookup does not use up the time for the greeting, and is named if i
   await time.advance(15_000);
   expect(states).toEqual([]);
   await time.advance(15_000);
-  expect(states).toMatchObject([{ message: expect.stringContaining('lookup did not end') }]);
+  expect(states).toMatchObject([
+    { message: expect.stringContaining('could not be resolved within') },
+  ]);
 });
 
 test('connect says that it was still waiting for the lookup', async () => {

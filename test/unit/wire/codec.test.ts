@@ -172,7 +172,7 @@ describe('malformed input', () => {
       ],
       [() => versionFromWire({ logical: 65_536, writer: text('12345678') }, 'v'), /^v.logical: /],
       [() => versionFromWire({ wallMs: 2 ** 53, writer: text('12345678') }, 'v'), /^v.wall_ms: /],
-      [() => requireConsistency(9), /^consistency: 9 is not a level/],
+      [() => requireConsistency(9), /^consistency: 9 is not a consistency level/],
       [() => requireConsistency(-1), /^consistency: -1/],
       [() => decodeScan(text('\u0000')), /RangeRequest/],
       [() => decodeScan(new Uint8Array(0)), /^limit: 0/],

@@ -21,10 +21,10 @@ function judged(hello: v1.Hello.$Properties, facts = here): string | undefined {
 test('a greeting from another cluster with the same name and ids is refused', () => {
   const why = `both are called "test" (${OWN} here, ${OTHER} there)`;
   expect(judged(buildNodeHello('n2', here, () => OTHER))).toBe(
-    `WRONG_CLUSTER: node n1 belongs to another cluster than node n2, though ${why}`,
+    `WRONG_CLUSTER: node n1 belongs to a different cluster than node n2, though ${why}`,
   );
   expect(judged(buildClientHello(() => OTHER))).toBe(
-    `WRONG_CLUSTER: node n1 belongs to another cluster than the client, though ${why}`,
+    `WRONG_CLUSTER: node n1 belongs to a different cluster than the client, though ${why}`,
   );
 });
 

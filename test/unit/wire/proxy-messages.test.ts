@@ -56,7 +56,7 @@ test.each([
     stream.respond({ ':status': status, 'content-type': 'text/html', ...headers });
     stream.end('<html><body>Sorry</body></html>');
   });
-  await expectTold(endpoint, `${text}; it has passed on no answer of a node`);
+  await expectTold(endpoint, `${text}; it did not relay a response from a node`);
 });
 
 test.each([
@@ -126,7 +126,7 @@ test('a server that speaks only HTTP/1 is named', async () => {
   const endpoint = await listen(
     createServer((socket) => socket.on('error', () => {}).once('data', () => socket.end(page))),
   );
-  const text = `${NGINX} answered HTTP 400 Bad Request in HTTP/1; it must pass on TCP or gRPC`;
+  const text = `${NGINX} answered HTTP 400 Bad Request in HTTP/1; it must forward TCP or gRPC`;
   await expectTold(endpoint, text);
 });
 

@@ -68,7 +68,7 @@ describe('a connection that a NAT has forgotten', () => {
     await time.advance(500);
     expect(await lost.answer).toMatchObject({
       code: 'UNAVAILABLE',
-      message: expect.stringContaining('has answered on a new one'),
+      message: expect.stringContaining('responded on a new one'),
     });
     expect(states.map(({ kind }) => kind)).toEqual(['connected', 'connecting', 'connected']);
     expect(await (await sendPing()).answer).toMatchObject({ kind: 'pong' });

@@ -480,7 +480,7 @@ describe('what operators ask of a node', () => {
     { asked: undefined, maxTimeoutMs: 48_000 },
     { asked: 90_000, maxTimeoutMs: 48_000 },
   ])(
-    'explain waits $mostMs ms of a minute if $asked are asked for',
+    'explain waits $maxTimeoutMs ms of a minute if $asked are asked for',
     async ({ asked, maxTimeoutMs }) => {
       const patient = openUnaryClient(node.endpoint, { timeoutMs: 60_000 });
       await patient.explain(text('k'), asked);
@@ -591,8 +591,8 @@ describe('what operators ask of a node', () => {
     expect(await client.setFaults(set)).toEqual(set);
     expect(await client.getFaults()).toEqual(set);
     expect(faults.describe()).toEqual([
-      'sends nothing to n2',
-      'delays by 3 ms',
+      'drops messages to n2',
+      'delays messages by 3 ms',
       'clock skewed by -800 ms',
     ]);
     const error = await failureOf(client.setFaults({ ...set, dropTo: ['n9'] }));

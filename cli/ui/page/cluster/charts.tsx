@@ -6,13 +6,16 @@ import { POLL_INTERVAL_MS, type Sample } from '../../api.js';
 import { displayCount, displayMs, displayTime } from '../format.js';
 
 const HEIGHT = 56;
+/** The time axis covers at least this long, even if there are fewer samples. */
 const MIN_SPAN_MS = 30_000;
+/** Samples that are further apart than this are not joined by a line. */
+const MAX_SAMPLE_GAP_MS = 5 * POLL_INTERVAL_MS;
 
 const CHARTS = [
   { field: 'requests', title: 'Requests/s', format: displayCount, tone: 'accent' },
   { field: 'errors', title: 'Errors/s', format: displayCount, tone: 'bad' },
   { field: 'p99Ms', title: 'Latency p99', format: displayMs, tone: 'accent' },
-  { field: 'hints', title: 'Hints owed', format: displayCount, tone: 'warn' },
+  { field: 'hints', title: 'Pending hints', format: displayCount, tone: 'warn' },
   { field: 'differing', title: 'Partitions differing', format: displayCount, tone: 'warn' },
 ] as const;
 
@@ -20,7 +23,7 @@ export function Charts({ history }: { history: readonly Sample[] }) {
   // No samples are taken while the page is hidden. An empty sample breaks the line at such a gap.
   const samples = history.flatMap((sample, index): Partial<Sample>[] => {
     const lastMs = history[index - 1]?.atMs ?? sample.atMs;
-    return sample.atMs - lastMs > 5 * POLL_INTERVAL_MS ? [{ atMs: lastMs + 1 }, sample] : [sample];
+    return sample.atMs - lastMs > MAX_SAMPLE_GAP_MS ? [{ atMs: lastMs + 1 }, sample] : [sample];
   });
   return (
     <div class="charts">
@@ -53,6 +56,7 @@ function Chart(props: (typeof CHARTS)[number] & { samples: readonly Partial<Samp
   }, []);
   useEffect(() => plot.current?.setData([times, values]), [samples]);
   const known = values.filter((value) => value !== null);
+  // Without a hover, the index -1 yields no time here, and the latest value in `values.at` below.
   const hoveredMs = times[hoveredIndex ?? -1];
   const spanMs = Math.max((times.at(-1) ?? 0) - (times[0] ?? 0), MIN_SPAN_MS);
   return (

@@ -64,7 +64,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
             {findings.slice(0, MAX_FINDINGS).map(({ fails, sentence, advice }, index) => (
               <li key={index}>
                 <StatusBadge tone={fails ? 'bad' : 'warn'}>
-                  {fails ? 'Fails' : 'Warning'}
+                  {fails ? 'Failure' : 'Warning'}
                 </StatusBadge>
                 <div>
                   {sentence} <span class="muted">{advice}</span>
@@ -77,7 +77,7 @@ export function ClusterView({ cluster, params }: ViewProps) {
       )}
       <Card
         title="Fault tolerance"
-        note="share of the keys available in the worst case; for LOCAL levels, another zone fails"
+        note="share of keys available in the worst case; for LOCAL levels, the failed zone is a remote one"
         class="flush"
       >
         <Table columns={TOLERANCE_COLUMNS} rows={cluster.tolerance} />
@@ -91,10 +91,10 @@ export function ClusterView({ cluster, params }: ViewProps) {
 
 function summarizeHealth(cluster: ClusterOverview): string {
   const [first, second] = cluster.findings;
-  if (first) return `${first.sentence}${second?.fails ? ' More fails: see Findings.' : ''}`;
+  if (first) return `${first.sentence}${second?.fails ? ' See Findings for more failures.' : ''}`;
   const differing = countPartitions(cluster, 'differs');
   if (differing === 0) return 'Nothing needs your attention.';
-  return `Replicas differ in ${formatItems(differing, 'partition')}. The nodes repair that by themselves.`;
+  return `Replicas differ in ${formatItems(differing, 'partition')}. The nodes repair this automatically.`;
 }
 
 function NodeDetails({ node: { id, address, release, reason, faults } }: { node: NodeRow }) {

@@ -35,7 +35,7 @@ export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterO
   const isLoaded = local?.isLoaded === true;
   return (
     <div class="row">
-      <label class="check" title="50 gets and puts a second, on keys under demo/load/">
+      <label class="check" title="50 gets and puts per second, on keys under demo/load/">
         <input
           type="checkbox"
           checked={isLoaded}
@@ -84,7 +84,7 @@ export function NodeFaults({
       <p class="grow">
         <strong>{node}</strong>{' '}
         <span class="muted">
-          {responses ? (faults.length > 0 ? `is ${faults.join(', ')}` : 'has no fault') : state}
+          {responses ? (faults.length > 0 ? `is ${faults.join(', ')}` : 'has no faults') : state}
         </span>
       </p>
       {button('Cut off', { kind: 'cut', node }, responses)}

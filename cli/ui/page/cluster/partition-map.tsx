@@ -36,13 +36,13 @@ export function PartitionMap({ cluster }: { cluster: ClusterOverview }) {
   return (
     <Card
       title="Partitions"
-      note={formatNotCompared(notCompared) || 'do their replicas hold the same?'}
+      note={formatNotCompared(notCompared) || 'whether their replicas are in sync'}
     >
       <div
         class="map"
         role="group"
         tabIndex={0}
-        aria-label="Map of the partitions. Arrow keys choose one."
+        aria-label="Partition map. Use the arrow keys to select a partition."
         onKeyDown={onKeyDown}
         onFocus={() => setHighlighted(highlighted ?? 0)}
         onBlur={() => setHighlighted(undefined)}

@@ -44,6 +44,7 @@ function Ring({ nodes, selected }: Props) {
   const placed = layOutRing(nodes.toSorted((a, b) => a.zone.localeCompare(b.zone)));
   const pairs = placed.flatMap((a, index) => placed.slice(index + 1).map((b) => ({ a, b })));
   const links = pairs.map(({ a, b }) => ({ a, b, ...describeLink(a.node, b.node) }));
+  // With more than three nodes, only the links of the selected node get a label.
   const labelled = links.filter(
     ({ a, b, label }) => label && (nodes.length <= 3 || a.node === selected || b.node === selected),
   );
@@ -94,12 +95,15 @@ function Ring({ nodes, selected }: Props) {
 /** Scales coordinates linearly to the range from `margin` to `100 - margin` percent. */
 function scaleToPercent(all: number[], margin: number): number[] {
   const [low, high] = [Math.min(...all), Math.max(...all)];
+  // Coordinates that are all equal, apart from rounding, are centered.
   const share = (one: number) => (high - low < 0.01 ? 0.5 : (one - low) / (high - low));
   return all.map((one) => margin + (100 - 2 * margin) * share(one));
 }
 
 /** Spaces the nodes evenly on a circle, and stretches the circle to fill the drawing. */
 function layOutRing(nodes: readonly NodeRow[]): PlacedNode[] {
+  // An odd number of nodes has one at the top. An even number is rotated by half a step, so that
+  // two nodes share the top.
   const first = nodes.length % 2 === 0 ? -0.5 : 0;
   const angles = nodes.map((_, index) => (2 * Math.PI * (index + first)) / nodes.length);
   const project = (trig: (angle: number) => number) => angles.map((angle) => -trig(angle));
@@ -128,7 +132,7 @@ function ZoneList({ nodes, selected }: Props) {
   return (
     <div class="zones">
       <p class="muted">
-        Round trips are from {selected?.id}. Choose another node to see its links.
+        Round-trip times are from {selected?.id}. Select another node to see its links.
       </p>
       {zones.map((zone) => (
         <section key={zone} aria-label={`Zone ${zone}`}>

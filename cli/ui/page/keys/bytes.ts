@@ -50,12 +50,17 @@ export function hexDump(bytes: Uint8Array): string {
 export const isJson = (text: string): boolean => parseJson(text).ok;
 
 /**
- * Changes only whitespace. Parsing and printing would round large numbers and drop duplicate keys.
+ * Indents valid JSON by changing only its whitespace. Parsing and printing it would round large
+ * numbers and drop duplicate keys.
  */
 export function indentJson(json: string): string {
   let depth = 0;
-  const newline = (depthChange: number) =>
-    `\n${'  '.repeat(Math.min((depth += depthChange), MAX_INDENT))}`;
+  const newline = (depthChange: number) => {
+    depth += depthChange;
+    return `\n${'  '.repeat(Math.min(depth, MAX_INDENT))}`;
+  };
+  // The tokens are: a string, an empty object or array, one punctuation mark, or whitespace.
+  // Strings are matched whole, so that the punctuation inside them is left alone.
   return json.replaceAll(/"[^"\\]*(?:\\.[^"\\]*)*"|\{\s*\}|\[\s*\]|[{}[\],:]|\s+/g, (token) => {
     if (token === '{' || token === '[') return token + newline(1);
     if (token === '}' || token === ']') return newline(-1) + token;

@@ -1,5 +1,8 @@
-// The form in which the web console's user edits a value, as text or as hex, and saves it. The
-// server rejects the save with CONFLICT if the key has changed since the user saw it.
+// The form in which the web console's user edits a value, as text or as hex, and saves it.
+//
+// Each save names the version that it is meant to replace (a `SeenValue`). Normally that is the
+// version that editing started from. If the key has changed since, the server rejects the save with
+// CONFLICT, and the user may save again over the version that is stored now.
 
 import type { ComponentChildren } from 'preact';
 import { useLayoutEffect, useRef, useState } from 'preact/hooks';
@@ -9,20 +12,27 @@ import { FailureNotice, SegmentedControl, handleSubmit } from '../components.js'
 import { fromHex, toHex, isJson, decodeUtf8, toBase64 } from './bytes.js';
 import { describeWriteGuarantee } from './request.js';
 
-/** A value as it was displayed, with its version. */
+/** A value that the page has loaded from the cluster. */
 export interface DisplayedValue {
+  /** The value's version and expiry, and whether it exists. */
   readonly seen: SeenValue;
   readonly bytes: Uint8Array;
 }
 
 interface Props {
+  /** The key, the consistency level and the coordinator of the put. */
   readonly target: KeyTarget;
   /** The value that editing started from. */
   readonly initial: DisplayedValue;
-  /** The value that is displayed now. After a conflict, the user may choose to overwrite it. */
-  readonly newest?: SeenValue | undefined;
+  /**
+   * The key's current version, which the page shows below the form. After a conflict, the user may
+   * choose to overwrite it.
+   */
+  readonly currentVersion?: SeenValue | undefined;
+  /** Is called with the put's result, which may be a failure that the cluster reported. */
   readonly onOutcome: (outcome: RequestResult) => void;
   readonly onCancel: () => void;
+  /** Additional fields, shown above the value. */
   readonly children?: ComponentChildren;
 }
 
@@ -48,19 +58,26 @@ function breaksJson(before: Uint8Array, after: Uint8Array): boolean {
   return /^\s*["[{]/.test(text) && isJson(text) && !isJson(decodeUtf8(after) ?? '');
 }
 
-export function Editor({ target, initial, newest, onOutcome, onCancel, children }: Props) {
+export function Editor({ target, initial, currentVersion, onOutcome, onCancel, children }: Props) {
+  // `act` sends an API call. `failure` is its error, or one that `showError` has set.
   const { act, isBusy, failure, setFailure } = useAction();
   const form = useRef<HTMLFormElement>(null);
   const [draft, setDraft] = useState(() => toDraft(initial.bytes));
   const [ttl, setTtl] = useState('');
-  /** While a save waits for confirmation: the value that it would replace. */
+  // A save that would break JSON waits for "Save it anyway". This remembers which version that save
+  // was to replace: the initial one, or the current one if the user chose to overwrite.
   const [pendingSeen, setPendingSeen] = useState(initial.seen);
+  // The new-key form passes a new empty array on every render. As an effect dependency, that would
+  // erase what the user has typed, so all empty arrays are mapped to the same value, `false`.
+  const initialBytesUnlessEmpty = initial.bytes.length > 0 && initial.bytes;
+  // Resets the draft and focuses the form whenever editing starts from another value.
   useLayoutEffect(() => {
     setDraft(toDraft(initial.bytes));
     form.current?.querySelector<HTMLElement>('input, textarea')?.focus();
-  }, [initial.seen.version, initial.bytes.length > 0 && initial.bytes]);
+  }, [initial.seen.version, initialBytesUnlessEmpty]);
   const showError = (message: string, code = 'USAGE', advice = '') =>
     setFailure({ code, message, advice, outcome: 'none' });
+  // Returns the draft's bytes. For invalid hex, shows an error and returns undefined.
   const parseDraft = () => {
     const bytes =
       draft.format === 'Text' ? new TextEncoder().encode(draft.content) : fromHex(draft.content);
@@ -75,18 +92,18 @@ export function Editor({ target, initial, newest, onOutcome, onCancel, children 
     if (converted.format !== format) showError('these bytes cannot be edited as text');
     setDraft(converted);
   };
-  const save = async (seen: SeenValue, isConfirmed = false) => {
+  const save = async (versionToReplace: SeenValue, isConfirmed = false) => {
     const bytes = parseDraft();
     if (bytes === undefined || isBusy) return;
     if (!isConfirmed && breaksJson(initial.bytes, bytes)) {
-      setPendingSeen(seen);
+      setPendingSeen(versionToReplace);
       const advice = 'Programs that read it as JSON would fail. Nothing was saved.';
       showError('the value is no longer JSON', 'NOT_JSON', advice);
       return;
     }
     const response = await act('put', {
       ...target,
-      seen,
+      seen: versionToReplace,
       base64: toBase64(bytes),
       ttl: ttl.trim(),
     });
@@ -107,9 +124,9 @@ export function Editor({ target, initial, newest, onOutcome, onCancel, children 
         />
       </label>
       <FailureNotice failure={failure}>
-        {failure?.code === 'CONFLICT' && newest && (
-          <button type="button" onClick={() => void save(newest)}>
-            Replace what is shown below
+        {failure?.code === 'CONFLICT' && currentVersion && (
+          <button type="button" onClick={() => void save(currentVersion)}>
+            Overwrite the value below
           </button>
         )}
         {failure?.code === 'NOT_JSON' && (
@@ -129,7 +146,7 @@ export function Editor({ target, initial, newest, onOutcome, onCancel, children 
           <span>Expires in</span>
           <input
             size={9}
-            placeholder={initial.seen.expiresAtMs ? 'as before' : 'never'}
+            placeholder={initial.seen.expiresAtMs ? 'unchanged' : 'never'}
             title="For example 30s, 12h, 7d or never"
             value={ttl}
             onInput={(event) => setTtl(event.currentTarget.value)}

@@ -35,6 +35,7 @@ import { Value } from './value.js';
 
 /** How often to poll while a replica does not respond. Nothing notifies the page when it does. */
 const UNKNOWN_COPY_POLL_MS = 1_000;
+const UNKNOWN_PARTITION = -1;
 
 const isUnknown = ({ holds }: ReplicaCopyView) => holds === 'unknown';
 
@@ -53,15 +54,21 @@ interface Props extends ViewProps {
 }
 
 export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Props) {
-  const [partition, setPartition] = useState(-1);
+  // The copies are refetched when the fingerprint of the key's partition changes, which it does
+  // whenever a replica's data changes. The first response tells which partition that is.
+  const [partition, setPartition] = useState(UNKNOWN_PARTITION);
   const fingerprint = cluster.partitions[partition]?.fingerprint;
   const live = useLiveQuery('copies', { key }, { fingerprint, everyMs: refreshDelayMs });
-  useEffect(() => setPartition(live.data?.partition ?? -1), [live.data]);
+  useEffect(() => setPartition(live.data?.partition ?? UNKNOWN_PARTITION), [live.data]);
   const { act, isBusy, failure } = useAction();
+  // The newest value, once `WinningValue` has fetched it.
   const [loaded, setLoaded] = useState<DisplayedValue>();
+  // The value that the open editor started from. Undefined while the editor is closed.
   const [editing, setEditing] = useState<DisplayedValue>();
+  // The version that the open confirmation dialog would delete.
   const [deleting, setDeleting] = useState<SeenValue>();
   const target = { key, ...parseRequestOptions(params) };
+  // The copy with the highest version, which may be a tombstone or an expired value.
   const winner = live.data?.copies.find(({ wins }) => wins);
   const hasValue = winner?.holds === 'value';
   const absent = {
@@ -75,7 +82,8 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
     onOutcome(undefined);
   };
   // The `draft` URL parameter opens the editor with a prefilled value. That must wait until the
-  // user's last write is displayed, or the save would conflict with that write.
+  // user's last write is displayed, or the save would conflict with that write. Version strings
+  // sort in version order, and the empty string (no version) sorts first.
   const isCurrent = displayed && (displayed.seen.version ?? '') >= (outcome?.version?.text ?? '');
   useEffect(() => {
     if (params.draft === undefined || !isCurrent || cluster.readOnly) return;
@@ -116,7 +124,7 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
           <Editor
             target={target}
             initial={editing}
-            newest={displayed?.seen}
+            currentVersion={displayed?.seen}
             onOutcome={(data) => {
               showResult({ data });
               if (!data.failure) setEditing(undefined);
@@ -156,9 +164,9 @@ const ABSENCE_TITLES: Readonly<Record<string, string>> = {
 };
 
 function describeMissingRecord(copies: readonly ReplicaCopyView[]): string {
-  if (copies.every(isUnknown)) return 'No replica has answered';
+  if (copies.every(isUnknown)) return 'No replica has responded';
   return copies.some(isUnknown)
-    ? 'No replica that answered has this key'
+    ? 'No replica that responded has this key'
     : 'This key does not exist';
 }
 
@@ -178,6 +186,7 @@ function WinningValue(props: {
   // Runs before the value is painted, so that a click always acts on the version that is shown.
   useLayoutEffect(() => {
     onLoaded(data && { seen, bytes });
+    // As the cleanup function, `onLoaded` is called without an argument, which clears the value.
     return onLoaded;
   }, [data]);
   if (data && !failure) return <Value bytes={bytes} copy={copy} />;
@@ -197,7 +206,7 @@ function ConfirmDelete(props: { target: KeyTarget; onClose: (isConfirmed: boolea
     >
       <h1>Delete this key?</h1>
       <bdi class="key-name mono">{toDisplayKey(key)}</bdi>
-      <p>It is deleted at {level}. That cannot be undone.</p>
+      <p>The key will be deleted at {level}. This cannot be undone.</p>
       <p class="muted small">{describeWriteGuarantee(level)}</p>
       <div class="row">
         <span class="grow" />

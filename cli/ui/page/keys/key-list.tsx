@@ -14,7 +14,10 @@ const JUST_WRITTEN_MS = 2_000;
 const everyMs = ({ rows }: KeyPage) => msUntilExpiry(rows);
 
 export function KeyList({ cluster, params }: ViewProps) {
+  // From the URL: the folder, the first key of this page, and the node that lists the keys. An
+  // empty `from` is the first page, and an empty `via` is any node.
   const { prefix = '', from = '', via = '' } = params;
+  // A partition's fingerprint changes with its data, so any write reloads the list.
   const fingerprint = cluster.partitions.map((each) => each.fingerprint).join();
   const live = useLiveQuery('keys', { prefix, from, via }, { fingerprint, everyMs });
   /** The start keys of the previous pages, for the Previous button. */
@@ -26,6 +29,8 @@ export function KeyList({ cluster, params }: ViewProps) {
   };
   // A row without a version is a folder.
   const renderRow = ({ key, version }: KeyRow) => (
+    // The `key` includes the version, so that a write re-creates the row and replays its highlight.
+    // The selected row is exempt.
     <li key={`${key} ${key === params.key || version?.text}`}>
       <a
         class={version && Date.now() - version.wallMs < JUST_WRITTEN_MS ? 'just-written' : ''}
@@ -36,9 +41,7 @@ export function KeyList({ cluster, params }: ViewProps) {
         <bdi class="mono grow clipped">
           {formatLastSegment(key, !version) || '(the folder itself)'}
         </bdi>
-        <span class="muted">
-          {version ? displayTime(version.wallMs).replace(/,.*|\.\d+$/, '') : '›'}
-        </span>
+        <span class="muted">{version ? formatShortTime(version.wallMs) : '›'}</span>
       </a>
     </li>
   );
@@ -61,7 +64,7 @@ export function KeyList({ cluster, params }: ViewProps) {
       >
         <KeyInput
           aria-label="Prefix"
-          placeholder="Prefix, or a key and Enter"
+          placeholder="Prefix, or full key + Enter"
           name={prefix}
           onKey={(key) => replaceParams({ prefix: key, from: '' })}
         />
@@ -72,7 +75,7 @@ export function KeyList({ cluster, params }: ViewProps) {
           rows.length > 0 ? (
             <ul aria-busy={live.isLoading}>{rows.map(renderRow)}</ul>
           ) : next !== undefined ? (
-            <EmptyState title="Only deleted keys so far">Press Next to look further.</EmptyState>
+            <EmptyState title="Only deleted keys so far">Press Next to continue.</EmptyState>
           ) : (
             <EmptyState title={prefix || from ? 'No keys here' : 'No keys yet'}>
               Keys appear as soon as they are written.
@@ -81,7 +84,7 @@ export function KeyList({ cluster, params }: ViewProps) {
         }
       </QueryResult>
       <footer class="row">
-        <span class="grow muted">{live.data && `As ${live.data.via} sees them`}</span>
+        <span class="grow muted">{live.data && `Listed from ${live.data.via}`}</span>
         <button
           disabled={from === ''}
           onClick={() => goToPage(previousPages.at(-1), previousPages.slice(0, -1))}
@@ -97,6 +100,11 @@ export function KeyList({ cluster, params }: ViewProps) {
       </footer>
     </Card>
   );
+}
+
+/** Formats a time of today without its milliseconds, and any other time as only its date. */
+function formatShortTime(wallMs: number): string {
+  return displayTime(wallMs).replace(/,.*|\.\d+$/, '');
 }
 
 /** Returns the last path segment of a key, or of a folder including its slash. */

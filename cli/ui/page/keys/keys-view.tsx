@@ -11,6 +11,8 @@ import { KeyList } from './key-list.js';
 import { Receipt, RequestOptionsPicker, parseRequestOptions } from './request.js';
 
 export function KeysView({ cluster, params }: ViewProps) {
+  // The result of the user's last request. It is kept here so that it survives the switch from the
+  // new-key form to the detail pane.
   const [last, setLast] = useState<{ key: KeyText; outcome: RequestResult | undefined }>();
   const { key } = params;
   const renderDetail = () => {
@@ -24,7 +26,7 @@ export function KeysView({ cluster, params }: ViewProps) {
     if (key === undefined) {
       return (
         <div class="card">
-          <EmptyState title="Choose a key">
+          <EmptyState title="Select a key">
             You will see its value, its version, and what each replica holds.
           </EmptyState>
         </div>

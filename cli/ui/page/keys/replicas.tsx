@@ -15,9 +15,13 @@ const PLACEHOLDERS: Readonly<Record<ReplicaCopyView['holds'], string>> = {
   expired: 'an expired value',
   tombstone: 'a tombstone',
   nothing: 'no record',
-  unknown: 'no answer',
+  unknown: 'no response',
 };
 
+/**
+ * `name` is the key, `why` is the server's sentence about which copy wins, and `differ` says
+ * whether the copies differ.
+ */
 export function Replicas({ name, copies, why, differ }: KeyCopiesView & { name: KeyText }) {
   const copyStatus = ({ holds, wins }: ReplicaCopyView): readonly [Tone, string] => {
     if (holds === 'unknown') return ['bad', 'unreachable'];
@@ -82,6 +86,7 @@ function Version({ text, wallMs, counter, writer }: VersionParts) {
   );
 }
 
+/** Fetches and shows the beginning of one replica's value. */
 function Preview({
   name: key,
   copy: { node, version, bytes },

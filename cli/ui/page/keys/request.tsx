@@ -19,6 +19,7 @@ export function parseRequestOptions({ level, via = '' }: RouteParams): Omit<KeyT
 
 export function RequestOptionsPicker({ cluster, params }: ViewProps) {
   const { level, via } = parseRequestOptions(params);
+  // The empty id is shown as "any", and lets the server choose the coordinator.
   const nodes = ['', ...cluster.nodes.map(({ id }) => id)];
   return (
     <>
@@ -41,8 +42,8 @@ export function RequestOptionsPicker({ cluster, params }: ViewProps) {
 /** Describes how well a write at this level is protected against concurrent writes. */
 export function describeWriteGuarantee(level: KeyTarget['level']): string {
   return level === 'LINEARIZABLE'
-    ? 'The check of the version and the write are one step, a compare-and-set.'
-    : 'The version is checked just before the write. A write that comes in between, or is only on replicas out of reach, can still be lost. LINEARIZABLE does both in one step.';
+    ? 'The version check and the write are one atomic step (compare-and-set).'
+    : 'The version is checked just before the write. A concurrent write, or one that exists only on unreachable replicas, can still be lost. LINEARIZABLE checks and writes atomically.';
 }
 
 /** Shows the result of a request: which replicas responded and how fast, or why it failed. */
@@ -59,7 +60,7 @@ export function Receipt({ outcome }: { outcome: RequestResult }) {
         </h2>
         {receipt && (
           <span class="muted">
-            {receipt.answered} answered, {receipt.needed} needed
+            {receipt.answered} responded, {receipt.needed} needed
           </span>
         )}
         {traceId && <a href={buildUrl('requests', { tab: 'trace', id: traceId })}>Trace</a>}
@@ -88,14 +89,15 @@ export function Receipt({ outcome }: { outcome: RequestResult }) {
   );
 }
 
+/** Returns the color, label and optional detail for one replica's line in the receipt. */
 function describeReplicaResult(
   { result, reason = '' }: ReceiptRows['replicas'][number],
   { failure, via }: RequestResult,
 ): readonly [Tone, word: string, more?: string] {
-  if (result === 'ok' || result === 'repaired') return ['good', result.replace('ok', 'answered')];
-  if (result === 'pending') return failure ? ['bad', 'no answer'] : ['idle', 'not waited for'];
+  if (result === 'ok' || result === 'repaired') return ['good', result.replace('ok', 'responded')];
+  if (result === 'pending') return failure ? ['bad', 'no response'] : ['idle', 'not waited for'];
   if (result === 'not-asked')
-    return ['idle', 'not asked', failure ? 'too few others were in reach' : ''];
+    return ['idle', 'not contacted', failure ? 'too few other replicas were reachable' : ''];
   return ['bad', result, result === 'unreachable' ? `from ${via}: ${reason}` : reason];
 }
 
@@ -108,10 +110,10 @@ function describeResult({
 }: RequestResult): string {
   if (failure) {
     const effect =
-      failure.outcome === 'unknown' ? 'It may take effect even so.' : 'It had no effect.';
+      failure.outcome === 'unknown' ? 'It may still take effect.' : 'It had no effect.';
     return `${toSentence(failure.message)} ${operation === 'get' ? '' : effect}`;
   }
-  if (operation === 'get') return preview === undefined ? 'It found no value.' : 'It read';
-  const hidden = isShadowed ? ' A newer version hides this write.' : '';
-  return `Its version has the time ${version && displayTime(version.wallMs)}.${hidden}`;
+  if (operation === 'get') return preview === undefined ? 'No value found.' : 'Value:';
+  const hidden = isShadowed ? ' A newer version supersedes this write.' : '';
+  return `Version timestamp: ${version && displayTime(version.wallMs)}.${hidden}`;
 }

@@ -24,8 +24,10 @@ export function Value({ bytes, copy }: { bytes: Uint8Array; copy: ReplicaCopyVie
   const end = showsAll ? undefined : INITIAL_LENGTH;
   const shown = useMemo(() => {
     if (format === 'Bytes' || text === undefined) return hexDump(bytes.subarray(0, end));
+    // Indentation lengthens JSON, so it may show four times as many characters.
     return format === 'JSON' ? indentJson(text).slice(0, end && 4 * end) : text.slice(0, end);
   }, [bytes, format, end]);
+  // The slice drops the milliseconds.
   const expiry =
     copy.expiresAtMs &&
     `expires in ${formatDuration(Math.max(copy.expiresAtMs - Date.now(), 0))}, at ${displayTime(copy.expiresAtMs).slice(0, -4)}`;
@@ -47,7 +49,7 @@ export function Value({ bytes, copy }: { bytes: Uint8Array; copy: ReplicaCopyVie
       </pre>
       {!showsAll && bytes.length > INITIAL_LENGTH && (
         <p class="row">
-          <span class="grow muted">This is the beginning of the value.</span>
+          <span class="grow muted">Only the start of the value is shown.</span>
           <button onClick={() => setShowsAll(true)}>Show all</button>
         </p>
       )}

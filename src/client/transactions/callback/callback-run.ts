@@ -42,7 +42,9 @@ export class CallbackRun<T> implements CallbackEffects {
   readonly #cancelTimer: () => void;
 
   constructor(
+    /** The deadline, abort signal and conflict count of the whole transaction. */
     private readonly retry: RetryContext,
+    /** Serves the reads, including the writes of earlier transactions that share the commit. */
     private readonly source: PendingCommit,
     callback: (run: CallbackRun<T>) => T | PromiseLike<T>,
   ) {
@@ -121,6 +123,8 @@ export class CallbackRun<T> implements CallbackEffects {
     try {
       this.#outcome = { status: 'fulfilled', value: await callback(this) };
     } catch (reason) {
+      // A callback that throws writes nothing. Its reads are kept, because they must still be
+      // validated.
       this.#outcome = { status: 'rejected', reason };
       this.writes.clear();
       this.inserts.length = this.insertKeyCount = 0;

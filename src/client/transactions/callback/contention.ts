@@ -71,6 +71,7 @@ export class Contention {
     return names.flatMap((name) => this.#keys.get(name) ?? []);
   }
 
+  /** Returns a random delay of at most `maxMs`, as the first step of a backoff with that bound. */
   #randomUpTo(maxMs: number): number {
     return this.connection.backoffMs(0, { baseMs: maxMs, maxMs });
   }

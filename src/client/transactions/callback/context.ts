@@ -33,6 +33,9 @@ interface ReturnedValue {
 export class CallbackContext<V> implements TransactionContext<V> {
   readonly #kv: Transactor<V>;
   readonly #run: CallbackRun<unknown>;
+  /**
+   * Decodes values, and re-encodes them so that what the callback left alone keeps its stored form.
+   */
   readonly #editor: ValueEditor;
   /** The values that `get` has returned, by stored key as a Latin-1 string. */
   readonly #returnedValues: Map<string, ReturnedValue[]>;
@@ -76,6 +79,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
     const returned = this.#findReturned(name, value);
+    // Without an earlier `get`, there is nothing to merge with, so the key is treated as absent.
     const original =
       (returned?.original as OriginalValue<V>) ?? this.#editor.read(codec, stored, undefined);
     const write = this.#editor.write(original, value, this.#resolveLifetime(name, options ?? {}));
@@ -103,7 +107,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   append<E>(stream: Stream<E>, events: readonly E[], options?: never): void {
     if (options !== undefined) {
       const advice = 'For expected, use the conditional form, kv.transaction().append(...)';
-      throw invalidArgument('options', `tx.append takes none. ${advice}`);
+      throw invalidArgument('options', `tx.append takes no options. ${advice}`);
     }
     const insert = createInsert(this.#kv, 'stream', stream, events, {});
     this.#run.reserve([], 1);
@@ -122,8 +126,9 @@ export class CallbackContext<V> implements TransactionContext<V> {
     const current = write === undefined ? await this.#run.read(name) : asPut(write);
     const original = this.#editor.read(this.#kv.parts.codec, key, current);
     const returned = { original: original as OriginalValue, write };
-    if (this.#returnedValues.get(name)?.push(returned) === undefined)
-      this.#returnedValues.set(name, [returned]);
+    const earlierValues = this.#returnedValues.get(name);
+    if (earlierValues === undefined) this.#returnedValues.set(name, [returned]);
+    else earlierValues.push(returned);
     return original.value;
   }
 
@@ -134,6 +139,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
    */
   #findReturned(name: string, value: V): ReturnedValue | undefined {
     const { codec } = this.#kv.parts;
+    // JSON codecs with the same schema are interchangeable. Any other codec matches only itself.
     const format = jsonFormatOf(codec) ?? codec;
     const candidates = this.#returnedValues
       .get(name)

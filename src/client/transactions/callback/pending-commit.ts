@@ -85,7 +85,8 @@ export class PendingCommit {
   }
 
   /**
-   * Whether the commit stays within its size limits with these effects. The first ones always fit.
+   * Whether the commit stays within its size limits with these effects. An empty commit accepts
+   * any.
    */
   canFit({ reads, writes, insertKeyCount }: CallbackEffects): boolean {
     if (!this.hasWrites && this.#checks.size === 0) return true;
@@ -111,6 +112,7 @@ export class PendingCommit {
   buildItems(): TransactionItem[] {
     return Array.from(new Set([...this.#checks, ...this.#writes.keys()]), (name) => ({
       key: toKeyBytes(name),
+      // A key that was read must still have that version, or still be absent. Others have no check.
       expect: this.#checks.has(name)
         ? expectVersion(toVersionedValue(unlessTombstone(this.#records.get(name)))?.version)
         : NO_BYTES,

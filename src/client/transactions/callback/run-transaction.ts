@@ -31,15 +31,18 @@ export async function runTransaction<V, T>(
   options: TransactionOptions = {},
 ): Promise<T> {
   checkOptions(kv.parts.connection, 'transaction', KNOWN_OPTIONS.deadline, options);
+  // `retry` holds the deadline, abort signal and conflict count that all attempts share.
   return kv.call(options, async (retry) => {
     const startRun = (source: PendingCommit) =>
       new CallbackRun<T>(retry, source, (run) => callback(new CallbackContext(kv, run)));
+    // A `PendingCommit` caches the records that a run reads, with their versions.
     const firstReads = new PendingCommit();
     const run = startRun(firstReads);
     await run.ended;
     if (run.failure) throw run.failure;
     if (!run.hasWrites) {
       const { reads } = run;
+      // A single read is consistent by itself. Several are if reading them again finds no change.
       if (reads.size <= 1 || (await firstReads.validateReads(retry, reads.keys())))
         return run.result();
       retry.conflicts++;
@@ -60,12 +63,16 @@ export async function runTransaction<V, T>(
  */
 async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
   const { reads, writes, inserts } = transaction.run;
+  // The names of the queues to wait in: each key, and each stream or queue whose inserts (`tx.add`
+  // and `tx.append`) would conflict with each other.
   const names = [...reads.keys(), ...writes.keys()];
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
   // Every call needs a queue, so one without keys gets a private one.
   if (names.length === 0) names.push(retry.connection.randomId());
   const clusterIdentity = retry.connection.map.identity;
   try {
+    // The other result, 'requeue', means that a rerun used new keys, so the names must be
+    // recomputed.
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
@@ -88,6 +95,7 @@ async function resolveUnknown(
   if (error.code === 'WRONG_CLUSTER' || error.requestId === undefined) throw error;
   const outcome = await queryOutcome(retry, error.requestId).catch(() => undefined);
   // A replacement cluster never saw the commit, and would wrongly report that it had no effect.
+  // The identity is empty if no node had reported it yet.
   const isReplaced = clusterIdentity !== '' && clusterIdentity !== retry.connection.map.identity;
   if (outcome === undefined || outcome.result === 'forgotten' || isReplaced) throw error;
   if (outcome.result === 'applied') return true;
@@ -98,6 +106,7 @@ async function resolveUnknown(
 
 async function queryOutcome(retry: RetryContext, requestId: string): Promise<RequestOutcome> {
   const { connection, plan, remainingMs } = retry;
+  // `true` lets this running call continue while the connection is closing.
   connection.checkOpen(true);
   throwIfCancelled(plan.signal);
   // Most outcomes become unknown at the deadline, so the query is allowed to run past it.

@@ -1,6 +1,10 @@
 // The commit stage of `kv.transaction(callback)`. After its callback's first run, a transaction
 // waits in its connection's queue for each key that it used. The transactions at the front of those
 // queues are executed as a group, which shares one commit.
+//
+// A call leaves the queues only through `call.done` or `call.fail`. Any call that this code leaves
+// unfinished is retried in the next group. A `PendingCommit` accumulates the group's reads and
+// writes, and keys are identified by *names*, which are their bytes as Latin-1 strings.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
@@ -37,6 +41,8 @@ type TransactionGroup = CallGroup<QueuedTransaction, SharedCommitResult>;
  */
 export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, SharedCommitResult> = {
   isCommit: true,
+  // Returns the test of whether one more transaction may join the group. It keeps a running count
+  // of the keys, which must stay within the limit for one commit.
   startBatch(first) {
     const reads = new Set<string>();
     let otherKeys = 0;
@@ -48,6 +54,7 @@ export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, SharedCommitResult
       otherKeys += run.insertKeyCount;
       return reads.size + otherKeys <= MAX_TRANSACTION_KEYS;
     };
+    // The first transaction always joins. This call only counts its keys.
     fits(first);
     return fits;
   },
@@ -56,6 +63,7 @@ export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, SharedCommitResult
     const calls = await addCalls(group, pending);
     if (calls.length === 0) return;
     if (pending.hasWrites) return commit(group, pending, calls);
+    // A read-only group needs no commit. Its results are valid if a second read finds no change.
     if (await pending.validateReads(group.retry)) for (const call of calls) call.done('done');
     else group.recordConflict();
   },
@@ -64,6 +72,7 @@ export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, SharedCommitResult
 /** Reads, in parallel, the current values of all keys that the latest runs have read. */
 async function readKeys({ first, calls, retry }: TransactionGroup): Promise<PendingCommit> {
   const { run, firstReads } = first.task;
+  // The records of a first run can be reused only now. They will be outdated on any later attempt.
   for (const { task } of calls) task.firstReads = undefined;
   await run.ended;
   const names = [...new Set(calls.flatMap(({ task }) => [...task.run.reads.keys()]))];
@@ -108,6 +117,8 @@ async function addCalls(
       await waitFor(task.run);
     }
     const { run } = task;
+    // Fail the call, leave it and the rest for the next group, complete it at once because it only
+    // read from a consistent snapshot, or add it to the commit.
     if (run.failure) call.fail(run.failure);
     else if (!run.hasEnded || !pending.canFit(run)) break;
     else if (!run.hasWrites && pending.isFromSnapshot(run)) call.done('done');
@@ -128,6 +139,7 @@ async function commit(
 ): Promise<void> {
   const { retry } = group;
   const items = pending.buildItems();
+  // Expand each queue job and stream append into checks and writes of its own keys.
   for (const insert of pending.inserts) {
     const { timeoutMs, signal } = retry.nextPlan();
     items.push(...(await insert.items(items, { timeoutMs, signal })));
@@ -138,11 +150,13 @@ async function commit(
     calls.filter(({ task }) => task.run.hasWrites),
     (plan, sink) => new ClientCommit(retry, items, plan, sink),
   );
+  // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const contention = Contention.forConnection(connection);
   const names = [...new Set(calls.flatMap((call) => call.names))];
   if (outcome.kind === 'committed') {
     for (const call of calls) call.done('done');
+    // If other connections compete for these keys, leave a gap for them before the next commit.
     const pauseMs = contention.pauseAfterCommit(names, connection.nowMs() - sentMs);
     return pauseMs > 0 ? group.pause(pauseMs) : undefined;
   }

@@ -95,7 +95,7 @@ test('a connection has 8,192 watches, which survive a kill and a restart without
   const users = Users.open(kv, LIMIT);
   await expect(kv.cached()).rejects.toMatchObject({
     code: 'OVERLOADED',
-    message: expect.stringContaining('8192 watches, the limit'),
+    message: expect.stringContaining('8192 watches, which is the limit'),
   });
   await keepWorking(other, users.catchUp());
   await users.expectDelivery(other, 'opened');
