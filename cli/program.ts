@@ -175,15 +175,15 @@ function configureCommandTree(command: Command, globalOptions: readonly Option[]
     })
     // `run-command.ts` prints errors, in the format of --output.
     .configureOutput({ outputError: () => undefined });
-  for (const sub of command.commands) {
+  for (const subcommand of command.commands) {
     // `names` are the global options that the subcommand's help lists. If it is undefined, the
     // subcommand lists the same ones as its parent.
     const hasBasicOptionsOnly =
-      command.parent === null && !COMMANDS_WITH_ALL_OPTIONS.has(sub.name());
+      command.parent === null && !COMMANDS_WITH_ALL_OPTIONS.has(subcommand.name());
     const names =
-      OPTIONS_BY_COMMAND[sub.name()] ?? (hasBasicOptionsOnly ? BASIC_OPTIONS : undefined);
+      OPTIONS_BY_COMMAND[subcommand.name()] ?? (hasBasicOptionsOnly ? BASIC_OPTIONS : undefined);
     const isShown = ({ long }: Option) => names === undefined || names.includes(long ?? '');
-    configureCommandTree(sub, globalOptions.filter(isShown));
+    configureCommandTree(subcommand, globalOptions.filter(isShown));
   }
 }
 

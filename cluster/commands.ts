@@ -211,8 +211,9 @@ function addInspectionCommands(program: Command): void {
     const state = requireState(createContext(program));
     await writeData(`export KVCTL_ENDPOINTS=${endpointsOf(state).join()}\n`);
     // Escapes single quotes for the shell.
-    const quoted = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
-    if (quoted !== undefined) await writeData(`export QUORATE_IDENTITY='${quoted}'\n`);
+    const escapedIdentityPath = identityFile(state, 'admin')?.replaceAll("'", String.raw`'\''`);
+    if (escapedIdentityPath !== undefined)
+      await writeData(`export QUORATE_IDENTITY='${escapedIdentityPath}'\n`);
   });
 }
 

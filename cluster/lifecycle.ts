@@ -68,15 +68,15 @@ export async function start(
   { wait = true }: { readonly wait?: boolean } = {},
 ): Promise<void> {
   const state = requireState(context);
-  const places = selectNodeSpecs(state, ids);
-  for (const { id } of places) {
+  const specs = selectNodeSpecs(state, ids);
+  for (const { id } of specs) {
     const process = readProcessState(state, id);
     if (process === 'running') context.print(`${id} is already running.`);
     if (process === 'paused') {
       throw new Problem(`${id} is paused. To resume it: \`${context.script} resume ${id}\`.`);
     }
   }
-  await startMissing(context, state, places, wait);
+  await startMissing(context, state, specs, wait);
 }
 
 /** Kills nodes with SIGKILL, to simulate a crash. */
@@ -153,25 +153,25 @@ function assertSameLayout(
  */
 async function startMissing(
   context: ClusterContext,
-  before: ClusterState,
-  places: readonly LocalNodeSpec[],
+  initialState: ClusterState,
+  specs: readonly LocalNodeSpec[],
   wait = true,
 ): Promise<ClusterState> {
-  let state = before;
-  const missing = places.filter(({ id }) => !hasLiveProcess(state, id));
-  const taken = await findTakenPort(missing);
-  if (taken !== undefined) {
+  let state = initialState;
+  const missing = specs.filter(({ id }) => !hasLiveProcess(state, id));
+  const blockedNode = await findTakenPort(missing);
+  if (blockedNode !== undefined) {
     throw new Problem(
-      `Port ${taken.port} of ${taken.host}, which ${taken.id} needs, is in use by another process. ` +
-        `Find it with \`ss -ltnp\` or \`lsof -i :${taken.port}\` and stop it, or use other ports: ` +
+      `Port ${blockedNode.port} of ${blockedNode.host}, which ${blockedNode.id} needs, is in use by another process. ` +
+        `Find it with \`ss -ltnp\` or \`lsof -i :${blockedNode.port}\` and stop it, or use other ports: ` +
         `\`${SCRIPT} up --base-port 7201 --state-dir .quorate/other\`.`,
     );
   }
   await issueIdentities(state);
   const started: StartedNode[] = [];
-  for (const place of missing) {
-    const node = startNodeProcess(state, place, context.stateFolder, context.kvctl);
-    state = withNodeRecord(state, place.id, { process: node.identity, ended: null });
+  for (const spec of missing) {
+    const node = startNodeProcess(state, spec, context.stateFolder, context.kvctl);
+    state = withNodeRecord(state, spec.id, { process: node.identity, ended: null });
     // Written after each start, so that no node is forgotten if this process is killed now.
     writeState(context.stateFolder, state);
     started.push(node);
@@ -265,10 +265,10 @@ export async function restartRolling(
   for (const id of unavailable.filter((one) => !chosen.includes(one))) {
     context.print(`${id} is not running, so requests may fail while another node restarts.`);
   }
-  const first = unavailable.filter((id) => chosen.includes(id));
-  if (first.length > 0) await restart(context, first);
+  const chosenUnavailable = unavailable.filter((id) => chosen.includes(id));
+  if (chosenUnavailable.length > 0) await restart(context, chosenUnavailable);
   for (const [index, id] of chosen.filter((one) => !unavailable.includes(one)).entries()) {
-    const followsAnotherRestart = index + first.length > 0;
+    const followsAnotherRestart = index + chosenUnavailable.length > 0;
     if (pauseMs > 0 && followsAnotherRestart) {
       context.print(`Waiting ${pauseMs / 1_000} s before stopping ${id} (--pause).`);
       await sleep(pauseMs);

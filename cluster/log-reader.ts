@@ -22,7 +22,7 @@ const NEWLINE = 0x0a;
 export class LogReader {
   #offset: number;
   /** Whether reading starts in the middle of a line, which is then skipped. */
-  #skipsLine: boolean;
+  #startsMidLine: boolean;
   /** The beginning of a line whose end is not written yet. */
   #partialLine: Buffer = Buffer.alloc(0);
   #lastTime = '';
@@ -35,7 +35,7 @@ export class LogReader {
   ) {
     const earliest = readFileSize(file) - TAIL_BYTES;
     this.#offset = Math.max(fromByte, earliest);
-    this.#skipsLine = earliest > fromByte;
+    this.#startsMidLine = earliest > fromByte;
   }
 
   /** The complete lines since the last call. A log that has shrunk is read again from its start. */
@@ -52,9 +52,9 @@ export class LogReader {
     this.#partialLine = bytes.subarray(end);
     if (end === 0) return [];
     const lines = bytes.toString('utf8', 0, end - 1).split('\n');
-    if (this.#skipsLine) {
+    if (this.#startsMidLine) {
       lines.shift();
-      this.#skipsLine = false;
+      this.#startsMidLine = false;
     }
     return lines.map((line) => {
       const formatted = formatLogLine(this.nodeId, line);
@@ -116,8 +116,8 @@ export async function showLogs(
     ({ id }) => new LogReader(id, logFile(context.stateFolder, id)),
   );
   const readAll = (): LogLine[] => mergeLogs(readers.map((reader) => reader.read()));
-  const past = readAll();
-  await print(past.slice(Math.max(0, past.length - lines)));
+  const existingLines = readAll();
+  await print(existingLines.slice(Math.max(0, existingLines.length - lines)));
   if (!follow) return;
   for (;;) {
     await sleep(POLL_INTERVAL_MS);

@@ -86,18 +86,20 @@ export function createChangeClient(context: ClusterContext): ChangeClient {
 /** Starts nodes that are not members yet, and resolves once they respond. */
 export async function startSpares(context: ClusterContext, count: number): Promise<Member[]> {
   const state = requireState(context);
-  const used = nodeNumbersOf(state);
-  const free = Array.from({ length: MAX_NODES }, (_, index) => index + 1).filter(
-    (n) => !used.includes(n),
+  const usedNumbers = nodeNumbersOf(state);
+  const freeNumbers = Array.from({ length: MAX_NODES }, (_, index) => index + 1).filter(
+    (n) => !usedNumbers.includes(n),
   );
-  if (free.length < count)
+  if (freeNumbers.length < count)
     throw new Problem(`A local cluster has at most ${MAX_NODES} nodes.`, EXIT.usage);
-  const numbers = free.slice(0, count);
-  const places = listNodeSpecs({ ...state, numbers });
-  const taken = await findTakenPort(places);
-  if (taken !== undefined)
-    throw new Problem(`Port ${taken.port}, which ${taken.id} needs, is in use by another process.`);
-  const nodes = places.map(toMember);
+  const numbers = freeNumbers.slice(0, count);
+  const specs = listNodeSpecs({ ...state, numbers });
+  const blockedNode = await findTakenPort(specs);
+  if (blockedNode !== undefined)
+    throw new Problem(
+      `Port ${blockedNode.port}, which ${blockedNode.id} needs, is in use by another process.`,
+    );
+  const nodes = specs.map(toMember);
   // In a cluster with TLS, each new node needs a certificate.
   for (const node of nodes) {
     if (state.identities === undefined || existsSync(identityFile(state, node.id) ?? '')) continue;
@@ -106,11 +108,11 @@ export async function startSpares(context: ClusterContext, count: number): Promi
   }
   writeState(context.stateFolder, {
     ...state,
-    numbers: [...used, ...numbers].sort((a, b) => a - b),
+    numbers: [...usedNumbers, ...numbers].sort((a, b) => a - b),
   });
   await start(context, idsOf(nodes), { wait: false });
   const allRespond = async () =>
-    (await inspectNodes(requireState(context), places)).every(({ report }) => report !== undefined);
+    (await inspectNodes(requireState(context), specs)).every(({ report }) => report !== undefined);
   if (await pollUntil(START_TIMEOUT_MS, 100, allRespond)) return nodes;
   throw new Problem(
     `A new node is not responding. See \`${context.script} logs\`.`,

@@ -31,8 +31,9 @@ export async function partition(
   const others = idsOf(selectNodeSpecs(state, from)).filter(
     (id) => from.length > 0 || !isolated.includes(id),
   );
-  const both = isolated.find((id) => others.includes(id));
-  if (both !== undefined) throw new Problem(`${both} cannot be cut off from itself.`, EXIT.usage);
+  const nodeOnBothSides = isolated.find((id) => others.includes(id));
+  if (nodeOnBothSides !== undefined)
+    throw new Problem(`${nodeOnBothSides} cannot be cut off from itself.`, EXIT.usage);
   if (others.length === 0)
     throw new Problem('There are no other nodes to disconnect from.', EXIT.usage);
   const changes = new Map<string, FaultChange>();
@@ -58,9 +59,9 @@ export async function heal(context: ClusterContext): Promise<void> {
     listNodeSpecs(requireState(context)).map(({ id }) => [id, withoutNetworkFaults]),
   );
   // No node is required to be running.
-  const current = await changeFaults(context, changes, []);
+  const faultsByNode = await changeFaults(context, changes, []);
   context.print('Removed all network partitions and delays.');
-  for (const [id, { skewMs }] of current) {
+  for (const [id, { skewMs }] of faultsByNode) {
     if (skewMs === 0) continue;
     context.print(
       `The clock of ${id} is still ${formatSkew(skewMs)} off. To correct it: \`${context.script} skew ${id} 0ms\`.`,
@@ -99,8 +100,8 @@ async function setFaults(
   settings: Partial<FaultSettings>,
 ): Promise<void> {
   const change: FaultChange = (faults) => ({ ...faults, ...settings });
-  const places = selectNodeSpecs(requireState(context), [name]);
-  await changeFaults(context, new Map(places.map(({ id }) => [id, change])));
+  const specs = selectNodeSpecs(requireState(context), [name]);
+  await changeFaults(context, new Map(specs.map(({ id }) => [id, change])));
 }
 
 /**
@@ -125,10 +126,10 @@ async function changeFaults(
     if (process === 'paused') context.print(message);
     return false;
   });
-  const updates = reachable.map((place) =>
-    withClient(place, async (client) => {
-      const change = changes.get(place.id) as FaultChange;
-      return [place.id, await client.setFaults(change(await client.getFaults()))] as const;
+  const updates = reachable.map((spec) =>
+    withClient(spec, async (client) => {
+      const change = changes.get(spec.id) as FaultChange;
+      return [spec.id, await client.setFaults(change(await client.getFaults()))] as const;
     }),
   );
   return new Map(await Promise.all(updates));

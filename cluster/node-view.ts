@@ -103,22 +103,23 @@ export function withClient<T>(
  * had lost writes, and is connected to all other running nodes. Connections do not matter while
  * faults are injected, because a fault may cut them.
  */
-export function unreadyReason(view: NodeView, all: readonly NodeView[]): string | undefined {
+export function unreadyReason(view: NodeView, allViews: readonly NodeView[]): string | undefined {
   if (view.process !== 'running') return view.process;
   if (view.report === undefined) return 'starting';
   // Every node waits briefly at startup, with a reason that mentions lost data. That would alarm
   // users, so the reason is shown only if the wait persists.
   if (!view.isHealthy && view.report.state === 'waiting') return 'waiting';
   if (!view.isHealthy) return view.report.reason || view.report.state;
-  if (all.some(({ report }) => report !== undefined && report.faults.length > 0)) return undefined;
+  if (allViews.some(({ report }) => report !== undefined && report.faults.length > 0))
+    return undefined;
   const { state: nodeState } = view.report;
   // A node that has lost writes is `waiting`, then `refilling` while it copies them back. That
   // rebuild needs the other nodes. If one of them does not run, the rebuild may never end.
-  const canRebuild = all.every(({ process }) => process === 'running');
+  const canRebuild = allViews.every(({ process }) => process === 'running');
   if (canRebuild && (nodeState === 'waiting' || nodeState === 'refilling')) return nodeState;
   const disconnected = view.report.peers
     .filter((peer) => peer.state !== 'connected')
-    .filter(({ nodeId }) => all.some((o) => o.spec.id === nodeId && o.process === 'running'))
+    .filter(({ nodeId }) => allViews.some((o) => o.spec.id === nodeId && o.process === 'running'))
     .map(({ nodeId, state, reason }) => (state === 'refused' ? `${nodeId} (${reason})` : nodeId));
   return disconnected.length === 0 ? undefined : `waiting for ${disconnected.join(', ')}`;
 }

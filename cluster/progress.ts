@@ -6,18 +6,18 @@ const CLEAR_LINE = '\r\u001B[2K';
  * line. Otherwise it prints a new line for each change.
  */
 export class WaitProgressLine {
-  #shown = '';
+  #lastLine = '';
 
   show(line: string): void {
-    if (line === this.#shown) return;
+    if (line === this.#lastLine) return;
     // A line that wraps could not be cleared.
     const truncated = line.slice(0, process.stderr.columns - 1);
     process.stderr.write(process.stderr.isTTY ? `${CLEAR_LINE}${truncated}` : `${line}\n`);
-    this.#shown = line;
+    this.#lastLine = line;
   }
 
   /** Clears the line. */
   [Symbol.dispose](): void {
-    if (process.stderr.isTTY && this.#shown !== '') process.stderr.write(CLEAR_LINE);
+    if (process.stderr.isTTY && this.#lastLine !== '') process.stderr.write(CLEAR_LINE);
   }
 }

@@ -26,8 +26,10 @@ export async function waitUntilReady(
   using progress = new WaitProgressLine();
   const deadlineMs = performance.now() + READY_TIMEOUT_MS;
   for (;;) {
-    const dead = started.find(({ child }) => child.exitCode !== null || child.signalCode !== null);
-    if (dead !== undefined) throw startupFailure(dead, context);
+    const exitedNode = started.find(
+      ({ child }) => child.exitCode !== null || child.signalCode !== null,
+    );
+    if (exitedNode !== undefined) throw startupFailure(exitedNode, context);
     // An inspection costs each node a connection and two calls, which its clients notice. So no
     // node is queried until all started nodes are listening.
     const listening = await Promise.all(started.map(({ spec }) => isListening(spec)));

@@ -49,10 +49,10 @@ function createLocalCluster(context: ClusterContext): LocalCluster {
     // Maps each node that is not running to its process state, such as `paused`.
     haltedNodes() {
       const state = readState(context.stateFolder);
-      const all = state
+      const processStates = state
         ? listNodeSpecs(state).map(({ id }) => [id, readProcessState(state, id)] as const)
         : [];
-      return new Map(all.filter(([, process]) => process !== 'running'));
+      return new Map(processStates.filter(([, process]) => process !== 'running'));
     },
   };
 }

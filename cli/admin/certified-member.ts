@@ -18,7 +18,7 @@ export function findCertifiedMember(
   id: string,
 ): Member | undefined {
   if (ownIdentity === undefined) return undefined;
-  const find = (open: () => IdentitySource): Member | undefined =>
+  const findInFile = (open: () => IdentitySource): Member | undefined =>
     tryOrUndefined(() => {
       const { holder, members } = open().identity;
       if (holder.cluster !== ownIdentity.identity.holder.cluster) return undefined;
@@ -26,7 +26,7 @@ export function findCertifiedMember(
       return parseSetting('members', members, 'members').find((member) => member.id === id);
     });
   return (
-    find(() => new IdentitySource(join(dirname(ownIdentity.pathOrPem), `${id}.pem`))) ??
-    find(() => ownIdentity)
+    findInFile(() => new IdentitySource(join(dirname(ownIdentity.pathOrPem), `${id}.pem`))) ??
+    findInFile(() => ownIdentity)
   );
 }

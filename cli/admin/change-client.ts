@@ -53,13 +53,13 @@ export class ChangeClient {
       await watcher.beforeBegin?.();
       const begun = await this.begin(change);
       watcher.onBegun?.(begun);
-      const end = await this.waitUntilComplete(begun.listVersion, watcher);
+      const finalProgress = await this.waitUntilComplete(begun.listVersion, watcher);
       // `again` means that an earlier change was in progress, and the request only declared a node
       // dead so that it could finish. The requested change has yet to begin.
       if (begun.again) continue;
       // A change also ends if it is aborted, so check that the final members reflect it.
       // `createInitialList` only wraps them in the type that `includesChange` takes.
-      if (includesChange(createInitialList(end), change)) return end;
+      if (includesChange(createInitialList(finalProgress), change)) return finalProgress;
       throw new KvError('REFUSED', 'the change was aborted, or undone by a later one', {
         advice: 'See `kvctl cluster members`.',
       });

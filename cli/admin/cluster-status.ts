@@ -56,10 +56,12 @@ export async function refreshStatus(
   settings: Settings,
   earlier: ClusterStatus,
 ): Promise<ClusterStatus> {
-  const known = listResponding(earlier).map(({ endpoint }) => stripForwardTarget(endpoint));
+  const respondingEndpoints = listResponding(earlier).map(({ endpoint }) =>
+    stripForwardTarget(endpoint),
+  );
   const { cluster, nodes } = await fetchClusterStatus({
     ...settings,
-    endpoints: [...new Set([...known, ...settings.endpoints])],
+    endpoints: [...new Set([...respondingEndpoints, ...settings.endpoints])],
   });
   // A node gets a new writer id at each start, so a restarted node has no previous status.
   const findPreviousReport = ({ report }: NodeReport) =>

@@ -31,13 +31,13 @@ export function listIdentityWarnings(
  * expiry.
  */
 export function listCertificatesInUse(nodes: readonly NodeIdentityReport[]): CertificateReport[] {
-  const first = new Map<string, CertificateReport>();
-  const seen = nodes.flatMap(({ report }) => report?.identity?.certificates ?? []);
-  for (const each of seen.sort((a, b) => a.endsAtMs - b.endsAtMs)) {
+  const earliestByHolder = new Map<string, CertificateReport>();
+  const certificates = nodes.flatMap(({ report }) => report?.identity?.certificates ?? []);
+  for (const each of certificates.sort((a, b) => a.endsAtMs - b.endsAtMs)) {
     const holderKey = `${each.role}/${each.name}`;
-    if (!first.has(holderKey)) first.set(holderKey, each);
+    if (!earliestByHolder.has(holderKey)) earliestByHolder.set(holderKey, each);
   }
-  return [...first.values()];
+  return [...earliestByHolder.values()];
 }
 
 export function describeExpiringCertificates(
@@ -45,12 +45,12 @@ export function describeExpiringCertificates(
   nowMs: number,
 ): string[] {
   if (expiring.length === 0) return [];
-  const list = expiring
+  const expiryText = expiring
     .map(({ name, endsAtMs }) => `${name} ${formatRelativeTime(endsAtMs - nowMs)}`)
     .join(', ');
-  const [end, them] = expiring.length === 1 ? ['expires', 'it'] : ['expire', 'them'];
+  const [verb, them] = expiring.length === 1 ? ['expires', 'it'] : ['expire', 'them'];
   return [
-    `${formatItems(expiring.length, 'certificate')} ${end} soon: ${list}. Renew ${them}: kvctl cert renew`,
+    `${formatItems(expiring.length, 'certificate')} ${verb} soon: ${expiryText}. Renew ${them}: kvctl cert renew`,
   ];
 }
 
@@ -60,10 +60,10 @@ export function describeExpiringCertificates(
  */
 export function describeStaleIdentities(nodes: readonly NodeIdentityReport[]): string[] {
   return nodes.flatMap(({ id, report }) => {
-    const why = report?.identity?.stale ?? '';
-    return why === ''
+    const loadError = report?.identity?.stale ?? '';
+    return loadError === ''
       ? []
-      : `${id} cannot load its identity file, and still uses the previous one: ${why}`;
+      : `${id} cannot load its identity file, and still uses the previous one: ${loadError}`;
   });
 }
 
@@ -77,8 +77,12 @@ export function formatRelativeTime(leftMs: number): string {
 function describeInsecureNode({ id, report }: NodeIdentityReport): string[] {
   if (report?.identity?.insecure !== true) return [];
   const { tls, plainClients } = report.identity;
-  const open = `${id} is open: anyone who can reach it can read and write`;
-  if (!tls) return [`${open}. Give it --identity (kvctl cert init makes one)`];
-  const list = plainClients.map(({ address, connections }) => `${connections} from ${address}`);
-  return [`${open} (--insecure). Connections without TLS: ${list.join(', ') || 'none'}`];
+  const openWarning = `${id} is open: anyone who can reach it can read and write`;
+  if (!tls) return [`${openWarning}. Give it --identity (kvctl cert init makes one)`];
+  const connectionCounts = plainClients.map(
+    ({ address, connections }) => `${connections} from ${address}`,
+  );
+  return [
+    `${openWarning} (--insecure). Connections without TLS: ${connectionCounts.join(', ') || 'none'}`,
+  ];
 }

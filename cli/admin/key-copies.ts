@@ -46,12 +46,12 @@ export async function gatherCopies(key: Uint8Array, settings: Settings) {
   );
   const leftMs = Math.max(Math.floor(deadlineMs - performance.now()), 1);
   const timeoutMs = countUnresponsive(report) > 0 ? leftMs : settings.timeoutMs;
-  const ids = report.replicas.map(({ node }) => node);
+  const replicaIds = report.replicas.map(({ node }) => node);
   // Connects to each replica. `reason` is set if that fails.
   const states = await withMembers(
     { ...settings, timeoutMs },
     cluster,
-    ids.filter((id) => cluster.members.some((member) => member.id === id)),
+    replicaIds.filter((id) => cluster.members.some((member) => member.id === id)),
     async ({ id: node, reason }, client): Promise<KeyState> => {
       if (reason !== undefined) return { node, reason };
       const local = await client.explainLocal(key).catch(asKvError);

@@ -80,19 +80,21 @@ export class MemberSearch {
     const endpoints = [...cluster.members.map(({ address }) => address), ...settings.endpoints];
     // Starts a status call to every known address. Both timers below also wait for the first
     // successful response, or for all calls to fail.
-    const first = firstDefined(endpoints.map(async (each) => (await this.#fetchOnce(each)).report));
-    this.#headStart = first.then(() => sleepUnref(HEAD_START_MS));
-    this.#statusTimeout = Promise.all([first, sleepUnref(settings.statusTimeoutMs)]);
+    const firstReport = firstDefined(
+      endpoints.map(async (each) => (await this.#fetchOnce(each)).report),
+    );
+    this.#headStart = firstReport.then(() => sleepUnref(HEAD_START_MS));
+    this.#statusTimeout = Promise.all([firstReport, sleepUnref(settings.statusTimeoutMs)]);
   }
 
   /** Resolves with the member's status from the first route that works, or with why none did. */
   async find(member: Member): Promise<NodeReport> {
     const { id, address, zone } = member;
     let isFinished = false;
-    const direct = this.#queryMember(address, id);
+    const directQuery = this.#queryMember(address, id);
     const tryOtherRoutes = async (): Promise<SuccessfulResponse | undefined> => {
       // Skip the other routes if the member's own address responds within the head start.
-      if (await Promise.race([direct, this.#headStart])) return direct;
+      if (await Promise.race([directQuery, this.#headStart])) return directQuery;
       const viaEndpoints = firstDefined(
         this.settings.endpoints.map((each) => this.#queryMember(each, id)),
       );
@@ -105,7 +107,7 @@ export class MemberSearch {
       if (isFinished || forwarder === undefined) return viaEndpoints;
       return (await this.#queryMember(`${forwarder.endpoint}/${id}`, id)) ?? viaEndpoints;
     };
-    const search = firstDefined([direct, tryOtherRoutes()]);
+    const search = firstDefined([directQuery, tryOtherRoutes()]);
     // At the timeout, give up (with undefined), unless a node is in contact with the member. In
     // that case, keep waiting for the search.
     const afterTimeout = this.#statusTimeout.then(() => this.#findNodeInContactWith(id) && search);
@@ -169,8 +171,12 @@ export class MemberSearch {
       each.endpoint.endsWith(`/${id}`),
     );
     const contactId = this.#findNodeInContactWith(id)?.report.nodeId;
-    const isTooOld = codeOf(forwarded) === 'INCOMPATIBLE';
-    if (contactId !== undefined && isTooOld && codeOf(direct) !== 'UNAUTHENTICATED') {
+    const isForwardingUnsupported = codeOf(forwarded) === 'INCOMPATIBLE';
+    if (
+      contactId !== undefined &&
+      isForwardingUnsupported &&
+      codeOf(direct) !== 'UNAUTHENTICATED'
+    ) {
       const reason = `${direct.reason}. ${contactId} does reach it, but nodes before 0.4.0 cannot forward calls`;
       return { ...direct, reason, failure: undefined, isOutOfReach: true };
     }

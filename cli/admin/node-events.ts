@@ -25,17 +25,19 @@ export async function readEvents(
   status: ClusterStatus,
   cache: EventCache = new Map(),
 ): Promise<NodeEvent[]> {
-  const writers = new Map(status.nodes.map(({ id, report }) => [id, report?.writer]));
-  const current = new Set(writers.values());
-  for (const writer of cache.keys()) if (!current.has(writer)) cache.delete(writer);
+  const writerByNode = new Map(status.nodes.map(({ id, report }) => [id, report?.writer]));
+  const currentWriters = new Set(writerByNode.values());
+  for (const writer of cache.keys()) if (!currentWriters.has(writer)) cache.delete(writer);
   const responses = await queryAllNodes(settings, status, async (client, id) => {
-    const old = cache.get(writers.get(id)) ?? [];
-    const after = old.at(-1)?.sequence ?? 0;
+    const cachedEvents = cache.get(writerByNode.get(id)) ?? [];
+    const lastSequence = cachedEvents.at(-1)?.sequence ?? 0;
     // Nodes of earlier releases ignore the argument and send all their lines, so filter here too.
-    const later = (await client.events(after)).events.filter(({ sequence }) => sequence > after);
+    const newEvents = (await client.events(lastSequence)).events.filter(
+      ({ sequence }) => sequence > lastSequence,
+    );
     // Keep only the newest lines, as many as the node itself retains.
-    const events = [...old, ...later].slice(-MAX_RETAINED_LOG_LINES);
-    cache.set(writers.get(id), events);
+    const events = [...cachedEvents, ...newEvents].slice(-MAX_RETAINED_LOG_LINES);
+    cache.set(writerByNode.get(id), events);
     return { events };
   });
   return mergeEventsByTime(status, responses);

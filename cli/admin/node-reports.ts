@@ -179,8 +179,8 @@ export async function fetchClusterStatus(
       const report = await node.status();
       // A node gets a new random `writer` id at each start. If it has restarted between the calls,
       // its counters were reset, so the first status is dropped.
-      const earlier = between && first.writer === report.writer && { before: first };
-      return { ...found, report, ...earlier, roundTripMs: performance.now() - sentAtMs };
+      const beforeField = between && first.writer === report.writer && { before: first };
+      return { ...found, report, ...beforeField, roundTripMs: performance.now() - sentAtMs };
     } catch (error) {
       return { ...found, ...toFailedResponse(endpoint, error) };
     }

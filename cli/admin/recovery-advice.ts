@@ -71,20 +71,24 @@ export function reporterAddressOf(node: ObservedMember): string {
  * itself.
  */
 export function checkStaleCopies(status: ClusterStatus): Finding[] {
-  const refused = listResponding(status)
+  const reportedByMembers = listResponding(status)
     .flatMap(({ report }) => report.conditions?.refusedCopies ?? [])
     .map(({ nodeId, address }) => buildStaleCopyFinding(nodeId, address));
-  const responding = status.nodes.filter(isStaleCopy).map((node) => {
+  const respondedToKvctl = status.nodes.filter(isStaleCopy).map((node) => {
     const { id, address } = node;
     const finding = buildStaleCopyFinding(id, reporterAddressOf(node));
     // Without a member address that differs from the copy's, there is no original to point to.
-    const next = [NO_ADDRESS, reporterAddressOf(node)].includes(address)
+    const nextStep = [NO_ADDRESS, reporterAddressOf(node)].includes(address)
       ? 'For a staging cluster, give every copy --members with the new addresses.'
       : `Then start ${id} at ${address} with its data folder on that machine, unless it is already running.`;
-    return { ...finding, fails: true, advice: `${finding.advice} ${next}` };
+    return { ...finding, fails: true, advice: `${finding.advice} ${nextStep}` };
   });
   // If both sources report the same copy, the later finding, which has more advice, wins.
-  return [...new Map([...refused, ...responding].map((each) => [each.sentence, each])).values()];
+  return [
+    ...new Map(
+      [...reportedByMembers, ...respondedToKvctl].map((each) => [each.sentence, each]),
+    ).values(),
+  ];
 }
 
 function buildStaleCopyFinding(node: string, address: string): Finding {

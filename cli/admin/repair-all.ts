@@ -32,7 +32,7 @@ export async function repairAll(
   // Records copied by finished comparisons. `onProgress` counts only the current one.
   let copiedBefore = 0;
   for (const { id: node, endpoint, reason } of nodes) {
-    const fail = (error: KvError) =>
+    const recordFailure = (error: KvError) =>
       void rows.push({ node, unreachable: true, reason: error.message, error });
     const repair = (client: UnaryClient) =>
       client.repair({
@@ -44,7 +44,8 @@ export async function repairAll(
       });
     // A `reason` means that the node did not even return its status.
     if (reason !== undefined) rows.push({ node, unreachable: true, reason });
-    else await withNode(endpoint, settings, repair).catch((error) => fail(asKvError(error)));
+    else
+      await withNode(endpoint, settings, repair).catch((error) => recordFailure(asKvError(error)));
   }
   return rows;
 }

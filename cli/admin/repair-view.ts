@@ -51,12 +51,12 @@ export function listRepairNotes({ id, report }: NodeReport): string[] {
   }
   // `owed` has the number of pending hints for each target node.
   for (const { target, keys } of hints.owed) {
-    const isReached =
+    const isTargetReachable =
       report.peers.some(({ nodeId, state }) => nodeId === target && state === 'connected') &&
       report.members.some(({ nodeId, status }) => nodeId === target && status === 'alive');
     const pendingText = `${id} has ${formatItems(keys, 'pending hint')} for ${target}`;
     const them = keys === 1 ? 'it' : 'them';
-    if (isReached) notes.push(`${pendingText}, and is delivering ${them} now`);
+    if (isTargetReachable) notes.push(`${pendingText}, and is delivering ${them} now`);
     else notes.push(`${pendingText}, and will deliver ${them} once ${target} is reachable again`);
   }
   return notes;

@@ -47,7 +47,7 @@ export async function fetchSlowRequests(
   }));
   // Adds the related commit and log events. `through` is the coordinator. `waitedFor` is the last
   // replica to respond or, if the request failed, those that did not respond.
-  const explain = (request: LoggedRequest & { through: string }): SlowRequestRow => {
+  const addRelatedActivity = (request: LoggedRequest & { through: string }): SlowRequestRow => {
     const { through, waitedFor, tookMs } = request;
     const startedAtMs = toClusterTime(status, through, request.atMs);
     const msSinceStart = (node: string, atMs: number) =>
@@ -80,7 +80,7 @@ export async function fetchSlowRequests(
     )
     .sort((a, b) => (failed ? b.atMs - a.atMs : b.tookMs - a.tookMs))
     .slice(0, limit)
-    .map(explain);
+    .map(addRelatedActivity);
   const nodes = status.nodes.map((node) => ({ ...node, slow: responses.get(node.id) }));
   return {
     rows,

@@ -52,10 +52,10 @@ export class StalenessProbe {
   readonly #clients = new Map<string, UnaryClient>();
   readonly #startedAtMs = performance.now();
   /** Resolves when the most recently queued trial ends its turn. */
-  #turn: Promise<unknown> = Promise.resolve();
+  #lastTurnEnded: Promise<unknown> = Promise.resolve();
   #isStopped = false;
   /** The number of keys that could not be deleted afterwards. */
-  #keysLeft = 0;
+  #undeletedKeyCount = 0;
 
   constructor(
     private readonly settings: Settings,
@@ -104,7 +104,7 @@ export class StalenessProbe {
       const latencies = { writeLatency: writes.summary(), readLatency: reads.summary() };
       return { write, read, overlaps, ...latencies, after, errors };
     });
-    return { pairs, keysLeft: this.#keysLeft };
+    return { pairs, keysLeft: this.#undeletedKeyCount };
   }
 
   async #measure(pair: PairState): Promise<void> {
@@ -133,10 +133,10 @@ export class StalenessProbe {
    * trials would measure how long they wait for each other.
    */
   async #takeTurn(): Promise<() => void> {
-    const before = this.#turn;
+    const previousTurnEnded = this.#lastTurnEnded;
     let endTurn!: () => void;
-    this.#turn = new Promise<void>((resolve) => (endTurn = resolve));
-    await before;
+    this.#lastTurnEnded = new Promise<void>((resolve) => (endTurn = resolve));
+    await previousTurnEnded;
     setTimeout(endTurn, MAX_TURN_MS);
     return endTurn;
   }
@@ -156,16 +156,16 @@ export class StalenessProbe {
       latencies.record(performance.now() - startedAtMs);
       return response;
     };
-    const { version: written = ZERO_VERSION } = await timed(pair.writes, (node) =>
+    const { version: writtenVersion = ZERO_VERSION } = await timed(pair.writes, (node) =>
       node.put(key, VALUE, { consistency: pair.write, ttlMs: TTL_MS }),
     );
     if (delayStats.ms >= MAX_TURN_MS) onLongWait();
     if (delayStats.ms > 0) await sleep(delayStats.ms);
-    const { version: read = ZERO_VERSION } = await timed(pair.reads, (node) =>
+    const { version: readVersion = ZERO_VERSION } = await timed(pair.reads, (node) =>
       node.get(key, { consistency: pair.read }),
     );
     delayStats.reads++;
-    if (compareVersions(read, written) < 0) delayStats.stale++;
+    if (compareVersions(readVersion, writtenVersion) < 0) delayStats.stale++;
   }
 
   /**
@@ -175,7 +175,7 @@ export class StalenessProbe {
     const outcomes = await Promise.allSettled(
       endpoints.map((endpoint) => this.#getClient(endpoint).delete(key, { consistency: 'ONE' })),
     );
-    if (outcomes.every(({ status }) => status === 'rejected')) this.#keysLeft++;
+    if (outcomes.every(({ status }) => status === 'rejected')) this.#undeletedKeyCount++;
   }
 
   #getClient(endpoint: string): UnaryClient {

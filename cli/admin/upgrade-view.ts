@@ -18,36 +18,41 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
   if (responding.length === 0) return [];
   const allFeatures = [...new Set(responding.flatMap((node) => featuresOf(node).knows))].sort();
   // `listMissing(present, wanted)` returns the names in `wanted` that are not in `present`.
-  const older = responding.filter(
+  const olderNodes = responding.filter(
     (node) => listMissing(featuresOf(node).knows, allFeatures).length > 0,
   );
-  const shared = allFeatures.filter((name) =>
-    older.every((node) => featuresOf(node).knows.includes(name)),
+  const commonFeatures = allFeatures.filter((name) =>
+    olderNodes.every((node) => featuresOf(node).knows.includes(name)),
   );
-  const who = unresponsive.length === 0 ? 'all nodes' : joinIds(responding);
-  const lines = [`Features of ${who}: ${shared.join(', ') || 'those of release 0.1.0'}`];
+  const respondingText = unresponsive.length === 0 ? 'all nodes' : joinIds(responding);
+  const lines = [
+    `Features of ${respondingText}: ${commonFeatures.join(', ') || 'those of release 0.1.0'}`,
+  ];
   const pending = responding.flatMap(({ report }) => report?.upgrade?.pending ?? []);
   const needs = responding.flatMap((node) => featuresOf(node).needs);
-  const when = unresponsive.length === 0 ? '' : ` when ${joinIds(unresponsive)} can be reached`;
-  if (older.length > 0) {
-    const lacking = listMissing(shared, allFeatures).join(', ');
+  const conditionText =
+    unresponsive.length === 0 ? '' : ` when ${joinIds(unresponsive)} can be reached`;
+  if (olderNodes.length > 0) {
+    const lacking = listMissing(commonFeatures, allFeatures).join(', ');
     // Some node's data already needs a feature that the older release lacks.
     const noDowngradeText =
-      listMissing(shared, needs).length > 0 ? ' A downgrade is no longer possible.' : '';
+      listMissing(commonFeatures, needs).length > 0 ? ' A downgrade is no longer possible.' : '';
     lines.push(
-      `Upgrade: waiting for the new release on ${joinIds(older)} (for ${lacking}).${noDowngradeText}`,
+      `Upgrade: waiting for the new release on ${joinIds(olderNodes)} (for ${lacking}).${noDowngradeText}`,
     );
   } else if (needs.some((name) => pending.includes(name))) {
     lines.push(
-      `Upgrade: partly finalized, so a downgrade is no longer possible. Run \`kvctl cluster finalize\`${when}.`,
+      `Upgrade: partly finalized, so a downgrade is no longer possible. Run \`kvctl cluster finalize\`${conditionText}.`,
     );
   } else if (pending.length > 0) {
     // An unresponsive node may be the only one that an interrupted `finalize` has reached.
     const state =
       unresponsive.length === 0
         ? 'not finalized, so nodes can still be downgraded'
-        : `not finalized on ${who}`;
-    lines.push(`Upgrade: ${state}. To complete it, run \`kvctl cluster finalize\`${when}.`);
+        : `not finalized on ${respondingText}`;
+    lines.push(
+      `Upgrade: ${state}. To complete it, run \`kvctl cluster finalize\`${conditionText}.`,
+    );
   }
   return lines;
 }

@@ -75,15 +75,15 @@ export function computeVerdict(status: ClusterStatus): string {
   };
   const minReachable = Math.min(...replicaIdSets.map(countReachableReplicas));
   const replicas = replicaIdSets[0]?.length ?? 0;
-  const count = `${minReachable} of ${replicas} replicas ${minReachable === 1 ? 'is serving' : 'are serving'}`;
+  const countText = `${minReachable} of ${replicas} replicas ${minReachable === 1 ? 'is serving' : 'are serving'}`;
   const hasFullDisk = listResponding(status).some(
     ({ report }) => report.reason === FULL_DISK_REASON,
   );
   if (minReachable < majority(replicas) && hasFullDisk)
     return `Puts at QUORUM fail: ${minReachable} of ${replicas} replicas accept new data. Replicas with a full disk still serve reads and deletes.`;
-  if (minReachable < majority(replicas)) return `Requests at QUORUM fail: ${count}.`;
+  if (minReachable < majority(replicas)) return `Requests at QUORUM fail: ${countText}.`;
   if (listResponding(status).some(({ report }) => report.repair.corruptKeys > 0))
-    return `Requests at QUORUM work, but may fail for keys with damaged records: ${count}.`;
+    return `Requests at QUORUM work, but may fail for keys with damaged records: ${countText}.`;
   const conjunction = minReachable > majority(replicas) ? 'and can' : 'but cannot';
-  return `Requests at QUORUM work, ${conjunction} tolerate one more node failure: ${count}.`;
+  return `Requests at QUORUM work, ${conjunction} tolerate one more node failure: ${countText}.`;
 }

@@ -60,7 +60,7 @@ type Expecting = 'array' | 'first' | 'element' | 'inside' | 'nothing';
 export class ArraySplitter {
   /** The text after the array, without white space. */
   tail = '';
-  readonly #record = new BoundedText(MAX_RECORD_BYTES);
+  readonly #elementText = new BoundedText(MAX_RECORD_BYTES);
   readonly #isBare: boolean;
   #expecting: Expecting = 'array';
   /** The number of open brackets within the current element. */
@@ -115,72 +115,72 @@ export class ArraySplitter {
   /** Scans one chunk, and appends the elements that end in it to `records`. */
   #read(chunk: Uint8Array, records: RawRecord[]): void {
     // Where the current element starts in this chunk. It stays 0 if it began in an earlier chunk.
-    let from = 0;
+    let elementStart = 0;
     for (let index = 0; index < chunk.length; index++) {
-      const code = chunk[index] as number;
-      if (code === NEWLINE) this.#line++;
+      const byte = chunk[index] as number;
+      if (byte === NEWLINE) this.#line++;
       if (this.#expecting !== 'inside') {
-        if (this.#scanBetweenElements(code, index)) from = index;
+        if (this.#scanBetweenElements(byte, index)) elementStart = index;
       } else if (this.#inString) {
         if (this.#escaped) this.#escaped = false;
-        else if (code === BACKSLASH) this.#escaped = true;
-        else if (code === QUOTE) this.#inString = false;
-      } else if (code === QUOTE) {
+        else if (byte === BACKSLASH) this.#escaped = true;
+        else if (byte === QUOTE) this.#inString = false;
+      } else if (byte === QUOTE) {
         this.#inString = true;
-      } else if (code === OPEN_ARRAY || code === OPEN_OBJECT) {
+      } else if (byte === OPEN_ARRAY || byte === OPEN_OBJECT) {
         this.#depth++;
-      } else if (this.#depth === 0 && (code === COMMA || code === CLOSE_ARRAY)) {
-        records.push(this.#finishRecord(chunk, from, index));
-        this.#expecting = code === COMMA ? 'element' : 'nothing';
-      } else if (code === CLOSE_ARRAY || code === CLOSE_OBJECT) {
+      } else if (this.#depth === 0 && (byte === COMMA || byte === CLOSE_ARRAY)) {
+        records.push(this.#finishRecord(chunk, elementStart, index));
+        this.#expecting = byte === COMMA ? 'element' : 'nothing';
+      } else if (byte === CLOSE_ARRAY || byte === CLOSE_OBJECT) {
         if (this.#depth === 0)
-          this.#throwSyntaxError(index, `unmatched ${String.fromCharCode(code)}`);
+          this.#throwSyntaxError(index, `unmatched ${String.fromCharCode(byte)}`);
         this.#depth--;
         if (this.#isBare && this.#depth === 0) {
-          records.push(this.#finishRecord(chunk, from, index + 1));
+          records.push(this.#finishRecord(chunk, elementStart, index + 1));
           this.#expecting = 'first';
         }
       }
     }
-    if (this.#expecting === 'inside') this.#record.add(chunk, from, chunk.length);
+    if (this.#expecting === 'inside') this.#elementText.add(chunk, elementStart, chunk.length);
     this.#chunkOffset += chunk.length;
   }
 
   #finishRecord(chunk: Uint8Array, from: number, to: number): RawRecord {
-    this.#record.add(chunk, from, to);
-    const { text, problem } = this.#record.take();
+    this.#elementText.add(chunk, from, to);
+    const { text, problem } = this.#elementText.take();
     return { line: this.#startLine, endByte: this.#chunkOffset + to, text: text.trim(), problem };
   }
 
   /** Handles a byte that is outside any element. Returns true if an element begins at this byte. */
-  #scanBetweenElements(code: number, index: number): boolean {
-    if (isWhitespace(code) || (this.#expecting === 'array' && isByteOrderMark(code))) return false;
+  #scanBetweenElements(byte: number, index: number): boolean {
+    if (isWhitespace(byte) || (this.#expecting === 'array' && isByteOrderMark(byte))) return false;
     if (this.#expecting === 'array') {
-      if (code !== OPEN_ARRAY) this.#throwSyntaxError(index, 'a JSON array must begin with [');
+      if (byte !== OPEN_ARRAY) this.#throwSyntaxError(index, 'a JSON array must begin with [');
       this.#expecting = 'first';
       return false;
     }
     if (this.#expecting === 'nothing') {
-      this.tail += String.fromCharCode(code);
+      this.tail += String.fromCharCode(byte);
       if (this.options.tail === undefined || this.tail.length > MAX_TAIL_LENGTH) {
         this.#throwSyntaxError(index, TRAILING_TEXT_MESSAGE);
       }
       return false;
     }
-    if (this.#isBare && code !== OPEN_OBJECT && code !== OPEN_ARRAY) {
-      this.#throwSyntaxError(index, `a record was expected before ${String.fromCharCode(code)}`);
+    if (this.#isBare && byte !== OPEN_OBJECT && byte !== OPEN_ARRAY) {
+      this.#throwSyntaxError(index, `a record was expected before ${String.fromCharCode(byte)}`);
     }
-    if (code === CLOSE_ARRAY && this.#expecting === 'first') {
+    if (byte === CLOSE_ARRAY && this.#expecting === 'first') {
       this.#expecting = 'nothing';
       return false;
     }
-    if (code === COMMA || code === CLOSE_ARRAY || code === CLOSE_OBJECT) {
-      this.#throwSyntaxError(index, `a record was expected before ${String.fromCharCode(code)}`);
+    if (byte === COMMA || byte === CLOSE_ARRAY || byte === CLOSE_OBJECT) {
+      this.#throwSyntaxError(index, `a record was expected before ${String.fromCharCode(byte)}`);
     }
     this.#expecting = 'inside';
     this.#startLine = this.#line;
-    this.#depth = code === OPEN_ARRAY || code === OPEN_OBJECT ? 1 : 0;
-    this.#inString = code === QUOTE;
+    this.#depth = byte === OPEN_ARRAY || byte === OPEN_OBJECT ? 1 : 0;
+    this.#inString = byte === QUOTE;
     return true;
   }
 
@@ -193,11 +193,11 @@ export class ArraySplitter {
   }
 }
 
-function isWhitespace(code: number): boolean {
-  return code === 0x20 || code === NEWLINE || code === 0x0d || code === 0x09;
+function isWhitespace(byte: number): boolean {
+  return byte === 0x20 || byte === NEWLINE || byte === 0x0d || byte === 0x09;
 }
 
 /** Whether the byte is one of the three that make up the UTF-8 byte order mark. */
-function isByteOrderMark(code: number): boolean {
-  return code === 0xef || code === 0xbb || code === 0xbf;
+function isByteOrderMark(byte: number): boolean {
+  return byte === 0xef || byte === 0xbb || byte === 0xbf;
 }

@@ -73,16 +73,16 @@ export class CsvHeaderSearch {
     const rowText = this.#pendingText + text;
     // Try each separator. Cells are trimmed (`true`), and the whole row is parsed again from its
     // start.
-    let isOpen = false;
+    let hasOpenQuote = false;
     for (const separator of this.#separators) {
       const row = new CsvRow(separator, true);
       const state = row.add(rowText, '');
-      if (state === 'open') isOpen = true;
+      if (state === 'open') hasOpenQuote = true;
       if (state !== 'ended') continue;
       const header = this.#tryBuildHeader(lineNumber, rowText, row, separator);
       if (header !== undefined) return header;
     }
-    if (isOpen) {
+    if (hasOpenQuote) {
       this.#pendingText = rowText + lineBreak;
       this.#pendingLineBreaks++;
       return this.#pendingLineBreaks > MAX_HEADER_LINE_BREAKS ? 'fault' : 'open';
@@ -117,7 +117,11 @@ export class CsvHeaderSearch {
     const columns = row.cells;
     // Spreadsheets may add separators at the end of a line. Drop the empty column after each of
     // them.
-    for (let end = text.replace(/ +$/, ''); end.endsWith(separator); end = end.slice(0, -1)) {
+    for (
+      let remainingText = text.replace(/ +$/, '');
+      remainingText.endsWith(separator);
+      remainingText = remainingText.slice(0, -1)
+    ) {
       columns.pop();
     }
     if (columns.every((name) => name === '')) return undefined;

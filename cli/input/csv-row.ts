@@ -12,7 +12,7 @@ export class CsvRow {
    */
   hadPadding = false;
   /** The text so far of the current quoted cell, or undefined outside quotes. */
-  #quoted: string | undefined;
+  #quotedText: string | undefined;
 
   /** If `isPadded` is true, white space around cells is removed, unless it is inside quotes. */
   constructor(
@@ -32,7 +32,7 @@ export class CsvRow {
     let position = 0;
     // Each iteration reads one unquoted cell, or a quoted cell up to its next quote.
     for (;;) {
-      if (this.#quoted === undefined) {
+      if (this.#quotedText === undefined) {
         const start = this.isPadded ? this.#skipBlanks(line, position) : position;
         if (line[start] !== QUOTE) {
           const end = line.indexOf(this.separator, position);
@@ -42,25 +42,25 @@ export class CsvRow {
           continue;
         }
         if (start > position) this.hadPadding = true;
-        this.#quoted = '';
+        this.#quotedText = '';
         position = start + 1;
       }
-      const quote = line.indexOf(QUOTE, position);
-      if (quote === -1) {
-        this.#quoted += line.slice(position) + lineBreak;
+      const quoteIndex = line.indexOf(QUOTE, position);
+      if (quoteIndex === -1) {
+        this.#quotedText += line.slice(position) + lineBreak;
         return 'open';
       }
-      this.#quoted += line.slice(position, quote);
-      if (line[quote + 1] === QUOTE) {
-        this.#quoted += QUOTE;
-        position = quote + 2;
+      this.#quotedText += line.slice(position, quoteIndex);
+      if (line[quoteIndex + 1] === QUOTE) {
+        this.#quotedText += QUOTE;
+        position = quoteIndex + 2;
         continue;
       }
       // This quote closes the cell, so only a separator or the end of the line may follow.
-      const end = this.#skipBlanks(line, quote + 1);
+      const end = this.#skipBlanks(line, quoteIndex + 1);
       if (end < line.length && line[end] !== this.separator) return 'fault';
-      this.cells.push(this.#quoted);
-      this.#quoted = undefined;
+      this.cells.push(this.#quotedText);
+      this.#quotedText = undefined;
       if (end === line.length) return 'ended';
       position = end + 1;
     }

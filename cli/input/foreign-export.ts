@@ -79,8 +79,8 @@ export async function* readForeignExport(
   // empty values would lose data. Records are therefore buffered until one has a value, and the
   // import is rejected if the input ends or the buffer fills first.
   let buffered: InputRecord[] = [];
-  const keys = skipBytes(header.length + arrayPrefix.length, chunks);
-  for await (const records of readArray(keys, splitter)) {
+  const arrayChunks = skipBytes(header.length + arrayPrefix.length, chunks);
+  for await (const records of readArray(arrayChunks, splitter)) {
     hasValue ||= anyHasField(records, 'value');
     buffered.push(...records.map(convertEtcdRecord));
     if (!hasValue && buffered.length <= MAX_BUFFERED_KEYS) continue;

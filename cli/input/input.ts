@@ -110,11 +110,15 @@ function isPartlyRead(): boolean {
  * pipe.
  */
 function isReadByShell(): boolean {
-  const shell = `/proc/${process.ppid}`;
-  const parent = /^PPid:\s*(\d+)$/m.exec(readFileSync(`${shell}/status`, 'utf8'))?.[1];
+  const shellProcDir = `/proc/${process.ppid}`;
+  const shellParentPid = /^PPid:\s*(\d+)$/m.exec(
+    readFileSync(`${shellProcDir}/status`, 'utf8'),
+  )?.[1];
   return (
-    readlinkSync(`${shell}/fd/0`) === readlinkSync('/proc/self/fd/0') &&
-    readFileSync(`${shell}/cmdline`).equals(readFileSync(`/proc/${parent}/cmdline`)) &&
-    !/^rchar: 0$/m.test(readFileSync(`${shell}/io`, 'utf8'))
+    readlinkSync(`${shellProcDir}/fd/0`) === readlinkSync('/proc/self/fd/0') &&
+    readFileSync(`${shellProcDir}/cmdline`).equals(
+      readFileSync(`/proc/${shellParentPid}/cmdline`),
+    ) &&
+    !/^rchar: 0$/m.test(readFileSync(`${shellProcDir}/io`, 'utf8'))
   );
 }

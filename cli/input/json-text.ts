@@ -80,15 +80,15 @@ export function splitJsonMembers(json: string): Map<string, string> {
   let depth = 0;
   let name = '';
   // The offset at which the current member's value starts, or 0 while its name is being read.
-  let from = 0;
+  let valueStart = 0;
   // Depth 1 is directly inside the object. A value ends at a comma there, or at the closing brace.
   for (const { 0: token, index } of json.matchAll(JSON_TOKEN)) {
     if (token === '}' || token === ']') depth--;
-    if (from > 0 && ((depth === 1 && token === ',') || depth === 0)) {
-      members.set(name, json.slice(from, index));
-      from = 0;
-    } else if (depth === 1 && from === 0) {
-      if (token === ':') from = index + 1;
+    if (valueStart > 0 && ((depth === 1 && token === ',') || depth === 0)) {
+      members.set(name, json.slice(valueStart, index));
+      valueStart = 0;
+    } else if (depth === 1 && valueStart === 0) {
+      if (token === ':') valueStart = index + 1;
       else if (token !== ',') name = JSON.parse(token) as string;
     }
     if (token === '{' || token === '[') depth++;
@@ -110,9 +110,9 @@ export function mayLoseDigits(json: string): boolean {
  * 1, 1.0 and 1e0 must give the same key, so the result is normally JavaScript's form of the number.
  * If that form loses digits, two records could share a key, so the source text is used instead.
  */
-export function formatKeyNumber(value: number, written: string): string {
+export function formatKeyNumber(value: number, sourceText: string): string {
   const printed = JSON.stringify(value);
-  return normalizeNumber(printed) === normalizeNumber(written) ? printed : written;
+  return normalizeNumber(printed) === normalizeNumber(sourceText) ? printed : sourceText;
 }
 
 /**

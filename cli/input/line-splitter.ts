@@ -32,33 +32,35 @@ export class LineSplitter {
   push(chunk: Uint8Array): TextLine[] {
     const lines: TextLine[] = [];
     if (chunk.length === 0) return lines;
-    let from = 0;
+    let lineStart = 0;
     if (this.#endsInCr) {
-      from = chunk[0] === LF ? 1 : 0;
-      lines.push(this.#finishLine(this.#chunkOffset + from, from === 1 ? '\r\n' : '\r'));
+      lineStart = chunk[0] === LF ? 1 : 0;
+      lines.push(this.#finishLine(this.#chunkOffset + lineStart, lineStart === 1 ? '\r\n' : '\r'));
       this.#endsInCr = false;
     }
     // The positions of the next LF and CR are cached, and each is searched for again only after it
     // has been passed. A chunk without any CR is thus scanned for it once, not once per line.
-    let lf = chunk.indexOf(LF, from);
-    let cr = chunk.indexOf(CR, from);
-    while (lf !== -1 || cr !== -1) {
-      const isCr = cr !== -1 && (lf === -1 || cr < lf);
-      const breakIndex = isCr ? cr : lf;
-      this.#line.add(chunk, from, breakIndex);
+    let lfIndex = chunk.indexOf(LF, lineStart);
+    let crIndex = chunk.indexOf(CR, lineStart);
+    while (lfIndex !== -1 || crIndex !== -1) {
+      const isCr = crIndex !== -1 && (lfIndex === -1 || crIndex < lfIndex);
+      const breakIndex = isCr ? crIndex : lfIndex;
+      this.#line.add(chunk, lineStart, breakIndex);
       // A CR at the end of the chunk may be half of a CRLF, so the next chunk finishes this line.
       if (isCr && breakIndex === chunk.length - 1) {
         this.#endsInCr = true;
-        from = chunk.length;
+        lineStart = chunk.length;
         break;
       }
-      const isCrLf = isCr && lf === breakIndex + 1;
-      from = breakIndex + (isCrLf ? 2 : 1);
-      lines.push(this.#finishLine(this.#chunkOffset + from, isCrLf ? '\r\n' : isCr ? '\r' : '\n'));
-      if (lf !== -1 && lf < from) lf = chunk.indexOf(LF, from);
-      if (isCr) cr = chunk.indexOf(CR, from);
+      const isCrLf = isCr && lfIndex === breakIndex + 1;
+      lineStart = breakIndex + (isCrLf ? 2 : 1);
+      lines.push(
+        this.#finishLine(this.#chunkOffset + lineStart, isCrLf ? '\r\n' : isCr ? '\r' : '\n'),
+      );
+      if (lfIndex !== -1 && lfIndex < lineStart) lfIndex = chunk.indexOf(LF, lineStart);
+      if (isCr) crIndex = chunk.indexOf(CR, lineStart);
     }
-    this.#line.add(chunk, from, chunk.length);
+    this.#line.add(chunk, lineStart, chunk.length);
     this.#chunkOffset += chunk.length;
     return lines;
   }

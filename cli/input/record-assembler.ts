@@ -107,11 +107,11 @@ export class RecordAssembler {
 
   #processLine(line: TextLine, records: InputRecord[]): void {
     // The first line of the current record. It is this line if no record is incomplete.
-    const first = this.#pendingLines[0] ?? line;
+    const firstLine = this.#pendingLines[0] ?? line;
     // The line is too long or is not UTF-8. If it continues a record, that record is rejected
     // first, and this line is rejected when it is parsed again.
     if (line.problem !== undefined) {
-      const fault = first === line ? line.problem : this.parser.discardPending();
+      const fault = firstLine === line ? line.problem : this.parser.discardPending();
       this.#pendingLines.push(line);
       this.#rejectFirstLine(fault, records);
       return;
@@ -121,7 +121,7 @@ export class RecordAssembler {
     if (result === 'open' || 'fault' in result) {
       this.#pendingLines.push(line);
       if (result !== 'open') this.#rejectFirstLine(result.fault, records);
-      else if (line.endByte - first.endByte > this.maxBytes) {
+      else if (line.endByte - firstLine.endByte > this.maxBytes) {
         const fault = `${this.parser.discardPending()}; it does not end within ${this.maxBytes} bytes`;
         this.#rejectFirstLine(fault, records);
       }
@@ -129,10 +129,17 @@ export class RecordAssembler {
     }
     const { endByte } = line;
     if ('problem' in result) {
-      const text = [...this.#pendingLines, line].map((one) => one.text + one.lineBreak).join('');
-      records.push({ line: first.number, endByte, problem: result.problem, text: text.trimEnd() });
+      const text = [...this.#pendingLines, line]
+        .map((recordLine) => recordLine.text + recordLine.lineBreak)
+        .join('');
+      records.push({
+        line: firstLine.number,
+        endByte,
+        problem: result.problem,
+        text: text.trimEnd(),
+      });
     } else {
-      records.push({ line: first.number, endByte, value: result.value, json: result.json });
+      records.push({ line: firstLine.number, endByte, value: result.value, json: result.json });
       if (result.rest !== undefined) this.#linesToReparse.push({ ...line, text: result.rest });
     }
     if (this.#pendingLines.length > 0) this.#pendingLines = [];

@@ -67,10 +67,10 @@ export async function openRecords(
   const format =
     options.format ?? (separator === undefined ? detectFormat(input.path, start) : 'csv');
   if (format !== 'csv') return toSource(readJson(text, format === 'json'));
-  const isUtf8 = isDecoded || encoding !== undefined;
+  const isEncodingKnown = isDecoded || encoding !== undefined;
   // Only a regular file has `stats`, and only such a file can be read twice.
-  if (!isUtf8 && input.stats !== undefined) await checkUtf8(createReadStream(input.path));
-  return toSource(readCsv(chunks, { fields, separator, isUtf8, note }));
+  if (!isEncodingKnown && input.stats !== undefined) await checkUtf8(createReadStream(input.path));
+  return toSource(readCsv(chunks, { fields, separator, isUtf8: isEncodingKnown, note }));
 }
 
 /** Reads JSON values, either as the elements of one array or as a sequence. */

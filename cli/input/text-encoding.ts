@@ -79,9 +79,9 @@ function detectEncoding(start: Uint8Array): 'utf-8' | 'utf-16le' | 'utf-16be' {
   // and they make up at least a quarter of the bytes.
   const countZeros = (parity: number) =>
     line.filter((byte, index) => byte === 0 && index % 2 === parity).length;
-  const [even, odd] = [countZeros(0), countZeros(1)];
-  if (even === 0 && odd * 4 >= line.length) return 'utf-16le';
-  return odd === 0 && even * 4 >= line.length ? 'utf-16be' : 'utf-8';
+  const [evenZeros, oddZeros] = [countZeros(0), countZeros(1)];
+  if (evenZeros === 0 && oddZeros * 4 >= line.length) return 'utf-16le';
+  return oddZeros === 0 && evenZeros * 4 >= line.length ? 'utf-16be' : 'utf-8';
 }
 
 const LF = 0x0a;

@@ -104,10 +104,10 @@ export function resolveSettings(command: Command): Settings {
   if (exposedKeyFile !== undefined)
     note(`warning: other users can read the private key in ${exposedKeyFile}`);
   const isDefault = (name: string) => command.getOptionValueSourceWithGlobals(name) === 'default';
-  const members =
+  const identityEndpoints =
     isDefault('endpoints') && identity ? parseMemberEndpoints(identity.identity) : undefined;
   return {
-    endpoints: parseEndpoints(members ?? options.endpoints),
+    endpoints: parseEndpoints(identityEndpoints ?? options.endpoints),
     identity,
     consistency: options.consistency,
     timeoutMs: options.timeout,
@@ -243,7 +243,7 @@ function timeoutArgument(text: string): number {
 }
 
 function consistencyArgument(text: string): Consistency {
-  const level = CONSISTENCY_LEVELS.find((known) => known === text.toUpperCase());
+  const level = CONSISTENCY_LEVELS.find((candidate) => candidate === text.toUpperCase());
   if (level !== undefined) return level;
   throw new InvalidArgumentError(`Allowed choices are ${CONSISTENCY_LEVELS.join(', ')}.`);
 }

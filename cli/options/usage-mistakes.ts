@@ -28,8 +28,8 @@ const EQUIVALENT_COMMANDS: Readonly<Record<string, string>> = {
 };
 
 /** Returns the kvctl equivalent of an unknown command name, or undefined if there is none. */
-export function findEquivalentCommand(unknown: string): string | undefined {
-  const name = unknown.toLowerCase();
+export function findEquivalentCommand(typedName: string): string | undefined {
+  const name = typedName.toLowerCase();
   return Object.hasOwn(EQUIVALENT_COMMANDS, name) ? EQUIVALENT_COMMANDS[name] : undefined;
 }
 
@@ -58,10 +58,10 @@ export function refuseInvalidUtf8(words: readonly string[]): void {
  */
 export function refuseVersionAfterCommand(program: Command, words: readonly string[]): void {
   const flagIndex = words.findIndex((word) => word.startsWith('-V') || word === '--version');
-  const before = words.slice(0, flagIndex);
-  const command = program.commands.find((one) => before.includes(one.name()));
+  const wordsBeforeFlag = words.slice(0, flagIndex);
+  const command = program.commands.find((candidate) => wordsBeforeFlag.includes(candidate.name()));
   if (command === undefined) return;
-  const word = words[before.length] ?? '';
+  const word = words[wordsBeforeFlag.length] ?? '';
   throw usageError(
     `${word} is not an option of ${command.name()}`,
     `${LEADING_DASH_ADVICE} -- ${word}`,

@@ -37,14 +37,14 @@ export function formatWaitingMessage(
   const { value, ttlMs, token } = parseLease(entry.value);
   // A TTL of 0 marks a lock that was released, and is being handed to the next waiter in its queue.
   if (ttlMs === 0) return `waiting for ${label}`;
-  const by = value === undefined ? '' : ` by ${value}`;
+  const holderText = value === undefined ? '' : ` by ${value}`;
   // A version includes the time of its write. The token is the version that acquired the lock, and
   // the entry's own version is that of the last renewal.
-  const since = writtenAt(token ?? entry.version);
-  const renewed = formatDuration(Math.max(0, nowMs - entry.version.wallMs));
-  const free =
+  const acquiredAt = writtenAt(token ?? entry.version);
+  const sinceRenewal = formatDuration(Math.max(0, nowMs - entry.version.wallMs));
+  const expiryText =
     ttlMs === undefined ? '' : `, expires ${formatDuration(ttlMs)} after its last renewal`;
-  return `waiting for ${label}: held${by} since ${since}, renewed ${renewed} ago${free}`;
+  return `waiting for ${label}: held${holderText} since ${acquiredAt}, renewed ${sinceRenewal} ago${expiryText}`;
 }
 
 /**

@@ -34,7 +34,7 @@ export const dryRunOption = (): Option =>
 /** Prints each change to stdout as it is found, and the totals to stderr at the end. */
 export class Preview {
   readonly #counts = { create: 0, overwrite: 0, delete: 0 };
-  readonly #array = createArrayWriter(serializeChange);
+  readonly #jsonArray = createArrayWriter(serializeChange);
   /** Resolves once all earlier calls of `simulate` have finished. It keeps the output in order. */
   #previousSimulations: Promise<unknown> = Promise.resolve();
 
@@ -67,7 +67,7 @@ export class Preview {
 
   /** Closes the JSON array, if there is one, and prints the totals. */
   async end(): Promise<void> {
-    if (this.format === 'json') await writeData(this.#array.end());
+    if (this.format === 'json') await writeData(this.#jsonArray.end());
     const { create, overwrite, delete: deletes } = this.#counts;
     note(
       `Dry run: nothing was changed. It would create ${formatItems(create, 'key')}, overwrite ${formatCount(overwrite)} and delete ${formatCount(deletes)}.`,
@@ -75,11 +75,11 @@ export class Preview {
   }
 
   #formatChange(keyChange: KeyChange): string {
-    if (this.format === 'json') return this.#array.entry(keyChange);
+    if (this.format === 'json') return this.#jsonArray.entry(keyChange);
     if (this.format === 'jsonl') return `${serializeChange(keyChange)}\n`;
     // In a table, the keys are aligned two spaces after the longest word, `overwrite`.
-    const start = this.format === 'raw' ? `${keyChange.change}\t` : keyChange.change.padEnd(11);
-    return `${start}${bytesToDisplay(keyChange.key)}\n`;
+    const prefix = this.format === 'raw' ? `${keyChange.change}\t` : keyChange.change.padEnd(11);
+    return `${prefix}${bytesToDisplay(keyChange.key)}\n`;
   }
 }
 

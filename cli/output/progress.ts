@@ -33,15 +33,15 @@ const LINE_INTERVAL_MS = 5_000;
 
 /** Tracks completed work and formats the progress line. It does no I/O. */
 export class RateMeter {
-  #done: number;
-  #items: number;
+  #workDone: number;
+  #itemCount: number;
 
   constructor(
     readonly options: ProgressOptions,
     private readonly startedMs: number,
   ) {
-    this.#done = options.startDone ?? 0;
-    this.#items = options.startItems ?? 0;
+    this.#workDone = options.startDone ?? 0;
+    this.#itemCount = options.startItems ?? 0;
   }
 
   /**
@@ -49,27 +49,27 @@ export class RateMeter {
    * display.
    */
   update(done: number, items = done): void {
-    this.#done = done;
-    this.#items = items;
+    this.#workDone = done;
+    this.#itemCount = items;
   }
 
   /** Formats a line such as `imported 1,200 records (40 %), 600/s, 3 s left`. */
   formatLine(nowMs: number): string {
     const { verb, items, total, startDone = 0, startItems = 0 } = this.options;
     const seconds = Math.max(nowMs - this.startedMs, 1) / 1_000;
-    const rate = (this.#items - startItems) / seconds;
-    const doneRate = (this.#done - startDone) / seconds;
+    const itemsPerSecond = (this.#itemCount - startItems) / seconds;
+    const workPerSecond = (this.#workDone - startDone) / seconds;
     const timeLeft =
-      total === undefined || doneRate <= 0
+      total === undefined || workPerSecond <= 0
         ? ''
-        : `, ${formatDuration(Math.ceil(Math.max(total - this.#done, 0) / doneRate) * 1_000)} left`;
+        : `, ${formatDuration(Math.ceil(Math.max(total - this.#workDone, 0) / workPerSecond) * 1_000)} left`;
     const percentText = total === undefined || total === 0 ? '' : ` (${this.percent()} %)`;
-    return `${verb} ${formatCount(this.#items)} ${items}${percentText}, ${formatCount(rate)}/s${timeLeft}`;
+    return `${verb} ${formatCount(this.#itemCount)} ${items}${percentText}, ${formatCount(itemsPerSecond)}/s${timeLeft}`;
   }
 
   percent(): number {
     const { total = 0 } = this.options;
-    return total === 0 ? 100 : Math.floor(Math.min(this.#done / total, 1) * 100);
+    return total === 0 ? 100 : Math.floor(Math.min(this.#workDone / total, 1) * 100);
   }
 }
 

@@ -17,18 +17,18 @@ const PRUNE_INTERVAL_MS = 1_000;
  */
 export class ChangeCommand {
   /** The process groups of earlier and current runs that may still have running processes. */
-  readonly #groups = new Set<CommandGroup>();
+  readonly #processGroups = new Set<CommandGroup>();
   /** Terminates those groups if kvctl itself is killed. */
-  readonly #guard: OrphanGuard;
+  readonly #orphanGuard: OrphanGuard;
   readonly #pruneTimer = setInterval(() => {
-    for (const group of this.#groups) this.#removeIfExited(group);
+    for (const group of this.#processGroups) this.#removeIfExited(group);
   }, PRUNE_INTERVAL_MS);
 
   constructor(
     private readonly script: string,
     private readonly graceMs: number,
   ) {
-    this.#guard = new OrphanGuard(graceMs);
+    this.#orphanGuard = new OrphanGuard(graceMs);
   }
 
   /**
@@ -42,7 +42,7 @@ export class ChangeCommand {
     // A `reset` event, which tells the consumer to discard its state, has no key and no version.
     const key = Buffer.from(change.type === 'reset' ? [] : change.key);
     const group = await CommandGroup.start(this.script, {
-      guard: this.#guard,
+      guard: this.#orphanGuard,
       input: (change.type === 'put' && change.value) || Buffer.alloc(0),
       environment: {
         QUORATE_CHANGE: change.type,
@@ -53,7 +53,7 @@ export class ChangeCommand {
         QUORATE_VERSION: change.type === 'reset' ? '' : formatVersion(change.version),
       },
     });
-    this.#groups.add(group);
+    this.#processGroups.add(group);
     const end = (): void => void this.#terminateAll();
     signal.addEventListener('abort', end);
     if (signal.aborted) end();
@@ -78,10 +78,10 @@ export class ChangeCommand {
   }
 
   async #terminateAll(): Promise<void> {
-    await Promise.all([...this.#groups].map((group) => group.terminate(this.graceMs)));
+    await Promise.all([...this.#processGroups].map((group) => group.terminate(this.graceMs)));
   }
 
   #removeIfExited(group: CommandGroup): void {
-    if (!group.isRunning()) this.#groups.delete(group);
+    if (!group.isRunning()) this.#processGroups.delete(group);
   }
 }

@@ -66,14 +66,14 @@ export class CommandGroup {
   /**
    * The process group id. It is cleared once the group is empty, because the system may reuse it.
    */
-  #id: number | undefined;
-  readonly #guard: OrphanGuard;
+  #groupId: number | undefined;
+  readonly #orphanGuard: OrphanGuard;
   #termination: Promise<void> | undefined;
 
   private constructor({ id, ended, stdin }: StartedCommand, { guard, input }: CommandStartOptions) {
-    this.#id = id;
+    this.#groupId = id;
     this.ended = ended;
-    this.#guard = guard;
+    this.#orphanGuard = guard;
     // As in kill(2), a negative id denotes the whole process group.
     if (id !== undefined) guard.add(-id);
     // A command need not read its input.
@@ -98,7 +98,7 @@ export class CommandGroup {
 
   signal(signal: NodeJS.Signals): void {
     // Sending fails if no process is left, or if they run as another user.
-    if (this.#id !== undefined) signalGroup(this.#id, signal);
+    if (this.#groupId !== undefined) signalGroup(this.#groupId, signal);
   }
 
   /** Terminates all processes of the group with SIGTERM, and after `graceMs` with SIGKILL. */
@@ -138,11 +138,11 @@ export class CommandGroup {
    * unregisters it from the orphan guard.
    */
   isRunning(): boolean {
-    const id = this.#id;
+    const id = this.#groupId;
     if (id === undefined) return false;
     if (hasProcesses(id)) return true;
-    this.#id = undefined;
-    this.#guard.delete(-id);
+    this.#groupId = undefined;
+    this.#orphanGuard.delete(-id);
     return false;
   }
 
@@ -208,24 +208,24 @@ async function startInTerminal(
   stdin: Stdin,
   onContinue: () => void,
 ): Promise<StartedCommand | undefined> {
-  const job = spawn('perl', ['-e', TERMINAL_JOB_SCRIPT, '--', ...words], {
+  const helper = spawn('perl', ['-e', TERMINAL_JOB_SCRIPT, '--', ...words], {
     stdio: [stdin, 'inherit', 'inherit', 'pipe'],
     // Keeps Perl from warning about a missing locale.
     env: { ...env, PERL_BADLANG: '0' },
   });
   // Perl has no process id if it could not be started.
-  if (job.on('error', () => {}).pid === undefined) return undefined;
-  const exited = once(job, 'exit');
+  if (helper.on('error', () => {}).pid === undefined) return undefined;
+  const exited = once(helper, 'exit');
   // File descriptor 3 carries the helper's messages and kvctl's responses.
-  const channel = job.stdio[3] as Duplex;
+  const channel = helper.stdio[3] as Duplex;
   const lines = createInterface({ input: channel })[Symbol.asyncIterator]();
-  const first = await lines.next();
-  if (first.done === true) return undefined;
+  const firstLine = await lines.next();
+  if (firstLine.done === true) return undefined;
   // The helper's first line is `started PID`.
-  const id = Number(first.value.split(' ')[1]);
+  const id = Number(firstLine.value.split(' ')[1]);
   const ended = handleHelperMessages(lines, channel, words[0] ?? '', onContinue);
   // Perl must have exited too, so that no zombie remains.
-  return { id, stdin: job.stdin, ended: exited.then(() => ended) };
+  return { id, stdin: helper.stdin, ended: exited.then(() => ended) };
 }
 
 /**
@@ -240,16 +240,19 @@ async function handleHelperMessages(
 ): Promise<CommandExit> {
   let failure: CommandExit | undefined;
   for await (const line of lines) {
-    const [messageType, number, hadTerminal] = line.split(' ');
+    const [messageType, numericField, hadTerminal] = line.split(' ');
     if (messageType === 'failed') {
       // Node.js lists system errors under their negated errno.
-      const [code, message] = getSystemErrorMap().get(-Number(number)) ?? ['', 'unknown reason'];
+      const [code, message] = getSystemErrorMap().get(-Number(numericField)) ?? [
+        '',
+        'unknown reason',
+      ];
       failure = describeStartFailure(file, code, message);
     } else if (messageType === 'stopped') {
       onContinue();
       channel.write('\n');
     } else if (messageType === 'ended') {
-      return failure ?? decodeWaitStatus(Number(number), hadTerminal === '1');
+      return failure ?? decodeWaitStatus(Number(numericField), hadTerminal === '1');
     }
   }
   // The helper exited without reporting a status, so report the command as killed.

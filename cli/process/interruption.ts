@@ -9,13 +9,13 @@ import { CommandFailure, EXIT } from '../output/failure.js';
  * is the name itself.
  */
 export function listenForInterrupt(
-  listen: 'on' | 'once' = 'on',
+  listenMethod: 'on' | 'once' = 'on',
   toReason: (name: string) => unknown = String,
 ): Disposable & { signal: AbortSignal } {
   const controller = new AbortController();
   const abort = (signal: NodeJS.Signals): void => controller.abort(toReason(signal));
-  process[listen]('SIGINT', abort);
-  process[listen]('SIGTERM', abort);
+  process[listenMethod]('SIGINT', abort);
+  process[listenMethod]('SIGTERM', abort);
   return {
     signal: controller.signal,
     [Symbol.dispose]: () => void process.off('SIGINT', abort).off('SIGTERM', abort),

@@ -28,7 +28,7 @@ done`;
  */
 export class OrphanGuard {
   readonly #ids = new Set<number>();
-  readonly #input: Socket | undefined;
+  readonly #watchdogStdin: Socket | undefined;
 
   /** Create the guard before the first command starts, so that `add` takes effect at once. */
   constructor(private readonly graceMs: number) {
@@ -38,7 +38,7 @@ export class OrphanGuard {
     });
     // The watchdog is optional and must not keep kvctl alive, so ignore its errors and unref it.
     shell.on('error', () => {}).unref();
-    this.#input = (shell.stdin as Socket | undefined)?.on('error', () => {}).unref();
+    this.#watchdogStdin = (shell.stdin as Socket | undefined)?.on('error', () => {}).unref();
   }
 
   /** Registers a process to terminate. As in kill(2), a negative id denotes a process group. */
@@ -53,6 +53,6 @@ export class OrphanGuard {
   }
 
   #sendIds(): void {
-    this.#input?.write(`${[Math.ceil(this.graceMs / 100), ...this.#ids].join(' ')}\n`);
+    this.#watchdogStdin?.write(`${[Math.ceil(this.graceMs / 100), ...this.#ids].join(' ')}\n`);
   }
 }

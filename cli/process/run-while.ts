@@ -48,17 +48,17 @@ const FORWARDED_SIGNALS: readonly NodeJS.Signals[] = [
  */
 export async function runWhileHeld(
   held: HeldLease,
-  words: readonly string[],
+  commandLine: readonly string[],
   environment: NodeJS.ProcessEnv,
   graceMs: number,
 ): Promise<number> {
   // These handlers use `groupPromise`, which is declared below, before any of them can run.
-  const terminate = (): void => void starting.then((group) => group.terminate(graceMs));
+  const terminate = (): void => void groupPromise.then((group) => group.terminate(graceMs));
   const forwardSignal = (signal: NodeJS.Signals): void =>
-    void starting.then((group) => group.signal(signal));
+    void groupPromise.then((group) => group.signal(signal));
   const onLost = (): void => {
-    const what = held.signal.reason instanceof Error ? held.signal.reason.message : held.what;
-    note(`error: ${what} The command is being terminated.`);
+    const lossReason = held.signal.reason instanceof Error ? held.signal.reason.message : held.what;
+    note(`error: ${lossReason} The command is being terminated.`);
     terminate();
   };
   for (const signal of FORWARDED_SIGNALS) process.on(signal, forwardSignal);
@@ -66,7 +66,7 @@ export async function runWhileHeld(
   held.signal.addEventListener('abort', onLost, { once: true });
   // The handlers are installed before the command starts. An unhandled signal would kill kvctl and
   // leave the command running.
-  const starting: Promise<CommandGroup> = CommandGroup.start(words, {
+  const groupPromise: Promise<CommandGroup> = CommandGroup.start(commandLine, {
     environment,
     // A watchdog process, which terminates the command if kvctl is killed.
     guard: new OrphanGuard(graceMs),
@@ -78,11 +78,11 @@ export async function runWhileHeld(
   });
   if (held.signal.aborted) onLost();
   try {
-    const group = await starting;
+    const group = await groupPromise;
     const { code, problem, interruptedBy } = await group.ended;
     if (problem !== undefined) note(`error: ${problem}`);
     if (await group.terminateLeftovers(graceMs))
-      note(`warning: terminated processes that ${words[0]} had left running`);
+      note(`warning: terminated processes that ${commandLine[0]} had left running`);
     const wasHeldThroughout = await releaseLease(held);
     // Without kvctl in between, Ctrl-C would also have interrupted the calling script. The terminal
     // sent it only to the command, so repeat it for kvctl's own process group (PID 0).

@@ -65,12 +65,12 @@ function excludeHaltedNodes(
   return { ...node, report: { ...node.report, peers } };
 }
 
-function buildNodeRow(node: ObservedMember, halted: string | undefined): NodeRow {
+function buildNodeRow(node: ObservedMember, haltedState: string | undefined): NodeRow {
   const { zone, address, report } = node;
-  const reached = report?.peers.filter(({ nodeId }) => reaches(node, nodeId)) ?? [];
+  const reachablePeers = report?.peers.filter(({ nodeId }) => reaches(node, nodeId)) ?? [];
   return {
     ...computeNodeLoad(node),
-    ...(halted && { state: halted }),
+    ...(haltedState && { state: haltedState }),
     zone,
     address,
     reason: report?.reason ?? node.reason ?? '',
@@ -79,7 +79,7 @@ function buildNodeRow(node: ObservedMember, halted: string | undefined): NodeRow
     offsetMs: report?.offsetMs,
     keys: report?.contents?.keys,
     faults: describeFaults(node),
-    links: Object.fromEntries(reached.map((peer) => [peer.nodeId, round(peer.roundTripMs)])),
+    links: Object.fromEntries(reachablePeers.map((peer) => [peer.nodeId, round(peer.roundTripMs)])),
   };
 }
 
@@ -97,11 +97,11 @@ function describeFaults({ report }: ObservedMember): readonly string[] {
 
 /** Describes the membership change in progress, if any, and what it is waiting for. */
 function describeMemberChange(status: ClusterStatus): string[] {
-  const changing = listResponding(status).flatMap(({ id, report: { memberChange } }) =>
+  const changeReports = listResponding(status).flatMap(({ id, report: { memberChange } }) =>
     memberChange?.change ? { id, ...memberChange } : [],
   );
-  if (changing[0] === undefined) return [];
-  const waits = changing.flatMap(({ id, obstacle, partitionsArriving }) => {
+  if (changeReports[0] === undefined) return [];
+  const waitReasons = changeReports.flatMap(({ id, obstacle, partitionsArriving }) => {
     // `obstacle` is the reason why the change is blocked on this node, or empty.
     if (obstacle !== '') return `${id}: ${obstacle}.`;
     return partitionsArriving > 0
@@ -109,7 +109,9 @@ function describeMemberChange(status: ClusterStatus): string[] {
       : [];
   });
   return [
-    [`Membership change in progress: ${changing[0].change}.`, ...waits.slice(0, 3)].join(' '),
+    [`Membership change in progress: ${changeReports[0].change}.`, ...waitReasons.slice(0, 3)].join(
+      ' ',
+    ),
   ];
 }
 
@@ -117,8 +119,8 @@ function describeMemberChange(status: ClusterStatus): string[] {
 export function computeSample({ nodes }: ClusterStatus, partitions: readonly Partition[]): Sample {
   const rows = nodes.map(computeNodeLoad);
   const total = (field: 'requestsPerSecond' | 'errorsPerSecond' | 'hints') => {
-    const known = rows.flatMap((row) => row[field] ?? []);
-    return known.length === 0 ? null : round(sum(known));
+    const reportedValues = rows.flatMap((row) => row[field] ?? []);
+    return reportedValues.length === 0 ? null : round(sum(reportedValues));
   };
   const latencies = nodes.map((node) =>
     computeRecentDurations(node, ({ durations }) =>
@@ -127,14 +129,16 @@ export function computeSample({ nodes }: ClusterStatus, partitions: readonly Par
   );
   // With nothing to subtract, this adds up the nodes' histograms.
   const p99Ms = quantileMs(subtractHistograms([], latencies), 0.99);
-  const isKnown = partitions.some(({ state }) => state !== 'unknown');
+  const hasComparedPartitions = partitions.some(({ state }) => state !== 'unknown');
   return {
     atMs: Date.now(),
     requests: total('requestsPerSecond'),
     errors: total('errorsPerSecond'),
     p99Ms: p99Ms === undefined ? null : round(p99Ms),
     hints: total('hints'),
-    differing: isKnown ? partitions.filter(({ state }) => state === 'differs').length : null,
+    differing: hasComparedPartitions
+      ? partitions.filter(({ state }) => state === 'differs').length
+      : null,
   };
 }
 

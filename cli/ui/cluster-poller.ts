@@ -47,7 +47,7 @@ type NodeResponse = StatusResponse &
  * a page requests data, and all open pages share the results.
  */
 export class ClusterPoller {
-  #last: PollResult | undefined;
+  #lastResult: PollResult | undefined;
   #pollInFlight: Promise<PollResult> | undefined;
   #isInvalidated = false;
   /** The latest response from each node, by endpoint. */
@@ -59,7 +59,7 @@ export class ClusterPoller {
 
   /** The latest result, or undefined if no page has polled recently. */
   get current(): PollResult | undefined {
-    const last = this.#last;
+    const last = this.#lastResult;
     return last && performance.now() - last.atMs < MAX_RESULT_AGE_MS ? last : undefined;
   }
 
@@ -73,7 +73,7 @@ export class ClusterPoller {
    * reject the console's identity.
    */
   async poll(): Promise<PollResult> {
-    const last = this.#last;
+    const last = this.#lastResult;
     if (last && !this.#isInvalidated && performance.now() - last.atMs < REUSE_RESULT_MS)
       return last;
     return (this.#pollInFlight ??= this.#pollMembers().finally(
@@ -92,7 +92,7 @@ export class ClusterPoller {
     const previous = this.current;
     // After a pause in polling, the stored responses are too old to stand in for slow nodes.
     if (previous === undefined) this.#lastResponses.clear();
-    const known = this.#newestMemberList() ?? (await describeCluster(this.settings));
+    const initialCluster = this.#newestMemberList() ?? (await describeCluster(this.settings));
     const queried = new Map<string, Promise<NodeResponse>>();
     // Gets the status of every member in `cluster`, a node's description of the cluster.
     // `MemberSearch` tries the member's own address, then --endpoints, then forwarding through
@@ -105,25 +105,26 @@ export class ClusterPoller {
       });
       return Promise.all(cluster.members.map((member) => search.find(member)));
     };
-    const found = await queryMembers(known);
+    const found = await queryMembers(initialCluster);
     // The responses may contain a newer member list.
-    const newest = this.#newestMemberList() ?? known;
-    const nodes = newest === known ? found : await queryMembers(newest);
+    const newestCluster = this.#newestMemberList() ?? initialCluster;
+    const nodes = newestCluster === initialCluster ? found : await queryMembers(newestCluster);
     for (const endpoint of this.#lastResponses.keys())
       if (!queried.has(endpoint)) this.#lastResponses.delete(endpoint);
-    const status = { cluster: { ...newest, wallMs: Date.now() }, nodes };
+    const status = { cluster: { ...newestCluster, wallMs: Date.now() }, nodes };
     if (listResponding(status).length === 0) {
       // An error that is not retryable, such as a rejected identity, is reported to the page. Nodes
       // that are merely down are shown as unreachable instead.
-      const refused = status.nodes.find(
+      const refusingNode = status.nodes.find(
         ({ failure }) => failure instanceof KvError && !failure.retryable,
       );
-      if (refused) throw refused.failure;
+      if (refusingNode) throw refusingNode.failure;
     }
     const partitions = comparePartitions(status, previous);
     const sample = computeSample(status, partitions);
-    const history = this.#last?.history.filter((old) => old.atMs > sample.atMs - HISTORY_MS) ?? [];
-    return (this.#last = { ...status, atMs, partitions, history: [...history, sample] });
+    const history =
+      this.#lastResult?.history.filter((old) => old.atMs > sample.atMs - HISTORY_MS) ?? [];
+    return (this.#lastResult = { ...status, atMs, partitions, history: [...history, sample] });
   }
 
   /**
@@ -132,11 +133,11 @@ export class ClusterPoller {
    * that the previous poll used, or undefined before the first poll.
    */
   #newestMemberList(): Welcome | undefined {
-    const last = this.#last?.cluster;
+    const last = this.#lastResult?.cluster;
     const lists = [...this.#lastResponses.values()].flatMap(({ welcome }) => welcome ?? []);
-    const own = lists.filter(({ clusterId }) => clusterId === last?.clusterId);
+    const sameClusterLists = lists.filter(({ clusterId }) => clusterId === last?.clusterId);
     const fallbackLists = last ? lists : [];
-    const candidates = own.length > 0 ? own : fallbackLists;
+    const candidates = sameClusterLists.length > 0 ? sameClusterLists : fallbackLists;
     const newestFirst = candidates.sort((a, b) => b.placementVersion - a.placementVersion);
     return newestFirst[0] ?? last;
   }
@@ -152,8 +153,8 @@ export class ClusterPoller {
         })
         .finally(() => this.#callsInFlight.delete(endpoint));
     this.#callsInFlight.set(endpoint, call);
-    const old = this.#lastResponses.get(endpoint);
-    return old ? Promise.race([call, sleep(SLOW_NODE_WAIT_MS, old)]) : call;
+    const lastResponse = this.#lastResponses.get(endpoint);
+    return lastResponse ? Promise.race([call, sleep(SLOW_NODE_WAIT_MS, lastResponse)]) : call;
   }
 
   /**
@@ -161,7 +162,7 @@ export class ClusterPoller {
    * changed. A failure is returned as a response, not thrown.
    */
   async #fetchStatus(endpoint: string): Promise<NodeResponse> {
-    const old = this.#lastResponses.get(endpoint);
+    const lastResponse = this.#lastResponses.get(endpoint);
     const nowMs = performance.now();
     try {
       return await withNode(endpoint, this.settings, async (node) => {
@@ -169,10 +170,11 @@ export class ClusterPoller {
         const report = await node.status({ partitionDigests: true, brief: true });
         // A node generates a new writer id at each start. Rates are computed from the difference to
         // the previous report (`before`), so a report from before a restart is dropped.
-        const before = old?.report?.writer === report.writer ? old.report : undefined;
+        const before =
+          lastResponse?.report?.writer === report.writer ? lastResponse.report : undefined;
         const response = {
           // Keeps the cached description, unless the node has restarted.
-          ...(before && old),
+          ...(before && lastResponse),
           endpoint,
           report,
           before,
@@ -181,13 +183,13 @@ export class ClusterPoller {
         const isSameMemberList =
           before?.clusterIdentity === report.clusterIdentity &&
           before.memberChange?.listVersion === report.memberChange?.listVersion;
-        if (isSameMemberList && nowMs - (old?.describedAtMs ?? 0) < DESCRIBE_INTERVAL_MS)
+        if (isSameMemberList && nowMs - (lastResponse?.describedAtMs ?? 0) < DESCRIBE_INTERVAL_MS)
           return response;
         // `slow` returns the slow requests and hot keys. Only an admin may call it, and the
         // overview can do without it, so a failure is ignored.
         const [welcome, slow] = await Promise.all([
           node.describe(),
-          old?.report?.load && node.slow().catch(() => undefined),
+          lastResponse?.report?.load && node.slow().catch(() => undefined),
         ]);
         return { ...response, welcome, slow, describedAtMs: nowMs };
       });

@@ -8,31 +8,31 @@ const IDLE_TIMEOUT_MS = 5_000;
  * status call. An open connection is pinged, so idle ones are closed.
  */
 export class ConnectionCache {
-  readonly #open = new Map<string, { client: UnaryClient; idleTimer: NodeJS.Timeout }>();
+  readonly #connections = new Map<string, { client: UnaryClient; idleTimer: NodeJS.Timeout }>();
 
   constructor(private readonly identity: Settings['identity']) {}
 
   /** Returns a connection to use immediately. Do not store it, because it is closed when idle. */
   readonly get = (endpoint: string, timeoutMs: number): UnaryClient => {
     const name = `${endpoint} ${timeoutMs}`;
-    const cached = this.#open.get(name) ?? {
+    const cached = this.#connections.get(name) ?? {
       client: openUnaryClient(endpoint, { timeoutMs, identity: this.identity }),
       // The delay includes `timeoutMs`, so that a call in flight can finish before the close.
       idleTimer: setTimeout(() => this.#close(name), timeoutMs + IDLE_TIMEOUT_MS).unref(),
     };
-    this.#open.set(name, cached);
+    this.#connections.set(name, cached);
     cached.idleTimer.refresh();
     return cached.client;
   };
 
   close(): void {
-    for (const name of this.#open.keys()) this.#close(name);
+    for (const name of this.#connections.keys()) this.#close(name);
   }
 
   #close(name: string): void {
-    const cached = this.#open.get(name);
+    const cached = this.#connections.get(name);
     clearTimeout(cached?.idleTimer);
     cached?.client.close();
-    this.#open.delete(name);
+    this.#connections.delete(name);
   }
 }

@@ -22,13 +22,13 @@ export function fetchRequestRows(poller: ClusterPoller, { failed }: CallInput<'r
     // `withoutLog` skips the nodes' event logs, which would be most of the data transferred.
     const options = { limit: MAX_REQUESTS, withoutLog: true, ...(failed && { failed }) } as const;
     const { rows, notes } = await fetchSlowRequests(settings, status, options);
-    const shown = rows.map((row) => ({
+    const tableRows = rows.map((row) => ({
       ...row,
       key: encodeKeyText(row.key),
       // The page shows the trace id as a link, so it is left out of the text.
       details: formatSlowRequestDetails({ ...row, traceId: '' }),
     }));
-    return { rows: shown, warnings: notes };
+    return { rows: tableRows, warnings: notes };
   });
 }
 
@@ -51,7 +51,7 @@ export function fetchTraceRows(poller: ClusterPoller, { id }: CallInput<'trace'>
   return collectWithWarnings(poller, async (settings, status) => {
     // `placeSpans` orders the spans as a tree, and gives each its depth and start time.
     const { rows, wholeMs } = placeSpans(await readSpans(settings, status, id.toLowerCase()));
-    const shown = rows.slice(0, MAX_SPANS).map(({ span, ...place }) => {
+    const tableRows = rows.slice(0, MAX_SPANS).map(({ span, ...place }) => {
       const { node, tookMs, error, kind } = span;
       return {
         ...place,
@@ -62,7 +62,7 @@ export function fetchTraceRows(poller: ClusterPoller, { id }: CallInput<'trace'>
         isCall: kind === 'CLIENT',
       };
     });
-    return { rows: shown, wholeMs };
+    return { rows: tableRows, wholeMs };
   });
 }
 
@@ -73,11 +73,11 @@ async function collectWithWarnings<T extends { rows: unknown; warnings?: string[
 ): Promise<T & { warnings: string[] }> {
   const skippedNodes = new Map<string, string>();
   const onMemberOmitted = (id: string, reason: string) => void skippedNodes.set(id, reason);
-  const found = await read({ ...poller.settings, onMemberOmitted }, await poller.recentStatus());
+  const result = await read({ ...poller.settings, onMemberOmitted }, await poller.recentStatus());
   // The warning names all skipped nodes, but gives only the first one's reason.
   const [reason] = skippedNodes.values();
   const skippedWarning = reason
     ? [`Skipped: ${formatNames([...skippedNodes.keys()])} (${reason}).`]
     : [];
-  return { ...found, warnings: [...skippedWarning, ...(found.warnings ?? [])] };
+  return { ...result, warnings: [...skippedWarning, ...(result.warnings ?? [])] };
 }

@@ -51,18 +51,22 @@ export async function fetchCopies(
   const waitMs = disconnected.length > 0 && isLowLatency ? PARTITIONED_WAIT_MS : Infinity;
   // `explain` makes a node collect the key's record from every replica that it can reach.
   const explain = (node: UnaryClient) => node.explain(key, waitMs);
-  const [first, reports] = await Promise.all([
+  const [coordinatorReport, directReports] = await Promise.all([
     withNode(coordinator.endpoint, poller.settings, explain),
     queryReplicas(poller.settings, disconnected, explain).catch(() => []),
   ]);
-  const directCopies = reports.flatMap((report) => report.replicas.filter(hasReportedCopy));
-  const copies = first.replicas
+  const directCopies = directReports.flatMap((report) => report.replicas.filter(hasReportedCopy));
+  const copies = coordinatorReport.replicas
     .map((copy) =>
       hasReportedCopy(copy) ? copy : (directCopies.find(({ node }) => node === copy.node) ?? copy),
     )
     .sort((a, b) => a.node.localeCompare(b.node));
   // The coordinator chose its winner without the directly fetched copies, so choose again.
-  const report = { ...first, replicas: copies, ...(directCopies.length > 0 && findWinner(copies)) };
+  const report = {
+    ...coordinatorReport,
+    replicas: copies,
+    ...(directCopies.length > 0 && findWinner(copies)),
+  };
   return {
     cooldownMs: sum(copies.map(({ valueBytes }) => valueBytes)) / MAX_BYTES_PER_MS,
     partition: report.partition,

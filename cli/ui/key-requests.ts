@@ -26,7 +26,7 @@ import { findKeyReplicas } from '../admin/cluster-status.js';
 
 const PREVIEW_CHARACTERS = 200;
 
-type Result = Pick<RequestResult, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
+type SendResult = Pick<RequestResult, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
   readonly receipt?: Receipt | undefined;
 };
 /** Sends a request to a node. `nowMs` returns the current time on that node's clock. */
@@ -106,14 +106,17 @@ async function writeIfUnchanged(
   if (copies.some(isNewerThanSeen)) throw conflict;
   // The condition for a LINEARIZABLE write. If the value has expired since the user saw it,
   // replicas report the same version but `found: false`. The write must then expect an absent key.
-  const exists = input.seen.found && !copies.some((each) => hasSeenVersion(each) && !each.found);
+  const seenValueStillExists =
+    input.seen.found && !copies.some((each) => hasSeenVersion(each) && !each.found);
   const expect: UnaryWriteOptions['expect'] =
-    seenVersion && exists ? { kind: 'version', version: seenVersion } : { kind: 'absent' };
+    seenVersion && seenValueStillExists
+      ? { kind: 'version', version: seenVersion }
+      : { kind: 'absent' };
   return sendTraced(poller, operation, input, async (node, options, nowMs) => {
     const isAtomic = input.level === 'LINEARIZABLE';
     const hasReadMajority = 2 * copies.length > replicas.length;
-    const needsRead = !isAtomic && !hasReadMajority;
-    if (needsRead && isNewerThanSeen(await node.get(key, options))) throw conflict;
+    const needsReadAtLevel = !isAtomic && !hasReadMajority;
+    if (needsReadAtLevel && isNewerThanSeen(await node.get(key, options))) throw conflict;
     const writeOptions = isAtomic ? { ...options, expect } : options;
     const { version, shadowedBy, receipt } = await send(node, writeOptions, nowMs);
     // A write returns no version if its `expect` condition did not hold.
@@ -130,7 +133,7 @@ async function sendTraced(
   poller: ClusterPoller,
   operation: RequestResult['operation'],
   { level, ...target }: KeyTarget,
-  send: Send<Result>,
+  send: Send<SendResult>,
 ): Promise<RequestResult> {
   const key = decodeKeyText(target.key);
   const status = await poller.recentStatus();
@@ -150,7 +153,7 @@ async function sendTraced(
         // The node's current time is its clock at the handshake plus the time elapsed since.
         return send(node, options, () => wallMs + performance.now() - startedAtMs);
       })
-      .catch((error: unknown): Result => {
+      .catch((error: unknown): SendResult => {
         if (!(error instanceof KvError)) throw error;
         return { failure: errorView(error), receipt: error.receipt };
       });

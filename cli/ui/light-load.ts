@@ -15,7 +15,7 @@ const TTL_MS = 600_000;
 export class LightLoad {
   #timer: NodeJS.Timeout | undefined;
   #inFlight = 0;
-  #sent = 0;
+  #requestNumber = 0;
 
   constructor(private readonly poller: ClusterPoller) {}
 
@@ -32,10 +32,10 @@ export class LightLoad {
     // `current` is the latest cluster status, or undefined if no page has polled recently.
     const { current, settings } = this.poller;
     const nodes = current ? listResponding(current) : [];
-    const node = nodes[++this.#sent % nodes.length];
+    const node = nodes[++this.#requestNumber % nodes.length];
     if (node === undefined || this.#inFlight >= MAX_IN_FLIGHT) return;
     const key = Buffer.from(`demo/load/${String(randomInt(KEY_COUNT)).padStart(3, '0')}`);
-    const value = Buffer.from(JSON.stringify({ request: this.#sent, through: node.id }));
+    const value = Buffer.from(JSON.stringify({ request: this.#requestNumber, through: node.id }));
     this.#inFlight++;
     withNode<unknown>(node.endpoint, settings, (client) =>
       randomInt(2) === 0 ? client.get(key) : client.put(key, value, { ttlMs: TTL_MS }),

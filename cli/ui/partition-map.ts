@@ -67,13 +67,13 @@ export function comparePartitions(
 function createDigestLookup(
   status: ClusterStatus,
 ): (id: string, partition: number) => string | undefined {
-  const all = new Map(
+  const digestsByNode = new Map(
     listResponding(status).map(({ id, report }) => [id, report.partitionDigests]),
   );
   return (id, partition) => {
     // A node reports the digests of all partitions as one concatenated byte string.
     const offset = partition * TREE_DIGEST_BYTES;
-    const digest = all.get(id)?.subarray(offset, offset + TREE_DIGEST_BYTES);
+    const digest = digestsByNode.get(id)?.subarray(offset, offset + TREE_DIGEST_BYTES);
     return digest && toHex(digest);
   };
 }

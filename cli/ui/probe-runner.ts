@@ -9,7 +9,7 @@ import type { ClusterPoller } from './cluster-poller.js';
  */
 export class ProbeRunner {
   #probe: StalenessProbe | undefined;
-  #running: Promise<void> | undefined;
+  #runInProgress: Promise<void> | undefined;
   #failure: Failure | undefined;
   #startedAtMs = 0;
 
@@ -18,7 +18,7 @@ export class ProbeRunner {
   state(): ProbeState {
     return {
       run: this.#probe?.result(),
-      isRunning: this.#running !== undefined,
+      isRunning: this.#runInProgress !== undefined,
       progress: this.#probe?.progress ?? 0,
       startedAtMs: this.#startedAtMs,
       failure: this.#failure,
@@ -28,15 +28,15 @@ export class ProbeRunner {
   /** Starts a run unless one is in progress. Does not wait for it to finish. */
   async start(seconds: number): Promise<ProbeState> {
     const status = await this.poller.recentStatus();
-    if (this.#running === undefined) {
+    if (this.#runInProgress === undefined) {
       // `bench/` is the prefix of the keys that the probe writes.
       this.#probe = new StalenessProbe(this.poller.settings, status, 'bench/', seconds);
       this.#failure = undefined;
       this.#startedAtMs = Date.now();
-      this.#running = this.#probe
+      this.#runInProgress = this.#probe
         .run()
         .catch((error: unknown) => void (this.#failure = errorView(error)))
-        .finally(() => (this.#running = undefined));
+        .finally(() => (this.#runInProgress = undefined));
     }
     return this.state();
   }
@@ -44,7 +44,7 @@ export class ProbeRunner {
   /** Stops the run, and resolves once the probe has deleted its keys. */
   async stop(): Promise<ProbeState> {
     this.#probe?.stop();
-    await this.#running;
+    await this.#runInProgress;
     return this.state();
   }
 }

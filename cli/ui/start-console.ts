@@ -30,8 +30,8 @@ export async function startConsole(
   const poller = new ClusterPoller({ ...settings, getPooledClient: connections.get });
   const load = new LightLoad(poller);
   const probe = new ProbeRunner(poller);
-  const calls = createDispatcher({ poller, load, probe, local, readOnly: readOnly === true });
-  const server = await startServer(port, calls);
+  const dispatch = createDispatcher({ poller, load, probe, local, readOnly: readOnly === true });
+  const server = await startServer(port, dispatch);
   return {
     address: server.address,
     async [Symbol.asyncDispose]() {

@@ -18,14 +18,16 @@ export function chooseShippedFiles(dist: string): void {
   // `kvctl dev cluster` starts cluster/main.js as a process.
   const reachable = new Set([
     'cluster/main.js',
-    ...entries.map((to) => posix.relative('dist', to)),
+    ...entries.map((path) => posix.relative('dist', path)),
   ]);
   // Iterating over a Set also visits the entries that are added meanwhile.
   for (const file of reachable) {
     // In a declaration file, an import of `x.js` refers to `x.d.ts`.
     const isDeclaration = /\.d\.c?ts$/.test(file);
-    for (const [, to = ''] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))
-      reachable.add(posix.join(file, '..', isDeclaration ? to.replace(/(c?)js$/, 'd.$1ts') : to));
+    for (const [, path = ''] of readFileSync(join(dist, file), 'utf8').matchAll(RELATIVE_IMPORT))
+      reachable.add(
+        posix.join(file, '..', isDeclaration ? path.replace(/(c?)js$/, 'd.$1ts') : path),
+      );
   }
   const includePatterns = ['proto/*', 'bundle/**', 'src/client/examples/**/*.js', ...reachable].map(
     (file) => `!/${file}`,

@@ -89,10 +89,10 @@ export async function runDemoSteps(demo: Demo): Promise<void> {
     'hints for all missed writes',
     async () => (await countPendingHints(demo, n3.id)) >= MISSED_WRITES,
   );
-  const hinted = await countPendingHints(demo, n3.id);
+  const hintCount = await countPendingHints(demo, n3.id);
   print(formatKeyCounts(await fetchAllKeyCounts(demo)));
   const key = keyOf(demo, 0);
-  const reads: Read[] = [
+  const reads: ReadRow[] = [
     [n1.id, 'QUORUM', await read(n1.client, key, 'QUORUM'), ''],
     [n3.id, 'ONE', await read(n3.client, key, 'ONE'), 'its own stale copy is enough for ONE'],
     [n3.id, 'QUORUM', await readWithoutWaiting(n3, key, demo), 'it cannot reach a majority'],
@@ -103,7 +103,7 @@ export async function runDemoSteps(demo: Demo): Promise<void> {
   await heal(withoutOutput(demo.context));
   const healedAtMs = performance.now();
   print(
-    `3. The network works again. ${n1.id} and ${n2.id} stored ${formatCount(hinted)} hints for`,
+    `3. The network works again. ${n1.id} and ${n2.id} stored ${formatCount(hintCount)} hints for`,
   );
   print(`   ${n3.id} and now deliver them. All nodes also compare their data.\n`);
   let shownAtMs = -Infinity;
@@ -169,11 +169,11 @@ export function formatKeyCounts(all: readonly NodeKeyCounts[]): string {
 }
 
 /** A row of the table of reads: the coordinator, the level, the result and an explanation. */
-type Read = readonly [through: string, level: string, answer: string, why: string];
+type ReadRow = readonly [through: string, level: string, answer: string, why: string];
 
 const READ_COLUMNS = ['through', 'at', 'answer', ''].map((title, index) => ({
   title,
-  cell: (row: Read) => row[index] as string,
+  cell: (row: ReadRow) => row[index] as string,
 }));
 
 /**

@@ -23,26 +23,26 @@ const DELETE_BATCH_KEYS = 1_000;
  * running, and whether a cluster exists at all.
  */
 export async function runPartitionDemo(context: ClusterContext): Promise<void> {
-  const quiet = withoutOutput(context);
-  const before = readState(context.stateFolder);
-  if (before !== undefined) await assertSuitableCluster(context, before);
-  const initiallyStopped = before
-    ? idsOf(listNodeSpecs(before)).filter((id) => !hasLiveProcess(before, id))
+  const quietContext = withoutOutput(context);
+  const initialState = readState(context.stateFolder);
+  if (initialState !== undefined) await assertSuitableCluster(context, initialState);
+  const initiallyStopped = initialState
+    ? idsOf(listNodeSpecs(initialState)).filter((id) => !hasLiveProcess(initialState, id))
     : [];
   try {
     using interrupt = listenForInterrupt(
       'once',
       () => new Problem('Interrupted. The demo was rolled back.'),
     );
-    await runWithCleanup(await up(quiet, {}), context, interrupt.signal);
+    await runWithCleanup(await up(quietContext, {}), context, interrupt.signal);
   } finally {
-    if (before === undefined) {
+    if (initialState === undefined) {
       // There is no state if the cluster could not even be started.
-      if (readState(context.stateFolder) !== undefined) await wipe(quiet);
-    } else if (initiallyStopped.length > 0) await down(quiet, initiallyStopped);
+      if (readState(context.stateFolder) !== undefined) await wipe(quietContext);
+    } else if (initiallyStopped.length > 0) await down(quietContext, initiallyStopped);
   }
   context.print(
-    before === undefined
+    initialState === undefined
       ? `The three nodes were created for this demo and have been deleted. To start your own: \`${SCRIPT} up\`.`
       : initiallyStopped.length > 0
         ? 'Deleted the demo keys and stopped the nodes that the demo started.'
@@ -56,10 +56,10 @@ async function runWithCleanup(
   context: ClusterContext,
   signal: AbortSignal,
 ): Promise<void> {
-  const nodes = listNodeSpecs(state).map((place): DemoNode => ({
-    id: place.id,
-    client: openClient(place, REQUEST_TIMEOUT_MS),
-    shortTimeoutClient: openClient(place, SHORT_TIMEOUT_MS),
+  const nodes = listNodeSpecs(state).map((spec): DemoNode => ({
+    id: spec.id,
+    client: openClient(spec, REQUEST_TIMEOUT_MS),
+    shortTimeoutClient: openClient(spec, SHORT_TIMEOUT_MS),
   }));
   const prefix = `quorate-demo/${randomBytes(4).toString('hex')}/`;
   try {

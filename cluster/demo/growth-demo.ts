@@ -46,17 +46,17 @@ export function runGrowthDemo(output: ClusterContext): Promise<void> {
     const { connect } = await import('../../src/index.js');
     // The empty identity connects without TLS, even if QUORATE_IDENTITY is set.
     const kv = await connect({ endpoints: endpointsOf(requireState(context)), identity: '' });
-    const done = new AbortController();
+    const stopWriting = new AbortController();
     const keys: string[] = [];
-    let failed = 0;
+    let failedWrites = 0;
     let slowestMs = 0;
     const writing = (async () => {
-      while (!done.signal.aborted && !signal.aborted) {
+      while (!stopWriting.signal.aborted && !signal.aborted) {
         const key = `demo/${keys.length}`;
         const startedAtMs = performance.now();
         await kv.put(key, key).then(
           () => keys.push(key),
-          () => failed++,
+          () => failedWrites++,
         );
         slowestMs = Math.max(slowestMs, performance.now() - startedAtMs);
       }
@@ -68,17 +68,19 @@ export function runGrowthDemo(output: ClusterContext): Promise<void> {
         await (typeof step === 'number' ? addNodes(context, step) : removeNodes(context, step));
         const ids = idsOf(listNodeSpecs(requireState(context))).join(' ');
         output.print(
-          `${ids.padEnd(15)} ${keys.length} writes so far, ${failed} failed, the slowest took ${Math.round(slowestMs)} ms`,
+          `${ids.padEnd(15)} ${keys.length} writes so far, ${failedWrites} failed, the slowest took ${Math.round(slowestMs)} ms`,
         );
       }
-      done.abort();
+      stopWriting.abort();
       await writing;
-      const found = (await kv.getMany(keys)).filter((value, index) => value === keys[index]).length;
-      output.print(`The first node is gone, and n5 has ${found} of the ${keys.length} keys.`);
-      if (failed > 0 || found < keys.length)
+      const intactKeys = (await kv.getMany(keys)).filter(
+        (value, index) => value === keys[index],
+      ).length;
+      output.print(`The first node is gone, and n5 has ${intactKeys} of the ${keys.length} keys.`);
+      if (failedWrites > 0 || intactKeys < keys.length)
         throw new Problem('Some writes failed or are missing.');
     } finally {
-      done.abort();
+      stopWriting.abort();
       await kv.close();
     }
   });

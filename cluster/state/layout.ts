@@ -78,12 +78,12 @@ export function selectNodeSpecs(
 ): readonly LocalNodeSpec[] {
   const specs = listNodeSpecs(layout);
   const regions = layout.regions === undefined ? [] : [...new Set(specs.map(({ zone }) => zone))];
-  const unknown = ids.find((id) => !regions.includes(id) && !idsOf(specs).includes(id));
-  if (unknown !== undefined) {
-    const known = idsOf(specs).join(', ');
+  const unknownName = ids.find((id) => !regions.includes(id) && !idsOf(specs).includes(id));
+  if (unknownName !== undefined) {
+    const knownIds = idsOf(specs).join(', ');
     const where = regions.length === 0 ? '' : ` in the regions ${regions.join(', ')}`;
     throw new Problem(
-      `There is no node "${unknown}": this cluster has ${known}${where}.`,
+      `There is no node "${unknownName}": this cluster has ${knownIds}${where}.`,
       EXIT.usage,
     );
   }

@@ -88,7 +88,7 @@ function tryLink(tempFile: string, file: string): boolean {
  * the new lock of a faster one. The lock is therefore renamed first, and restored if it turns out
  * not to be the dead owner's.
  */
-function removeStaleLock(file: string, dead: Owner): void {
+function removeStaleLock(file: string, deadOwner: Owner): void {
   const renamedFile = `${file}.${randomBytes(6).toString('hex')}`;
   try {
     renameSync(file, renamedFile);
@@ -96,8 +96,9 @@ function removeStaleLock(file: string, dead: Owner): void {
     if ((error as NodeJS.ErrnoException).code === 'ENOENT') return;
     throw error;
   }
-  const moved = readOwner(renamedFile);
-  if (moved?.pid !== dead.pid || moved.startTime !== dead.startTime) linkSync(renamedFile, file);
+  const actualOwner = readOwner(renamedFile);
+  if (actualOwner?.pid !== deadOwner.pid || actualOwner.startTime !== deadOwner.startTime)
+    linkSync(renamedFile, file);
   rmSync(renamedFile);
 }
 

@@ -45,7 +45,7 @@ const callsByConnection = new WeakMap<Connection, SharedCalls>();
 type Call<T> = () => Promise<T>;
 
 /** A 'read' or 'write' is a single SDK call. A 'change' is a write that takes several SDK calls. */
-type Kind = 'read' | 'write' | 'change';
+type CallOrderKind = 'read' | 'write' | 'change';
 
 /**
  * Makes an adapter's calls take effect in the order in which they were made.
@@ -126,7 +126,12 @@ export class CallOrder {
     return count;
   }
 
-  #begin<T>(keys: readonly string[], call: Call<T>, kind: Kind, group?: string): Promise<T> {
+  #begin<T>(
+    keys: readonly string[],
+    call: Call<T>,
+    kind: CallOrderKind,
+    group?: string,
+  ): Promise<T> {
     return this.#connection.call(() => {
       this.#deleteAheadOfClear(keys);
       return this.#runInOrder(keys, call, kind, group);
@@ -147,13 +152,18 @@ export class CallOrder {
   }
 
   /** Runs `call` once the earlier calls on `keys` allow it, and makes later calls wait for it. */
-  #runInOrder<T>(keys: readonly string[], call: Call<T>, kind: Kind, group?: string): Promise<T> {
+  #runInOrder<T>(
+    keys: readonly string[],
+    call: Call<T>,
+    kind: CallOrderKind,
+    group?: string,
+  ): Promise<T> {
     const { queues } = this.#calls;
     const fullKeys = keys.map((key) => this.#prefix + key);
-    const earlier = fullKeys.flatMap((fullKey) => blockerOf(queues.get(fullKey), group) ?? []);
+    const blockers = fullKeys.flatMap((fullKey) => blockerOf(queues.get(fullKey), group) ?? []);
     // A single SDK call that has nothing to wait for needs no queue entry.
-    if (earlier.length === 0 && kind !== 'change') return call();
-    const earlierDone = earlier.length === 0 ? undefined : Promise.all(earlier);
+    if (blockers.length === 0 && kind !== 'change') return call();
+    const earlierDone = blockers.length === 0 ? undefined : Promise.all(blockers);
     const result = earlierDone === undefined ? call() : earlierDone.then(this.#withDeadline(call));
     // A multi-step write blocks later calls until it finishes. A single SDK call blocks them only
     // until it starts, because the SDK orders it from then on.
@@ -161,11 +171,14 @@ export class CallOrder {
       kind === 'change' ? result : (earlierDone as Promise<unknown>),
     );
     for (const fullKey of fullKeys) {
-      const before = queues.get(fullKey);
-      const unblocked = stopsBlocking.then(() => before?.unblocked);
+      const previousQueue = queues.get(fullKey);
+      const unblocked = stopsBlocking.then(() => previousQueue?.unblocked);
       const concurrent =
-        group === undefined ? undefined : { group, waitsFor: blockerOf(before, group) };
-      const queue = { unblocked, concurrent: kind === 'read' ? before?.concurrent : concurrent };
+        group === undefined ? undefined : { group, waitsFor: blockerOf(previousQueue, group) };
+      const queue = {
+        unblocked,
+        concurrent: kind === 'read' ? previousQueue?.concurrent : concurrent,
+      };
       queues.set(fullKey, queue);
       // Remove the entry once it blocks nothing, unless a later call has replaced it.
       void unblocked.then(() => queues.get(fullKey) === queue && queues.delete(fullKey));

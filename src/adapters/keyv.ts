@@ -43,7 +43,7 @@ export class KeyvQuorate {
   /** The connection's `strict` option, which the JSON encoder needs. */
   readonly #strict: boolean;
   #views: NamespaceViews | undefined;
-  #servesKeyv6 = false;
+  #isKeyv6 = false;
   /**
    * For each keyv 6 `clear` in progress, maps the key that it will delete next to the function that
    * handles that delete. See `#expectDeletes`.
@@ -65,7 +65,7 @@ export class KeyvQuorate {
    * prefixing keys with its namespace, and Keyv instances could not share an adapter.
    */
   get capabilities(): undefined {
-    this.#servesKeyv6 = true;
+    this.#isKeyv6 = true;
     Object.assign(this, {
       setMany: (entries: KeyvEntry[]) => this.#setMany(entries),
       deleteMany: (keys: string[]) => this.#deleteMany(keys),
@@ -97,8 +97,8 @@ export class KeyvQuorate {
   /** Deletes a key and returns whether it existed. Two concurrent calls may both return true. */
   async delete(key: string): Promise<boolean> {
     // This delete may be the next one of a keyv 6 `clear`.
-    const clearKey = this.#nextToClear.get(key);
-    if (clearKey !== undefined) return clearKey().then(() => true);
+    const deleteForClear = this.#nextToClear.get(key);
+    if (deleteForClear !== undefined) return deleteForClear().then(() => true);
     const { bytes, order } = this.#namespaceViews();
     const deleteKey = async (): Promise<boolean> => {
       const existed = (await bytes.get(key)) !== undefined;
@@ -115,27 +115,27 @@ export class KeyvQuorate {
 
   async *iterator<T>(namespace?: string): AsyncGenerator<[string, Awaited<T>], void> {
     const { values, order } = this.#namespaceViews();
-    const prefix = this.#servesKeyv6 && namespace !== this.namespace ? namespace : undefined;
+    const prefix = this.#isKeyv6 && namespace !== this.namespace ? namespace : undefined;
     // Keyv 6 clears a namespace by iterating over its keys without reading any value, and then
     // deleting them one by one. `keysToClear` collects the keys for as long as this iteration looks
     // like such a clear. Each value is yielded through a getter, and reading one shows that it is
     // an ordinary iteration, so the getter sets `keysToClear` to undefined.
-    let toClear: string[] | undefined = prefix ? [] : undefined;
+    let keysToClear: string[] | undefined = prefix ? [] : undefined;
     const entries = await order.scan(async () => values.scan({ prefix }));
     for await (const entry of entries) {
       const { keyText } = entry;
-      if (keyText.startsWith(`${prefix}::`)) toClear?.push(keyText);
+      if (keyText.startsWith(`${prefix}::`)) keysToClear?.push(keyText);
       const get = (): unknown => {
-        toClear = undefined;
+        keysToClear = undefined;
         return entry.value;
       };
-      const pair = [keyText, toClear === undefined ? entry.value : undefined] as [
+      const pair = [keyText, keysToClear === undefined ? entry.value : undefined] as [
         string,
         Awaited<T>,
       ];
-      yield toClear === undefined ? pair : Object.defineProperty(pair, 1, { get });
+      yield keysToClear === undefined ? pair : Object.defineProperty(pair, 1, { get });
     }
-    if (toClear !== undefined) this.#expectDeletes(toClear.toReversed(), []);
+    if (keysToClear !== undefined) this.#expectDeletes(keysToClear.toReversed(), []);
   }
 
   /**

@@ -99,7 +99,7 @@ export class Connection {
   /** Estimates the cluster's wall time from the clocks that the nodes report. */
   readonly #serverClock: ServerClock;
   /** Generates write versions. It is replaced at the first handshake with a cluster. */
-  #stamps: VersionIssuer | undefined;
+  #versionIssuer: VersionIssuer | undefined;
   #stopPings: CancelTimer | undefined;
   /** The initial endpoints. Undefined once they have been dialed. */
   #initialEndpoints: readonly string[] | undefined;
@@ -215,7 +215,8 @@ export class Connection {
    * except those too far in the future for a healthy node to accept.
    */
   stamp(): Version {
-    const version = (this.#stamps ??= this.#createStamps(DEFAULT_MAX_DRIFT_MS)).next();
+    const version = (this.#versionIssuer ??=
+      this.#createVersionIssuer(DEFAULT_MAX_DRIFT_MS)).next();
     if (version === undefined)
       throw new KvError('INTERNAL', 'The clock cannot issue another version.');
     return version;
@@ -228,12 +229,12 @@ export class Connection {
    * that a caller may still query. See `SERIAL` in core/paxos/dedup-table.ts.
    */
   changeWriter(): void {
-    this.#stamps?.changeWriter();
+    this.#versionIssuer?.changeWriter();
   }
 
   /** Records a version seen in a response, so that later stamps are above it. */
   observe(version: Version): void {
-    this.#stamps?.observe(version);
+    this.#versionIssuer?.observe(version);
   }
 
   backoffMs(retry: number, backoff: Backoff = RETRY_BACKOFF): number {
@@ -404,14 +405,14 @@ export class Connection {
     this.#stopPings ??= this.timers.every(PING_INTERVAL_MS, () => this.#onPingInterval());
     if (this.#hasConnected) return;
     this.#hasConnected = true;
-    this.#stamps = this.#createStamps(welcome.maxDriftMs);
+    this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
     // Requests made before the first handshake get new versions, in the order of their old ones.
-    const early = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
-    for (const operation of early) operation.onConnected(this.nowMs());
+    const earlyRequests = this.window.all().sort((a, b) => compareVersions(a.version, b.version));
+    for (const operation of earlyRequests) operation.onConnected(this.nowMs());
     this.#notifyConnectWaiters();
   }
 
-  #createStamps(maxDriftMs: number): VersionIssuer {
+  #createVersionIssuer(maxDriftMs: number): VersionIssuer {
     return new VersionIssuer({
       wallMs: () => this.#serverClock.wallMs(),
       random: this.#random,
@@ -430,7 +431,7 @@ export class Connection {
         'watches restart, and its earlier writes may be gone.',
       { code: 'QUORATE_CLUSTER_REPLACED' },
     );
-    this.#stamps = this.#createStamps(welcome.maxDriftMs);
+    this.#versionIssuer = this.#createVersionIssuer(welcome.maxDriftMs);
     this.recentWrites.clear();
     this.watchLinks.prune();
     for (const listener of Array.from(this.onReplaced)) listener();
@@ -445,7 +446,7 @@ export class Connection {
 
   #updateClock(): void {
     this.#serverClock.update(this.map.nodes);
-    this.#stamps?.resetIfTooFarAhead();
+    this.#versionIssuer?.resetIfTooFarAhead();
   }
 
   #onPingInterval(): void {

@@ -254,32 +254,37 @@ export class Keyspace<V> implements Kv<V> {
     options?: BatchOptions,
   ): Promise<BatchResult<V>[]> {
     checkOptions(this.#connection, 'batch', KNOWN_OPTIONS.batch, options);
-    const reading = this.#buildPlan(this.#profile.read, options);
-    const read: RequestPlan = { ...reading, signal: undefined };
+    const readPlanWithSignal = this.#buildPlan(this.#profile.read, options);
+    const read: RequestPlan = { ...readPlanWithSignal, signal: undefined };
     const write: RequestPlan = {
       ...this.#buildPlan(this.#profile.write, options),
       signal: undefined,
     };
-    const list = Array.from(checkIterable('operations', operations));
-    list.forEach((operation, index) => checkItem(this.#connection, operation, index));
+    const operationList = Array.from(checkIterable('operations', operations));
+    operationList.forEach((operation, index) => checkItem(this.#connection, operation, index));
     const keyOf = (key: Key) => this.storedKey(key);
     const encode = (value: V) => this.#encodeCopy(value);
-    const prepared = list.map((operation, index) =>
+    const prepared = operationList.map((operation, index) =>
       prepareItem(operation, `operations[${index}]`, { read, write }, keyOf, encode),
     );
-    const { results, startedCount } = await new Batch(this.#connection, prepared, reading.signal, {
-      writes: true,
-      stopsOnFailure: false,
-      keyOf: (item) => (item instanceof KvError ? undefined : item.key),
-      createOperation: (item, sink, index) => {
-        if (item instanceof KvError) throw item;
-        const { key, value, plan } = item;
-        return list[index]?.type === 'get'
-          ? new ClientGet(this.#connection, key, plan, this.#entryReader, sink, index)
-          : new ClientWrite(this.#connection, key, value, plan, sink, index);
+    const { results, startedCount } = await new Batch(
+      this.#connection,
+      prepared,
+      readPlanWithSignal.signal,
+      {
+        writes: true,
+        stopsOnFailure: false,
+        keyOf: (item) => (item instanceof KvError ? undefined : item.key),
+        createOperation: (item, sink, index) => {
+          if (item instanceof KvError) throw item;
+          const { key, value, plan } = item;
+          return operationList[index]?.type === 'get'
+            ? new ClientGet(this.#connection, key, plan, this.#entryReader, sink, index)
+            : new ClientWrite(this.#connection, key, value, plan, sink, index);
+        },
       },
-    }).run();
-    return buildBatchResults(list, results, startedCount);
+    ).run();
+    return buildBatchResults(operationList, results, startedCount);
   }
 
   scan(options?: ScanOptions & { readonly keysOnly?: false }): AsyncIterable<Entry<V>>;

@@ -67,9 +67,9 @@ export interface CoordinatorOptions extends PeerStateOptions {
    * - `isNew` is true if the node started with an empty data folder. A new cluster enables its
    *   features by itself, so a disabled feature is then only a temporary error.
    */
-  readonly features?: Pick<NodeFeatures, 'own' | 'isNew'>;
+  readonly features?: Pick<NodeFeatures, 'report' | 'isNew'>;
   /** Returns the features that a member's release supports. By default, they are unknown. */
-  readonly knownBy?: NodeFeatures['knownBy'];
+  readonly knownBy?: NodeFeatures['featuresSupportedBy'];
   /**
    * For the key of a distributed lock: `peek` returns how long its record on the local replica has
    * been unchanged. Clients use that age to tell whether the lock's lease has run out.
@@ -157,7 +157,7 @@ export interface PaxosFallback {
    * set if that attempt found a record whose version lies in the future because of a faulty clock.
    * It is that version, encoded.
    */
-  write(target: RequestTarget, outcome: Outcome, above?: Uint8Array): void;
+  write(target: RequestTarget, outcome: Outcome, ballotMustExceed?: Uint8Array): void;
 }
 
 /** Responds to the operation. If the record has an intent, the intent handler responds instead. */

@@ -188,10 +188,14 @@ export class NodeCoordinator implements Coordinator {
    * exceed it. Otherwise a majority of the other replicas could complete the round, and the local
    * promise would remain.
    */
-  async settle(key: Uint8Array, above: Uint8Array, deadlineMs: number): Promise<NodeResponse> {
+  async settle(
+    key: Uint8Array,
+    localPromise: Uint8Array,
+    deadlineMs: number,
+  ): Promise<NodeResponse> {
     if (this.#stopError !== undefined) return buildRefusalResponse(this.#stopError);
     const scope = { deadlineMs, traceparent: NO_BYTES };
-    return this.transactions.settle(key, readVersion(above, 0), scope);
+    return this.transactions.settle(key, readVersion(localPromise, 0), scope);
   }
 
   /**

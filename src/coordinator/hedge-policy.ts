@@ -13,7 +13,7 @@ export class HedgePolicy {
    */
   readonly budget = new RetryBudget();
   #activeTimeMs = 0;
-  #lastMs = 0;
+  #lastReadingMs = 0;
 
   /**
    * Returns the time on a clock that excludes pauses of this process. Waits are measured with it,
@@ -24,8 +24,8 @@ export class HedgePolicy {
    * therefore taken as a pause, and counts as only two ticks.
    */
   activeTimeMs(nowMs: number): number {
-    this.#activeTimeMs += Math.min(nowMs - this.#lastMs, 2 * TICK_MS);
-    this.#lastMs = nowMs;
+    this.#activeTimeMs += Math.min(nowMs - this.#lastReadingMs, 2 * TICK_MS);
+    this.#lastReadingMs = nowMs;
     return this.#activeTimeMs;
   }
 

@@ -51,11 +51,11 @@ export function retryDuringMemberChange(
   // The cancel function of each operation that may be retried, and the total size of those
   // operations. Retries stop when their number or size exceeds the in-flight limits.
   const cancels = new Map<Operation, () => void>();
-  let bytes = 0;
+  let retryableBytes = 0;
   const isStable = (): boolean => !layout().isChanging && layout().has(nodeId);
 
   /** Returns the error response if this node cannot serve the partitions at this level now. */
-  const checkBlocked = (
+  const findRefusal = (
     partitions: readonly number[],
     level: Consistency,
   ): NodeResponse | undefined => {
@@ -72,18 +72,19 @@ export function retryDuringMemberChange(
   const createRetryPolicy = (deadlineMs: number) => {
     let tries = 0;
     let lastLayout = layout();
-    let sinceMs = clock.monotonicMs();
+    let retryPeriodStartMs = clock.monotonicMs();
     return (code: ErrorCode | undefined): number | undefined => {
-      if (code !== 'NO_QUORUM' || cancels.size > maxOperations || bytes > maxBytes)
+      if (code !== 'NO_QUORUM' || cancels.size > maxOperations || retryableBytes > maxBytes)
         return undefined;
       const nowMs = clock.monotonicMs();
       // Restart the retry period if the member list has changed, or if new replicas are still
       // copying data. `list.before`, the previous set of members, is set until they finish.
-      if (lastLayout !== layout() || lastLayout.list.before !== undefined) sinceMs = nowMs;
+      if (lastLayout !== layout() || lastLayout.list.before !== undefined)
+        retryPeriodStartMs = nowMs;
       lastLayout = layout();
       const pauseMs = backoffMs(RETRY_BACKOFF, tries++, NO_JITTER);
       // Retry only if there is time for the pause, and as much again for the attempt.
-      return nowMs + 2 * pauseMs < Math.min(deadlineMs, sinceMs + PROPAGATION_MS)
+      return nowMs + 2 * pauseMs < Math.min(deadlineMs, retryPeriodStartMs + PROPAGATION_MS)
         ? pauseMs
         : undefined;
     };
@@ -94,13 +95,13 @@ export function retryDuringMemberChange(
     const nextPauseMs = createRetryPolicy(deadlineMs);
     // Becomes 'unknown' once any attempt may have taken effect.
     let outcome: Outcome = 'none';
-    bytes += key.length + record.length;
+    retryableBytes += key.length + record.length;
     const onResponse = (response: NodeResponse): void => {
       if (response.outcome === 'unknown') outcome = 'unknown';
       const pauseMs = nextPauseMs(response.code);
       if (pauseMs === undefined) {
         cancels.delete(operation);
-        bytes -= key.length + record.length;
+        retryableBytes -= key.length + record.length;
         operation.onResponse(response.code === undefined ? response : { ...response, outcome });
         return;
       }
@@ -123,7 +124,7 @@ export function retryDuringMemberChange(
         onResponse,
       };
       cancels.set(operation, () => inner.cancel(innerOperation));
-      const refusal = checkBlocked([partitionOf(hash32(key))], callOptions.level);
+      const refusal = findRefusal([partitionOf(hash32(key))], callOptions.level);
       if (refusal === undefined) inner.execute(innerOperation);
       else onResponse(refusal);
     };
@@ -133,7 +134,7 @@ export function retryDuringMemberChange(
   const pageWithRetries: Coordinator['page'] = async (request, deadlineMs, signal) => {
     const nextPauseMs = createRetryPolicy(deadlineMs);
     for (;;) {
-      const { code, message = '' } = checkBlocked(EVERY_PARTITION, request.level) ?? {};
+      const { code, message = '' } = findRefusal(EVERY_PARTITION, request.level) ?? {};
       const page =
         code === undefined
           ? await inner.page(request, deadlineMs, signal)

@@ -21,7 +21,7 @@ export class PageRace<T> {
   #lastActivityMs = 0;
   #runningAttempts = 0;
   /** The error of the first attempt, which may use all nodes. */
-  #error: unknown;
+  #firstAttemptError: unknown;
   #resolve!: (result: T) => void;
   #reject!: (error: unknown) => void;
 
@@ -76,18 +76,18 @@ export class PageRace<T> {
       )
     )
       return;
-    const calls = this.#pendingPeers.length;
+    const callsBeforeAttempt = this.#pendingPeers.length;
     this.#attempt(pendingPeers);
     // If the remaining nodes do not suffice, the attempt has sent no call, and is not a hedge.
-    if (this.#pendingPeers.length > calls) counters.hedges++;
+    if (this.#pendingPeers.length > callsBeforeAttempt) counters.hedges++;
   }
 
   #attempt(excluded: readonly PeerState[]): void {
     this.#runningAttempts++;
     this.#triedExclusions.add(joinNodeIds(excluded));
     this.gather(this, excluded).then(this.#resolve, (error: unknown) => {
-      if (excluded.length === 0) this.#error = error;
-      if (--this.#runningAttempts === 0) this.#reject(this.#error);
+      if (excluded.length === 0) this.#firstAttemptError = error;
+      if (--this.#runningAttempts === 0) this.#reject(this.#firstAttemptError);
     });
   }
 }

@@ -16,7 +16,7 @@ import { orderPeers, PeerState, type PeerStateOptions } from './peer-state.js';
 export class Route {
   /** The slots of all replicas. */
   readonly all: Slots;
-  #order: readonly number[] = [];
+  #cachedOrder: readonly number[] = [];
   #orderedAtMs = -Infinity;
 
   constructor(
@@ -37,17 +37,17 @@ export class Route {
    */
   readOrder(nowMs: number): readonly number[] {
     if (nowMs - this.#orderedAtMs >= QUEUE_INTERVAL_MS) {
-      this.#order = orderPeers(this.peers);
+      this.#cachedOrder = orderPeers(this.peers);
       this.#orderedAtMs = nowMs;
     }
     // Allocate a new array only if some replica is unresponsive. The sort is stable, so it only
     // moves those replicas to the end.
-    for (const slot of this.#order) {
+    for (const slot of this.#cachedOrder) {
       if (!this.#isAvoided(slot, nowMs)) continue;
       const rank = (candidate: number): number => Number(this.#isAvoided(candidate, nowMs));
-      return this.#order.toSorted((a, b) => rank(a) - rank(b));
+      return this.#cachedOrder.toSorted((a, b) => rank(a) - rank(b));
     }
-    return this.#order;
+    return this.#cachedOrder;
   }
 
   #isAvoided(slot: number, nowMs: number): boolean {

@@ -167,7 +167,7 @@ export class ScanOperation extends InFlightRequest {
     overdue: readonly PeerState[],
   ): Promise<MergedRange | ReplicaPage> {
     const excluded = new Map<PeerState, ErrorCode>(overdue.map((peer) => [peer, 'TIMED_OUT']));
-    const earlier: EarlierPage[] = [];
+    const earlierPages: EarlierPage[] = [];
     const { incarnations } = this.context;
     const incarnationsVersion = incarnations.version;
     let useDigests = true;
@@ -183,7 +183,7 @@ export class ScanOperation extends InFlightRequest {
         cover,
         range,
         useDigests && cover.isMirrored,
-        earlier,
+        earlierPages,
       );
       const failures: { readonly peer: PeerState; readonly failure: ReplicaFailure }[] = [];
       const receivedPages: (MergePage & ReplicaPage)[] = [];
@@ -197,15 +197,15 @@ export class ScanOperation extends InFlightRequest {
         } else {
           // `checked` lets the merge skip the checksums of records that did not cross the network.
           receivedPages.push({ checked: peer.local, ...page });
-          if (page.digest === undefined) earlier.push({ part, page });
+          if (page.digest === undefined) earlierPages.push({ part, page });
         }
       }
       if (failures.length === 0) {
         const [firstPage, ...others] = receivedPages as [MergePage & ReplicaPage];
-        const isConfirmed = useDigests && cover.isMirrored && matchesDigests(firstPage, others);
+        const digestsMatch = useDigests && cover.isMirrored && matchesDigests(firstPage, others);
         // A plain write to a replica that missed a transaction's lock on the key (its intent) may
         // never take effect, so it must be read again.
-        if (isConfirmed && !firstPage.entries.some(({ record }) => coversIntent(record)))
+        if (digestsMatch && !firstPage.entries.some(({ record }) => coversIntent(record)))
           return firstPage;
         if (!useDigests || receivedPages.every(({ digest }) => digest === undefined)) {
           return mergePages(receivedPages, cover.assigned, reverse, !keysOnly);
@@ -238,11 +238,11 @@ export class ScanOperation extends InFlightRequest {
     cover: ScanCover,
     range: Range,
     useDigests: boolean,
-    earlier: readonly EarlierPage[],
+    earlierPages: readonly EarlierPage[],
   ): Promise<ScanResponse[]> {
     const pages: Promise<ScanResponse>[] = [];
     for (let index = cover.parts.length - 1; index >= 0; index--) {
-      const earlierPage = findEarlierPage(earlier, cover.parts[index] as CoverPart);
+      const earlierPage = findEarlierPage(earlierPages, cover.parts[index] as CoverPart);
       pages[index] =
         earlierPage === undefined
           ? this.#requestPart(race, cover, index, range, useDigests)
@@ -309,7 +309,7 @@ export class ScanOperation extends InFlightRequest {
   async #buildFromMergedRange({ keys, scannedTo }: MergedRange): Promise<NodePage> {
     const entries: KeyRecord[] = [];
     let bytes = 0;
-    let last: Uint8Array | undefined;
+    let lastExaminedKey: Uint8Array | undefined;
     // The whole page uses one time for expiry. If the clock were set back in between, a key that was
     // skipped as expired could be needed after all, and only its header is here.
     const nowMs = this.context.clock.wallMs();
@@ -323,11 +323,11 @@ export class ScanOperation extends InFlightRequest {
           const returnedRecord = this.request.keysOnly ? copyBytes(headOf(record)) : record;
           const size = key.length + returnedRecord.length;
           const isFull = entries.length === this.request.limit || bytes + size > MAX_PAGE_BYTES;
-          if (isFull && entries.length > 0) return this.#createPage(entries, last);
+          if (isFull && entries.length > 0) return this.#createPage(entries, lastExaminedKey);
           entries.push(new KeyRecord(key, returnedRecord));
           bytes += size;
         }
-        last = key;
+        lastExaminedKey = key;
       }
     }
     return this.#createPage(entries, scannedTo);

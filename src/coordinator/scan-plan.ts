@@ -46,10 +46,10 @@ export class ScanPlans {
       (peer) => !excluded.has(peer) && peer.unavailableReason(nowMs) === undefined,
     );
     // The cache key encodes each member as healthy (0), slow or suspected (1), or unusable (-1).
-    const avoided = this.table.members.map((peer, index) =>
+    const healthCodes = this.table.members.map((peer, index) =>
       usable[index] ? Number(peer.isAvoided(nowMs)) : -1,
     );
-    const cacheKey = `${level} ${avoided.join('')} ${zone}`;
+    const cacheKey = `${level} ${healthCodes.join('')} ${zone}`;
     // Response times change, so a cached plan expires after LONG_SILENCE_MS.
     const cached = this.#plans.get(cacheKey);
     if (cached !== undefined && nowMs - cached.madeAtMs < LONG_SILENCE_MS) return cached.cover;
@@ -98,55 +98,60 @@ export class ScanPlans {
     const reachable: number[][] = [];
     const candidates: (readonly number[])[] = [];
     const needed: number[] = [];
-    for (const [partition, list] of placement.preference.entries()) {
+    for (const [partition, replicas] of placement.preference.entries()) {
       const counted = isLocal(level)
-        ? list.filter((member) => members[member]?.zone === zone)
-        : list;
+        ? replicas.filter((member) => members[member]?.zone === zone)
+        : replicas;
       if (counted.length === 0) {
         const problem = `partition ${partition} has no replica in zone ${JSON.stringify(zone)}`;
         throw invalidArgument('zone', problem);
       }
-      const asked = (routes[partition] as Route).requiredResponses(level, counted.length);
-      if (asked > counted.length) throw createTooFewReplicasError(level, asked, counted.length);
+      const requiredByLevel = (routes[partition] as Route).requiredResponses(level, counted.length);
+      if (requiredByLevel > counted.length)
+        throw createTooFewReplicasError(level, requiredByLevel, counted.length);
       needed.push(
         this.watchedPartitions === undefined || hasPartition(this.watchedPartitions, partition)
-          ? asked
+          ? requiredByLevel
           : 0,
       );
       candidates.push(counted);
       const live = counted.filter((member) => usable[member]);
       reachable.push(
-        this.#preferResponsive(this.#preferFullyCopied(live, partition, asked), asked, nowMs),
+        this.#preferResponsive(
+          this.#preferFullyCopied(live, partition, requiredByLevel),
+          requiredByLevel,
+          nowMs,
+        ),
       );
     }
-    const self = members.findIndex((peer) => peer.local);
-    if (this.watchedPartitions !== undefined && usable[self] !== true) {
+    const localIndex = members.findIndex((peer) => peer.local);
+    if (this.watchedPartitions !== undefined && usable[localIndex] !== true) {
       throw new KvError('UNAVAILABLE', 'the node cannot scan its own replica, which a watch needs');
     }
-    const cover = coverPartitions(reachable, needed, orderPeers(members), self);
+    const cover = coverPartitions(reachable, needed, orderPeers(members), localIndex);
     if (cover.kind === 'cover') return cover;
     // This partition has too few usable replicas. Report whether overload or unreachability is the
     // cause.
     const { partition } = cover;
-    const queried = needed[partition] as number;
-    const found = reachable[partition]?.length ?? 0;
-    const shedding = (candidates[partition] ?? [])
+    const requiredCount = needed[partition] as number;
+    const reachableCount = reachable[partition]?.length ?? 0;
+    const overloadedPeers = (candidates[partition] ?? [])
       .map((member) => members[member] as PeerState)
       .filter(
         (peer) => (excluded.get(peer) ?? peer.unavailableReason(nowMs)?.code) === 'OVERLOADED',
       );
-    if (found + shedding.length >= queried) {
-      const names = shedding.map(({ nodeId }) => nodeId);
+    if (reachableCount + overloadedPeers.length >= requiredCount) {
+      const names = overloadedPeers.map(({ nodeId }) => nodeId);
       throw new KvError(
         'OVERLOADED',
-        `${level} needs ${queried} replicas of partition ${partition}; too many scans are waiting for ${names.join(', ')}`,
+        `${level} needs ${requiredCount} replicas of partition ${partition}; too many scans are waiting for ${names.join(', ')}`,
       );
     }
     const missing = members.filter((_, member) => !usable[member]).map(({ nodeId }) => nodeId);
     throw new KvError(
       'NO_QUORUM',
-      `${level} needs ${queried} replicas of partition ${partition}, ` +
-        `${found} can be reached; unavailable: ${missing.join(', ')}`,
+      `${level} needs ${requiredCount} replicas of partition ${partition}, ` +
+        `${reachableCount} can be reached; unavailable: ${missing.join(', ')}`,
     );
   }
 }

@@ -133,7 +133,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
         tally.recordRefused(slot);
         break;
     }
-    if (this.isInFlight) this.#checkCompletion();
+    if (this.isInFlight) this.#finishIfDecided();
     if (this.isInFlight && this.#needsRound(response)) this.#fallBackIfStalled();
     if (tally.isComplete) keepHints(this.context, this.key, this.peers, this.responses);
   }
@@ -145,7 +145,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     );
   }
 
-  #checkCompletion(): void {
+  #finishIfDecided(): void {
     const { responses } = this;
     this.discardInvalidatedResponses(this.#tally);
     const verdict = this.#tally.verdict;
@@ -154,14 +154,14 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     else if (verdict === 'met' && this.#futureVersion === undefined) this.#succeed();
     else if (verdict === 'met' || responses.some((response) => this.#needsRound(response)))
       this.#continueAsRound();
-    else if (!this.#mayAllBeFull) this.fail(chooseUnmetLevelCode(responses));
+    else if (!this.#mayAllDisksBeFull) this.fail(chooseUnmetLevelCode(responses));
   }
 
   /**
    * Whether to wait for the remaining replicas before failing. Disks often fill up together, and if
    * all replicas refuse, the client can be told that the write had no effect.
    */
-  get #mayAllBeFull(): boolean {
+  get #mayAllDisksBeFull(): boolean {
     return (
       !this.#tally.isComplete && this.#tally.responseCount === 0 && this.responses.some(isDiskFull)
     );

@@ -48,9 +48,9 @@ export class ByteBudget {
   /**
    * Accounts that hold buffer bytes, ordered by when they last released some, least recent first.
    */
-  readonly #buffering = new Set<ByteAccount>();
+  readonly #bufferingAccounts = new Set<ByteAccount>();
   /** True while waiting claims are being started. They reenter `onAccountChanged`. */
-  #isGranting = false;
+  #isStartingClaims = false;
 
   constructor(readonly limits: ByteLimits) {}
 
@@ -74,11 +74,11 @@ export class ByteBudget {
     this.workBytes += workBytes;
     this.bufferBytes += bufferBytes;
     // Releasing buffer bytes is progress. Deleting and re-adding the account moves it to the back.
-    if (bufferBytes < 0) this.#buffering.delete(account);
-    if (account.bufferBytes > 0) this.#buffering.add(account);
+    if (bufferBytes < 0) this.#bufferingAccounts.delete(account);
+    if (account.bufferBytes > 0) this.#bufferingAccounts.add(account);
     if (this.bufferBytes > this.limits.bufferBytes) this.#evictOne();
-    if (account.isReady) this.#waitingAccounts.add(account);
-    if (this.#waitingAccounts.size > 0 && !this.#isGranting) this.#grant();
+    if (account.hasStartableClaim) this.#waitingAccounts.add(account);
+    if (this.#waitingAccounts.size > 0 && !this.#isStartingClaims) this.#startWaitingClaims();
   }
 
   /**
@@ -86,8 +86,8 @@ export class ByteBudget {
    * average, because closing them would free little.
    */
   #evictOne(): void {
-    const minBytes = this.bufferBytes / this.#buffering.size / 2;
-    for (const account of this.#buffering)
+    const minBytes = this.bufferBytes / this.#bufferingAccounts.size / 2;
+    for (const account of this.#bufferingAccounts)
       if (account.bufferBytes >= minBytes) return account.evict();
   }
 
@@ -95,16 +95,16 @@ export class ByteBudget {
    * Starts one claim of each waiting account in turn, until the budget is used up. An account with
    * more claims adds itself to the back of the set, so this loop reaches it again.
    */
-  #grant(): void {
-    this.#isGranting = true;
+  #startWaitingClaims(): void {
+    this.#isStartingClaims = true;
     try {
       for (const account of this.#waitingAccounts) {
         if (this.workBytes >= this.limits.callBytes) break;
         this.#waitingAccounts.delete(account);
-        if (account.isReady) account.startNext();
+        if (account.hasStartableClaim) account.startNext();
       }
     } finally {
-      this.#isGranting = false;
+      this.#isStartingClaims = false;
     }
   }
 }
@@ -128,7 +128,7 @@ export class ByteAccount {
   hasCapacityFor(bytes: number): boolean {
     return (
       this.#isExempt(bytes) ||
-      (this.#claims.size === 0 && this.#isWithinShare && this.budget.hasCapacity)
+      (this.#claims.size === 0 && this.#isBelowConnectionLimit && this.budget.hasCapacity)
     );
   }
 
@@ -219,8 +219,8 @@ export class ByteAccount {
    * Whether the account has a waiting claim and is below its own limit, so that only the shared
    * budget holds the claim back. This and the next two methods are for {@link ByteBudget} only.
    */
-  get isReady(): boolean {
-    return this.#claims.size > 0 && this.#isWithinShare;
+  get hasStartableClaim(): boolean {
+    return this.#claims.size > 0 && this.#isBelowConnectionLimit;
   }
 
   /** Starts the oldest waiting claim. */
@@ -245,7 +245,7 @@ export class ByteAccount {
     );
   }
 
-  get #isWithinShare(): boolean {
+  get #isBelowConnectionLimit(): boolean {
     const { isUnderPressure, limits } = this.budget;
     return (
       this.#workBytes + this.bufferBytes <

@@ -74,11 +74,11 @@ export interface MemoryPlan extends ByteLimits {
  * gets an eighth, the two caches share an eighth, and the index gets the rest.
  */
 export function planMemory(totalBytes: number): MemoryPlan {
-  const spare = totalBytes - BASE_BYTES;
-  const eighth = Math.floor(spare / 8);
+  const spareBytes = totalBytes - BASE_BYTES;
+  const eighthOfSpare = Math.floor(spareBytes / 8);
   const writeBufferBytes = Math.max(
     MIN_WRITE_BUFFER_BYTES,
-    Math.min(eighth, MAX_WRITE_BUFFER_BYTES),
+    Math.min(eighthOfSpare, MAX_WRITE_BUFFER_BYTES),
   );
   const blockCacheBytes = Math.max(
     MIN_BLOCK_CACHE_BYTES,
@@ -86,9 +86,9 @@ export function planMemory(totalBytes: number): MemoryPlan {
   );
   // The block cache grows at the expense of the record cache, so that it takes nothing from the
   // index. Its minimum size is already counted in `BASE_BYTES`.
-  const cacheBytes = Math.min(eighth, MAX_RECORD_CACHE_BYTES);
+  const cacheBytes = Math.min(eighthOfSpare, MAX_RECORD_CACHE_BYTES);
   const recordBytes = cacheBytes - (blockCacheBytes - MIN_BLOCK_CACHE_BYTES);
-  const indexBytes = spare - 2 * writeBufferBytes - cacheBytes;
+  const indexBytes = spareBytes - 2 * writeBufferBytes - cacheBytes;
   const callBytes = Math.min(Math.floor(totalBytes / 24), MAX_CALL_BYTES);
   return {
     totalBytes,

@@ -48,7 +48,7 @@ interface Repeats {
  */
 export class AuditLog {
   /** The events that occurred recently, by the id from `buildDedupId`. */
-  readonly #recent = new Map<string, Repeats>();
+  readonly #repeatsById = new Map<string, Repeats>();
   #stopped = false;
 
   constructor(
@@ -71,12 +71,12 @@ export class AuditLog {
         ? MAX_TRACKED_EVENTS / 2
         : MAX_TRACKED_EVENTS;
     // When the table is full, new events share one entry per kind.
-    if (this.#recent.size >= capacity && !this.#recent.has(id)) id = audit;
-    const repeats = this.#recent.get(id);
+    if (this.#repeatsById.size >= capacity && !this.#repeatsById.has(id)) id = audit;
+    const repeats = this.#repeatsById.get(id);
     if (repeats === undefined) {
       this.#write(toLogFields(event), 1, message);
       const cancel = this.timers.every(REPEAT_WINDOW_MS, () => this.#flush(id));
-      this.#recent.set(id, { times: 0, line: undefined, cancel });
+      this.#repeatsById.set(id, { times: 0, line: undefined, cancel });
       return;
     }
     repeats.times += 1;
@@ -89,21 +89,21 @@ export class AuditLog {
   /** Logs the pending repeat counts. Later events are logged individually. */
   stop(): void {
     this.#stopped = true;
-    for (const id of this.#recent.keys()) this.#flush(id);
+    for (const id of this.#repeatsById.keys()) this.#flush(id);
   }
 
   /**
    * Logs an event's repeats. Stops tracking the event if it had none, or if the log has stopped.
    */
   #flush(id: string): void {
-    const repeats = this.#recent.get(id) as Repeats;
+    const repeats = this.#repeatsById.get(id) as Repeats;
     const { line, times } = repeats;
     if (line !== undefined) this.#write(line.fields, times, line.message);
     repeats.line = undefined;
     repeats.times = 0;
     if (line !== undefined && !this.#stopped) return;
     repeats.cancel();
-    this.#recent.delete(id);
+    this.#repeatsById.delete(id);
   }
 
   #write(fields: object, times: number, message: string): void {

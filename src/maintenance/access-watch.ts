@@ -99,7 +99,7 @@ export async function preferSavedAccessRecord(
  */
 export class AccessWatch extends Loop<AccessWatchOptions> {
   protected readonly name = 'reading the access record';
-  #record = EMPTY_ACCESS;
+  #enforcedRecord = EMPTY_ACCESS;
   #roles = buildRoles(EMPTY_ACCESS.roles);
   /** The version of the enforced record, or '' if there is none. Versions sort as strings. */
   version = '';
@@ -180,7 +180,7 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
   }
 
   #enforce(record: AccessRecord, version: string): void {
-    this.#record = record;
+    this.#enforcedRecord = record;
     this.version = version;
     this.#roles = buildRoles(record.roles, this.#roles);
     this.options.revocations.replace(record.revoked);
@@ -191,7 +191,11 @@ export class AccessWatch extends Loop<AccessWatchOptions> {
     const readIn = toHex(this.#readInIncarnation);
     const version = this.version;
     if (this.#saved?.readIn === readIn && this.#saved.version === version) return;
-    const saved = { readIn, version, record: Buffer.from(encodeAccess(this.#record)).toString() };
+    const saved = {
+      readIn,
+      version,
+      record: Buffer.from(encodeAccess(this.#enforcedRecord)).toString(),
+    };
     try {
       await this.options.save(Buffer.from(JSON.stringify(saved)));
       this.#saved = saved;

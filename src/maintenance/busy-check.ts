@@ -10,13 +10,17 @@ const LINGER_MS = 100;
  * `countInFlight` returns the number of current requests. `countStarted` returns any counter that
  * grows with each request, which reveals requests that began and ended between two checks.
  */
-export function createBusyCheck(clock: Clock, inFlight: () => number, started: () => number) {
-  let lastStarted = started();
+export function createBusyCheck(
+  clock: Clock,
+  countInFlight: () => number,
+  countStarted: () => number,
+) {
+  let lastStartedCount = countStarted();
   let lastActiveAtMs = -Infinity;
   return (): boolean => {
     const nowMs = clock.monotonicMs();
-    if (inFlight() > 0 || started() !== lastStarted) lastActiveAtMs = nowMs;
-    lastStarted = started();
+    if (countInFlight() > 0 || countStarted() !== lastStartedCount) lastActiveAtMs = nowMs;
+    lastStartedCount = countStarted();
     return nowMs - lastActiveAtMs < LINGER_MS;
   };
 }

@@ -7,7 +7,7 @@ import type { Timers } from '../io/ports/timers.js';
  */
 export class CancelableWaits {
   /** The callbacks that end the pending waits. */
-  readonly #ends = new Set<() => void>();
+  readonly #endCallbacks = new Set<() => void>();
   stopped = false;
 
   constructor(
@@ -26,7 +26,7 @@ export class CancelableWaits {
   /** Ends all waits. Later ones end at once. */
   stop(): void {
     this.stopped = true;
-    for (const end of this.#ends) end();
+    for (const end of this.#endCallbacks) end();
   }
 
   /**
@@ -43,12 +43,12 @@ export class CancelableWaits {
       }
       const finish = (value: boolean): void => {
         cancel();
-        this.#ends.delete(end);
+        this.#endCallbacks.delete(end);
         resolve(value);
       };
       const end = (): void => finish(false);
       const cancel = this.timers.after(Math.max(0, untilMs - this.clock.monotonicMs()), end);
-      this.#ends.add(end);
+      this.#endCallbacks.add(end);
       void response?.then(finish);
     });
   }

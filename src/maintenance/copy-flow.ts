@@ -95,13 +95,13 @@ export interface CopyFlowOptions<T> {
  */
 export class CopyFlow<T> {
   readonly #window: AimdWindow;
-  #reading = 0;
-  #readingLocally = 0;
-  #sending = 0;
+  #readsInFlight = 0;
+  #localReadsInFlight = 0;
+  #sendsInFlight = 0;
   #sendingBytes = 0;
   /** Estimated upper bound on the size of recent records; 0 until one was read. */
   #estimatedRecordBytes = 0;
-  #largestBytes = 0;
+  #largestRecordBytes = 0;
   #isPaused = false;
   #isStopped = false;
 
@@ -124,8 +124,8 @@ export class CopyFlow<T> {
     while (this.#mayStartCopy()) {
       const next = this.options.next();
       if (next === undefined) return;
-      this.#reading += 1;
-      if (next.from === this.options.self) this.#readingLocally += 1;
+      this.#readsInFlight += 1;
+      if (next.from === this.options.self) this.#localReadsInFlight += 1;
       new RecordCopy(this, next, this.options.clock.monotonicMs()).read();
     }
   }
@@ -153,8 +153,8 @@ export class CopyFlow<T> {
 
   /** Called by {@link RecordCopy} when its read completes. */
   onRead(copy: RecordCopy<T>, response: ReadResponse): void {
-    this.#reading -= 1;
-    if (copy.from === this.options.self) this.#readingLocally -= 1;
+    this.#readsInFlight -= 1;
+    if (copy.from === this.options.self) this.#localReadsInFlight -= 1;
     if (this.#isStopped) return;
     if (response.kind === 'found' && response.record !== undefined) {
       const bytes = response.record.length;
@@ -162,8 +162,8 @@ export class CopyFlow<T> {
         bytes,
         this.#estimatedRecordBytes * SIZE_ESTIMATE_DECAY,
       );
-      this.#largestBytes = Math.max(bytes, this.#largestBytes);
-      this.#sending += 1;
+      this.#largestRecordBytes = Math.max(bytes, this.#largestRecordBytes);
+      this.#sendsInFlight += 1;
       this.#sendingBytes += bytes;
       copy.send(response.record, response.horizon ?? NO_HORIZON, this.options.clock.monotonicMs());
     } else {
@@ -174,7 +174,7 @@ export class CopyFlow<T> {
 
   /** Called by {@link RecordCopy} when the receiver responds. */
   onApplied(copy: RecordCopy<T>, response: ApplyResponse): void {
-    this.#sending -= 1;
+    this.#sendsInFlight -= 1;
     this.#sendingBytes -= copy.record.length;
     const { clock, pace } = this.options;
     const nowMs = clock.monotonicMs();
@@ -190,21 +190,24 @@ export class CopyFlow<T> {
   }
 
   get #inFlight(): number {
-    return this.#reading + this.#sending;
+    return this.#readsInFlight + this.#sendsInFlight;
   }
 
   /** Returns whether the limits allow another copy. Starts a throttling pause if one is due. */
   #mayStartCopy(): boolean {
-    if (this.#isStopped || this.#isPaused || this.#readingLocally >= MAX_CONCURRENT_READS)
+    if (this.#isStopped || this.#isPaused || this.#localReadsInFlight >= MAX_CONCURRENT_READS)
       return false;
-    if (this.#reading >= Math.max(MAX_CONCURRENT_READS, MAX_DISTANT_BYTES / this.#largestBytes))
+    if (
+      this.#readsInFlight >=
+      Math.max(MAX_CONCURRENT_READS, MAX_DISTANT_BYTES / this.#largestRecordBytes)
+    )
       return false;
     const { pace, busyWindow } = this.options;
     // Until a record has been read, sizes are unknown, so the limits are not scaled up.
     const latencyScale = this.#estimatedRecordBytes === 0 ? 1 : pace.latencyScale;
     const window = pace.busy ? Math.min(busyWindow, this.#window.size) : this.#window.size;
     if (this.#inFlight >= window * latencyScale) return false;
-    const bytes = this.#sendingBytes + (this.#reading + 1) * this.#estimatedRecordBytes;
+    const bytes = this.#sendingBytes + (this.#readsInFlight + 1) * this.#estimatedRecordBytes;
     if (bytes > Math.min(MAX_BYTES * latencyScale, MAX_DISTANT_BYTES) && this.#inFlight > 0)
       return false;
     const throttlePause = pace.pauseIfDue();

@@ -90,7 +90,7 @@ export class Finalizer extends Task<FinalizerOptions> {
    * them before. Rejects with a KvError.
    */
   async finalize(dead: readonly string[], deadlineMs: number): Promise<string[]> {
-    if (this.options.replica.list.layout.isChanging)
+    if (this.options.replica.memberList.layout.isChanging)
       throw createRefusedChangeError(
         'a membership change is in progress',
         'See `kvctl cluster changes`.',
@@ -127,7 +127,9 @@ export class Finalizer extends Task<FinalizerOptions> {
     if (this.#hasEnded || !this.#isNewAndPending()) return undefined;
     const missing = this.#missingIds();
     // `knownBy` returns the features that a member supports, or undefined if it never connected.
-    const neverSeen = missing.filter((id) => !this.options.replica.features.knownBy(id));
+    const neverSeen = missing.filter(
+      (id) => !this.options.replica.features.featuresSupportedBy(id),
+    );
     // If finalization needs members that have never started, do not delay readiness, or startup
     // could deadlock. With one replica per key, for example, the next node may be started only once
     // this one is ready.
@@ -140,13 +142,13 @@ export class Finalizer extends Task<FinalizerOptions> {
     if (!mayFinalizeWithout(this.options.placement(), missing)) return waiting;
     const advised = `${waiting}. If this persists, start the missing nodes`;
     // Nodes refuse to finalize until they have agreed on the identity of the cluster.
-    if (this.options.replica.clusterIdentity.known === '') return advised;
+    if (this.options.replica.clusterIdentity.id === '') return advised;
     return `${advised}, or continue without them: \`kvctl cluster finalize --dead ${missing.join()}\``;
   }
 
   #isNewAndPending(): boolean {
     const { features } = this.options.replica;
-    return features.isNew && listPendingFeatures(features.own).length > 0;
+    return features.isNew && listPendingFeatures(features.report).length > 0;
   }
 
   #missingIds(): string[] {
@@ -162,7 +164,7 @@ export class Finalizer extends Task<FinalizerOptions> {
   #mayLeaveOut(missing: readonly string[]): boolean {
     const { replica, placement } = this.options;
     return (
-      missing.every((id) => replica.features.knownBy(id) === undefined) &&
+      missing.every((id) => replica.features.featuresSupportedBy(id) === undefined) &&
       mayFinalizeWithout(placement(), missing)
     );
   }
@@ -174,9 +176,9 @@ export class Finalizer extends Task<FinalizerOptions> {
    */
   async #finalizeIfNew(): Promise<void> {
     const { replica, others, placement, clock } = this.options;
-    const { nodeId, list } = replica;
+    const { nodeId, memberList } = replica;
     // Version 1 is the initial member list.
-    if (list.layout.list.version !== 1 || !list.layout.has(nodeId)) return;
+    if (memberList.layout.list.version !== 1 || !memberList.layout.has(nodeId)) return;
     let waitingSinceMs = clock.monotonicMs();
     while (!this.signal.aborted && this.#isNewAndPending()) {
       await this.wake.wait(RETRY_PAUSE_MS);
@@ -235,7 +237,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     const { features } = this.options.replica;
     // Release 0.1.0 cannot respond to this request, but its handshake has listed its features.
     const connected = members.filter((member) => member.connected);
-    this.#requireSupport(goal, connected, ({ nodeId }) => features.knownBy(nodeId));
+    this.#requireSupport(goal, connected, ({ nodeId }) => features.featuresSupportedBy(nodeId));
     // `NOT_FINALIZED` names no features, so this request only reads each member's state.
     const responses = await this.#callAll(members, NOT_FINALIZED, deadlineMs, {
       advice: goal.adviceIfUnchanged,
@@ -249,15 +251,19 @@ export class Finalizer extends Task<FinalizerOptions> {
     members: readonly Peer[],
     knownBy: (member: Peer, index: number) => readonly string[] | undefined,
   ): void {
-    const old = members
+    const outdatedIds = members
       .filter(
         (member, index) => listMissing(knownBy(member, index) ?? [], goal.features).length > 0,
       )
       .map(({ nodeId }) => nodeId);
-    if (old.length === 0) return;
-    throw new KvError('NOT_SUPPORTED', `an earlier release still runs on ${old.join(', ')}`, {
-      advice: `Nothing was changed. Upgrade ${old.join(', ')} first.`,
-    });
+    if (outdatedIds.length === 0) return;
+    throw new KvError(
+      'NOT_SUPPORTED',
+      `an earlier release still runs on ${outdatedIds.join(', ')}`,
+      {
+        advice: `Nothing was changed. Upgrade ${outdatedIds.join(', ')} first.`,
+      },
+    );
   }
 
   /** Runs steps 2 and 3. */

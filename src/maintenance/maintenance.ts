@@ -55,16 +55,16 @@ export class Maintenance implements BackgroundComponent {
     this.#catchUp = new HintCatchUpTracker(clock, (id) => replica.hints.pendingCount(id));
     const isCatchingUp = (id: string): boolean => this.#catchUp.isCatchingUp(id);
     // `treeRpcs` responds to other nodes' comparisons. It declines those of a node that is still
-    // receiving hints, and all of them from `beginExchange` until the function that it returns is
+    // receiving hints, and all of them from `beginOwnComparison` until the function that it returns is
     // called.
     replica.treeRpcs.isCatchingUp = isCatchingUp;
-    const begin = () => replica.treeRpcs.beginExchange();
+    const markBusy = () => replica.treeRpcs.beginOwnComparison();
     this.#exchangeQueue = new ExchangeQueue({
       self: replica,
       clock,
       timers,
       placementVersion,
-      begin,
+      markBusy,
     });
     const shared = { ...options, busy, exchangeQueue: this.#exchangeQueue };
     this.#hints = new HintDelivery({
@@ -77,7 +77,7 @@ export class Maintenance implements BackgroundComponent {
       ...shared,
       peers: others,
       // The replica must be serving, and hold all the partitions that are assigned to it.
-      serving: () => replica.connected && replica.list.hasAllPartitions,
+      serving: () => replica.connected && replica.memberList.hasAllPartitions,
       isCatchingUp,
       changes: replica.changes,
     });

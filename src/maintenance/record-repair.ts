@@ -202,7 +202,7 @@ async function repairRecord(
   const { replica, clock } = options;
   // Rule 2: wait until no coordinator can still count an earlier response of this replica.
   if (loss === 'refuse' && clock.monotonicMs() < responsesExpireAtMs) return undefined;
-  const { layout, states } = replica.list;
+  const { layout, states } = replica.memberList;
   const partition = partitionOf(keyHash);
   const { nodeId: self } = replica;
   const group = buildReplicaGroups(options.placement(), self).find(({ partitions }) =>
@@ -241,7 +241,7 @@ async function repairRecord(
   // Keep any transaction intent that the newest record would otherwise hide.
   const newest = withCoveredIntent(key, chooseReplacement(copies), records);
   const record = acceptsLoss ? await preferSavedAccessRecord(replica, key, newest) : newest;
-  if (replica.list.layout !== layout) return undefined;
+  if (replica.memberList.layout !== layout) return undefined;
   // Rule 3: keep the promises that are above the replacement record.
   const ballots = [
     replica.promises.of(key, keyHash),

@@ -42,10 +42,10 @@ export class Scrub extends Loop<ScrubOptions> {
     try {
       // A sweep reads the partition's records, and compares them with its hash tree. `rests`
       // throttles it.
-      const found = await sweeper.sweep(partition, { rests: true, signal });
-      if (found === undefined || found.differing === 0) return;
+      const sweepResult = await sweeper.sweep(partition, { rests: true, signal });
+      if (sweepResult === undefined || sweepResult.differing === 0) return;
       const message = 'the hash trees differ from the disk and will be rebuilt';
-      log.error({ event: 'trees.differ', partition, ...found }, message);
+      log.error({ event: 'trees.differ', partition, ...sweepResult }, message);
       await sweeper.rebuild(signal);
     } catch (error) {
       if (signal.aborted) return;

@@ -51,28 +51,31 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
   protected async work(signal: AbortSignal): Promise<void> {
     const { replica, settle, findCommittingKeys, clock } = this.options;
     if (!replica.connected) return;
-    const extraMs = Math.min((EXTRA_MS_PER_MIB * replica.open.bytes) / 2 ** 20, MAX_EXTRA_MS);
+    const extraMs = Math.min(
+      (EXTRA_MS_PER_MIB * replica.openRecords.bytes) / 2 ** 20,
+      MAX_EXTRA_MS,
+    );
     if (clock.monotonicMs() < this.#lastCheckAtMs + extraMs) return;
     this.#lastCheckAtMs = clock.monotonicMs();
     // The keys whose promise is unchanged since the last check, or has rejected a copy.
     const promised = replica.promises.collectUnsettled(MAX_PROMISES_PER_CHECK);
-    const open = replica.open.findOlderThan(
+    const open = replica.openRecords.findOlderThan(
       CHECK_INTERVAL_MS + extraMs,
       MAX_OPEN_RECORDS_PER_CHECK,
     );
     if (promised.length === 0 && open.length === 0) return;
 
     const timeoutMs = TIMEOUT_MS + extraMs;
-    const committing = await untilAborted(
+    const committingKeyHashes = await untilAborted(
       findCommittingKeys(this.#lastCheckAtMs + timeoutMs),
       signal,
     );
     // While the members were queried, a commit may have ended and a new one may have taken its key.
     // Keep only the records that are still the same, so that the new commit is not aborted.
-    const stillOpen = open.filter((record) => replica.open.isStillOpen(record));
+    const stillOpen = open.filter((record) => replica.openRecords.isStillOpen(record));
     const keys = [...promised, ...stillOpen].filter(({ key }) => {
       const keyHash = hash32(key);
-      return !committing.has(keyHash) && replica.list.serves(partitionOf(keyHash));
+      return !committingKeyHashes.has(keyHash) && replica.memberList.serves(partitionOf(keyHash));
     });
     const deadlineMs = clock.monotonicMs() + timeoutMs;
     // `settle` runs a no-op Paxos round on the key, at a ballot higher than `above`.

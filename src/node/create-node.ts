@@ -70,10 +70,10 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     hasCopies: Math.min(members.length, replication) > 1,
     isAlone: members.length === 1,
   });
-  const read: NodeCoordinator['readInternal'] = (...args) =>
+  const readInternal: NodeCoordinator['readInternal'] = (...args) =>
     (node as Node).coordinator.readInternal(...args);
   // With TLS, load the cluster's access rules (roles and revocations), and keep them up to date.
-  const access = revocations && (await openAccessWatch(replica, revocations, ports, read));
+  const access = revocations && (await openAccessWatch(replica, revocations, ports, readInternal));
   const addresses = await AddressBook.load(replica, settings);
   const memberFeatures = await MemberFeatures.load(replica);
   node = new Node(settings, ports, clusterId, replica, access, addresses, memberFeatures);
@@ -139,7 +139,7 @@ export class Node {
   ) {
     const { clock, timers, random, log } = ports;
     const { node: nodeId, maxDriftMs, maxValueBytes, timing = DEFAULT_TIMING } = settings;
-    const shared = (this.#sharedDeps = {
+    const sharedDeps = (this.#sharedDeps = {
       clock,
       timers,
       random,
@@ -149,7 +149,7 @@ export class Node {
       timing,
       replica,
       // Which members replicate each partition, according to the current member list.
-      placement: (): Placement => replica.list.layout.placement,
+      placement: (): Placement => replica.memberList.layout.placement,
       isQuarantined: (): boolean => this.clockWatch.quarantined(),
       // The connections to all other members.
       others: (): readonly IntroducedPeer[] => this.connections.others,
@@ -160,11 +160,11 @@ export class Node {
         this.coordinator.settle(...round),
     });
     this.#limits = { ...DEFAULT_LIMITS, maxValueBytes };
-    this.clockWatch = new ClockWatch({ ...shared, peers: () => this.connections.ids });
+    this.clockWatch = new ClockWatch({ ...sharedDeps, peers: () => this.connections.ids });
     this.connections = this.#createConnections();
-    this.hintHolders = new HintHolders(shared);
+    this.hintHolders = new HintHolders(sharedDeps);
     this.coordinator = this.#createCoordinator();
-    const layout = () => replica.list.layout;
+    const layout = () => replica.memberList.layout;
     this.requests = retryDuringMemberChange(this.coordinator, { nodeId, layout, clock, timers });
     // A backup that finds a transaction's provisional write (an intent) needs the transaction's
     // outcome. The coordinator gets it, aborting the transaction after a short wait.
@@ -173,11 +173,14 @@ export class Node {
     this.connections.syncWithMemberList();
 
     this.#bootstrap = this.#createBootstrap();
-    this.#identityAgreement = new IdentityAgreement({ ...shared, others: this.connections.others });
-    this.finalizer = new Finalizer(shared);
+    this.#identityAgreement = new IdentityAgreement({
+      ...sharedDeps,
+      others: this.connections.others,
+    });
+    this.finalizer = new Finalizer(sharedDeps);
     const { counters, transactions } = this.coordinator;
     this.maintenance = new Maintenance({
-      ...shared,
+      ...sharedDeps,
       // The partitions that both this node and a given member replicate.
       sharedWith: this.connections.sharedWith,
       // A wall time that has passed even if some clocks are wrong.
@@ -193,12 +196,12 @@ export class Node {
       },
     });
     this.reconfiguration = new Reconfiguration({
-      ...shared,
+      ...sharedDeps,
       peerOf: this.#introducedPeer,
       addressOf: (id) => this.connections.addressOf(id),
       // Whether a member is known to be in this node's cluster, as opposed to the cluster that this
       // node's data folder may have been copied from.
-      isConfirmed: this.connections.isConfirmed,
+      isConfirmedInOwnCluster: this.connections.isConfirmedInOwnCluster,
       // Opens a temporary connection to a node that is not a member yet.
       withNonMember: (member, use) => this.connections.withNonMember(member, use),
       // Whether the node has client requests to serve.
@@ -238,7 +241,7 @@ export class Node {
 
   /** The ids of the replicas of a partition, in the order of its preference list. */
   replicasOf(partition: number): readonly string[] {
-    return idsOf(this.replica.list.layout.replicasOf(partition));
+    return idsOf(this.replica.memberList.layout.replicasOf(partition));
   }
 
   /**
@@ -260,23 +263,23 @@ export class Node {
 
   /** Builds the handshake message that this node sends to each client or peer that connects. */
   buildWelcome(): Welcome {
-    const { nodeId, list, clusterIdentity, features } = this.replica;
-    const { gossip, isConfirmed } = this.connections;
+    const { nodeId, memberList, clusterIdentity, features } = this.replica;
+    const { gossip, isConfirmedInOwnCluster } = this.connections;
     return {
       nodeId,
       clusterName: this.settings.cluster,
       clusterId: this.clusterId,
-      clusterIdentity: clusterIdentity.known,
-      members: list.layout.placement.members.map((member) => ({
+      clusterIdentity: clusterIdentity.id,
+      members: memberList.layout.placement.members.map((member) => ({
         ...member,
         // Hide the address of a member that may belong to another copy of this cluster, so that no
         // client is sent there.
-        address: isConfirmed(member.id)
+        address: isConfirmedInOwnCluster(member.id)
           ? (gossip.addressOf(member.id) ?? member.address)
           : NO_ADDRESS,
       })),
-      replicationFactor: list.layout.list.replication,
-      placementVersion: list.layout.list.version,
+      replicationFactor: memberList.layout.list.replication,
+      placementVersion: memberList.layout.list.version,
       wallMs: this.ports.clock.wallMs(),
       quarantined: this.clockWatch.quarantined(),
       maxDriftMs: this.settings.maxDriftMs,
@@ -294,8 +297,8 @@ export class Node {
   /** The background components, in start order. */
   get #components(): BackgroundComponent[] {
     const { connections, finalizer, maintenance, reconfiguration, access } = this;
-    const starting = [connections, this.#bootstrap, this.#identityAgreement, finalizer];
-    return [...starting, maintenance, reconfiguration, ...(access ? [access] : [])];
+    const startupComponents = [connections, this.#bootstrap, this.#identityAgreement, finalizer];
+    return [...startupComponents, maintenance, reconfiguration, ...(access ? [access] : [])];
   }
 
   #createConnections(): PeerConnections {
@@ -307,10 +310,11 @@ export class Node {
       newGossip: (...nodes) => this.#createGossip(...nodes),
       onRefused: (id, refusal) => this.#bootstrap.onRefused(id, refusal),
       // Called for any response to this node's handshake, even from a member that is not serving.
-      onMet: (id, response) => this.#bootstrap.onIntroductionResponse(id, response),
+      onIntroductionResponse: (id, response) =>
+        this.#bootstrap.onIntroductionResponse(id, response),
       // Called once the handshake is complete and the member is serving. `changed()` wakes a
       // component, so that it reevaluates its state.
-      onIntroduced: (id) => {
+      onPeerServing: (id) => {
         this.memberFeatures.save();
         this.#identityAgreement.changed();
         this.finalizer.changed();
@@ -337,10 +341,10 @@ export class Node {
       },
       // The last known incarnation of each peer. A node changes this id when it loses writes, and
       // its earlier responses then no longer count toward a quorum.
-      incarnations: replica.memory,
+      incarnations: replica.peerMemory,
       features: replica.features,
       // The features that a member supports.
-      knownBy: (id) => replica.features.knownBy(id),
+      knownBy: (id) => replica.features.featuresSupportedBy(id),
       // How long ago each SDK lock last changed, from which clients tell that a lease has run out.
       lockAges: replica.lockAges,
       // The tombstone GC horizon: the version up to which all replicas agreed to drop tombstones.
@@ -366,7 +370,7 @@ export class Node {
       ...configuredMembers.map(({ address }) => address),
       ...this.addresses.replacedAddresses,
     ];
-    const clusterIdentity = (): string => this.replica.clusterIdentity.known;
+    const clusterIdentity = (): string => this.replica.clusterIdentity.id;
     return new Gossip({
       ...this.#sharedDeps,
       members,
@@ -394,13 +398,13 @@ export class Node {
       },
       ...(askSeed && {
         askSeed: async (address, deadlineMs) =>
-          this.#checkSeed(address, await askSeed(address, deadlineMs, clusterIdentity)),
+          this.#rejectUntrustedSeed(address, await askSeed(address, deadlineMs, clusterIdentity)),
       }),
     });
   }
 
   /** Turns the response of an untrusted seed into a failure, and logs that once per seed. */
-  #checkSeed(
+  #rejectUntrustedSeed(
     address: string,
     response: SeedResponse | ReplicaFailure,
   ): SeedResponse | ReplicaFailure {
@@ -423,7 +427,7 @@ export class Node {
       ...this.#sharedDeps,
       peerOf: this.#introducedPeer,
       // This node's partitions, grouped by their other replicas.
-      groups: () => this.connections.groups,
+      replicaGroups: () => this.connections.groups,
       sharedWith: this.connections.sharedWith,
       // Why the node must not serve, if it has a new address that no member has accepted.
       whyCutOff: () => this.addresses.whyCutOff(),
@@ -439,7 +443,7 @@ export class Node {
   /** Registers the callbacks that notify components and peers when this node's state changes. */
   #subscribeToChanges(): void {
     const { replica, connections, reconfiguration } = this;
-    replica.list.onChange = () => {
+    replica.memberList.onChange = () => {
       if (connections.syncWithMemberList()) this.#bootstrap.changed();
       reconfiguration.changed();
     };
@@ -457,7 +461,7 @@ export class Node {
       announce();
     };
     replica.clusterIdentity.onKnown = () => {
-      const clusterIdentity = replica.clusterIdentity.known;
+      const clusterIdentity = replica.clusterIdentity.id;
       const { log } = this.ports;
       log.info({ event: 'cluster.identified', clusterIdentity }, 'the cluster has an identity');
       this.finalizer.changed();
@@ -468,10 +472,10 @@ export class Node {
   /** Registers handlers for the peer RPCs that the replica does not handle itself. */
   #registerPeerHandlers(): void {
     const { replica, connections } = this;
-    const isOther = (id: string): boolean => connections.introduced.has(id);
+    const isOtherMember = (id: string): boolean => connections.introduced.has(id);
     replica.registerHandler(
       'store-hints',
-      createStoreHintsHandler(replica.hints, this.#limits, isOther),
+      createStoreHintsHandler(replica.hints, this.#limits, isOtherMember),
     );
     // A node whose name is in use by another process reports no members.
     replica.registerHandler('members', async () => ({

@@ -181,9 +181,9 @@ function createEmbeddedNode(node: RunningNode, { members }: NodeConfig): Embedde
 }
 
 function parseOptions(options: Readonly<Record<string, unknown>>): NodeConfig {
-  const known = SETTINGS.filter(({ name }) => !SERVE_ONLY_SETTINGS.has(name));
+  const allowedSettings = SETTINGS.filter(({ name }) => !SERVE_ONLY_SETTINGS.has(name));
   for (const option of Object.keys(options)) {
-    if (!known.some(({ name }) => camelCase(name) === option))
+    if (!allowedSettings.some(({ name }) => camelCase(name) === option))
       throw invalidArgument(option, 'is not an option of startNode');
   }
   return buildNodeConfig({

@@ -85,12 +85,15 @@ export async function reportWithoutIdentity({
 }: ExposureOptions): Promise<IdentityReport> {
   // If the host is unknown, listening fails with a better message.
   // The pattern strips the brackets from an IPv6 address.
-  const found = await lookup(listen.host.replace(/^\[|\]$/g, ''), { all: true }).catch(() => []);
-  const isOpen = insecure === true || found.some(({ address }) => !LOOPBACK.test(address));
+  const listenAddresses = await lookup(listen.host.replace(/^\[|\]$/g, ''), { all: true }).catch(
+    () => [],
+  );
+  const isExposed =
+    insecure === true || listenAddresses.some(({ address }) => !LOOPBACK.test(address));
   return {
     tls: false,
     issuedAtMs: 0,
-    insecure: isOpen,
+    insecure: isExposed,
     stale: '',
     certificates: [],
     plainClients: [],

@@ -17,8 +17,8 @@ export class FolderGuard {
    * The state of the LOCK and CURRENT files right after this node opened the store. While one is
    * undefined, the checks on it are disabled.
    */
-  #lock: Stats | undefined;
-  #current: Stats | undefined;
+  #lockStats: Stats | undefined;
+  #currentStats: Stats | undefined;
   /** The path of the LevelDB manifest that CURRENT names. */
   #manifestFile = '';
   /** The path of the write-ahead log that was last found. */
@@ -34,14 +34,14 @@ export class FolderGuard {
    * until then a damaged store may legitimately be moved away.
    */
   recordFiles(): void {
-    this.#lock = statSync(this.#lockFile);
+    this.#lockStats = statSync(this.#lockFile);
     this.#recordCurrentFile();
   }
 
   /** Describes what happened to the folder. Undefined if it is intact. */
   get problem(): string | undefined {
-    if (this.#lock === undefined) return undefined;
-    if (!isSameFile(this.#lock, tryStat(this.#lockFile)))
+    if (this.#lockStats === undefined) return undefined;
+    if (!isSameFile(this.#lockStats, tryStat(this.#lockFile)))
       return `the data folder ${this.folder} was deleted, moved or replaced while the node ran`;
     if (!this.#isCurrentFileUnchanged)
       return `the data folder ${this.folder} was opened by another program while the node ran`;
@@ -54,27 +54,28 @@ export class FolderGuard {
    * its place.
    */
   guard(opener: StoreOpener): StoreOpener {
-    const check = (): void => {
+    const throwIfProblem = (): void => {
       const { problem } = this;
       if (problem !== undefined) throw new StoreError('failed', problem);
     };
     // The cheap check for each commit. It runs the full check only if CURRENT has changed.
-    const checkCurrent = (): void => (this.#isCurrentFileUnchanged ? undefined : check());
+    const throwIfCurrentChanged = (): void =>
+      this.#isCurrentFileUnchanged ? undefined : throwIfProblem();
     const guardBatch = (batch: StoreBatch): StoreBatch => {
       const commit = batch.commit.bind(batch);
-      batch.commit = (options) => commit(options).then(checkCurrent);
+      batch.commit = (options) => commit(options).then(throwIfCurrentChanged);
       return batch;
     };
     return {
       ...opener,
       hasSpaceToOpen: async () => this.problem === undefined && opener.hasSpaceToOpen(),
       open: async () => {
-        check();
+        throwIfProblem();
         // Opening the store replaces CURRENT, so suspend its check, and record the new file
         // afterward.
-        this.#current = undefined;
+        this.#currentStats = undefined;
         const store = await opener.open().finally(() => {
-          if (this.#lock !== undefined) this.#recordCurrentFile();
+          if (this.#lockStats !== undefined) this.#recordCurrentFile();
         });
         const batch = store.batch.bind(store);
         store.batch = () => guardBatch(batch());
@@ -84,7 +85,7 @@ export class FolderGuard {
   }
 
   #recordCurrentFile(): void {
-    this.#current = tryStat(this.#currentFile);
+    this.#currentStats = tryStat(this.#currentFile);
     try {
       this.#manifestFile = join(this.folder, readFileSync(this.#currentFile, 'latin1').trim());
     } catch {
@@ -98,10 +99,10 @@ export class FolderGuard {
    * it counts only if the manifest is gone too, which happens when the store is opened again.
    */
   get #isCurrentFileUnchanged(): boolean {
-    if (this.#current === undefined) return true;
+    if (this.#currentStats === undefined) return true;
     const now = tryStat(this.#currentFile);
-    if (!isSameFile(this.#current, now)) return false;
-    return now?.mtimeMs === this.#current.mtimeMs || existsSync(this.#manifestFile);
+    if (!isSameFile(this.#currentStats, now)) return false;
+    return now?.mtimeMs === this.#currentStats.mtimeMs || existsSync(this.#manifestFile);
   }
 
   /**

@@ -73,10 +73,10 @@ export function createPeerLinks(
  * between. It also calls `events.onConnected`.
  */
 function createStateListener(log: Log, nodeId: string, address: () => string, events: PeerEvents) {
-  let last: PeerLinkState['kind'] | undefined;
+  let lastKind: PeerLinkState['kind'] | undefined;
   return ({ kind, reason }: PeerLinkState): void => {
-    if (kind === last) return;
-    last = kind;
+    if (kind === lastKind) return;
+    lastKind = kind;
     const fields = { peer: nodeId, address: address() };
     if (kind === 'connected') {
       log.info({ event: 'peer.connected', ...fields }, `connected to ${nodeId}`);

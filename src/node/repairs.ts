@@ -98,7 +98,7 @@ export function buildGossipReports(node: Node): GossipStatusReport[] {
   return node.connections.gossip
     .memberStatuses()
     .filter(({ nodeId }) => nodeId !== node.replica.nodeId)
-    .map((belief) => ({ ...belief, forMs: Math.round(belief.forMs) }));
+    .map((memberStatus) => ({ ...memberStatus, forMs: Math.round(memberStatus.forMs) }));
 }
 
 /**
@@ -185,7 +185,7 @@ function toPeerRepairReport(peer: string, result: ExchangeResult | undefined): P
   }
   const { reason, differences, bytesSent, bytesReceived, durationMs } = result;
   const total = (field: 'differing' | 'pulled' | 'pushed' | 'rejected' | 'corrupt') =>
-    sum(differences.map((one) => one[field]));
+    sum(differences.map((difference) => difference[field]));
   return {
     peer,
     complete: reason === undefined,

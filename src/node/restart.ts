@@ -26,12 +26,12 @@ export async function restartAfterDamage<Node extends Restartable>(
   const stopping = new AbortController();
   const { signal } = stopping;
   /** Each start has its own controller, which is aborted with a description of the damage. */
-  let damage = new AbortController();
+  let damageController = new AbortController();
   /** Why the node is down; undefined while it runs. */
-  let problem: string | undefined;
+  let downReason: string | undefined;
 
   const startOne = (restartSignal?: AbortSignal): Promise<Node> => {
-    const controller = (damage = new AbortController());
+    const controller = (damageController = new AbortController());
     return start((reason) => controller.abort(reason), restartSignal);
   };
   let node = await startOne();
@@ -40,13 +40,13 @@ export async function restartAfterDamage<Node extends Restartable>(
     while (!signal.aborted) {
       try {
         node = await startOne(signal);
-        problem = undefined;
+        downReason = undefined;
         return;
       } catch (error) {
         const message = `${messageOf(error)}${error instanceof KvError ? `. ${error.advice}` : ''}`;
-        if (message !== problem && !signal.aborted)
+        if (message !== downReason && !signal.aborted)
           log.error({ event: 'disk.damaged' }, `the node cannot restart: ${message}`);
-        problem = message;
+        downReason = message;
       }
       await sleep(systemTimers, RETRY_MS, signal).catch(() => {});
     }
@@ -54,12 +54,15 @@ export async function restartAfterDamage<Node extends Restartable>(
 
   const restartLoop = (async (): Promise<void> => {
     while (!signal.aborted) {
-      const either = AbortSignal.any([signal, damage.signal]);
-      if (!either.aborted) await once(either, 'abort');
+      const stopOrDamage = AbortSignal.any([signal, damageController.signal]);
+      if (!stopOrDamage.aborted) await once(stopOrDamage, 'abort');
       if (signal.aborted) return;
-      const reason = String(damage.signal.reason);
-      problem = `its data folder is damaged (${reason})`;
-      log.error({ event: 'disk.damaged', reason }, `${problem}: the node is restarting to recover`);
+      const reason = String(damageController.signal.reason);
+      downReason = `its data folder is damaged (${reason})`;
+      log.error(
+        { event: 'disk.damaged', reason },
+        `${downReason}: the node is restarting to recover`,
+      );
       await node.stop();
       await restart();
     }
@@ -69,7 +72,9 @@ export async function restartAfterDamage<Node extends Restartable>(
     ...node,
     async status() {
       const report = await node.status();
-      return problem === undefined ? report : { ...report, state: 'waiting', reason: problem };
+      return downReason === undefined
+        ? report
+        : { ...report, state: 'waiting', reason: downReason };
     },
     async stop() {
       stopping.abort();

@@ -23,7 +23,7 @@ import { reportStatus } from './status.js';
 import { StopAnnouncement } from './stop-announcement.js';
 import type { GrpcServer } from '../wire/server/grpc-server.js';
 import { InjectedFaults } from '../wire/links/link-faults.js';
-import type { AccessControl } from '../wire/access/guard.js';
+import type { AccessControl } from '../wire/access/access-guard.js';
 import type {
   IgnoredSetting,
   NodeStatusReport,
@@ -131,8 +131,9 @@ async function startOnce(
   disk?: DiskContext,
 ): Promise<RunningNode> {
   const revocations = new Revocations();
-  const { clock: base = systemClock, faults = new InjectedFaults() } = options.testOverrides ?? {};
-  const clock: Clock = { ...base, wallMs: () => base.wallMs() + faults.settings.skewMs };
+  const { clock: baseClock = systemClock, faults = new InjectedFaults() } =
+    options.testOverrides ?? {};
+  const clock: Clock = { ...baseClock, wallMs: () => baseClock.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
   let createdNode: Node | undefined;
   // Logs unreachable peers as info instead of as warnings while the node is new.
@@ -164,12 +165,12 @@ async function startOnce(
     },
   };
   const system = { ...systemPorts, clock };
-  const shared = { ...system, selfId: options.node, facts, limits, faults };
-  const links = createPeerLinks(shared, security, log);
+  const linkOptions = { ...system, selfId: options.node, facts, limits, faults };
+  const links = createPeerLinks(linkOptions, security, log);
   // Fails writes if the data folder is deleted or replaced while the node runs.
-  const folder = new FolderGuard(options.data);
+  const folderGuard = new FolderGuard(options.data);
   const opener = disk
-    ? folder.guard(createStoreOpener(options, disk, log, () => createdNode))
+    ? folderGuard.guard(createStoreOpener(options, disk, log, () => createdNode))
     : options.testOverrides?.opener;
   const rateLimitedByRole = new Map<string, { calls: number; atMs: number }>();
   let isMember = false;
@@ -217,7 +218,7 @@ async function startOnce(
       announcement,
       dataFolder: options.data,
       identity: identityReport(),
-      folderProblem: folder.problem,
+      folderProblem: folderGuard.problem,
       trustFolder: options.trustFolder === true,
       // The test store enables faults internally, which is not an operator's choice to report.
       unsafeFaults: options.unsafeFaults && options.testOverrides === undefined,
@@ -226,7 +227,7 @@ async function startOnce(
     });
   let server: GrpcServer;
   try {
-    if (options.testOverrides === undefined) folder.recordFiles();
+    if (options.testOverrides === undefined) folderGuard.recordFiles();
     await writeIdentityMarker(options);
     server = await startServer({
       observer,
@@ -234,13 +235,13 @@ async function startOnce(
       access: security && createAccessControl(node, { revocations, audit }, rateLimitedByRole),
       listen: `${options.listen.host}:${options.listen.port}`,
       links: links.all,
-      mayForwardTo: node.connections.isConfirmed,
+      mayForwardTo: node.connections.isConfirmedInOwnCluster,
       coordinator: node.requests,
       replica: node.replica,
       memory: options.memory,
       sizes: node.replica.index,
       members: node.members,
-      isListed: (nodeId) => node.replica.list.layout.has(nodeId),
+      isListed: (nodeId) => node.replica.memberList.layout.has(nodeId),
       welcome: () => node.buildWelcome(),
       release: RELEASE,
       status,
@@ -263,15 +264,15 @@ async function startOnce(
   // member list only when they connect.
   onLeft = () => server.drainClients();
   observer.start({ server, comparisons: () => listRelevantRounds(node, clock) });
-  const stopTasks = [
+  const timerCancelers = [
     warnOfExposure(options, identityReport(), log),
     security?.watch(),
-    reportHealth(server, { node, folder, security }, log),
+    reportHealth(server, { node, folder: folderGuard, security }, log),
     watchFileHandles(systemTimers, log),
   ];
 
   const stop = async (): Promise<void> => {
-    for (const stopTask of stopTasks) stopTask?.();
+    for (const cancelTimer of timerCancelers) cancelTimer?.();
     // Finish client requests first. The replica keeps serving its peers until the server closes.
     await node.coordinator.drain(options.graceMs);
     // All requests have finished, so use a short grace period. Health watch streams must not delay
@@ -292,7 +293,7 @@ async function startOnce(
 }
 
 function listIgnoredSettings(options: NodeOptions, node: Node): IgnoredSetting[] {
-  const { list } = node.replica.list.layout;
+  const { list } = node.replica.memberList.layout;
   // If a membership change is planned, compare with the list that it leads to.
   const { members, replication } = list.next ?? list;
   const { clusterName, clusterId } = node.buildWelcome();
@@ -304,7 +305,7 @@ function warnOfSettings(options: NodeOptions, node: Node, log: Log): void {
     const message = `${describeIgnoredSetting(setting)}. ${formatIgnoredSettingAdvice(setting)}`;
     log.warn({ event: 'node.settings', setting: setting.name }, message);
   }
-  const { members, replication } = node.replica.list.layout.list;
+  const { members, replication } = node.replica.memberList.layout.list;
   const fewReplicas = getFewReplicasWarning(members.length, replication);
   if (fewReplicas !== undefined) log.warn({ event: 'cluster.few-replicas' }, fewReplicas);
 }
@@ -336,9 +337,9 @@ function createStoreOpener(
   return {
     ...opener,
     async verify() {
-      const found = await opener.verify();
-      if (found === 'damaged' && getNode()) reportDamage('its write-ahead log has lost writes');
-      return found;
+      const verdict = await opener.verify();
+      if (verdict === 'damaged' && getNode()) reportDamage('its write-ahead log has lost writes');
+      return verdict;
     },
     open: () =>
       opener.open().catch((error: StoreError) => {
@@ -389,7 +390,9 @@ function createAccessControl(
       node
         .buildWelcome()
         .members.map(({ id }) => id)
-        .filter((id) => node.replica.features.knownBy(id)?.includes('access') === false),
+        .filter(
+          (id) => node.replica.features.featuresSupportedBy(id)?.includes('access') === false,
+        ),
     revocations,
     audit,
     onRateLimited(role) {

@@ -1,7 +1,7 @@
 import type { Coordinator } from '../coordinator/request.js';
 import { NO_SIZES, type RecordSizes } from '../core/record-sizes.js';
 import type { Peer } from '../io/messages/peer.js';
-import type { AccessControl, Guard } from '../wire/access/guard.js';
+import type { AccessControl, AccessGuard } from '../wire/access/access-guard.js';
 import { GuardedBackend } from '../wire/access/guarded-backend.js';
 import type { SenderState } from '../wire/channel/channel-server.js';
 import {
@@ -56,7 +56,7 @@ export async function startServer(options: ServerOptions): Promise<GrpcServer> {
   // Builds the services for one guard, which decides what a caller is authorized to do.
   // `kv` serves single calls from clients, the two channels multiplex calls from the SDK and from
   // peers over a stream, and `cluster` and `admin` serve operators.
-  const createServices = (guard: Guard): Services => {
+  const createServices = (guard: AccessGuard): Services => {
     const guarded = new GuardedBackend(coordinator, guard, welcome);
     const backend = observer === undefined ? guarded : new ObservedBackend(guarded, observer);
     const shared = { ...options, nodeId, guard, backend, faults, sizes };

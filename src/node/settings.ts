@@ -199,7 +199,7 @@ export function buildNodeConfig(source: SettingSource): NodeConfig {
 }
 
 function applyDefaults(values: Values, source: SettingSource) {
-  const missing = (setting: SettingName): never => {
+  const throwMissing = (setting: SettingName): never => {
     throw invalidArgument(setting, source.whenMissing(setting));
   };
   const identity = values.identity === undefined ? undefined : source.openIdentity(values.identity);
@@ -211,25 +211,28 @@ function applyDefaults(values: Values, source: SettingSource) {
       'INVALID_ARGUMENT',
       `identity: ${identity?.label} has the role ${holder.role}; a node needs its own file, with the role node`,
     );
-  const node = values.node ?? holder?.name ?? missing('node');
+  const node = values.node ?? holder?.name ?? throwMissing('node');
   // A node that joins through seeds needs no member list, because it gets one from them.
   const members =
     values.members ??
     (listed === undefined && values.seeds?.length
       ? []
-      : parseSetting('members', listed ?? missing('members'), 'members in the identity file'));
+      : parseSetting('members', listed ?? throwMissing('members'), 'members in the identity file'));
   const self = members.find(({ id }) => id === node);
   // A node may be missing from the list only if it can join: through seeds, or because the list
   // comes from its identity file.
   const mayJoin = Boolean(values.seeds?.length) || values.members === undefined;
   if (self === undefined && !mayJoin) {
-    const known = members.map(({ id }) => id).join(', ');
-    throw new KvError('INVALID_ARGUMENT', `node: "${node}" is not in the member list (${known})`);
+    const memberIds = members.map(({ id }) => id).join(', ');
+    throw new KvError(
+      'INVALID_ARGUMENT',
+      `node: "${node}" is not in the member list (${memberIds})`,
+    );
   }
   // If nodes were added to the identity file later, `founders` is the initial member list. All the
   // other nodes in the file then serve as the default seeds.
   const hasGrown = values.members === undefined && founders !== undefined;
-  const others = hasGrown ? members.filter(({ id }) => id !== node) : [];
+  const seedMembers = hasGrown ? members.filter(({ id }) => id !== node) : [];
   const explicit: ExplicitSettings = {
     cluster: values.cluster,
     replication: values.replication,
@@ -239,7 +242,7 @@ function applyDefaults(values: Values, source: SettingSource) {
     explicit,
     cluster: values.cluster ?? holder?.cluster ?? 'quorate',
     node,
-    listen: parseHostPort(values.listen ?? self?.address ?? missing('listen')) as HostPort,
+    listen: parseHostPort(values.listen ?? self?.address ?? throwMissing('listen')) as HostPort,
     members: hasGrown
       ? parseSetting('members', founders, 'founders in the identity file')
       : members,
@@ -247,9 +250,9 @@ function applyDefaults(values: Values, source: SettingSource) {
     given: members,
     // This node's address and zone, if they come from its identity file.
     certified: values.members === undefined ? self : undefined,
-    seeds: values.seeds ?? others.map((member) => member.address),
+    seeds: values.seeds ?? seedMembers.map((member) => member.address),
     replication: values.replication ?? 3,
-    data: values.data ?? missing('data'),
+    data: values.data ?? throwMissing('data'),
     memory: planMemory(values.memory ?? defaultMemoryBytes(memoryLimitBytes())),
     maxDriftMs: values['max-drift-ms'] ?? DEFAULT_MAX_DRIFT_MS,
     maxValueBytes: values['max-value-bytes'] ?? DEFAULT_LIMITS.maxValueBytes,

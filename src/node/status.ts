@@ -69,11 +69,11 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   const resources = await readResources(sources.dataFolder);
   // The Merkle trees that anti-entropy compares.
   const { trees } = node.replica;
-  const features = node.replica.features.own;
+  const features = node.replica.features.report;
   const peerIds = links.map((link) => link.nodeId);
   const gossipReports = buildGossipReports(node);
-  const { placement } = node.replica.list.layout;
-  const unreached = [
+  const { placement } = node.replica.memberList.layout;
+  const unreachableIds = [
     ...idsOf(placement.members)
       .filter((id) => id !== nodeId)
       .filter((id) => !node.coordinator.canReach(id)),
@@ -131,7 +131,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       lastBackupWithoutRolesMs: node.replica.snapshots.lastBackupWithoutRolesMs,
     },
     // An intent is the provisional write of an unfinished transaction.
-    transactions: node.coordinator.transactions.status(node.replica.open.intents),
+    transactions: node.coordinator.transactions.status(node.replica.openRecords.intents),
     watches: node.coordinator.feeder.status(),
     hints: buildHintsReport(node),
     repair: { ...buildRepairStatus(node, clock), ...(brief && { rounds: [] }) },
@@ -158,9 +158,9 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       // Members that have not yet found this node serving, and so send it no requests.
       unheardPeers: node.connections.unnotifiedMembers,
       // Whether the node can serve all keys at LOCAL_QUORUM, in a zone that could survive its loss.
-      hasRegionalQuorum: hasRegionalQuorum(placement, nodeId, unreached),
+      hasRegionalQuorum: hasRegionalQuorum(placement, nodeId, unreachableIds),
       // Whether the node reaches no quorum, or is on the worse side of a network partition.
-      cutOff: isCutOff(placement, nodeId, unreached),
+      cutOff: isCutOff(placement, nodeId, unreachableIds),
     },
     contents: replica.treesReady ? buildContentsReport(replica, node) : undefined,
   };
@@ -182,7 +182,7 @@ export function findMembershipProblem({
   replica,
   reconfiguration,
 }: Node): Pick<NodeStatusReport, 'state' | 'reason'> | undefined {
-  const { layout, hasAllPartitions } = replica.list;
+  const { layout, hasAllPartitions } = replica.memberList;
   const reason = reconfiguration.whyNotMember();
   if (reason !== undefined) return { state: 'removed', reason };
   if (!hasAllPartitions) return { state: 'refilling', reason: reconfiguration.report().obstacle };
@@ -220,7 +220,7 @@ function determineState({
   const { state, reason } = node.replica.servingState;
   // A node is "lost" if a forced membership change excluded it. That case is reported below, as a
   // membership problem.
-  if (state !== 'serving' && !node.replica.list.isLost) return { state, reason };
+  if (state !== 'serving' && !node.replica.memberList.isLost) return { state, reason };
   const membershipProblem = findMembershipProblem(node);
   if (membershipProblem !== undefined) return membershipProblem;
   if (lacksRoles(node)) {
@@ -235,8 +235,8 @@ function determineState({
     };
   }
   // The finalizer completes upgrades, and may keep the node from serving meanwhile.
-  const unready = node.finalizer.whyNotReady();
-  if (unready !== undefined) return { state: 'waiting', reason: unready };
+  const upgradeBlocker = node.finalizer.whyNotReady();
+  if (upgradeBlocker !== undefined) return { state: 'waiting', reason: upgradeBlocker };
   return { state: 'serving', reason: '' };
 }
 

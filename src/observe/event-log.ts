@@ -21,7 +21,7 @@ interface RateWindow {
   /** How many lines were suppressed since the last one that was written. */
   suppressed: number;
   /** The text of the last line if it was an error, and otherwise ''. */
-  error: string;
+  errorText: string;
   /**
    * How many consecutive lines have had the same `errorText`. Lines that are not errors all have
    * the text '', so they count as repeats of each other.
@@ -73,11 +73,15 @@ export class EventLog implements Log {
 
   #write(level: 'info' | 'warn' | 'error', fields: LogFields, message: string): void {
     const { event = '', peer = '', trace_id: traceId = '' } = fields;
-    const error = level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
+    const errorText =
+      level === 'error' ? [message, ...Object.values(fields)].map(String).join() : '';
     // Lines without an event name are never suppressed.
-    const times = event === '' ? 0 : this.#admit(`${event} ${peer}`, error);
-    if (times === undefined) return;
-    this.output[level](times > 0 ? { ...fields, times } : fields, message);
+    const suppressedBefore = event === '' ? 0 : this.#admit(`${event} ${peer}`, errorText);
+    if (suppressedBefore === undefined) return;
+    this.output[level](
+      suppressedBefore > 0 ? { ...fields, times: suppressedBefore } : fields,
+      message,
+    );
     this.#ring.add({
       sequence: ++this.#sequence,
       atMs: this.clock.wallMs(),
@@ -92,16 +96,16 @@ export class EventLog implements Log {
    * Applies the rate limit. Returns undefined to suppress this line, and otherwise how many lines
    * were suppressed before it.
    */
-  #admit(subject: string, error: string): number | undefined {
+  #admit(subject: string, errorText: string): number | undefined {
     const nowMs = this.clock.monotonicMs();
     let window = this.#windows.get(subject);
     const suppressed = window?.suppressed ?? 0;
     if (window === undefined || nowMs >= window.endsMs) {
-      window = { endsMs: nowMs + WINDOW_MS, written: 0, suppressed, error, repeats: 0 };
+      window = { endsMs: nowMs + WINDOW_MS, written: 0, suppressed, errorText, repeats: 0 };
       this.#windows.set(subject, window);
     }
-    window.repeats = window.error === error ? window.repeats + 1 : 1;
-    window.error = error;
+    window.repeats = window.errorText === errorText ? window.repeats + 1 : 1;
+    window.errorText = errorText;
     if (window.repeats > MAX_LINES_PER_WINDOW || window.written === MAX_ERRORS_PER_WINDOW) {
       window.suppressed++;
       return undefined;

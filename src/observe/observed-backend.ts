@@ -39,7 +39,7 @@ export class ObservedBackend implements KvBackend {
     // The SDK's health probes are excluded from all statistics.
     if (operation.options.probe && operation.kind === 'get') return this.backend.execute(operation);
     const { requests, hotKeys } = this.deps;
-    const timed = requests.startTiming();
+    const timedMeter = requests.startTiming();
     const forwarded =
       operation.options.traceparent.length === 0 ? operation : this.#withTracing(operation);
     hotKeys.count(operation.key);
@@ -48,7 +48,7 @@ export class ObservedBackend implements KvBackend {
     // the timed meter is set only after `execute` returns.
     forwarded.meter = requests.untimedMeter;
     this.backend.execute(forwarded);
-    forwarded.meter = timed;
+    forwarded.meter = timedMeter;
   }
 
   cancel(operation: KvOperation): void {

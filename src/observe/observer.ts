@@ -58,7 +58,7 @@ export class Observer implements NodeDiagnostics {
   readonly hotKeys = new HotKeys();
   readonly disk: DiskMetrics;
   readonly spans: SpanRecorder;
-  readonly #loop: EventLoopMonitor;
+  readonly #loopMonitor: EventLoopMonitor;
   readonly #exporter: OtlpExporter | undefined;
   readonly #startedMs: number;
   /** The coordinator's peers, by node id. */
@@ -82,7 +82,7 @@ export class Observer implements NodeDiagnostics {
     this.spans = new SpanRecorder(nodeId, this.stopwatch, random, (span) =>
       this.#exporter?.add(span),
     );
-    this.#loop = new EventLoopMonitor(log);
+    this.#loopMonitor = new EventLoopMonitor(log);
     this.#exporter = otlp && new OtlpExporter(otlp, { ...options, log });
     this.#startedMs = this.stopwatch.nowMs();
   }
@@ -103,7 +103,7 @@ export class Observer implements NodeDiagnostics {
     const { timers } = this.options;
     this.#node = node;
     this.#cancelTimers = [
-      timers.every(TICK_MS, () => this.#loop.tick(this.stopwatch.nowMs())),
+      timers.every(TICK_MS, () => this.#loopMonitor.tick(this.stopwatch.nowMs())),
       timers.every(1_000, () => this.#recordComparisons(node)),
       timers.every(10_000, () => {
         this.requests.summarize();
@@ -130,7 +130,7 @@ export class Observer implements NodeDiagnostics {
     return {
       ...this.requests.report(),
       disk: this.disk.report(),
-      loop: this.#loop.report(),
+      loop: this.#loopMonitor.report(),
       peers: peerIds.map((nodeId) => ({
         nodeId,
         readP99Ms: this.#peers.get(nodeId)?.latency?.p99Ms ?? 0,

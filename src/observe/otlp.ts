@@ -195,7 +195,7 @@ export class OtlpExporter {
 
   async #post(
     body: Uint8Array,
-    spans: number,
+    spanCount: number,
     encoding: Encoding,
     signal: AbortSignal,
   ): Promise<PostResult> {
@@ -210,7 +210,7 @@ export class OtlpExporter {
       const { rejectedSpans, errorMessage } =
         decodeResponse(response.body, encoding)?.partialSuccess ?? {};
       // The collector's count may be missing or invalid, so clamp it to the size of the batch.
-      const rejected = Math.min(spans, Math.max(0, Math.trunc(Number(rejectedSpans)) || 0));
+      const rejected = Math.min(spanCount, Math.max(0, Math.trunc(Number(rejectedSpans)) || 0));
       const collectorMessage = typeof errorMessage === 'string' ? errorMessage : '';
       return {
         status,
@@ -222,7 +222,7 @@ export class OtlpExporter {
     const afterMs = Number(after) * 1_000 || Date.parse(after) - this.options.clock.wallMs() || 0;
     return {
       status,
-      rejected: spans,
+      rejected: spanCount,
       problem: `it answered with status ${status}`,
       retryAfterMs: RETRYABLE_STATUSES.has(status) ? afterMs : undefined,
     };

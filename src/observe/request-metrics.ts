@@ -158,8 +158,8 @@ export class RequestMetrics {
     const operations = new Set([...COMMON_OPERATIONS, ...all.map(({ operation }) => operation)]);
     const requests = [...operations].flatMap((operation) => {
       const operationSeries = all.filter((series) => series.operation === operation);
-      const seen = operationSeries.flatMap(({ errors }) => Array.from(errors.keys()));
-      return Array.from(new Set(['OK', ...COMMON_CODES, ...seen]), (code) => ({
+      const seenCodes = operationSeries.flatMap(({ errors }) => Array.from(errors.keys()));
+      return Array.from(new Set(['OK', ...COMMON_CODES, ...seenCodes]), (code) => ({
         operation,
         code,
         count: sum(
@@ -185,8 +185,8 @@ export class RequestMetrics {
     return series;
   }
 
-  #buildEntry(request: FinishedRequest, ended: Result, tookMs: number): LoggedRequest {
-    const { code, receipt, record, bytes } = ended;
+  #buildEntry(request: FinishedRequest, finalResult: Result, tookMs: number): LoggedRequest {
+    const { code, receipt, record, bytes } = finalResult;
     const replicas = receipt?.replicas ?? [];
     const unresponsive = replicas.filter(
       ({ result }) => result === 'pending' || result === 'failed',

@@ -71,7 +71,7 @@ export class LocalReplica extends ForwardingPeer {
    * The last disk write that each other node is known to have made. A node that comes back without
    * that write has lost data.
    */
-  readonly memory: PeerMemory;
+  readonly peerMemory: PeerMemory;
   /** Handles the handshake between nodes. */
   readonly introductions: Introductions;
   /** The random id that tells this cluster from others. */
@@ -79,9 +79,9 @@ export class LocalReplica extends ForwardingPeer {
   /** The release features that this node supports and may use, for rolling upgrades. */
   readonly features: NodeFeatures;
   /** The member list, and this node's state for each partition. */
-  readonly list: MemberListStore;
+  readonly memberList: MemberListStore;
   /** Rejects calls that were routed with an outdated member list. */
-  readonly gate: PlacementGate;
+  readonly placementGate: PlacementGate;
   /** A view of this replica for its own rebuild, which responds in every serving state. */
   readonly whileRebuilding: Peer;
   /** The node's clock. It has observed the version of every record that was written here. */
@@ -112,7 +112,7 @@ export class LocalReplica extends ForwardingPeer {
    */
   readonly index: KeyIndex;
   /** The provisional writes and commit decisions of transactions that have not finished. */
-  readonly open: OpenRecords;
+  readonly openRecords: OpenRecords;
   /** How long ago each client lock was last renewed. */
   readonly lockAges: LockAges;
   /** The node's memory budget. */
@@ -122,9 +122,9 @@ export class LocalReplica extends ForwardingPeer {
   readonly #options: LocalReplicaOptions;
   readonly #folder: DataFolder;
   /** The store's only writer. It batches concurrent writes into one sync, a *group commit*. */
-  readonly #commit: GroupCommit;
+  readonly #groupCommit: GroupCommit;
   /** Everything that is kept in memory about the stored records: index, caches and corrupt keys. */
-  readonly #known: KnownRecords;
+  readonly #knownRecords: KnownRecords;
   readonly #reads: ReadBatching;
   /** Keeps an upper bound of `hlc` on disk, so that versions do not go back after a restart. */
   readonly #clockBound: ClockBound;
@@ -159,35 +159,42 @@ export class LocalReplica extends ForwardingPeer {
     });
     // Tombstone GC counts the changes to each partition's old records. The counters start at a
     // random value, so that a count from before a restart does not match by accident.
-    const firstMark = readU32(options.random.bytes(4), 0) * 2 ** 16;
-    const table = new HorizonTable(folder.horizons, firstMark, () =>
+    const firstChangeCount = readU32(options.random.bytes(4), 0) * 2 ** 16;
+    const table = new HorizonTable(folder.horizons, firstChangeCount, () =>
       maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
     );
     const corrupt = new CorruptKeys(clock, maxRequestMs);
 
     this.changes = new ChangeBuffer(options, {
-      serves: (partition) => this.list.serves(partition),
+      serves: (partition) => this.memberList.serves(partition),
       horizonOf: (partition) => table.of(partition).committed,
       isHealthy: () => this.connected && this.problem === undefined,
       // An empty exclusive task resolves once the batch in flight has finished.
-      whenReported: () => this.#commit.runExclusive(async () => undefined),
+      whenReported: () => this.#groupCommit.runExclusive(async () => undefined),
     });
-    this.#known = new KnownRecords(folder.store, options, memory, trees, corrupt, this.changes);
-    this.index = this.#known.index;
-    this.open = this.#known.open;
-    this.lockAges = this.#known.lockAges;
+    this.#knownRecords = new KnownRecords(
+      folder.store,
+      options,
+      memory,
+      trees,
+      corrupt,
+      this.changes,
+    );
+    this.index = this.#knownRecords.index;
+    this.openRecords = this.#knownRecords.open;
+    this.lockAges = this.#knownRecords.lockAges;
     this.memoryBytes = memory.totalBytes;
     this.promises = new PromisedBallots(folder.promises, (...ballot) =>
       this.#validator.checkBallot(...ballot),
     );
     // Tells the store which header a key should have, so that it can choose a cheaper way to read.
-    folder.store.expected = (storeKey) => this.#known.expectedHeader(storeKey);
+    folder.store.expected = (storeKey) => this.#knownRecords.expectedHeader(storeKey);
     folder.store.meter = options.meter;
-    this.#commit = new GroupCommit({
-      recheck: (call) => this.gate.recheck(call),
-      checkPlacement: (call) => this.gate.checkCall(call, 'write'),
+    this.#groupCommit = new GroupCommit({
+      recheck: (call) => this.placementGate.recheck(call),
+      checkPlacement: (call) => this.placementGate.checkCall(call, 'write'),
       promises: this.promises,
-      known: this.#known,
+      known: this.#knownRecords,
       horizons: table,
       store: folder.store,
       clock,
@@ -196,7 +203,7 @@ export class LocalReplica extends ForwardingPeer {
       bounds: options.queueBounds ?? computeQueueBounds(options.memory),
       commitCounter: folder.commitCounter,
     });
-    this.memory = new PeerMemory(this.nodeId, folder.peers);
+    this.peerMemory = new PeerMemory(this.nodeId, folder.peers);
     this.servingState = new ServingState({
       ...options,
       nodeId: this.nodeId,
@@ -204,31 +211,37 @@ export class LocalReplica extends ForwardingPeer {
       incarnation: folder.incarnation,
       starts: folder.starts,
       trusted: options.trustFolder ?? false,
-      memory: this.memory,
-      commit: this.#commit,
+      memory: this.peerMemory,
+      commit: this.#groupCommit,
     });
-    this.clusterIdentity = new ClusterIdentity(folder.clusterIdentity, this.#commit, this);
+    this.clusterIdentity = new ClusterIdentity(folder.clusterIdentity, this.#groupCommit, this);
     const replication = options.firstList?.replication ?? 1;
-    this.features = new NodeFeatures(this, folder, this.#commit, replication);
-    this.list = new MemberListStore(this, this.#commit, folder, options);
-    this.gate = new PlacementGate(this.list);
-    const { nodeId, hlc, gate } = this;
-    this.#validator = new ReplicaValidator({ ...options, nodeId, hlc, corrupt, gate });
-    this.introductions = new Introductions(this, this.#commit);
-    this.#reads = new ReadBatching(folder.store, clock, timers, table, this.#known);
-    this.#clockBound = new ClockBound({ ...options, hlc: this.hlc, commit: this.#commit });
-    this.#scans = new RangeScans(folder.store, this.#known, table, clock, timers);
+    this.features = new NodeFeatures(this, folder, this.#groupCommit, replication);
+    this.memberList = new MemberListStore(this, this.#groupCommit, folder, options);
+    this.placementGate = new PlacementGate(this.memberList);
+    const { nodeId, hlc, placementGate } = this;
+    this.#validator = new ReplicaValidator({
+      ...options,
+      nodeId,
+      hlc,
+      corrupt,
+      gate: placementGate,
+    });
+    this.introductions = new Introductions(this, this.#groupCommit);
+    this.#reads = new ReadBatching(folder.store, clock, timers, table, this.#knownRecords);
+    this.#clockBound = new ClockBound({ ...options, hlc: this.hlc, commit: this.#groupCommit });
+    this.#scans = new RangeScans(folder.store, this.#knownRecords, table, clock, timers);
 
-    const deps = { store: folder.store, commit: this.#commit, known: this.#known };
+    const deps = { store: folder.store, commit: this.#groupCommit, known: this.#knownRecords };
     this.snapshots = new Snapshots(options, this, {
       ...deps,
       corrupt,
       latestMs: () => this.#clockBound.latestMs(),
-      serves: (partition) => this.list.serves(partition),
-      placementVersion: () => this.list.layout.placement.version,
+      serves: (partition) => this.memberList.serves(partition),
+      placementVersion: () => this.memberList.layout.placement.version,
     });
-    this.#known.snapshots = this.snapshots;
-    this.sweeper = new Sweeper(folder.store, this.#commit, this.#known, options);
+    this.#knownRecords.snapshots = this.snapshots;
+    this.sweeper = new Sweeper(folder.store, this.#groupCommit, this.#knownRecords, options);
     this.treeRpcs = new TreeRpcHandler({ ...deps, replica: this, horizons: table, clock });
     const callDeps = {
       ...deps,
@@ -242,17 +255,22 @@ export class LocalReplica extends ForwardingPeer {
     };
     this.inner = new ReplicaCalls(callDeps, false);
     this.whileRebuilding = new ReplicaCalls(callDeps, true);
-    this.promiseTransfer = new PromiseTransfer(this, this.#commit, folder.store, this.open);
+    this.promiseTransfer = new PromiseTransfer(
+      this,
+      this.#groupCommit,
+      folder.store,
+      this.openRecords,
+    );
     const { promises } = this;
     this.horizons = new Horizons({ ...options, ...deps, table, promises, horizonLagMs });
     this.horizons.registerHandlers(this);
-    const change: GroupCommit['change'] = (fill) => this.#commit.change(fill);
-    this.hints = new Hints({ store: folder.store, change, timers, log });
+    const addToNextBatch: GroupCommit['change'] = (fill) => this.#groupCommit.change(fill);
+    this.hints = new Hints({ store: folder.store, addToNextBatch, timers, log });
   }
 
   /** The keys with corrupt records. The replica does not serve them until they are repaired. */
   get corruptKeys(): readonly CorruptKey[] {
-    return this.#known.corrupt.list();
+    return this.#knownRecords.corrupt.list();
   }
 
   /** An id that changes whenever this replica loses data. */
@@ -276,14 +294,14 @@ export class LocalReplica extends ForwardingPeer {
 
   /** The sequence number of the last group commit. */
   get commitCounter(): number {
-    return this.#commit.commitCounter;
+    return this.#groupCommit.commitCounter;
   }
 
   /**
    * Returns whether the current group commit has taken longer than usual, and longer than `minMs`.
    */
   isDiskStalled(minMs: number): boolean {
-    return this.#commit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
+    return this.#groupCommit.times.isSilent(this.#options.clock.monotonicMs(), minMs);
   }
 
   /**
@@ -317,9 +335,9 @@ export class LocalReplica extends ForwardingPeer {
       wallMs: this.#options.clock.wallMs(),
       hlc: this.hlc.latest,
       quarantined: this.#options.quarantined(),
-      commitCounter: this.#commit.commitCounter,
+      commitCounter: this.#groupCommit.commitCounter,
       incarnation: this.servingState.incarnation,
-      placementVersion: this.list.layout.list.version,
+      placementVersion: this.memberList.layout.list.version,
       // The gossip updates.
       rumours: this.#options.gossip?.(request) ?? [],
       // Identifies this process, to tell it from another one with the same node id.
@@ -329,7 +347,7 @@ export class LocalReplica extends ForwardingPeer {
 
   /** Why the replica accepts no writes; undefined while it accepts them. */
   get problem(): string | undefined {
-    return this.#commit.problem;
+    return this.#groupCommit.problem;
   }
 
   get space(): StoreSpace | undefined {
@@ -346,11 +364,11 @@ export class LocalReplica extends ForwardingPeer {
    * shrunk. The code that starts a compaction lowers it.
    */
   get releasedBytes(): number {
-    return this.#known.releasedBytes;
+    return this.#knownRecords.releasedBytes;
   }
 
   set releasedBytes(bytes: number) {
-    this.#known.releasedBytes = bytes;
+    this.#knownRecords.releasedBytes = bytes;
   }
 
   /** Checks one of `parts` shares of the store's files for damage: see {@link Store.checkFiles}. */
@@ -366,7 +384,7 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   async saveMeta(key: Uint8Array, value: Uint8Array): Promise<void> {
-    await this.#commit.change((batch) => void batch.put(key, seal(key, value)));
+    await this.#groupCommit.change((batch) => void batch.put(key, seal(key, value)));
   }
 
   /** Frees space of deleted entries: see {@link Store.compact}. Rejects with a StoreError. */
@@ -376,7 +394,11 @@ export class LocalReplica extends ForwardingPeer {
 
   /** Checks the stored data for damage, and reports progress. Rejects with a KvError. */
   checkDisk(signal: AbortSignal, onProgress: (progress: DiskCheck) => void): Promise<DiskCheck> {
-    const deps = { store: this.#folder.store, commit: this.#commit, known: this.#known };
+    const deps = {
+      store: this.#folder.store,
+      commit: this.#groupCommit,
+      known: this.#knownRecords,
+    };
     return checkDisk(deps, signal, onProgress).catch((error: unknown) => {
       throw error instanceof StoreError ? toStoreKvError(error, this.nodeId) : error;
     });
@@ -387,7 +409,7 @@ export class LocalReplica extends ForwardingPeer {
    * store file.
    */
   async status(withSize = true) {
-    const [commit, known, sweeper] = [this.#commit, this.#known, this.sweeper];
+    const [commit, known, sweeper] = [this.#groupCommit, this.#knownRecords, this.sweeper];
     const { records, tombstones, expiring } = known.trees.totals();
     return {
       commitCounter: commit.commitCounter,
@@ -400,7 +422,7 @@ export class LocalReplica extends ForwardingPeer {
       /** Whether the key index has finished loading. */
       filterComplete: known.indexLoader.isComplete,
       treesReady: known.trees.ready,
-      digest: known.trees.ready ? known.trees.combined(allPartitions()) : NO_BYTES,
+      digest: known.trees.ready ? known.trees.combinedDigest(allPartitions()) : NO_BYTES,
       /**
        * Includes tombstones. This count and the next two are meaningless until the trees are ready.
        */
@@ -414,7 +436,7 @@ export class LocalReplica extends ForwardingPeer {
       scrubPasses: sweeper.swept / PARTITIONS,
       treesDiffered: sweeper.differed,
       driftRefusals: this.#validator.driftRefusals,
-      corrupt: this.#commit.corrupt + this.#reads.corrupt,
+      corrupt: this.#groupCommit.corrupt + this.#reads.corrupt,
       storeBytes: withSize
         ? await this.#folder.store.sizeBytes().catch(() => undefined)
         : undefined,
@@ -431,19 +453,19 @@ export class LocalReplica extends ForwardingPeer {
 
   async #close(): Promise<void> {
     this.#stopping = true;
-    const [intact] = await Promise.all([
-      this.hints.stop().then(() => this.#commit.stop()),
+    const [isIntact] = await Promise.all([
+      this.hints.stop().then(() => this.#groupCommit.stop()),
       this.horizons.hidden.stop(),
       this.#reads.stop(),
       this.#scans.stop(),
     ]);
     try {
-      await closeDataFolder(this.#folder, intact, (batch) => {
+      await closeDataFolder(this.#folder, isIntact, (batch) => {
         // Unfinished transactions are tracked only in memory. Discarding the trees makes the next
         // start read all records, and so find those transactions again.
-        if (this.open.size > 0) this.trees.clear();
-        saveTrees(batch, this.trees, this.#commit.commitCounter);
-        batch.put(PEERS_KEY, seal(PEERS_KEY, this.memory.encode()));
+        if (this.openRecords.size > 0) this.trees.clear();
+        saveTrees(batch, this.trees, this.#groupCommit.commitCounter);
+        batch.put(PEERS_KEY, seal(PEERS_KEY, this.peerMemory.encode()));
       });
     } catch (error) {
       // Every acknowledged write is still on disk. The next start treats this shutdown as a crash.

@@ -51,9 +51,9 @@ interface ReplicaCallDeps {
      * Refuses a call that was routed with another member list than this replica's, or whose
      * partition (hash range of keys) this replica does not serve.
      */
-    readonly gate: PlacementGate;
+    readonly placementGate: PlacementGate;
     /** The member list, and this node's state for each partition. */
-    readonly list: MemberListStore;
+    readonly memberList: MemberListStore;
   };
   readonly validator: ReplicaValidator;
   /** Writes queued calls to disk in batches. */
@@ -84,17 +84,17 @@ export class ReplicaCalls implements Peer {
    */
   constructor(
     private readonly deps: ReplicaCallDeps,
-    private readonly isFilling: boolean,
+    private readonly isForRebuild: boolean,
   ) {
     this.nodeId = deps.replica.nodeId;
-    this.#readUse = isFilling ? 'fill' : 'read';
-    this.#writeUse = isFilling ? 'fill' : 'write';
+    this.#readUse = isForRebuild ? 'fill' : 'read';
+    this.#writeUse = isForRebuild ? 'fill' : 'write';
   }
 
   /** Stores a record. Its `source` is 'copy' if it comes from another replica, not a client. */
   apply(call: ApplyCall, slot: number): void {
     const { validator, commit, nextTurn, isStopping } = this.deps;
-    const use = call.source === 'copy' && this.#acceptsForwarded(call) ? 'fill' : this.#writeUse;
+    const use = call.source === 'copy' && this.#isCopyingAhead(call) ? 'fill' : this.#writeUse;
     let refusal = isStopping()
       ? STOPPING
       : (this.#servingRefusal ?? validator.checkWrite(call, use));
@@ -112,10 +112,12 @@ export class ReplicaCalls implements Peer {
    * A partition without records must stay empty: only an empty one is copied in bulk, and any other
    * is copied key by key.
    */
-  #acceptsForwarded({ keyHash }: ApplyCall): boolean {
+  #isCopyingAhead({ keyHash }: ApplyCall): boolean {
     const { replica, known } = this.deps;
     const partition = partitionOf(keyHash);
-    return replica.list.states[partition] === 'ahead' && known.trees.counts(partition).records > 0;
+    return (
+      replica.memberList.states[partition] === 'ahead' && known.trees.counts(partition).records > 0
+    );
   }
 
   /**
@@ -130,7 +132,7 @@ export class ReplicaCalls implements Peer {
       replica.promises.checkNotInDoubt(call);
     // If all checks passed, start the read. `reads` responds later, unless it refuses it now. The
     // wrapper checks the placement again then, in case the partition was deleted in the meantime.
-    refusal ??= reads.read(replica.gate.wrapWithRecheck(call, this.#readUse), slot, part);
+    refusal ??= reads.read(replica.placementGate.wrapWithRecheck(call, this.#readUse), slot, part);
     if (refusal !== undefined) nextTurn.run(() => call.onRead(slot, refusal));
   }
 
@@ -162,10 +164,10 @@ export class ReplicaCalls implements Peer {
     if (response.kind !== 'page' || isFromSnapshot) return response;
     for (const key of response.corrupt) known.markCorrupt(key, hash32(key));
     // Check again, because the partition may have been given up and deleted while the scan waited.
-    // `checkPage` moves the keys already known to be corrupt to the page's `corrupt` list.
+    // `flagCorruptEntries` moves the keys already known to be corrupt to the page's `corrupt` list.
     return (
       validator.checkRange(request, deadlineMs, this.#readUse) ??
-      this.#flagKeysInDoubt(known.corrupt.checkPage(response))
+      this.#flagKeysInDoubt(known.corrupt.flagCorruptEntries(response))
     );
   }
 
@@ -176,10 +178,10 @@ export class ReplicaCalls implements Peer {
   #flagKeysInDoubt(page: ReplicaPage): ReplicaPage {
     const { promises } = this.deps.replica;
     if (!promises.hasKeysInDoubt) return page;
-    const doubted = page.entries
+    const keysInDoubt = page.entries
       .map(({ key }) => key)
       .filter((key) => promises.checkNotInDoubt({ key, keyHash: hash32(key) }) !== undefined);
-    return { ...page, corrupt: [...page.corrupt, ...doubted] };
+    return { ...page, corrupt: [...page.corrupt, ...keysInDoubt] };
   }
 
   ping(request: PingRequest, deadlineMs: number): Promise<PingResponse | ReplicaFailure> {
@@ -192,23 +194,23 @@ export class ReplicaCalls implements Peer {
     deadlineMs: number,
   ): Promise<RpcResponse<K> | ReplicaFailure> {
     const { rpcs, replica, isStopping } = this.deps;
-    if (this.isFilling) return rpcs.dispatch(kind, request, deadlineMs);
-    const { servingState, gate } = replica;
+    if (this.isForRebuild) return rpcs.dispatch(kind, request, deadlineMs);
+    const { servingState, placementGate } = replica;
     const { incarnation } = servingState;
     const refusal = isStopping()
       ? STOPPING
-      : (this.#servingRefusal ?? gate.checkRpc(kind, request));
+      : (this.#servingRefusal ?? placementGate.checkRpc(kind, request));
     const response = await rpcs.dispatch(kind, request, deadlineMs, refusal);
     // The response is invalid if the replica has lost its data while the handler ran, which changes
     // its incarnation id. RPCs that work without data, such as the handshake, are exempt.
     if (servingState.incarnation !== incarnation && !RPC_RULES[kind].whileNotServing)
       return LOST_DATA;
     // The replica may also have given up the partition in that time.
-    return gate.checkRpc(kind, request) ?? response;
+    return placementGate.checkRpc(kind, request) ?? response;
   }
 
   get #servingRefusal(): ReplicaFailure | undefined {
-    return this.isFilling ? undefined : this.deps.replica.servingState.refusal;
+    return this.isForRebuild ? undefined : this.deps.replica.servingState.refusal;
   }
 }
 

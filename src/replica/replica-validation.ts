@@ -50,8 +50,8 @@ export class ReplicaValidator {
     // that also serves as the prepare (it has a `guard` without a `decisionKey`). Any other accept
     // had its ballot checked when it was promised, and a copy has already been stored by a replica.
     const { source, guard } = call;
-    const isPromise = guard !== undefined && guard.decisionKey === undefined;
-    return this.#checkVersion(call.record, VERSION_OFFSET, source === 'write' || isPromise);
+    const servesAsPrepare = guard !== undefined && guard.decisionKey === undefined;
+    return this.#observeVersion(call.record, VERSION_OFFSET, source === 'write' || servesAsPrepare);
   }
 
   /**
@@ -63,19 +63,19 @@ export class ReplicaValidator {
    * it.
    */
   readonly checkBallot = (ballot: Uint8Array, highestKnownMs: number): ReplicaFailure | undefined =>
-    this.#checkVersion(ballot, 0, readWallMs(ballot, 0) > highestKnownMs + 1);
+    this.#observeVersion(ballot, 0, readWallMs(ballot, 0) > highestKnownMs + 1);
 
   /**
    * Advances the node's hybrid logical clock past the version, unless the drift check rejects it.
    */
-  #checkVersion(
+  #observeVersion(
     bytes: Uint8Array,
     offset: number,
-    checksDrift: boolean,
+    shouldCheckDrift: boolean,
   ): ReplicaFailure | undefined {
     const version = readVersion(bytes, offset);
     const { clock, maxDriftMs, nodeId, hlc } = this.options;
-    if (checksDrift) {
+    if (shouldCheckDrift) {
       const nowMs = clock.wallMs();
       if (!acceptsCoordinatorStamp(version, nowMs, maxDriftMs)) {
         this.driftRefusals += 1;
@@ -107,6 +107,6 @@ export class ReplicaValidator {
     use: PartitionUse,
   ): ReplicaFailure | undefined {
     this.options.corrupt.recordDeadline(deadlineMs);
-    return this.options.gate.checkSet(request.partitions, request.placementVersion, use);
+    return this.options.gate.checkPartitions(request.partitions, request.placementVersion, use);
   }
 }

@@ -122,22 +122,25 @@ export class ServingState {
    * Compares this node's progress with what the node `from` remembers of it, if anything. If the
    * folder is behind that, this node has lost data, and enters `refilling`.
    */
-  checkRememberedProgress(from: string, remembered: CommitProgress | undefined): void {
+  detectDataLoss(from: string, remembered: CommitProgress | undefined): void {
     if (remembered === undefined) return;
-    const own = this.progress;
+    const ownProgress = this.progress;
     // Positive if the remembered incarnation is later than this node's.
-    const order = compareIncarnations(remembered.incarnation, own.incarnation);
+    const order = compareIncarnations(remembered.incarnation, ownProgress.incarnation);
     if (this.#state === 'refilling') {
       // The loss is already known, but the new incarnation must be later than all remembered ones.
       if (order > 0) this.#onDataLoss(this.cause, remembered.incarnation);
-    } else if (hasLostCommits(remembered, own, this.starts)) {
+    } else if (hasLostCommits(remembered, ownProgress, this.starts)) {
       const lost =
         order > 0
           ? 'with newer data than its folder has'
           : `at commit ${remembered.commitCounter}, which its folder does not have`;
       this.#onDataLoss(`${from} remembers it ${lost}`, remembered.incarnation);
     } else if (this.isNew && order !== 0) {
-      this.#onDataLoss(`its data folder was empty, and ${from} remembers it`, own.incarnation);
+      this.#onDataLoss(
+        `its data folder was empty, and ${from} remembers it`,
+        ownProgress.incarnation,
+      );
     }
   }
 
@@ -193,12 +196,13 @@ export class ServingState {
    * Enters `refilling` with a new incarnation that is later than both `laterThan` and the current
    * one.
    */
-  #onDataLoss(cause: string, above: Uint8Array): void {
+  #onDataLoss(cause: string, laterThan: Uint8Array): void {
     const { clock, random, log, memory, nodeId } = this.options;
-    const own = this.#incarnation;
-    const earlier = compareIncarnations(above, own) > 0 ? above : own;
+    const currentIncarnation = this.#incarnation;
+    const latestKnown =
+      compareIncarnations(laterThan, currentIncarnation) > 0 ? laterThan : currentIncarnation;
     const nonce = random.bytes(INCARNATION_NONCE_BYTES);
-    this.#incarnation = nextIncarnation(earlier, clock.wallMs(), nonce);
+    this.#incarnation = nextIncarnation(latestKnown, clock.wallMs(), nonce);
     memory.learn(nodeId, this.#incarnation, NO_COMMIT_SEEN);
     this.#state = 'refilling';
     this.#stored = { state: 'refilling', reason: cause };

@@ -147,19 +147,19 @@ class InMemoryTestStore implements TestStore {
   }
 
   async connect(connectOptions: TestConnectOptions = {}): Promise<Kv<string>> {
-    const { nodes, strict = this.#strict, ...others } = connectOptions;
+    const { nodes, strict = this.#strict, ...otherOptions } = connectOptions;
     reportUnknown({ strict }, 'store.connect', CONNECT_OPTIONS, connectOptions);
-    const defaults = Object.entries(others).filter(([name]) => CONNECT_OPTIONS.has(name));
+    const defaults = Object.entries(otherOptions).filter(([name]) => CONNECT_OPTIONS.has(name));
     this.#checkOpen();
     const ids = nodes?.map((id) => this.#findNode(id).id);
     const endpoints = this.#members
       .filter(({ id }) => ids?.includes(id) ?? true)
       .map(({ address }) => address);
     const system = { clock: this.#clock, timers: systemTimers, random: systemRandom };
-    const real = createGrpcLinker(system);
+    const grpcLinker = createGrpcLinker(system);
     const linker: Linker = {
       open: (to, ...rest) =>
-        real.open(endpoints.includes(to) ? to : this.#unreachableAddress, ...rest),
+        grpcLinker.open(endpoints.includes(to) ? to : this.#unreachableAddress, ...rest),
     };
     const options = {
       ...Object.fromEntries(defaults),
@@ -246,10 +246,10 @@ class InMemoryTestStore implements TestStore {
   #findNode(id: string): TestNode {
     const node = this.#nodes.find((each) => each.id === id);
     if (node !== undefined) return node;
-    const known = this.#nodes.map((each) => each.id).join(', ');
+    const nodeIds = this.#nodes.map((each) => each.id).join(', ');
     throw invalidArgument(
       'node',
-      `${id} is not one of ${known}; the nodes option sets the number of nodes`,
+      `${id} is not one of ${nodeIds}; the nodes option sets the number of nodes`,
     );
   }
 

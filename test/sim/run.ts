@@ -198,7 +198,7 @@ async function live(
   for (const node of world.nodes) node.start();
   await until(world, 'every node serves', START_WITHIN_MS, () =>
     world.members.nodes.every(
-      ({ node }) => node?.replica.connected === true && node.replica.list.hasAllPartitions,
+      ({ node }) => node?.replica.connected === true && node.replica.memberList.hasAllPartitions,
     ),
   );
   const clients = Array.from({ length: shape.clients }, (_, i) => world.addClient(shape.nodes + i));
@@ -220,7 +220,7 @@ async function live(
   if (shape.spares > 0) await world.members.untilOver(CONVERGE_WITHIN_MS);
   await until(world, 'every node serves again', CONVERGE_WITHIN_MS, () =>
     world.members.nodes.every(
-      ({ node }) => node?.replica.connected === true && node.replica.list.hasAllPartitions,
+      ({ node }) => node?.replica.connected === true && node.replica.memberList.hasAllPartitions,
     ),
   );
   await converge(world, watchers);
@@ -286,7 +286,7 @@ async function converge(world: World, watchers: readonly SimWatcher[]): Promise<
     const isPossible =
       !world.isAbstaining() &&
       world.members.nodes.every(({ node }) =>
-        node?.replica.features.own.final.includes('transactions'),
+        node?.replica.features.report.final.includes('transactions'),
       );
     if (!(await reader.transferAll()) && isPossible)
       world.problem(

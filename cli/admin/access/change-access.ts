@@ -72,11 +72,11 @@ export async function queryNodesRequiringRoles(settings: Settings): Promise<Node
   const { cluster, nodes } = await fetchClusterStatus(settings);
   // `upgrade.knows` lists the features of a node's release. Current nodes make this check too, but
   // a node of an earlier release would store the access record as an ordinary value.
-  const older = nodes.filter(
+  const nodesWithoutRoles = nodes.filter(
     ({ report }) => report && report.upgrade?.knows.includes('access') !== true,
   );
-  if (older.length > 0) {
-    const message = `the release on ${idsOf(older).join(', ')} would ignore roles and revocations`;
+  if (nodesWithoutRoles.length > 0) {
+    const message = `the release on ${idsOf(nodesWithoutRoles).join(', ')} would ignore roles and revocations`;
     throw new KvError('NOT_SUPPORTED', message, {
       advice: 'Nothing was changed. Upgrade all nodes first.',
     });
@@ -97,12 +97,12 @@ export async function changeAccess(settings: Settings, change: AccessChange): Pr
   if (isTableOutput) note('Stored. Waiting for all nodes to apply it ...');
   // The other nodes disconnect a revoked member, so it may never learn of the change.
   const awaitedNodes = nodes.filter(({ id }) => id !== change.revokes);
-  const reasons = await Promise.all(
+  const pendingReasons = await Promise.all(
     awaitedNodes.map((node) => waitUntilInForce(node, version, settings, change)),
   );
-  const inForce = idsOf(awaitedNodes.filter((_, index) => reasons[index] === undefined));
+  const inForce = idsOf(awaitedNodes.filter((_, index) => pendingReasons[index] === undefined));
   const pending = awaitedNodes.flatMap(({ id }, index) =>
-    reasons[index] ? { id, reason: reasons[index] } : [],
+    pendingReasons[index] ? { id, reason: pendingReasons[index] } : [],
   );
   await printFields(
     settings.output,
@@ -164,10 +164,10 @@ function warnIfIneffective(
     );
   }
   // There is no list of users, so a misspelled name cannot be rejected.
-  const known = [...idsOf(nodes), ...listCertificatesInUse(nodes).map(({ name }) => name)];
+  const knownNames = [...idsOf(nodes), ...listCertificatesInUse(nodes).map(({ name }) => name)];
   if (
     revokes !== undefined &&
-    !known.includes(revokes) &&
+    !knownNames.includes(revokes) &&
     !findCertifiedMember(identity, revokes)
   ) {
     note(

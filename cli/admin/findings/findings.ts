@@ -44,8 +44,8 @@ const STALLED_UPGRADE_MS = 60 * 60_000;
  * consequences.
  */
 export function collectFindings(status: ClusterStatus): Finding[] {
-  const rules = [checkState, checkClock, checkHints, checkReplicaSync, checkCertificates];
-  const links = [...checkLinks(status)];
+  const nodeRules = [checkState, checkClock, checkHints, checkReplicaSync, checkCertificates];
+  const linkFindings = [...checkLinks(status)];
   // A stale copy is a process that runs on an old data folder of a member, and that the cluster
   // refuses. It replaces the members' addresses with `NO_ADDRESS`. If only stale copies respond,
   // members with that placeholder could not be called at all, so they are not reported as down.
@@ -57,9 +57,9 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   const all = [
     ...checkStaleCopies(status),
     ...unresponsive.map((node) => diagnoseUnresponsive(node, status)),
-    ...links,
+    ...linkFindings,
     ...listResponding(status).flatMap((node) =>
-      rules.flatMap((rule) => [...rule(node, status, links)]),
+      nodeRules.flatMap((rule) => [...rule(node, status, linkFindings)]),
     ),
     ...checkReleases(status),
     ...findLayoutMistakes(status),
@@ -178,7 +178,7 @@ function hasRefusedLink({ peers }: RespondingMember['report']): boolean {
 function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Finding> {
   const { id, report } = node;
   const { reason } = report;
-  const { what, step } = splitReason(reason);
+  const { what, step: nextStep } = splitReason(reason);
   const failure = { node: id, fails: true };
   if (['serving', 'quarantined', 'removed'].includes(report.state) || isStaleCopy(node)) return;
   const hasOtherExplanation =
@@ -208,7 +208,7 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
       trouble: 'not-serving',
       sentence: `${id} is ${report.state}: ${what}.`,
       advice:
-        step ??
+        nextStep ??
         (isRebuildingWithCorruption
           ? 'Deal with the damaged records first.'
           : 'Wait, and follow it with kvctl events --follow.'),
@@ -222,9 +222,9 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
       // A waiting node's own advice takes precedence: if the node used to have data, the operator
       // should check its volume before starting its peers.
       advice:
-        report.state === 'waiting' && step
-          ? step
-          : `Start ${missingSourceId}. ${step ?? ''}`.trim(),
+        report.state === 'waiting' && nextStep
+          ? nextStep
+          : `Start ${missingSourceId}. ${nextStep ?? ''}`.trim(),
     };
   }
 }
@@ -250,7 +250,7 @@ function* checkClock({ id, report }: RespondingMember): Iterable<Finding> {
 function* checkHints(
   node: RespondingMember,
   status: ClusterStatus,
-  links: readonly Finding[],
+  linkFindings: readonly Finding[],
 ): Iterable<Finding> {
   const { id, report, before } = node;
   // During a membership change, replicas that are still being filled are expected to have pending
@@ -259,7 +259,7 @@ function* checkHints(
   for (const { target, keys } of report.hints.owed) {
     const addedKeys = keys - (before.hints.owed.find((one) => one.target === target)?.keys ?? 0);
     if (addedKeys <= 0) continue;
-    const cut = links.find(
+    const cut = linkFindings.find(
       (link) => link.trouble === 'link-cut' && [id, target].includes(link.node),
     );
     // Blame the target if it is down, or else the network cut that separates the two nodes.
@@ -296,13 +296,13 @@ function* checkReplicaSync(
     };
   for (const { nodeId, repairedAgoMs } of report.load?.peers ?? []) {
     if (repairedAgoMs <= MAX_UNREPAIRED_MS || report.memberChange?.change) continue;
-    const both = [id, nodeId].sort().join(' and ');
+    const pairText = [id, nodeId].sort().join(' and ');
     // Round down to minutes, so that both replicas produce the same sentence.
     const time = formatDuration(repairedAgoMs - (repairedAgoMs % 60_000));
     yield {
       ...common,
       because: idIfUnresponsive(status, nodeId),
-      sentence: `${both} have not been confirmed in sync for ${time}.`,
+      sentence: `${pairText} have not been confirmed in sync for ${time}.`,
     };
   }
 }
@@ -340,11 +340,15 @@ function* checkCertificates(
 /** Reports a stalled upgrade: releases differ, and no node has been restarted for a long time. */
 function* checkReleases(status: ClusterStatus): Iterable<Finding> {
   const reports = listResponding(status).map(({ report }) => report);
-  const other = reports.find(({ release }) => release !== reports[0]?.release);
-  if (other === undefined || reports.some(({ uptimeMs }) => uptimeMs < STALLED_UPGRADE_MS)) return;
+  const differingReport = reports.find(({ release }) => release !== reports[0]?.release);
+  if (
+    differingReport === undefined ||
+    reports.some(({ uptimeMs }) => uptimeMs < STALLED_UPGRADE_MS)
+  )
+    return;
   yield {
     trouble: 'mixed-releases',
-    node: other.nodeId,
+    node: differingReport.nodeId,
     sentence: `${reports.map(({ nodeId, release }) => `${nodeId} runs ${release}`).join(', ')}.`,
     advice: 'Finish the upgrade.',
   };

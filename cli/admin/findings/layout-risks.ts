@@ -74,20 +74,20 @@ export function listLayoutWarnings(status: ClusterStatus, planned: Placement): s
   const [before, after] = [reportTolerance(buildPlacement(status)), reportTolerance(planned)];
   // A cluster of two regions cannot survive the loss of one, and its operator has accepted that.
   // Warn about that risk only if the change increases it.
-  const accepted = findRisks(buildPlacement(status), findLevelsInUse(status)).find(
+  const acceptedZoneRisk = findRisks(buildPlacement(status), findLevelsInUse(status)).find(
     ({ trouble, kind }) => trouble === 'zone-loss' && kind === 'trade-off',
   );
   return findRisks(planned, findLevelsInUse(status))
     .filter(
       ({ kind, goal }) =>
-        (kind === 'mistake' && goal !== accepted?.goal) ||
+        (kind === 'mistake' && goal !== acceptedZoneRisk?.goal) ||
         minAvailableShare(after, goal) < minAvailableShare(before, goal),
     )
     .map(({ sentence, advice }) => `${sentence} ${advice}`);
 }
 
 /** Returns the goals that this placement misses, each with an explanation and advice. */
-function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
+function findRisks(placement: Placement, levelsInUse: ReadonlySet<string>): Risk[] {
   const { members, replicas } = placement;
   const report = reportTolerance(placement);
   const zones = listZones(members);
@@ -130,7 +130,7 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
   // A zone with a single node, beside zones with several, is probably a typing error.
   const hasStrayZone =
     zones.filter((zone) => filterByZone(zone, members).length === 1).length === 1;
-  const usesLocal = inUse.has('LOCAL_ONE') || inUse.has('LOCAL_QUORUM');
+  const usesLocal = levelsInUse.has('LOCAL_ONE') || levelsInUse.has('LOCAL_QUORUM');
   const missingKeys: Risk = {
     trouble: 'zone-lacks-keys',
     goal: ZONES_HAVE_ALL_KEYS,
@@ -141,7 +141,8 @@ function findRisks(placement: Placement, inUse: ReadonlySet<string>): Risk[] {
   };
 
   // Check the strictest local level that clients use, and LOCAL_QUORUM if they use neither.
-  const level = inUse.has('LOCAL_ONE') && !inUse.has('LOCAL_QUORUM') ? 'LOCAL_ONE' : 'LOCAL_QUORUM';
+  const level =
+    levelsInUse.has('LOCAL_ONE') && !levelsInUse.has('LOCAL_QUORUM') ? 'LOCAL_ONE' : 'LOCAL_QUORUM';
   const goal: Goal = { level, field: 'afterNodeLoss' };
   const localNodeLoss: Risk = {
     trouble: 'few-local-replicas',

@@ -109,15 +109,15 @@ function* reportCuts(cuts: Cuts, status: ClusterStatus): Iterable<Finding> {
       ];
     };
     const { id } = node;
-    const all = [...others];
-    const inboundCut = all.filter(
+    const cutPeers = [...others];
+    const inboundCut = cutPeers.filter(
       (peer) => receivesNothingFrom(node, peer) && !receivesNothingFrom(peer, node),
     );
-    const outboundCut = all.filter(
+    const outboundCut = cutPeers.filter(
       (peer) => receivesNothingFrom(peer, node) && !receivesNothingFrom(node, peer),
     );
     // A cut also counts as two-way if neither direction is known to be the broken one.
-    const twoWayCut = all.filter(
+    const twoWayCut = cutPeers.filter(
       (peer) => receivesNothingFrom(node, peer) === receivesNothingFrom(peer, node),
     );
     const verb = outboundCut.length === 1 ? 'receives' : 'receive';

@@ -62,14 +62,14 @@ export function* checkLoad(status: ClusterStatus): Iterable<Finding> {
   const slowSyncMs = Math.max(SLOW_SYNC_FACTOR * bestSyncMs, MIN_SLOW_SYNC_MS);
   for (const node of listResponding(status)) {
     const { load } = node.report;
-    const found = [...checkLoadShedding(node), ...checkStuckIntents(node)];
+    const findings = [...checkLoadShedding(node), ...checkStuckIntents(node)];
     if (load)
-      found.push(
+      findings.push(
         ...checkStalls(node, load, slowSyncMs),
         ...checkResources(node, load),
         ...checkMemorySetting(node, load),
       );
-    yield* found.map(({ trouble, ...rest }) => ({ trouble, node: node.id, ...rest }));
+    yield* findings.map(({ trouble, ...rest }) => ({ trouble, node: node.id, ...rest }));
   }
   yield* checkHotKeys(status);
 }
@@ -216,11 +216,11 @@ function* checkMemorySetting(
   // Suggest enough memory to index 25% more keys than the node has now. `planMemory` returns the
   // index's part of a memory setting, and `memoryForIndex` is its inverse.
   const { indexBytes } = planMemory(resources.memorySettingBytes);
-  const needed = memoryForIndex((1.25 * indexBytes * records) / resources.indexCapacity);
+  const suggestedBytes = memoryForIndex((1.25 * indexBytes * records) / resources.indexCapacity);
   yield {
     trouble: 'memory-small',
     sentence: `${id} has ${formatItems(records, 'record')}, but its ${setting} of memory can index only ${formatCount(resources.indexCapacity)}. Writes to the rest need a disk read first.`,
-    advice: `Start it with --memory ${needed / 2 ** 20}MiB.`,
+    advice: `Start it with --memory ${suggestedBytes / 2 ** 20}MiB.`,
   };
 }
 

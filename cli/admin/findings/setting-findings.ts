@@ -48,12 +48,12 @@ export function* checkSettings(status: ClusterStatus): Iterable<Finding> {
     const values = nodes.flatMap(({ id, welcome }) =>
       welcome ? { id, value: welcome[field] } : [],
     );
-    const other = values.find(({ value }) => value !== values[0]?.value);
-    if (other === undefined) continue;
+    const differing = values.find(({ value }) => value !== values[0]?.value);
+    if (differing === undefined) continue;
     const valuesText = values.map(({ id, value }) => `${id} has ${value}`).join(', ');
     yield {
       trouble: 'settings-differ',
-      node: other.id,
+      node: differing.id,
       sentence: `${setting} differs: ${valuesText}. ${effect}`,
       advice: 'Give all nodes the same value, and restart those that change.',
     };
@@ -76,16 +76,21 @@ function checkIgnoredSettings(
   status: ClusterStatus,
   isWanted: (setting: IgnoredSetting) => boolean,
 ): Finding[] {
-  const groups = new Map<string, { node: string; others: string[]; advice: string }>();
+  const nodesByDescription = new Map<string, { node: string; others: string[]; advice: string }>();
   for (const { id, report } of listResponding(status)) {
     for (const setting of report.conditions?.ignoredSettings.filter(isWanted) ?? []) {
       const text = describeIgnoredSetting(setting);
-      const group = groups.get(text);
+      const group = nodesByDescription.get(text);
       if (group) group.others.push(id);
-      else groups.set(text, { node: id, others: [], advice: formatIgnoredSettingAdvice(setting) });
+      else
+        nodesByDescription.set(text, {
+          node: id,
+          others: [],
+          advice: formatIgnoredSettingAdvice(setting),
+        });
     }
   }
-  return Array.from(groups, ([text, { node, others, advice }]) => ({
+  return Array.from(nodesByDescription, ([text, { node, others, advice }]) => ({
     trouble: 'setting-ignored',
     node,
     sentence: `On ${formatNames([node, ...others])}, ${text}.`,

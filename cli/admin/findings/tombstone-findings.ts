@@ -19,11 +19,11 @@ export function* checkTombstoneGc(
   status: ClusterStatus,
   causes: readonly Finding[],
 ): Iterable<Finding> {
-  const sets = listReplicaIdSets(status);
+  const replicaIdSets = listReplicaIdSets(status);
   for (const member of status.nodes) {
     const { id } = member;
     if (!causes.some(({ node, fails, because }) => node === id && fails && !because)) continue;
-    const coReplicaIds = new Set(sets.filter((ids) => ids.includes(id)).flat());
+    const coReplicaIds = new Set(replicaIdSets.filter((ids) => ids.includes(id)).flat());
     // Consider the nodes that share a partition with the failed node. If the failed node still
     // responds, consider only those with no connection to it. Pick the one with the most
     // tombstones, and in a tie one that is read-only.
@@ -40,13 +40,13 @@ export function* checkTombstoneGc(
     const tombstones = countTombstones(mostAffected);
     // A read-only node may have a full disk, so it is worth a finding even without tombstones.
     if (tombstones === 0 && !isReadOnly(mostAffected)) continue;
-    const count =
+    const countText =
       tombstones > 0 ? ` ${mostAffected.id} has ${formatItems(tombstones, 'tombstone')}.` : '';
     yield {
       trouble: 'gc-blocked',
       node: id,
       because: id,
-      sentence: `${id} is blocking garbage collection: deleted and expired keys leave tombstones until it is back.${count}`,
+      sentence: `${id} is blocking garbage collection: deleted and expired keys leave tombstones until it is back.${countText}`,
       advice: `Bring ${id} back, or replace it if it is gone for good (cluster/docs/recovery.md).`,
     };
   }

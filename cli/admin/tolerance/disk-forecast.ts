@@ -40,7 +40,7 @@ export function forecastDisks(
   const completeNodes = nodes.filter(
     ({ report }) => report && ['serving', 'quarantined', 'read-only'].includes(report.state),
   );
-  const partitionBytes =
+  const meanPartitionBytes =
     sum(completeNodes.map(({ report }) => report?.storeBytes ?? 0)) /
     Math.max(sum(completeNodes.map(({ id }) => listPartitions(id, before).length)), 1);
   return nodes.map((node) => {
@@ -49,16 +49,16 @@ export function forecastDisks(
     const retainedCount = planned.filter((partition) => current.includes(partition)).length;
     // For the partitions that the node keeps, its own average is more accurate than the cluster's,
     // unless its data is incomplete and other nodes' is not.
-    const ownPartitionBytes =
+    const retainedPartitionBytes =
       report && retainedCount > 0 && (completeNodes.includes(node) || completeNodes.length === 0)
         ? report.storeBytes / current.length
-        : partitionBytes;
-    const incomingBytes = Math.round((planned.length - retainedCount) * partitionBytes);
+        : meanPartitionBytes;
+    const incomingBytes = Math.round((planned.length - retainedCount) * meanPartitionBytes);
     return {
       node: id,
       partitionsBefore: current.length,
       partitionsAfter: planned.length,
-      expectedBytes: Math.round(retainedCount * ownPartitionBytes) + incomingBytes,
+      expectedBytes: Math.round(retainedCount * retainedPartitionBytes) + incomingBytes,
       incomingBytes,
       storeBytes: report?.storeBytes,
       roomBytes: report && computeUsableBytes(incomingBytes, report),

@@ -62,29 +62,29 @@ export function checkStop(
     return safeBecause('only members hold keys');
 
   const placement = buildPlacement(status);
-  const requests = chooseLevels(placement, ids, required);
+  const levels = chooseLevels(placement, ids, required);
   // First assume that all other nodes are healthy. If keys are lost even then, waiting cannot help.
-  for (const request of requests) {
-    const share = computeAvailableFraction(placement, ids, request);
+  for (const levelInZone of levels) {
+    const share = computeAvailableFraction(placement, ids, levelInZone);
     if (share === 1) continue;
-    const reason = `${describeLoss(request, share)}, even with all other nodes up`;
+    const reason = `${describeLoss(levelInZone, share)}, even with all other nodes up`;
     return { answer: 'never', reason, unavailable: [] };
   }
   // Then also discount the other nodes that are down, impaired or cut off now.
-  for (const request of requests) {
+  for (const levelInZone of levels) {
     const others = status.nodes.filter(
-      (node) => !ids.includes(node.id) && countsTowardLevel(request, node),
+      (node) => !ids.includes(node.id) && countsTowardLevel(levelInZone, node),
     );
     const shareWithout = (more: readonly string[]): number =>
-      computeAvailableFraction(placement, [...ids, ...more], request);
+      computeAvailableFraction(placement, [...ids, ...more], levelInZone);
     const unavailable = findUnreliable(status, others, shareWithout, exclude);
     const share = shareWithout(idsOf(unavailable));
     if (share === 1) continue;
     const causes = formatNames(unavailable.map(({ id, reason }) => `${id} ${reason}`));
-    const reason = `${describeLoss(request, share)}, because ${causes}`;
+    const reason = `${describeLoss(levelInZone, share)}, because ${causes}`;
     return { answer: 'not-now', reason, unavailable };
   }
-  return safeBecause(`all keys stay available at ${formatNames(requests.map(describeLevel))}`);
+  return safeBecause(`all keys stay available at ${formatNames(levels.map(describeLevel))}`);
 }
 
 export function safeBecause(reason: string): StopCheck {
@@ -101,9 +101,10 @@ export function unsafeBecause(reason: string): StopCheck {
  */
 export function findMemberChange(status: ClusterStatus): string | undefined {
   for (const node of listResponding(status)) {
-    const lead = memberListLeadOf(node, status);
-    if (lead >= 0 && node.report.memberChange?.change) return node.report.memberChange.change;
-    if (lead > 0) return `${node.id} has a newer member list`;
+    const versionsAhead = memberListLeadOf(node, status);
+    if (versionsAhead >= 0 && node.report.memberChange?.change)
+      return node.report.memberChange.change;
+    if (versionsAhead > 0) return `${node.id} has a newer member list`;
   }
   return undefined;
 }
@@ -167,16 +168,16 @@ function chooseLevels(
     const stopped = members.filter(({ id }) => ids.includes(id));
     return stopped.length > 0 && stopped.length < members.length;
   };
-  const regions = reportTolerance(placement).filter(
+  const localQuorumLevels = reportTolerance(placement).filter(
     (row) => row.level === 'LOCAL_QUORUM' && row.afterNodeLoss === 1 && isPartlyStopped(row.zone),
   );
-  return [QUORUM, ...(zones.length > 1 ? regions : [])];
+  return [QUORUM, ...(zones.length > 1 ? localQuorumLevels : [])];
 }
 
 function describeLevel({ level, zone }: LevelInZone): string {
   return isLocal(level) ? `${level} in zone ${zone}` : level;
 }
 
-function describeLoss(request: LevelInZone, share: number): string {
-  return `${describeLevel(request)} would fail for ${formatShare(1 - share)} of the keys`;
+function describeLoss(levelInZone: LevelInZone, share: number): string {
+  return `${describeLevel(levelInZone)} would fail for ${formatShare(1 - share)} of the keys`;
 }

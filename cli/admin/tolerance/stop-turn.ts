@@ -33,10 +33,10 @@ export interface StopTurn {
  */
 export function decideTurn(status: ClusterStatus, id: string, required: RequiredLevel): StopTurn {
   const others = status.nodes.filter((node) => node.id !== id);
-  const isLast = others.every((node) => isDown(node, status));
+  const isLastRunning = others.every((node) => isDown(node, status));
   // If all other members are down or leaving, the cluster is shutting down. A member that went down
   // without taking its turn is an outage, and does not count as leaving.
-  if (isLast || others.every((node) => isLeaving(node, status)))
+  if (isLastRunning || others.every((node) => isLeaving(node, status)))
     return {
       check: safeBecause('no other member is staying up, so the whole cluster will be down'),
       intent: 'stopping',

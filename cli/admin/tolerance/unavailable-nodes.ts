@@ -30,10 +30,12 @@ export function reportLiveTolerance(status: ClusterStatus): Tolerance[] {
   const placement = buildPlacement(status);
   // The callback lists the unavailable nodes for one consistency level and zone. It runs per level,
   // because a zone that is cut off from the others still serves its LOCAL levels.
-  return reportTolerance(placement, (request) => {
-    const counted = status.nodes.filter((node) => countsTowardLevel(request, node));
+  return reportTolerance(placement, (levelInZone) => {
+    const eligibleNodes = status.nodes.filter((node) => countsTowardLevel(levelInZone, node));
     return idsOf(
-      findUnavailable(counted, reaches, (ids) => computeAvailableFraction(placement, ids, request)),
+      findUnavailable(eligibleNodes, reaches, (ids) =>
+        computeAvailableFraction(placement, ids, levelInZone),
+      ),
     );
   });
 }
@@ -68,8 +70,10 @@ export function findUnavailable(
   // Nodes with the same broken links are on the same side of a split. For each side, try excluding
   // the nodes that it cannot reach. If n1 is cut off from n2 and n3, the candidates are to exclude
   // {n2, n3} or {n1}. The candidate that keeps the most keys wins, and in a tie the smaller one.
-  const sides = new Map([...brokenLinks.values()].map((peers) => [[...peers].join(), peers]));
-  const [best] = [...sides.values()]
+  const unreachableBySide = new Map(
+    [...brokenLinks.values()].map((peers) => [[...peers].join(), peers]),
+  );
+  const [best] = [...unreachableBySide.values()]
     .map((peers) => excludeUntilConnected(brokenLinks, peers))
     .map((ids) => ({ ids, share: shareWithout([...idsOf(down), ...ids]) }))
     .sort((a, b) => b.share - a.share || a.ids.length - b.ids.length);

@@ -29,14 +29,14 @@ Example:
   kvctl revoke shop --identity prod/admin.pem`,
     )
     .run(async (settings, name: string, { dryRun }: { dryRun?: true }) => {
-      let nextSecond: Promise<void> | undefined;
+      let nextSecondReached: Promise<void> | undefined;
       // `changeAccess` stores the result of `edit` by compare-and-set, and waits until the nodes
       // enforce it. It calls `edit` again after a conflict. `wallMs` is the cluster's current time.
       await changeAccess(settings, {
         revokes: name,
         isDryRun: dryRun,
         edit(stored, { wallMs }) {
-          nextSecond ??= sleep(NEXT_SECOND_MS);
+          nextSecondReached ??= sleep(NEXT_SECOND_MS);
           const { roles, revoked } = decodeStoredAccess(stored);
           // Never move a revocation back in time. After a clock was set back, that would make
           // revoked certificates valid again.
@@ -44,6 +44,6 @@ Example:
           return { roles, revoked: new Map(revoked).set(name, atMs) };
         },
       });
-      await nextSecond;
+      await nextSecondReached;
     });
 }

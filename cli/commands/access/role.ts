@@ -213,22 +213,30 @@ function loadCommand(): KvCommand {
         isDryRun: options.dryRun,
         edit(stored, { nodes }) {
           // An invalid stored record counts as empty, so that this command can repair it.
-          const { revoked: current } = (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
+          const { revoked: currentRevocations } =
+            (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
           // The certificates that must keep working: those of the members and of this command.
-          const essential = listEssentialCertificates(nodes, settings);
+          const essentialCertificates = listEssentialCertificates(nodes, settings);
           // Only the names that `addRevocations` would skip to protect those certificates are used.
-          lockoutNames = addRevocations(current, loaded.revoked, essential).skipped;
-          const wanted = new Map(loaded.revoked);
+          lockoutNames = addRevocations(
+            currentRevocations,
+            loaded.revoked,
+            essentialCertificates,
+          ).skipped;
+          const revocationsToLoad = new Map(loaded.revoked);
           // With --spare-members, those names keep their current revocation state.
           for (const name of options.spareMembers ? lockoutNames : []) {
-            const atMs = current.get(name);
-            if (atMs === undefined) wanted.delete(name);
-            else wanted.set(name, atMs);
+            const atMs = currentRevocations.get(name);
+            if (atMs === undefined) revocationsToLoad.delete(name);
+            else revocationsToLoad.set(name, atMs);
           }
-          if (options.replaceRevocations) return { ...loaded, revoked: wanted };
+          if (options.replaceRevocations) return { ...loaded, revoked: revocationsToLoad };
           // Keep the current revocations, so that an old file cannot readmit a name that was
           // revoked later. The empty map means that no certificate is exempt from revocation.
-          return { ...loaded, revoked: addRevocations(current, wanted, new Map()).revoked };
+          return {
+            ...loaded,
+            revoked: addRevocations(currentRevocations, revocationsToLoad, new Map()).revoked,
+          };
         },
       }).finally(() =>
         (options.spareMembers ? warnOfSkippedRevocations : warnOfLockouts)(lockoutNames),

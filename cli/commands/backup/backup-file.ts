@@ -48,12 +48,12 @@ export class BackupFile {
 
   /** Reads and validates only the header. */
   static async open(name: string, chunks: ReadChunks): Promise<BackupFile> {
-    let start = Buffer.alloc(0);
+    let leadingBytes = Buffer.alloc(0);
     for await (const chunk of chunks()) {
-      start = Buffer.concat([start, chunk]);
-      if (start.includes(LF) || start.length > MAX_HEADER_BYTES) break;
+      leadingBytes = Buffer.concat([leadingBytes, chunk]);
+      if (leadingBytes.includes(LF) || leadingBytes.length > MAX_HEADER_BYTES) break;
     }
-    const firstLine = start.toString('utf8', 0, start.indexOf(LF));
+    const firstLine = leadingBytes.toString('utf8', 0, leadingBytes.indexOf(LF));
     return new BackupFile(name, parseHeader(name, firstLine), chunks);
   }
 
@@ -69,14 +69,14 @@ export class BackupFile {
   async *lines(): AsyncGenerator<BackupLine[]> {
     let count = 0;
     // Keys are never empty, so '' sorts before the first one.
-    let last = '';
+    let previousKey = '';
     for await (const piece of this.#readPieces()) {
       const texts = piece.toString().split('\n').slice(0, -1);
       const lines = texts.map((text) => {
         const line = parseLine(parseFields(text));
-        if (line === undefined || line.name <= last)
+        if (line === undefined || line.name <= previousKey)
           throw damagedBackupError(this.name, 'has a line that is invalid or out of order');
-        last = line.name;
+        previousKey = line.name;
         return line;
       });
       count += lines.length;
@@ -97,38 +97,38 @@ export class BackupFile {
     const hash = createHash('sha256');
     // The bytes after the last verified checksum line. They always begin with the preceding line
     // break (an artificial one at first), so that a checksum line at their start is found too.
-    let rest = Buffer.of(LF);
+    let unverified = Buffer.of(LF);
     let checksumLine: Fields | undefined;
     let accessLine: Fields | undefined;
     for await (const chunk of this.chunks()) {
-      rest = Buffer.concat([rest, chunk]);
+      unverified = Buffer.concat([unverified, chunk]);
       for (;;) {
         // The next complete checksum line runs from `lineStart` to the line break at `lineEnd`. If
         // `unverified` has no checksum line yet, `lineStart` is 0; if it is incomplete, `lineEnd`
         // is -1.
-        const from = rest.indexOf(CHECKSUM_LINE_START) + 1;
-        const to = from === 0 ? -1 : rest.indexOf(LF, from);
-        if (to === -1) break;
-        const piece = rest.subarray(1, from);
+        const lineStart = unverified.indexOf(CHECKSUM_LINE_START) + 1;
+        const lineEnd = lineStart === 0 ? -1 : unverified.indexOf(LF, lineStart);
+        if (lineEnd === -1) break;
+        const piece = unverified.subarray(1, lineStart);
         // Only the first piece begins with the header.
         const headerBytes = checksumLine === undefined ? piece.indexOf(LF) + 1 : 0;
         // A checksum line may also carry the roles and revocations, in its field `access`. The
         // line's own checksum does not cover that field, but the next one does. So the field is
         // taken from the previous checksum line, which is verified below.
         if (checksumLine?.['access'] !== undefined) accessLine ??= checksumLine;
-        checksumLine = parseFields(rest.toString('utf8', from, to));
+        checksumLine = parseFields(unverified.toString('utf8', lineStart, lineEnd));
         if (checksumLine['sha256'] !== hash.update(piece).copy().digest('hex'))
           throw damagedBackupError(this.name, 'fails its checksum');
-        hash.update(rest.subarray(from, to + 1));
-        rest = rest.subarray(to);
+        hash.update(unverified.subarray(lineStart, lineEnd + 1));
+        unverified = unverified.subarray(lineEnd);
         yield piece.subarray(headerBytes);
       }
-      if (rest.length > MAX_PIECE_BYTES)
+      if (unverified.length > MAX_PIECE_BYTES)
         throw damagedBackupError(this.name, 'is missing its checksums');
     }
     if (checksumLine?.['end'] !== true) throw damagedBackupError(this.name, 'is truncated');
     // Only the final line break may remain.
-    if (rest.length > 1) throw damagedBackupError(this.name, 'has extra data after its end');
+    if (unverified.length > 1) throw damagedBackupError(this.name, 'has extra data after its end');
     if (accessLine !== undefined) this.access = parseSavedAccess(this.name, accessLine);
     this.summary = {
       lines: Number(checksumLine['lines']),
@@ -175,8 +175,8 @@ function parseHeader(name: string, firstLine: string): BackupHeader {
  */
 function parseSavedAccess(name: string, { access, cas }: Fields): SavedAccess {
   const record = decodeAccessIfValid(Buffer.from(JSON.stringify(access)));
-  const isList = Array.isArray(cas) && cas.every((hash) => typeof hash === 'string');
-  if (record !== undefined && (cas === undefined || isList)) return { ...record, cas };
+  const isHashList = Array.isArray(cas) && cas.every((hash) => typeof hash === 'string');
+  if (record !== undefined && (cas === undefined || isHashList)) return { ...record, cas };
   throw damagedBackupError(name, 'has invalid roles or revocations');
 }
 

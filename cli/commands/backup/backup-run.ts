@@ -92,20 +92,21 @@ export function backUpToPipe(source: BackupSource, append: AppendPiece): Promise
 
 async function addFile(job: BackupJob): Promise<SavedBackup> {
   const { folder, origin, fullEvery } = job;
-  const newest = (await listBackupNames(folder)).at(-1);
+  const newestPresent = (await listBackupNames(folder)).at(-1);
   // A marker file names the last backup that was made, even if that backup has since been lost.
-  const marked = (await readLatestMarker(folder)) ?? '';
-  const previous = marked > (newest ?? '') ? marked : newest;
-  if (previous !== newest) job.note(`warning: the last backup, ${marked}, is missing`);
+  const markedName = (await readLatestMarker(folder)) ?? '';
+  const previous = markedName > (newestPresent ?? '') ? markedName : newestPresent;
+  if (previous !== newestPresent) job.note(`warning: the last backup, ${markedName}, is missing`);
   // `openChain` opens `newestPresent` and the files that it builds on. An empty chain makes the new
   // file a full backup.
   const currentChain =
-    newest === undefined || fullEvery === 1 ? [] : await openChain(folder, newest);
+    newestPresent === undefined || fullEvery === 1 ? [] : await openChain(folder, newestPresent);
   const chain = currentChain.length < fullEvery ? currentChain : [];
   return withSnapshots(job, async (snapshot) => {
     // The previous backup was taken in the same second, so the file names would not sort correctly.
     // Returning undefined repeats this callback with a later snapshot.
-    if (newest !== undefined && !sortsAfter(newest, snapshot.momentMs)) return undefined;
+    if (newestPresent !== undefined && !sortsAfter(newestPresent, snapshot.momentMs))
+      return undefined;
     const part = await keepBestPartialFile(folder, origin);
     if (part !== undefined) job.note(`resuming from ${part.name}`);
     return saveToFolder(folder, { ...job, snapshot, chain, part, previous });
@@ -120,7 +121,7 @@ async function withSnapshots<T extends BackupCounts>(
   job: BackupSource,
   use: (snapshot: Snapshot) => Promise<T | undefined>,
 ): Promise<T> {
-  for (let lost = 0; ;) {
+  for (let lostSnapshots = 0; ;) {
     const snapshot = await job.takeSnapshot();
     let isBackedUp = false;
     let lacksRoles = false;
@@ -134,8 +135,8 @@ async function withSnapshots<T extends BackupCounts>(
       return result;
     } catch (error) {
       if (!(error instanceof KvError && error.code === 'STALE')) throw error;
-      lost++;
-      if (lost > MAX_LOST_SNAPSHOTS) {
+      lostSnapshots++;
+      if (lostSnapshots > MAX_LOST_SNAPSHOTS) {
         throw new KvError('STALE', error.message, {
           advice:
             'See `kvctl cluster status` for nodes that keep restarting or have damaged records. Then run the command again.',
@@ -185,11 +186,11 @@ async function keepBestPartialFile(
   origin: BackupOrigin,
 ): Promise<BackupFile | undefined> {
   const names = (await folder.listNames()).filter((name) => PARTIAL_FILE_NAME.test(name));
-  const parts = await Promise.all(
+  const partialFiles = await Promise.all(
     names.map(async (name) => ({ name, bytes: await folder.readSize(name) })),
   );
   let best: BackupFile | undefined;
-  for (const { name } of parts.sort((a, b) => b.bytes - a.bytes)) {
+  for (const { name } of partialFiles.sort((a, b) => b.bytes - a.bytes)) {
     const file = await BackupFile.open(name, () => folder.read(name)).catch(ignoreDamage);
     if (best === undefined && file !== undefined && isSameOrigin(file.header, origin)) best = file;
     else await folder.remove(name);

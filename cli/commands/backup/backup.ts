@@ -104,28 +104,32 @@ async function runBackup(path: string, options: BackupOptions, command: Command)
   if (options.checkLatest !== undefined)
     return checkLatestBackup(outputFormatOf(command), folder, options.checkLatest);
   const settings = resolveSettings(command);
-  return withBackupContext(settings, async (run) => {
+  return withBackupContext(settings, async (context) => {
     const progress = new Progress({ verb: 'backed up', items: 'keys' });
-    const ended = new AbortController();
+    const backupEnded = new AbortController();
     let saved: SavedBackup;
     try {
       // With --fast, the throttle monitors no nodes, and therefore never pauses.
-      const ids = options.fast ? [] : idsOf(run.kv.cluster().members);
-      const pace = new BackupThrottle(ids.length, run.connection, ended.signal);
+      const monitoredNodeIds = options.fast ? [] : idsOf(context.kv.cluster().members);
+      const throttle = new BackupThrottle(
+        monitoredNodeIds.length,
+        context.connection,
+        backupEnded.signal,
+      );
       // Connects to each member, and polls its load until the backup ends.
       const monitorLoad = async () =>
-        withMembers(settings, await describeCluster(settings), ids, (_, node) =>
-          pace.monitor(node),
+        withMembers(settings, await describeCluster(settings), monitoredNodeIds, (_, node) =>
+          throttle.monitor(node),
         );
       // If the nodes' load cannot be queried, the backup stays throttled.
       if (!options.fast) monitorLoad().catch(() => {});
-      const source = createBackupSource(run, options, settings, progress, pace);
+      const source = createBackupSource(context, options, settings, progress, throttle);
       if (path === '-') return await backUpToStdout(source);
       await mkdir(path, { recursive: true, mode: 0o700 });
       const fullEvery = options.full ? 1 : (options.fullEvery ?? DEFAULT_FULL_EVERY);
       saved = await backUp({ ...source, folder, fullEvery });
     } finally {
-      ended.abort();
+      backupEnded.abort();
       progress.stop();
     }
     const removed =
@@ -141,7 +145,7 @@ function createBackupSource(
   options: BackupOptions,
   settings: Settings,
   progress: Progress,
-  pace: BackupThrottle,
+  throttle: BackupThrottle,
 ): BackupSource {
   const { name: cluster, identity } = kv.cluster();
   const prefix = bytesToJson(keyArgument(options.prefix ?? '', options.keyHex));
@@ -166,7 +170,7 @@ function createBackupSource(
         timeoutMs: settings.timeoutMs,
         retryForMs: options.giveUp,
         signal,
-        mayReadAhead: () => pace.isClusterIdle,
+        mayReadAhead: () => throttle.isClusterIdle,
         onFirstRetry: ({ message }) => progress.note(`${message}; trying again`),
       });
       const { holders, momentMs } = snapshot;
@@ -180,7 +184,7 @@ function createBackupSource(
     async onKeys(keys) {
       signal.throwIfAborted();
       progress.update(keys);
-      await pace.pauseIfBusy();
+      await throttle.pauseIfBusy();
     },
   };
 }

@@ -68,7 +68,7 @@ export async function openChain(folder: BackupFolder, last: string): Promise<Bac
 export async function* readChain(chain: BackupChain): AsyncGenerator<BackupLine[]> {
   const last = chain.at(-1);
   if (last === undefined) return;
-  const state = new StateHash();
+  const stateHash = new StateHash();
   // `overlay` merges two files, and the newer line of a key wins. The increments are merged first,
   // so that the many keys of the full backup pass through only one merge.
   const merged = chain
@@ -77,10 +77,10 @@ export async function* readChain(chain: BackupChain): AsyncGenerator<BackupLine[
   for await (const lines of merged) {
     // A line without a value records a deletion.
     const present = lines.filter(({ value }) => value !== undefined);
-    state.add(present);
+    stateHash.add(present);
     yield present;
   }
-  if (state.keys !== last.summary?.keys || state.end() !== last.summary.state) {
+  if (stateHash.keys !== last.summary?.keys || stateHash.end() !== last.summary.state) {
     throw damagedBackupError(
       last.name,
       'does not match its snapshot: a file was modified or belongs to another chain',
@@ -90,9 +90,9 @@ export async function* readChain(chain: BackupChain): AsyncGenerator<BackupLine[
 
 export function isSameOrigin(a: BackupOrigin, b: BackupOrigin): boolean {
   // A cluster's id is '' until its members have agreed on one, so '' matches any id.
-  const mayBeSame = a.identity === b.identity || a.identity === '' || b.identity === '';
+  const idsMayMatch = a.identity === b.identity || a.identity === '' || b.identity === '';
   return (
-    mayBeSame && a.cluster === b.cluster && JSON.stringify(a.prefix) === JSON.stringify(b.prefix)
+    idsMayMatch && a.cluster === b.cluster && JSON.stringify(a.prefix) === JSON.stringify(b.prefix)
   );
 }
 
@@ -134,20 +134,20 @@ async function findFirstToKeep(
 ): Promise<string | undefined> {
   const names = await listBackupNames(folder);
   // The index in `names` at which each chain starts, except for the oldest.
-  const starts = names.flatMap((name, index) =>
+  const chainStarts = names.flatMap((name, index) =>
     index > 0 && name.includes('-full.') ? index : [],
   );
   // Examines the chains from newest to oldest, until enough intact ones are found or too few chains
   // are left.
-  for (let remaining = keep; starts.length >= remaining;) {
+  for (let chainsStillNeeded = keep; chainStarts.length >= chainsStillNeeded;) {
     // Cuts the newest remaining chain off `names`.
-    const chainNames = names.splice(starts.pop() as number);
+    const chainNames = names.splice(chainStarts.pop() as number);
     try {
       const lines = readChain(await openChain(folder, chainNames.at(-1) as string));
       // Reading the chain to its end verifies it.
       while ((await lines.next()).done !== true);
-      remaining--;
-      if (remaining === 0) return chainNames[0];
+      chainsStillNeeded--;
+      if (chainsStillNeeded === 0) return chainNames[0];
     } catch (error) {
       if (!isDamagedBackupError(error)) throw error;
       note?.(`warning: ${error.message}; its chain does not count toward --keep`);
@@ -165,15 +165,15 @@ export async function removeOldChains(
   keep: number,
   note?: (line: string) => void,
 ): Promise<string[]> {
-  const first = await findFirstToKeep(folder, keep, note);
+  const firstToKeep = await findFirstToKeep(folder, keep, note);
   const names = await listBackupNames(folder);
   // The files that a kept file builds on. They are kept even if they precede `firstToKeep`.
-  const needed = new Set<string | undefined>();
+  const neededBases = new Set<string | undefined>();
   const removed: string[] = [];
   for (const name of names.reverse()) {
     // If two backups ran at once, an increment may build on a file before the last full one.
-    if (first === undefined || name >= first || needed.has(name)) {
-      needed.add((await openBackupFile(folder, name).catch(ignoreDamage))?.header.after);
+    if (firstToKeep === undefined || name >= firstToKeep || neededBases.has(name)) {
+      neededBases.add((await openBackupFile(folder, name).catch(ignoreDamage))?.header.after);
     } else {
       await folder.remove(name);
       removed.push(name);

@@ -39,12 +39,12 @@ export async function checkNoneLostAfter(
   const next = (await listBackupNames(folder)).find((other) => other > name);
   // The name of the backup that `next` follows or, if no file follows `name`, of the newest backup.
   // If no file is missing, this is `name` itself.
-  const lost = await (next === undefined
+  const expectedName = await (next === undefined
     ? readLatestMarker(folder)
     : readPredecessorName(folder, next));
-  if (lost !== undefined && lost > name && parseFileTime(lost) <= atMs) {
+  if (expectedName !== undefined && expectedName > name && parseFileTime(expectedName) <= atMs) {
     throw damagedBackupError(
-      lost,
+      expectedName,
       `is missing; to select the previous snapshot, use --at ${name.split('-')[0]}`,
     );
   }

@@ -38,25 +38,26 @@ export async function* mergeKeys<A extends Keyed, B extends Keyed>(
   lefts: SortedBatches<A>,
   rights: SortedBatches<B>,
 ): AsyncGenerator<KeyedPair<A, B>[]> {
-  const [a, b] = [new BatchCursor(lefts), new BatchCursor(rights)];
+  const [leftCursor, rightCursor] = [new BatchCursor(lefts), new BatchCursor(rights)];
   try {
     for (;;) {
-      await a.fill();
-      await b.fill();
-      if (a.isExhausted && b.isExhausted) return;
+      await leftCursor.fill();
+      await rightCursor.fill();
+      if (leftCursor.isExhausted && rightCursor.isExhausted) return;
       const pairs: KeyedPair<A, B>[] = [];
       // Stop when either batch runs out, because its next batch may hold the smallest key.
-      while (!a.needsFill && !b.needsFill) {
+      while (!leftCursor.needsFill && !rightCursor.needsFill) {
         const isLeftFirst =
-          b.head === undefined || (a.head !== undefined && a.head.name < b.head.name);
-        const { name } = (isLeftFirst ? a.head : b.head) as Keyed;
-        pairs.push({ name, left: a.take(name), right: b.take(name) });
+          rightCursor.head === undefined ||
+          (leftCursor.head !== undefined && leftCursor.head.name < rightCursor.head.name);
+        const { name } = (isLeftFirst ? leftCursor.head : rightCursor.head) as Keyed;
+        pairs.push({ name, left: leftCursor.take(name), right: rightCursor.take(name) });
       }
       yield pairs;
     }
   } finally {
-    await a.close();
-    await b.close();
+    await leftCursor.close();
+    await rightCursor.close();
   }
 }
 
@@ -76,9 +77,11 @@ class BatchCursor<T extends Keyed> {
   #batch: readonly T[] = [];
   #index = 0;
 
-  constructor(list: SortedBatches<T>) {
+  constructor(batches: SortedBatches<T>) {
     this.#batches =
-      Symbol.asyncIterator in list ? list[Symbol.asyncIterator]() : list[Symbol.iterator]();
+      Symbol.asyncIterator in batches
+        ? batches[Symbol.asyncIterator]()
+        : batches[Symbol.iterator]();
   }
 
   /** The next item, without consuming it. Undefined if the current batch is used up. */

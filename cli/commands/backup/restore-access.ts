@@ -48,7 +48,7 @@ export function resultWithoutRevocations(
   return { access, revocations: { added: [], skipped: [], foreign: [] } };
 }
 
-const LOAD_COMMAND =
+const LOAD_ROLES_COMMAND =
   'kvctl restore BACKUP --print-roles --identity ADMIN | kvctl role load - --spare-members --identity ADMIN';
 
 /**
@@ -73,8 +73,8 @@ export async function restoreAccess(
   const { cluster } = (job.chain.at(-1) as BackupFile).header;
   // The TLS certificates that this command uses, which tell the target cluster's name and
   // certificate authority (CA). Revocations that were made for another cluster or CA are dropped.
-  const target = settings.identity?.identity;
-  const { access, foreign } = dropForeignRevocations(saved, cluster, target, note);
+  const targetIdentity = settings.identity?.identity;
+  const { access, foreign } = dropForeignRevocations(saved, cluster, targetIdentity, note);
   const result = await applyIfPermitted(job, settings, access, isDryRun);
   return { ...result, revocations: { ...result.revocations, foreign } };
 }
@@ -97,7 +97,7 @@ async function applyIfPermitted(
     if (isNotPermitted(error)) {
       note(`warning: the backup's ${counts} were not restored: ${error.message}`);
       const risk = saved.revoked.size > 0 ? 'accepts revoked certificates' : 'lacks these roles';
-      note(`A new cluster ${risk} until an admin runs: ${LOAD_COMMAND}`);
+      note(`A new cluster ${risk} until an admin runs: ${LOAD_ROLES_COMMAND}`);
       note(
         'That replaces all roles. If the cluster has custom roles, the admin should run `kvctl restore BACKUP` instead, which keeps them.',
       );

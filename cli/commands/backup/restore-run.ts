@@ -97,7 +97,8 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
   // Whether there is nothing to restore: all selected keys have expired, or one of those named by
   // --key has.
   const hasNothingToRestore = job.keys === undefined ? expired.count === keys : expired.count > 0;
-  if (hasNothingToRestore && job.onConflict === 'replace') await refuseToDelete(job, expired);
+  if (hasNothingToRestore && job.onConflict === 'replace')
+    await throwIfSelectedKeysExist(job, expired);
   if (conflicts.count === 0) return keys;
   // The remaining lines only choose the explanation for the conflicts.
   if (job.from !== job.to) throw conflicts.toError('otherPlace');
@@ -110,7 +111,7 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
  * Throws if the cluster has any selected key, because `--replace` would delete it without restoring
  * anything in its place.
  */
-async function refuseToDelete(job: RestoreJob, expired: KeyCounter): Promise<void> {
+async function throwIfSelectedKeysExist(job: RestoreJob, expired: KeyCounter): Promise<void> {
   for await (const { length } of readClusterEntries(job)) {
     if (length === 0) continue;
     const cause =
@@ -276,14 +277,14 @@ async function* scanRange(
   first: Uint8Array,
   lt: Uint8Array | undefined,
 ): AsyncGenerator<KeyEntry[]> {
-  let last: Uint8Array | undefined;
+  let lastKey: Uint8Array | undefined;
   let batch: KeyEntry[] = [];
   let bytes = 0;
   for (let failingSinceMs: number | undefined; ;) {
     try {
-      const range = { gte: last === undefined ? first : keyAfter(last), lt };
+      const range = { gte: lastKey === undefined ? first : keyAfter(lastKey), lt };
       for await (const { key, value, expiresAtMs } of job.kv.scan(range)) {
-        last = key;
+        lastKey = key;
         failingSinceMs = undefined;
         bytes += value.length;
         batch.push({ name: toLatin1(key), value, expiresAtMs });

@@ -71,7 +71,7 @@ interface RestoreOptions {
 }
 
 const MODES = ['replace', 'missing', 'list', 'check', 'print'];
-const TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(?:\.\d{1,3})?)?(?:Z|[+-]\d\d:\d\d)$/;
+const ISO_TIME = /^(\d{4}-\d\d-\d\d)T\d\d:\d\d(:\d\d(?:\.\d{1,3})?)?(?:Z|[+-]\d\d:\d\d)$/;
 
 /**
  * Creates an option that conflicts with the other modes, and with the options in `alsoConflicts`.
@@ -154,10 +154,10 @@ Examples:
  * includes all of that second, because file names are no more precise.
  */
 export function parseSnapshotTime(text: string): number {
-  const full = text.replace(/^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)$/, '$1-$2-$3:$4:$5');
+  const isoText = text.replace(/^(\d{4})(\d\d)(\d\dT\d\d)(\d\d)(\d\dZ)$/, '$1-$2-$3:$4:$5');
   // `new Date(day)` below catches days such as February 30, which `Date.parse` accepts.
-  const [, day, seconds] = TIME.exec(full) ?? [];
-  const atMs = Date.parse(full);
+  const [, day, seconds] = ISO_TIME.exec(isoText) ?? [];
+  const atMs = Date.parse(isoText);
   if (day === undefined || Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
     throw new InvalidArgumentError('Specify a time with a time zone, such as 2026-12-18T16:00Z.');
   }

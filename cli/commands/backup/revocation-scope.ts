@@ -36,11 +36,12 @@ export function dropForeignRevocations(
   target: Identity | undefined,
   note: (line: string) => void,
 ): { access: SavedAccess; foreign: string[] } {
-  const owner = target && findOtherOwner(saved, cluster, target);
-  if (owner === undefined || saved.revoked.size === 0) return { access: saved, foreign: [] };
+  const foreignIssuer = target && describeForeignIssuer(saved, cluster, target);
+  if (foreignIssuer === undefined || saved.revoked.size === 0)
+    return { access: saved, foreign: [] };
   const foreign = [...saved.revoked.keys()];
   note(
-    `not applying the revocations of ${formatNames(foreign)}: they are for certificates of ${owner}, which this cluster does not accept`,
+    `not applying the revocations of ${formatNames(foreign)}: they are for certificates of ${foreignIssuer}, which this cluster does not accept`,
   );
   return { access: { ...saved, revoked: new Map() }, foreign };
 }
@@ -49,7 +50,7 @@ export function dropForeignRevocations(
  * Describes the other CA or cluster that the revocations were made for. Returns undefined if they
  * may apply to `target`.
  */
-function findOtherOwner(
+function describeForeignIssuer(
   { cas }: SavedAccess,
   cluster: string,
   target: Identity,

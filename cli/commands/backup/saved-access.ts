@@ -50,15 +50,17 @@ export async function findSavedAccess(
   folder: BackupFolder | undefined,
   note: Note,
 ): Promise<SavedAccess | undefined> {
-  const last = chain.at(-1) as BackupFile;
-  const later = folder && (await findNewestWithAccess(folder, last.name, note));
-  const source = chain.findLast(({ access }) => access !== undefined) ?? later;
-  if (source?.access === undefined) return undefined;
-  if (source !== last)
-    note(`warning: ${last.name} has no roles and revocations; using those of ${source.name}`);
-  return later?.access === undefined
-    ? source.access
-    : addLaterRevocations(source.access, later.access);
+  const restoredFile = chain.at(-1) as BackupFile;
+  const laterFile = folder && (await findNewestWithAccess(folder, restoredFile.name, note));
+  const sourceFile = chain.findLast(({ access }) => access !== undefined) ?? laterFile;
+  if (sourceFile?.access === undefined) return undefined;
+  if (sourceFile !== restoredFile)
+    note(
+      `warning: ${restoredFile.name} has no roles and revocations; using those of ${sourceFile.name}`,
+    );
+  return laterFile?.access === undefined
+    ? sourceFile.access
+    : addLaterRevocations(sourceFile.access, laterFile.access);
 }
 
 /**

@@ -40,11 +40,11 @@ export interface RestoreSelection {
  * restores it as `old/eu/`.
  */
 export function selectPrefix(chain: BackupChain, prefix?: string, to?: string): RestoreSelection {
-  const saved = savedPrefix(chain);
-  const requested = prefix ?? saved;
-  const from = requested.length > saved.length ? requested : saved;
-  if (!from.startsWith(requested) || !from.startsWith(saved))
-    throw outsideBackupError('--prefix', saved);
+  const backedUpPrefix = savedPrefix(chain);
+  const requested = prefix ?? backedUpPrefix;
+  const from = requested.length > backedUpPrefix.length ? requested : backedUpPrefix;
+  if (!from.startsWith(requested) || !from.startsWith(backedUpPrefix))
+    throw outsideBackupError('--prefix', backedUpPrefix);
   return {
     chain,
     from,
@@ -59,8 +59,9 @@ export function selectKeys(
   names: readonly string[],
   to?: string,
 ): RestoreSelection {
-  const saved = savedPrefix(chain);
-  if (!names.every((name) => name.startsWith(saved))) throw outsideBackupError('--key', saved);
+  const backedUpPrefix = savedPrefix(chain);
+  if (!names.every((name) => name.startsWith(backedUpPrefix)))
+    throw outsideBackupError('--key', backedUpPrefix);
   const keys = new Set(names.toSorted());
   if (to === undefined) return { chain, from: '', to: '', keys, isEntireBackup: false };
   if (keys.size > 1)
@@ -86,8 +87,8 @@ export async function* readSelectedLines(
   const { chain, from, to, keys, isEntireBackup, folder } = selection;
   const missingKeys = new Set(keys);
   let count = 0;
-  for await (const all of readChain(chain)) {
-    const lines = all.filter(({ name }) => keys?.has(name) ?? name.startsWith(from));
+  for await (const allLines of readChain(chain)) {
+    const lines = allLines.filter(({ name }) => keys?.has(name) ?? name.startsWith(from));
     count += lines.length;
     if (keys !== undefined) for (const { name } of lines) missingKeys.delete(name);
     yield from === to
@@ -95,13 +96,13 @@ export async function* readSelectedLines(
       : lines.map((line) => ({ ...line, name: toTargetName(selection, line.name) }));
   }
   // The first `--key` that was not found, if any.
-  const [key] = missingKeys;
-  if (count > 0 && key === undefined) return;
+  const [missingKey] = missingKeys;
+  if (count > 0 && missingKey === undefined) return;
   const isWanted = ({ name }: BackupLine) =>
-    key === undefined ? name.startsWith(from) : name === key;
+    missingKey === undefined ? name.startsWith(from) : name === missingKey;
   const otherSnapshotTime = folder && (await findNewestSnapshotWith(folder, isWanted))?.header.at;
   if (!isEntireBackup || otherSnapshotTime !== undefined)
-    throw keysNotFoundError(selection, key, otherSnapshotTime);
+    throw keysNotFoundError(selection, missingKey, otherSnapshotTime);
 }
 
 /**

@@ -31,12 +31,12 @@ export async function withSingleFile(
   await using handle = await (isFile ? open(path) : spool(path));
   // Reads the file's first byte, to detect gzip.
   const { buffer } = await handle.read(Buffer.alloc(1), 0, 1, 0);
-  const text = () =>
+  const readText = () =>
     normalizeText(
       buffer[0] === GZIP_FIRST_BYTE ? gunzipChunks(name, readChunks(handle)) : readChunks(handle),
     );
-  const start = await countAbandonedBytes(text());
-  const file = await BackupFile.open(name, () => skipBytes(start, text()));
+  const abandonedBytes = await countAbandonedBytes(readText());
+  const file = await BackupFile.open(name, () => skipBytes(abandonedBytes, readText()));
   if (file.header.kind !== 'full') {
     throw usageError(
       `${name} is an incremental backup`,
@@ -54,32 +54,33 @@ async function* normalizeText(chunks: AsyncIterable<Uint8Array>): AsyncGenerator
   let decoder: TextDecoder | undefined;
   // Stands in for the previous chunk's last character: a line break, or a space for anything else.
   // It is prepended and then cut off again, so that line breaks are also collapsed across chunks.
-  let last = '\n';
+  let lastCharacter = '\n';
   for await (const chunk of chunks) {
     decoder ??= new TextDecoder(ENCODINGS[chunk[0] as number]);
     // JSON escapes line breaks, so none of those replaced here is part of a key or value.
-    const text = (last + decoder.decode(chunk, { stream: true })).replaceAll(
+    const text = (lastCharacter + decoder.decode(chunk, { stream: true })).replaceAll(
       /[\r\n]{2,}|\r/g,
       '\n',
     );
-    last = text.endsWith('\n') ? '\n' : ' ';
+    lastCharacter = text.endsWith('\n') ? '\n' : ' ';
     yield Buffer.from(text.slice(1));
   }
-  if (last !== '\n') yield Buffer.from('\n');
+  if (lastCharacter !== '\n') yield Buffer.from('\n');
 }
 
 /** Returns the offset just after the last `ABANDONED_LINE`, or 0 if there is none. */
 async function countAbandonedBytes(chunks: AsyncIterable<Buffer>): Promise<number> {
-  let [read, abandoned] = [0, 0];
-  let window = Buffer.alloc(0);
+  let [bytesRead, abandonedBytes] = [0, 0];
+  let searchBuffer = Buffer.alloc(0);
   for await (const chunk of chunks) {
-    read += chunk.length;
+    bytesRead += chunk.length;
     // Keep the end of the previous chunk, because a marker may span two chunks.
-    window = Buffer.concat([window.subarray(-RESTART_MARKER.length), chunk]);
-    const index = window.lastIndexOf(RESTART_MARKER);
-    if (index !== -1) abandoned = read - window.length + index + RESTART_MARKER.length;
+    searchBuffer = Buffer.concat([searchBuffer.subarray(-RESTART_MARKER.length), chunk]);
+    const index = searchBuffer.lastIndexOf(RESTART_MARKER);
+    if (index !== -1)
+      abandonedBytes = bytesRead - searchBuffer.length + index + RESTART_MARKER.length;
   }
-  return abandoned;
+  return abandonedBytes;
 }
 
 /**

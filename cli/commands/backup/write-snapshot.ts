@@ -87,7 +87,7 @@ export async function writeSnapshot(
 ): Promise<BackupCounts> {
   const file = new BackupFileWriter(buildBackupHeader(task), append, task.pieceCharacters);
   // Counts and hashes all keys of the snapshot, so that a restore can verify the merged chain.
-  const state = new StateHash();
+  const stateHash = new StateHash();
   let deleted = 0;
   for await (const pairs of joinSources(task)) {
     const lines = await fillInValues(task.snapshot, pairs);
@@ -100,15 +100,15 @@ export async function writeSnapshot(
       // A line without a value records a deletion.
       changes.push(line ?? { name, value: undefined, version: '', expiresAt: undefined });
     }
-    state.add(lines.filter((line) => line !== undefined));
+    stateHash.add(lines.filter((line) => line !== undefined));
     await file.add(changes);
-    await task.onKeys(state.keys);
+    await task.onKeys(stateHash.keys);
   }
   // The roles and revocations are read last, to include what was revoked while the backup ran.
   const access = await task.fetchAccess?.();
   if (access !== undefined) await file.addAccess(access);
-  await file.end(state);
-  return { keys: state.keys, changed: file.lines - deleted, deleted, access };
+  await file.end(stateHash);
+  return { keys: stateHash.keys, changed: file.lines - deleted, deleted, access };
 }
 
 /** Joins the chain, the partial file and the snapshot by key. */
@@ -119,9 +119,9 @@ function joinSources({
   part,
 }: BackupWriteTask): AsyncIterable<KeySources[]> {
   // Without a chain, the time 0 makes the scan return all values.
-  const chainMs = chain.at(-1)?.momentMs ?? 0;
+  const chainSnapshotMs = chain.at(-1)?.momentMs ?? 0;
   // The scan omits the values of versions up to this time, which the files probably contain.
-  let valuesAfterMs = part?.momentMs ?? chainMs;
+  let valuesAfterMs = part?.momentMs ?? chainSnapshotMs;
   async function* readPartialFile(): AsyncGenerator<BackupLine[]> {
     try {
       if (part !== undefined) yield* part.lines();
@@ -130,7 +130,7 @@ function joinSources({
       ignoreDamage(error);
     }
     // The partial file has no further keys, so only the chain can supply values from here on.
-    valuesAfterMs = chainMs;
+    valuesAfterMs = chainSnapshotMs;
   }
   async function* scan(): AsyncGenerator<BackupLine[]> {
     const prefix = jsonToBytes(origin.prefix) as Uint8Array;

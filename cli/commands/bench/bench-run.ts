@@ -80,35 +80,37 @@ export class BenchRun extends Benchmark<OperationKind> {
    * for a valid measurement.
    */
   async load(onProgress: (stored: number) => void): Promise<void> {
-    let next = 0;
+    let nextRecord = 0;
     let stored = 0;
     const store = async () => {
-      await this.kv.put(this.#records.key(next++), this.#records.nextValue());
+      await this.kv.put(this.#records.key(nextRecord++), this.#records.nextValue());
       if (++stored % 1_000 === 0) onProgress(stored);
     };
     const maxPutsByBytes = Math.ceil(LOAD_BYTES_IN_FLIGHT / Math.max(1, this.options.valueBytes));
     // The limit of this run: one put per record, however long it takes.
-    const all = { operations: this.options.records, durationMs: Infinity };
-    await runClosedLoop(store, Math.min(LOAD_IN_FLIGHT, maxPutsByBytes), all);
+    const runLimit = { operations: this.options.records, durationMs: Infinity };
+    await runClosedLoop(store, Math.min(LOAD_IN_FLIGHT, maxPutsByBytes), runLimit);
     onProgress(stored);
   }
 
-  async measure(extent: RunLimit): Promise<void> {
+  async measure(limit: RunLimit): Promise<void> {
     const { inFlight, rate } = this.options;
     const run = (startedAtMs: number) => {
       const operation = this.#chooseOperation();
       return this.tally.track(operation, startedAtMs, this.#execute(operation));
     };
     this.tally.durationMs += await (rate === undefined
-      ? runClosedLoop(run, inFlight, extent)
-      : runOpenLoop(run, rate, inFlight, extent));
+      ? runClosedLoop(run, inFlight, limit)
+      : runOpenLoop(run, rate, inFlight, limit));
   }
 
   /** Returns everything measured so far. Throws the first failure if no operation succeeded. */
   result() {
     const { errors, firstError } = this.tally;
-    const all = OPERATIONS.map((kind) => [kind, this.tally.latenciesOf(kind).summary()] as const);
-    const operations = sum(all.map(([, { count }]) => count));
+    const summaries = OPERATIONS.map(
+      (kind) => [kind, this.tally.latenciesOf(kind).summary()] as const,
+    );
+    const operations = sum(summaries.map(([, { count }]) => count));
     if (operations === 0 && firstError !== undefined) throw firstError;
     return {
       seconds: Math.round(this.tally.durationMs) / 1_000,
@@ -117,7 +119,7 @@ export class BenchRun extends Benchmark<OperationKind> {
       errors,
       firstError: firstError instanceof Error ? firstError.message : undefined,
       missing: this.tally.misses,
-      latencies: Object.fromEntries(all.filter(([, { count }]) => count > 0)),
+      latencies: Object.fromEntries(summaries.filter(([, { count }]) => count > 0)),
     };
   }
 

@@ -227,8 +227,10 @@ async function measureCas(flags: BenchFlags, settings: Settings): Promise<void> 
   const table = formatLatencyTable(result.measures, [
     numberColumn('PER SECOND', ([, it]) => formatCount(it.perSecond)),
   ]);
-  const [cas, gets] = [result.casOfPuts, result.linearOfQuorumGets].map((x) => Math.round(x * 100));
-  const summary = `compare-and-sets at ${cas} % of the rate of QUORUM puts, LINEARIZABLE gets at ${gets} % of QUORUM gets`;
+  const [casPercent, getsPercent] = [result.casOfPuts, result.linearOfQuorumGets].map((x) =>
+    Math.round(x * 100),
+  );
+  const summary = `compare-and-sets at ${casPercent} % of the rate of QUORUM puts, LINEARIZABLE gets at ${getsPercent} % of QUORUM gets`;
   const view = { workload: 'cas', inFlight, records, valueBytes, ...result };
   await printView(settings.output, view, `${table}\n${summary}\n`);
   noteErrors(result.errors);

@@ -29,7 +29,7 @@ export class CasRun extends Benchmark<CasOperation> {
    * A ring buffer of the numbers of the records that have no operation in flight. `#taken` and
    * `#returned` are its read and write positions.
    */
-  readonly #free: number[];
+  readonly #freeRecords: number[];
   #taken = 0;
   #returned = 0;
 
@@ -42,7 +42,7 @@ export class CasRun extends Benchmark<CasOperation> {
     const { prefix, valueBytes } = options;
     this.#quorumRecords = new BenchRecords(`${prefix}quorum/`, valueBytes, random);
     this.#casRecords = new BenchRecords(`${prefix}cas/`, valueBytes, random);
-    this.#free = Array.from({ length: options.records }, (_, number) => number);
+    this.#freeRecords = Array.from({ length: options.records }, (_, number) => number);
   }
 
   /** Stores all records of both kinds. Throws the first failure. */
@@ -89,9 +89,9 @@ export class CasRun extends Benchmark<CasOperation> {
 
   async #runOnFreeRecord(operation: CasOperation, startedAtMs: number): Promise<void> {
     const { records } = this.options;
-    const number = this.#free[this.#taken++ % records] as number;
+    const number = this.#freeRecords[this.#taken++ % records] as number;
     await this.tally.track(operation, startedAtMs, this.#execute(operation, number));
-    this.#free[this.#returned++ % records] = number;
+    this.#freeRecords[this.#returned++ % records] = number;
   }
 
   #execute(operation: CasOperation, number: number): Promise<unknown> {

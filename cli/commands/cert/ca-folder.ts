@@ -184,11 +184,18 @@ export class CaFolder {
     renewal: RenewalOptions = {},
   ): Promise<IssuedFile[]> {
     const { validForMs, members } = renewal;
-    const found = await this.#loadIdentities(typeof which === 'string' ? undefined : which);
+    const loadedIdentities = await this.#loadIdentities(
+      typeof which === 'string' ? undefined : which,
+    );
     if (members !== undefined) this.#setMembers(members);
-    const due = which === 'due' ? found.filter(({ identity }) => isDue(identity)) : found;
+    const due =
+      which === 'due'
+        ? loadedIdentities.filter(({ identity }) => isDue(identity))
+        : loadedIdentities;
     const chosen =
-      typeof which === 'string' ? await this.#filterRenewable(due, found, renewal) : found;
+      typeof which === 'string'
+        ? await this.#filterRenewable(due, loadedIdentities, renewal)
+        : loadedIdentities;
     if (chosen.length === 0 && members === undefined) return [];
     const { cluster, authorities } = this.state;
     // Passing the existing CA keeps its key and name, so the certificates it has signed stay valid.
@@ -212,8 +219,8 @@ export class CaFolder {
   async replaceCa(
     renewal: RenewalOptions = {},
   ): Promise<{ readonly run: number; readonly issued: IssuedFile[] }> {
-    const found = await this.#loadIdentities();
-    const identities = await this.#filterRenewable(found, found, renewal);
+    const loadedIdentities = await this.#loadIdentities();
+    const identities = await this.#filterRenewable(loadedIdentities, loadedIdentities, renewal);
     const { cluster, authorities, rotationRuns } = this.state;
     // The first run creates the new CA.
     if (authorities.length === 1) {
@@ -229,7 +236,7 @@ export class CaFolder {
     const issued = await this.#reissue(identities, renewal.validForMs);
     // Move skipped identities away, because a file signed by the old CA would make every later
     // renewal fail.
-    const skipped = isLastRun ? found.filter((one) => !identities.includes(one)) : [];
+    const skipped = isLastRun ? loadedIdentities.filter((one) => !identities.includes(one)) : [];
     for (const { pathOrPem } of skipped) await rename(pathOrPem, `${pathOrPem}.old`);
     await this.#saveCa();
     return { run, issued };
@@ -242,30 +249,31 @@ export class CaFolder {
   #setMembers(next: readonly Member[]): void {
     // Formatting and parsing the list again validates it.
     const members = parseSetting('members', formatMemberList(next), 'the member list');
-    const first = parseSetting(
+    const previousFounders = parseSetting(
       'members',
       this.state.founders ?? formatMemberList(this.members),
       'founders',
     );
-    const moved = first.map((founder) => ({
+    const updatedFounders = previousFounders.map((founder) => ({
       ...founder,
       address: members.find(({ id }) => id === founder.id)?.address ?? founder.address,
     }));
     // A founder may have moved to the address of a founder that has left. A list must not contain
     // an address twice, so in that case the old addresses stay, and nodes find each other through
     // their seed addresses.
-    const isValid = new Set(moved.map(({ address }) => address)).size === moved.length;
-    const founders = formatMemberList(isValid ? moved : first);
+    const hasUniqueAddresses =
+      new Set(updatedFounders.map(({ address }) => address)).size === updatedFounders.length;
+    const founders = formatMemberList(hasUniqueAddresses ? updatedFounders : previousFounders);
     const hasChanged = this.state.founders !== undefined || founders !== formatMemberList(members);
     this.state = { ...this.state, members, founders: hasChanged ? founders : undefined };
   }
 
   /**
-   * Returns `wanted` without revoked names and former members, which a new certificate would
+   * Returns `candidates` without revoked names and former members, which a new certificate would
    * readmit.
    */
   async #filterRenewable(
-    wanted: readonly IdentitySource[],
+    candidates: readonly IdentitySource[],
     all: readonly IdentitySource[],
     { fetchRevocations, onSkip }: RenewalOptions,
   ): Promise<IdentitySource[]> {
@@ -273,9 +281,9 @@ export class CaFolder {
     const credentials = ['admin', NODE_ROLE].flatMap((role) =>
       all.filter(({ identity }) => identity.holder.role === role),
     );
-    if (fetchRevocations !== undefined && wanted.length > 0)
+    if (fetchRevocations !== undefined && candidates.length > 0)
       revocations.replace(await fetchRevocations(credentials));
-    return wanted.filter(({ identity: { holder } }) => {
+    return candidates.filter(({ identity: { holder } }) => {
       const hasLeft =
         holder.role === NODE_ROLE && !this.members.some(({ id }) => id === holder.name);
       const reason =
@@ -295,12 +303,14 @@ export class CaFolder {
     const source = new IdentitySource(this.#fileOf(name));
     const { identity, label } = source;
     // Without this check, anyone who can put a file into the folder could get it signed.
-    const isOurs = this.state.authorities.some(({ certificate }) =>
+    const isSignedByThisCa = this.state.authorities.some(({ certificate }) =>
       isSignedBy(identity.certificate, certificate),
     );
-    if (isOurs && identity.holder.name === name) return source;
+    if (isSignedByThisCa && identity.holder.name === name) return source;
     throw usageError(
-      isOurs ? `${label} belongs to ${identity.holder.name}` : `${label} is signed by another CA`,
+      isSignedByThisCa
+        ? `${label} belongs to ${identity.holder.name}`
+        : `${label} is signed by another CA`,
       'Nothing was changed. Move that file out of the folder.',
     );
   }
@@ -333,19 +343,22 @@ export class CaFolder {
     const hosts = role === NODE_ROLE ? [...new Set([name, host ?? name, 'localhost'])] : [];
     const validity = validityFromNow(validForMs);
     const uris = [`quorate://${cluster}/${role}/${name}`];
-    const own = await issueCertificate(signer, { name, uris, hosts, ...validity });
+    const certifiedKey = await issueCertificate(signer, { name, uris, hosts, ...validity });
     // The signer comes last, so that a file that is truncated anywhere is not a valid identity.
     const trusted = [...authorities.filter((each) => each !== signer), signer].map(
       ({ certificate }) => certificate,
     );
-    await this.#replaceFile(name, `${formatMemberLines(this.state)}${formatPem(own, trusted)}`);
+    await this.#replaceFile(
+      name,
+      `${formatMemberLines(this.state)}${formatPem(certifiedKey, trusted)}`,
+    );
     return { file: this.#fileOf(name), name, role, endsAtMs: validity.notAfterMs, host };
   }
 
   #saveCa(): Promise<void> {
     const { cluster, authorities, rotationRuns } = this.state;
-    const head = `cluster: ${cluster}\n${formatMemberLines(this.state)}new-ca runs: ${rotationRuns}\n`;
-    return this.#replaceFile('ca', head + authorities.map((each) => formatPem(each)).join(''));
+    const header = `cluster: ${cluster}\n${formatMemberLines(this.state)}new-ca runs: ${rotationRuns}\n`;
+    return this.#replaceFile('ca', header + authorities.map((each) => formatPem(each)).join(''));
   }
 
   async #replaceFile(name: string, text: string): Promise<void> {

@@ -116,17 +116,17 @@ function parseNewMembers(
   names: readonly string[],
   { members: list, address }: RenewOptions,
 ): Member[] | undefined {
-  const parse = (texts: string[], origin: string): Member[] =>
+  const parseKeepingZones = (texts: string[], origin: string): Member[] =>
     parseSetting('members', texts, origin).map((member, index) => {
       // The text after a slash is the zone.
       if (texts[index]?.includes('/')) return member;
       return { ...member, zone: members.find(({ id }) => id === member.id)?.zone ?? member.zone };
     });
-  if (list !== undefined) return parse(list.split(','), '--members');
+  if (list !== undefined) return parseKeepingZones(list.split(','), '--members');
   if (address === undefined) return undefined;
   const ids = members.map(({ id }) => id);
   if (names.length !== 1 || !ids.includes(names[0] as string))
     throw usageError(`--address: name exactly one of the members ${ids.join(', ')}`);
-  const [moved] = parse([`${names[0]}=${address}`], '--address');
+  const [moved] = parseKeepingZones([`${names[0]}=${address}`], '--address');
   return members.map((member) => (member.id === moved?.id ? moved : member));
 }

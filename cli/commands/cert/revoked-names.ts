@@ -22,8 +22,9 @@ export async function fetchRevokedNames(
 ): Promise<ReadonlyMap<string, number>> {
   let problem = 'the folder has no admin identity';
   for (const identity of settings.identity ? [settings.identity] : identities) {
-    const listed = hasEndpoints ? undefined : parseMemberEndpoints(identity.identity);
-    const endpoints = listed === undefined ? settings.endpoints : parseEndpoints(listed);
+    const memberEndpoints = hasEndpoints ? undefined : parseMemberEndpoints(identity.identity);
+    const endpoints =
+      memberEndpoints === undefined ? settings.endpoints : parseEndpoints(memberEndpoints);
     try {
       // `ACCESS_KEY` holds the cluster's roles and revocations.
       const stored = await withKv({ ...settings, identity, endpoints }, (kv) => kv.get(ACCESS_KEY));

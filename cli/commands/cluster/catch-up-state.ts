@@ -92,12 +92,12 @@ export class CatchUpState {
    */
   #explainLag(status: ClusterStatus, node: ObservedMember): string | undefined {
     const { id, report } = node;
-    const needed = this.#findPeersToCompare(status, node);
+    const peersToCompare = this.#findPeersToCompare(status, node);
     if (report === undefined) return 'does not answer';
     if (report.state !== 'serving') return `is ${report.state}`;
-    if (needed.length === 0) return undefined;
-    const problem = needed.some((peer) => reaches(node, peer)) && this.#problems.get(id);
-    return `may lack writes that only ${formatNames(needed)} had${problem ? ` (${problem})` : ''}`;
+    if (peersToCompare.length === 0) return undefined;
+    const problem = peersToCompare.some((peer) => reaches(node, peer)) && this.#problems.get(id);
+    return `may lack writes that only ${formatNames(peersToCompare)} had${problem ? ` (${problem})` : ''}`;
   }
 
   /** The replicas that may have acknowledged a write which the node lacks. Empty if it is current. */
@@ -108,7 +108,7 @@ export class CatchUpState {
       QUORUM,
       ...otherZones.map((zone) => ({ level: 'LOCAL_QUORUM', zone }) as const),
     ];
-    const needed = listReplicaSets(status)
+    const peersToCompare = listReplicaSets(status)
       .filter((replicas) => idsOf(replicas).includes(node.id))
       .flatMap((replicas) => {
         const uncompared = replicas.filter(
@@ -118,7 +118,7 @@ export class CatchUpState {
           .filter((write) => formsQuorum(uncompared, replicas, write))
           .flatMap((write) => uncompared.filter((member) => countsTowardLevel(write, member)));
       });
-    return [...new Set(idsOf(needed))].sort();
+    return [...new Set(idsOf(peersToCompare))].sort();
   }
 }
 

@@ -46,12 +46,12 @@ export async function previewChange(
   const joining = planned.members
     .filter(({ id }) => !idsOf(members).includes(id))
     .map((member) => ({ ...member, address: member.address || NO_ADDRESS }));
-  const all = [...members, ...joining];
+  const allMembers = [...members, ...joining];
   // Fetch the status of the current and the joining nodes.
   const nodes = await withMembers(
     settings,
-    { ...cluster, members: all },
-    idsOf(all),
+    { ...cluster, members: allMembers },
+    idsOf(allMembers),
     (node) => node,
   );
   const status = { cluster, nodes };

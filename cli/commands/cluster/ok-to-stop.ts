@@ -34,8 +34,8 @@ Exit codes:
 Example:
   kvctl cluster ok-to-stop n2 --wait 10m && ssh db2 systemctl restart quorate`,
     )
-    .run(async (settings, named: string[], { wait = 0 }: { wait?: number }) => {
-      const nodes = [...new Set(named)];
+    .run(async (settings, requestedIds: string[], { wait = 0 }: { wait?: number }) => {
+      const nodes = [...new Set(requestedIds)];
       await reportStopCheck(settings, nodes, await waitUntilSafe(settings, nodes, wait));
     });
 }

@@ -92,7 +92,7 @@ export async function waitForTurn(
   waitMs: number,
   signal?: AbortSignal,
 ): Promise<StopCheck> {
-  let status: ClusterStatus | undefined;
+  let clusterStatus: ClusterStatus | undefined;
   let nodeId = '';
   // `isConfirming` marks the second check, which runs right after `stopping` was announced.
   const checkOnce = async (isConfirming = false): Promise<StopCheck> => {
@@ -105,16 +105,17 @@ export async function waitForTurn(
       await node.announceStop('stopping').catch(asKvError);
       return safeBecause(`it is ${nodeStatus.state}, so the cluster does not rely on it`);
     }
-    status = await fetchStatusWithNewestList(settings, status);
+    clusterStatus = await fetchStatusWithNewestList(settings, clusterStatus);
     // `check` says whether stopping is safe now, and `intent` is what to announce next.
-    const { check, intent } = decideTurn(status, nodeStatus.nodeId, settings);
+    const { check, intent } = decideTurn(clusterStatus, nodeStatus.nodeId, settings);
     // A release that reports no intent cannot take announcements.
     if (!nodeStatus.conditions?.stopIntent) return check;
-    const previous = await node.announceStop(intent);
+    const previousIntent = await node.announceStop(intent);
     // A yes counts only if `stopping` was in place throughout the check: in the status read before
     // it, and still when it was renewed just now. If two callers both announce first and check
     // afterwards, at least one sees the other.
-    const wasAnnounced = nodeStatus.conditions.stopIntent === 'stopping' && previous === 'stopping';
+    const wasAnnounced =
+      nodeStatus.conditions.stopIntent === 'stopping' && previousIntent === 'stopping';
     if (check.answer !== 'yes' || wasAnnounced) return check;
     return isConfirming ? unsafeBecause('its reservation was lost') : checkOnce(true);
   };
@@ -122,7 +123,8 @@ export async function waitForTurn(
   let result: StopCheck | undefined;
   try {
     result = await pollUntilDecided(settings, waitMs, checkOnce);
-    if (result.answer === 'yes') await announceToPeers(nodeId, settings, status).catch(asKvError);
+    if (result.answer === 'yes')
+      await announceToPeers(nodeId, settings, clusterStatus).catch(asKvError);
     return result;
   } finally {
     // If this call fails, the announcement expires instead.

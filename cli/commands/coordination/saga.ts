@@ -53,8 +53,8 @@ export function sagaCommand(): KvCommand {
     .details(`${STATES}\n\nExample:\n  kvctl saga list buy --all`)
     .run(async (settings, saga: string | undefined, options: ListFlags) => {
       const runs: Row[] = [];
-      await withKv(settings, async (all) => {
-        const kv = all.namespace(`${options.namespace ?? ''}saga/`);
+      await withKv(settings, async (rootKv) => {
+        const kv = rootKv.namespace(`${options.namespace ?? ''}saga/`);
         const prefix = saga === undefined ? '' : `${saga}/`;
         for await (const { key } of kv.scan({ prefix, keysOnly: true })) {
           const [name = '', kind, ...id] = Buffer.from(key).toString().split('/');

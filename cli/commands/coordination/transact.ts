@@ -129,16 +129,20 @@ function addChange(transaction: Transaction<Uint8Array>, json: Fields): PlannedW
 
 /** Adds a check. Returns an empty array, or a message if the line is invalid. */
 function addCheck(transaction: Transaction<Uint8Array>, json: Fields): PlannedWrite[] | string {
-  const { op: _, key, ...rest } = json;
-  const bytes = jsonToBytes(key);
-  if (bytes === undefined) return 'key: must be text or {"base64": ...}';
-  const value = jsonToBytes(rest['value']);
+  const { op: _, key, ...conditions } = json;
+  const keyBytes = jsonToBytes(key);
+  if (keyBytes === undefined) return 'key: must be text or {"base64": ...}';
+  const value = jsonToBytes(conditions['value']);
   const expected =
-    rest['absent'] === true ? 'absent' : value ? { value } : parseVersion(String(rest['version']));
-  if (expected === undefined || Object.keys(rest).length > 1) {
+    conditions['absent'] === true
+      ? 'absent'
+      : value
+        ? { value }
+        : parseVersion(String(conditions['version']));
+  if (expected === undefined || Object.keys(conditions).length > 1) {
     return 'a check takes exactly one of "value" (text), "version" (from kvctl get --with-version) and "absent":true';
   }
-  transaction.check(bytes, expected);
+  transaction.check(keyBytes, expected);
   return [];
 }
 

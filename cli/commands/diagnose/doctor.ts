@@ -54,13 +54,15 @@ export function doctorCommand(): KvCommand {
     )
     .run(async (settings, options: DoctorFlags, command: KvCommand) => {
       const { output, timeoutMs } = settings;
-      const isDefault = command.getOptionValueSourceWithGlobals('timeout') === 'default';
+      const isDefaultTimeout = command.getOptionValueSourceWithGlobals('timeout') === 'default';
       // `performance.now()` is the time since this process started.
       const scaledMs = Math.min(
         Math.round(STARTUP_TIME_FACTOR * performance.now()),
         MAX_TIMEOUT_MS,
       );
-      const statusTimeoutMs = isDefault ? Math.max(MIN_STATUS_TIMEOUT_MS, scaledMs) : timeoutMs;
+      const statusTimeoutMs = isDefaultTimeout
+        ? Math.max(MIN_STATUS_TIMEOUT_MS, scaledMs)
+        : timeoutMs;
       const unfiltered = await diagnose({ ...settings, statusTimeoutMs }, options.probe);
       const findings = unfiltered.findings.filter(
         (each) => !(options.acceptLayout && isAboutLayout(each)),
@@ -85,8 +87,8 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
   };
   const detailsByNode = new Map<string, Pick<ObservedMember, 'welcome' | 'slow'>>();
   // Errors of the `slow` call, which returns a node's slow requests, hot keys and busiest clients.
-  const slowCallErrors: KvError[] = [];
-  const recordSlowCallError = (error: unknown) => void slowCallErrors.push(asKvError(error));
+  const slowReportErrors: KvError[] = [];
+  const recordSlowReportError = (error: unknown) => void slowReportErrors.push(asKvError(error));
   const probeErrors = new Map<string, KvError | undefined>();
   const { cluster, nodes } = await fetchClusterStatus(
     settings,
@@ -97,7 +99,7 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
       const welcome = await client.describe();
       detailsByNode.set(nodeId, {
         welcome,
-        slow: load && (await client.slow().catch(recordSlowCallError)),
+        slow: load && (await client.slow().catch(recordSlowReportError)),
       });
       if (load && shouldProbe)
         probeErrors.set(nodeId, await probe(client, nodeId).catch(asKvError));
@@ -122,7 +124,7 @@ export async function diagnose(baseSettings: Settings, shouldProbe = false): Pro
     listResponding(status).some(({ report }) => report.conditions?.unsafeFaults)
   )
     notes.push('This local cluster runs with --unsafe-faults, so that you can inject faults.');
-  if (slowCallErrors.some(({ code }) => code === 'FORBIDDEN')) {
+  if (slowReportErrors.some(({ code }) => code === 'FORBIDDEN')) {
     notes.push('Hot keys and client addresses are omitted: they require the admin role.');
   }
   notes.push(...describeTradeOffs(status), ...describeOutdatedSettings(status));

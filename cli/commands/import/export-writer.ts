@@ -35,12 +35,12 @@ export interface ExportPlan {
 }
 
 export function createExportWriter(plan: ExportPlan): ExportWriter {
-  const text = plan.valuesOnly ? formatJsonValue : formatExportEntry;
+  const formatEntry = plan.valuesOnly ? formatJsonValue : formatExportEntry;
   // Wraps the entries in one JSON array, with commas between them.
-  if (plan.format === 'json') return createArrayWriter(text);
+  if (plan.format === 'json') return createArrayWriter(formatEntry);
   if (plan.format === 'csv')
     return plan.valuesOnly ? createValueCsvWriter(plan) : createEntryCsvWriter(plan);
-  return { entry: (entry) => `${text(entry)}\n`, end: () => '' };
+  return { entry: (entry) => `${formatEntry(entry)}\n`, end: () => '' };
 }
 
 export function formatExportEntry({ key, value, version, expiresAtMs }: Entry<Uint8Array>): string {
@@ -95,19 +95,19 @@ function createValueCsvWriter(plan: ExportPlan): ExportWriter {
       }
       const fields = record as Record<string, unknown>;
       columns ??= Object.keys(fields);
-      const known = columns;
-      const extra = Object.keys(fields).find((name) => !known.includes(name));
-      if (extra !== undefined) {
+      const columnNames = columns;
+      const fieldWithoutColumn = Object.keys(fields).find((name) => !columnNames.includes(name));
+      if (fieldWithoutColumn !== undefined) {
         throw notExportable(
           entry,
-          `has a field "${extra}", for which there is no column`,
+          `has a field "${fieldWithoutColumn}", for which there is no column`,
           'Name all columns with --columns, or use --format jsonl.',
         );
       }
       // Non-string fields are copied as they were written, because parsed numbers could lose
       // digits.
       const fieldTexts = splitJsonMembers(compactJson(text));
-      const cells = known.map((name) => {
+      const cells = columnNames.map((name) => {
         const value = Object.hasOwn(fields, name) ? fields[name] : undefined;
         if (value === undefined || value === null) return '';
         return typeof value === 'string' ? value : (fieldTexts.get(name) as string);
@@ -115,7 +115,7 @@ function createValueCsvWriter(plan: ExportPlan): ExportWriter {
       // `kvctl import` and spreadsheets skip a row of blanks, unless its cells are quoted. The
       // pattern /^/ below matches, and therefore quotes, every cell.
       const isBlankRow = cells.every((cell) => cell.trim() === '');
-      const header = isFirst ? formatCsvRow(known, separator, AMBIGUOUS_COLUMN_NAME) : '';
+      const header = isFirst ? formatCsvRow(columnNames, separator, AMBIGUOUS_COLUMN_NAME) : '';
       isFirst = false;
       return header + formatCsvRow(cells, separator, isBlankRow ? /^/ : undefined);
     },

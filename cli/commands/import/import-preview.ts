@@ -15,9 +15,9 @@ export function createPreviewTarget(kv: Kv<Uint8Array>, preview: Preview): PutTa
       if (expiry !== undefined && 'expiresAtMs' in expiry) {
         // The cluster rejects an expiry that is before the write's version, or over ten years after
         // it. `checkExpiry` applies that rule to a version with the cluster's current time.
-        const now = { ...ZERO_VERSION, wallMs: Math.floor(Date.now() + clockOffsetMs) };
-        const refused = checkExpiry(now, expiry.expiresAtMs);
-        if (refused !== undefined) throw refused;
+        const versionNow = { ...ZERO_VERSION, wallMs: Math.floor(Date.now() + clockOffsetMs) };
+        const expiryError = checkExpiry(versionNow, expiry.expiresAtMs);
+        if (expiryError !== undefined) throw expiryError;
       }
       // Reads the key, and prints whether the put would create or overwrite it.
       await preview.simulate(kv, { type: 'put', key, value });

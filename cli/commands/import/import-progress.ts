@@ -78,20 +78,20 @@ export class ImportProgress {
   /** The first few rejections of this run, which are shown to the user. */
   readonly firstRejections: Rejection[] = [];
   /** The number of records that this run has stored. */
-  stored = 0;
+  storedThisRun = 0;
   /** The number of records that this run has left out because they had already expired. */
-  expired = 0;
+  expiredThisRun = 0;
   /**
    * The number of records that this run has left out because of `--skip-leased` or `--only-leased`.
    */
-  skipped = 0;
+  skippedThisRun = 0;
   /**
    * The number of records that had a lease in etcd. It covers all runs without being saved, because
    * each run reads the input from the start.
    */
-  leased = 0;
+  leasedInAllRuns = 0;
   /** The number of records rejected by this run and by the runs that it resumes. */
-  rejected: number;
+  rejectedInAllRuns: number;
   /** Whether the last {@link save} succeeded, and its resume point still exists. */
   isSaved = false;
   /**
@@ -99,7 +99,7 @@ export class ImportProgress {
    * them again, so the resume point must not count them. For example, if record 5 is rejected while
    * record 3 is in flight, the next run starts at record 3.
    */
-  readonly #rejectedAhead = new Set<number>();
+  readonly #rejectedBeyondResumePoint = new Set<number>();
 
   /** Throws if the resume point does not match this import, or if a file cannot be written. */
   constructor(options: ImportProgressOptions) {
@@ -109,7 +109,7 @@ export class ImportProgress {
     const point =
       resumeFile === undefined || isRestart ? undefined : readResumePoint(resumeFile, input, plan);
     this.resumedAfter = point?.records ?? 0;
-    this.rejected = point?.rejected ?? 0;
+    this.rejectedInAllRuns = point?.rejected ?? 0;
     this.#finishedPrefix = new AcknowledgedPrefix(point?.records, point?.byte);
     this.#rejectsFd =
       rejectsFile === undefined || isDryRun
@@ -132,24 +132,24 @@ export class ImportProgress {
   }
 
   recordStored(index: number): void {
-    this.stored++;
+    this.storedThisRun++;
     this.#markFinished(index);
   }
 
   recordExpired(index: number): void {
-    this.expired++;
+    this.expiredThisRun++;
     this.#markFinished(index);
   }
 
   recordSkipped(index: number): void {
-    this.skipped++;
+    this.skippedThisRun++;
     this.#markFinished(index);
   }
 
   recordRejected(index: number, reason: string): void {
     const { line, text } = this.#pending.get(index) as PendingRecord;
-    this.rejected++;
-    if (this.options.resumeFile !== undefined) this.#rejectedAhead.add(index);
+    this.rejectedInAllRuns++;
+    if (this.options.resumeFile !== undefined) this.#rejectedBeyondResumePoint.add(index);
     if (this.firstRejections.length < MAX_REJECTIONS_SHOWN)
       this.firstRejections.push({ index, line, reason });
     if (this.#rejectsFd !== undefined) {
@@ -164,11 +164,17 @@ export class ImportProgress {
     if (resumeFile === undefined || this.records === 0) return;
     this.isSaved = false;
     const { records, byte } = this;
-    for (const index of this.#rejectedAhead) {
-      if (index < records) this.#rejectedAhead.delete(index);
+    for (const index of this.#rejectedBeyondResumePoint) {
+      if (index < records) this.#rejectedBeyondResumePoint.delete(index);
     }
-    const rejected = this.rejected - this.#rejectedAhead.size;
-    writeResumePoint(resumeFile, { input, plan, records, byte, rejected });
+    const rejectedBeforeResumePoint = this.rejectedInAllRuns - this.#rejectedBeyondResumePoint.size;
+    writeResumePoint(resumeFile, {
+      input,
+      plan,
+      records,
+      byte,
+      rejected: rejectedBeforeResumePoint,
+    });
     this.isSaved = true;
   }
 

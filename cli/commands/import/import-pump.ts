@@ -62,7 +62,7 @@ export class ImportPump {
   readonly #stop = new AbortController();
 
   constructor(
-    private readonly kv: PutTarget,
+    private readonly target: PutTarget,
     private readonly options: PumpOptions,
   ) {
     // Each put that waits for a retry listens to the signal.
@@ -125,7 +125,7 @@ export class ImportPump {
     const startedAtMs = performance.now();
     for (let pauseMs = INITIAL_BACKOFF_MS; ; pauseMs = Math.min(pauseMs * 2, MAX_BACKOFF_MS)) {
       try {
-        const result = await this.kv.put(key, value, expiry);
+        const result = await this.target.put(key, value, expiry);
         this.#updateRetrying(undefined);
         this.options.onDone(index, result === SKIPPED);
         return;
@@ -175,8 +175,8 @@ export class ImportPump {
  */
 function hadExpired(error: KvError, expiry: ImportedExpiry | undefined): boolean {
   if (expiry === undefined || !('expiresAtMs' in expiry)) return false;
-  const isPast = expiry.expiresAtMs < Date.now() + MAX_TTL_MS / 2;
-  return isPast && error.field === 'expiresAtMs';
+  const isNearerToPast = expiry.expiresAtMs < Date.now() + MAX_TTL_MS / 2;
+  return isNearerToPast && error.field === 'expiresAtMs';
 }
 
 /** Returns whether the record itself was rejected, so that other records may still succeed. */

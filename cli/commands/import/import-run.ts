@@ -34,16 +34,16 @@ const MAX_RECORDS_AHEAD = 16_384;
  * import, it waits for the puts in flight and saves the resume point before it throws.
  */
 export async function runImport(
-  kv: PutTarget,
+  target: PutTarget,
   input: Input,
   plan: ImportPlan,
   settings: ImportSettings,
   importProgress: ImportProgress,
 ): Promise<void> {
-  let progress: Progress | undefined;
+  let progressLine: Progress | undefined;
   // Prints through the progress line once that exists, so that the two do not garble each other.
-  const notify = (text: string) => (progress ?? { note }).note(text);
-  const pump = new ImportPump(kv, {
+  const notify = (text: string) => (progressLine ?? { note }).note(text);
+  const pump = new ImportPump(target, {
     ...settings,
     onDone: (index, wasSkipped) =>
       wasSkipped ? importProgress.recordSkipped(index) : importProgress.recordStored(index),
@@ -69,23 +69,23 @@ export async function runImport(
     pump.stop();
     input.chunks.destroy();
   });
-  let isWarned = false;
+  let hasWarnedOfSaveFailure = false;
   const save = () => {
     try {
       importProgress.save();
     } catch (error) {
       // The import can continue, but after an interruption it would start from the beginning.
       const warning = 'warning: the progress cannot be saved, and an interruption would lose it';
-      if (!isWarned) notify(`${warning}: ${(error as Error).message}`);
-      isWarned = true;
+      if (!hasWarnedOfSaveFailure) notify(`${warning}: ${(error as Error).message}`);
+      hasWarnedOfSaveFailure = true;
     }
   };
   const saveTimer = setInterval(save, SAVE_INTERVAL_MS);
-  const show = () => progress?.update(importProgress.byte, importProgress.records);
+  const show = () => progressLine?.update(importProgress.byte, importProgress.records);
   const progressTimer = setInterval(show, PROGRESS_INTERVAL_MS);
   try {
     const { batches, hasFileOffsets } = await openRecords(input, settings.source, notify);
-    progress = new Progress({
+    progressLine = new Progress({
       verb: 'imported',
       items: 'records',
       // The file size is a usable total only if the input is not converted from another encoding.
@@ -112,7 +112,7 @@ export async function runImport(
   } finally {
     clearInterval(saveTimer);
     clearInterval(progressTimer);
-    progress?.stop();
+    progressLine?.stop();
   }
 }
 
@@ -127,15 +127,15 @@ export async function checkExpiryFields(
   source: SourceOptions,
 ): Promise<void> {
   // Tracks which fields the records have. `stats` is undefined for a pipe.
-  const unused = new UnusedFields(plan);
-  if (stats === undefined || unused.hasSeenExpiryFields) return;
+  const unusedFields = new UnusedFields(plan);
+  if (stats === undefined || unusedFields.hasSeenExpiryFields) return;
   const input = openInput(path, '');
   let hasRecords = false;
   try {
     const { batches } = await openRecords(input, source, () => {});
     for await (const records of batches) {
-      for (const record of records) if ('value' in record) unused.inspect(record.value);
-      if (unused.hasSeenExpiryFields) return;
+      for (const record of records) if ('value' in record) unusedFields.inspect(record.value);
+      if (unusedFields.hasSeenExpiryFields) return;
       hasRecords ||= records.length > 0;
     }
   } finally {
@@ -143,7 +143,7 @@ export async function checkExpiryFields(
   }
   // Throws if a named expiry field is in no record, or returns warnings that the import itself
   // prints later.
-  if (hasRecords) unused.end();
+  if (hasRecords) unusedFields.end();
 }
 
 /** Passes each record to the pump, except for those that earlier runs have finished. */
@@ -154,7 +154,7 @@ async function pumpRecords(
   importProgress: ImportProgress,
   warn: (text: string) => void,
 ): Promise<void> {
-  const unused = new UnusedFields(plan);
+  const unusedFields = new UnusedFields(plan);
   const { resumedAfter, byte: resumedByte } = importProgress;
   let index = 0;
   for await (const records of batches) {
@@ -162,9 +162,9 @@ async function pumpRecords(
       // A valid record has `value` and `json`. An unparsable one has only its `text` and a problem.
       const { line, endByte } = record;
       const isLeased = 'value' in record && record.isLeased === true;
-      if (isLeased) importProgress.leased++;
+      if (isLeased) importProgress.leasedInAllRuns++;
       if ('value' in record)
-        for (const text of unused.inspect(record.value)) warn(`${text}. ${REIMPORT_WARNING}`);
+        for (const text of unusedFields.inspect(record.value)) warn(`${text}. ${REIMPORT_WARNING}`);
       if (index < resumedAfter) {
         // Skip the records of earlier runs, and check that the last of them ends at the saved
         // offset. An earlier release may have split the same file into different records.
@@ -192,7 +192,7 @@ async function pumpRecords(
       index++;
     }
   }
-  if (index > 0) for (const text of unused.end()) warn(text);
+  if (index > 0) for (const text of unusedFields.end()) warn(text);
 }
 
 function resumeMismatchError(records: number): CommandFailure {

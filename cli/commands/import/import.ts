@@ -174,13 +174,13 @@ Examples:
         progress.close();
         noteProblems(progress, options);
       }
-      if (preview && progress.expired > 0)
-        note(`It would skip ${formatItems(progress.expired, 'expired record')}.`);
+      if (preview && progress.expiredThisRun > 0)
+        note(`It would skip ${formatItems(progress.expiredThisRun, 'expired record')}.`);
       await (preview?.end() ??
         printReport(settings.output, progress, performance.now() - startedAtMs));
-      if (progress.leased > 0 && plan.leases === undefined && plan.ttlMs === undefined)
-        note(formatLeaseWarning(progress.leased, preview !== undefined));
-      if (progress.rejected > 0) process.exitCode = EXIT.error;
+      if (progress.leasedInAllRuns > 0 && plan.leases === undefined && plan.ttlMs === undefined)
+        note(formatLeaseWarning(progress.leasedInAllRuns, preview !== undefined));
+      if (progress.rejectedInAllRuns > 0) process.exitCode = EXIT.error;
     });
 }
 
@@ -232,12 +232,12 @@ function notePartialProgress(
     note(
       `Done so far: ${formatItems(progress.records, 'record')}. To resume, run the same command again (progress is in ${resumeFile}).`,
     );
-  } else if (progress.stored > 0) {
+  } else if (progress.storedThisRun > 0) {
     const couldResume = resumeFile === undefined && !(error instanceof UnreadableInputError);
     const resumeHint = couldResume
       ? ' With --resume-file, the next import could continue after an interruption.'
       : '';
-    note(`Stored before the error: ${formatItems(progress.stored, 'record')}.${resumeHint}`);
+    note(`Stored before the error: ${formatItems(progress.storedThisRun, 'record')}.${resumeHint}`);
   } else if (error instanceof UnreadableInputError) {
     note('Nothing was stored.');
   }
@@ -265,23 +265,30 @@ function parseSeparator(text: string): string {
  * this one resumes.
  */
 function printReport(format: Format, progress: ImportProgress, durationMs: number): Promise<void> {
-  const { stored, rejected, expired, skipped, duplicates, resumedAfter } = progress;
+  const {
+    storedThisRun,
+    rejectedInAllRuns,
+    expiredThisRun,
+    skippedThisRun,
+    duplicates,
+    resumedAfter,
+  } = progress;
   const view = {
-    stored,
-    rejected,
-    expired,
-    skipped,
+    stored: storedThisRun,
+    rejected: rejectedInAllRuns,
+    expired: expiredThisRun,
+    skipped: skippedThisRun,
     duplicates: duplicates.count,
     duplicatesAreMore: duplicates.isFull,
     resumedAfter,
     durationMs: Math.round(durationMs),
-    perSecond: computeRatePerSecond(stored, durationMs),
+    perSecond: computeRatePerSecond(storedThisRun, durationMs),
   };
   const fields = Object.entries({
-    stored: formatCount(stored),
-    rejected: formatCount(rejected),
-    ...(expired > 0 && { 'had expired': formatCount(expired) }),
-    ...(skipped > 0 && { skipped: formatCount(skipped) }),
+    stored: formatCount(storedThisRun),
+    rejected: formatCount(rejectedInAllRuns),
+    ...(expiredThisRun > 0 && { 'had expired': formatCount(expiredThisRun) }),
+    ...(skippedThisRun > 0 && { skipped: formatCount(skippedThisRun) }),
     'duplicate keys': `${duplicates.isFull ? 'at least ' : ''}${formatCount(duplicates.count)}`,
     'resumed after': formatCount(resumedAfter),
     took: formatDuration(view.durationMs),
@@ -291,16 +298,16 @@ function printReport(format: Format, progress: ImportProgress, durationMs: numbe
 }
 
 function noteProblems(
-  { rejected, firstRejections, duplicates }: ImportProgress,
+  { rejectedInAllRuns, firstRejections, duplicates }: ImportProgress,
   { rejects: file, dryRun }: ImportOptions,
 ): void {
   for (const line of formatRejections(firstRejections)) note(printable(line));
-  if (rejected > firstRejections.length) {
+  if (rejectedInAllRuns > firstRejections.length) {
     const where =
       file === undefined || dryRun
         ? `To write all of them to a file, use --rejects FILE${dryRun ? ' without --dry-run' : ''}`
         : `All of them are in ${file}`;
-    note(`${formatCount(rejected)} records were rejected. ${where}.`);
+    note(`${formatCount(rejectedInAllRuns)} records were rejected. ${where}.`);
   }
   for (const { line, key } of duplicates.examples) {
     note(

@@ -27,11 +27,11 @@ type Fields = Readonly<Record<string, unknown>>;
  */
 export class UnusedFields {
   /** The dotted names of the fields that the import reads, for the key, value or expiry. */
-  readonly #used: readonly string[];
+  readonly #usedFields: readonly string[];
   /** The fields that are used, or have been examined already. */
-  readonly #known: Set<string>;
+  readonly #knownFields: Set<string>;
   /** The fields of which only nested fields are used, such as `place` for `place.name`. */
-  readonly #parents: ReadonlySet<string>;
+  readonly #parentFields: ReadonlySet<string>;
   /** The expiry fields that options name, but that no record has had so far. */
   readonly #unseenExpiryFields: Set<ExpiryField>;
   /** Whether the whole record is stored, so that only an expiry can be lost. */
@@ -41,10 +41,10 @@ export class UnusedFields {
   #hasUnusedExpiry = false;
 
   constructor(private readonly plan: ImportPlan) {
-    this.#used = listUsedFields(plan);
-    this.#known = new Set(this.#used);
-    this.#parents = new Set(
-      this.#used.flatMap((name) =>
+    this.#usedFields = listUsedFields(plan);
+    this.#knownFields = new Set(this.#usedFields);
+    this.#parentFields = new Set(
+      this.#usedFields.flatMap((name) =>
         [...name.matchAll(/\./g)].map((dot) => name.slice(0, dot.index)),
       ),
     );
@@ -58,21 +58,21 @@ export class UnusedFields {
       if (fieldOf(record, field.path) !== undefined) this.#unseenExpiryFields.delete(field);
     if (this.#reportedCount > MAX_REPORTED_FIELDS) return [];
     const warnings: string[] = [];
-    const dropped: string[] = [];
+    const droppedFields: string[] = [];
     for (const name of this.#findNewFields(record, '')) {
       const value = fieldOf(record, name.split('.'));
-      if (this.#known.size < MAX_KNOWN_FIELDS) this.#known.add(name);
+      if (this.#knownFields.size < MAX_KNOWN_FIELDS) this.#knownFields.add(name);
       if (this.#isAlias(record, name, value) || isExportMetadata(record, name)) continue;
       const isExpiry = looksLikeExpiry(name, value);
       this.#hasUnusedExpiry ||= isExpiry;
       if (!isExpiry && this.#storesWholeRecord) continue;
       if (++this.#reportedCount > MAX_REPORTED_FIELDS) break;
       // Remember a reported field even beyond `MAX_KNOWN_FIELDS`, so that it is reported only once.
-      this.#known.add(name);
+      this.#knownFields.add(name);
       if (isExpiry) warnings.push(formatExpiryWarning(name, value));
-      else dropped.push(name);
+      else droppedFields.push(name);
     }
-    if (dropped.length > 0) warnings.push(this.#formatDroppedWarning(dropped));
+    if (droppedFields.length > 0) warnings.push(this.#formatDroppedWarning(droppedFields));
     if (this.#reportedCount > MAX_REPORTED_FIELDS)
       warnings.push('additional unused fields are not listed');
     return warnings.map(printable);
@@ -108,9 +108,9 @@ export class UnusedFields {
     const found: string[] = [];
     for (const fieldName in record) {
       const [name, value] = [parent + fieldName, (record as Fields)[fieldName]];
-      if (this.#known.has(name) || !isFieldPresent(value)) continue;
+      if (this.#knownFields.has(name) || !isFieldPresent(value)) continue;
       if (name === 'base64' && parseBase64Mark(this.plan, record) !== undefined) continue;
-      if (this.#parents.has(name)) found.push(...this.#findNewFields(value, `${name}.`));
+      if (this.#parentFields.has(name)) found.push(...this.#findNewFields(value, `${name}.`));
       else found.push(name);
     }
     return found;
@@ -122,7 +122,7 @@ export class UnusedFields {
    */
   #isAlias(record: unknown, name: string, value: unknown): boolean {
     const isLike = (used: string) => used.toLowerCase() === name.trim().toLowerCase();
-    return this.#used.some((used) => isLike(used) && fieldOf(record, [used]) === value);
+    return this.#usedFields.some((used) => isLike(used) && fieldOf(record, [used]) === value);
   }
 
   #formatDroppedWarning(names: readonly string[]): string {

@@ -23,8 +23,8 @@ export function parseOperation(json: unknown): BatchOperation<Uint8Array> | { pr
     return { problem: 'is not a JSON object' };
   }
   const { op, key, value, ttl, ...rest } = json as Record<string, unknown>;
-  const [unknown] = Object.keys(rest);
-  if (unknown !== undefined) return { problem: `has an unknown field "${unknown}"` };
+  const [unknownField] = Object.keys(rest);
+  if (unknownField !== undefined) return { problem: `has an unknown field "${unknownField}"` };
   if (typeof op !== 'string' || !Object.hasOwn(OPERATION_TYPES, op)) {
     return { problem: 'op: must be "get", "put" or "del"' };
   }
@@ -55,8 +55,12 @@ export function formatResultLine(
     const { message, ...error } = errorView(result.error);
     // Remove the operation's index in the SDK batch from the message, because it is not the line
     // number.
-    const problem = message.replace(/^operations\[\d+\]\.?/, '');
-    return line({ ok: false, ...operationFields, error: { ...error, message: problem } });
+    const messageWithoutIndex = message.replace(/^operations\[\d+\]\.?/, '');
+    return line({
+      ok: false,
+      ...operationFields,
+      error: { ...error, message: messageWithoutIndex },
+    });
   }
   if (result.type === 'get') {
     return result.entry === undefined

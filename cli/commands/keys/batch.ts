@@ -70,12 +70,13 @@ async function runBatch(settings: Settings, input: Input, options: BatchOptions)
     } catch (error) {
       throw signal.aborted ? signal.reason : error;
     } finally {
-      if (runner.writes > 0) note(`${formatChanges(runner)}.`);
+      if (runner.writesSent > 0) note(`${formatChanges(runner)}.`);
     }
   });
-  const { lines, failed, unknown } = runner;
+  const { lines, failed, unknownOutcomes } = runner;
   if (failed === 0) return;
-  const unknownNote = unknown === 0 ? '' : `; ${unknown} of them may have taken effect`;
+  const unknownNote =
+    unknownOutcomes === 0 ? '' : `; ${unknownOutcomes} of them may have taken effect`;
   note(`${failed} of ${lines} operations failed${unknownNote}`);
   process.exitCode = EXIT.error;
 }
@@ -127,12 +128,12 @@ class BatchRunner {
   lines = 0;
   failed = 0;
   /** The number of failed operations that may have taken effect. */
-  unknown = 0;
+  unknownOutcomes = 0;
   /**
    * The number of puts and deletes that were sent. `written` and `deleted` count those that took
    * effect.
    */
-  writes = 0;
+  writesSent = 0;
   written = 0;
   deleted = 0;
 
@@ -145,16 +146,16 @@ class BatchRunner {
     const operations = parsed.flatMap((record) => ('problem' in record ? [] : [record]));
     const results = operations.length === 0 ? [] : await kv.batch(operations);
     // `results` has no entries for invalid lines, so it needs its own index.
-    let next = 0;
+    let nextResultIndex = 0;
     const lines = parsed.map((operation, index) => {
       if ('problem' in operation) {
         this.failed++;
         return formatProblemLine((records[index] as InputRecord).line, operation.problem);
       }
-      const result = results[next++] as BatchResult<Uint8Array>;
+      const result = results[nextResultIndex++] as BatchResult<Uint8Array>;
       if (!result.ok) this.failed++;
-      if (!result.ok && result.error.outcome === 'unknown') this.unknown++;
-      if (operation.type !== 'get') this.writes++;
+      if (!result.ok && result.error.outcome === 'unknown') this.unknownOutcomes++;
+      if (operation.type !== 'get') this.writesSent++;
       // A write is shadowed, and has no effect, if the key already has a newer version.
       if (result.ok && result.type !== 'get' && result.written.shadowedBy === undefined)
         this[result.type === 'put' ? 'written' : 'deleted']++;

@@ -64,8 +64,8 @@ export interface ExpectFlags {
  */
 export function parseExpectFlags(flags: ExpectFlags): Expect<Uint8Array> | undefined {
   const { ifVersion, ifValue, ifAbsent } = flags;
-  const given = [ifVersion, ifValue, ifAbsent].filter((flag) => flag !== undefined);
-  if (given.length > 1)
+  const givenFlags = [ifVersion, ifValue, ifAbsent].filter((flag) => flag !== undefined);
+  if (givenFlags.length > 1)
     throw usageError('--if-version, --if-value, --if-absent: specify only one of them');
   if (ifAbsent === true) return 'absent';
   if (ifValue !== undefined) return { value: Buffer.from(ifValue) };

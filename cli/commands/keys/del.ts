@@ -131,9 +131,11 @@ export async function deleteByPrefix(
       signal.throwIfAborted();
     }
   } catch (error) {
-    const done = `${formatItems(deleted, 'key')} deleted`;
-    if (signal.aborted) throw interruptedError(`${signal.reason}: ${done}`, RERUN_ADVICE);
-    throw mayHaveDeleted && error instanceof KvError ? toPartialDeleteError(error, done) : error;
+    const progressText = `${formatItems(deleted, 'key')} deleted`;
+    if (signal.aborted) throw interruptedError(`${signal.reason}: ${progressText}`, RERUN_ADVICE);
+    throw mayHaveDeleted && error instanceof KvError
+      ? toPartialDeleteError(error, progressText)
+      : error;
   }
   return { deleted, shadowed };
 }
@@ -154,11 +156,11 @@ async function* scanKeyPages(
  * Wraps the error that stopped a --prefix delete. The last request may have had no effect, but
  * earlier ones did, so the outcome is unknown.
  */
-function toPartialDeleteError(error: KvError, done: string): KvError {
+function toPartialDeleteError(error: KvError, progressText: string): KvError {
   const { code, message, receipt } = error;
   const advice = error.retryable ? `${error.advice} ${RERUN_ADVICE}` : error.advice;
   const details = { ...(receipt && { receipt }), cause: error, advice };
-  return new KvError(code, `${done}, then: ${message}`, { ...details, outcome: 'unknown' });
+  return new KvError(code, `${progressText}, then: ${message}`, { ...details, outcome: 'unknown' });
 }
 
 /** Adds to an error which of several keys failed, and how many were not attempted. */

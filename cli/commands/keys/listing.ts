@@ -7,7 +7,7 @@ import { usageError } from '../../output/failure.js';
 import { createArrayWriter } from '../../output/json-array.js';
 import { KvCommand } from '../../options/kv-command.js';
 import { formatJsonOutput, writeData, type Format } from '../../output/output.js';
-import { Progress } from '../../output/progress.js';
+import type { Progress } from '../../output/progress.js';
 import { keyHexOption, type Settings } from '../../options/settings.js';
 import type { KeyLevel } from './children.js';
 

@@ -142,9 +142,9 @@ async function printBlocks(
   let printedColumns: readonly Column<ScannedEntry>[] = [];
   const print = async () => {
     // Once a block has added the EXPIRES AT column, all later blocks keep it.
-    const expires =
+    const showsExpiry =
       printedColumns.length > columns.length || block.some(({ expiresAtMs }) => expiresAtMs);
-    const blockColumns = expires ? [...columns, EXPIRES_AT] : columns;
+    const blockColumns = showsExpiry ? [...columns, EXPIRES_AT] : columns;
     const table = renderTable(blockColumns, block);
     // The header is printed for the first block, and again when the first expiring value adds a
     // column.

@@ -125,22 +125,22 @@ async function consumeChanges(
   file: string | undefined,
   handle: (change: WatchEvent) => Promise<unknown> | undefined,
 ): Promise<void> {
-  let saved = '';
-  let isWaiting = true;
+  let savedToken = '';
+  let isWaitingForEvent = true;
   const silenceTimer = setTimeout(() => {
-    if (isWaiting) note('warning: the watch may be behind; see `kvctl cluster status`');
+    if (isWaitingForEvent) note('warning: the watch may be behind; see `kvctl cluster status`');
   }, SILENCE_WARNING_MS);
   try {
     for await (const change of changes) {
-      isWaiting = false;
+      isWaitingForEvent = false;
       await handle(change);
-      if (file !== undefined && change.token !== saved) {
+      if (file !== undefined && change.token !== savedToken) {
         // The change must have left this process before its token is saved.
         await flushStdout();
         await OutputFile.replace(file, `${change.token}\n`);
-        saved = change.token;
+        savedToken = change.token;
       }
-      isWaiting = true;
+      isWaitingForEvent = true;
       silenceTimer.refresh();
     }
   } finally {

@@ -30,7 +30,7 @@ export function completeWords(program: Command, words: readonly string[]): Compl
       // In commander, `required` and `optional` both mean that the option takes a value.
       pendingOption = option?.required || option?.optional ? option : undefined;
     } else {
-      const sub = command.commands.find((known) => known.name() === word);
+      const sub = command.commands.find((subcommand) => subcommand.name() === word);
       if (sub === undefined) argumentsSeen++;
       else command = sub;
     }

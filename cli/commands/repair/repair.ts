@@ -68,17 +68,23 @@ Examples:
         );
       }
       const { nodes } = await fetchClusterStatus(settings);
-      const named = nodes.find(({ id }) => id === nodeId);
-      if (nodeId !== undefined && named === undefined) {
-        const known = idsOf(nodes).join(', ');
-        throw usageError(`--node: there is no node "${nodeId}"`, `The cluster has ${known}.`);
+      const selectedNode = nodes.find(({ id }) => id === nodeId);
+      if (nodeId !== undefined && selectedNode === undefined) {
+        const memberIdsText = idsOf(nodes).join(', ');
+        throw usageError(
+          `--node: there is no node "${nodeId}"`,
+          `The cluster has ${memberIdsText}.`,
+        );
       }
-      if (shouldAcceptLoss === true && named !== undefined) {
-        if (named.report === undefined)
-          throw new KvError('UNAVAILABLE', `${named.id} cannot be reached: ${named.reason}`);
-        return acceptLoss(named.id, named.endpoint, settings);
+      if (shouldAcceptLoss === true && selectedNode !== undefined) {
+        if (selectedNode.report === undefined)
+          throw new KvError(
+            'UNAVAILABLE',
+            `${selectedNode.id} cannot be reached: ${selectedNode.reason}`,
+          );
+        return acceptLoss(selectedNode.id, selectedNode.endpoint, settings);
       }
-      const rows = await repairAll(named ? [named] : nodes, settings);
+      const rows = await repairAll(selectedNode ? [selectedNode] : nodes, settings);
       const format = settings.output ?? 'table';
       await printRows(format, COLUMNS, rows, toRepairJson);
       if (format === 'table') note(`\n${summarizeRepair(rows)}`);
@@ -88,19 +94,19 @@ Examples:
 }
 
 export function summarizeRepair(rows: readonly RepairRow[]): string {
-  const done = rows.filter((row) => !row.unreachable);
-  const copied = done.reduce((sum, { pulled, pushed }) => sum + pulled + pushed, 0);
-  const bytes = done.reduce((sum, row) => sum + row.bytes, 0);
+  const comparisons = rows.filter((row) => !row.unreachable);
+  const copied = comparisons.reduce((sum, { pulled, pushed }) => sum + pulled + pushed, 0);
+  const bytes = comparisons.reduce((sum, row) => sum + row.bytes, 0);
   const isComplete = checkRepairComplete(rows) === undefined;
   if (copied === 0) {
     return isComplete
       ? 'Nothing differed, so there was nothing to repair.'
       : 'Nothing was repaired, but not all nodes could be compared.';
   }
-  const what = `${formatCount(copied)} ${copied === 1 ? 'record was' : 'records were'} copied, with ${formatBytes(bytes)} of traffic`;
+  const copiedText = `${formatCount(copied)} ${copied === 1 ? 'record was' : 'records were'} copied, with ${formatBytes(bytes)} of traffic`;
   return isComplete
-    ? `Repaired: ${what}.`
-    : `Partly repaired: ${what}. Not all nodes could be compared.`;
+    ? `Repaired: ${copiedText}.`
+    : `Partly repaired: ${copiedText}. Not all nodes could be compared.`;
 }
 
 /**

@@ -128,14 +128,14 @@ async function checkDisks(settings: Settings): Promise<CheckedDisk[]> {
   const disks = nodes.map(({ id }): CheckedDisk => ({ node: id, ...emptyCheck }));
   using progress = new Progress({ verb: 'read', items: 'records' });
   const checks = nodes.map(async ({ id: node, endpoint, reason }, index) => {
-    const record = (update: Partial<CheckedDisk>): void => {
+    const updateDisk = (update: Partial<CheckedDisk>): void => {
       disks[index] = { ...(disks[index] as CheckedDisk), ...update, node };
       progress.update(disks.reduce((sum, disk) => sum + disk.records, 0));
     };
     // A `reason` means that the node did not even return its status.
-    if (reason !== undefined) return record({ reason });
-    const checked = withNode(endpoint, settings, (client) => client.checkDisk(record));
-    return checked.catch((error: unknown) => record({ reason: asKvError(error).message }));
+    if (reason !== undefined) return updateDisk({ reason });
+    const checked = withNode(endpoint, settings, (client) => client.checkDisk(updateDisk));
+    return checked.catch((error: unknown) => updateDisk({ reason: asKvError(error).message }));
   });
   await Promise.all(checks);
   return disks;
@@ -151,26 +151,26 @@ export function summarizeVerification(verification: Verification): string[] {
 }
 
 function describeDiskCheck({ node, records, misread, misreadKeys, reason }: CheckedDisk): string {
-  const read = `${node} has read ${formatItems(records, 'record')} from disk`;
+  const readText = `${node} has read ${formatItems(records, 'record')} from disk`;
   if (misread > 0) {
-    return `${read}; a scan and a get disagree on ${formatCount(misread)}: ${misreadKeys.map((key) => bytesToDisplay(key)).join(', ')}`;
+    return `${readText}; a scan and a get disagree on ${formatCount(misread)}: ${misreadKeys.map((key) => bytesToDisplay(key)).join(', ')}`;
   }
   return reason === undefined
-    ? `${read}.`
-    : `${read}, but not all: ${stripNodePrefix(node, reason)}`;
+    ? `${readText}.`
+    : `${readText}, but not all: ${stripNodePrefix(node, reason)}`;
 }
 
 function describeComparison(verification: Verification): string[] {
   const { summary, differences } = verification;
   const { partitions, compared, differing, differingPartitions, uncompared, durationMs } = summary;
   const took = formatDuration(durationMs);
-  const missing = uncompared.map(
+  const uncomparedLines = uncompared.map(
     ({ node, reason }) => `${node} was not compared: ${stripNodePrefix(node, reason)}`,
   );
   if (differing === 0) {
     if (compared < partitions) {
       const lacking = `in ${partitions - compared} of ${partitions} partitions not all replicas could be compared`;
-      return [`No difference was found, but ${lacking}. Compared in ${took}.`, ...missing];
+      return [`No difference was found, but ${lacking}. Compared in ${took}.`, ...uncomparedLines];
     }
     const equal =
       checkVerification(verification) === undefined ? 'All replicas of all keys are equal. ' : '';
@@ -181,7 +181,7 @@ function describeComparison(verification: Verification): string[] {
     `${formatItems(differing, 'key')} in ${differingPartitions} of ${partitions} partitions ${differing === 1 ? 'differs' : 'differ'}.` +
       (unlisted > 0 ? ` ${formatCount(unlisted)} of them are not shown; --limit shows more.` : '') +
       ` Compared in ${took}.`,
-    ...missing,
+    ...uncomparedLines,
   ];
 }
 

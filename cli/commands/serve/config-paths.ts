@@ -60,13 +60,13 @@ export function resolveIdentityPath(setting: PathSetting, warn: (line: string) =
   const { path } = setting;
   // PEM text contains `-----BEGIN`.
   if (path.includes('-----')) return path;
-  const context = contextFile(path);
-  if (context !== undefined && existsSync(context)) return path;
+  const contextPath = contextFile(path);
+  if (contextPath !== undefined && existsSync(contextPath)) return path;
   const intended = resolveIntendedPath(setting);
   if (existsSync(intended)) return intended;
   if (existsSync(resolve(path))) return fallBackToLiteralPath(intended, setting, warn);
   // No file exists. A value that could be a context name is returned unchanged.
-  return context === undefined ? intended : path;
+  return contextPath === undefined ? intended : path;
 }
 
 function hasData(folder: string): boolean {

@@ -57,14 +57,14 @@ export function loadConfig(sources: ConfigSources): NodeConfig {
   // a value's source in messages.
   return buildNodeConfig({
     find(setting) {
-      const [found, ...others] = [
+      const [found, ...overridden] = [
         { value: flags[setting], origin: `--${setting}` },
         { value: environment[toEnvironmentName(setting)], origin: toEnvironmentName(setting) },
         { value: fromFile[setting], origin: `${setting} in ${file}`, file },
       ].filter(({ value }) => value !== undefined && value !== '');
       if (found === undefined) return undefined;
       const { value, origin } = found;
-      for (const other of others) {
+      for (const other of overridden) {
         if (String(other.value) !== String(value)) warn(`${origin} overrides ${other.origin}`);
       }
       const resolvePath = PATH_RESOLVERS[setting];
@@ -97,9 +97,9 @@ function readConfigFile(path: string): Record<string, unknown> {
         : (error as Error).message;
     throw new KvError('INVALID_ARGUMENT', `config file ${path}: ${reason}`, { cause: error });
   }
-  const known: string[] = SETTINGS.map(({ name }) => name);
-  const key = Object.keys(table).find((name) => !known.includes(name));
-  if (key === undefined) return table;
-  const problem = `unknown key "${key}"; valid keys are ${known.join(', ')}`;
+  const validKeys: string[] = SETTINGS.map(({ name }) => name);
+  const unknownKey = Object.keys(table).find((name) => !validKeys.includes(name));
+  if (unknownKey === undefined) return table;
+  const problem = `unknown key "${unknownKey}"; valid keys are ${validKeys.join(', ')}`;
   throw invalidArgument(`config file ${path}`, problem);
 }

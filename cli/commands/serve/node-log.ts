@@ -48,7 +48,7 @@ export function createNodeLog({ node, logLevel, logFormat }: NodeConfig): Log {
 export class LogOutput {
   #buffered = Buffer.alloc(0);
   #droppedLines = 0;
-  #reason = '';
+  #lastFailureReason = '';
   #retryTimer: NodeJS.Timeout | undefined;
 
   /**
@@ -78,7 +78,7 @@ export class LogOutput {
       }
     } catch (error) {
       const { code, message } = error as NodeJS.ErrnoException;
-      this.#reason = code === 'EAGAIN' ? 'the reader of the log was too slow' : message;
+      this.#lastFailureReason = code === 'EAGAIN' ? 'the reader of the log was too slow' : message;
       this.#retryTimer ??= setInterval(() => this.#flush(), RETRY_MS).unref();
       return;
     }
@@ -86,7 +86,7 @@ export class LogOutput {
     this.#retryTimer = undefined;
     const lost = this.#droppedLines;
     this.#droppedLines = 0;
-    if (lost > 0) this.onLost(lost, this.#reason);
+    if (lost > 0) this.onLost(lost, this.#lastFailureReason);
   }
 }
 

@@ -88,12 +88,12 @@ export async function serve(config: NodeConfig, warnings: readonly string[] = []
   });
   // Loaded late, so that other commands start fast.
   const { createNodeLog } = await import('./node-log.js');
-  const output = createNodeLog(config);
+  const unthrottledLog = createNodeLog(config);
   // `EventLog` rate-limits each kind of event.
-  const log = new EventLog(output, systemClock);
+  const log = new EventLog(unthrottledLog, systemClock);
   ignoreSignals(log);
   // Warnings bypass EventLog, whose rate limit would drop all but five of them.
-  for (const line of warnings) output.warn({ event: 'node.settings' }, line);
+  for (const line of warnings) unthrottledLog.warn({ event: 'node.settings' }, line);
   logSettings(config, log);
 
   let node: RunningNode | undefined;
@@ -187,9 +187,9 @@ function logSettings(config: NodeConfig, log: Log): void {
  */
 function ignoreSignals(log: Log): void {
   // Which of standard input (0) and standard error (2) are terminals at startup.
-  const terminals = [0, 2].filter((fd) => isatty(fd));
+  const terminalFds = [0, 2].filter((fd) => isatty(fd));
   process.on('SIGHUP', (signal) => {
-    if (terminals.some((fd) => !isatty(fd))) {
+    if (terminalFds.some((fd) => !isatty(fd))) {
       // The terminal was closed. Node.js cannot exit normally without it, so SIGHUP must terminate
       // the process.
       process.removeAllListeners(signal);

@@ -105,11 +105,11 @@ export function useLiveQuery<N extends CallName>(
     // for it to end. User actions and a page that becomes visible do not.
     let cooldownUntilMs = 0;
     let isInFlight = false;
-    let isOutdated = false;
+    let needsAnotherCall = false;
     let isDisposed = false;
     const fetchData = async (): Promise<void> => {
       // If a call is already in flight, its result may be outdated, so another one follows it.
-      isOutdated = isInFlight;
+      needsAnotherCall = isInFlight;
       if (isInFlight || isDisposed || document.hidden) return;
       clearTimeout(timer);
       isInFlight = true;
@@ -120,7 +120,7 @@ export function useLiveQuery<N extends CallName>(
       setLast((old) => ({ inputJson, failure, data: data ?? old.data }));
       const tookMs = performance.now() - startedAtMs;
       cooldownUntilMs = startedAtMs + ((data as Partial<Throttled> | undefined)?.cooldownMs ?? 0);
-      if (isOutdated) return refreshAfterCooldown();
+      if (needsAnotherCall) return refreshAfterCooldown();
       const everyMs = data ? refresh.everyMs?.(data) : RETRY_MS;
       if (everyMs === undefined) return;
       // Waits at least as long as the call took, so that slow calls are repeated less often.

@@ -60,7 +60,7 @@ export function ConsistencyView({ cluster }: ViewProps) {
   const seconds = Number.parseInt(duration, 10);
   const toggleProbe = () =>
     void (isRunning ? act('stopProbe', {}) : act('startProbe', { seconds }));
-  const isReachable = cluster.nodes.some(({ isResponding: responses }) => responses);
+  const isReachable = cluster.nodes.some(({ isResponding }) => isResponding);
   // The slice drops the milliseconds.
   const measuredAt =
     live.data?.run && `Measured at ${displayTime(live.data.startedAtMs).slice(0, -4)}`;
@@ -163,11 +163,14 @@ function StaleReadsCell({ reads = 0, stale = 0 }: { reads?: number; stale?: numb
 }
 
 function ErrorsCell({ errors }: Pick<LevelPair, 'errors'>) {
-  const all = Object.entries(errors);
-  if (all.length === 0) return <span class="muted">0</span>;
+  const countsByCode = Object.entries(errors);
+  if (countsByCode.length === 0) return <span class="muted">0</span>;
   return (
-    <span class="failed" title={all.map(([code, times]) => `${times} × ${code}`).join(', ')}>
-      {displayCount(all.reduce((total, [, times]) => total + times, 0))}
+    <span
+      class="failed"
+      title={countsByCode.map(([code, times]) => `${times} × ${code}`).join(', ')}
+    >
+      {displayCount(countsByCode.reduce((total, [, times]) => total + times, 0))}
     </span>
   );
 }

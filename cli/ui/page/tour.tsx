@@ -30,7 +30,7 @@ const injectsFault = (kind: Fault['kind']) => (act: UserAction) =>
   act.name === 'fault' && act.input.fault.kind === kind && !act.failure;
 
 /** Takes the ids of a node on the majority side and of the node to isolate. */
-function buildSteps(majority: string, isolated: string): readonly Step[] {
+function buildSteps(majorityNode: string, isolatedNode: string): readonly Step[] {
   const writeStep = (via: string, title: string, text: string): Step => ({
     title,
     text,
@@ -44,23 +44,23 @@ function buildSteps(majority: string, isolated: string): readonly Step[] {
     {
       title: 'See replicas drift apart and heal',
       text: 'This takes a minute and runs on your real nodes.',
-      button: `Cut ${isolated} off`,
-      action: { kind: 'cut', node: isolated },
+      button: `Cut ${isolatedNode} off`,
+      action: { kind: 'cut', node: isolatedNode },
       isCompletedBy: injectsFault('cut'),
     },
-    writeStep(majority, `${isolated} is cut off`, 'Write a key on the majority side.'),
+    writeStep(majorityNode, `${isolatedNode} is cut off`, 'Write a key on the majority side.'),
     writeStep(
-      isolated,
+      isolatedNode,
       'Now the other side',
-      `At ONE, ${isolated} accepts a write on its own. Write a different value.`,
+      `At ONE, ${isolatedNode} accepts a write on its own. Write a different value.`,
     ),
     {
       title: 'The replicas differ',
-      text: `${isolated} has no majority. Read through it at QUORUM.`,
+      text: `${isolatedNode} has no majority. Read through it at QUORUM.`,
       instruction: 'Press “Get” below.',
-      button: `Choose QUORUM through ${isolated}`,
-      action: tourKeyUrl({ via: isolated, level: 'QUORUM' }),
-      isAtTarget: (params) => params.via === isolated && params.level === 'QUORUM',
+      button: `Choose QUORUM through ${isolatedNode}`,
+      action: tourKeyUrl({ via: isolatedNode, level: 'QUORUM' }),
+      isAtTarget: (params) => params.via === isolatedNode && params.level === 'QUORUM',
       isCompletedBy: ({ name, data }) => name === 'get' && data?.failure !== undefined,
     },
     {

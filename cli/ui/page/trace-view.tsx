@@ -36,13 +36,13 @@ export function TraceView({ cluster, params }: ViewProps) {
   const { act, isBusy, failure } = useAction();
   const [operation, setOperation] = useState<Operation>('Get');
   const [key, setKey] = useState('');
-  const [last, setLast] = useState<RequestResult>();
+  const [lastResult, setLastResult] = useState<RequestResult>();
   const send = async () => {
-    const route = parseRequestOptions(params);
+    const requestOptions = parseRequestOptions(params);
     const response = await (operation === 'Get'
-      ? act('get', { ...route, key })
-      : act('put', { ...route, ...scratchPut() }));
-    setLast(response.data);
+      ? act('get', { ...requestOptions, key })
+      : act('put', { ...requestOptions, ...scratchPut() }));
+    setLastResult(response.data);
     replaceParams({ id: response.data?.traceId });
   };
   const id = toDisplayKey(params.id);
@@ -82,11 +82,15 @@ export function TraceView({ cluster, params }: ViewProps) {
         </div>
       </form>
       <FailureNotice failure={failure} />
-      {last && last.traceId === params.id && <Receipt outcome={{ ...last, traceId: undefined }} />}
+      {lastResult && lastResult.traceId === params.id && (
+        <Receipt outcome={{ ...lastResult, traceId: undefined }} />
+      )}
       <Card title="Where the time went" label="Trace" class="flush" actions={idField}>
         {id === '' ? (
           <EmptyState
-            title={last && !last.traceId ? 'The nodes returned no trace' : 'No trace yet'}
+            title={
+              lastResult && !lastResult.traceId ? 'The nodes returned no trace' : 'No trace yet'
+            }
           >
             Send a request above, or paste a trace id. Tracing requires the admin role.
           </EmptyState>

@@ -42,15 +42,15 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
   group: CallGroup<T, AppliedVersions>,
   key: Uint8Array,
 ): Promise<boolean> {
-  const { calls: open, retry } = group;
-  if (open.length === 0) return true;
-  const additions = open.flatMap(({ task }) => task.addition ?? []);
-  if (additions.length < open.length) return false;
+  const { calls: queuedCalls, retry } = group;
+  if (queuedCalls.length === 0) return true;
+  const additions = queuedCalls.flatMap(({ task }) => task.addition ?? []);
+  if (additions.length < queuedCalls.length) return false;
   const { length, total, ttlMs } = combineAdditions(additions);
   const feature = ttlMs === undefined ? 'add' : 'add-with-ttl';
   if (length === 0 || !retry.connection.map.allNodesSupport(feature)) return false;
-  const calls = open.slice(0, length);
-  const added = await group.write<{ readonly sum: number | undefined }>(
+  const calls = queuedCalls.slice(0, length);
+  const added = await group.writeUnlessAbandoned<{ readonly sum: number | undefined }>(
     calls,
     (plan, outlet) =>
       new ClientCounterAdd(retry.connection, key, total, { ...plan, ttlMs }, outlet),
@@ -85,7 +85,7 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
  *   the first TTL at or after a nonzero delta (`ttlIfAbsentMs`). The two must be equal.
  */
 function combineAdditions(additions: readonly Addition[]): CombinedAdditions {
-  const lastKnownValue = Math.abs(additions[0]?.lastKnownValue ?? Infinity);
+  const counterMagnitude = Math.abs(additions[0]?.lastKnownValue ?? Infinity);
   let request: CombinedAdditions = { length: 0, total: 0, ttlMs: undefined };
   let total = 0;
   let absoluteTotal = 0;
@@ -97,7 +97,7 @@ function combineAdditions(additions: readonly Addition[]): CombinedAdditions {
     ttlMs ??= addition.ttlMs;
     if (absoluteTotal > 0) ttlIfAbsentMs ??= addition.ttlMs;
     const hasOneSign = Math.abs(total) === absoluteTotal && Number.isSafeInteger(total);
-    if (!hasOneSign && lastKnownValue + absoluteTotal >= HALF_MAX_SAFE_INTEGER) break;
+    if (!hasOneSign && counterMagnitude + absoluteTotal >= HALF_MAX_SAFE_INTEGER) break;
     if (total !== 0 && ttlMs === ttlIfAbsentMs) request = { length: index + 1, total, ttlMs };
   }
   return request;

@@ -22,7 +22,7 @@ import {
   type VersionedValue,
   type QueuedUpdate,
 } from '../ordering/draft.js';
-import type { CallGroup, BatchStrategy } from '../ordering/call-group.js';
+import type { CallGroup, GroupStrategy } from '../ordering/call-group.js';
 import { RetryContext } from '../ordering/retry-context.js';
 import { enqueue } from '../ordering/key-queues.js';
 import { ValueEditor } from '../updates/value-editor.js';
@@ -80,10 +80,10 @@ export async function updateAtomically<V>(
  *
  * Calls that are unfinished when `run` returns stay in the key's queue, and form the next group.
  */
-const COMPARE_AND_SET_STRATEGY: BatchStrategy<KeyUpdate, AppliedVersions> = {
-  // `startBatch` returns the test of whether the next queued call may join the group. All updates
+const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
+  // `createJoinPredicate` returns the test of whether the next queued call may join the group. All updates
   // of one key can share a write, so every call may.
-  startBatch: () => () => true,
+  createJoinPredicate: () => () => true,
   async run(group) {
     const { connection } = group.retry;
     const { key, names } = group.first.task;
@@ -93,7 +93,7 @@ const COMPARE_AND_SET_STRATEGY: BatchStrategy<KeyUpdate, AppliedVersions> = {
     let current = toVersionedValue(
       unlessTombstone(await readRecord(connection, key, group.retry.nextPlan())),
     );
-    while (group.pendingCount > 0) {
+    while (group.unfinishedCallCount > 0) {
       // The updates are application code, so they wait for a later iteration of the event loop if
       // they have used up their time in this one.
       const { found, draft } = await Draft.runInTimeSlice(connection, () =>
@@ -112,9 +112,10 @@ const COMPARE_AND_SET_STRATEGY: BatchStrategy<KeyUpdate, AppliedVersions> = {
       ).catch((error: unknown) => {
         // The node rejects a write whose expiry has passed since the draft was built. Retry, as
         // after a conflict.
-        const isRefused =
+        const isRejectedAsInvalid =
           error instanceof KvError && error.code === 'INVALID_ARGUMENT' && error.outcome === 'none';
-        if (isRefused && hasExpired(asPut(write), connection)) return group.recordConflict();
+        if (isRejectedAsInvalid && hasExpired(asPut(write), connection))
+          return group.recordConflict();
         throw error;
       });
       // `completeCalls` resolves the calls that the draft ran. `result` is undefined if one of them
@@ -139,7 +140,7 @@ function buildDraft(
   const isExpired = hasExpired(current, group.retry.connection);
   const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
   const found = isExpired && calls[0]?.task.keepTtl ? undefined : current;
-  const name = group.first.names[0] as string;
+  const name = group.first.queueNames[0] as string;
   return { found, draft: new Draft(group, calls, new Map([[name, found]])) };
 }
 

@@ -37,7 +37,7 @@ export async function groupCompareAndSet<T, R>(
     expiresAtMs,
     inTurn: version !== undefined,
   };
-  const result = await group.write<CasResult<Uint8Array>>(
+  const result = await group.writeUnlessAbandoned<CasResult<Uint8Array>>(
     writers,
     (plan, outlet) =>
       new CompareAndSet(

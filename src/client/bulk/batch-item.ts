@@ -45,12 +45,12 @@ export function prepareItem<V>(
   operation: BatchOperation<V>,
   name: string,
   plans: { readonly read: RequestPlan; readonly write: RequestPlan },
-  storedKey: (key: Key) => Uint8Array,
+  toStoredKey: (key: Key) => Uint8Array,
   encode: (value: V) => Uint8Array,
 ): PreparedItem | KvError {
   try {
     return withErrorPath(name, () => {
-      const key = storedKey(operation.key);
+      const key = toStoredKey(operation.key);
       const { type } = operation;
       if (type === 'get') return { key, value: undefined, plan: plans.read };
       if (type !== 'put' && type !== 'delete')

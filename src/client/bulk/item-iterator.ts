@@ -10,7 +10,7 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   #index = 0;
   #isClosed = false;
   /** The number of `next` calls that wait for a page. */
-  #waiting = 0;
+  #queuedCalls = 0;
   /** Resolves when the latest of those calls has settled. */
   #lastCall: Promise<void> = Promise.resolve();
 
@@ -25,17 +25,17 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
   }
 
   next(): Promise<IteratorResult<T, undefined>> {
-    if (this.#waiting === 0 && this.#index < this.#page.length) {
+    if (this.#queuedCalls === 0 && this.#index < this.#page.length) {
       try {
-        return Promise.resolve({ done: false, value: this.#take() });
+        return Promise.resolve({ done: false, value: this.#takeNextItem() });
       } catch (error) {
         return this.#failWith(error);
       }
     }
     // The caller may call `next` again before the previous call has resolved, so queue the calls.
-    this.#waiting++;
-    const item = this.#lastCall.then(() => this.#fetch());
-    const onSettled = (): void => void this.#waiting--;
+    this.#queuedCalls++;
+    const item = this.#lastCall.then(() => this.#fetchNextItem());
+    const onSettled = (): void => void this.#queuedCalls--;
     this.#lastCall = item.then(onSettled, onSettled);
     return item.catch(rethrowWithCallerStack);
   }
@@ -48,11 +48,11 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
     return { done: true, value: undefined };
   }
 
-  #take(): T {
+  #takeNextItem(): T {
     return this.read(this.#page[this.#index++] as P);
   }
 
-  async #fetch(): Promise<IteratorResult<T, undefined>> {
+  async #fetchNextItem(): Promise<IteratorResult<T, undefined>> {
     while (this.#index >= this.#page.length) {
       const { done, value } = await this.pages.next();
       if (done === true || this.#isClosed) return { done: true, value: undefined };
@@ -60,7 +60,7 @@ export class ItemIterator<P, T> implements AsyncIterableIterator<T, undefined> {
       this.#index = 0;
     }
     try {
-      return { done: false, value: this.#take() };
+      return { done: false, value: this.#takeNextItem() };
     } catch (error) {
       return this.#failWith(error);
     }

@@ -104,10 +104,10 @@ async function sumOverPages(
 function planScan(prefix: Key, options: PrefixOptions): ScanOptions {
   const { from, onProgress, consistency = 'QUORUM', pageSize, zone, timeoutMs, signal } = options;
   if (onProgress !== undefined) checkFunction('onProgress', onProgress);
-  const first = prefixKey(NO_BYTES, prefix, 'prefix');
+  const prefixBytes = prefixKey(NO_BYTES, prefix, 'prefix');
   const range = {
-    gte: from === undefined ? first : parseResumeKey(from, first),
-    lt: prefixEnd(first),
+    gte: from === undefined ? prefixBytes : parseResumeKey(from, prefixBytes),
+    lt: prefixEnd(prefixBytes),
   };
   return { ...range, consistency, zone, timeoutMs, signal, pageSize, keysOnly: true };
 }

@@ -103,25 +103,25 @@ export async function* scanPages(
   try {
     let remaining = range.limit;
     let size = Math.min(remaining, range.pageSize ?? DEFAULT_PAGE_SIZE);
-    let next = requestPage(size, NO_BYTES);
+    let nextPage = requestPage(size, NO_BYTES);
     // The random id of the cluster as of the previous page. It is '' before the first page, and
     // while a new cluster has not chosen its id, so there is then nothing to compare.
-    let identity = '';
+    let clusterIdentity = '';
     while (hasMore) {
-      const isClusterKnown = identity !== '';
+      const isClusterKnown = clusterIdentity !== '';
       const { records, count, token } = await (isClusterKnown
-        ? next.finally(() => checkSameCluster(connection, identity))
-        : next);
-      ({ identity } = connection.map);
+        ? nextPage.finally(() => checkSameCluster(connection, clusterIdentity))
+        : nextPage);
+      ({ identity: clusterIdentity } = connection.map);
       remaining -= count;
       hasMore = token.length > 0 && remaining > 0;
       if (hasMore) {
         size = nextPageSize(range.pageSize, computePageSize(connection), size, count, remaining);
         controller ??= new AbortController();
-        next = requestPage(size, token);
+        nextPage = requestPage(size, token);
         // A failure is thrown when the page is awaited. Until then, this handler prevents an
         // unhandled rejection from ending the process.
-        next.catch(() => undefined);
+        nextPage.catch(() => undefined);
         // The request is sent at the end of this event loop turn. Wait for that, or the caller's
         // work on the current page would delay it.
         await nextTurn(connection.timers);
@@ -167,10 +167,10 @@ function nextPageSize(
  * replicas, so the median round trip is used.
  */
 export function computePageSize({ map }: Connection): number {
-  const distances = map.nodes
+  const roundTripsMs = map.nodes
     .filter(({ open }) => open)
     .map(({ minRoundTripMs }) => minRoundTripMs);
-  const medianMs = distances.sort((a, b) => a - b)[Math.floor(distances.length / 2)] ?? 0;
+  const medianMs = roundTripsMs.sort((a, b) => a - b)[Math.floor(roundTripsMs.length / 2)] ?? 0;
   return Math.min(DEFAULT_PAGE_SIZE * computeRoundTripScale(medianMs), MAX_SCAN_LIMIT);
 }
 
@@ -178,8 +178,8 @@ export function computePageSize({ map }: Connection): number {
  * Throws if the cluster was replaced. Mixing pages from two clusters would yield a set of keys that
  * neither contained.
  */
-function checkSameCluster(connection: Connection, identity: string): void {
-  if (identity === connection.map.identity) return;
+function checkSameCluster(connection: Connection, clusterIdentity: string): void {
+  if (clusterIdentity === connection.map.identity) return;
   const advice = 'Restart the scan.';
   throw new KvError('WRONG_CLUSTER', 'The cluster was replaced during the scan.', { advice });
 }

@@ -86,7 +86,7 @@ class LeaseAcquirer {
    */
   #unknownRequestId: string | undefined;
   /** The place in the replica's queue. Undefined until this caller has to wait. */
-  #place: QueuePlace | undefined;
+  #queuePlace: QueuePlace | undefined;
   /** The turn that the last wait in the queue ended with, if any. */
   #turn: LockTurn | undefined;
 
@@ -113,14 +113,14 @@ class LeaseAcquirer {
     // A caller that will not wait, such as `tryLock`, needs no permit.
     if (waitMs === 0) return this.#retryUntilAcquired();
     const permit = new Permit(this.#startMs, this.#startMs + waitMs);
-    const windowKey = toLatin1(this.kv.storedKey(key));
+    const semaphoreKey = toLatin1(this.kv.storedKey(key));
     // `lockWindows` is a semaphore per key. `enter` grants the permit or sets it to 'waiting'.
-    connection.lockWindows.enter(windowKey, permit, this.#startMs);
+    connection.lockWindows.enter(semaphoreKey, permit, this.#startMs);
     try {
       if (permit.state === 'waiting') {
         // Creating the place fixes this caller's arrival time for the replica's queue, so that
         // later waiters of other connections do not overtake it. It sends no request.
-        this.#place = new QueuePlace(connection, this.kv.storedKey(key));
+        this.#queuePlace = new QueuePlace(connection, this.kv.storedKey(key));
         await connection.waitForPermit(permit, permit.deadlineMs, this.cancellation);
       }
       // 'outside' means that the semaphore refused the permit to shed load. A permit that is still
@@ -131,7 +131,7 @@ class LeaseAcquirer {
       }
       return await this.#retryUntilAcquired();
     } finally {
-      connection.lockWindows.leave(windowKey, permit, connection.nowMs());
+      connection.lockWindows.leave(semaphoreKey, permit, connection.nowMs());
     }
   }
 
@@ -146,7 +146,7 @@ class LeaseAcquirer {
     let expect: Expect<LeaseRecord> | undefined = 'absent';
     // Queue before the first try if it could overtake other waiters: this caller had to wait for
     // its permit, or this connection has just released the lease and others may want it.
-    const hasWaitedForPermit = this.#place !== undefined;
+    const hasWaitedForPermit = this.#queuePlace !== undefined;
     if (hasWaitedForPermit || leaseTurns.mustQueue(key, this.connection.nowMs()))
       expect = (await this.#waitForTurn(0)) ?? expect;
     for (;;) {
@@ -183,10 +183,10 @@ class LeaseAcquirer {
    * offers a queue, that happens after `pollMs`.
    */
   async #waitForTurn(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
-    this.#place ??= new QueuePlace(this.connection, this.kv.storedKey(this.config.key));
+    this.#queuePlace ??= new QueuePlace(this.connection, this.kv.storedKey(this.config.key));
     const expiresInMs = this.#observer.expiresAtMs - this.connection.nowMs();
     const maxMs = Math.min(this.#remainingWaitMs, expiresInMs, MAX_QUEUE_WAIT_MS);
-    const turn = await this.#place.waitForTurn(maxMs, this.cancellation);
+    const turn = await this.#queuePlace.waitForTurn(maxMs, this.cancellation);
     // A pause of 0 only checks for cancellation.
     await this.#pause(turn === 'no queue' ? Math.min(pollMs, Math.ceil(expiresInMs)) : 0);
     this.#turn = turn === 'no queue' ? undefined : turn;
@@ -211,10 +211,10 @@ class LeaseAcquirer {
   /**
    * Tries to acquire the lease with compare-and-set. Returns undefined if another client holds it.
    */
-  async #tryAcquire(first: Expect<LeaseRecord>): Promise<Lease | undefined> {
+  async #tryAcquire(firstExpect: Expect<LeaseRecord>): Promise<Lease | undefined> {
     const { key, ttlMs, minRequestMs = 0 } = this.config;
     const minMs = Math.max(minRequestMs, MIN_ACQUIRE_TIMEOUT_MS);
-    let expect: Expect<LeaseRecord> | undefined = first;
+    let expect: Expect<LeaseRecord> | undefined = firstExpect;
     // Whether an earlier write of this loop succeeded, but its response was too late to be used.
     let wasLate = false;
     while (expect !== undefined) {
@@ -260,11 +260,11 @@ class LeaseAcquirer {
     if (found === undefined) return 'absent';
     // A handover record means that the lease was released to a queued waiter, so join the queue. A
     // caller that has no time to queue acquires the lease anyway.
-    const canQueue = this.#place === undefined && this.#remainingWaitMs > MIN_READ_TIMEOUT_MS;
+    const canQueue = this.#queuePlace === undefined && this.#remainingWaitMs > MIN_READ_TIMEOUT_MS;
     if (canQueue && found.value.holder === HANDOVER_RECORD.holder) return undefined;
     // If the record is this caller's own, an earlier request succeeded although it appeared to
     // fail. Write it again, so that the start of its TTL is known.
-    return this.#isOwn(found) || this.#observer.checkExpired(found)
+    return this.#isOwn(found) || this.#observer.observeAndTestExpiry(found)
       ? { version: found.version }
       : undefined;
   }

@@ -48,7 +48,7 @@ export class LeaseFeed {
    * new state.
    */
   async next(
-    known: Version | undefined,
+    knownVersion: Version | undefined,
     waitMs: number,
     signal: AbortSignal,
   ): Promise<Entry<LeaseRecord> | 'free' | undefined> {
@@ -66,7 +66,8 @@ export class LeaseFeed {
     // which says that it is up to date. A `resolved` directly after a reset means that the key is
     // absent.
     if (change.type === 'resolved') return wasReset ? 'free' : undefined;
-    if (known !== undefined && compareVersions(change.version, known) <= 0) return undefined;
+    if (knownVersion !== undefined && compareVersions(change.version, knownVersion) <= 0)
+      return undefined;
     return change.type === 'put' ? change : 'free';
   }
 

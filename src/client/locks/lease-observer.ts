@@ -51,7 +51,7 @@ export class LeaseObserver {
   }
 
   /** Records `found`, which must have just been read. Returns true if the lease has expired. */
-  checkExpired(found: Entry<LeaseRecord>): boolean {
+  observeAndTestExpiry(found: Entry<LeaseRecord>): boolean {
     const { version, value } = found;
     const nowMs = this.connection.nowMs();
     if (this.#version === undefined || compareVersions(version, this.#version) !== 0) {
@@ -82,7 +82,7 @@ export class LeaseObserver {
       const state = await feed.next(this.#version, waitMs, signal);
       if (state === 'free') break;
       if (state === undefined) continue;
-      if (this.checkExpired(state) || this.#holder !== holder) break;
+      if (this.observeAndTestExpiry(state) || this.#holder !== holder) break;
     }
   }
 

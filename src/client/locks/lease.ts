@@ -81,17 +81,17 @@ export class Lease {
   readonly #lost = createGuardedController();
   /** Aborted when the lease is released or lost. Stops the renewals, including one in flight. */
   readonly #stopped = new AbortController();
-  readonly #renewing: Promise<void>;
+  readonly #renewalLoop: Promise<void>;
   /** When the last successful write was sent, by the monotonic clock. */
-  #renewedAtMs: number;
+  #lastWriteSentAtMs: number;
   /** When the last successful write was sent, by the sleep clock. */
-  #confirmedAtMs: number;
+  #lastWriteSentAtSleepClockMs: number;
   /** Aborted to trigger an immediate renewal, when the lease may have been lost. */
   #renewNow = new AbortController();
   readonly #stopSleepGuard: () => void;
   readonly #cancelWatch: () => void;
   /** The result of the first call to `release`, which later calls share. */
-  #released: Promise<boolean> | undefined;
+  #releaseResult: Promise<boolean> | undefined;
 
   constructor(
     private readonly kv: LeaseKv,
@@ -104,12 +104,12 @@ export class Lease {
   ) {
     this.token = formatVersion(version);
     this.#record = { ...record, token: this.token };
-    this.#renewedAtMs = acquisition.sentAtMs;
-    this.#confirmedAtMs = acquisition.sentAtSleepClockMs;
+    this.#lastWriteSentAtMs = acquisition.sentAtMs;
+    this.#lastWriteSentAtSleepClockMs = acquisition.sentAtSleepClockMs;
     // After a sleep, the guard calls `renew`. It calls `lose` if the lease has run out by the sleep
     // clock and no renewal succeeds soon.
     this.#stopSleepGuard = connection.sleepClock.guard({
-      confirmedAtMs: () => this.#confirmedAtMs,
+      confirmedAtMs: () => this.#lastWriteSentAtSleepClockMs,
       durationMs: config.ttlMs * HOLD_TTL_FRACTION,
       renew: () => this.#renewNow.abort('slept'),
       lose: () =>
@@ -119,7 +119,7 @@ export class Lease {
     // Calls `this.abort` when the connection begins to close.
     linkToSignal(connection.closingSignal, this);
     connection.onReplaced.add(this.#onClusterReplaced);
-    this.#renewing = this.#runRenewals();
+    this.#renewalLoop = this.#runRenewals();
   }
 
   /** Fires when the lease is lost or the connection is being closed. */
@@ -128,15 +128,15 @@ export class Lease {
   }
 
   get held(): boolean {
-    const ageMs = this.connection.sleepClock.nowMs() - this.#confirmedAtMs;
+    const ageMs = this.connection.sleepClock.nowMs() - this.#lastWriteSentAtSleepClockMs;
     return !this.#stopped.signal.aborted && ageMs < this.config.ttlMs * HOLD_TTL_FRACTION;
   }
 
   /** Removes the record if it is still this holder's. True if the lease was held until then. */
   release(): Promise<boolean> {
     // `trackTask` makes the connection's `close` wait for the release.
-    this.#released ??= this.connection.window.trackTask(() => this.#release());
-    return this.#released;
+    this.#releaseResult ??= this.connection.window.trackTask(() => this.#removeRecord());
+    return this.#releaseResult;
   }
 
   /** Called when the connection begins to close. */
@@ -150,7 +150,9 @@ export class Lease {
    * sleeps.
    */
   #remainingMs(): number {
-    return this.#renewedAtMs + this.config.ttlMs * HOLD_TTL_FRACTION - this.connection.nowMs();
+    return (
+      this.#lastWriteSentAtMs + this.config.ttlMs * HOLD_TTL_FRACTION - this.connection.nowMs()
+    );
   }
 
   /**
@@ -159,7 +161,7 @@ export class Lease {
    * when it needs the most.
    */
   #renewalDueInMs(): number {
-    const dueAtMs = this.#renewedAtMs + this.config.ttlMs * RENEW_TTL_FRACTION;
+    const dueAtMs = this.#lastWriteSentAtMs + this.config.ttlMs * RENEW_TTL_FRACTION;
     return Math.max(Math.ceil(dueAtMs - this.connection.nowMs()), 0);
   }
 
@@ -212,8 +214,8 @@ export class Lease {
       const result = await this.kv.cas(key, options, this.#record);
       if (result.swapped) {
         this.version = result.version;
-        this.#renewedAtMs = sentAtMs;
-        this.#confirmedAtMs = sentAtSleepClockMs;
+        this.#lastWriteSentAtMs = sentAtMs;
+        this.#lastWriteSentAtSleepClockMs = sentAtSleepClockMs;
         return this.#renewalDueInMs();
       }
       if (this.#isOwn(result.found)) {
@@ -262,14 +264,14 @@ export class Lease {
    * Stops the renewals and removes this holder's record. Returns whether the lease was held until
    * then.
    */
-  async #release(): Promise<boolean> {
+  async #removeRecord(): Promise<boolean> {
     const wasHeld = this.held;
     // Unlike `held`, this ignores the sleep clock. It is used only if the removal succeeds, which
     // proves that nobody took the lease over during a sleep.
-    const wasInTime = !this.#stopped.signal.aborted && this.#remainingMs() > 0;
+    const wasHeldIgnoringSleep = !this.#stopped.signal.aborted && this.#remainingMs() > 0;
     this.#stop();
     // A renewal in flight would change the version that the removal expects.
-    await this.#renewing;
+    await this.#renewalLoop;
     // If the replica's queue reported other waiters when this lease was acquired, replace the
     // record with a placeholder that keeps newcomers from overtaking them. Otherwise delete the
     // key.
@@ -300,7 +302,7 @@ export class Lease {
     // again.
     const { key } = this.config;
     this.connection.leaseTurns.recordRelease(key, this.acquisition, this.connection.nowMs());
-    return wasInTime;
+    return wasHeldIgnoringSleep;
   }
 }
 

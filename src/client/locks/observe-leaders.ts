@@ -54,7 +54,7 @@ async function readLeader(
 ): Promise<Leader | undefined | 'unknown'> {
   try {
     const found = await observer.read({ signal });
-    if (found === undefined || observer.checkExpired(found)) return undefined;
+    if (found === undefined || observer.observeAndTestExpiry(found)) return undefined;
     return { value: found.value.value ?? '', token: fencingTokenOf(found) };
   } catch (error) {
     if (error instanceof KvError && (error.retryable || signal.aborted)) return 'unknown';

@@ -30,7 +30,7 @@ const OVERLOAD_ADVICE =
  * Defines which calls can be grouped, and how to execute a group. `T` is the task that describes a
  * call's work, and `R` is its result.
  */
-export interface BatchStrategy<T, R> {
+export interface GroupStrategy<T, R> {
   /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
   readonly isCommit?: boolean;
   /**
@@ -38,7 +38,7 @@ export interface BatchStrategy<T, R> {
    * called with each following task, and may keep totals, such as the number of keys so far. `() =>
    * () => true` lets every call join, and `() => () => false` runs each call by itself.
    */
-  startBatch(first: T): (next: T) => boolean;
+  createJoinPredicate(first: T): (next: T) => boolean;
   /**
    * Executes a group and completes its calls, or throws. Calls that it does not complete stay in
    * their queues and are retried in the next group.
@@ -71,8 +71,8 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
 
   constructor(
     readonly retry: RetryContext,
-    readonly names: readonly string[],
-    readonly strategy: BatchStrategy<T, R>,
+    readonly queueNames: readonly string[],
+    readonly strategy: GroupStrategy<T, R>,
     readonly task: T,
     private readonly onEnded: () => void,
   ) {
@@ -92,7 +92,7 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
    * error reports the outcome more precisely.
    */
   abort(cause: unknown): void {
-    if (this.group?.pendingCount === 1) this.group.cancel(cause);
+    if (this.group?.unfinishedCallCount === 1) this.group.cancel(cause);
     else this.stopWaiting();
   }
 
@@ -108,7 +108,9 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
 
   /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
   refuse(): void {
-    const keys = this.names.map((name) => JSON.stringify(Buffer.from(name, 'latin1').toString()));
+    const keys = this.queueNames.map((name) =>
+      JSON.stringify(Buffer.from(name, 'latin1').toString()),
+    );
     const overloadedResource = this.group
       ? 'transactions than the cluster'
       : `calls for ${keys.join(', ')} than one key`;
@@ -137,7 +139,7 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     this.#cancelTimer();
     const { signal } = this.retry;
     if (signal !== undefined) unlinkFromSignal(signal, this);
-    if (this.group !== undefined) this.group.pendingCount--;
+    if (this.group !== undefined) this.group.unfinishedCallCount--;
     this.onEnded();
     return true;
   }
@@ -148,7 +150,7 @@ export class CallGroup<T = unknown, R = unknown> {
   readonly retry: RetryContext;
   readonly first: QueuedCall<T, R>;
   /** The number of calls that have not ended. */
-  pendingCount: number;
+  unfinishedCallCount: number;
   readonly #allCalls: readonly QueuedCall<T, R>[];
   readonly #cancelled = new LazyAbort();
   /**
@@ -164,11 +166,11 @@ export class CallGroup<T = unknown, R = unknown> {
   constructor(calls: readonly QueuedCall<T, R>[]) {
     this.#allCalls = calls;
     this.first = calls[0] as QueuedCall<T, R>;
-    this.pendingCount = calls.length;
-    let last = this.first.retry;
+    this.unfinishedCallCount = calls.length;
+    let latestRetry = this.first.retry;
     for (const call of calls) {
       call.group = this;
-      if (call.retry.deadlineMs > last.deadlineMs) last = call.retry;
+      if (call.retry.deadlineMs > latestRetry.deadlineMs) latestRetry = call.retry;
     }
     const { connection, startedWallMs, conflicts } = this.first.retry;
     // One call's options must not change what the shared requests do. The zone is harmless, because
@@ -176,18 +178,18 @@ export class CallGroup<T = unknown, R = unknown> {
     const plan: RequestPlan = {
       ...BASE_PROFILE.write,
       level: 'LINEARIZABLE',
-      zone: last.plan.zone,
-      timeoutMs: last.plan.timeoutMs,
+      zone: latestRetry.plan.zone,
+      timeoutMs: latestRetry.plan.timeoutMs,
       onStuck: (hasNoQuorum) => {
         this.#releasePermit();
-        if (hasNoQuorum) this.#split();
+        if (hasNoQuorum) this.#splitIfReading();
       },
     };
     this.retry = new RetryContext(
       connection,
       plan,
       startedWallMs,
-      last.deadlineMs,
+      latestRetry.deadlineMs,
       this.#cancelled,
     );
     this.retry.conflicts = conflicts;
@@ -253,7 +255,7 @@ export class CallGroup<T = unknown, R = unknown> {
         if (blockedKeyCount === 0) ended.abort(blockedKeyCount);
       },
     };
-    for (const name of new Set(this.#allCalls.flatMap(({ names }) => names))) {
+    for (const name of new Set(this.#allCalls.flatMap(({ queueNames }) => queueNames))) {
       const key = Buffer.from(name, 'latin1');
       // Start any pending batch items for the key, because they were called earlier. `follow` then
       // registers the follower, or returns undefined if the key has no unfinished write.
@@ -287,7 +289,9 @@ export class CallGroup<T = unknown, R = unknown> {
     // A slow commit frees its permit early, and a group is split after half of its remaining time.
     const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#releasePermit())];
     if (this.#allCalls.length > 1)
-      timers.push(connection.timers.after(this.retry.remainingMs / 2, () => this.#split()));
+      timers.push(
+        connection.timers.after(this.retry.remainingMs / 2, () => this.#splitIfReading()),
+      );
     try {
       // Throws if the group timed out or was canceled while it waited for the permit.
       this.retry.nextTimeoutMs();
@@ -307,11 +311,11 @@ export class CallGroup<T = unknown, R = unknown> {
    * Stops a group that is stuck reading, so that each call retries by itself. An unavailable key
    * then does not delay the calls that do not use it. Does nothing if all calls use all the keys.
    */
-  #split(): void {
+  #splitIfReading(): void {
     const { calls } = this;
     // Include the calls that have ended, because their keys are still being read.
-    const names = new Set(this.#allCalls.flatMap((call) => call.names));
-    if (this.#writers !== undefined || calls.every((call) => call.names.length === names.size))
+    const names = new Set(this.#allCalls.flatMap((call) => call.queueNames));
+    if (this.#writers !== undefined || calls.every((call) => call.queueNames.length === names.size))
       return;
     for (const call of calls) call.mustRunAlone = true;
     this.#stop();
@@ -324,7 +328,7 @@ export class CallGroup<T = unknown, R = unknown> {
    * Nothing is sent then, and the result is undefined. The strategy should leave the other calls
    * unfinished, so that they are retried without that change.
    */
-  async write<A>(
+  async writeUnlessAbandoned<A>(
     writers: readonly QueuedCall<T, R>[],
     createRequest: (plan: RequestPlan, result: PromisedResult<A>) => ClientOperation,
   ): Promise<A | undefined> {

@@ -51,7 +51,7 @@ export type VersionedValue = ValueWithExpiry & { readonly version: Version };
 /** A write to one key. `writer` is the index in `Draft.writers` of the call that made it. */
 interface DraftWrite {
   readonly write: ItemWrite;
-  readonly writer: number;
+  readonly writerIndex: number;
 }
 
 /**
@@ -94,7 +94,7 @@ export class Draft<T extends QueuedUpdate> {
   constructor(
     { retry: { connection } }: CallGroup<T, AppliedVersions>,
     calls: readonly QueuedCall<T, AppliedVersions>[],
-    private readonly read: ReadonlyMap<string, VersionedValue | undefined>,
+    private readonly readValues: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,
   ) {
     // Stop at the end of the time slice, or sooner if a conflict has lowered the first call's
@@ -105,7 +105,7 @@ export class Draft<T extends QueuedUpdate> {
     );
     for (const call of calls) {
       if (call.hasEnded) continue;
-      if (!this.#apply(call, maxBytes)) break;
+      if (!this.#tryApply(call, maxBytes)) break;
       // While nothing has changed, a call's result depends only on the read, so it is final.
       if (this.writers.length === 0) this.completeCalls(undefined);
       else for (const name of call.task.names) this.names.add(name);
@@ -119,16 +119,16 @@ export class Draft<T extends QueuedUpdate> {
 
   /** Completes the applied calls, once their changes have been stored under `version`. */
   completeCalls(version: Version | undefined): void {
-    for (const end of this.#completions.splice(0)) end(version);
+    for (const complete of this.#completions.splice(0)) complete(version);
   }
 
   /** Runs one call's update. Returns false if the call must wait for a later draft. */
-  #apply(call: QueuedCall<T, AppliedVersions>, maxBytes: number): boolean {
+  #tryApply(call: QueuedCall<T, AppliedVersions>, maxBytes: number): boolean {
     const { task, scope } = call;
     const { names } = task;
     const values = names.map((name) => {
       const write = this.writeOf(name);
-      return write === undefined ? this.read.get(name) : asPut(write);
+      return write === undefined ? this.readValues.get(name) : asPut(write);
     });
     let writes: readonly (ItemWrite | undefined)[];
     try {
@@ -137,31 +137,31 @@ export class Draft<T extends QueuedUpdate> {
       this.#completions.push(() => call.fail(error));
       return true;
     }
-    const writer = this.writers.length;
-    const written = names.filter((_, index) => writes[index] !== undefined);
+    const writerIndex = this.writers.length;
+    const changedNames = names.filter((_, index) => writes[index] !== undefined);
     // The first writer always fits. A later one must not give the keys of a `needsOneVersion` call
     // different versions, and must not make the write too large.
-    if (writer > 0 && written.length > 0) {
+    if (writerIndex > 0 && changedNames.length > 0) {
       const replacesAll =
-        written.length === this.#latestWrites.size &&
-        written.every((name) => this.#latestWrites.has(name));
+        changedNames.length === this.#latestWrites.size &&
+        changedNames.every((name) => this.#latestWrites.has(name));
       if ((this.#needsOneVersion || task.needsOneVersion === true) && !replacesAll) return false;
       if (this.#bytesWith(names, writes) > maxBytes) return false;
     }
-    if (written.length > 0) {
+    if (changedNames.length > 0) {
       this.writers.push(call);
       this.#needsOneVersion ||= task.needsOneVersion === true;
     }
     const draftWrites = names.map((name, index) => {
       const write = writes[index];
-      if (write !== undefined) this.#latestWrites.set(name, { write, writer });
+      if (write !== undefined) this.#latestWrites.set(name, { write, writerIndex });
       return this.#latestWrites.get(name);
     });
     this.#completions.push((storedVersion) => {
       const versions = names.map((name, index) => {
         const draftWrite = draftWrites[index];
         // No call up to this one wrote the key, so it still had the version that was read.
-        if (draftWrite === undefined) return this.read.get(name)?.version;
+        if (draftWrite === undefined) return this.readValues.get(name)?.version;
         // An earlier call deleted the key and this one left it absent, so it has no version.
         if (draftWrite.write.kind === 'delete' && writes[index] === undefined) return undefined;
         return this.#reportedVersion(name, draftWrite, storedVersion as Version);
@@ -179,7 +179,7 @@ export class Draft<T extends QueuedUpdate> {
    */
   #reportedVersion(name: string, draftWrite: DraftWrite, storedVersion: Version): Version {
     if (draftWrite === this.#latestWrites.get(name)) return storedVersion;
-    return versionBelow(storedVersion, this.writers.length - 1 - draftWrite.writer);
+    return versionBelow(storedVersion, this.writers.length - 1 - draftWrite.writerIndex);
   }
 
   /** Returns the total size of the draft's new values if `writes` were added. */

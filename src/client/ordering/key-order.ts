@@ -190,7 +190,7 @@ class CallList implements Chained<CallList> {
   #last: CallListEntry | undefined = undefined;
   /** The highest-version successful write among those already removed from the front. */
   #newest: CompletedWrite | undefined = undefined;
-  #running = 0;
+  #inFlightCount = 0;
   #lastStarted: OrderedWrite | undefined = undefined;
   /** The writes that may not be sent yet. Undefined if there are none. */
   #waiting: WaitQueue<CallListEntry> | undefined = undefined;
@@ -231,7 +231,7 @@ class CallList implements Chained<CallList> {
     const wasRunning = entry.state === 'running';
     entry.state = 'ended';
     entry.written = written;
-    if (wasRunning) this.#running--;
+    if (wasRunning) this.#inFlightCount--;
     const waiting = this.#waiting;
     if (waiting !== undefined) {
       waiting.delete(entry);
@@ -287,13 +287,14 @@ class CallList implements Chained<CallList> {
    */
   #mayStart({ writeKind }: OrderedWrite): boolean {
     return (
-      this.#running === 0 || (writeKind !== 'linear' && writeKind === this.#lastStarted?.writeKind)
+      this.#inFlightCount === 0 ||
+      (writeKind !== 'linear' && writeKind === this.#lastStarted?.writeKind)
     );
   }
 
   #recordStart(entry: CallListEntry): void {
     entry.state = 'running';
-    this.#running++;
+    this.#inFlightCount++;
     this.#lastStarted = entry.write;
   }
 
@@ -302,7 +303,7 @@ class CallList implements Chained<CallList> {
     if (ended.written !== undefined) completeSkippedWrites(waiting, ended, ended.written);
     for (;;) {
       // If the queue is overloaded, this rejects the writes that have waited too long.
-      if (this.#running === 0) waiting.shedOverdue(nowMs);
+      if (this.#inFlightCount === 0) waiting.shedOverdue(nowMs);
       const first = waiting.first?.write;
       if (first === undefined || !this.#mayStart(first)) break;
       const entry = nextToSend(waiting);
@@ -347,13 +348,13 @@ function nextToSend(waiting: WaitQueue<CallListEntry>): CallListEntry {
  */
 function completeSkippedWrites(
   waiting: WaitQueue<CallListEntry>,
-  last: CallListEntry,
+  sent: CallListEntry,
   written: Written,
 ): void {
   // Completing a write removes it from `waiting`, which advances this loop.
-  for (let entry; (entry = waiting.first) !== undefined && entry.position < last.position;)
+  for (let entry; (entry = waiting.first) !== undefined && entry.position < sent.position;)
     entry.write?.completeAsOverwritten?.(
-      versionBelow(written.version, last.position - entry.position),
+      versionBelow(written.version, sent.position - entry.position),
       written,
     );
 }

@@ -6,7 +6,7 @@
 
 import { WaitQueue } from '../../core/load/wait-queue.js';
 import type { Connection } from '../connection.js';
-import { QueuedCall, CallGroup, type BatchStrategy } from './call-group.js';
+import { QueuedCall, CallGroup, type GroupStrategy } from './call-group.js';
 import type { RetryContext } from './retry-context.js';
 
 const byConnection = new WeakMap<Connection, KeyQueues>();
@@ -20,7 +20,7 @@ type TakenGroup = { readonly calls: readonly QueuedCall[]; readonly queues: read
 export function enqueue<T, R>(
   retry: RetryContext,
   names: readonly string[],
-  strategy: BatchStrategy<T, R>,
+  strategy: GroupStrategy<T, R>,
   task: T,
 ): Promise<R> {
   const { connection } = retry;
@@ -37,9 +37,9 @@ export function isQueued(connection: Connection, names: readonly string[]): bool
 }
 
 /** A strategy that never groups calls, and whose task is simply a function to run. */
-const UNGROUPED: BatchStrategy<() => Promise<unknown>, unknown> = {
+const UNGROUPED: GroupStrategy<() => Promise<unknown>, unknown> = {
   // The predicate rejects every further call, so each group has only its first call.
-  startBatch: () => () => false,
+  createJoinPredicate: () => () => false,
   run: async ({ first }) => first.done(await first.task()),
 };
 
@@ -66,7 +66,7 @@ export function runExclusively<R>(
 class KeyQueues {
   readonly #queues = new Map<string, Queue>();
   /** Queues whose first call may now be ready to run. */
-  readonly #changed = new Set<Queue>();
+  readonly #queuesToCheck = new Set<Queue>();
 
   constructor(private readonly connection: Connection) {}
 
@@ -77,7 +77,7 @@ class KeyQueues {
   add<T, R>(
     retry: RetryContext,
     names: string[],
-    strategy: BatchStrategy<T, R>,
+    strategy: GroupStrategy<T, R>,
     task: T,
   ): Promise<R> {
     const { connection } = this;
@@ -91,13 +91,13 @@ class KeyQueues {
       for (const queue of queues) {
         queue.delete(call as QueuedCall);
         queue.countEnd(wasServed, connection.nowMs());
-        this.#markChanged(queue);
+        this.#scheduleCheck(queue);
       }
     });
     for (const queue of queues) {
       this.#queues.set(queue.name, queue);
       queue.add(call as QueuedCall);
-      this.#markChanged(queue);
+      this.#scheduleCheck(queue);
     }
     return call.result.promise;
   }
@@ -106,22 +106,22 @@ class KeyQueues {
    * Schedules a check of the queue for the end of this event loop turn, so that all calls made in
    * the turn can join one group.
    */
-  #markChanged(queue: Queue): void {
-    if (queue.isBusy) return;
-    if (this.#changed.size === 0) this.connection.timers.turn(() => this.#beginGroups());
-    this.#changed.add(queue);
+  #scheduleCheck(queue: Queue): void {
+    if (queue.isRunningGroup) return;
+    if (this.#queuesToCheck.size === 0) this.connection.timers.turn(() => this.#beginGroups());
+    this.#queuesToCheck.add(queue);
   }
 
   #beginGroups(): void {
     // In an overloaded queue, reject the calls that have waited too long. Such a call also leaves
-    // its other queues, which adds them to `#changed` and so to this loop.
-    for (const queue of this.#changed)
-      if (!queue.isBusy) queue.shedOverdue(this.connection.nowMs());
-    const changed = [...this.#changed];
-    this.#changed.clear();
+    // its other queues, which adds them to `#queuesToCheck` and so to this loop.
+    for (const queue of this.#queuesToCheck)
+      if (!queue.isRunningGroup) queue.shedOverdue(this.connection.nowMs());
+    const changed = [...this.#queuesToCheck];
+    this.#queuesToCheck.clear();
     const groups: TakenGroup[] = [];
     for (const queue of changed) {
-      if (queue.isBusy) continue;
+      if (queue.isRunningGroup) continue;
       if (queue.size === 0) this.#queues.delete(queue.name);
       else groups.push(this.#takeGroup(queue));
     }
@@ -132,44 +132,44 @@ class KeyQueues {
    * Collects the next group, beginning with the first call of `start`, and marks its queues as
    * busy. A call joins if it is next in all its queues and is compatible with the calls before it.
    */
-  #takeGroup(start: Queue): TakenGroup {
+  #takeGroup(startQueue: Queue): TakenGroup {
     const calls: QueuedCall[] = [];
-    const cursors = new Map<Queue, Cursor>([[start, new Cursor(start)]]);
+    const cursors = new Map<Queue, Cursor>([[startQueue, new Cursor(startQueue)]]);
     // Undefined until the group has its first call.
-    let fits: ((call: QueuedCall) => boolean) | undefined;
+    let canJoin: ((call: QueuedCall) => boolean) | undefined;
     // A call that joins adds its other queues to the Map, and so to this loop.
     for (const cursor of cursors.values()) {
       for (let call = cursor.call; call !== undefined; call = cursor.call) {
-        const callCursors = call.names.map((name) => {
+        const callCursors = call.queueNames.map((name) => {
           const queue = this.#queues.get(name) as Queue;
           return cursors.get(queue) ?? new Cursor(queue);
         });
-        if (callCursors.some((other) => other.queue.isBusy || other.call !== call)) break;
-        if (fits === undefined) fits = createCallJoinPredicate(call);
-        else if (!fits(call)) break;
+        if (callCursors.some((other) => other.queue.isRunningGroup || other.call !== call)) break;
+        if (canJoin === undefined) canJoin = createCallJoinPredicate(call);
+        else if (!canJoin(call)) break;
         calls.push(call);
         for (const other of callCursors) cursors.set(other.queue, other.next());
       }
     }
     const queues = calls.length > 0 ? [...cursors.keys()] : [];
-    for (const queue of queues) queue.isBusy = true;
+    for (const queue of queues) queue.isRunningGroup = true;
     return { calls, queues };
   }
 
   async #run({ calls, queues }: TakenGroup): Promise<void> {
     await new CallGroup(calls).run();
     for (const queue of queues) {
-      queue.isBusy = false;
-      this.#markChanged(queue);
+      queue.isRunningGroup = false;
+      this.#scheduleCheck(queue);
     }
   }
 }
 
 /** Returns the test of whether a later call may join the group that begins with `first`. */
 function createCallJoinPredicate(first: QueuedCall): (next: QueuedCall) => boolean {
-  const fits = first.strategy.startBatch(first.task);
+  const canJoin = first.strategy.createJoinPredicate(first.task);
   return ({ strategy, task, mustRunAlone }) =>
-    strategy === first.strategy && !mustRunAlone && !first.mustRunAlone && fits(task);
+    strategy === first.strategy && !mustRunAlone && !first.mustRunAlone && canJoin(task);
 }
 
 /** Iterates over a queue. `call` is the first one that has not joined the new group. */
@@ -188,9 +188,9 @@ class Cursor {
   }
 }
 
-/** The calls for one name. A call stays until it ends, and `isBusy` is set while a group runs. */
+/** The calls for one name. A call stays until it ends, and `isRunningGroup` is set while a group runs. */
 class Queue extends WaitQueue<QueuedCall> {
-  isBusy = false;
+  isRunningGroup = false;
 
   constructor(
     readonly name: string,

@@ -68,7 +68,7 @@ export class JobAttempt<T> {
   /** The monotonic time at which the last successful claim or renewal was sent. */
   #leasedAtMs: number;
   /** The same moment by the sleep clock, which keeps running while the machine is suspended. */
-  #confirmedAtMs: number;
+  #leasedAtSleepClockMs: number;
   #wasRenewed = false;
   /** Whether a renewal was ever sent, whatever its result. */
 
@@ -80,7 +80,7 @@ export class JobAttempt<T> {
     private readonly claimId: string,
   ) {
     this.startedAtMs = this.#leasedAtMs = context.connection.nowMs();
-    this.#confirmedAtMs = context.connection.sleepClock.nowMs();
+    this.#leasedAtSleepClockMs = context.connection.sleepClock.nowMs();
     this.name = jobKeyToText(found.key);
   }
 
@@ -108,7 +108,8 @@ export class JobAttempt<T> {
       return result.swapped || this.#holds(result.found?.value);
     });
     // After a slow response, little or none of the lease remains, so renew it first.
-    if (!hasWon || connection.sleepClock.nowMs() - this.#confirmedAtMs < leaseMs / 2) return hasWon;
+    if (!hasWon || connection.sleepClock.nowMs() - this.#leasedAtSleepClockMs < leaseMs / 2)
+      return hasWon;
     return (await this.#withRetries(() => this.#renew())) !== undefined;
   }
 
@@ -229,7 +230,7 @@ export class JobAttempt<T> {
     // After the machine has slept, the guard calls `renew`. It calls `lose` if the lease has run
     // out meanwhile and no renewal succeeds soon.
     const stopGuard = connection.sleepClock.guard({
-      confirmedAtMs: () => this.#confirmedAtMs,
+      confirmedAtMs: () => this.#leasedAtSleepClockMs,
       durationMs: leaseMs,
       renew: startRenewal,
       lose: onLeaseLost,
@@ -303,7 +304,7 @@ export class JobAttempt<T> {
     }));
     if (!this.#holds(record)) return undefined;
     this.#leasedAtMs = Math.max(this.#leasedAtMs, sentMs);
-    this.#confirmedAtMs = Math.max(this.#confirmedAtMs, sentAtSleepClockMs);
+    this.#leasedAtSleepClockMs = Math.max(this.#leasedAtSleepClockMs, sentAtSleepClockMs);
     return record;
   }
 

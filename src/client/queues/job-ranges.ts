@@ -17,7 +17,7 @@ const MARK_INTERVAL_JOBS = 32;
 /** A worker that sees no competition merges ranges, up to this many jobs. */
 const MAX_MERGED_JOBS = 256;
 /** The maximum time that the other jobs of a range wait for the response to its first claim. */
-const MAX_PROBE_WAIT_MS = 1_000;
+const MAX_FIRST_CLAIM_WAIT_MS = 1_000;
 /** With fewer due jobs than this, the worker goes back to watching the queue. */
 const MIN_BACKLOG_JOBS = 32;
 
@@ -51,11 +51,11 @@ export class JobRanges<T> {
    * The job of the range's first claim, while that claim is in flight. The other jobs wait for its
    * result.
    */
-  #probe: string | undefined;
+  #firstClaimJob: string | undefined;
   /** Whether other workers appear to be competing for the backlog. */
   #sawConflict = false;
   /** When the job in `#firstClaimJob` was handed out. */
-  #probedAtMs = 0;
+  #firstClaimAtMs = 0;
   /**
    * Set while all ranges appear to be taken. After this time, the worker steals the second half of
    * one.
@@ -93,7 +93,8 @@ export class JobRanges<T> {
       // `take` reads the job's value if necessary, and returns undefined if it is gone or not due.
       const found = job && job.dueAtMs <= view.nowMs() && (await view.take(job, signal, this));
       if (!found) continue;
-      if (!this.#hasWon) [this.#probe, this.#probedAtMs] = [name, this.connection.nowMs()];
+      if (!this.#hasWon)
+        [this.#firstClaimJob, this.#firstClaimAtMs] = [name, this.connection.nowMs()];
       return found;
     }
   }
@@ -128,8 +129,8 @@ export class JobRanges<T> {
    */
   #nextName(): string | number | undefined {
     const nowMs = this.connection.nowMs();
-    const probeMs = this.#probedAtMs + MAX_PROBE_WAIT_MS - nowMs;
-    if (this.#probe !== undefined && probeMs > 0) return probeMs;
+    const firstClaimWaitMs = this.#firstClaimAtMs + MAX_FIRST_CLAIM_WAIT_MS - nowMs;
+    if (this.#firstClaimJob !== undefined && firstClaimWaitMs > 0) return firstClaimWaitMs;
     // If the worker lost its range without winning a job, try another free range before rescanning.
     if (this.#nextIndex >= this.#range.length && !this.#hasWon && this.#freeRanges.length > 0)
       this.#startRange();
@@ -145,7 +146,7 @@ export class JobRanges<T> {
 
   /** Stops waiting for this job's claim. A job can also end without having been claimed. */
   onJobEnded(name: string): void {
-    if (name === this.#probe) this.#probe = undefined;
+    if (name === this.#firstClaimJob) this.#firstClaimJob = undefined;
   }
 
   /** Records that another worker took this job, and leaves the rest of the range to that worker. */
@@ -163,7 +164,7 @@ export class JobRanges<T> {
     this.#range = this.#freeRanges.splice(this.#randomIndex(choices), 1)[0] ?? [];
     this.#nextIndex = 0;
     this.#hasWon = false;
-    this.#probe = undefined;
+    this.#firstClaimJob = undefined;
   }
 
   #randomIndex(count: number): number {

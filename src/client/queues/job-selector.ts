@@ -28,7 +28,7 @@ export class JobSelector<T> {
    * Ranges are not used again before this time, so that a borderline worker does not switch
    * strategies with every job.
    */
-  #slowUntilMs = 0;
+  #noRangesUntilMs = 0;
 
   constructor(
     private readonly keys: QueueKeys<T>,
@@ -46,14 +46,14 @@ export class JobSelector<T> {
     const { connection } = this.keys;
     if (this.#ranges !== undefined && !isFast) {
       this.#switchTo(undefined);
-      this.#slowUntilMs = connection.nowMs() + SWEEP_MS;
+      this.#noRangesUntilMs = connection.nowMs() + SWEEP_MS;
       this.#view.reset();
     }
     if (this.#ranges === undefined) {
       await this.#watch.refresh(isFast, signal);
       if (
         isFast &&
-        connection.nowMs() >= this.#slowUntilMs &&
+        connection.nowMs() >= this.#noRangesUntilMs &&
         this.#view.hasDue(MIN_JOBS_FOR_RANGES)
       )
         this.#switchTo(new JobRanges(connection, this.#view));

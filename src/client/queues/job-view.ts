@@ -104,7 +104,7 @@ export class JobView<T> {
   #sweptAtMs = 0;
   #sweepEveryMs = SWEEP_MS;
   /** The size of the last value read, used to estimate the size of the next ones. */
-  #jobBytes = 0;
+  #lastJobBytes = 0;
   /** Jobs that `take` has returned and whose attempts have not ended. Scans skip them. */
   readonly #taken = new Set<string>();
   /** The key at which the last `rebuild` started. */
@@ -254,7 +254,7 @@ export class JobView<T> {
     const startedAtMs = connection.nowMs();
     const before = this.#clear();
     const isSweep = this.sweepAllowedInMs() <= 0;
-    const first = [...before.keys()].sort()[0] ?? this.#scanStart;
+    const firstNameInView = [...before.keys()].sort()[0] ?? this.#scanStart;
     // Only a sweep can make the view complete. It scans the keys that are due within `SWEEP_MS`.
     //
     // Other scans start at `#scanStart`. It moves back if the view had an earlier job. A worker
@@ -264,7 +264,8 @@ export class JobView<T> {
       this.#scanStart = FIRST_KEY;
       this.#unexploredFrom = formatSortable(this.nowMs() + SWEEP_MS);
       this.#delayedDueAtMs = Infinity;
-    } else if (ranges !== undefined || first < this.#scanStart) this.#scanStart = first;
+    } else if (ranges !== undefined || firstNameInView < this.#scanStart)
+      this.#scanStart = firstNameInView;
     await this.#scanKeys(this.#scanStart, Math.max(count, before.size), before, signal, ranges);
     if (!isSweep) return;
     this.#sweptAtMs = this.nowMs();
@@ -296,19 +297,19 @@ export class JobView<T> {
     // jobs that are being processed, and QUORUM would reread those one by one.
     const consistency = ranges && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
     const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
-    let [count, seen] = [0, 0];
+    let [count, scannedCount] = [0, 0];
     try {
       for await (const { key, version } of this.keys.jobs.scan(range)) {
         const name = jobKeyToText(key);
-        seen++;
-        const hasReachedLimit = seen === limit || count === wanted;
+        scannedCount++;
+        const hasReachedLimit = scannedCount === limit || count === wanted;
         if (hasReachedLimit && !this.#isPastTruncation(name)) this.#truncatedAt = name;
         // The scan returns no values. If the job's version is unchanged, reuse the cached value and
         // due time. Otherwise assume the due time in its key.
-        const known: Partial<CandidateJob<T>> | undefined =
+        const cached: Partial<CandidateJob<T>> | undefined =
           before.get(name) ?? this.#postponed.get(name);
         const { value, dueAtMs = parseOriginalDueAtMs(name) } =
-          known?.version && compareVersions(known.version, version) === 0 ? known : {};
+          cached?.version && compareVersions(cached.version, version) === 0 ? cached : {};
         if (!superseded.has(name) && this.#trackJob(name, { key, value, version }, dueAtMs))
           count++;
         if (this.#isPastTruncation(name)) return;
@@ -332,7 +333,10 @@ export class JobView<T> {
   ): Promise<FoundJob<JobValue<T>> | undefined> {
     // Choose the run of unread jobs from `first` on that probably fits in the byte budget.
     const byteBudget = Math.min(MAX_READ_BYTES, MAX_VIEW_BYTES - this.#bytesInView);
-    const maxJobs = Math.min(Math.max(Math.floor(byteBudget / (this.#jobBytes + 1)), 1), PAGE_JOBS);
+    const maxJobs = Math.min(
+      Math.max(Math.floor(byteBudget / (this.#lastJobBytes + 1)), 1),
+      PAGE_JOBS,
+    );
     const end = ranges?.lastJobName;
     const following = [...this.jobs.values()]
       .filter(({ name }) => name >= first.name && (end === undefined || name <= end))
@@ -352,13 +356,13 @@ export class JobView<T> {
       for await (const job of this.keys.jobs.scan(range)) {
         const name = jobKeyToText(job.key);
         const dueAtMs = dueAtMsOf(job.value);
-        this.#jobBytes = bytesOf(job.value);
+        this.#lastJobBytes = bytesOf(job.value);
         if (unread.delete(name) && !superseded.has(name)) {
           if (claimOf(job.value) && dueAtMs > this.nowMs()) ranges?.onConflict(name);
           if (name === first.name && dueAtMs <= this.nowMs()) found = job;
           else this.#trackJob(name, job, dueAtMs);
         }
-        bytes += this.#jobBytes;
+        bytes += this.#lastJobBytes;
         if (bytes > byteBudget && !unread.has(first.name)) return found;
       }
     } finally {

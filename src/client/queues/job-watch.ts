@@ -194,9 +194,9 @@ export class JobWatch<T> {
     const due: CandidateJob<T>[] = [];
     let waitMs = Infinity;
     for (const job of this.view.jobs.values()) {
-      const inMs =
+      const qualifiesInMs =
         job.dueAtMs - nowMs + (this.sharding.isAssignedToSelf(job.hash) ? 0 : stealAfterMs);
-      if (inMs > 0) waitMs = Math.min(waitMs, inMs);
+      if (qualifiesInMs > 0) waitMs = Math.min(waitMs, qualifiesInMs);
       else if (due.push(job) >= this.#choiceWidth) break;
     }
     return due[this.keys.connection.randomHash() % due.length] ?? waitMs;

@@ -212,7 +212,7 @@ function buildJobInsert<T>(
   keys: QueueKeys<T>,
   input: T,
   options: AddOptions,
-  replaced?: string,
+  requeuedDeadKey?: string,
 ): JobInsert {
   const { jobs, dead, ids, connection } = keys;
   const { id, delayMs, json } = checkJob(keys, input, options);
@@ -241,11 +241,11 @@ function buildJobInsert<T>(
       const idKey = resolveStoredKey(ids, id);
       // An earlier item of the same transaction already uses this id.
       if (findItem(idKey, earlier)) return [];
-      const last = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
-      const expect = expectVersion(last?.version);
+      const idEntry = await ids.getEntry(id, { ...request, ...LINEARIZABLE });
+      const expect = expectVersion(idEntry?.version);
       // The index entry may be stale, so the id is in use only if the job that it names exists.
-      const mayExist = last?.value && last.value !== replaced;
-      insert.existing = mayExist ? await readJobState(last.value, request) : undefined;
+      const mayExist = idEntry?.value && idEntry.value !== requeuedDeadKey;
+      insert.existing = mayExist ? await readJobState(idEntry.value, request) : undefined;
       // If the id is in use, write nothing, and only check that its index entry is unchanged.
       if (insert.existing !== undefined) return [{ key: idKey, expect, write: undefined }];
       return [put, { key: idKey, expect, write: { kind: 'put', value: textCodec.encode(key) } }];

@@ -68,7 +68,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   protected phase: Phase = 'queued';
   protected lastError = NO_RESPONSE;
   /** The number of backoffs so far, which determines the length of the next one. */
-  protected pauses = 0;
+  protected backoffCount = 0;
   // The latest attempt is kept in separate fields, so that a request that succeeds on the first try
   // allocates no object for it.
   #call: Call | undefined = undefined;
@@ -266,7 +266,7 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     this.phase = 'pausing';
     const remainingMs = this.deadlineMs - nowMs;
     if (remainingMs < MIN_ATTEMPT_MS) return this.timeOut();
-    const delayMs = Math.max(this.connection.backoffMs(this.pauses++), minDelayMs);
+    const delayMs = Math.max(this.connection.backoffMs(this.backoffCount++), minDelayMs);
     // At most half of the remaining time, so that the last attempt has time too.
     this.sleepUntil(nowMs + Math.min(delayMs, remainingMs / 2));
   }

@@ -61,10 +61,11 @@ export function findPersistentError(
   const last = attempts.findLast(({ code }) => code !== undefined && code !== 'TIMED_OUT');
   if (last?.code === undefined || last.sentAtMs < halfTimeMs) return undefined;
   const { code } = last;
-  const early = attempts.filter(({ sentAtMs }) => sentAtMs < halfTimeMs);
+  const firstHalfAttempts = attempts.filter(({ sentAtMs }) => sentAtMs < halfTimeMs);
   // One node's failure does not explain why another node was silent for so long.
-  if (NODE_FAILURE_CODES.has(code) && early.some(isInFlight)) return undefined;
-  const hasPersisted = ERROR_CODES[code].retryable && early.some((past) => past.code === code);
+  if (NODE_FAILURE_CODES.has(code) && firstHalfAttempts.some(isInFlight)) return undefined;
+  const hasPersisted =
+    ERROR_CODES[code].retryable && firstHalfAttempts.some((past) => past.code === code);
   return hasPersisted ? { ...last, code } : undefined;
 }
 
@@ -80,10 +81,13 @@ export function toUnsentError(error: KvError, version: Version | undefined): KvE
 
 /**
  * Lists the responses and their nodes, oldest first, as in `n2, n3: NO_QUORUM, needs 2 of 3`. If
- * every message equals `knownMessage`, which the caller reports already, lists only the nodes.
+ * every message equals `reportedMessage`, which the caller reports already, lists only the nodes.
  */
-export function describeAttempts(attempts: readonly PastAttempt[], knownMessage?: string): string {
-  if (attempts.every(({ message }) => message === knownMessage)) {
+export function describeAttempts(
+  attempts: readonly PastAttempt[],
+  reportedMessage?: string,
+): string {
+  if (attempts.every(({ message }) => message === reportedMessage)) {
     return [...new Set(attempts.map(({ node }) => node.name))].join(', ');
   }
   // A long message often ends with the remedy, so the last one is included in full.
@@ -91,7 +95,7 @@ export function describeAttempts(attempts: readonly PastAttempt[], knownMessage?
   const nodesByResponse = new Map<string, Set<string>>();
   for (const { node, code, message } of attempts) {
     const text =
-      message === lastLong?.message && message !== knownMessage ? message : truncate(message);
+      message === lastLong?.message && message !== reportedMessage ? message : truncate(message);
     const description = code === undefined ? message : `${code}, ${text}`;
     nodesByResponse.set(
       description,

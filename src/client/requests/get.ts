@@ -163,16 +163,25 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     const { connection, plan } = this;
     const remainingMs = () => this.deadlineMs - connection.nowMs();
     const maxWaitMs = this.#prefersAvailability ? REQUEST_HOLD_MS : LONG_SILENCE_MS;
-    this.#read(Math.min(remainingMs() / 2, maxWaitMs), encodeVersion(requiredVersion), (error) => {
-      if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT') return this.fail(error);
-      connection.recentWrites.forget(this.keyHash);
-      if (this.#prefersAvailability) returnFirstResponse();
-      else this.#read(remainingMs(), plan.minVersion, (last) => this.fail(last));
-    });
+    this.#startFollowUpGet(
+      Math.min(remainingMs() / 2, maxWaitMs),
+      encodeVersion(requiredVersion),
+      (error) => {
+        if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT')
+          return this.fail(error);
+        connection.recentWrites.forget(this.keyHash);
+        if (this.#prefersAvailability) returnFirstResponse();
+        else this.#startFollowUpGet(remainingMs(), plan.minVersion, (last) => this.fail(last));
+      },
+    );
   }
 
   /** Starts another get, whose result becomes the result of this one. */
-  #read(timeoutMs: number, minVersion: Uint8Array, onFailed: (error: KvError) => void): void {
+  #startFollowUpGet(
+    timeoutMs: number,
+    minVersion: Uint8Array,
+    onFailed: (error: KvError) => void,
+  ): void {
     const { connection, key, plan, reader } = this;
     const rereadPlan: RequestPlan = {
       ...plan,

@@ -53,7 +53,12 @@ export class Hedging {
    * it is stuck waiting for replicas. The node is responsive if it has recently responded to
    * similar requests or, when no node has, if it responds to pings.
    */
-  isOvertaken(callClass: CallClass, node: NodeState, sentAtMs: number, nowMs: number): boolean {
+  isStuckOnReplicas(
+    callClass: CallClass,
+    node: NodeState,
+    sentAtMs: number,
+    nowMs: number,
+  ): boolean {
     if (nowMs - sentAtMs < node.responseTimes[callClass].silenceThresholdMs(REQUEST_HOLD_MS))
       return false;
     const hasRecentResponse = ({ responseTimes }: NodeState) =>
@@ -79,9 +84,9 @@ export class Hedging {
     if (nowMs < silentAtMs) return undefined;
     // A second coordinator would preempt the first one's Paxos rounds, so for those requests a
     // brief delay does not count as lagging.
-    const minMs = usesPaxos(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
+    const minLagMs = usesPaxos(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
     // Probe the node. This sets `node.lagging` later if it is slower than another by `minLagMs`.
-    this.lagging.suspect(node, request.key, minMs, buildProbeOptions(request.options));
+    this.lagging.suspect(node, request.key, minLagMs, buildProbeOptions(request.options));
     const maxWaitMs = MAX_WAIT_FRACTION * (request.deadlineMs - sentAtMs);
     if (callClass === 'commit' && isOnlyBusy(node, silentAtMs, maxWaitMs, nowMs)) return undefined;
     // The node has responded to a probe that was sent after this attempt, but not to the attempt.

@@ -214,15 +214,15 @@ const warned = getSharedGlobal('optionWarnings', new Set<string>());
 export function checkOptions(
   owner: Owner,
   method: string,
-  known: OptionNames,
+  knownNames: OptionNames,
   options: unknown,
 ): void {
   if (options === undefined) return;
   if (!isObject(options)) {
     const problem = `must be an object, got ${typeOf(options)}`;
-    throw invalidArgument('options', `${problem}. ${formatUsage(method, known)}`);
+    throw invalidArgument('options', `${problem}. ${formatUsage(method, knownNames)}`);
   }
-  reportUnknown(owner, method, known, options);
+  reportUnknown(owner, method, knownNames, options);
 }
 
 /**
@@ -232,19 +232,24 @@ export function checkOptions(
 export function reportUnknown(
   owner: Owner,
   method: string,
-  known: OptionNames,
+  knownNames: OptionNames,
   value: unknown,
 ): void {
   if (!isRecord(value)) {
     if (value === undefined || value === null) return;
     // An object with a `signal`, such as an AbortController or a Request, works like `{ signal }`.
-    if (known.has('signal') && 'signal' in Object(value)) return;
-    report(owner, method, `unexpected argument (${typeOf(value)})`, formatUsage(method, known));
+    if (knownNames.has('signal') && 'signal' in Object(value)) return;
+    report(
+      owner,
+      method,
+      `unexpected argument (${typeOf(value)})`,
+      formatUsage(method, knownNames),
+    );
     return;
   }
   for (const name in value) {
-    if (known.has(name) || value[name] === undefined) continue;
-    const advice = suggestOption(name, known) ?? formatUsage(method, known);
+    if (knownNames.has(name) || value[name] === undefined) continue;
+    const advice = suggestOption(name, knownNames) ?? formatUsage(method, knownNames);
     report(owner, method, `unknown option ${JSON.stringify(name)}`, advice);
   }
 }
@@ -253,10 +258,10 @@ export function reportUnknown(
 export function checkDefaults(
   owner: object,
   method: string,
-  known: OptionNames,
+  knownNames: OptionNames,
   defaults: KvDefaults,
 ): void {
-  checkOptions(owner, method, known, defaults);
+  checkOptions(owner, method, knownNames, defaults);
   const { profile } = defaults;
   if (isObject(profile))
     reportUnknown(owner, `the profile of ${method}`, KNOWN_OPTIONS.profile, profile);
@@ -289,25 +294,25 @@ function report(owner: Owner, method: string, problem: string, advice: string): 
   });
 }
 
-function formatUsage(method: string, known: OptionNames): string {
+function formatUsage(method: string, knownNames: OptionNames): string {
   if (method === 'queue.add') return 'Call add(data, { delayMs, id }): a job has no name.';
-  if (known.size === 0) return `${method} takes no options.`;
+  if (knownNames.size === 0) return `${method} takes no options.`;
   // `lockAge` is an internal option, so it is not advertised.
-  return `${method} takes { ${[...known].filter((name) => name !== 'lockAge').join(', ')} }.`;
+  return `${method} takes { ${[...knownNames].filter((name) => name !== 'lockAge').join(', ')} }.`;
 }
 
 /**
  * Returns advice for an unknown name. It tries our names in another case or without `Ms`, then
  * names from other libraries, and then typos.
  */
-function suggestOption(name: string, known: OptionNames): string | undefined {
+function suggestOption(name: string, knownNames: OptionNames): string | undefined {
   const input = name.toLowerCase().replaceAll(/[-_]/g, '');
   const matchesInput = ([, theirs]: readonly [string, string]) => theirs.split(' ').includes(input);
   const equivalents = FOREIGN_NAMES.filter(matchesInput).flatMap(([ours]) => ours.split(' '));
   const meant =
-    [...known].find((ours) => [input, `${input}ms`].includes(ours.toLowerCase())) ??
-    equivalents.find((ours) => known.has(ours)) ??
-    [...known].find((ours) => isTypoOf(ours.toLowerCase(), input));
+    [...knownNames].find((ours) => [input, `${input}ms`].includes(ours.toLowerCase())) ??
+    equivalents.find((ours) => knownNames.has(ours)) ??
+    [...knownNames].find((ours) => isTypoOf(ours.toLowerCase(), input));
   if (meant === undefined) return FOREIGN_NAME_ADVICE.find(matchesInput)?.[0];
   return `Did you mean ${meant}${meant.endsWith('Ms') ? ' (in milliseconds)' : ''}?`;
 }
@@ -318,8 +323,8 @@ function isTypoOf(ours: string, input: string): boolean {
   // Short names are skipped, because too many words are within one letter of them.
   if (ours.length < 4 || input.length > ours.length + 1) return false;
   // Two words are one typo apart if dropping at most one letter from each makes them equal.
-  const near = withoutOneLetter(ours);
-  return withoutOneLetter(input).some((shorter) => near.includes(shorter));
+  const variants = withoutOneLetter(ours);
+  return withoutOneLetter(input).some((shorter) => variants.includes(shorter));
 }
 
 /** Returns `word` itself and every variant of it with one letter removed. */

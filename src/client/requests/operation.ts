@@ -268,7 +268,7 @@ export abstract class ClientOperation<R = unknown>
 
   protected override send(node: NodeState, call: NodeCall, nowMs: number): void {
     // Only the first attempt is the operation itself, so any other call is a retry or a hedge.
-    if (call !== this) this.#renewStamp(nowMs);
+    if (call !== this) this.#renewStampIfNeeded(nowMs);
     const { batchedBytes } = this;
     // Tell routing how many bytes this node has been given, so that it can fill network frames.
     if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
@@ -317,7 +317,7 @@ export abstract class ClientOperation<R = unknown>
     sentAtMs: number,
     nowMs: number,
   ): NodeState | undefined {
-    if (this.connection.hedging.isOvertaken(this.callClass, node, sentAtMs, nowMs))
+    if (this.connection.hedging.isStuckOnReplicas(this.callClass, node, sentAtMs, nowMs))
       this.#markStuck(nowMs, false);
     return this.deadlineMs - nowMs < MIN_ATTEMPT_MS
       ? undefined
@@ -384,7 +384,7 @@ export abstract class ClientOperation<R = unknown>
    * the value would expire early. If the write was merely delayed, it keeps its version and lifts
    * that limit (0 means none).
    */
-  #renewStamp(nowMs: number): void {
+  #renewStampIfNeeded(nowMs: number): void {
     const { code } = this.lastError;
     const isRefused = code === 'CLOCK_DRIFT' || this.#isStampTooLow(code);
     const hasAged = code === 'OVERLOADED' && this.isLinearWrite;
@@ -454,18 +454,22 @@ export abstract class ClientOperation<R = unknown>
         ? findPersistentError(attempts, this.deadlineMs - this.#callTimeoutMs / 2)
         : undefined;
     const { code, message: reason, receipt } = persistentError ?? this.lastError;
-    const decisive = persistentError ?? attempts.at(-1);
+    const blamedAttempt = persistentError ?? attempts.at(-1);
     const queuedMs = code === 'TIMED_OUT' ? this.#queuedMs : 0;
     const message = formatFailureMessage(attempts, code, reason, this.#callTimeoutMs, queuedMs);
     // If the request spent most of its time waiting for the window, a timeout is no node's fault.
-    const isOwnDelay =
+    const isClientSideDelay =
       code === 'TIMED_OUT' && (attempts.length === 0 || queuedMs > this.#callTimeoutMs / 2);
     this.cleanUp(code);
     this.fail(
       this.createError(code, message, {
         ...this.#outcomeDetails(attempts),
-        ...(isOwnDelay ? { advice: OWN_DELAY_ADVICE } : overrideAdvice(code, this.options.level)),
-        ...(decisive === undefined || isOwnDelay ? {} : { node: decisive.node.name }),
+        ...(isClientSideDelay
+          ? { advice: OWN_DELAY_ADVICE }
+          : overrideAdvice(code, this.options.level)),
+        ...(blamedAttempt === undefined || isClientSideDelay
+          ? {}
+          : { node: blamedAttempt.node.name }),
         ...(receipt === undefined ? {} : { receipt }),
       }),
     );

@@ -152,15 +152,15 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
 /** Fetches one page of a scan or snapshot. Retries after a failure, on another node if possible. */
 export function retryPage<T extends { readonly token: Uint8Array }>(
   connection: Connection,
-  retries: PageRetryOptions,
+  retryOptions: PageRetryOptions,
   fetchPage: FetchPage<T>,
 ): Promise<T> {
-  const { signal } = retries;
+  const { signal } = retryOptions;
   return connection.window.trackTask(() => {
     // Every first attempt earns the connection a share of a retry.
     connection.budget.deposit();
     if (signal?.aborted === true) throw cancelledError(signal.reason);
-    const page = new RangePage(connection, retries, fetchPage);
+    const page = new RangePage(connection, retryOptions, fetchPage);
     if (signal === undefined) return page.run();
     linkToSignal(signal, page);
     return page.run().finally(() => unlinkFromSignal(signal, page));
@@ -171,14 +171,14 @@ export function retryPage<T extends { readonly token: Uint8Array }>(
  * The attempts for one page of a scan or snapshot. `token` marks a page, as opposed to a failure.
  */
 class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T> {
-  #tries = 0;
+  #routeCount = 0;
 
   constructor(
     connection: Connection,
-    private readonly retries: PageRetryOptions,
+    private readonly retryOptions: PageRetryOptions,
     private readonly fetchPage: FetchPage<T>,
   ) {
-    super(connection, retries);
+    super(connection, retryOptions);
   }
 
   abort(cause: unknown): void {
@@ -186,9 +186,9 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
   }
 
   protected override route(nowMs: number): NodeState | undefined {
-    this.connection.checkOpen(this.retries.plan.isStep);
+    this.connection.checkOpen(this.retryOptions.plan.isStep);
     // `route` runs once per try, so its second call is the first retry.
-    if (++this.#tries === 2) this.retries.onFirstRetry?.(this.buildLastError());
+    if (++this.#routeCount === 2) this.retryOptions.onFirstRetry?.(this.buildLastError());
     return this.#applyNodeChoice(super.route(nowMs));
   }
 
@@ -202,7 +202,7 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
   }
 
   #applyNodeChoice(best: NodeState | undefined): NodeState | undefined {
-    const { choose } = this.retries;
+    const { choose } = this.retryOptions;
     return best && choose ? choose(best) : best;
   }
 

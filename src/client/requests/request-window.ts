@@ -56,10 +56,10 @@ export class RequestWindow {
    * then.
    */
   #waitingWakeAtMs = Infinity;
-  #sweeping = false;
+  #isSweepScheduled = false;
   #onIdle: (() => void) | undefined;
   /** The number of running calls that make several requests in sequence, such as `atomic`. */
-  #tasks = 0;
+  #runningTaskCount = 0;
 
   constructor(
     private readonly clock: Clock,
@@ -72,7 +72,7 @@ export class RequestWindow {
     this.#count++;
     if (operation.wakeAtMs < this.#wakeAtMs) this.#wakeAtMs = operation.wakeAtMs;
     this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, operation.wakeAtMs);
-    if (!this.#sweeping) this.#sweepLater();
+    if (!this.#isSweepScheduled) this.#sweepLater();
     if (operation.joinKeyOrder()) this.admit(operation, nowMs);
     operation.hasWaited = true;
   }
@@ -114,11 +114,11 @@ export class RequestWindow {
 
   /** Runs `task`, and makes {@link waitUntilIdle} wait for it, even between its requests. */
   async trackTask<T>(task: () => Promise<T>): Promise<T> {
-    this.#tasks++;
+    this.#runningTaskCount++;
     try {
       return await task();
     } finally {
-      this.#tasks--;
+      this.#runningTaskCount--;
       this.#notifyIfIdle();
     }
   }
@@ -180,7 +180,7 @@ export class RequestWindow {
   }
 
   get #isIdle(): boolean {
-    return this.#count + this.#tasks === 0;
+    return this.#count + this.#runningTaskCount === 0;
   }
 
   #notifyIfIdle(): void {
@@ -188,15 +188,15 @@ export class RequestWindow {
   }
 
   #sweepLater(): void {
-    this.#sweeping = true;
+    this.#isSweepScheduled = true;
     this.timers.after(SWEEP_MS, () => this.#sweepNow());
   }
 
   #sweepNow(): void {
-    this.#sweeping = false;
+    this.#isSweepScheduled = false;
     const nowMs = this.clock.monotonicMs();
     if (nowMs >= this.#wakeAtMs) this.#wakeDue(nowMs);
-    if (this.#count > 0 && !this.#sweeping) this.#sweepLater();
+    if (this.#count > 0 && !this.#isSweepScheduled) this.#sweepLater();
   }
 
   /** Waking a request changes the list, so first collect all that are due. */
@@ -204,12 +204,12 @@ export class RequestWindow {
     const due: WindowedRequest[] = [];
     // Unless a waiting request may be due, stop at the first one and scan only those in flight. A
     // scan of the whole list recomputes `#waitingWakeAtMs`.
-    const end = nowMs < this.#waitingWakeAtMs ? this.#lastInFlight?.next : undefined;
-    if (end === undefined) this.#waitingWakeAtMs = Infinity;
+    const stopAt = nowMs < this.#waitingWakeAtMs ? this.#lastInFlight?.next : undefined;
+    if (stopAt === undefined) this.#waitingWakeAtMs = Infinity;
     let nextMs = this.#waitingWakeAtMs;
     for (
       let request = this.#first;
-      request !== undefined && request !== end;
+      request !== undefined && request !== stopAt;
       request = request.next
     ) {
       if (request.wakeAtMs <= nowMs) due.push(request);

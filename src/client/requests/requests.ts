@@ -146,11 +146,11 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   protected override restamp(): void {
     // If a later write of the key has already been sent, stay just below its version, so that it
     // wins.
-    const below =
+    const versionBelowLaterWrite =
       this.writeKind === 'stamped' ? this.orderEntry?.stampBeforeLaterWrites() : undefined;
     // A later write overwrites this one, so the age limit that protects its time to live is moot.
-    if (below !== undefined) this.options = { ...this.options, maxLagMs: 0 };
-    super.restamp(below);
+    if (versionBelowLaterWrite !== undefined) this.options = { ...this.options, maxLagMs: 0 };
+    super.restamp(versionBelowLaterWrite);
   }
 
   /** Ends the write with `result`. `written` is set if it has taken effect. */
@@ -238,8 +238,9 @@ export class ClientWrite extends StampedWrite<Written> {
     const skippedWrites = () =>
       (orderEntry?.list.findSkippedWrites(orderEntry) ?? []) as ClientWrite[];
     if (error.outcome !== 'unknown' || skippedWrites().length === 0) return super.leaveKeyOrder();
-    const giveUp = (last: KvError): void => {
-      if (last.outcome === 'unknown') for (const write of skippedWrites()) write.#failWith(last);
+    const giveUp = (finalError: KvError): void => {
+      if (finalError.outcome === 'unknown')
+        for (const write of skippedWrites()) write.#failWith(finalError);
       super.leaveKeyOrder();
     };
     const timeoutMs = skippedWrites().reduce((max, write) => Math.max(max, write.#remainingMs), 0);
@@ -254,7 +255,7 @@ export class ClientWrite extends StampedWrite<Written> {
     };
     const sink: ResultSink<Written> = {
       onSuccess: (_, written) => connection.order.endWrite(this, written, connection),
-      onFailure: (_, last) => giveUp(last),
+      onFailure: (_, finalError) => giveUp(finalError),
     };
     const { tombstone, value } = decodeRecord(this.record) as RecordFields;
     try {

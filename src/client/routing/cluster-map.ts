@@ -62,7 +62,7 @@ export class ClusterMap {
   /** The endpoints that the user named. */
   #endpoints: readonly string[] = [];
   /** Endpoints that failed permanently and are not dialed again. */
-  #abandoned: RefusedEndpoint[] = [];
+  #abandonedEndpoints: RefusedEndpoint[] = [];
   #nodes: NodeState[] = [];
   /** Links that were dropped, but are still waiting for responses. */
   readonly #drainingLinks = new Set<Link>();
@@ -76,7 +76,7 @@ export class ClusterMap {
   /** The members, and the replicas of each partition in order of preference. */
   #placement: Placement | undefined;
   /** For each partition, the order in which to try its replicas for LINEARIZABLE requests. */
-  #coordinators: Placement['preference'] | undefined;
+  #coordinatorOrder: Placement['preference'] | undefined;
   /** Each member's node, by its index in the placement. Undefined until its first handshake. */
   #byMember: (NodeState | undefined)[] = [];
   #closed = false;
@@ -110,7 +110,7 @@ export class ClusterMap {
         ? [{ endpoint, code: failure.code, message: failure.message }]
         : [],
     );
-    return [...this.#abandoned, ...foreign];
+    return [...this.#abandonedEndpoints, ...foreign];
   }
 
   get identity(): string {
@@ -171,7 +171,7 @@ export class ClusterMap {
     let best: NodeState | undefined;
     let bestCost = Infinity;
     const { batchedBytes } = request;
-    const lists = request.sharesCoordinator ? this.#coordinators : this.#placement?.preference;
+    const lists = request.sharesCoordinator ? this.#coordinatorOrder : this.#placement?.preference;
     const preference = lists?.[partitionOf(request.keyHash)];
     if (preference !== undefined) {
       for (const index of preference) {
@@ -230,8 +230,8 @@ export class ClusterMap {
    */
   onPong(node: NodeState, pong: NodePong, roundTripMs: number): void {
     node.quarantined = pong.quarantined;
-    const known = this.#welcome?.placementVersion ?? Infinity;
-    if (pong.placementVersion > known) this.#fetchWelcome(node);
+    const knownVersion = this.#welcome?.placementVersion ?? Infinity;
+    if (pong.placementVersion > knownVersion) this.#fetchWelcome(node);
     node.recordRoundTrip(roundTripMs);
     this.#markSlowNodes();
   }
@@ -329,7 +329,7 @@ export class ClusterMap {
   }
 
   #isAbandoned(endpoint: string): boolean {
-    return this.#abandoned.some((refused) => refused.endpoint === endpoint);
+    return this.#abandonedEndpoints.some((refused) => refused.endpoint === endpoint);
   }
 
   /** Dials the endpoint unless it has a link. `memberId` is the member that is expected there. */
@@ -362,7 +362,8 @@ export class ClusterMap {
     } else {
       node.onClosed(state);
       const { endpoint } = node;
-      if (state.fatal) this.#abandoned.push({ endpoint, code: state.code, message: state.message });
+      if (state.fatal)
+        this.#abandonedEndpoints.push({ endpoint, code: state.code, message: state.message });
       // Whether another link leads to the same endpoint, or is connected to the expected member.
       const hasOtherLink = this.#nodes.some(
         (other) =>
@@ -388,7 +389,7 @@ export class ClusterMap {
     for (const node of this.#nodes) this.#drop(node);
     void this.#refreshLink?.close(0);
     this.#refreshLink = undefined;
-    this.#abandoned = [];
+    this.#abandonedEndpoints = [];
     this.#identity = welcome.clusterIdentity ?? '';
     this.open(this.#endpoints);
     this.#adoptMemberList(welcome);
@@ -409,35 +410,35 @@ export class ClusterMap {
       backoffMs(IDENTITY_POLL_BACKOFF, this.#identityPollCount++, NO_JITTER),
       () => {
         this.#cancelIdentityPoll = undefined;
-        const own = findNodeToPoll();
-        if (own !== undefined) this.#fetchWelcome(own);
-        const others = unidentified();
-        for (const node of others) {
+        const connectedNode = findNodeToPoll();
+        if (connectedNode !== undefined) this.#fetchWelcome(connectedNode);
+        const unidentifiedNodes = unidentified();
+        for (const node of unidentifiedNodes) {
           void node.link.close(0);
           this.#connect(node);
         }
         // If links were reopened, their `#onState` schedules the next poll.
-        if (others.length === 0) this.#pollIdentity();
+        if (unidentifiedNodes.length === 0) this.#pollIdentity();
       },
     );
   }
 
   #onWelcome(node: NodeState, welcome: Welcome, roundTripMs: number): void {
-    const foreign = findClusterMismatch(welcome, this.#welcome, this.#identity);
-    if (foreign !== undefined) {
+    const mismatch = findClusterMismatch(welcome, this.#welcome, this.#identity);
+    if (mismatch !== undefined) {
       if (node.foreignWelcome === undefined) {
         // The cluster may have been replaced. Only connection failures from now on count as
         // evidence that its nodes are gone.
         this.#identityPollCount = 0;
         for (const other of this.#nodes) other.isUnreachable = false;
       }
-      node.markForeign(welcome, foreign.code, `${node.endpoint} ${foreign.reason}`);
+      node.markForeign(welcome, mismatch.code, `${node.endpoint} ${mismatch.reason}`);
       return;
     }
-    const others = this.#nodes.filter(
+    const linksToSameNode = this.#nodes.filter(
       (other) => other !== node && (other.nodeId ?? other.memberId) === welcome.nodeId,
     );
-    const duplicate = others.find(({ open }) => open);
+    const duplicate = linksToSameNode.find(({ open }) => open);
     // Keep one link per node: the direct one if there is one, and otherwise the older one.
     if (duplicate !== undefined && (duplicate.isDirect || !node.isAddressOf(welcome)))
       return this.#drop(node);
@@ -445,7 +446,7 @@ export class ClusterMap {
     node.recordRoundTrip(roundTripMs);
     // Drop the node's other links, except one that is still dialing a member's address. Let their
     // calls in flight finish.
-    for (const other of others)
+    for (const other of linksToSameNode)
       if (other === duplicate || !this.#isMemberAddress(other.endpoint))
         this.#drop(other, MAX_TIMEOUT_MS);
     this.#applyWelcome(welcome);
@@ -455,8 +456,9 @@ export class ClusterMap {
 
   #applyWelcome(welcome: Welcome): void {
     if (this.#identity === '') this.#identity = welcome.clusterIdentity ?? '';
-    const known = this.#welcome;
-    if (known === undefined || hasNewerList(welcome, known)) this.#adoptMemberList(welcome);
+    const currentWelcome = this.#welcome;
+    if (currentWelcome === undefined || hasNewerList(welcome, currentWelcome))
+      this.#adoptMemberList(welcome);
     else this.#dropStale();
   }
 
@@ -464,7 +466,7 @@ export class ClusterMap {
     this.#welcome = welcome;
     const { members, replicationFactor, placementVersion } = welcome;
     this.#placement = createPlacement(members, replicationFactor, placementVersion);
-    this.#coordinators = computeCoordinatorOrder(this.#placement);
+    this.#coordinatorOrder = computeCoordinatorOrder(this.#placement);
     this.#dropStale();
     this.#linkMembers(true);
   }
@@ -500,9 +502,9 @@ export class ClusterMap {
   #matchMembers(): void {
     const members = this.#placement?.members ?? [];
     this.#byMember = members.map((member) => {
-      const known = this.#nodes.filter((candidate) => candidate.nodeId === member.id);
-      for (const node of known) node.zone = member.zone;
-      return known.find(({ open }) => open) ?? known[0];
+      const memberNodes = this.#nodes.filter((candidate) => candidate.nodeId === member.id);
+      for (const node of memberNodes) node.zone = member.zone;
+      return memberNodes.find(({ open }) => open) ?? memberNodes[0];
     });
   }
 
@@ -531,13 +533,13 @@ export class ClusterMap {
 }
 
 /** Whether `welcome` has a newer member list, or the same list with a changed address. */
-function hasNewerList(welcome: Welcome, known: Welcome): boolean {
-  if (welcome.placementVersion !== known.placementVersion) {
-    return welcome.placementVersion > known.placementVersion;
+function hasNewerList(welcome: Welcome, current: Welcome): boolean {
+  if (welcome.placementVersion !== current.placementVersion) {
+    return welcome.placementVersion > current.placementVersion;
   }
   return welcome.members.some(
     ({ id, address }) =>
       address !== NO_ADDRESS &&
-      known.members.every((member) => member.id !== id || member.address !== address),
+      current.members.every((member) => member.id !== id || member.address !== address),
   );
 }

@@ -14,8 +14,8 @@ import { mapShared, PARTITIONS, type Placement } from '../../core/cluster/placem
  * therefore pick the same coordinator for a key, and its rounds do not preempt each other.
  */
 export function computeCoordinatorOrder(placement: Placement): Placement['preference'] {
-  const { members, replicas, preference } = placement;
-  const fairShare = members.length > replicas ? PARTITIONS / members.length : Infinity;
+  const { members, replicas: replicationFactor, preference } = placement;
+  const fairShare = members.length > replicationFactor ? PARTITIONS / members.length : Infinity;
   // Group the partitions by replica set. `mapShared` is a `map` that converts each distinct list
   // once.
   const partitionsBySet = new Map<string, number[]>();
@@ -30,13 +30,13 @@ export function computeCoordinatorOrder(placement: Placement): Placement['prefer
   type Load = (typeof loads)[number];
   const loadsOf = (partition: number) => (preference[partition] ?? []).map((i) => loads[i] as Load);
   for (const partition of preference.keys())
-    for (const load of loadsOf(partition)) load.expected += 1 / replicas;
+    for (const load of loadsOf(partition)) load.expected += 1 / replicationFactor;
 
   // Assign coordinators greedily, starting with the replica set that has the most partitions.
   const orders = [...preference];
   for (const partitions of [...partitionsBySet.values()].sort((a, b) => b.length - a.length)) {
     const set = loadsOf(partitions[0] as number);
-    for (const load of set) load.expected -= partitions.length / replicas;
+    for (const load of set) load.expected -= partitions.length / replicationFactor;
     const isFull = ({ assigned }: Load): number => Number(assigned >= fairShare);
     let order: number[] | undefined;
     for (const partition of partitions) {

@@ -15,14 +15,14 @@ import type { NodeState } from './node-state.js';
  */
 export function findClusterMismatch(
   welcome: Welcome,
-  known: Welcome | undefined,
+  clusterWelcome: Welcome | undefined,
   identity: string,
 ): { readonly code: ErrorCode; readonly reason: string } | undefined {
-  if (known === undefined) return undefined;
+  if (clusterWelcome === undefined) return undefined;
   const { clusterName, clusterId, clusterIdentity = '' } = welcome;
-  if (clusterId !== known.clusterId) {
-    const own = `${known.clusterName} (${known.clusterId})`;
-    const why = `belongs to cluster ${clusterName} (${clusterId}), but this connection is to ${own}`;
+  if (clusterId !== clusterWelcome.clusterId) {
+    const ownCluster = `${clusterWelcome.clusterName} (${clusterWelcome.clusterId})`;
+    const why = `belongs to cluster ${clusterName} (${clusterId}), but this connection is to ${ownCluster}`;
     return { code: 'WRONG_CLUSTER', reason: why };
   }
   if (identity === '' || clusterIdentity === identity) return undefined;
@@ -57,12 +57,14 @@ export function findReplacementCluster(
   );
   return welcomes.find((welcome) => {
     if (!welcome?.clusterIdentity) return false;
-    const others = endpoints.filter(
+    const remainingEndpoints = endpoints.filter(
       (_, i) => welcomes[i]?.clusterIdentity !== welcome.clusterIdentity,
     );
     return (
-      others.length < endpoints.length / 2 &&
-      others.every((candidate) => welcome.members.some(({ address }) => address === candidate))
+      remainingEndpoints.length < endpoints.length / 2 &&
+      remainingEndpoints.every((candidate) =>
+        welcome.members.some(({ address }) => address === candidate),
+      )
     );
   });
 }

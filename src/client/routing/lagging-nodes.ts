@@ -77,7 +77,7 @@ export class LaggingNodes {
   readonly #longPolls = new Map<NodeState, Set<() => void>>();
   #isRedialing = false;
   /** The number of redials since a read was last served, which determines the backoff. */
-  #dials = 0;
+  #redialCount = 0;
 
   constructor(private readonly connection: LaggingNodesDeps) {}
 
@@ -102,10 +102,10 @@ export class LaggingNodes {
     // if it is reserved or at the size limit: a node would reject its successor without contacting
     // its peers, and would appear healthy.
     const mayReadNext = key.length < connection.limits.maxKeyBytes && !isReserved(key);
-    const probed = mayReadNext ? keyAfter(key) : key;
-    const readKey: Probe = (one) => probeRead(one, probed, options, connection.nowMs());
+    const probeKey = mayReadNext ? keyAfter(key) : key;
+    const readKey: Probe = (target) => probeRead(target, probeKey, options, connection.nowMs());
     if (mayProbe) void this.#probeUntilRecovered(node, readKey, minLagMs);
-    if (mayRedial) void this.#redialUnless(this.#isServed(node, readKey));
+    if (mayRedial) void this.#redialUnless(this.#canAnyNodeServe(node, readKey));
   }
 
   /**
@@ -200,10 +200,10 @@ export class LaggingNodes {
   async #redialUnless(isServed: boolean | Promise<boolean>): Promise<void> {
     const { connection } = this;
     this.#isRedialing = true;
-    if (await isServed) this.#dials = 0;
+    if (await isServed) this.#redialCount = 0;
     else connection.map.dialIndirectEndpoints();
     await connection.pause(
-      backoffMs(DIAL_BACKOFF, this.#dials++, NO_JITTER),
+      backoffMs(DIAL_BACKOFF, this.#redialCount++, NO_JITTER),
       connection.closingSignal,
     );
     this.#isRedialing = false;
@@ -214,7 +214,7 @@ export class LaggingNodes {
    * timeout also returns true while the node's link is transferring a large message, which explains
    * the delay.
    */
-  async #isServed(node: NodeState, readKey: Probe): Promise<boolean> {
+  async #canAnyNodeServe(node: NodeState, readKey: Probe): Promise<boolean> {
     const { connection } = this;
     const reads = connection.map.nodes.filter(({ open }) => open).map(readKey);
     const usualMs = node.responseTimes.plain.silenceThresholdMs(
@@ -233,7 +233,9 @@ export class LaggingNodes {
     // Infinity keeps `suspect` from starting a second probe loop while this one runs.
     node.probedAtMs = Infinity;
     for (let probes = 0; node.open; probes++) {
-      const verdicts = [readKey, ping].map((probe) => this.#lags(node, probe, minLagMs));
+      const verdicts = [readKey, ping].map((probe) =>
+        this.#isSlowerThanOthers(node, probe, minLagMs),
+      );
       if (!(await anyTrue(verdicts))) break;
       node.lagging = true;
       for (const abandon of this.#longPolls.get(node) ?? []) abandon();
@@ -249,11 +251,11 @@ export class LaggingNodes {
    * Returns whether another node responds to the probe in less than half the time that `node`
    * takes, and at least `minLagMs` sooner.
    */
-  async #lags(node: NodeState, probe: Probe, minLagMs: number): Promise<boolean> {
+  async #isSlowerThanOthers(node: NodeState, probe: Probe, minLagMs: number): Promise<boolean> {
     const { connection } = this;
     const sentAtMs = connection.nowMs();
-    const missesPings = (one: NodeState) =>
-      Number(sentAtMs - one.respondedPingSentAtMs > 2 * PING_INTERVAL_MS);
+    const missesPings = (candidate: NodeState) =>
+      Number(sentAtMs - candidate.respondedPingSentAtMs > 2 * PING_INTERVAL_MS);
     // Compare with the most reliable nodes: first those that respond to pings, then the nearest.
     const others = connection.map.nodes
       .filter((other) => other !== node && other.open && !other.lagging)
@@ -277,10 +279,10 @@ export class LaggingNodes {
 }
 
 /** Resolves with true as soon as any of the promises does, and otherwise with false. */
-function anyTrue(all: readonly Promise<boolean>[]): Promise<boolean> {
+function anyTrue(promises: readonly Promise<boolean>[]): Promise<boolean> {
   return new Promise((resolve) => {
-    for (const one of all) void one.then((isTrue) => isTrue && resolve(true));
-    void Promise.all(all).finally(() => resolve(false));
+    for (const promise of promises) void promise.then((isTrue) => isTrue && resolve(true));
+    void Promise.all(promises).finally(() => resolve(false));
   });
 }
 

@@ -110,8 +110,8 @@ export class NodeState {
 
   /** Whether the endpoint is the own address of the node that sent `welcome`. */
   isAddressOf({ nodeId, members }: Welcome): boolean {
-    const own = members.find(({ id }) => id === nodeId);
-    return this.memberId === nodeId || own?.address === this.endpoint;
+    const sender = members.find(({ id }) => id === nodeId);
+    return this.memberId === nodeId || sender?.address === this.endpoint;
   }
 
   onClosed(failure: LinkFailure): void {

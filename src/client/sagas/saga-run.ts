@@ -239,10 +239,10 @@ export class SagaRun<I, V> {
     const tx = new StepChanges(kv);
     const { signal } = ownership;
     const id = `${Buffer.from(kv.parts.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
-    const copy = cloneJson(log, false);
+    const logCopy = cloneJson(log, false);
     const context = {
-      input: copy.input as I,
-      results: collectStepResults(copy),
+      input: logCopy.input as I,
+      results: collectStepResults(logCopy),
       id,
       runId: this.id,
       failed: failed?.step === name,
@@ -318,12 +318,12 @@ export class SagaRun<I, V> {
     if (keys.length > MAX_STEP_KEYS)
       throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
     // Set if a commit found that the lease no longer names this process.
-    let isLost = false;
+    let isLeaseLost = false;
     // Runs for each try. It writes nothing if the run is lost or deleted, or if the log has moved
     // on, as it has if an earlier try took effect.
     const computeWrites = ([stored, ...current]: KeyValues): (ItemWrite | undefined)[] => {
       storedLog = this.#parseLogOrThrow(stored?.value) ?? log;
-      if (isLost || stored === undefined) ownership.abort();
+      if (isLeaseLost || stored === undefined) ownership.abort();
       else if (storedLog.revision === log.revision)
         return [
           { kind: 'put', value, ttlMs: next.isOver ? keepMs : undefined },
@@ -332,7 +332,7 @@ export class SagaRun<I, V> {
       return [];
     };
     // Makes the commit conditional on the lease, and holds the local lock that renewals take.
-    const guard = { item: lease, name: this.#holder, onFailed: () => void (isLost = true) };
+    const guard = { item: lease, name: this.#holder, onFailed: () => void (isLeaseLost = true) };
     for (let failures = 0; ; failures++) {
       try {
         const { version } = await kv.call({}, (retry) =>

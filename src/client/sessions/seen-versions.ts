@@ -70,7 +70,7 @@ export class SeenVersions {
     private readonly scope: () => Uint8Array,
     token: string | undefined,
   ) {
-    if (token !== undefined && !this.#load(token)) {
+    if (token !== undefined && !this.#loadToken(token)) {
       const message = 'token: is not a session token for this cluster and namespace';
       throw new KvError('INVALID_ARGUMENT', message, { advice: FOREIGN_TOKEN_ADVICE });
     }
@@ -141,7 +141,7 @@ export class SeenVersions {
   }
 
   /** Restores the state from a token, and returns false if the token is invalid. */
-  #load(token: string): boolean {
+  #loadToken(token: string): boolean {
     // Base64url encodes 3 bytes as 4 characters.
     if (typeof token !== 'string' || token.length > (MAX_TOKEN_BYTES * 4) / 3) return false;
     const bytes = Buffer.from(token, 'base64url');

@@ -42,7 +42,7 @@ export class SessionKv<V> implements KvSession<V> {
   readonly #kv: Kv<Uint8Array>;
   readonly #deps: KeyspaceDeps<V>;
   readonly #token: string | undefined;
-  #loaded: SeenVersions | undefined;
+  #loadedVersions: SeenVersions | undefined;
   /** If set, a key is read at QUORUM once its last QUORUM read is this old. */
   readonly #maxStaleMs: number | undefined;
   /** The eviction in progress, if any. */
@@ -62,17 +62,17 @@ export class SessionKv<V> implements KvSession<V> {
    * Loaded lazily, because a token is validated against the cluster id, which is unknown until a
    * node is connected.
    */
-  get #seen(): SeenVersions {
-    return this.#loaded ?? this.#load();
+  get #seenVersions(): SeenVersions {
+    return this.#loadedVersions ?? this.#load();
   }
 
   #load(): SeenVersions {
     const { connection, prefix } = this.#deps;
     const scope = () => Buffer.concat([Buffer.from(connection.view().id), prefix]);
-    this.#loaded = new SeenVersions(scope, this.#token);
+    this.#loadedVersions = new SeenVersions(scope, this.#token);
     // Make the connection's later writes get higher versions than all that the token has seen.
-    connection.observe(this.#loaded.highest);
-    return this.#loaded;
+    connection.observe(this.#loadedVersions.highest);
+    return this.#loadedVersions;
   }
 
   async get(key: Key, options?: SessionReadOptions): Promise<V | undefined> {
@@ -83,7 +83,7 @@ export class SessionKv<V> implements KvSession<V> {
     const { connection, codec, prefix } = this.#deps;
     checkOptions(connection, 'session.get', KNOWN_OPTIONS.sessionGet, options);
     const maxStaleMs = parseMaxStaleMs(options) ?? this.#maxStaleMs;
-    const entry: RecordReader<Entry<V>>['read'] = (stored, fields, receipt) =>
+    const decodeEntry: RecordReader<Entry<V>>['read'] = (stored, fields, receipt) =>
       buildEntry(
         stripPrefix(prefix, stored),
         decodeValue(codec, fields.value, stored),
@@ -94,7 +94,7 @@ export class SessionKv<V> implements KvSession<V> {
       const isStale =
         maxStaleMs !== undefined && connection.nowMs() - seen.lastQuorumReadMs >= maxStaleMs;
       const consistency = seen.needsQuorum || isStale ? 'QUORUM' : 'ONE';
-      return this.#read(seen, { ...options, signal: options.signal, consistency }, entry);
+      return this.#read(seen, { ...options, signal: options.signal, consistency }, decodeEntry);
     });
   }
 
@@ -116,7 +116,7 @@ export class SessionKv<V> implements KvSession<V> {
     // closed. A token that needs no request is therefore available after `close` too.
     return connection.window.trackTask(async () => {
       if (!connection.hasConnected) await connection.waitUntilConnected(profile.read.timeoutMs);
-      const { token, omitted } = this.#seen.toToken();
+      const { token, omitted } = this.#seenVersions.toToken();
       await this.#ensureOnMajority(omitted);
       return token;
     });
@@ -143,7 +143,7 @@ export class SessionKv<V> implements KvSession<V> {
         const { timeoutMs, signal } = planRequest(profile.read, waitOptions);
         await connection.waitUntilConnected(timeoutMs, signal).catch(rejectUnsent);
       }
-      if (this.#seen.size >= MAX_KEYS) {
+      if (this.#seenVersions.size >= MAX_KEYS) {
         const eviction = (this.#eviction ??= this.#evictOldest());
         // Evict in the background, because later calls on this key could overtake a call that
         // waits. If the previous eviction failed, wait anyway, so that the session cannot grow
@@ -151,7 +151,7 @@ export class SessionKv<V> implements KvSession<V> {
         if (!this.#didEvictionFail) eviction.catch(() => undefined);
         else await eviction.catch(rejectUnsent);
       }
-      const seen = this.#seen.getOrCreate(unprefixedKey);
+      const seen = this.#seenVersions.getOrCreate(unprefixedKey);
       seen.inFlight += 1;
       try {
         return await request(seen);
@@ -164,7 +164,7 @@ export class SessionKv<V> implements KvSession<V> {
   #write(key: Key, options: WriteOptions | undefined, send: (key: Key) => Promise<Written>) {
     return this.#withKey(key, options, async (seen) => {
       const written = await send(seen.key);
-      this.#seen.recordVersion(seen, written.version);
+      this.#seenVersions.recordVersion(seen, written.version);
       return written;
     });
   }
@@ -195,7 +195,7 @@ export class SessionKv<V> implements KvSession<V> {
     connection.backlog.startBefore(key);
     connection.start(new ClientGet(connection, key, plan, reader, result, 0));
     const found = await result.promise;
-    this.#seen.recordVersion(seen, version);
+    this.#seenVersions.recordVersion(seen, version);
     if (plan.level === 'QUORUM') {
       seen.majorityVersion = version;
       seen.lastQuorumReadMs = startedAtMs;
@@ -206,9 +206,9 @@ export class SessionKv<V> implements KvSession<V> {
 
   async #evictOldest(): Promise<void> {
     try {
-      const oldest = this.#seen.listAllExceptRecent(KEYS_AFTER_EVICTION);
+      const oldest = this.#seenVersions.listAllExceptRecent(KEYS_AFTER_EVICTION);
       await this.#ensureOnMajority(oldest);
-      for (const seen of oldest) this.#seen.evict(seen);
+      for (const seen of oldest) this.#seenVersions.evict(seen);
       this.#didEvictionFail = false;
     } catch (error) {
       this.#didEvictionFail = true;
@@ -223,8 +223,10 @@ export class SessionKv<V> implements KvSession<V> {
    * responds only once a majority has the version that it returns.
    */
   async #ensureOnMajority(keys: readonly SeenKey[]): Promise<void> {
-    const behind = keys.filter((seen) => !isOnMajority(seen));
-    await Promise.all(behind.map((seen) => this.#read(seen, { consistency: 'QUORUM' }, () => {})));
+    const unconfirmedKeys = keys.filter((seen) => !isOnMajority(seen));
+    await Promise.all(
+      unconfirmedKeys.map((seen) => this.#read(seen, { consistency: 'QUORUM' }, () => {})),
+    );
   }
 }
 

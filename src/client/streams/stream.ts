@@ -15,7 +15,7 @@ import { checkInteger, checkObject, checkSignal } from '../requests/request-opti
 import { allowWhileClosing } from '../allow-while-closing.js';
 import type { PatternInsert } from '../transactions/commit.js';
 import { INSERT, resolveStoredKey, findItem, transactorOf } from '../transactions/inserts.js';
-import type { BatchStrategy } from '../ordering/call-group.js';
+import type { GroupStrategy } from '../ordering/call-group.js';
 import { enqueue } from '../ordering/key-queues.js';
 import type { Change } from '../watch/change.js';
 import { createJsonNamespace, formatSortable, type PatternContext } from '../pattern-context.js';
@@ -136,12 +136,12 @@ export class EventStream<E, S> implements Stream<E, S> {
       isConditional: expected !== undefined,
       // Called for each attempt of the transaction. `earlierItems` are the checks and writes that
       // precede this append in it.
-      items: async (earlier, { signal, timeoutMs }) => {
+      items: async (earlierItems, { signal, timeoutMs }) => {
         let { end } = await this.#findLastCommit(undefined, signal, timeoutMs);
         // The same transaction may already append to this stream. Those commits are not stored yet,
         // so follow them one by one to find the end: if one puts 2 events at 5, continue at 7.
         for (;;) {
-          const earlierCommit = asPut(findItem(keyAt(end), earlier)?.write)?.value;
+          const earlierCommit = asPut(findItem(keyAt(end), earlierItems)?.write)?.value;
           if (earlierCommit === undefined) break;
           end += (jsonCodec.decode(earlierCommit) as Commit<E>).events.length;
         }
@@ -184,13 +184,13 @@ export class EventStream<E, S> implements Stream<E, S> {
         const range = { gte: last?.key ?? formatSortable(from), keysOnly: true, signal };
         for await (const change of this.#commits.watch(range)) {
           if (!requiresRescan(change, last)) continue;
-          let checkedMs = await this.#checkNotRolledBack(last, from, signal);
+          let rollbackCheckedAtMs = await this.#throwIfRolledBack(last, from, signal);
           // At first, `from` may be inside a commit. The scan must then start with that commit.
           const start = last && from < endOf(last) ? startOf(last) : from;
           for await (const commit of this.#scanCommits(start, signal)) {
             // The stream may also be rolled back while the caller is consuming a long scan.
-            if (connection.nowMs() - checkedMs > ROLLBACK_CHECK_MS)
-              checkedMs = await this.#checkNotRolledBack(last, from, signal);
+            if (connection.nowMs() - rollbackCheckedAtMs > ROLLBACK_CHECK_MS)
+              rollbackCheckedAtMs = await this.#throwIfRolledBack(last, from, signal);
             last = commit;
             yield* extractEvents(commit, from);
             from = endOf(commit);
@@ -243,9 +243,9 @@ export class EventStream<E, S> implements Stream<E, S> {
    * Combines a connection's queued appends into one commit, because they would otherwise conflict
    * with each other.
    */
-  static readonly #appendStrategy: BatchStrategy<Append, Appended> = {
+  static readonly #appendStrategy: GroupStrategy<Append, Appended> = {
     // Starts a group with one append, and returns the test of whether the next one still fits.
-    startBatch({ stream, bytes }) {
+    createJoinPredicate({ stream, bytes }) {
       const maxBytes = Math.min(
         MAX_SHARED_COMMIT_BYTES,
         stream.#context.connection.limits.maxValueBytes,
@@ -260,7 +260,7 @@ export class EventStream<E, S> implements Stream<E, S> {
       const { stream } = group.first.task;
       const { signal, timeoutMs } = group.retry.nextPlan();
       let { end } = await stream.#findLastCommit(undefined, signal, timeoutMs);
-      while (group.pendingCount > 0) {
+      while (group.unfinishedCallCount > 0) {
         const { calls } = group;
         const value = encodeValue(jsonCodec, { events: calls.flatMap(({ task }) => task.events) });
         const key = resolveStoredKey(stream.#commits, formatSortable(end));
@@ -328,7 +328,7 @@ export class EventStream<E, S> implements Stream<E, S> {
    * `last` is the last commit that the watcher read, and `from` is the position of its next event.
    * Resolves with the current time, from which the caller schedules the next check.
    */
-  async #checkNotRolledBack(
+  async #throwIfRolledBack(
     last: Entry<Commit<E>> | undefined,
     from: number,
     signal: AbortSignal | undefined,

@@ -44,27 +44,27 @@ interface TransactionContents<Found> {
  * current view, and `Found` is the union of those of all views, which a failed check may return.
  */
 export class TransactionBuilder<V extends Found, Found = V> implements Transaction<V, Found> {
-  readonly #kv: Transactor<V>;
+  readonly #transactor: Transactor<V>;
   readonly #contents: TransactionContents<Found>;
 
   constructor(
     kv: Transactor<V>,
     contents: TransactionContents<Found> = { items: new Map(), inserts: [] },
   ) {
-    this.#kv = kv;
+    this.#transactor = kv;
     this.#contents = contents;
   }
 
   in<T>(kv: KvOf<T>): Transaction<T, Found | T> {
-    return new TransactionBuilder<T, Found | T>(this.#kv.forKv(kv), this.#contents);
+    return new TransactionBuilder<T, Found | T>(this.#transactor.forKv(kv), this.#contents);
   }
 
   check(...args: [Entry<unknown>] | [Key, Expected<V>]): this {
     if (args.length === 2) {
-      checkSameKey(this.#kv.storedKey(args[0]), args[1]);
+      checkSameKey(this.#transactor.storedKey(args[0]), args[1]);
       const expect = encodeExpectOption(
         toExpectation(args[1]),
-        (value) => this.#kv.encodePut(value).value,
+        (value) => this.#transactor.encodePut(value).value,
       );
       return this.#mergeItem(args[0], { expect });
     }
@@ -77,18 +77,23 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
   }
 
   put(key: Key, value: V, options?: Lifetime): this {
-    checkOptions(this.#kv.parts.connection, 'transaction.put', KNOWN_OPTIONS.lifetime, options);
-    const write = this.#kv.encodePut(value, this.#kv.checkLifetime(options ?? {}));
+    checkOptions(
+      this.#transactor.parts.connection,
+      'transaction.put',
+      KNOWN_OPTIONS.lifetime,
+      options,
+    );
+    const write = this.#transactor.encodePut(value, this.#transactor.checkLifetime(options ?? {}));
     return this.#mergeItem(key, { write });
   }
 
   delete(key: Key, extra?: unknown): this {
-    reportExtra(this.#kv.parts.connection, 'transaction.delete', extra);
+    reportExtra(this.#transactor.parts.connection, 'transaction.delete', extra);
     return this.#mergeItem(key, { write: { kind: 'delete' } });
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): this {
-    this.#contents.inserts.push(createInsert(this.#kv, 'queue', queue, data, options));
+    this.#contents.inserts.push(createInsert(this.#transactor, 'queue', queue, data, options));
     return this;
   }
 
@@ -97,17 +102,24 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     events: readonly E[],
     options: Pick<AppendOptions, 'expected'> = {},
   ): this {
-    this.#contents.inserts.push(createInsert(this.#kv, 'stream', stream, events, options));
+    this.#contents.inserts.push(createInsert(this.#transactor, 'stream', stream, events, options));
     return this;
   }
 
   async commit(options: TransactionOptions = {}): Promise<CommitResult<Found>> {
-    checkOptions(this.#kv.parts.connection, 'transaction.commit', KNOWN_OPTIONS.deadline, options);
+    checkOptions(
+      this.#transactor.parts.connection,
+      'transaction.commit',
+      KNOWN_OPTIONS.deadline,
+      options,
+    );
     const items = [...this.#contents.items.values()];
     const inserts = [...this.#contents.inserts];
     // `call` sets one deadline for all attempts. `queueCommit` first waits for this connection's
     // earlier calls on the same keys.
-    const result = await this.#kv.call(options, (retry) => queueCommit(retry, items, inserts));
+    const result = await this.#transactor.call(options, (retry) =>
+      queueCommit(retry, items, inserts),
+    );
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
     const stored = result.item.key;
@@ -120,7 +132,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
 
   /** Adds a check or a write to a key. A later write replaces an earlier one; checks must agree. */
   #mergeItem(unprefixedKey: Key, addition: Partial<TransactionItem>): this {
-    const key = this.#kv.storedKey(unprefixedKey);
+    const key = this.#transactor.storedKey(unprefixedKey);
     const name = toLatin1(key);
     const earlier = this.#contents.items.get(name);
     const { expect = earlier?.expect ?? NO_BYTES, write = earlier?.write } = addition;
@@ -128,7 +140,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     if (earlier?.expect.length && Buffer.compare(earlier.expect, expect) !== 0) {
       throw invalidArgument('check', 'the transaction already has a check for this key');
     }
-    this.#contents.items.set(name, { key, expect, write, kv: this.#kv });
+    this.#contents.items.set(name, { key, expect, write, kv: this.#transactor });
     return this;
   }
 }
@@ -142,11 +154,11 @@ function checkSameKey(stored: Uint8Array, expected: unknown): void {
   // The key of an entry is tagged with the namespace prefix that it was read under. Anything else,
   // such as a bare version, has no tag and passes.
   const prefix = namespaceOf(unprefixedKey);
-  const read = prefix && unprefixedKey && Buffer.from(prefixKey(prefix, unprefixedKey));
-  if (read === undefined || read.equals(stored)) return;
+  const entryStoredKey = prefix && unprefixedKey && Buffer.from(prefixKey(prefix, unprefixedKey));
+  if (entryStoredKey === undefined || entryStoredKey.equals(stored)) return;
   throw invalidArgument(
     'check',
-    `the entry is for the key "${read.toString()}", not "${Buffer.from(stored).toString()}". ` +
+    `the entry is for the key "${entryStoredKey.toString()}", not "${Buffer.from(stored).toString()}". ` +
       'For a key of another namespace, call in(thatKv).check(entry)',
   );
 }

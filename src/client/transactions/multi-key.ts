@@ -24,7 +24,7 @@ import {
   type VersionedValue,
   type QueuedUpdate,
 } from '../ordering/draft.js';
-import type { QueuedCall, CallGroup, BatchStrategy } from '../ordering/call-group.js';
+import type { QueuedCall, CallGroup, GroupStrategy } from '../ordering/call-group.js';
 import type { RetryContext } from '../ordering/retry-context.js';
 import { runExclusively, enqueue } from '../ordering/key-queues.js';
 import { ClientCommit, commitItems, type CommitOutcome, type PatternInsert } from './commit.js';
@@ -42,13 +42,13 @@ export async function readSnapshot(
   retry: RetryContext,
   keys: readonly Uint8Array[],
 ): Promise<Records> {
-  let before = '';
+  let previousFingerprint = '';
   for (let rereads = 0; ; rereads++) {
     const plan = retry.nextPlan();
     const records = await Promise.all(keys.map((key) => readRecord(retry.connection, key, plan)));
-    const now = records.map(recordFingerprint).join();
-    if (now === before || keys.length === 1) return records;
-    before = now;
+    const fingerprint = records.map(recordFingerprint).join();
+    if (fingerprint === previousFingerprint || keys.length === 1) return records;
+    previousFingerprint = fingerprint;
     const shouldTryTransaction = rereads > 0 && rereads % MAX_REREADS === 0;
     if (!shouldTryTransaction) continue;
     // An item with neither a check nor a write reads its key.
@@ -105,11 +105,11 @@ export function updateKeys(
  * takes one snapshot, applies its updates in order, and commits if the versions are unchanged.
  * Calls that `run` leaves unfinished stay queued, and are retried in the next group.
  */
-const UPDATE_STRATEGY: BatchStrategy<KeysUpdate, AppliedVersions> = {
+const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {
   isCommit: true,
   // Returns the test of whether one more update may join the group. It keeps a running count of the
   // keys, which must stay within the limit for one commit.
-  startBatch(first) {
+  createJoinPredicate(first) {
     const keyNames = new Set<string>();
     let extraKeyCount = 0;
     let anyNeedsOneVersion = false;
@@ -176,7 +176,7 @@ async function commitWithExtras(
     retry,
     guards.map(({ name }) => name),
     () =>
-      group.write<CommitOutcome>(
+      group.writeUnlessAbandoned<CommitOutcome>(
         writers,
         (plan, sink) => new ClientCommit(retry, items, plan, sink),
       ),

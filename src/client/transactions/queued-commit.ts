@@ -6,7 +6,7 @@ import { meetsExpectation } from '../../core/paxos/linear-decision.js';
 import { formatRequestId } from '../../core/paxos/request-id.js';
 import type { RecordFields } from '../../core/records/record.js';
 import { checkItems, type TransactionItem } from '../../core/transactions/transaction.js';
-import type { CallGroup, BatchStrategy } from '../ordering/call-group.js';
+import type { CallGroup, GroupStrategy } from '../ordering/call-group.js';
 import type { RetryContext } from '../ordering/retry-context.js';
 import { enqueue } from '../ordering/key-queues.js';
 import {
@@ -53,11 +53,11 @@ export function queueCommit(
  * version 1 of a key and write it. One commits, and the next fails and finds version 2. That record
  * fails the other eight locally, which saves the key a commit for each.
  */
-const CONDITIONAL_STRATEGY: BatchStrategy<BuiltTransaction, FinalOutcome> = {
+const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
   isCommit: true,
   // Returns the test of whether `next` may join the group: it must check a key that `first` both
   // checks and writes. An empty `expect` means that an item has no check.
-  startBatch: (first) => (next) =>
+  createJoinPredicate: (first) => (next) =>
     next.items.some((item) => {
       const firstItem = item.expect.length > 0 ? findItem(item.key, first.items) : undefined;
       return firstItem?.write !== undefined && firstItem.expect.length > 0;
@@ -75,7 +75,7 @@ const CONDITIONAL_STRATEGY: BatchStrategy<BuiltTransaction, FinalOutcome> = {
       allItems.push(...insertItems);
       if (!insert.isConditional) retryableItems.push(...insertItems);
     }
-    const outcome = await group.write<CommitOutcome>(
+    const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
       [first],
       (plan, sink) => new ClientCommit(retry, allItems, plan, sink),
     );

@@ -11,7 +11,12 @@ import { decodeText, isThenable, type Codec, type JsonFormat } from '../codec.js
 import { findLoss, reportDroppedField, reportLoss } from '../lossy-json.js';
 import { decodeValue } from '../requests/entry.js';
 import { JsonMerge } from './json-merge.js';
-import { collectDigits, OriginIndex, type ExactDigits, type JsonOrigin } from './json-origins.js';
+import {
+  collectExactDigits,
+  OriginIndex,
+  type ExactDigits,
+  type JsonOrigin,
+} from './json-origins.js';
 import { describeValue, isSameJson, parseJsonTree, type JsonNode } from './json-tree.js';
 import { tryOrUndefined, mergeForSchema, type MergeContext } from './schema-merge.js';
 
@@ -22,7 +27,7 @@ export class JsonSnapshot implements JsonOrigin {
   /**
    * The decoded value. Undefined if encoding it gives exactly the stored text, as it usually does.
    */
-  readonly #read: JsonNode | undefined;
+  readonly #lossyRead: JsonNode | undefined;
   #stored: JsonNode | undefined;
 
   constructor(
@@ -33,15 +38,15 @@ export class JsonSnapshot implements JsonOrigin {
     const isSameText = tryOrUndefined(() => JSON.stringify(value)) === storedText;
     // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
     const isLossless = isSameText && (format === true || findLoss(value) === undefined);
-    this.#read = isLossless ? undefined : tryOrUndefined(() => describeValue(value));
+    this.#lossyRead = isLossless ? undefined : tryOrUndefined(() => describeValue(value));
   }
 
   get isLossless(): boolean {
-    return this.#read === undefined;
+    return this.#lossyRead === undefined;
   }
 
   get read(): JsonNode {
-    return this.#read ?? this.stored;
+    return this.#lossyRead ?? this.stored;
   }
 
   /** The stored text as a tree. It is parsed on first use, because most updates do not need it. */
@@ -76,22 +81,25 @@ export class JsonEditor {
   encode<V>(
     codec: Codec<V>,
     format: JsonFormat,
-    replaced: JsonSnapshot | undefined,
+    oldSnapshot: JsonSnapshot | undefined,
     value: V,
   ): string | undefined {
     if (this.#snapshots.every(({ isLossless }) => isLossless) || isThenable(value))
       return undefined;
     const next = tryOrUndefined(() => describeValue(value));
     if (next === undefined) return undefined;
-    const isEqual = replaced?.read.text === next.text;
+    const isEqual = oldSnapshot?.read.text === next.text;
     // The callback returned the value that it received, unchanged.
-    if (isEqual && replaced.read.value === value) return replaced.storedText;
+    if (isEqual && oldSnapshot.read.value === value) return oldSnapshot.storedText;
     const context = this.#buildContext(format);
     // An equal copy also keeps the stored text, unless it is an object that was read from another
     // key. Such an object may differ in fields that the schema hides.
-    if (isEqual && !context.index.findSame(next)) return replaced.storedText;
+    if (isEqual && !context.index.findByObjectIdentity(next)) return oldSnapshot.storedText;
     const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
-    const { text, dropped, specialLeaves } = mergeForSchema(next, replaced, { ...context, decode });
+    const { text, dropped, specialLeaves } = mergeForSchema(next, oldSnapshot, {
+      ...context,
+      decode,
+    });
     // Warn, or throw if `strict`, about a hidden field that is lost and about values such as a Set.
     if (dropped) reportDroppedField(dropped, this.strict);
     for (const { path, node } of specialLeaves) reportLoss(node?.value, path, this.strict);
@@ -108,7 +116,7 @@ export class JsonEditor {
     const origins = this.#snapshots.filter((snapshot) => snapshot.format === format);
     context = { origins, index: new OriginIndex(), digits: new Map() };
     for (const origin of origins) context.index.add(origin);
-    for (const { stored } of this.#snapshots) collectDigits(stored, context.digits);
+    for (const { stored } of this.#snapshots) collectExactDigits(stored, context.digits);
     this.#contexts.set(format, context);
     return context;
   }
@@ -128,7 +136,7 @@ export function mergeEncoded(
   const [stored, read, next] = [encodings.stored, encodings.read, encodings.next].map(parseIfJson);
   if (!stored || !read || !next) return undefined;
   const digits: ExactDigits = new Map();
-  collectDigits(stored, digits);
+  collectExactDigits(stored, digits);
   const merge = new JsonMerge(next, { read, stored }, digits);
   const bytes = Buffer.from(merge.text);
   const result = tryOrUndefined(() => parseIfJson(reencode(bytes)));

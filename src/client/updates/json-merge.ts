@@ -19,8 +19,8 @@ import { jsonCodec } from '../codec.js';
 import { formatPath, type JsonPath } from '../lossy-json.js';
 import {
   collectFieldTexts,
-  findConverted,
-  findHidden,
+  findConvertedPath,
+  findHiddenPath,
   type ExactDigits,
   type JsonOrigin,
   type OriginIndex,
@@ -55,7 +55,7 @@ export class JsonMerge {
    * Parts for which the merge had to guess the stored form. The caller must decode `text`, and
    * check that these parts come out unchanged.
    */
-  readonly uncertainParts: LocatedNode[] = [];
+  readonly guessedParts: LocatedNode[] = [];
   /**
    * Changes to fields that have no stored counterpart, with their old values. The codec may compute
    * such fields, and then ignores the change.
@@ -69,22 +69,22 @@ export class JsonMerge {
      * Maps each rounded integer to its stored digits, as in "9007199254740992" to
      * "9007199254740993". The entry is undefined if several stored integers round to that key.
      */
-    private readonly digits: ExactDigits,
+    private readonly exactDigits: ExactDigits,
     /** Finds the origin of an object that the callback has moved or copied to another path. */
-    private readonly index?: OriginIndex,
+    private readonly originIndex?: OriginIndex,
   ) {
     this.text = this.#merge(next, origin, []);
   }
 
   /** Returns the text to store for `next`, the part of the callback's result at `path`. */
-  #merge(next: JsonNode, positional: JsonOrigin | undefined, path: JsonPath): string {
-    const origin = this.#findOrigin(next, positional);
+  #merge(next: JsonNode, originAtSamePath: JsonOrigin | undefined, path: JsonPath): string {
+    const origin = this.#findOrigin(next, originAtSamePath);
     if (next.text === origin?.read.text) {
       // The callback left this part unchanged, so its stored text is reused. That is a guess if
       // there is no stored text, or inside an array (a numeric step in the path): read and stored
       // items are paired by position, which is wrong if the schema sorts them.
       if (!origin.stored || path.some((step) => typeof step === 'number'))
-        this.uncertainParts.push({ path, node: next });
+        this.guessedParts.push({ path, node: next });
       if (origin.stored) return origin.stored.text;
     }
     if (next.fields) return this.#mergeObject(next, origin, path);
@@ -97,9 +97,14 @@ export class JsonMerge {
    * JavaScript value, here or at another path. The fallbacks are the old part at the same path, and
    * then a similar object with the same `id` field.
    */
-  #findOrigin(next: JsonNode, positional: JsonOrigin | undefined): JsonOrigin | undefined {
-    if (positional !== undefined && positional.read.value === next.value) return positional;
-    return this.index?.findSame(next) ?? positional ?? this.index?.findById(next);
+  #findOrigin(next: JsonNode, originAtSamePath: JsonOrigin | undefined): JsonOrigin | undefined {
+    if (originAtSamePath !== undefined && originAtSamePath.read.value === next.value)
+      return originAtSamePath;
+    return (
+      this.originIndex?.findByObjectIdentity(next) ??
+      originAtSamePath ??
+      this.originIndex?.findByIdField(next)
+    );
   }
 
   #mergeObject(next: JsonNode, origin: JsonOrigin | undefined, path: JsonPath): string {
@@ -114,10 +119,10 @@ export class JsonMerge {
         // A default that the callback has left alone stays absent.
         if (isSameJson(read, field)) continue;
         this.unstoredChanges.push({ path: fieldPath, node: read });
-      } else if (!origin && this.index?.isConverted(next, name, field))
+      } else if (!origin && this.originIndex?.looksCopiedFromConvertedField(next, name, field))
         // The object has no origin, but this field looks copied from one that the schema converted
         // (say from "5" to 5). Storing the decoded form may make the schema convert it twice.
-        this.uncertainParts.push({ path: fieldPath, node: field });
+        this.guessedParts.push({ path: fieldPath, node: field });
       // Merge with the old field only if the new one is an edit of it, rather than a replacement.
       const isEdit =
         read && (read.value === field.value || compareItems(read, field) !== 'different');
@@ -135,7 +140,7 @@ export class JsonMerge {
   }
 
   #mergeArray(next: JsonNode, origin: JsonOrigin | undefined, path: JsonPath): string {
-    const origins = origin?.read.items ? this.#traceItems(next, origin, path) : [];
+    const origins = origin?.read.items ? this.#findItemOrigins(next, origin, path) : [];
     const items = next.items?.map((item, itemIndex) =>
       this.#merge(item, origins[itemIndex], [...path, itemIndex]),
     );
@@ -146,15 +151,15 @@ export class JsonMerge {
    * Returns the origin of each item of the array `next`, or an empty list if no item gets one.
    * Throws if an item that cannot be identified might lose the stored form of a converted value.
    */
-  #traceItems(next: JsonNode, origin: JsonOrigin, path: JsonPath): (JsonOrigin | undefined)[] {
+  #findItemOrigins(next: JsonNode, origin: JsonOrigin, path: JsonPath): (JsonOrigin | undefined)[] {
     const [read = [], stored] = [origin.read.items, origin.stored?.items];
     // Nothing was lost if the texts are equal and no number is long enough to have been rounded.
     if (origin.read.text === origin.stored?.text && !/\d{16}/.test(origin.read.text)) return [];
     // If the schema added or removed items, they cannot be paired with the stored ones.
     if (stored && stored.length !== read.length) {
       // `findHiddenPath` locates a stored part that the callback never saw, which is now lost.
-      this.dropped ??= findHidden(origin, path);
-      this.uncertainParts.push({ path, node: next });
+      this.dropped ??= findHiddenPath(origin, path);
+      this.guessedParts.push({ path, node: next });
       return [];
     }
     const originAt = (itemIndex: number) => ({
@@ -166,20 +171,21 @@ export class JsonMerge {
     const matches = matchItems(read, stored ?? read, next.items ?? []);
     // An ambiguous old item was either removed, or changed into one of the unmatched new items.
     const unmatchedNewItems = next.items?.filter(
-      (_, itemIndex) => matches.uncertain.length > 0 && matches.origins[itemIndex] === undefined,
+      (_, itemIndex) =>
+        matches.ambiguousOldIndexes.length > 0 && matches.oldIndexes[itemIndex] === undefined,
     );
     const newFieldTexts = new Set(unmatchedNewItems?.flatMap((item) => collectFieldTexts(item)));
-    for (const itemIndex of matches.uncertain) {
+    for (const itemIndex of matches.ambiguousOldIndexes) {
       // If a new item contains a converted or rounded value of this old item, it is probably a
       // copy, and writing it would replace the stored form of that value with the decoded one.
-      const converted = findConverted(originAt(itemIndex), newFieldTexts, [...path, itemIndex]);
+      const converted = findConvertedPath(originAt(itemIndex), newFieldTexts, [...path, itemIndex]);
       if (converted) {
         const advice = 'Modify the item in place instead of copying it, or give it an id.';
         throw cannotPreserveError(converted, 'its array item cannot be identified', advice);
       }
-      this.dropped ??= findHidden(originAt(itemIndex), [...path, itemIndex]);
+      this.dropped ??= findHiddenPath(originAt(itemIndex), [...path, itemIndex]);
     }
-    return matches.origins.map((oldIndex) =>
+    return matches.oldIndexes.map((oldIndex) =>
       oldIndex === undefined ? undefined : originAt(oldIndex),
     );
   }
@@ -187,9 +193,9 @@ export class JsonMerge {
   /** Encodes a value that is not an object or array, restoring the digits of a rounded integer. */
   #encodeLeaf(node: JsonNode, path: JsonPath): string {
     const { text, value } = node;
-    if (this.digits.has(text)) {
-      const digits = this.digits.get(text);
-      if (digits !== undefined) return digits;
+    if (this.exactDigits.has(text)) {
+      const exactDigits = this.exactDigits.get(text);
+      if (exactDigits !== undefined) return exactDigits;
       throw cannotPreserveError(path, `several integers round to ${text}`, EDIT_AS_TEXT_ADVICE);
     }
     // The text is valid JSON if the node was parsed from text, or is a string or finite number.

@@ -21,11 +21,11 @@ export interface JsonOrigin {
 export type ExactDigits = Map<string, string | undefined>;
 
 /** Adds the integers in `stored` that `JSON.parse` rounds. They all have at least 16 digits. */
-export function collectDigits(stored: JsonNode, digits: ExactDigits): void {
+export function collectExactDigits(stored: JsonNode, digits: ExactDigits): void {
   // Skip any subtree that has no run of 16 digits. Past the recursion, only a leaf that is an
   // integer outside the safe range is recorded.
   if (!/\d{16}/.test(stored.text)) return;
-  for (const [, child] of childrenOf(stored)) collectDigits(child, digits);
+  for (const [, child] of childrenOf(stored)) collectExactDigits(child, digits);
   if (!/^-?\d+$/.test(stored.text) || Number.isSafeInteger(Number(stored.text))) return;
   const rounded = String(Number(stored.text));
   const isUnique = !digits.has(rounded) || digits.get(rounded) === stored.text;
@@ -60,21 +60,21 @@ export class OriginIndex {
   }
 
   /** Returns the origin of the identical JavaScript object that `node` describes. */
-  findSame(node: JsonNode): JsonOrigin | undefined {
+  findByObjectIdentity(node: JsonNode): JsonOrigin | undefined {
     return this.#byObject.get(node.value);
   }
 
   /**
    * Returns the origin that has the same `id` as `node` and resembles it, if there is exactly one.
    */
-  findById(node: JsonNode): JsonOrigin | undefined {
+  findByIdField(node: JsonNode): JsonOrigin | undefined {
     const id = node.fields?.get('id')?.text;
     const found = this.#byId.get(id ?? '')?.filter(({ read }) => looksCopied(read, node));
     return found?.length === 1 ? found[0] : undefined;
   }
 
   /** Whether a field of a new object seems to be copied from a field that the codec has converted. */
-  isConverted(node: JsonNode, name: string, field: JsonNode): boolean {
+  looksCopiedFromConvertedField(node: JsonNode, name: string, field: JsonNode): boolean {
     const owners = this.#byConvertedField.get(fieldText(name, field));
     return owners?.some((owner) => looksCopied(owner, node)) ?? false;
   }
@@ -110,9 +110,9 @@ export function collectFieldTexts(node: JsonNode, step?: string | number): strin
 /**
  * Returns the path of a stored field or array item that the codec hides from the callback, if any.
  */
-export function findHidden(origin: JsonOrigin, path: JsonPath): JsonPath | undefined {
+export function findHiddenPath(origin: JsonOrigin, path: JsonPath): JsonPath | undefined {
   for (const [step, read, stored] of pairChildren(origin)) {
-    const found = read ? findHidden({ read, stored }, [...path, step]) : [...path, step];
+    const found = read ? findHiddenPath({ read, stored }, [...path, step]) : [...path, step];
     if (found) return found;
   }
   return undefined;
@@ -123,7 +123,7 @@ export function findHidden(origin: JsonOrigin, path: JsonPath): JsonPath | undef
  * among `fieldTexts`, the fields about to be written. For example, if `"age":"5"` is stored and
  * read as `"age":5`, then writing `"age":5` would change the stored type.
  */
-export function findConverted(
+export function findConvertedPath(
   origin: JsonOrigin,
   fieldTexts: ReadonlySet<string>,
   path: JsonPath,
@@ -132,12 +132,13 @@ export function findConverted(
   if (stored === undefined || stored.text === read.text) return undefined;
   if (!haveSameShape(origin)) {
     // A decimal with 15 or more fractional digits may have been rounded by parsing.
-    const isConverted = normalizeText(stored) !== read.text || /^-?\d+\.\d{15}/.test(stored.text);
-    return isConverted && fieldTexts.has(fieldText(path.at(-1), read)) ? path : undefined;
+    const isConvertedOrRounded =
+      normalizeText(stored) !== read.text || /^-?\d+\.\d{15}/.test(stored.text);
+    return isConvertedOrRounded && fieldTexts.has(fieldText(path.at(-1), read)) ? path : undefined;
   }
   for (const [step, child, storedChild] of pairChildren(origin)) {
     const childOrigin = child && { read: child, stored: storedChild };
-    const found = childOrigin && findConverted(childOrigin, fieldTexts, [...path, step]);
+    const found = childOrigin && findConvertedPath(childOrigin, fieldTexts, [...path, step]);
     if (found) return found;
   }
   return undefined;

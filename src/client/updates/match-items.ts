@@ -8,9 +8,9 @@ export interface ItemMatches {
   /**
    * For each new item, the index of the old item that it came from, or undefined if it was added.
    */
-  readonly origins: readonly (number | undefined)[];
+  readonly oldIndexes: readonly (number | undefined)[];
   /** The old items for which it is impossible to tell whether they were changed or removed. */
-  readonly uncertain: readonly number[];
+  readonly ambiguousOldIndexes: readonly number[];
 }
 
 /**
@@ -40,9 +40,9 @@ export function matchItems(
   // If the callback copies `[{n:1}, {n:2}]` to `[{n:2}, {n:3}]`, it may have incremented both
   // items, or removed the first and appended one. Neither can be ruled out, so nothing is matched.
   if (!hasSameObjects && matcher.mayBeChangedInPlace())
-    return { origins: [], uncertain: [...read.keys()] };
+    return { oldIndexes: [], ambiguousOldIndexes: [...read.keys()] };
   matcher.matchPositions();
-  return { origins: matcher.origins, uncertain: matcher.uncertain };
+  return { oldIndexes: matcher.origins, ambiguousOldIndexes: matcher.ambiguousOldIndexes };
 }
 
 /**
@@ -66,27 +66,27 @@ export function compareItems(old: JsonNode, next: JsonNode): 'same' | 'different
 class ItemMatcher {
   readonly origins: (number | undefined)[];
   /** The old items that no new item has been matched to. */
-  readonly #unused: Set<number>;
+  readonly #unmatchedOld: Set<number>;
   /** The old items that a new item might have come from, although no rule could match them. */
-  readonly #candidates = new Set<number>();
+  readonly #possibleOrigins = new Set<number>();
 
   constructor(
     private readonly read: readonly JsonNode[],
     private readonly next: readonly JsonNode[],
   ) {
     this.origins = next.map(() => undefined);
-    this.#unused = new Set(read.keys());
+    this.#unmatchedOld = new Set(read.keys());
   }
 
   /** The old items that are still unmatched, but that an unmatched new item may have come from. */
-  get uncertain(): number[] {
-    if (this.#listUnmatched().length === 0) return [];
-    return [...this.#unused].filter((origin) => this.#candidates.has(origin));
+  get ambiguousOldIndexes(): number[] {
+    if (this.#listUnmatchedNew().length === 0) return [];
+    return [...this.#unmatchedOld].filter((origin) => this.#possibleOrigins.has(origin));
   }
 
   matchSameObjects(): void {
     const indexes = new Map(this.read.map(({ value }, index) => [value, index]));
-    for (const [index, item] of this.#listUnmatched())
+    for (const [index, item] of this.#listUnmatchedNew())
       if (isContainer(item) && item.value) this.#match(index, indexes.get(item.value));
   }
 
@@ -94,17 +94,20 @@ class ItemMatcher {
     const { read, next } = this;
     // Prefer an equal item at the same position, and then look for equal items elsewhere.
     if (read.length === next.length)
-      for (const [index, { text }] of this.#listUnmatched())
+      for (const [index, { text }] of this.#listUnmatchedNew())
         if (text === read[index]?.text) this.#match(index, index);
-    const newItemsByText = groupBy(this.#listUnmatched(), ([, { text }]) => text);
-    for (const [text, old] of groupBy(this.#unused, (index) => (read[index] as JsonNode).text)) {
+    const newItemsByText = groupBy(this.#listUnmatchedNew(), ([, { text }]) => text);
+    for (const [text, old] of groupBy(
+      this.#unmatchedOld,
+      (index) => (read[index] as JsonNode).text,
+    )) {
       const equal = newItemsByText.get(text) ?? [];
       // Items that decode as equal may be stored differently. If some of them were removed, it is
       // then unclear which ones remain.
       const isUnambiguous =
         equal.length >= old.length || new Set(old.map((index) => stored[index]?.text)).size === 1;
       if (isUnambiguous) equal.forEach(([index], n) => this.#match(index, old[n]));
-      else if (equal.length > 0) for (const origin of old) this.#candidates.add(origin);
+      else if (equal.length > 0) for (const origin of old) this.#possibleOrigins.add(origin);
     }
   }
 
@@ -113,15 +116,15 @@ class ItemMatcher {
    * first, and then those that are closer in position.
    */
   matchUniqueFields(): void {
-    const unmatched = this.#listUnmatched().filter(([, item]) => isContainer(item));
-    if (unmatched.length === 0 || this.#unused.size === 0) return;
+    const unmatched = this.#listUnmatchedNew().filter(([, item]) => isContainer(item));
+    if (unmatched.length === 0 || this.#unmatchedOld.size === 0) return;
     // Maps a field's text to the old item that has it, or to undefined if several items do.
-    const owners = new Map<string, number | undefined>();
+    const oldIndexByField = new Map<string, number | undefined>();
     for (const [index, item] of this.read.entries())
       for (const field of fieldTexts(item))
-        owners.set(field, owners.has(field) ? undefined : index);
+        oldIndexByField.set(field, oldIndexByField.has(field) ? undefined : index);
     const pairs = unmatched.flatMap(([index, item]) => {
-      const shared = groupBy(fieldTexts(item), (field) => owners.get(field));
+      const shared = groupBy(fieldTexts(item), (field) => oldIndexByField.get(field));
       return Array.from(shared, ([origin, { length }]) => ({ index, origin, count: length }));
     });
     const distance = ({ index, origin = 0 }: (typeof pairs)[number]) => Math.abs(index - origin);
@@ -135,7 +138,7 @@ class ItemMatcher {
   mayBeChangedInPlace(): boolean {
     return (
       this.read.length === this.next.length &&
-      this.#listUnmatched().some(([, item]) => isContainer(item) && !hasId(item)) &&
+      this.#listUnmatchedNew().some(([, item]) => isContainer(item) && !hasId(item)) &&
       this.origins.some((origin, index) => origin !== undefined && origin !== index)
     );
   }
@@ -146,18 +149,18 @@ class ItemMatcher {
    */
   matchPositions(): void {
     const { read, next } = this;
-    const oldGaps = findGaps(read, (index) => (this.#unused.has(index) ? undefined : index));
+    const oldGaps = findGaps(read, (index) => (this.#unmatchedOld.has(index) ? undefined : index));
     for (const [previous, gap] of findGaps(next, (index) => this.origins[index])) {
       const old = oldGaps.get(previous) ?? [];
       if (old.length === gap.length) gap.forEach((index, n) => this.#matchIfSimilar(index, old[n]));
       else if (
         ![...old.map((index) => read[index]), ...gap.map((index) => next[index])].every(hasId)
       )
-        for (const origin of old) this.#candidates.add(origin);
+        for (const origin of old) this.#possibleOrigins.add(origin);
     }
   }
 
-  #listUnmatched(): [number, JsonNode][] {
+  #listUnmatchedNew(): [number, JsonNode][] {
     return [...this.next.entries()].filter(([index]) => this.origins[index] === undefined);
   }
 
@@ -165,11 +168,11 @@ class ItemMatcher {
     if (origin === undefined || this.origins[index] !== undefined) return;
     const relation = compareItems(this.read[origin] as JsonNode, this.next[index] as JsonNode);
     if (relation === 'same') this.#match(index, origin);
-    else if (relation === 'uncertain') this.#candidates.add(origin);
+    else if (relation === 'uncertain') this.#possibleOrigins.add(origin);
   }
 
   #match(index: number, origin: number | undefined): void {
-    if (origin !== undefined && this.#unused.delete(origin)) this.origins[index] = origin;
+    if (origin !== undefined && this.#unmatchedOld.delete(origin)) this.origins[index] = origin;
   }
 }
 

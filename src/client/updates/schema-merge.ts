@@ -15,8 +15,8 @@ import {
 } from './json-merge.js';
 import {
   collectFieldTexts,
-  findConverted,
-  findHidden,
+  findConvertedPath,
+  findHiddenPath,
   type ExactDigits,
   type JsonOrigin,
   type OriginIndex,
@@ -60,8 +60,8 @@ export function mergeForSchema(
 ): MergeResult {
   const { index, digits, origins, decode } = context;
   const merge = new JsonMerge(next, origin, digits, index);
-  const result = tryOrUndefined(() => decode(merge.text));
-  if (isSameJson(result, next)) return merge;
+  const decodedMerge = tryOrUndefined(() => decode(merge.text));
+  if (isSameJson(decodedMerge, next)) return merge;
 
   // The merge does not decode to `next`. To judge it, find out whether the schema is idempotent,
   // meaning that it decodes its own output unchanged. If so, decoding a plain write shows what
@@ -76,37 +76,41 @@ export function mergeForSchema(
   if (isIdempotent) {
     const plain = encodePlain();
     const expected = decode(plain.text);
-    if (matchesExceptDefaults(result, expected, next, parseJsonTree(merge.text))) return merge;
-    return rewrite({ next, origin, merge, plain, expected, mayUpgrade: true }, decode);
+    if (matchesExceptDefaults(decodedMerge, expected, next, parseJsonTree(merge.text)))
+      return merge;
+    return buildFromPlainWrite(
+      { next, origin, merge, plain, expected, mayStoreDecodedForm: true },
+      decode,
+    );
   }
 
   // The schema is not idempotent, so a plain write would convert fields twice: 500 cents that were
   // read as 5 euros would be read back as 0.05. Instead, check the parts whose stored form the
   // merge guessed, and then the changes to fields that are not stored.
-  const decoded = result ?? decode(merge.text);
-  const altered = merge.uncertainParts.find((part) => !contains(decoded, part));
+  const decoded = decodedMerge ?? decode(merge.text);
+  const altered = merge.guessedParts.find((part) => !hasPart(decoded, part));
   if (altered) throw cannotPreserveError(altered.path, 'the schema converts it');
   // Each of these changes holds the field's old value. If that is still decoded, the schema has
   // ignored the change, for example because it computes the field.
-  const ignored = merge.unstoredChanges.filter((part) => contains(decoded, part));
-  if (ignored[0] === undefined) return merge;
+  const ignoredChanges = merge.unstoredChanges.filter((part) => hasPart(decoded, part));
+  if (ignoredChanges[0] === undefined) return merge;
 
   // Ignoring a change is correct only if the schema would ignore it in a plain write too. Otherwise
   // the change is lost, and a plain write can be used only if it makes all lost changes take
   // effect.
   const expected = tryOrUndefined(() => decode(encodePlain().text));
-  const lost = ignored.filter((part) => !expected || !contains(expected, part));
-  if (lost[0] === undefined) return merge;
+  const lostChanges = ignoredChanges.filter((part) => !expected || !hasPart(expected, part));
+  if (lostChanges[0] === undefined) return merge;
   if (
     !expected ||
-    !lost.every(({ path }) => contains(expected, { path, node: nodeAt(next, path) }))
+    !lostChanges.every(({ path }) => hasPart(expected, { path, node: nodeAt(next, path) }))
   )
     throw invalidValueError(
-      lost[0].path,
+      lostChanges[0].path,
       'cannot be changed, because the schema reads it from other stored fields',
     );
-  return rewrite(
-    { next, origin, merge, plain: encodePlain(), expected, mayUpgrade: false },
+  return buildFromPlainWrite(
+    { next, origin, merge, plain: encodePlain(), expected, mayStoreDecodedForm: false },
     decode,
   );
 }
@@ -119,7 +123,7 @@ interface RewriteInput {
   /** What the schema decodes from `plain`. */
   readonly expected: JsonNode;
   /** Whether untouched fields may be stored in their decoded form, if the schema requires that. */
-  readonly mayUpgrade: boolean;
+  readonly mayStoreDecodedForm: boolean;
 }
 
 /**
@@ -127,24 +131,24 @@ interface RewriteInput {
  * change the decoded result. This upgrades a record from an older layout while keeping its other
  * fields.
  */
-function rewrite(input: RewriteInput, decode: MergeContext['decode']): MergeResult {
-  const { next, origin, merge, plain, expected, mayUpgrade } = input;
+function buildFromPlainWrite(input: RewriteInput, decode: MergeContext['decode']): MergeResult {
+  const { next, origin, merge, plain, expected, mayStoreDecodedForm } = input;
   let dropped = merge.dropped;
   // Called for a part whose stored form is given up. Throws if that would alter a converted value,
   // and records any hidden field that is dropped.
-  const checkReplaced = (path: JsonPath, old: JsonOrigin, replacement: JsonNode | undefined) => {
-    const isUpgrade = mayUpgrade && old.read.text === replacement?.text;
+  const giveUpStoredForm = (path: JsonPath, old: JsonOrigin, replacement: JsonNode | undefined) => {
+    const isUpgrade = mayStoreDecodedForm && old.read.text === replacement?.text;
     const fieldTexts = new Set(
       replacement && !isUpgrade ? collectFieldTexts(replacement, path[0]) : [],
     );
-    const converted = findConverted(old, fieldTexts, path);
+    const converted = findConvertedPath(old, fieldTexts, path);
     if (converted) throw cannotPreserveError(converted, 'the schema converts or reorders it');
-    dropped ??= findHidden(old, path);
+    dropped ??= findHiddenPath(old, path);
   };
   const merged = parseJsonTree(merge.text).fields;
   if (merged === undefined) {
     // The value is not an object, so it has no fields to copy, and the plain write replaces it.
-    if (origin) checkReplaced([], origin, next);
+    if (origin) giveUpStoredForm([], origin, next);
     return { text: plain.text, specialLeaves: plain.specialLeaves, dropped };
   }
 
@@ -163,7 +167,11 @@ function rewrite(input: RewriteInput, decode: MergeContext['decode']): MergeResu
     const [name] = fields[0] as [string, string];
     const read = childAt(origin?.read, name);
     if (read)
-      checkReplaced([name], { read, stored: childAt(origin?.stored, name) }, childAt(next, name));
+      giveUpStoredForm(
+        [name],
+        { read, stored: childAt(origin?.stored, name) },
+        childAt(next, name),
+      );
     // If a field changes the decoded result, the schema knows it and the callback has removed it.
     // Only a field that makes decoding fail counts as dropped.
     else if (result === undefined) dropped ??= [name];
@@ -173,7 +181,7 @@ function rewrite(input: RewriteInput, decode: MergeContext['decode']): MergeResu
 }
 
 /** Whether `value` has a part equal to `node` at `path`. */
-function contains(value: JsonNode, { path, node }: LocatedNode): boolean {
+function hasPart(value: JsonNode, { path, node }: LocatedNode): boolean {
   return isSameJson(nodeAt(value, path), node);
 }
 

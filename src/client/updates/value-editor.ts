@@ -116,21 +116,21 @@ function encodeWithCustomCodec<V>(
   // JSON objects and arrays begin with a bracket, perhaps after whitespace.
   const mayBeJson = /^\s*[[{]/.test(Buffer.from(stored.subarray(0, 16)).toString('latin1'));
   if (next !== value && !mayBeJson) return encode(next);
-  const before = decodeCopy(codec, stored, key);
-  if (next === value && isEqualData(next, before)) return stored;
-  let read: Buffer;
+  const storedValue = decodeCopy(codec, stored, key);
+  if (next === value && isEqualData(next, storedValue)) return stored;
+  let baseline: Buffer;
   try {
-    read = encode(before);
+    baseline = encode(storedValue);
   } catch {
     // The codec cannot encode its own output, so there is no baseline. Compare the values instead.
-    return isDeepStrictEqual(next, before) ? stored : encode(next);
+    return isDeepStrictEqual(next, storedValue) ? stored : encode(next);
   }
   const encoded = encode(next);
-  if (encoded.equals(read)) return stored;
+  if (encoded.equals(baseline)) return stored;
   // A merge is impossible without JSON, and needless if the codec reproduces the stored bytes.
-  if (!mayBeJson || read.equals(stored)) return encoded;
+  if (!mayBeJson || baseline.equals(stored)) return encoded;
   const reencode = (bytes: Uint8Array): Buffer => encode(decodeCopy(codec, bytes, key));
-  return mergeEncoded({ stored, read, next: encoded }, reencode, strict) ?? encoded;
+  return mergeEncoded({ stored, read: baseline, next: encoded }, reencode, strict) ?? encoded;
 }
 
 /**

@@ -71,7 +71,7 @@ const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
 
 /**
  * The retry loop for one page. The base class calls `route` to choose a node, and `attempt` to call
- * it. `retry` starts over at once and `pause` after a backoff, which `pauses` counts. `done` and
+ * it. `retry` starts over at once and `pause` after a backoff, which `backoffCount` counts. `done` and
  * `fail` end the loop.
  *
  * Only some nodes can resume a watch, so a {@link FeederSearch} chooses the nodes and tracks their
@@ -93,7 +93,7 @@ class WatchPage extends PageAttempts<WatchStep> {
   }
 
   get #isFirstTry(): boolean {
-    return !this.#hasFailed && this.pauses === 0;
+    return !this.#hasFailed && this.backoffCount === 0;
   }
 
   readonly #retry = (): void => {
@@ -121,11 +121,11 @@ class WatchPage extends PageAttempts<WatchStep> {
     const { connection, part } = this;
     if (this.#isFirstTry && part.feeder?.open === true) return part.feeder;
     // Behind a load balancer, another node may be reachable only by dialing again.
-    if (this.pauses > 0) connection.lagging.dialOtherNode();
+    if (this.backoffCount > 0) connection.lagging.dialOtherNode();
     // `welcome` is the latest handshake message. A new one may have a different member list.
     if (this.#search === undefined || this.#search.welcome !== connection.map.welcome)
       this.#search = new FeederSearch(connection, part);
-    this.#search.checkIdentity(this.plan.timeoutMs);
+    this.#search.throwIfClientRejected(this.plan.timeoutMs);
     return this.#search.chooseFeeder();
   }
 
@@ -180,9 +180,9 @@ class WatchPage extends PageAttempts<WatchStep> {
    * Chooses how the part fetches its next page. A part that has left its watch group keeps polling
    * alone until a poll finds no changes.
    */
-  #chooseNextMode(feeder: NodeState, cursor: WatchCursor, records: number): WatchPart['mode'] {
+  #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
     if (cursor.scan !== undefined) return 'starting';
-    const isBusy = records >= (this.part.mode === 'alone' ? 1 : WATCH_PAGE_SIZE);
+    const isBusy = recordCount >= (this.part.mode === 'alone' ? 1 : WATCH_PAGE_SIZE);
     return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
   }
 
@@ -239,7 +239,7 @@ class FeederSearch {
   /** When to stop waiting for a node that could resume the watch. Set by the first refusal. */
   #resetAtMs = Infinity;
   /** Since when no node has been connected because they reject this client. */
-  #refusedSinceMs: number | undefined;
+  #clientRejectedSinceMs: number | undefined;
 
   constructor(
     private readonly connection: Connection,
@@ -276,15 +276,15 @@ class FeederSearch {
    * Throws if the nodes have rejected the client, for example its certificate, for `timeoutMs`.
    * Otherwise a revoked client would wait forever. A mere outage (UNAVAILABLE) never throws.
    */
-  checkIdentity(timeoutMs: number): void {
+  throwIfClientRejected(timeoutMs: number): void {
     const { connection } = this;
     const code = connection.unreachableCode();
     if (code === 'UNAVAILABLE' || connection.map.nodes.some(({ open }) => open)) {
-      this.#refusedSinceMs = undefined;
+      this.#clientRejectedSinceMs = undefined;
       return;
     }
-    this.#refusedSinceMs ??= connection.nowMs();
-    if (connection.nowMs() - this.#refusedSinceMs < timeoutMs) return;
+    this.#clientRejectedSinceMs ??= connection.nowMs();
+    if (connection.nowMs() - this.#clientRejectedSinceMs < timeoutMs) return;
     throw new KvError(code, `no node is connected: ${connection.describeUnreachable()}`);
   }
 

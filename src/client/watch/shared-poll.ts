@@ -257,11 +257,11 @@ export class SharedPoll {
       { clusterId: this.plan.clusterId, gte: NO_BYTES, lt: NO_BYTES },
       token,
     );
-    const reached = cursor?.positions.get(this.#feederHash)?.position;
+    const reachedPosition = cursor?.positions.get(this.#feederHash)?.position;
     if (
       !('records' in page) ||
       !cursor ||
-      reached === undefined ||
+      reachedPosition === undefined ||
       group?.positions.length !== page.records.length
     )
       return this.#dissolve('RECORD_CORRUPT');
@@ -280,8 +280,8 @@ export class SharedPoll {
     };
 
     this.#lastCursor = cursor;
-    this.#isCatchingUp = reached < this.#position;
-    this.#position = Math.max(this.#position, reached);
+    this.#isCatchingUp = reachedPosition < this.#position;
+    this.#position = Math.max(this.#position, reachedPosition);
 
     // The page stopped at a key whose range is busy or unreadable. The watches of that key must not
     // hold up the others.

@@ -111,13 +111,13 @@ export class Subscription implements KeyStringRange {
    */
   #mergeProgress(
     progress: GroupProgress,
-    known: WatchCursor['positions'],
+    partPositions: WatchCursor['positions'],
     resolvedMs: number,
   ): WatchPart {
     const { partitions } = this;
     const positions = new Map<number, BufferPosition>();
     for (const { hash, partitions: held } of progress.replicas) {
-      const position = laterPosition(known.get(hash), progress.positions.get(hash));
+      const position = laterPosition(partPositions.get(hash), progress.positions.get(hash));
       if (position !== undefined && intersects(held, partitions)) positions.set(hash, position);
     }
     return {
@@ -157,9 +157,9 @@ export class Subscription implements KeyStringRange {
  * Returns whether `next` is at least as far as `last` on every node that `last` has a position for.
  */
 function supersedes(next: WatchCursor, last: WatchCursor): boolean {
-  for (const [node, known] of last.positions) {
+  for (const [node, lastPosition] of last.positions) {
     const nextPosition = next.positions.get(node);
-    if (laterPosition(known, nextPosition) !== nextPosition) return false;
+    if (laterPosition(lastPosition, nextPosition) !== nextPosition) return false;
   }
   return true;
 }

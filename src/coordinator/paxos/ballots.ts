@@ -55,13 +55,13 @@ export class BallotBound {
  */
 export function chooseBallot(
   stamp: Version,
-  above: Version,
+  lowerBound: Version,
   { clock, maxDriftMs, random }: CoordinatorContext,
 ): Version {
   const nowMs = clock.wallMs();
   const isWithinDrift = stamp.wallMs <= maxAcceptedWallMs(nowMs, maxDriftMs);
-  if (isWithinDrift && compareVersions(stamp, above) > 0) return stamp;
-  return createVersionAbove(above, nowMs, random.bytes(8));
+  if (isWithinDrift && compareVersions(stamp, lowerBound) > 0) return stamp;
+  return createVersionAbove(lowerBound, nowMs, random.bytes(8));
 }
 
 /**
@@ -79,6 +79,10 @@ export function chooseBackoff(competesWithTransactions: boolean, roundTripMs: nu
 }
 
 /** Returns a version higher than `lowerBound`, with the given 8-byte writer id. */
-export function createVersionAbove(above: Version, nowMs: number, writer: Uint8Array): Version {
-  return nextVersion(above, nowMs, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
+export function createVersionAbove(
+  lowerBound: Version,
+  nowMs: number,
+  writer: Uint8Array,
+): Version {
+  return nextVersion(lowerBound, nowMs, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
 }

@@ -22,7 +22,7 @@ import { compareVersions, type Version } from '../../core/records/version.js';
  */
 export class BatchVersions {
   /** The unused stamps, in ascending order. */
-  readonly #versions: Version[];
+  readonly #unusedStamps: Version[];
   /** Whether the latest change has the ballot as its version. */
   #isAtBallot = false;
   /**
@@ -37,7 +37,7 @@ export class BatchVersions {
    * (replica/snapshots/known-changes.ts).
    */
   constructor(stamps: readonly Version[], ballot: Version) {
-    this.#versions = stamps
+    this.#unusedStamps = stamps
       .filter((stamp) => stamp.wallMs === ballot.wallMs && compareVersions(stamp, ballot) < 0)
       .sort(compareVersions);
   }
@@ -46,9 +46,9 @@ export class BatchVersions {
    * Returns the next unused stamp if it exceeds `lowerBound`. Otherwise returns undefined, and the
    * write uses the ballot.
    */
-  peekNext(above: Version): Version | undefined {
-    const version = this.#versions[0];
-    return version !== undefined && compareVersions(version, above) > 0 ? version : undefined;
+  peekNext(lowerBound: Version): Version | undefined {
+    const version = this.#unusedStamps[0];
+    return version !== undefined && compareVersions(version, lowerBound) > 0 ? version : undefined;
   }
 
   /**
@@ -59,7 +59,7 @@ export class BatchVersions {
     invariant(this.mayChange, 'two values would have the same version');
     this.#isAtBallot = version === undefined;
     // Drop the stamp that was used. Once the ballot is used, drop them all, because all are lower.
-    this.#versions.splice(0, this.#isAtBallot ? Infinity : 1);
+    this.#unusedStamps.splice(0, this.#isAtBallot ? Infinity : 1);
   }
 
   /** Records that a response will expose the current value and its version to a client. */

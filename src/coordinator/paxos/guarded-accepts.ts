@@ -91,9 +91,9 @@ export class GuardedAccepts {
   /** The slots whose accept is not sent until a guard has held. They count as pending. */
   withheld: Slots = NO_SLOTS;
   /** The slots that have not yet responded to their guarded accept. */
-  #guarded: Slots = NO_SLOTS;
+  #awaitingGuardResult: Slots = NO_SLOTS;
   /** The slots whose guard has failed. They still need the record, although they no longer count. */
-  #failed: Slots = NO_SLOTS;
+  #guardFailed: Slots = NO_SLOTS;
   #hasGuardHeld = false;
 
   constructor(
@@ -117,7 +117,7 @@ export class GuardedAccepts {
         this.withheld |= slotBit(slot);
         continue;
       }
-      this.#guarded |= slotBit(slot);
+      this.#awaitingGuardResult |= slotBit(slot);
       this.#send(slot, { decisionKey, base, horizon, seenCommit: peer.peer.seenCommit as number });
     }
     this.#proceed();
@@ -129,12 +129,13 @@ export class GuardedAccepts {
     peer.recordResponse(peer.writes, response, call.key.length + call.record.length, call.sentMs);
     if (call.trailing !== undefined) peer.trailingAccepts.remove(call.trailing);
     if (call.guard !== undefined) {
-      this.#guarded &= ~slotBit(slot);
+      this.#awaitingGuardResult &= ~slotBit(slot);
       this.#hasGuardHeld ||= isStored(response);
       // A replica whose guard fails refuses with this round's own ballot as `promised`. Any other
       // ballot there belongs to a competing round.
       const promised = response.kind === 'refused' ? response.promised : undefined;
-      if (promised && Buffer.compare(promised, round.ballot) === 0) this.#failed |= slotBit(slot);
+      if (promised && Buffer.compare(promised, round.ballot) === 0)
+        this.#guardFailed |= slotBit(slot);
       this.#proceed();
     }
     if (round.responses[slot] === 'pending') round.count(slot, response);
@@ -142,10 +143,10 @@ export class GuardedAccepts {
 
   /** Sends the ordinary accepts if a guard has held, or skips them if all guards have failed. */
   #proceed(): void {
-    if (!this.#hasGuardHeld && this.#guarded !== NO_SLOTS) return;
+    if (!this.#hasGuardHeld && this.#awaitingGuardResult !== NO_SLOTS) return;
     const { withheld } = this;
-    const slotsToSend = withheld | this.#failed;
-    this.withheld = this.#failed = NO_SLOTS;
+    const slotsToSend = withheld | this.#guardFailed;
+    this.withheld = this.#guardFailed = NO_SLOTS;
     if (!this.#hasGuardHeld) return this.round.skip(withheld);
     for (let slot = 0; slot < this.peers.length; slot++)
       if (hasSlot(slotsToSend, slot)) this.#send(slot, undefined);

@@ -68,8 +68,8 @@ export function buildChosenResponse(
  * change. The record's own version is the ballot of the last round, even if that round changed
  * nothing.
  */
-function buildShadowHeader(record: Uint8Array, changed: Version): Uint8Array {
+function buildShadowHeader(record: Uint8Array, lastChangeVersion: Version): Uint8Array {
   const header = Uint8Array.from(headerOf(record));
-  writeVersion(changed, header, VERSION_OFFSET);
+  writeVersion(lastChangeVersion, header, VERSION_OFFSET);
   return header;
 }

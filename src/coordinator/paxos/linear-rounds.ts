@@ -36,10 +36,10 @@ export class LinearRounds implements PaxosFallback {
    * the resulting record.
    */
   read(target: RequestTarget, step?: StepOptions, scope?: RequestScope): void {
-    const above = step && encodeVersion(step.above);
+    const ballotMustExceed = step && encodeVersion(step.ballotMustExceed);
     const change = { kind: 'read' } as const;
     // Reads and transaction steps are not deduplicated, so they need no request id.
-    this.#start({ target, id: ZERO_VERSION, change, above, transaction: step, scope });
+    this.#start({ target, id: ZERO_VERSION, change, ballotMustExceed, transaction: step, scope });
   }
 
   /**
@@ -47,10 +47,10 @@ export class LinearRounds implements PaxosFallback {
    * whether that attempt may have taken effect, and `ballotMustExceed` is an encoded version from a
    * faulty clock that it found on a replica.
    */
-  write(target: RequestTarget, outcome: Outcome, above?: Uint8Array): void {
+  write(target: RequestTarget, outcome: Outcome, ballotMustExceed?: Uint8Array): void {
     const { record } = target.operation;
     const change = { kind: 'plain', next: decodeNextValue(record) } as const;
-    this.#start({ target, id: versionOf(record), change, outcome, above });
+    this.#start({ target, id: versionOf(record), change, outcome, ballotMustExceed });
   }
 
   /** Starts a LINEARIZABLE put, delete, compare-and-set or counter increment. */

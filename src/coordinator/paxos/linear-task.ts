@@ -26,7 +26,7 @@ export interface LinearTask {
   /**
    * A version (16 bytes) that the ballot must exceed, because replicas would refuse it otherwise.
    */
-  readonly above?: Uint8Array | undefined;
+  readonly ballotMustExceed?: Uint8Array | undefined;
   /** Set if the task is a step of a transaction. */
   readonly transaction?: StepOptions | undefined;
   /** The enclosing request, if the task is one of its steps. */
@@ -43,7 +43,7 @@ export interface StepOptions {
   /** What the round does to the key. */
   readonly step: TransactionStep;
   /** The version that all ballots must exceed. */
-  readonly above: Version;
+  readonly ballotMustExceed: Version;
   /** The known outcomes of transaction attempts, with which the round may resolve their intents. */
   readonly resolved?: ResolvedAttempts | undefined;
   /**

@@ -107,10 +107,10 @@ export class Round implements PrepareCall, GuardedRound {
   #lastCallMs = 0;
   /** The near replicas. There are none unless the round is guarded. */
   #near: Slots = NO_SLOTS;
-  #guarded: GuardedAccepts | undefined;
+  #guardedAccepts: GuardedAccepts | undefined;
   #wasChosen = false;
-  #preparedMs = 0;
-  #proposedMs = 0;
+  #prepareSentAtMs = 0;
+  #acceptSentAtMs = 0;
   readonly #route: Route;
   /** The count of known replica data losses when the round began. */
   readonly #incarnationsVersion: number;
@@ -160,7 +160,9 @@ export class Round implements PrepareCall, GuardedRound {
   get reportedResponses(): readonly SlotResponse[] {
     const { responses, prepared, accepted } = this;
     const awaitsGuard =
-      this.#guarded !== undefined && prepared.responseCount > 0 && accepted.responseCount === 0;
+      this.#guardedAccepts !== undefined &&
+      prepared.responseCount > 0 &&
+      accepted.responseCount === 0;
     if (!awaitsGuard) return responses;
     return responses.map((response, slot) =>
       hasSlot(this.#near, slot) && typeof response === 'string'
@@ -175,14 +177,14 @@ export class Round implements PrepareCall, GuardedRound {
    */
   prepare(mayGuard: boolean): void {
     const { context } = this;
-    this.#preparedMs = context.clock.monotonicMs();
+    this.#prepareSentAtMs = context.clock.monotonicMs();
     context.hedging.budget.deposit();
-    if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#preparedMs);
+    if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#prepareSentAtMs);
     // A guarded round needs one promise less than a majority.
     const count = this.prepared.needed - Number(this.isGuarded);
     for (let i = 0; i < count; i++) this.#prepareNextReplica();
     // If too few replicas can be called, no response will arrive to trigger this check.
-    this.#checkPrepared();
+    this.#advancePreparePhase();
   }
 
   /**
@@ -201,7 +203,7 @@ export class Round implements PrepareCall, GuardedRound {
       const peer = peers[slot] as PeerState;
       if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
-      if (isPreparing && this.isGuarded) this.#prepareMajority();
+      if (isPreparing && this.isGuarded) this.#fallBackToUnguarded();
       // Hedge with at most one more replica per tick.
       if (!isPreparing || !this.#prepareNextReplica()) continue;
       counters.hedges++;
@@ -225,7 +227,7 @@ export class Round implements PrepareCall, GuardedRound {
     this.#phase = 'accept';
     this.record = record;
     const nowMs = this.context.clock.monotonicMs();
-    this.#proposedMs = nowMs;
+    this.#acceptSentAtMs = nowMs;
     this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
     this.#overdue = NO_SLOTS;
     const { peers } = this.#route;
@@ -239,7 +241,7 @@ export class Round implements PrepareCall, GuardedRound {
     else if (decision !== undefined) this.#guardByDecision(decision);
     else if (this.isGuarded) this.#guardByPromises();
     else this.#sendToAll();
-    this.#checkAccepted();
+    this.#advanceAcceptPhase();
   }
 
   /**
@@ -266,7 +268,7 @@ export class Round implements PrepareCall, GuardedRound {
 
   onPrepared(slot: number, received: PrepareResponse): void {
     const peer = this.#route.peers[slot] as PeerState;
-    peer.recordResponse(peer.writes, received, this.key.length, this.#preparedMs);
+    peer.recordResponse(peer.writes, received, this.key.length, this.#prepareSentAtMs);
     if (this.#phase === 'prepare' && received.kind === 'promised')
       this.events.onRecord(received.record?.length ?? 0);
     if (this.#phase !== 'prepare') return;
@@ -284,12 +286,12 @@ export class Round implements PrepareCall, GuardedRound {
       else this.prepared.recordFailed(slot);
     }
     this.#discardEarlierIncarnations();
-    this.#checkPrepared();
+    this.#advancePreparePhase();
   }
 
   onApplied(slot: number, response: ApplyResponse): void {
     const peer = this.#route.peers[slot] as PeerState;
-    peer.recordResponse(peer.writes, response, this.#recordBytes, this.#proposedMs);
+    peer.recordResponse(peer.writes, response, this.#recordBytes, this.#acceptSentAtMs);
     this.count(slot, response);
   }
 
@@ -324,7 +326,7 @@ export class Round implements PrepareCall, GuardedRound {
         break;
     }
     this.#discardEarlierIncarnations();
-    this.#checkAccepted();
+    this.#advanceAcceptPhase();
     if (tally.isComplete && this.#wasChosen) {
       keepHints(this.context, this.key, this.#route.peers, this.responses);
     }
@@ -348,7 +350,7 @@ export class Round implements PrepareCall, GuardedRound {
    * withheld until a guard holds.
    */
   get #notAwaited(): Slots {
-    return this.#overdue | (this.#guarded?.withheld ?? NO_SLOTS);
+    return this.#overdue | (this.#guardedAccepts?.withheld ?? NO_SLOTS);
   }
 
   #sendToAll(): void {
@@ -356,7 +358,7 @@ export class Round implements PrepareCall, GuardedRound {
     for (let slot = 0; slot < peers.length; slot++) {
       if (this.responses[slot] !== 'pending') continue;
       const peer = peers[slot] as PeerState;
-      peer.recordCallSent(peer.writes, this.#proposedMs, this.#recordBytes);
+      peer.recordCallSent(peer.writes, this.#acceptSentAtMs, this.#recordBytes);
       peer.peer.apply(this, slot);
     }
   }
@@ -386,24 +388,24 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   #sendGuarded(decisionKey: Uint8Array | undefined, base: Uint8Array, horizon: Uint8Array): void {
-    this.#guarded = new GuardedAccepts(this.context, this.#route.peers, this);
-    this.#guarded.start(this.#near, { decisionKey, base, horizon });
+    this.#guardedAccepts = new GuardedAccepts(this.context, this.#route.peers, this);
+    this.#guardedAccepts.start(this.#near, { decisionKey, base, horizon });
   }
 
   /**
    * Turns a guarded round into an ordinary one, because a near replica has failed or is overdue.
    */
-  #prepareMajority(): void {
+  #fallBackToUnguarded(): void {
     this.#near = NO_SLOTS;
     this.#prepareNextReplica();
   }
 
   /** Ends the prepare phase if it has a result, and otherwise calls more replicas as needed. */
-  #checkPrepared(): void {
+  #advancePreparePhase(): void {
     if (this.#phase !== 'prepare') return;
     if (this.isGuarded) {
       const { needed, responseCount, pending } = this.prepared;
-      if (responseCount + pending < needed - 1) this.#prepareMajority();
+      if (responseCount + pending < needed - 1) this.#fallBackToUnguarded();
       else {
         if (pending > 0) return;
         this.#phase = 'left';
@@ -420,7 +422,7 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /** Reports the result of the accept phase, if there is one. */
-  #checkAccepted(): void {
+  #advanceAcceptPhase(): void {
     const { verdict, preemptedBy } = this.accepted;
     if (verdict === 'met') this.#wasChosen = true;
     if (this.#phase !== 'accept') return;

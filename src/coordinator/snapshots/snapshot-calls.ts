@@ -60,34 +60,35 @@ async function holdSnapshot(
   const momentMs = isNew
     ? Math.floor(clock.wallMs() + momentMarginMs(maxDriftMs))
     : requestedMomentMs;
-  const holding = new Set<number>();
+  const holderIndexes = new Set<number>();
   const problems: string[] = [];
-  const isHeld = (): boolean =>
+  const isHeldByMajorities = (): boolean =>
     table.placement.preference.every(
       (replicas) =>
-        replicas.filter((memberIndex) => holding.has(memberIndex)).length >=
+        replicas.filter((memberIndex) => holderIndexes.has(memberIndex)).length >=
         majority(replicas.length),
     );
-  let cancel: CancelTimer | undefined;
+  let cancelStragglerWait: CancelTimer | undefined;
   // Wait until all members have responded, or until STRAGGLER_WAIT_MS after enough of them hold the
   // snapshot.
   await new Promise<unknown>((resolve, reject) => {
     const calls = table.members.map(async ({ nodeId, peer }, memberIndex) => {
       const response = await peer.callRpc('hold-snapshot', { momentMs, isNew }, deadlineMs);
-      if (response.kind === 'reply') holding.add(memberIndex);
+      if (response.kind === 'reply') holderIndexes.add(memberIndex);
       // Release 0.1.0 returns this code for an RPC that it does not know. Later releases never
       // return it here.
       else if (response.code === 'INVALID_ARGUMENT') {
         problems.push(`${nodeId}: release 0.1.0 does not support backups; upgrade it`);
       } else problems.push(`${nodeId}: ${response.message}`);
-      if (isHeld()) cancel ??= timers.after(STRAGGLER_WAIT_MS, () => resolve(undefined));
+      if (isHeldByMajorities())
+        cancelStragglerWait ??= timers.after(STRAGGLER_WAIT_MS, () => resolve(undefined));
     });
     Promise.all(calls).then(resolve, reject);
   });
-  cancel?.();
-  if (isHeld()) {
+  cancelStragglerWait?.();
+  if (isHeldByMajorities()) {
     const holders = table.members
-      .filter((_, memberIndex) => holding.has(memberIndex))
+      .filter((_, memberIndex) => holderIndexes.has(memberIndex))
       .map(({ nodeId }) => nodeId);
     return { ...EMPTY_PAGE, momentMs, holders };
   }

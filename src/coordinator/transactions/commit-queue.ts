@@ -34,16 +34,16 @@ export class CommitQueue {
    * One semaphore (a "window") per key, each with a single permit. A permit that has entered a
    * window is 'waiting' or 'running'. It is 'outside' again once it has left or was refused.
    */
-  readonly #keys = new KeyWindows<string>({ calls: 1, bytes: Infinity });
+  readonly #keyWindows = new KeyWindows<string>({ calls: 1, bytes: Infinity });
   /** Computes how many commits may run at once: additive increase, multiplicative decrease. */
   readonly #limit = new AimdWindow(INITIAL_COMMIT_WINDOW, COMMIT_WINDOW.calls);
   /**
    * The capacity of `#runWindow`, which reads this object. It is updated from `#limit` whenever a
    * run permit is released.
    */
-  readonly #size = { ...COMMIT_WINDOW, calls: INITIAL_COMMIT_WINDOW };
+  readonly #runWindowSize = { ...COMMIT_WINDOW, calls: INITIAL_COMMIT_WINDOW };
   /** The semaphore that grants run permits. */
-  readonly #running = new Window(this.#size, OldestFirstQueue);
+  readonly #runWindow = new Window(this.#runWindowSize, OldestFirstQueue);
 
   constructor(private readonly context: CoordinatorContext) {}
 
@@ -63,23 +63,23 @@ export class CommitQueue {
     const runPermit = new Permit(arrivedMs, request.deadlineMs);
     // Releasing a permit again does nothing, so whichever timer or exit comes first may do it.
     const releaseRunPermit = (): void => {
-      this.#size.calls = this.#limit.size;
-      this.#running.leave(runPermit, clock.monotonicMs());
+      this.#runWindowSize.calls = this.#limit.size;
+      this.#runWindow.leave(runPermit, clock.monotonicMs());
     };
     const releaseAll = (): void => {
       releaseRunPermit();
       const nowMs = clock.monotonicMs();
       keyPermits.forEach((permit, index) =>
-        this.#keys.leave(keyNames[index] as string, permit, nowMs),
+        this.#keyWindows.leave(keyNames[index] as string, permit, nowMs),
       );
     };
     let cancelTimer;
     try {
       keyPermits.forEach((permit, index) =>
-        this.#keys.enter(keyNames[index] as string, permit, arrivedMs),
+        this.#keyWindows.enter(keyNames[index] as string, permit, arrivedMs),
       );
       while (this.#mustWait(request, keyPermits)) await waitForPermitChange(request, keyPermits);
-      this.#running.enter(runPermit, clock.monotonicMs());
+      this.#runWindow.enter(runPermit, clock.monotonicMs());
       while (this.#mustWait(request, [runPermit])) await waitForPermitChange(request, [runPermit]);
       const startedAtMs = clock.monotonicMs();
       const reduceLimitAndRelease = (): void => {

@@ -23,7 +23,7 @@ import {
   ABORTED,
   decisionKey,
   readTransactionId,
-  isDeleted,
+  isDeletedCommit,
   type Decision,
 } from '../../core/transactions/decision.js';
 import {
@@ -155,7 +155,7 @@ export class Commits {
     // A preempted ballot may have left this same intent on some replicas. Treating that copy as
     // aborted lets the next ballot replace it instead of waiting for it.
     const resolved = new Map<string, AttemptOutcome>([[id, { kind: 'aborted' }]]);
-    const options = { step, resolved, above: readTransactionId(key) };
+    const options = { step, resolved, ballotMustExceed: readTransactionId(key) };
     const record = (await this.calls.round(item.key, options, request)) as Uint8Array;
     return { kind: hasIntent(record) ? 'placed' : 'check-failed', record };
   }
@@ -261,9 +261,13 @@ export class Commits {
   async finishOrAbort(
     key: Uint8Array,
     scope: RequestScope,
-    above?: Version,
+    ballotMustExceed?: Version,
   ): Promise<NodeResponse> {
-    const decision = await this.decisions.decide(key, { proposed: ABORTED, above }, scope);
+    const decision = await this.decisions.decide(
+      key,
+      { proposed: ABORTED, ballotMustExceed },
+      scope,
+    );
     return this.finish(key, decision, scope);
   }
 
@@ -294,7 +298,7 @@ export class Commits {
   /** Schedules step 4 once all keys have their values, and returns the response for the client. */
   #complete(key: Uint8Array, decision: Applied): NodeResponse {
     const { version } = decision;
-    if (!isDeleted(decision))
+    if (!isDeletedCommit(decision))
       this.#deletes.add(() => void this.deleteDecision(key, version).catch(asKvError));
     return { ...SUCCESS_RESPONSE, result: RESULT_CODES.applied, version: encodeVersion(version) };
   }
@@ -318,11 +322,18 @@ export class Commits {
     invariant(!placed || outcome.kind === 'committed', 'an aborted attempt would skip a prepare');
     const step = { kind: 'resolve' } as const;
     const resolved = new Map([[attemptId, outcome]]);
-    const above = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
-    const firstBallot = placed && above;
+    const ballotMustExceed = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
+    const firstBallot = placed && ballotMustExceed;
     await Promise.all(
       keys.map((key, index) => {
-        const options = { step, resolved, above, firstBallot, base: placed?.[index], almostChosen };
+        const options = {
+          step,
+          resolved,
+          ballotMustExceed,
+          firstBallot,
+          base: placed?.[index],
+          almostChosen,
+        };
         return this.calls.round(key, options, scope);
       }),
     );

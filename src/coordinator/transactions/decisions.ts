@@ -21,7 +21,7 @@ const MIN_PAUSE_MS = 1;
 interface DecideOptions
   extends Omit<DecideStep, 'kind'>, Pick<StepOptions, 'firstBallot' | 'onAlmostChosen'> {
   /** A version that the round's ballot must exceed, in addition to the transaction id. */
-  readonly above?: Version | undefined;
+  readonly ballotMustExceed?: Version | undefined;
 }
 
 /**
@@ -46,14 +46,19 @@ export class Decisions {
   /** Proposes a decision and returns the chosen one, which differs if another came first. */
   async decide(
     key: Uint8Array,
-    { above, firstBallot, onAlmostChosen, ...decide }: DecideOptions,
+    { ballotMustExceed, firstBallot, onAlmostChosen, ...decide }: DecideOptions,
     scope: RequestScope,
   ): Promise<Decision> {
     const id = readTransactionId(key);
     const step = { kind: 'decide', ...decide } as const;
     // The transaction's first attempt uses the id itself as its ballot and skips the prepare. That
     // is safe only if no lower ballot ever decides.
-    const options = { step, above: higherVersion(id, above ?? id), firstBallot, onAlmostChosen };
+    const options = {
+      step,
+      ballotMustExceed: higherVersion(id, ballotMustExceed ?? id),
+      firstBallot,
+      onAlmostChosen,
+    };
     return decodeDecision(key, await this.calls.round(key, options, scope)) as Decision;
   }
 

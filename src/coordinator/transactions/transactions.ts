@@ -66,7 +66,7 @@ export class Transactions implements IntentHandler {
     const { features } = this.context;
     // `own.final` lists the features that this node has finalized (enabled), which happens once all
     // nodes run a release that supports them.
-    if (features?.own.final.includes('transactions') !== true) {
+    if (features?.report.final.includes('transactions') !== true) {
       // A new cluster finalizes by itself once all members have met, so on a new node the error is
       // temporary.
       return new KvError(
@@ -218,10 +218,14 @@ export class Transactions implements IntentHandler {
    * Finishes an abandoned Paxos round, intent or decision on a key, using a ballot above
    * `ballotMustExceed`.
    */
-  async settle(key: Uint8Array, above: Version, scope: RequestScope): Promise<NodeResponse> {
+  async settle(
+    key: Uint8Array,
+    ballotMustExceed: Version,
+    scope: RequestScope,
+  ): Promise<NodeResponse> {
     try {
-      if (isDecisionKey(key)) await this.commits.finishOrAbort(key, scope, above);
-      else await this.calls.round(key, { step: { kind: 'settle' }, above }, scope);
+      if (isDecisionKey(key)) await this.commits.finishOrAbort(key, scope, ballotMustExceed);
+      else await this.calls.round(key, { step: { kind: 'settle' }, ballotMustExceed }, scope);
       return SUCCESS_RESPONSE;
     } catch (error) {
       return buildRefusalResponse(asKvError(error));

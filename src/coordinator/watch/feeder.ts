@@ -69,7 +69,7 @@ interface FeederTopology {
   /** The partitions that this node stores. */
   readonly localPartitions: PartitionSet;
   /** Those partitions, grouped by the other replicas that store them. */
-  readonly groups: readonly ReplicaGroup[];
+  readonly replicaGroups: readonly ReplicaGroup[];
   /** The hash of each node id, by which resume tokens identify nodes. */
   readonly nodeHashes: ReadonlyMap<string, number>;
 }
@@ -150,7 +150,7 @@ export class Feeder {
     if (epoch === undefined) return { calls };
     const nowMs = this.context.clock.monotonicMs();
     const ageMs =
-      nowMs - epoch.comparisons.resolvedMs(this.#topology.groups, epoch.position, nowMs);
+      nowMs - epoch.comparisons.resolvedMs(this.#topology.replicaGroups, epoch.position, nowMs);
     return Number.isFinite(ageMs) ? { calls, resolvedAgeMs: Math.round(ageMs) } : { calls };
   }
 
@@ -170,7 +170,7 @@ export class Feeder {
     if (this.#locks === undefined || this.context.changes?.serves(partition) !== true)
       throw new KvError('UNAVAILABLE', `${this.context.nodeId} does not serve this lock`);
     this.#checkHealth(
-      this.#topology.groups.filter((group) => hasPartition(group.partitions, partition)),
+      this.#topology.replicaGroups.filter((group) => hasPartition(group.partitions, partition)),
     );
     const turn = await this.#locks.wait(
       lockKey,
@@ -197,10 +197,10 @@ export class Feeder {
     const call = this.#admit(request, cursor.partitions, deadlineMs, signal);
     const { epoch, partitions } = call;
 
-    const isFirst = cursor.positions.size === 0;
-    const localPosition = isFirst
+    const isNewWatch = cursor.positions.size === 0;
+    const localPosition = isNewWatch
       ? { epoch: epoch.id, position: epoch.position }
-      : cursor.positions.get(this.#hashOf(nodeId));
+      : cursor.positions.get(this.#nodeHashOf(nodeId));
     // The token must be from this epoch, and the node must have served all its partitions since.
     if (localPosition?.epoch !== epoch.id || !epoch.covers(partitions, localPosition.position))
       throw this.#createStaleTokenError();
@@ -208,27 +208,27 @@ export class Feeder {
 
     // `reset` tells the client to discard its state, because all keys will be sent. `scan` is the
     // progress of that initial scan, and is undefined if none is in progress.
-    const reset = isFirst && !request.fromNow;
+    const reset = isNewWatch && !request.fromNow;
     let scan = reset ? { resolvedMs: clock.wallMs(), token: NO_BYTES } : cursor.scan;
-    let provenMs = isFirst ? clock.wallMs() : 0;
+    let resolvedAtStartMs = isNewWatch ? clock.wallMs() : 0;
     let wakeup: WatchWakeup | undefined;
     if (scan !== undefined) {
       // Only a scan at QUORUM finds every write that was acknowledged before it began, so only such
       // a scan proves a resolved timestamp.
-      provenMs = request.level === 'QUORUM' ? scan.resolvedMs : 0;
+      resolvedAtStartMs = request.level === 'QUORUM' ? scan.resolvedMs : 0;
       const token = await this.#scans.addPage(call, { ...request, token: scan.token });
-      scan = token.length === 0 ? undefined : { resolvedMs: provenMs, token };
-    } else if (!isFirst) wakeup = await this.#wait(call, localPosition.position, request.waitMs);
+      scan = token.length === 0 ? undefined : { resolvedMs: resolvedAtStartMs, token };
+    } else if (!isNewWatch) wakeup = await this.#wait(call, localPosition.position, request.waitMs);
 
     // Changed keys are read after the scan. Otherwise an older version could follow a newer one.
     const from = wakeup?.from ?? localPosition.position;
     // The buffer may have dropped that position in the meantime.
     this.#checkPosition(epoch, from);
     // `reached` is the position up to which the page delivers all changes.
-    const { entries, reached, comparedMs } = await this.#fillPage(call, table, () =>
+    const { entries, reached, resolvedByComparisonMs } = await this.#fillPage(call, table, () =>
       this.#pages.fill(call, from, wakeup?.shared),
     );
-    const resolvedMs = scan === undefined ? Math.max(provenMs, comparedMs) : 0;
+    const resolvedMs = scan === undefined ? Math.max(resolvedAtStartMs, resolvedByComparisonMs) : 0;
     const positions = this.#computeResumePositions(call, reached, cursor);
     const token = encodeResumeToken(scope, { partitions, positions, scan });
     return { kind: 'page', entries, token, reset, resolvedMs };
@@ -296,7 +296,7 @@ export class Feeder {
       mayWait ? Math.min(request.waitMs, HEALTH_CHECK_INTERVAL_MS) : 0,
     );
     this.#checkPosition(epoch, wakeup.from);
-    const { entries, reached, comparedMs, positions, stoppedAt } = await this.#fillPage(
+    const { entries, reached, resolvedByComparisonMs, positions, stoppedAt } = await this.#fillPage(
       call,
       table,
       () => this.#pages.fillForGroup(call, wakeup.from, wakeup.shared),
@@ -305,7 +305,7 @@ export class Feeder {
       { clusterId: this.context.clusterId, gte: NO_BYTES, lt: NO_BYTES },
       { partitions: call.partitions, positions: this.#computeResumePositions(call, reached) },
     );
-    const resolvedMs = Number.isFinite(comparedMs) ? comparedMs : 0;
+    const resolvedMs = Number.isFinite(resolvedByComparisonMs) ? resolvedByComparisonMs : 0;
     return { kind: 'page', entries, token, resolvedMs, group: { positions, refused, stoppedAt } };
   }
 
@@ -330,11 +330,11 @@ export class Feeder {
     call: WatchCall,
     table: RouteTable,
     fill: () => Promise<Page>,
-  ): Promise<Page & { comparedMs: number }> {
+  ): Promise<Page & { resolvedByComparisonMs: number }> {
     const { clock } = this.context;
     const { epoch } = call;
-    const head = epoch.position;
-    const headAtMs = clock.monotonicMs();
+    const bufferEnd = epoch.position;
+    const bufferEndAtMs = clock.monotonicMs();
     const page = await fill();
     const { reached } = page;
     if (epoch !== this.context.changes?.epoch) throw this.#createStaleTokenError();
@@ -344,16 +344,21 @@ export class Feeder {
     // While a membership change copies data, an acknowledged write may be on a minority of the new
     // replicas, so comparisons prove nothing. Otherwise the last argument is a time at which the
     // buffer had no entry beyond `reached`, if one is known.
-    const sinceMs =
+    const resolvedMonotonicMs =
       table.placement.isSwitching === true
         ? -Infinity
         : epoch.comparisons.resolvedMs(
-            call.groups,
+            call.replicaGroups,
             reached,
-            reached === head ? headAtMs : -Infinity,
+            reached === bufferEnd ? bufferEndAtMs : -Infinity,
           );
     // Convert from the monotonic clock to wall time.
-    return { ...page, comparedMs: Math.floor(clock.wallMs() - (clock.monotonicMs() - sinceMs)) };
+    return {
+      ...page,
+      resolvedByComparisonMs: Math.floor(
+        clock.wallMs() - (clock.monotonicMs() - resolvedMonotonicMs),
+      ),
+    };
   }
 
   /** Returns the current epoch, and has the change buffer start or continue recording. */
@@ -376,7 +381,7 @@ export class Feeder {
     deadlineMs: number,
     signal: CallSignal | undefined,
   ): WatchCall {
-    const groups = this.#topology.groups.filter((group) =>
+    const replicaGroups = this.#topology.replicaGroups.filter((group) =>
       intersects(group.partitions, partitions),
     );
     const { changes } = this.context;
@@ -388,18 +393,18 @@ export class Feeder {
         `${this.context.nodeId} does not serve partition ${partition}`,
       );
     }
-    this.#checkHealth(groups);
+    this.#checkHealth(replicaGroups);
     // The ranges of a group are filtered later, so its call covers all keys ('' means unbounded).
     const gte = request.kind === 'watch' ? toKeyString(request.gte) : '';
     const lt = request.kind === 'watch' ? toKeyString(request.lt) : '';
-    return { gte, lt, partitions, request, deadlineMs, signal, groups, epoch, entries: [] };
+    return { gte, lt, partitions, request, deadlineMs, signal, replicaGroups, epoch, entries: [] };
   }
 
   /**
    * Throws if this node is stopping, has a faulty clock, or cannot reach a majority for one of the
    * groups.
    */
-  #checkHealth(groups: readonly ReplicaGroup[]): void {
+  #checkHealth(replicaGroups: readonly ReplicaGroup[]): void {
     const { clock, nodeId } = this.context;
     if (this.#stopError !== undefined) throw this.#stopError;
     // The feeder's clock gives the resolved timestamp, and decides which values have expired.
@@ -409,7 +414,7 @@ export class Feeder {
     const unreachable = this.#topology.table.members.filter(
       (peer) => peer.unavailableReason(nowMs) !== undefined,
     );
-    for (const { others } of groups) {
+    for (const { others } of replicaGroups) {
       const missing = unreachable.map((peer) => peer.nodeId).filter((id) => others.includes(id));
       const replicaCount = others.length + 1;
       if (replicaCount - missing.length >= majority(replicaCount)) continue;
@@ -452,7 +457,7 @@ export class Feeder {
         Math.min(remainingMs, HEALTH_CHECK_INTERVAL_MS),
         call.signal,
       );
-      this.#checkHealth(call.groups);
+      this.#checkHealth(call.replicaGroups);
       this.#checkPosition(epoch, wakeup.from);
       // That was the last slice of the wait.
       if (remainingMs <= HEALTH_CHECK_INTERVAL_MS) return wakeup;
@@ -469,25 +474,28 @@ export class Feeder {
    * of the two is used.
    */
   #computeResumePositions(
-    { epoch, groups }: WatchCall,
+    { epoch, replicaGroups }: WatchCall,
     reached: number,
-    last?: WatchCursor,
+    previousCursor?: WatchCursor,
   ): WatchCursor['positions'] {
     const positions = new Map<number, BufferPosition>();
-    for (const { others } of groups) {
+    for (const { others } of replicaGroups) {
       for (const nodeId of others) {
-        const node = this.#hashOf(nodeId);
+        const node = this.#nodeHashOf(nodeId);
         const position = laterPosition(
-          last?.positions.get(node),
+          previousCursor?.positions.get(node),
           epoch.comparisons.findResumePosition(nodeId, reached),
         );
         if (position !== undefined) positions.set(node, position);
       }
     }
-    return positions.set(this.#hashOf(this.context.nodeId), { epoch: epoch.id, position: reached });
+    return positions.set(this.#nodeHashOf(this.context.nodeId), {
+      epoch: epoch.id,
+      position: reached,
+    });
   }
 
-  #hashOf(nodeId: string): number {
+  #nodeHashOf(nodeId: string): number {
     return this.#topology.nodeHashes.get(nodeId) as number;
   }
 
@@ -498,7 +506,7 @@ export class Feeder {
       this.#cachedTopology = {
         table,
         localPartitions: sharedPartitions(placement, this.context.nodeId),
-        groups: buildReplicaGroups(placement, this.context.nodeId),
+        replicaGroups: buildReplicaGroups(placement, this.context.nodeId),
         nodeHashes: new Map(placement.members.map(({ id }) => [id, hashNodeId(id)])),
       };
     }

@@ -27,7 +27,7 @@ const MAX_CACHED_PLANS = 1_024;
  */
 export class InitialScans {
   /** A semaphore with a queue, which rejects waiting scans under overload. */
-  readonly #window = new Window(SCAN_WINDOW);
+  readonly #limiter = new Window(SCAN_WINDOW);
   /**
    * Caches the choice of nodes to scan, by partition set, because computing it costs more than a
    * short scan.
@@ -49,19 +49,19 @@ export class InitialScans {
     const arrivedMs = clock.monotonicMs();
     // Wait until `#limiter` calls `start` or `refuse` on the ticket. The ticket's state is
     // 'outside' until it enters, and 'running' once it is admitted.
-    let decide!: () => void;
-    const decided = new Promise<void>((resolve) => void (decide = resolve));
+    let onAdmittedOrRefused!: () => void;
+    const admittedOrRefused = new Promise<void>((resolve) => void (onAdmittedOrRefused = resolve));
     const ticket: WindowTicket = {
       state: 'outside',
       bytes: request.limit,
       arrivedMs,
       deadlineMs,
-      start: decide,
-      refuse: decide,
+      start: onAdmittedOrRefused,
+      refuse: onAdmittedOrRefused,
     };
-    this.#window.enter(ticket, arrivedMs);
+    this.#limiter.enter(ticket, arrivedMs);
     try {
-      await decided;
+      await admittedOrRefused;
       if (ticket.state !== 'running' || clock.monotonicMs() >= deadlineMs)
         throw new KvError('OVERLOADED', `too many watches are starting on ${nodeId}`);
       const plans = this.#getPlans(call.partitions);
@@ -76,7 +76,7 @@ export class InitialScans {
       for (const entry of page.entries) call.entries.push(entry);
       return page.token;
     } finally {
-      this.#window.leave(ticket, clock.monotonicMs());
+      this.#limiter.leave(ticket, clock.monotonicMs());
     }
   }
 

@@ -42,7 +42,7 @@ export interface FilledPage {
 /** Reads changed keys, with a node-wide limit on concurrent reads. */
 export class KeyReads {
   #inFlight = 0;
-  readonly #waiting = new Set<() => void>();
+  readonly #permitWaiters = new Set<() => void>();
 
   constructor(private readonly context: CoordinatorContext) {}
 
@@ -94,7 +94,7 @@ export class KeyReads {
   ): Promise<KeyRecord | KvError> {
     // Take a permit, or wait until a finished read hands over its own.
     if (this.#inFlight < MAX_CONCURRENT_READS) this.#inFlight++;
-    else await new Promise<void>((resolve) => void this.#waiting.add(resolve));
+    else await new Promise<void>((resolve) => void this.#permitWaiters.add(resolve));
     const key = Buffer.from(changed.name, 'latin1');
 
     const deadlineMs = this.context.clock.monotonicMs() + READ_TIMEOUT_MS;
@@ -123,8 +123,8 @@ export class KeyReads {
 
   /** Passes the concurrency permit of a finished read to the read that has waited longest. */
   #releasePermit(): void {
-    for (const next of this.#waiting) {
-      this.#waiting.delete(next);
+    for (const next of this.#permitWaiters) {
+      this.#permitWaiters.delete(next);
       next();
       return;
     }

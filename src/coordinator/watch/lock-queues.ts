@@ -159,11 +159,14 @@ class LockQueue {
    * when its lease ends, or immediately if it was released.
    */
   onRecordStored(record: Uint8Array): void {
-    const changed = changedVersionOf(record);
+    const changeVersion = changedVersionOf(record);
     const hasRecord = !isTombstone(record);
-    if (compareVersions(changed, this.#lastChangeVersion) === 0 && hasRecord === this.#hasRecord)
+    if (
+      compareVersions(changeVersion, this.#lastChangeVersion) === 0 &&
+      hasRecord === this.#hasRecord
+    )
       return;
-    this.#lastChangeVersion = changed;
+    this.#lastChangeVersion = changeVersion;
     this.#hasRecord = hasRecord;
     this.#currentTicket = undefined;
     // `parseLockTtl` returns the lease duration, or 0 if the value is not a lock.

@@ -38,7 +38,7 @@ export interface WatchCall extends WatchedRange {
   readonly deadlineMs: number;
   readonly signal: CallSignal | undefined;
   /** The watched partitions, grouped by the other replicas that store them. */
-  readonly groups: readonly ReplicaGroup[];
+  readonly replicaGroups: readonly ReplicaGroup[];
   /** The change buffer's current log. Positions are valid only within it. */
   readonly epoch: Epoch;
   readonly entries: KeyRecord[];
@@ -91,12 +91,13 @@ export class PageReads {
     const { keys, end } = findChangedKeys(epoch, from, call, limit + 1);
     const fitting = { keys: keys.slice(0, limit), end: keys[limit]?.first ?? end };
     const reached = await this.#read(call, fitting, shared);
-    const next = keys[entries.length];
+    const firstOmittedKey = keys[entries.length];
     return {
       entries,
       reached,
       positions: keys.slice(0, entries.length).map(({ last }) => last),
-      stoppedAt: next === undefined ? NO_BYTES : Buffer.from(next.name, 'latin1'),
+      stoppedAt:
+        firstOmittedKey === undefined ? NO_BYTES : Buffer.from(firstOmittedKey.name, 'latin1'),
     };
   }
 
@@ -108,7 +109,7 @@ export class PageReads {
   async #read(call: WatchCall, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
     const { request, entries } = call;
     let bytes = entries.reduce((sum, { key, record }) => sum + key.length + record.length, 0);
-    let largest = 0;
+    let largestRecordBytes = 0;
     let responses: (KeyRecord | KvError)[] = [];
     let batchStart = 0;
     for (const [i, { first }] of keys.entries()) {
@@ -119,11 +120,11 @@ export class PageReads {
         const count =
           i === 0
             ? FIRST_BATCH_KEYS
-            : Math.min(Math.ceil(MAX_WATCH_PAGE_BYTES / largest), MAX_BATCH_KEYS);
+            : Math.min(Math.ceil(MAX_WATCH_PAGE_BYTES / largestRecordBytes), MAX_BATCH_KEYS);
         batchStart = i;
-        const next = this.#takeFittingKeys(keys.slice(i, i + count));
+        const batchKeys = this.#takeFittingKeys(keys.slice(i, i + count));
         responses = await Promise.all(
-          next.map((key) => this.reads.readNewest(request, key, shared)),
+          batchKeys.map((key) => this.reads.readNewest(request, key, shared)),
         );
       }
       const response = responses[i - batchStart] as KeyRecord | KvError;
@@ -135,7 +136,7 @@ export class PageReads {
       const entry = request.keysOnly
         ? new KeyRecord(response.key, headOf(response.record))
         : response;
-      largest = Math.max(largest, response.record.length);
+      largestRecordBytes = Math.max(largestRecordBytes, response.record.length);
       // With `keysOnly`, the entry is a view that keeps the full record in memory, so count the
       // full size.
       bytes += response.key.length + response.record.length;

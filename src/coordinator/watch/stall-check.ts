@@ -23,8 +23,8 @@ const STALL_MS = 300;
  */
 export class StallCheck {
   /** For each page that is in progress, the function that rejects it. */
-  readonly #calls = new Set<(error: KvError) => void>();
-  #cancel: CancelTimer | undefined;
+  readonly #rejectCallbacks = new Set<(error: KvError) => void>();
+  #cancelTimer: CancelTimer | undefined;
   #wasStalled = false;
 
   constructor(
@@ -34,10 +34,10 @@ export class StallCheck {
 
   /** Settles as `page` does, but rejects if this node stalls first. */
   monitor<T>(page: Promise<T>): Promise<T> {
-    this.#cancel ??= this.context.timers.every(CHECK_INTERVAL_MS, this.#check);
+    this.#cancelTimer ??= this.context.timers.every(CHECK_INTERVAL_MS, this.#check);
     return new Promise((resolve, reject) => {
-      this.#calls.add(reject);
-      page.finally(() => this.#calls.delete(reject)).then(resolve, reject);
+      this.#rejectCallbacks.add(reject);
+      page.finally(() => this.#rejectCallbacks.delete(reject)).then(resolve, reject);
     });
   }
 
@@ -49,13 +49,13 @@ export class StallCheck {
     const problem = this.#findProblem();
     if (problem !== undefined && this.#wasStalled) {
       const error = new KvError('UNAVAILABLE', `${this.context.nodeId} ${problem}`);
-      for (const reject of this.#calls) reject(error);
+      for (const reject of this.#rejectCallbacks) reject(error);
       this.onStalled(error);
     }
-    this.#wasStalled = problem !== undefined && this.#calls.size > 0;
-    if (this.#calls.size > 0) return;
-    this.#cancel?.();
-    this.#cancel = undefined;
+    this.#wasStalled = problem !== undefined && this.#rejectCallbacks.size > 0;
+    if (this.#rejectCallbacks.size > 0) return;
+    this.#cancelTimer?.();
+    this.#cancelTimer = undefined;
   };
 
   /**

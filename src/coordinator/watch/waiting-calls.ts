@@ -89,13 +89,13 @@ export class WaitingCalls {
       const call: WaitingCall = { gte, lt, partitions, group, from, end };
       // With a limit of 0 keys, this only skips the entries of other keys. If it reaches
       // `epoch.position`, the end of the buffer, there is nothing to deliver yet.
-      const next = findChangedKeys(this.epoch, from, watched, 0).end;
-      const isIdle = next === this.epoch.position && waitMs > 0;
+      const firstRelevantPosition = findChangedKeys(this.epoch, from, watched, 0).end;
+      const isIdle = firstRelevantPosition === this.epoch.position && waitMs > 0;
       const cancelTimer = isIdle
         ? this.timers.after(waitMs, () => this.#makeDue(call, this.#scannedTo))
         : undefined;
       this.#calls.add(call);
-      if (!isIdle) this.#makeDue(call, next);
+      if (!isIdle) this.#makeDue(call, firstRelevantPosition);
       else if (group === undefined) this.#idle.add(call);
       else this.#idlePolls.set(group, call);
       if (signal?.aborted === true) onAbort();

@@ -220,11 +220,11 @@ function parseNamedEntries<T>(
 function parseFields(
   field: string,
   json: unknown,
-  known: readonly string[],
+  allowedFields: readonly string[],
 ): Record<string, unknown> {
   const fields = requireObject(field, json);
-  if (Object.keys(fields).every((name) => known.includes(name))) return fields;
-  throw invalidArgument(field, `may have only the fields ${known.join(', ')}`);
+  if (Object.keys(fields).every((name) => allowedFields.includes(name))) return fields;
+  throw invalidArgument(field, `may have only the fields ${allowedFields.join(', ')}`);
 }
 
 function requireObject(field: string, json: unknown): Record<string, unknown> {

@@ -22,7 +22,7 @@ export interface ClockHealth {
  *
  * The resulting `offsetMs` is the distance from the node's own clock to that interval.
  */
-export function checkClockHealth(offsetsMs: readonly number[], maxDriftMs: number): ClockHealth {
+export function computeClockHealth(offsetsMs: readonly number[], maxDriftMs: number): ClockHealth {
   const [low, high] = findMedianInterval([0, ...offsetsMs]);
   // This is `low` if the interval is above 0, `high` if it is below 0, and 0 if it contains 0.
   const offsetMs = Math.max(low, 0) + Math.min(high, 0);

@@ -34,14 +34,19 @@ export function computeAvailableFraction(
   unavailable: readonly string[],
   request: LevelInZone,
 ): number {
-  const counts = members.map((member) => countsTowardLevel(request, member));
-  const serves = members.map(({ id }, index) => counts[index] && !unavailable.includes(id));
+  const isCounted = members.map((member) => countsTowardLevel(request, member));
+  const isCountedAndAvailable = members.map(
+    ({ id }, index) => isCounted[index] && !unavailable.includes(id),
+  );
   // `preference` has one list for each partition: its replicas, as indexes into `members`.
-  const served = preference.filter((replicas) => {
-    const needed = neededReplicas(request.level, replicas.filter((index) => counts[index]).length);
-    return replicas.filter((index) => serves[index]).length >= needed;
+  const servedPartitions = preference.filter((replicas) => {
+    const needed = neededReplicas(
+      request.level,
+      replicas.filter((index) => isCounted[index]).length,
+    );
+    return replicas.filter((index) => isCountedAndAvailable[index]).length >= needed;
   });
-  return served.length / PARTITIONS;
+  return servedPartitions.length / PARTITIONS;
 }
 
 /**

@@ -51,12 +51,12 @@ export const MAX_GOSSIP_UPDATES = 8;
  */
 const MAX_GENERATION = 2 ** 52;
 
-const RANK: Readonly<Record<MemberStatus, number>> = { alive: 0, suspect: 1, dead: 2 };
+const STATUS_SEVERITY: Readonly<Record<MemberStatus, number>> = { alive: 0, suspect: 1, dead: 2 };
 
 /** Orders updates totally, so that the order in which they arrive does not affect the result. */
 function isNewer(update: GossipUpdate, other: GossipUpdate): boolean {
   return update.generation === other.generation
-    ? RANK[update.status] > RANK[other.status]
+    ? STATUS_SEVERITY[update.status] > STATUS_SEVERITY[other.status]
     : update.generation > other.generation;
 }
 
@@ -104,8 +104,8 @@ export class Membership {
    */
   readonly #sendCounts = new Map<string, number>();
   /** All member ids, sorted. */
-  readonly #order: readonly string[];
-  #next = 0;
+  readonly #memberIds: readonly string[];
+  #roundRobinIndex = 0;
 
   /**
    * `generation` is the node's own. Other members count as alive until something is known about
@@ -126,7 +126,7 @@ export class Membership {
       };
       this.#entries.set(id, { update, sinceMs: nowMs });
     }
-    this.#order = [...this.#entries.keys()].sort();
+    this.#memberIds = [...this.#entries.keys()].sort();
     this.#maxSends = computeMaxSends(members.length);
     this.#suspicionRounds = computeSuspicionRounds(members.length);
   }
@@ -137,7 +137,7 @@ export class Membership {
 
   /** The current state of all members, ordered by id. */
   get all(): readonly GossipUpdate[] {
-    return this.#order.map((id) => this.get(id) as GossipUpdate);
+    return this.#memberIds.map((id) => this.get(id) as GossipUpdate);
   }
 
   /** Returns the current state of a member, or undefined if the node is not a member. */
@@ -230,7 +230,7 @@ export class Membership {
     }
     for (const id of sentIds) this.#countSend(id);
     const roundRobinUpdate = this.get(
-      this.#order[this.#next++ % this.#order.length] as string,
+      this.#memberIds[this.#roundRobinIndex++ % this.#memberIds.length] as string,
     ) as GossipUpdate;
     if (!updates.includes(roundRobinUpdate)) updates.push(roundRobinUpdate);
     return updates;
@@ -244,9 +244,9 @@ export class Membership {
   }
 
   #applyToSelf(update: GossipUpdate, self: GossipUpdate, nowMs: number): GossipUpdateOutcome {
-    const isTrue = update.status === 'alive' && update.address === self.address;
+    const isAccurate = update.status === 'alive' && update.address === self.address;
     if (update.generation < self.generation) return 'old';
-    if (update.generation === self.generation && isTrue) return 'old';
+    if (update.generation === self.generation && isAccurate) return 'old';
     // Refute the update by announcing a generation above it.
     // A generation higher than our own can only come from an earlier start of this node, when its
     // clock was ahead.

@@ -30,9 +30,9 @@ export interface Waiter {
  */
 export abstract class SheddingQueue<T extends Waiter> {
   #intervalStartMs: number;
-  #arrived = 0;
-  #served = 0;
-  #hasRefused = false;
+  #arrivedCount = 0;
+  #servedCount = 0;
+  #hasShedInInterval = false;
   #growingIntervals = 0;
 
   constructor(nowMs: number) {
@@ -46,7 +46,7 @@ export abstract class SheddingQueue<T extends Waiter> {
   abstract delete(call: T): boolean;
 
   protected countArrival(): void {
-    this.#arrived++;
+    this.#arrivedCount++;
   }
 
   /**
@@ -55,13 +55,13 @@ export abstract class SheddingQueue<T extends Waiter> {
    */
   countEnd(wasServed: boolean, nowMs: number): void {
     if (nowMs - this.#intervalStartMs >= QUEUE_INTERVAL_MS) {
-      const hasGrown = this.#arrived > QUEUE_GROWTH_FACTOR * this.#served;
-      this.#growingIntervals = hasGrown || this.#hasRefused ? this.#growingIntervals + 1 : 0;
+      const hasGrown = this.#arrivedCount > QUEUE_GROWTH_FACTOR * this.#servedCount;
+      this.#growingIntervals = hasGrown || this.#hasShedInInterval ? this.#growingIntervals + 1 : 0;
       this.#intervalStartMs = nowMs;
-      this.#arrived = this.#served = 0;
-      this.#hasRefused = false;
+      this.#arrivedCount = this.#servedCount = 0;
+      this.#hasShedInInterval = false;
     }
-    if (wasServed) this.#served++;
+    if (wasServed) this.#servedCount++;
   }
 
   /**
@@ -74,7 +74,7 @@ export abstract class SheddingQueue<T extends Waiter> {
       if (!isOverloaded) return;
       if (nowMs - call.arrivedMs <= MAX_WAIT_FRACTION * (call.deadlineMs - call.arrivedMs)) return;
       this.delete(call);
-      this.#hasRefused = true;
+      this.#hasShedInInterval = true;
       call.refuse();
     }
   }

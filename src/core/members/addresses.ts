@@ -25,13 +25,15 @@ export function findAddress(members: readonly MemberAddress[], id: string): stri
  * alone may simply have moved.
  */
 export function haveDisjointAddresses(
-  own: readonly MemberAddress[],
-  reported: readonly MemberAddress[],
+  ownMembers: readonly MemberAddress[],
+  reportedMembers: readonly MemberAddress[],
   selfId: string,
 ): boolean {
-  const shared = own.filter(({ id }) => findAddress(own, id) && findAddress(reported, id));
+  const membersInBoth = ownMembers.filter(
+    ({ id }) => findAddress(ownMembers, id) && findAddress(reportedMembers, id),
+  );
   return (
-    shared.some(({ id }) => id !== selfId) &&
-    shared.every(({ id, address }) => findAddress(reported, id) !== address)
+    membersInBoth.some(({ id }) => id !== selfId) &&
+    membersInBoth.every(({ id, address }) => findAddress(reportedMembers, id) !== address)
   );
 }

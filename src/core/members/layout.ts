@@ -115,12 +115,12 @@ export class Layout {
    */
   #computeQuorum(partition: number): number {
     const replicas = this.replicasOf(partition);
-    const usual = majority(replicas.length);
-    if (!this.isMoving(partition)) return usual;
+    const majoritySize = majority(replicas.length);
+    if (!this.isMoving(partition)) return majoritySize;
     const surviving = replicas.filter(({ id }) => !this.list.lost.includes(id)).length;
     // `blockingCount(n)` is the fewest of n replicas that overlap every majority: 3 of 6.
     return Math.max(
-      usual,
+      majoritySize,
       Math.min(blockingCount(this.formerReplicasOf(partition).length), surviving),
     );
   }

@@ -47,16 +47,16 @@ const RESCUE_VERSION_STEP = 1_000;
  */
 export function includesChange(list: MemberList, change: MemberChange): boolean {
   if (change.kind === 'abort') return (list.next ?? list.before) === undefined;
-  const goal = list.next ?? list;
+  const targetRoster = list.next ?? list;
   if (change.kind === 'replace' || change.kind === 'zone') {
     // `applyChange` ignores an unknown node, which must not look like a completed change.
     const { id } = change.kind === 'replace' ? change.by : change;
-    if (!idsOf(goal.members).includes(id)) return false;
+    if (!idsOf(targetRoster.members).includes(id)) return false;
   }
-  const wanted = applyChange(goal, change, list.version);
+  const rosterWithChange = applyChange(targetRoster, change, list.version);
   return (
-    toMemberSetKey(wanted.members) === toMemberSetKey(goal.members) &&
-    wanted.replication === goal.replication
+    toMemberSetKey(rosterWithChange.members) === toMemberSetKey(targetRoster.members) &&
+    rosterWithChange.replication === targetRoster.replication
   );
 }
 
@@ -93,12 +93,12 @@ export function planMemberChange(
       new Set(idsOf(next.members)).size === next.members.length,
       'a member would be listed twice, and so vote twice',
     );
-    return checkCanComplete({ ...list, version, next, absent });
+    return requireCompletable({ ...list, version, next, absent });
   }
   // A dead node cannot be removed until the change in progress ends, and that change is waiting for
   // it. So a request that declares it dead is allowed, and only adds it to `absent`.
-  const isDead = 'id' in change && change.absent.includes(change.id);
-  if (!isDead && !includesChange(list, change)) {
+  const declaresNodeDead = 'id' in change && change.absent.includes(change.id);
+  if (!declaresNodeDead && !includesChange(list, change)) {
     throw createRefusedChangeError(
       `another change is in progress: ${describeChange(list)}`,
       'See `kvctl cluster changes`.',
@@ -106,7 +106,7 @@ export function planMemberChange(
   }
   return absent.length === list.absent.length
     ? undefined
-    : checkCanComplete({ ...list, version, absent });
+    : requireCompletable({ ...list, version, absent });
 }
 
 /**
@@ -230,7 +230,7 @@ function checkReplicaShrinkage(from: Roster, to: Roster): void {
  * Returns the list, or throws if its planned change could never complete without the nodes that
  * were declared dead.
  */
-function checkCanComplete(list: MemberList): MemberList {
+function requireCompletable(list: MemberList): MemberList {
   const { next, absent } = list;
   if (next === undefined || list.lost.length > 0) return list;
   // Each partition needs enough live old replicas to overlap every majority, so that all
@@ -249,10 +249,14 @@ function checkCanComplete(list: MemberList): MemberList {
  * Returns the list that gives up on the `namedIds` nodes, or undefined if none of them is still
  * active.
  */
-function planRescue(layout: Layout, named: readonly string[], id: string): MemberList | undefined {
+function planRescue(
+  layout: Layout,
+  namedIds: readonly string[],
+  id: string,
+): MemberList | undefined {
   const { list } = layout;
-  if (!named.some((nodeId) => layout.has(nodeId))) return undefined;
-  const lost = [...new Set([...list.lost, ...named])];
+  if (!namedIds.some((nodeId) => layout.has(nodeId))) return undefined;
+  const lost = [...new Set([...list.lost, ...namedIds])];
   if (countWithout(list.members, lost) === 0) {
     throw createRefusedChangeError(
       'no member would be left',
@@ -260,22 +264,22 @@ function planRescue(layout: Layout, named: readonly string[], id: string): Membe
     );
   }
   // A rescue is needed whenever `remove --dead` would be refused, now or for the change in progress.
-  const removals = lost.map((nodeId) =>
+  const rostersAfterRemoval = lost.map((nodeId) =>
     applyChange(list, { kind: 'remove', id: nodeId, absent: [] }, 0),
   );
-  const isNeeded = [list, list.next ?? list, ...removals].some(
+  const isNeeded = [list, list.next ?? list, ...rostersAfterRemoval].some(
     (roster) => !hasMajorities(roster, lost),
   );
   if (!isNeeded && findEndangeredPartitions(layout, lost).length === 0) {
     throw createRefusedChangeError(
       'no rescue is needed: enough members are left',
-      `Use \`kvctl cluster remove ${named[0]} --dead${named.length > 1 ? ` --absent ${named.slice(1).join()}` : ''}\`.`,
+      `Use \`kvctl cluster remove ${namedIds[0]} --dead${namedIds.length > 1 ? ` --absent ${namedIds.slice(1).join()}` : ''}\`.`,
     );
   }
   const rescues = [...list.rescues, { id, lost }];
-  const marked = { ...list, version: list.version + RESCUE_VERSION_STEP, lost, rescues };
+  const rescuedList = { ...list, version: list.version + RESCUE_VERSION_STEP, lost, rescues };
   // A change that has been switched must complete first. Its final list then plans the removal.
-  return list.before === undefined ? planLostRemoval(marked) : marked;
+  return list.before === undefined ? planLostRemoval(rescuedList) : rescuedList;
 }
 
 /**

@@ -129,8 +129,8 @@ export function advanceChange(list: MemberList): MemberList {
   if (next === undefined) {
     // Switched to final. If a rescue has given up members meanwhile, their removal comes next.
     const final = { ...list, version, before: undefined };
-    const hasLost = members.some(({ id }) => lost.includes(id));
-    if (!hasLost) return { ...final, absent: [], lost: [] };
+    const hasLostMembers = members.some(({ id }) => lost.includes(id));
+    if (!hasLostMembers) return { ...final, absent: [], lost: [] };
     const standIns = findStandIns(list);
     if (Object.keys(standIns).length === 0) return planLostRemoval(final);
     // Some partitions now survive only on former replicas, the stand-ins. Those would delete their
@@ -140,14 +140,16 @@ export function advanceChange(list: MemberList): MemberList {
     return { ...switched, before: { members, replication, moved, standIns } };
   }
   // Planned to switched. Each partition whose replicas change gets the new version in `moved`.
-  const [from, to] = [list, next].map((roster) =>
+  const [oldReplicaKeys, newReplicaKeys] = [list, next].map((roster) =>
     mapShared(computeReplicas(roster), toMemberSetKey),
   );
   return {
     ...list,
     ...next,
     version,
-    moved: moved.map((since, index) => (from?.[index] === to?.[index] ? since : version)),
+    moved: moved.map((since, index) =>
+      oldReplicaKeys?.[index] === newReplicaKeys?.[index] ? since : version,
+    ),
     next: undefined,
     before: { members, replication, moved },
   };

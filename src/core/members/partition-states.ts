@@ -45,10 +45,10 @@ export function advancePartitionStates(
   return states.map((state, partition) => {
     // `moved[partition]` is the version of the list that last switched the partition's replicas.
     // `isMoving` means that such a switch has happened, and its change has not ended yet.
-    const fromVersion = from.moved[partition];
+    const lastSwitchVersion = from.moved[partition];
     const isMoving = to.isMoving(partition);
     // The partition has not been switched between the two lists.
-    if (fromVersion === to.list.moved[partition]) {
+    if (lastSwitchVersion === to.list.moved[partition]) {
       if (state === 'ahead') return includesNode(to.plannedReplicasOf(partition)) ? state : 'none';
       if (state === 'left' && !isMoving) return 'none';
       // A node that is still copying when the change ends has missed it.
@@ -59,7 +59,7 @@ export function advancePartitionStates(
     // had left, but is still listed as a source because its successors were lost.
     const isStandIn = state === 'left' && includesNode(to.formerReplicasOf(partition));
     const hasData =
-      (state === 'held' || isStandIn) && fromVersion === to.list.before?.moved[partition];
+      (state === 'held' || isStandIn) && lastSwitchVersion === to.list.before?.moved[partition];
     if (!includesNode(to.replicasOf(partition))) return hasData ? 'left' : 'none';
     if (hasData) return 'held';
     return isMoving && !includesNode(to.formerReplicasOf(partition)) ? 'arriving' : 'lacking';

@@ -18,7 +18,7 @@ export interface SourceProgress {
    * Whether this replica has copied the given node's data, after that node had stored the current
    * member list.
    */
-  readonly hasRead: (nodeId: string) => boolean;
+  readonly hasCopiedFrom: (nodeId: string) => boolean;
   /**
    * Returns the partition's state on the given node under this list, or undefined if it has not
    * reported one. The states that matter here are `arriving` (a new replica that is still copying),
@@ -41,19 +41,20 @@ export function isFilled(progress: SourceProgress): boolean {
   const state = progress.stateOf(progress.nodeId);
   // In these two states, the replica has never served the partition under the current list.
   return (
-    coversFormer(progress) && (state === 'arriving' || state === 'left' || coversCurrent(progress))
+    hasWritesFromBeforeChange(progress) &&
+    (state === 'arriving' || state === 'left' || hasWritesUnderCurrentList(progress))
   );
 }
 
 /** Whether the replica has everything that any former replica had, so that the change may end. */
 export function isSynced(progress: SourceProgress): boolean {
-  const { layout, partition, nodeId, hasRead } = progress;
+  const { layout, partition, nodeId, hasCopiedFrom } = progress;
   invariant(layout.isMoving(partition), 'a partition would count as synced with no former replica');
   const former = idsOf(layout.formerReplicasOf(partition));
-  const has = (id: string): boolean => id === nodeId || hasRead(id);
+  const hasDataOf = (id: string): boolean => id === nodeId || hasCopiedFrom(id);
   return (
-    overlapsMajorities(former, (id) => layout.has(id), has) &&
-    former.every((id) => has(id) || !mustBeRead(progress, id))
+    overlapsMajorities(former, (id) => layout.has(id), hasDataOf) &&
+    former.every((id) => hasDataOf(id) || !mustCopyFrom(progress, id))
   );
 }
 
@@ -65,14 +66,14 @@ export function isSynced(progress: SourceProgress): boolean {
  * - LOCAL_QUORUM: the same, within its zone.
  * - ONE: every replica that is leaving, because each may hold the only copy.
  */
-function coversFormer(progress: SourceProgress): boolean {
-  const { layout, partition, nodeId, hasRead } = progress;
+function hasWritesFromBeforeChange(progress: SourceProgress): boolean {
+  const { layout, partition, nodeId, hasCopiedFrom } = progress;
   const former = layout.formerReplicasOf(partition);
   const current = idsOf(layout.replicasOf(partition));
   const leaving = idsOf(former).filter((id) => id !== nodeId && !current.includes(id));
   return (
-    covers(progress, former, hasRead) &&
-    leaving.every((id) => hasRead(id) || !mustBeRead(progress, id))
+    hasCopiedEnoughReplicas(progress, former, hasCopiedFrom) &&
+    leaving.every((id) => hasCopiedFrom(id) || !mustCopyFrom(progress, id))
   );
 }
 
@@ -81,12 +82,12 @@ function coversFormer(progress: SourceProgress): boolean {
  * it lost its data. Another replica that is still `arriving` has never served the partition, so it
  * has none of them and counts as copied. Otherwise, two replicas could wait for each other.
  */
-function coversCurrent(progress: SourceProgress): boolean {
-  const { layout, partition, hasRead, stateOf } = progress;
-  return covers(
+function hasWritesUnderCurrentList(progress: SourceProgress): boolean {
+  const { layout, partition, hasCopiedFrom, stateOf } = progress;
+  return hasCopiedEnoughReplicas(
     progress,
     layout.replicasOf(partition),
-    (id) => hasRead(id) || stateOf(id) === 'arriving',
+    (id) => hasCopiedFrom(id) || stateOf(id) === 'arriving',
   );
 }
 
@@ -94,7 +95,7 @@ function coversCurrent(progress: SourceProgress): boolean {
  * Whether the copied nodes overlap every majority of `replicas`, both overall and in this node's
  * zone.
  */
-function covers(
+function hasCopiedEnoughReplicas(
   progress: SourceProgress,
   replicas: readonly Member[],
   isCopied: (id: string) => boolean,
@@ -104,7 +105,7 @@ function covers(
   const sameZoneIds = idsOf(replicas.filter(({ zone }) => zone === ownZone));
   return (
     overlapsMajorities(idsOf(replicas), (id) => id !== nodeId && layout.has(id), isCopied) &&
-    overlapsMajorities(sameZoneIds, (id) => id !== nodeId && mustBeRead(progress, id), isCopied)
+    overlapsMajorities(sameZoneIds, (id) => id !== nodeId && mustCopyFrom(progress, id), isCopied)
   );
 }
 
@@ -127,6 +128,6 @@ function overlapsMajorities(
  * Whether the replica must wait until it has copied from this source. It need not if the source was
  * declared dead, or reports `none`, as a leaving replica does that has lost its data.
  */
-function mustBeRead({ layout, stateOf }: SourceProgress, id: string): boolean {
+function mustCopyFrom({ layout, stateOf }: SourceProgress, id: string): boolean {
   return layout.mustWaitFor(id) && stateOf(id) !== 'none';
 }

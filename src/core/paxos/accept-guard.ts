@@ -76,9 +76,9 @@ export interface AcceptGuard {
 export function isProposalUnchanged(
   { base, horizon }: AcceptGuard,
   stored: Uint8Array | undefined,
-  committed: Uint8Array,
+  receiverHorizon: Uint8Array,
 ): boolean {
-  if (compareHorizons(committed, horizon) > 0) return false;
+  if (compareHorizons(receiverHorizon, horizon) > 0) return false;
   if (stored === undefined) return true;
   // The near replicas had no record. The receiver's record is irrelevant only if their horizon
   // hides it, as a tombstone or expired value that counts as dropped.

@@ -87,10 +87,16 @@ export function encodeLastLeasedBallot(stored: Uint8Array): Uint8Array {
   return encodeVersion(maxVersionAt(leasedUntilMs(stored) - 1));
 }
 
-/** Whether `stored` has the same writer id as the version at `versionOffset` in `other`. */
-function isSameWriter(stored: Uint8Array, other: Uint8Array, versionOffset: number): boolean {
+/** Whether `stored` has the same writer id as the version at `otherVersionOffset` in `other`. */
+function isSameWriter(stored: Uint8Array, other: Uint8Array, otherVersionOffset: number): boolean {
   const writerOffset = VERSION_OFFSET + WRITER_OFFSET;
   return (
-    compareBytesAt(stored, writerOffset, other, versionOffset + WRITER_OFFSET, WRITER_BYTES) === 0
+    compareBytesAt(
+      stored,
+      writerOffset,
+      other,
+      otherVersionOffset + WRITER_OFFSET,
+      WRITER_BYTES,
+    ) === 0
   );
 }

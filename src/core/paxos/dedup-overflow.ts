@@ -83,18 +83,18 @@ export class DedupOverflow {
    * Rewrites the table of the writer that issued `requestId`: evicts its requests from before
    * `keepFromMs`, and inserts `added` if given. The table becomes the most recently changed one.
    */
-  update(writer: Version, fromMs: number, added?: DedupEntry): void {
-    const found = this.findTable(writer);
-    if (found !== undefined) this.tables.splice(this.tables.indexOf(found), 1);
+  update(requestId: Version, keepFromMs: number, added?: DedupEntry): void {
+    const existingTable = this.findTable(requestId);
+    if (existingTable !== undefined) this.tables.splice(this.tables.indexOf(existingTable), 1);
     else if (added === undefined) return;
     // A new table is empty, and its floor is the lowest id that this writer can have.
-    const table = found ?? encodeDedupTable({ ...writer, wallMs: 0, logical: 0 });
+    const table = existingTable ?? encodeDedupTable({ ...requestId, wallMs: 0, logical: 0 });
     const reader = new DedupTableReader(table);
     let floor = floorOf(table);
     let hasRequest = reader.next();
     const isFull = (): boolean => added !== undefined && reader.remaining + 1 === MAX_DEDUP_ENTRIES;
     // Evict the oldest requests, by raising the floor over them.
-    for (; hasRequest && (reader.id.wallMs < fromMs || isFull()); hasRequest = reader.next())
+    for (; hasRequest && (reader.id.wallMs < keepFromMs || isFull()); hasRequest = reader.next())
       floor = higherVersion(floor, { ...reader.id });
     // Copy the remaining requests, with `added` at its place in id order.
     const builder = new DedupTableBuilder(floor);
@@ -119,9 +119,9 @@ export class DedupOverflow {
       const reader = new DedupTableReader(table);
       // Advance to the table's last request, which has its highest id.
       while (reader.next());
-      const highest = higherVersion(floorOf(table), reader.id);
-      if (length <= MAX_OVERFLOW_BYTES && highest.wallMs >= oldestMs) break;
-      this.floor = higherVersion(this.floor, highest);
+      const highestId = higherVersion(floorOf(table), reader.id);
+      if (length <= MAX_OVERFLOW_BYTES && highestId.wallMs >= oldestMs) break;
+      this.floor = higherVersion(this.floor, highestId);
       length -= LENGTH_BYTES + table.length;
       tables.shift();
     }

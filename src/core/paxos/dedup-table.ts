@@ -226,17 +226,17 @@ export class DedupTableBuilder {
   #requestCount = 0;
   #writerCount = 0;
   /** The wall time of the previous id. Each id is stored as the difference from it. */
-  #wallMs: number;
+  #previousWallMs: number;
 
   constructor(private readonly floor: Version) {
-    this.#wallMs = floor.wallMs;
+    this.#previousWallMs = floor.wallMs;
   }
 
   /** Requests must be added in the order of their ids. */
   add({ id, result, version }: DedupEntry): void {
     this.#requestCount += 1;
-    this.#addSigned(id.wallMs - this.#wallMs);
-    this.#wallMs = id.wallMs;
+    this.#addSigned(id.wallMs - this.#previousWallMs);
+    this.#previousWallMs = id.wallMs;
     this.#addVarint(id.logical);
     this.#addWriter(id);
     REQUEST_BUFFER[this.#offset++] = result;

@@ -118,10 +118,10 @@ export function lookUpRequest(
   // The id is at or below the floor, so only the overflow can tell whether it was evicted.
   const overflow = new DedupOverflow(reader.overflow, floor);
   const writerTable = overflow.findTable(id);
-  const known: DedupLookup =
+  const writerLookup: DedupLookup =
     writerTable === undefined ? { kind: 'new' } : lookUpRequest(writerTable, id, isSerial);
-  const mayBeEvicted = known.kind === 'new' && compareVersions(id, overflow.floor) <= 0;
-  return mayBeEvicted ? { kind: 'forgotten' } : known;
+  const mayBeEvicted = writerLookup.kind === 'new' && compareVersions(id, overflow.floor) <= 0;
+  return mayBeEvicted ? { kind: 'forgotten' } : writerLookup;
 }
 
 /** Whether a request stamped after `id`, and no later than `untilMs`, has changed the key. */
@@ -170,18 +170,18 @@ class TableUpdate {
   readonly #reader: DedupTableReader;
   readonly #futureFloor: FutureFloor | undefined;
   /** Requests before this wall time can no longer be retried. */
-  readonly #oldestMs: number;
+  readonly #oldestRetryableMs: number;
   /**
    * Requests after this wall time are in the future. They are evicted to make space for current
    * ones.
    */
-  readonly #endMs: number;
+  readonly #futureThresholdMs: number;
   readonly #evicted: DedupEntry[] = [];
   #floor: Version;
   /**
    * The highest evicted current request, if the floor may be in the future. It gets a floor mark.
    */
-  #toMark: Version | undefined;
+  #floorMarkId: Version | undefined;
   /** Whether the reader is positioned at a request. */
   #hasRequest = false;
 
@@ -192,8 +192,8 @@ class TableUpdate {
   ) {
     this.#reader = new DedupTableReader(table);
     this.#futureFloor = findFutureFloor(table, nowMs, maxDriftMs);
-    this.#oldestMs = nowMs - MAX_RETRY_AGE_MS;
-    this.#endMs = this.#futureFloor?.thresholdMs ?? Infinity;
+    this.#oldestRetryableMs = nowMs - MAX_RETRY_AGE_MS;
+    this.#futureThresholdMs = this.#futureFloor?.thresholdMs ?? Infinity;
     this.#floor = this.#futureFloor?.highest ?? floorOf(table);
     this.#advance();
   }
@@ -206,10 +206,11 @@ class TableUpdate {
     for (; this.#hasRequest; this.#advance()) {
       // The new table needs space for the completed request, and for the floor mark if there is
       // one. Future requests need none, because they are dropped.
-      const added = this.#toMark === undefined ? 1 : 2;
+      const newEntryCount = this.#floorMarkId === undefined ? 1 : 2;
       const hasCapacity =
-        reader.remaining - (this.#futureFloor?.listedCount ?? 0) + added < MAX_DEDUP_ENTRIES;
-      if (hasCapacity && reader.id.wallMs >= this.#oldestMs) return;
+        reader.remaining - (this.#futureFloor?.listedCount ?? 0) + newEntryCount <
+        MAX_DEDUP_ENTRIES;
+      if (hasCapacity && reader.id.wallMs >= this.#oldestRetryableMs) return;
       const { result } = reader;
       const id = { ...reader.id };
       if (result !== UNKNOWN_RESULT)
@@ -229,8 +230,9 @@ class TableUpdate {
     // Another node's clock may be up to 2 * maxDriftMs behind this one. That node may consider the
     // floor to be in the future when this one does not, and then it needs the floor mark.
     const mayBeInFuture = this.#floor.wallMs > this.nowMs - 2 * this.maxDriftMs;
-    const isCurrent = lower.wallMs >= this.#oldestMs && lower.wallMs <= this.#endMs;
-    if (mayBeInFuture && isCurrent) this.#toMark = lower;
+    const isCurrent =
+      lower.wallMs >= this.#oldestRetryableMs && lower.wallMs <= this.#futureThresholdMs;
+    if (mayBeInFuture && isCurrent) this.#floorMarkId = lower;
   }
 
   /**
@@ -240,7 +242,7 @@ class TableUpdate {
   insert(completed: DedupEntry): Uint8Array {
     const reader = this.#reader;
     const builder = new DedupTableBuilder(this.#floor);
-    const mark = this.#toMark && createFloorMark(this.#toMark);
+    const mark = this.#floorMarkId && createFloorMark(this.#floorMarkId);
     const isMarkFirst = mark !== undefined && compareVersions(mark.id, completed.id) < 0;
     if (isMarkFirst) builder.add(mark);
     const isSerial = (completed.result & SERIAL_FLAG) !== 0;
@@ -262,7 +264,7 @@ class TableUpdate {
     // Future requests were evicted without being tracked, so an overflow would be incomplete.
     if (this.#futureFloor !== undefined) return table;
     if (this.#evicted.length === 0 && stored.length === 0) return table;
-    const oldestMs = this.#oldestMs;
+    const oldestMs = this.#oldestRetryableMs;
     const overflow = new DedupOverflow(stored, floorOf(this.table));
     for (const request of this.#evicted) {
       invariant(compareVersions(request.id, this.#floor) <= 0, 'a dropped request would look new');
@@ -275,7 +277,7 @@ class TableUpdate {
 
   /** Moves to the next request. Future requests come last, and stopping at them drops them. */
   #advance(): void {
-    this.#hasRequest = this.#reader.next() && this.#reader.id.wallMs <= this.#endMs;
+    this.#hasRequest = this.#reader.next() && this.#reader.id.wallMs <= this.#futureThresholdMs;
   }
 }
 

@@ -168,14 +168,14 @@ export function decide(
   if (change.kind === 'plain') return decidePlainWrite(register, lookup, change.next);
   if (lookup.kind !== 'new') return decideRetry(register, lookup);
   if (change.kind === 'add') return decideAddition(register, change.delta, change.ttlMs);
-  const isMet =
+  const isExpectationMet =
     !change.expect || meetsExpectation(register.current, lastChangeOf(stored), change.expect);
   const { writeAt } = prepared;
   invariant(
     writeAt === undefined || compareVersions(writeAt, prepared.ballot) < 0,
     'a write would get a version above that of its record',
   );
-  return isMet
+  return isExpectationMet
     ? register.proposeWrite(change.next, RESULT_CODES.applied, writeAt, writeAt)
     : register.proposeLost();
 }
@@ -254,13 +254,13 @@ function decidePlainWrite(
   // The last change has a higher version, so the write normally loses. But if that version is in
   // the future, a wrong clock issued it, and the change may really be the older one. A write that
   // has not taken effect yet is then applied at the ballot, which is above that version.
-  const isAhead = changed.wallMs > prepared.maxAcceptedWallMs;
-  if (isAhead && lookup.kind === 'new') return register.proposeWrite(next);
+  const isLastChangeInFuture = changed.wallMs > prepared.maxAcceptedWallMs;
+  if (isLastChangeInFuture && lookup.kind === 'new') return register.proposeWrite(next);
   // A retry cannot tell whether its first attempt has taken effect, so it records nothing. If it
   // recorded a loss, the first attempt would find that result, and the older value would hide an
   // acknowledged write.
   if (
-    isAhead &&
+    isLastChangeInFuture &&
     request.isFresh !== true &&
     !hasChangedAfter(register.table, id, prepared.maxAcceptedWallMs)
   )

@@ -63,12 +63,12 @@ export class PrepareTally {
   }
 
   /**
-   * Records that the replica has promised or stored the higher version `by`. The next ballot must
+   * Records that the replica has promised or stored the higher version `higherVersion`. The next ballot must
    * be above it.
    */
-  recordPreempted(slot: number, by: Uint8Array): void {
+  recordPreempted(slot: number, higherVersion: Uint8Array): void {
     this.recordFailed(slot);
-    this.preemptedBy = maxBallot(this.preemptedBy, by);
+    this.preemptedBy = maxBallot(this.preemptedBy, higherVersion);
   }
 
   /**
@@ -150,12 +150,12 @@ export class AcceptTally extends WriteTally {
   preemptedBy: Uint8Array | undefined;
 
   /**
-   * Records that the replica has promised or stored the higher version `by`, so it will never store
+   * Records that the replica has promised or stored the higher version `higherVersion`, so it will never store
    * the record.
    */
-  recordPreempted(slot: number, by: Uint8Array): void {
+  recordPreempted(slot: number, higherVersion: Uint8Array): void {
     this.recordRefused(slot);
-    this.preemptedBy = maxBallot(this.preemptedBy, by);
+    this.preemptedBy = maxBallot(this.preemptedBy, higherVersion);
   }
 }
 

@@ -81,15 +81,15 @@ export function coverPartitions(
     parts.push({ member, partitions, fullRecordPartitions: emptyPartitionSet() });
     partitionsByMember.delete(member);
   };
-  const countGain = (member: number): number =>
+  const countMissingHeldBy = (member: number): number =>
     (partitionsByMember.get(member) ?? []).filter((partition) => missing[partition] !== 0).length;
 
-  if (self !== -1 && countGain(self) > 0) addMember(self);
+  if (self !== -1 && countMissingHeldBy(self) > 0) addMember(self);
   for (;;) {
     let best = -1;
     let bestGain = 0;
     for (const member of rank) {
-      const memberGain = countGain(member);
+      const memberGain = countMissingHeldBy(member);
       if (memberGain > bestGain) {
         best = member;
         bestGain = memberGain;
@@ -129,17 +129,17 @@ function areMirrors([first, ...others]: readonly CoverPart[]): boolean {
  * otherwise the least loaded. Moves that node to the front of `assigned[partition]`.
  */
 function chooseProviders(parts: readonly CoverPart[], assigned: number[][], self: number): void {
-  const load = parts.map(() => 0);
+  const fullRecordCounts = parts.map(() => 0);
   for (const [partition, partIndexes] of assigned.entries()) {
     partIndexes.sort(
       (a, b) =>
         Number(parts[b]?.member === self) - Number(parts[a]?.member === self) ||
-        (load[a] as number) - (load[b] as number) ||
+        (fullRecordCounts[a] as number) - (fullRecordCounts[b] as number) ||
         a - b,
     );
     const provider = partIndexes[0];
     if (provider === undefined) continue;
-    load[provider] = (load[provider] as number) + 1;
+    fullRecordCounts[provider] = (fullRecordCounts[provider] as number) + 1;
     addPartition((parts[provider] as CoverPart).fullRecordPartitions, partition);
   }
 }

@@ -61,7 +61,7 @@ export function mergePages(
   const [scannedTo] = pages.flatMap((page) => page.scannedTo ?? []).sort(order);
   const cursors = pages.flatMap((page, pageIndex) => createCursors(page, pageIndex, order));
   const keys: MergedKey[] = [];
-  let last: Uint8Array | undefined;
+  let previousKey: Uint8Array | undefined;
 
   // Each round merges one key. `findNextKey` marks the cursors that are at that key with the round.
   for (let round = 1; ; round++) {
@@ -70,10 +70,10 @@ export function mergePages(
     // The next page begins after the last key of this one, so a key out of order would hide
     // others.
     invariant(
-      last === undefined || order(key, last) > 0,
+      previousKey === undefined || order(key, previousKey) > 0,
       'a node returned the keys of a scan out of order',
     );
-    last = key;
+    previousKey = key;
 
     const keyHash = hash32(key);
     const assignedPages = assigned[partitionOf(keyHash)] ?? NO_PAGES;
@@ -83,7 +83,7 @@ export function mergePages(
     let holders = 0;
     let corrupt = false;
     for (const cursor of cursors) {
-      if (cursor.lastRound !== round) continue;
+      if (cursor.markedRound !== round) continue;
       // Every cursor at this key advances, even if its node was not assigned the key's partition.
       const record = cursor.entries[cursor.index++]?.record;
       if (!assignedPages.includes(cursor.pageIndex)) continue;
@@ -125,7 +125,7 @@ interface Cursor {
    * The last round of the merge in which this cursor was at the next key. Each round merges one
    * key.
    */
-  lastRound: number;
+  markedRound: number;
 }
 
 function createCursors(
@@ -133,14 +133,14 @@ function createCursors(
   pageIndex: number,
   order: (a: Uint8Array, b: Uint8Array) => number,
 ): Cursor[] {
-  const recordCursor: Cursor = { pageIndex, checked, entries, index: 0, lastRound: 0 };
+  const recordCursor: Cursor = { pageIndex, checked, entries, index: 0, markedRound: 0 };
   if (corrupt.length === 0) return [recordCursor];
   const corruptEntries = [...corrupt].sort(order).map((key) => ({ key, record: undefined }));
   return [recordCursor, { ...recordCursor, entries: corruptEntries }];
 }
 
 /**
- * Returns the next key in scan order among all cursors, and sets `lastRound` on the cursors that
+ * Returns the next key in scan order among all cursors, and sets `markedRound` on the cursors that
  * are at it.
  */
 function findNextKey(
@@ -159,9 +159,9 @@ function findNextKey(
       first = key;
       // This key comes before the one found so far, so unmark the cursors that were marked for
       // that.
-      for (let earlier = 0; earlier < i; earlier++) (cursors[earlier] as Cursor).lastRound = 0;
+      for (let earlier = 0; earlier < i; earlier++) (cursors[earlier] as Cursor).markedRound = 0;
     }
-    cursor.lastRound = round;
+    cursor.markedRound = round;
   }
   return first;
 }

@@ -42,7 +42,7 @@ export const ABORTED: Decision = { kind: 'aborted' };
 /**
  * Whether this is a commit's tombstone. All keys have their new values by then, so it lists none.
  */
-export function isDeleted(decision: Decision): boolean {
+export function isDeletedCommit(decision: Decision): boolean {
   return decision.kind === 'applied' && decision.keys.length === 0;
 }
 
@@ -59,7 +59,7 @@ export interface DecideStep {
 
 const PREFIX = reservedKey('tx/');
 const HASH_OFFSET = PREFIX.length + VERSION_BYTES;
-const NUMBER_OFFSET = HASH_OFFSET + 4;
+const COUNTER_OFFSET = HASH_OFFSET + 4;
 
 /**
  * Builds the key of a decision: the prefix, the transaction id, the hash of the transaction's first
@@ -68,21 +68,27 @@ const NUMBER_OFFSET = HASH_OFFSET + 4;
  */
 export function decisionKey(firstKey: Uint8Array, id: Version): Uint8Array {
   const firstHash = hash32(firstKey);
-  const key = new Uint8Array(NUMBER_OFFSET + 4);
+  const key = new Uint8Array(COUNTER_OFFSET + 4);
   key.set(PREFIX);
   writeVersion(id, key, PREFIX.length);
   writeU32(key, HASH_OFFSET, firstHash);
   // The search takes 256 tries on average. `hashStripes` hashes the 32 bytes before the counter
   // only once, and `hash32` continues from there.
   const stripes = hashStripes(key);
-  for (let number = 1; partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash); number++) {
-    writeU32(key, NUMBER_OFFSET, number);
+  for (
+    let counter = 1;
+    partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash);
+    counter++
+  ) {
+    writeU32(key, COUNTER_OFFSET, counter);
   }
   return key;
 }
 
 export function isDecisionKey(key: Uint8Array): boolean {
-  return key.length === NUMBER_OFFSET + 4 && compareBytesAt(key, 0, PREFIX, 0, PREFIX.length) === 0;
+  return (
+    key.length === COUNTER_OFFSET + 4 && compareBytesAt(key, 0, PREFIX, 0, PREFIX.length) === 0
+  );
 }
 
 /** The id of the transaction that is decided under this key. */
@@ -131,7 +137,7 @@ export function proposeDecision(
     ? floorOf(stored.dedupTable)
     : (stored?.version ?? prepared.horizon);
   const mayBeDropped = compareVersions(horizon, earlierHorizon ?? id) > 0;
-  let decision = isDeleted(proposed) ? proposed : decodeDecision(key, record);
+  let decision = isDeletedCommit(proposed) ? proposed : decodeDecision(key, record);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
   // Another node stored `forgotten`, unaware that the horizon predates the transaction. This node
   // knows that no commit was dropped, so the transaction counts as aborted.

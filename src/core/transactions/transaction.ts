@@ -114,10 +114,10 @@ export function decodeTransaction(
     return undefined;
   const items: TransactionItem[] = [];
   while (fields.length > 0) {
-    const [key, expect, written] = fields.splice(0, 3);
-    if (key === undefined || expect === undefined || written === undefined) return undefined;
-    const write = decodeWrite(written);
-    if (written.length > 0 && write === undefined) return undefined;
+    const [key, expect, encodedWrite] = fields.splice(0, 3);
+    if (key === undefined || expect === undefined || encodedWrite === undefined) return undefined;
+    const write = decodeWrite(encodedWrite);
+    if (encodedWrite.length > 0 && write === undefined) return undefined;
     if (expect.length > 0 && decodeExpectation(expect) === undefined) return undefined;
     items.push({ key, expect, write });
   }
@@ -141,7 +141,7 @@ export function checkItems(
 ): KvError | undefined {
   const countError = checkKeyCount(items.length);
   if (countError !== undefined) return countError;
-  let [written, expected] = [0, 0];
+  let [writtenBytes, expectedBytes] = [0, 0];
   for (const [index, { key, expect, write }] of items.entries()) {
     // The defaults pass the checks below, for an item without a value or an expiry.
     const { value = NO_BYTES, ttlMs = 1, expiresAtMs = 0 } = asPut(write) ?? {};
@@ -159,11 +159,11 @@ export function checkItems(
     if (ttlMs < 1 || Math.max(ttlMs, expiresAtMs - wallMs) > MAX_TTL_MS) {
       return invalidArgument('ttlMs', `must be from 1 to ${MAX_TTL_MS}`);
     }
-    written += value.length;
+    writtenBytes += value.length;
     // The first byte of an expectation is its kind, which does not count.
-    expected += Math.max(expect.length - 1, 0);
+    expectedBytes += Math.max(expect.length - 1, 0);
   }
-  const bytes = Math.max(written, expected);
+  const bytes = Math.max(writtenBytes, expectedBytes);
   if (bytes <= MAX_TRANSACTION_BYTES) return undefined;
   return invalidArgument(
     'values',

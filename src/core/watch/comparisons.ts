@@ -48,8 +48,8 @@ export class Comparisons {
   }
 
   /** Returns the position in the given node's buffer from which it can resume the watch. */
-  findResumePosition(nodeId: string, reached: number): BufferPosition | undefined {
-    return this.#findLatest(nodeId, reached)?.peerPosition;
+  findResumePosition(nodeId: string, watchPosition: number): BufferPosition | undefined {
+    return this.#findLatest(nodeId, watchPosition)?.peerPosition;
   }
 
   /**
@@ -65,20 +65,22 @@ export class Comparisons {
    * With one or two replicas, this one is in every majority, so the result may be `caughtUpAtMs`: a
    * time at which the buffer had no entry beyond `watchPosition`.
    */
-  resolvedMs(groups: readonly ReplicaGroup[], reached: number, reachedAtMs: number): number {
+  resolvedMs(groups: readonly ReplicaGroup[], watchPosition: number, caughtUpAtMs: number): number {
     let resolvedMs = Infinity;
     for (const { others } of groups) {
       const needed = others.length + 1 - majority(others.length + 1);
-      const times = others.map((id) => this.#findLatest(id, reached)?.startedAtMs ?? -Infinity);
+      const times = others.map(
+        (id) => this.#findLatest(id, watchPosition)?.startedAtMs ?? -Infinity,
+      );
       times.sort((a, b) => b - a);
       // The fallback applies when `needed` is 0, with one or two replicas.
-      resolvedMs = Math.min(resolvedMs, times[needed - 1] ?? Math.max(reachedAtMs, ...times));
+      resolvedMs = Math.min(resolvedMs, times[needed - 1] ?? Math.max(caughtUpAtMs, ...times));
     }
     return resolvedMs;
   }
 
   /** Returns the latest comparison with the node whose entries the watch has all read. */
-  #findLatest(nodeId: string, reached: number): Comparison | undefined {
-    return this.#byNode.get(nodeId)?.findLast(({ ownPosition }) => ownPosition <= reached);
+  #findLatest(nodeId: string, watchPosition: number): Comparison | undefined {
+    return this.#byNode.get(nodeId)?.findLast(({ ownPosition }) => ownPosition <= watchPosition);
   }
 }

@@ -43,7 +43,7 @@ export class Epoch {
    * For each partition that the node gained during this epoch, the position from which its entries
    * are complete.
    */
-  readonly #gainedAt = new Map<number, number>();
+  readonly #gainedAtPosition = new Map<number, number>();
 
   /** `bytes` is the size of the ring, which must fit the entry of the longest key. */
   constructor(
@@ -94,12 +94,12 @@ export class Epoch {
     // Advance the position with a dummy entry, so that watches from before the gain have a lower
     // position than those after it. Any reserved key would do, because watches skip them.
     this.add(ACCESS_KEY, 0, undefined);
-    for (const partition of partitions) this.#gainedAt.set(partition, this.position);
+    for (const partition of partitions) this.#gainedAtPosition.set(partition, this.position);
   }
 
   /** Whether the node has served all these partitions since that position. */
   covers(partitions: PartitionSet, position: number): boolean {
-    for (const [partition, since] of this.#gainedAt) {
+    for (const [partition, since] of this.#gainedAtPosition) {
       if (position < since && hasPartition(partitions, partition)) return false;
     }
     return true;

@@ -78,6 +78,7 @@ function findCommonPrefix({ gte, lt }: KeyStringRange): string {
   let length = 0;
   while (length < gte.length && gte[length] === lt[length]) length++;
   // The keys from `ab` up to but excluding `ac` all start with `ab`, not just with `a`.
-  const isNext = lt.length === length + 1 && lt.charCodeAt(length) === gte.charCodeAt(length) + 1;
-  return gte.slice(0, isNext ? length + 1 : length);
+  const endsAtNextPrefix =
+    lt.length === length + 1 && lt.charCodeAt(length) === gte.charCodeAt(length) + 1;
+  return gte.slice(0, endsAtNextPrefix ? length + 1 : length);
 }

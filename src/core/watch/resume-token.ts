@@ -55,8 +55,8 @@ const FORMAT = 2;
 /** The body follows the format byte and the 4-byte checksum. */
 const BODY_OFFSET = 5;
 // The flags say whether the token includes a partition set, and an initial scan.
-const SOME_PARTITIONS = 1;
-const SCANNING = 2;
+const HAS_PARTITION_SET = 1;
+const HAS_INITIAL_SCAN = 2;
 /** The size of a position or a timestamp. */
 const NUMBER_BYTES = 6;
 const POSITION_BYTES = 4 + EPOCH_BYTES + NUMBER_BYTES;
@@ -71,11 +71,13 @@ export function hashNodeId(nodeId: string): number {
  * or if the candidate is earlier in the same epoch. A candidate from another epoch always wins.
  */
 export function laterPosition(
-  known: BufferPosition | undefined,
-  proven: BufferPosition | undefined,
+  previous: BufferPosition | undefined,
+  candidate: BufferPosition | undefined,
 ): BufferPosition | undefined {
-  if (proven === undefined) return known;
-  return known?.epoch === proven.epoch && known.position > proven.position ? known : proven;
+  if (candidate === undefined) return previous;
+  return previous?.epoch === candidate.epoch && previous.position > candidate.position
+    ? previous
+    : candidate;
 }
 
 /**
@@ -94,7 +96,7 @@ export function laterPosition(
 export function encodeResumeToken(scope: WatchScope, cursor: WatchCursor): Buffer {
   const { partitions, positions, scan } = cursor;
   const flags =
-    (isSubset(ALL_PARTITIONS, partitions) ? 0 : SOME_PARTITIONS) | (scan ? SCANNING : 0);
+    (isSubset(ALL_PARTITIONS, partitions) ? 0 : HAS_PARTITION_SET) | (scan ? HAS_INITIAL_SCAN : 0);
   const token = Buffer.allocUnsafe(
     BODY_OFFSET + fixedBytes(flags, positions.size) + (scan?.token.length ?? 0),
   );
@@ -108,7 +110,7 @@ export function encodeResumeToken(scope: WatchScope, cursor: WatchCursor): Buffe
     offset += body.write(epoch, offset, 'hex');
     offset = body.writeUIntBE(position, offset, NUMBER_BYTES);
   }
-  if (flags & SOME_PARTITIONS) {
+  if (flags & HAS_PARTITION_SET) {
     body.set(partitions, offset);
     offset += PARTITION_SET_BYTES;
   }
@@ -125,7 +127,7 @@ export function decodeResumeToken(scope: WatchScope, token: Uint8Array): WatchCu
   if (readU32(token, 1) !== computeChecksum(scope, body)) return undefined;
   const flags = body[0] ?? 0;
   const count = body[1] ?? 0;
-  if (flags > (SOME_PARTITIONS | SCANNING) || body.length < fixedBytes(flags, count))
+  if (flags > (HAS_PARTITION_SET | HAS_INITIAL_SCAN) || body.length < fixedBytes(flags, count))
     return undefined;
   const positions = new Map<number, BufferPosition>();
   let offset = 2;
@@ -136,11 +138,11 @@ export function decodeResumeToken(scope: WatchScope, token: Uint8Array): WatchCu
     });
   }
   let partitions = ALL_PARTITIONS;
-  if (flags & SOME_PARTITIONS) {
+  if (flags & HAS_PARTITION_SET) {
     partitions = body.subarray(offset, offset + PARTITION_SET_BYTES);
     offset += PARTITION_SET_BYTES;
   }
-  if (!(flags & SCANNING)) return { partitions, positions };
+  if (!(flags & HAS_INITIAL_SCAN)) return { partitions, positions };
   const resolvedMs = body.readUIntBE(offset, NUMBER_BYTES);
   return {
     partitions,
@@ -151,8 +153,10 @@ export function decodeResumeToken(scope: WatchScope, token: Uint8Array): WatchCu
 
 /** Returns the size of a token's body, excluding the scan token. */
 function fixedBytes(flags: number, positions: number): number {
-  const partitions = flags & SOME_PARTITIONS ? PARTITION_SET_BYTES : 0;
-  return 2 + positions * POSITION_BYTES + partitions + (flags & SCANNING ? NUMBER_BYTES : 0);
+  const partitions = flags & HAS_PARTITION_SET ? PARTITION_SET_BYTES : 0;
+  return (
+    2 + positions * POSITION_BYTES + partitions + (flags & HAS_INITIAL_SCAN ? NUMBER_BYTES : 0)
+  );
 }
 
 function computeChecksum({ clusterId, gte, lt }: WatchScope, body: Uint8Array): number {

@@ -61,10 +61,10 @@ async function correctBlock(
   for (const candidate of generateCorrections(bytes)) {
     try {
       // Only data blocks have key bounds. Any other block here is the index.
-      const isConfirmed = bounds
-        ? isOrdered(candidate, bounds) && parseStoreEntries(candidate).every(isPlausible)
+      const hasValidContents = bounds
+        ? hasOrderedKeys(candidate, bounds) && parseStoreEntries(candidate).every(isPlausible)
         : await isValidIndex(file, candidate);
-      if (isConfirmed) return candidate;
+      if (hasValidContents) return candidate;
     } catch (error) {
       // The candidate is malformed.
       if (!(error instanceof RangeError)) throw error;
@@ -122,12 +122,12 @@ async function isValidIndex(file: FileHandle, index: Buffer): Promise<boolean> {
   }
   if (end === 0 || end > (await file.stat()).size) return false;
   for await (const [{ bounds }, bytes] of table.verifyBlocks(file, blocks))
-    if (!bytes || !bounds || !isOrdered(bytes, bounds)) return false;
+    if (!bytes || !bounds || !hasOrderedKeys(bytes, bounds)) return false;
   return true;
 }
 
 /** Whether the block's keys are in ascending order, and lie between `first` and `last`. */
-function isOrdered(block: Buffer, [first, last]: KeyBounds): boolean {
+function hasOrderedKeys(block: Buffer, [first, last]: KeyBounds): boolean {
   const keys = [...parseStoreEntries(block).map(([key]) => key), last];
   return keys.every((key, i) => compareKeys(keys[i - 1] ?? first, key) <= 0);
 }

@@ -68,16 +68,16 @@ export class DiskSpace implements StoreSpace {
   /**
    * The capacity for new data at the last measurement. It is negative if headroom is being used.
    */
-  #capacity = Infinity;
-  #headroom = MIN_HEADROOM_BYTES;
+  #capacityBytes = Infinity;
+  #headroomBytes = MIN_HEADROOM_BYTES;
   #wasFull = false;
   /**
    * Running totals of the bytes that `admit` has allowed, of those that have been written since,
    * and of those that had been written when the last measurement began.
    */
-  #admitted = 0;
-  #written = 0;
-  #measured = 0;
+  #admittedBytes = 0;
+  #writtenBytes = 0;
+  #measuredBytes = 0;
   #measuring: Promise<void> | undefined;
   #isStopped = false;
 
@@ -89,9 +89,9 @@ export class DiskSpace implements StoreSpace {
 
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean {
     // New data must leave the headroom free, repairs may use it, and deletes are always admitted.
-    const limit = kind === 'new' ? 0 : kind === 'repair' ? -this.#headroom : -Infinity;
+    const limit = kind === 'new' ? 0 : kind === 'repair' ? -this.#headroomBytes : -Infinity;
     if (this.#remainingBytes <= limit) return false;
-    this.#admitted += bytes;
+    this.#admittedBytes += bytes;
     this.#notifyIfChanged();
     return true;
   }
@@ -100,11 +100,12 @@ export class DiskSpace implements StoreSpace {
    * Records that all admitted bytes have been written, and measures again if the estimate is stale.
    */
   recordWritten(): void {
-    this.#written = this.#admitted;
-    const unmeasured = this.#written - this.#measured;
+    this.#writtenBytes = this.#admittedBytes;
+    const unmeasured = this.#writtenBytes - this.#measuredBytes;
     // The estimate is stale once the unmeasured bytes exceed the headroom, or a quarter of the
     // distance to the point where the store becomes full or stops being full.
-    if (unmeasured > Math.min(Math.abs(this.#capacity) / 4, this.#headroom)) void this.measure();
+    if (unmeasured > Math.min(Math.abs(this.#capacityBytes) / 4, this.#headroomBytes))
+      void this.measure();
   }
 
   /**
@@ -123,7 +124,7 @@ export class DiskSpace implements StoreSpace {
   /** Shrinks the ballast before a compaction, if another program has used up the reserve. */
   async shrinkBallastIfNeeded(): Promise<void> {
     // Leave the ballast alone as long as some of the headroom is left.
-    if (this.#remainingBytes > -this.#headroom) return;
+    if (this.#remainingBytes > -this.#headroomBytes) return;
     const path = join(this.options.folder, BALLAST_NAME);
     if (((await readFileSize(path)) ?? 0) > 2 * OPEN_OVERHEAD_BYTES)
       await truncate(path, 2 * OPEN_OVERHEAD_BYTES);
@@ -139,12 +140,12 @@ export class DiskSpace implements StoreSpace {
    * twice, because a compaction may rewrite it.
    */
   get #remainingBytes(): number {
-    return this.#capacity - 2 * (this.#admitted - this.#measured);
+    return this.#capacityBytes - 2 * (this.#admittedBytes - this.#measuredBytes);
   }
 
   async #measure(trim: boolean): Promise<void> {
     const { folder, writeBufferBytes, tables } = this.options;
-    const written = this.#written;
+    const written = this.#writtenBytes;
     const names = await readdir(folder);
     const live = tables();
     const [logBytes, compactionOutputBytes, ballast = 0, free] = await Promise.all([
@@ -159,7 +160,7 @@ export class DiskSpace implements StoreSpace {
     // counts twice: once as free space, and once as the minimum ballast.
     const capacity =
       free + ballast - Math.max(compaction - compactionOutputBytes, 0) - 2 * headroom;
-    [this.#capacity, this.#headroom, this.#measured] = [capacity, headroom, written];
+    [this.#capacityBytes, this.#headroomBytes, this.#measuredBytes] = [capacity, headroom, written];
     this.reservedBytes = compaction + headroom;
     this.#notifyIfChanged();
     // The ballast should be the headroom plus the size of the write-ahead logs, because opening the
@@ -195,7 +196,10 @@ export function computeReserve(
  * Frees the space that opening the store needs, if necessary, and returns whether there is enough.
  * If the store is still open, the result includes what can be freed once it is closed.
  */
-export async function freeSpaceForOpen(folder: string, store: 'open' | 'closed'): Promise<boolean> {
+export async function freeSpaceForOpen(
+  folder: string,
+  storeState: 'open' | 'closed',
+): Promise<boolean> {
   const names = await readdir(folder);
   const logBytes = await sumFileSizes(folder, filterLogs(names));
   const needed = OPEN_OVERHEAD_BYTES + TABLE_TO_LOG_RATIO * logBytes;
@@ -209,13 +213,13 @@ export async function freeSpaceForOpen(folder: string, store: 'open' | 'closed')
     if (await fits()) return true;
   }
   // LevelDB keeps the output of a failed compaction until the store is reopened.
-  const dead = findNonLiveTables((await readLiveFiles(folder)).tables, names);
-  if (store === 'open')
+  const nonLiveTables = findNonLiveTables((await readLiveFiles(folder)).tables, names);
+  if (storeState === 'open')
     return (
-      dead.length > 0 &&
-      (await readFreeBytes(folder)) + (await sumFileSizes(folder, dead)) >= needed
+      nonLiveTables.length > 0 &&
+      (await readFreeBytes(folder)) + (await sumFileSizes(folder, nonLiveTables)) >= needed
     );
-  for (const { name } of dead) await rm(join(folder, name));
+  for (const { name } of nonLiveTables) await rm(join(folder, name));
   return fits();
 }
 

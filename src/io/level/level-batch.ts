@@ -38,7 +38,7 @@ export class LevelBatches {
   constructor(
     private readonly database: Database,
     private readonly gate: SnapshotGate,
-    private readonly logs: WalMonitor,
+    private readonly walMonitor: WalMonitor,
     private readonly onWritten: (bytes: number, entries: number) => void,
   ) {}
 
@@ -58,7 +58,7 @@ export class LevelBatches {
         await native._write({ sync });
         // If the write went to a new write-ahead log, this syncs the folder so that the file is
         // durable.
-        return entries > 0 ? this.logs.afterWrite() : undefined;
+        return entries > 0 ? this.walMonitor.afterWrite() : undefined;
       });
     } catch (error) {
       throw toStoreError(error, 'a write failed');

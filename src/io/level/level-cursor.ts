@@ -61,8 +61,8 @@ export class LevelCursor implements StoreCursor {
    * The size of the largest read so far, in entries, and of the last read, in bytes. The binding
    * retains memory for both.
    */
-  #slots = 0;
-  #lastBytes = 0;
+  #maxReadEntries = 0;
+  #lastReadBytes = 0;
 
   constructor(database: Database, range: StoreRange) {
     this.#database = database;
@@ -71,8 +71,10 @@ export class LevelCursor implements StoreCursor {
     // encoding for keys and bounds.
     const isText = isUtf8(range.gte) && isUtf8(range.lt);
     [this.#byteIterator, this.#iterator] = withSnapshot(database, (snapshot) => {
-      const needsTwo = isText && range.snapshot !== false;
-      const byteIterator = needsTwo ? createIterator(database, range, 'view', snapshot) : undefined;
+      const needsByteIterator = isText && range.snapshot !== false;
+      const byteIterator = needsByteIterator
+        ? createIterator(database, range, 'view', snapshot)
+        : undefined;
       return [
         byteIterator,
         createIterator(database, range, isText ? 'utf8' : 'view', snapshot),
@@ -82,14 +84,14 @@ export class LevelCursor implements StoreCursor {
 
   async next(count: number): Promise<readonly StoreEntry[]> {
     try {
-      const requested = Math.min(count, Math.max(2 * this.#slots, FIRST_READ_ENTRIES));
+      const requested = Math.min(count, Math.max(2 * this.#maxReadEntries, FIRST_READ_ENTRIES));
       const entries: RawEntry[] = await this.#iterator.nextv(requested);
       this.#areErrorsChecked = entries.length === 0;
       // Past the end of the range, the binding is not called, so it still retains the previous
       // read.
-      if (entries.length > 0 || this.#slots === 0) {
-        this.#slots = Math.max(this.#slots, requested);
-        this.#lastBytes = sumEntryBytes(entries);
+      if (entries.length > 0 || this.#maxReadEntries === 0) {
+        this.#maxReadEntries = Math.max(this.#maxReadEntries, requested);
+        this.#lastReadBytes = sumEntryBytes(entries);
       }
       const converted = convertEntries(entries);
       if (converted > 0) this.#lastKey = entries[converted - 1]?.[0] as Uint8Array;
@@ -102,14 +104,14 @@ export class LevelCursor implements StoreCursor {
       return entries as StoreEntry[];
     } catch (error) {
       this.#areErrorsChecked = true;
-      this.#lastBytes = 0;
+      this.#lastReadBytes = 0;
       throw toStoreError(error, 'a scan failed');
     }
   }
 
   async close(): Promise<void> {
     // The extra read that checks for errors also frees the data of the previous read.
-    const readsAgain = !this.#areErrorsChecked || this.#lastBytes > MAX_RETAINED_BYTES;
+    const readsAgain = !this.#areErrorsChecked || this.#lastReadBytes > MAX_RETAINED_BYTES;
     try {
       if (readsAgain) await checkReadErrors(this.#iterator, this.#range.lt);
     } catch (error) {
@@ -118,9 +120,11 @@ export class LevelCursor implements StoreCursor {
     } finally {
       // Count the memory that only a full garbage collection frees, so that one is triggered in
       // time.
-      recordNativeGarbage(this.#slots * SLOT_BYTES + (readsAgain ? 0 : this.#lastBytes));
+      recordNativeGarbage(
+        this.#maxReadEntries * SLOT_BYTES + (readsAgain ? 0 : this.#lastReadBytes),
+      );
       this.#areErrorsChecked = true;
-      this.#slots = this.#lastBytes = 0;
+      this.#maxReadEntries = this.#lastReadBytes = 0;
       await Promise.all([this.#iterator.close(), this.#byteIterator?.close()]);
     }
   }

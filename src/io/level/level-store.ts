@@ -81,7 +81,7 @@ export class LevelStore implements Store {
   /** The background check that starts on opening, if the tables were not checked beforehand. */
   #firstCheck: Promise<void> | undefined;
   /** The check of all tables that is running, if any. */
-  #checking: Promise<void> | undefined;
+  #fullCheck: Promise<void> | undefined;
   #isDamaged = false;
 
   constructor(private readonly deps: LevelStoreDeps) {
@@ -148,7 +148,7 @@ export class LevelStore implements Store {
     const knownKeys = keys.filter((_, index) => prefixes[index] !== undefined);
     if (knownKeys.length === 0) return this.#readByGets(keys);
     const otherKeys = keys.filter((_, index) => prefixes[index] === undefined);
-    const [known, others] = await Promise.all([
+    const [knownValues, otherValues] = await Promise.all([
       this.#readVerified(
         knownKeys,
         prefixes.filter((prefix) => prefix !== undefined),
@@ -157,7 +157,7 @@ export class LevelStore implements Store {
     ]);
     let [knownIndex, otherIndex] = [0, 0];
     return prefixes.map((prefix) =>
-      prefix === undefined ? others[otherIndex++] : known[knownIndex++],
+      prefix === undefined ? otherValues[otherIndex++] : knownValues[knownIndex++],
     );
   }
 
@@ -232,9 +232,11 @@ export class LevelStore implements Store {
   }
 
   checkFiles(slice = 0, sliceCount = 1): Promise<void> {
-    if (sliceCount > 1) return this.#check(slice, sliceCount);
+    if (sliceCount > 1) return this.#checkTables(slice, sliceCount);
     // Many reads may hit the same damage, so they share one full check.
-    return (this.#checking ??= this.#check(0, 1).finally(() => (this.#checking = undefined)));
+    return (this.#fullCheck ??= this.#checkTables(0, 1).finally(
+      () => (this.#fullCheck = undefined),
+    ));
   }
 
   /** Starts a background check for damaged tables, and returns the error to give to the reader. */
@@ -248,7 +250,7 @@ export class LevelStore implements Store {
    * Verifies the tables whose file number modulo `sliceCount` is `slice`. Stops at the first
    * damaged table.
    */
-  #check(slice: number, sliceCount: number): Promise<void> {
+  #checkTables(slice: number, sliceCount: number): Promise<void> {
     return withStoreErrors('cannot check the tables', async () => {
       for (const number of parseTableSizes(this.listing()).keys()) {
         if (number % sliceCount !== slice) continue;

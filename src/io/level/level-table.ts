@@ -223,12 +223,12 @@ export function parseFooter(
 ): TableBlock[] | undefined {
   if (!footer?.subarray(-MAGIC.length).equals(MAGIC)) return undefined;
   const reader = new FieldReader(footer);
-  const filters: TableBlock = { kind: 'filter', ...readExtent(reader) };
+  const metaindex: TableBlock = { kind: 'filter', ...readExtent(reader) };
   const index: TableBlock = { kind: 'index', ...readExtent(reader) };
   const fits =
-    filters.offset + filters.length === index.offset &&
+    metaindex.offset + metaindex.length === index.offset &&
     index.offset + index.length === footerOffset;
-  return fits ? [filters, index] : undefined;
+  return fits ? [metaindex, index] : undefined;
 }
 
 function readExtent(reader: FieldReader): Extent {
@@ -241,12 +241,12 @@ function readExtent(reader: FieldReader): Extent {
  */
 export function parseIndexBlock(indexKind: TableBlock['kind'], bytes: Buffer): TableBlock[] {
   if (bytes[bytes.length - TRAILER_BYTES] === INVALID_TYPE) return [];
-  let before: Uint8Array = NO_BYTES;
+  let previousIndexKey: Uint8Array = NO_BYTES;
   return parseBlock(bytes).map(([key, value]) => {
     const extent = readExtent(new FieldReader(value));
     if (indexKind === 'filter') return { kind: 'filter', ...extent };
-    const bounds = [before, stripKeySuffix(key)] as const;
-    before = bounds[1];
+    const bounds = [previousIndexKey, stripKeySuffix(key)] as const;
+    previousIndexKey = bounds[1];
     return { kind: 'data', ...extent, bounds };
   });
 }

@@ -55,11 +55,11 @@ export async function setStoreAside(folder: string, failure: string): Promise<st
   // Keep only LevelDB's own message, which comes last.
   const reason = failure.replace(/^.*(?:Corruption|IO error): /s, '');
   const files = await listStoreFiles(folder);
-  const unfinished = (await readMarker(folder)) ?? '';
+  const previousTarget = (await readMarker(folder)) ?? '';
   // Resume if the marker names a subfolder that exists, and moving there would overwrite nothing.
   const isResumed =
-    SET_ASIDE_FOLDER.test(unfinished) && (await hasNoneOf(join(folder, unfinished), files));
-  const target = isResumed ? unfinished : buildFolderName(reason);
+    SET_ASIDE_FOLDER.test(previousTarget) && (await hasNoneOf(join(folder, previousTarget), files));
+  const target = isResumed ? previousTarget : buildFolderName(reason);
   const path = join(folder, target);
   if (!isResumed) {
     await markDamaged(folder, target);

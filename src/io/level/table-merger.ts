@@ -37,8 +37,8 @@ export interface TableMergerDeps {
  */
 export class TableMerger {
   /** The key of the previous step, and how many consecutive steps have used it. */
-  #key: Uint8Array | undefined;
-  #steps = 0;
+  #previousKey: Uint8Array | undefined;
+  #stepsOnKey = 0;
 
   constructor(private readonly store: TableMergerDeps) {}
 
@@ -51,10 +51,10 @@ export class TableMerger {
     const overlap = findFirstOverlap(parseTables(listing), from);
     if (overlap === undefined) return undefined;
     const { key, top, end } = overlap;
-    const isSameKey = this.#key !== undefined && compareKeys(key, this.#key) === 0;
-    this.#steps = isSameKey ? this.#steps + 1 : 1;
-    this.#key = key;
-    if (this.#steps > MAX_STEPS_PER_KEY) return end;
+    const isSameKey = this.#previousKey !== undefined && compareKeys(key, this.#previousKey) === 0;
+    this.#stepsOnKey = isSameKey ? this.#stepsOnKey + 1 : 1;
+    this.#previousKey = key;
+    if (this.#stepsOnKey > MAX_STEPS_PER_KEY) return end;
     // Read the absent key often enough to make LevelDB compact the top table. Then wait for the
     // listing to change, which shows that a compaction has finished.
     const misses = Math.max(Math.ceil(top.bytes / BYTES_PER_MISS), MIN_MISSES);

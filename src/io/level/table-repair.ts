@@ -58,8 +58,9 @@ export async function repairTables(
   for (const { name, range } of tables) {
     const path = join(folder, name);
     const bad = await findBadBlocks(path);
-    const index = bad.find(({ kind }) => kind === 'index' || kind === 'footer');
-    if (index !== undefined) throw new StoreError('corrupt', `table ${name}: ${index.problem}`);
+    const badIndex = bad.find(({ kind }) => kind === 'index' || kind === 'footer');
+    if (badIndex !== undefined)
+      throw new StoreError('corrupt', `table ${name}: ${badIndex.problem}`);
     if (bad.length > 0) damaged.push({ path, bad });
     // Only data blocks have key bounds. A bad Bloom filter loses no entries.
     for (const block of bad)
@@ -86,8 +87,8 @@ export async function repairTables(
   const path = join(folder, PLAN_FILE_NAME);
   // The plan of an interrupted repair comes last and wins, because some of its blocks may already
   // have been emptied.
-  const all = plan.concat(await readPlan(folder));
-  await writeFile(`${path}.new`, JSON.stringify(all), { flush: true });
+  const combinedPlan = plan.concat(await readPlan(folder));
+  await writeFile(`${path}.new`, JSON.stringify(combinedPlan), { flush: true });
   await rename(`${path}.new`, path);
   await syncFolder(folder);
   // The damaged tables still exist, except that LevelDB may have compacted those with only a bad

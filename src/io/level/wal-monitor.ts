@@ -18,9 +18,9 @@ export class WalMonitor {
    * The file number, path and last seen size of the known log. Before the first write, no log is
    * known, and the size of the empty path reads as 0.
    */
-  #number = 0;
-  #path = '';
-  #bytes = 0;
+  #logNumber = 0;
+  #logPath = '';
+  #logBytes = 0;
 
   constructor(private readonly folder: string) {}
 
@@ -29,23 +29,23 @@ export class WalMonitor {
    * that resolves.
    */
   afterWrite(): Promise<void> | undefined {
-    const before = this.#bytes;
-    this.#bytes = this.#readSize();
-    return this.#bytes > before ? undefined : this.#switchToNewestLog();
+    const before = this.#logBytes;
+    this.#logBytes = this.#readSize();
+    return this.#logBytes > before ? undefined : this.#switchToNewestLog();
   }
 
   async #switchToNewestLog(): Promise<void> {
     const number = await findNewestLog(this.folder);
     // Log numbers only increase, and 0 means that the folder has no log.
-    if (number === 0 || number < this.#number)
+    if (number === 0 || number < this.#logNumber)
       throw new StoreError('failed', `the .log file in ${this.folder} has been deleted`);
     await syncFolder(this.folder);
-    this.#number = number;
-    this.#path = join(this.folder, formatFileName(number, 'log'));
-    this.#bytes = this.#readSize();
+    this.#logNumber = number;
+    this.#logPath = join(this.folder, formatFileName(number, 'log'));
+    this.#logBytes = this.#readSize();
   }
 
   #readSize(): number {
-    return statSync(this.#path, { throwIfNoEntry: false })?.size ?? 0;
+    return statSync(this.#logPath, { throwIfNoEntry: false })?.size ?? 0;
   }
 }

@@ -101,15 +101,17 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
    * Peers that have just connected, or whose last comparison was busy or timed out. They are
    * compared before the others, in order.
    */
-  readonly #urgent = new Set<string>();
+  readonly #urgentPeerIds = new Set<string>();
   /** Whether the last peer was picked from `#urgentPeerIds`. */
-  #wasUrgent = false;
+  #wasLastPickUrgent = false;
   /** The id of the last peer that was picked in round-robin order. */
   #lastRoundRobinId = '';
 
   protected pauseMs(): number {
     const { timing, random } = this.options;
-    return this.#urgent.size > 0 ? this.#urgentDelayMs() : addJitter(timing.antiEntropyMs, random);
+    return this.#urgentPeerIds.size > 0
+      ? this.#urgentDelayMs()
+      : addJitter(timing.antiEntropyMs, random);
   }
 
   protected async work(signal: AbortSignal): Promise<void> {
@@ -123,7 +125,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
       signal,
     );
     // One side was busy with another comparison, or this one ran out of time. Retry soon.
-    if (end === 'busy' || end === 'late') this.#urgent.add(peer.nodeId);
+    if (end === 'busy' || end === 'late') this.#urgentPeerIds.add(peer.nodeId);
   }
 
   get peers(): readonly PeerComparison[] {
@@ -135,7 +137,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
    * writes.
    */
   onConnected(nodeId: string): void {
-    this.#urgent.add(nodeId);
+    this.#urgentPeerIds.add(nodeId);
     this.restartPause();
   }
 
@@ -188,22 +190,23 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     const connectedPeers = peers().filter(
       (peer) => peer.connected && countPartitions(sharedWith(peer.nodeId)) > 0,
     );
-    for (const nodeId of this.#urgent) {
+    for (const nodeId of this.#urgentPeerIds) {
       // A peer becomes urgent again when it reconnects.
-      if (connectedPeers.every((peer) => peer.nodeId !== nodeId)) this.#urgent.delete(nodeId);
+      if (connectedPeers.every((peer) => peer.nodeId !== nodeId))
+        this.#urgentPeerIds.delete(nodeId);
     }
     const eligible = connectedPeers
       .filter(({ nodeId }) => !isCatchingUp(nodeId))
       .sort((a, b) => (a.nodeId < b.nodeId ? -1 : 1));
-    if (!this.#wasUrgent) {
-      for (const nodeId of this.#urgent) {
+    if (!this.#wasLastPickUrgent) {
+      for (const nodeId of this.#urgentPeerIds) {
         const peer = eligible.find((one) => one.nodeId === nodeId);
         if (peer === undefined) continue;
-        this.#wasUrgent = true;
+        this.#wasLastPickUrgent = true;
         return peer;
       }
     }
-    this.#wasUrgent = false;
+    this.#wasLastPickUrgent = false;
     const nextPeer = eligible.find(({ nodeId }) => nodeId > this.#lastRoundRobinId) ?? eligible[0];
     this.#lastRoundRobinId = nextPeer?.nodeId ?? this.#lastRoundRobinId;
     return nextPeer;
@@ -218,7 +221,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     const { options } = this;
     const { exchangeQueue, clock } = options;
     const { nodeId } = peer;
-    this.#urgent.delete(nodeId);
+    this.#urgentPeerIds.delete(nodeId);
     const before = this.#lastComparisonWith(nodeId);
     // An epoch is an uninterrupted period of the change buffer. It is undefined unless this node
     // serves watches.

@@ -102,7 +102,7 @@ export class ComparisonSession {
   failedNodeId: string | undefined;
   #outcome: Outcome | undefined;
   /** Callbacks that release the pending calls when the session ends. */
-  readonly #waiting = new Set<() => void>();
+  readonly #releaseCallbacks = new Set<() => void>();
   readonly #cancelDeadline: () => void;
   readonly #onAbort = (): void => void this.finish({ end: 'stopped', reason: 'it was stopped' });
 
@@ -129,7 +129,7 @@ export class ComparisonSession {
   whenEnded(): Promise<void> {
     return new Promise((resolve) => {
       if (this.hasEnded) resolve();
-      else this.#waiting.add(resolve);
+      else this.#releaseCallbacks.add(resolve);
     });
   }
 
@@ -139,8 +139,8 @@ export class ComparisonSession {
     this.#outcome = outcome;
     this.#cancelDeadline();
     this.options.signal?.removeEventListener('abort', this.#onAbort);
-    for (const release of this.#waiting) release();
-    this.#waiting.clear();
+    for (const release of this.#releaseCallbacks) release();
+    this.#releaseCallbacks.clear();
     return outcome;
   }
 
@@ -274,8 +274,8 @@ export class ComparisonSession {
     return new Promise((resolve, reject) => {
       const release = (): void => resolve(undefined);
       if (this.hasEnded) release();
-      else this.#waiting.add(release);
-      response.then(resolve, reject).finally(() => this.#waiting.delete(release));
+      else this.#releaseCallbacks.add(release);
+      response.then(resolve, reject).finally(() => this.#releaseCallbacks.delete(release));
     });
   }
 }

@@ -12,7 +12,7 @@ export interface ExchangeQueueOptions extends ExchangePorts {
    * Marks this node as busy, so that it declines other nodes' comparisons until the returned
    * function is called.
    */
-  readonly begin: () => () => void;
+  readonly markBusy: () => () => void;
 }
 
 /**
@@ -71,11 +71,11 @@ export class ExchangeQueue {
     this.#current = current;
     signal?.addEventListener('abort', onAbort);
     if (this.#stopped || signal?.aborted === true) onAbort();
-    const end = this.options.begin();
+    const clearBusy = this.options.markBusy();
     try {
       return await compare(this.options, current.signal);
     } finally {
-      end();
+      clearBusy();
       signal?.removeEventListener('abort', onAbort);
     }
   }

@@ -23,7 +23,7 @@ export class HintCatchUpTracker {
 
   constructor(
     private readonly clock: Clock,
-    private readonly hintedTo: (nodeId: string) => number,
+    private readonly countPendingHints: (nodeId: string) => number,
   ) {}
 
   /** Restarts the tracking of a node that has reconnected, since hint delivery starts again. */
@@ -35,7 +35,7 @@ export class HintCatchUpTracker {
    * Whether the node has pending hints, and their delivery has neither stalled nor run too long.
    */
   isCatchingUp(nodeId: string): boolean {
-    const pendingHints = this.hintedTo(nodeId);
+    const pendingHints = this.countPendingHints(nodeId);
     const nowMs = this.clock.monotonicMs();
     if (pendingHints === 0) {
       this.#deliveries.delete(nodeId);

@@ -49,7 +49,7 @@ export function findKeyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDiff
   for (const key of theirs.corrupt) unreadable.set(toLatin1(key), key);
 
   const differences: KeyDifference[] = [];
-  const add = (
+  const addDifference = (
     key: Uint8Array,
     winner: 'own' | 'theirs',
     header: Uint8Array,
@@ -75,18 +75,23 @@ export function findKeyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDiff
     if (unreadable.has(keyString)) continue;
     const theirHeader = theirs.headers[i] as Uint8Array;
     if (ownIndex === undefined) {
-      add(key, 'theirs', theirHeader, undefined);
+      addDifference(key, 'theirs', theirHeader, undefined);
       continue;
     }
     const ownHeader = own.headers[ownIndex] as Uint8Array;
     const order = compareRecords(ownHeader, theirHeader);
-    if (order > 0) add(key, 'own', ownHeader, theirHeader);
-    else if (order < 0) add(key, 'theirs', theirHeader, ownHeader);
+    if (order > 0) addDifference(key, 'own', ownHeader, theirHeader);
+    else if (order < 0) addDifference(key, 'theirs', theirHeader, ownHeader);
   }
   // The remaining keys exist only on the local replica.
   for (const [keyString, ownIndex] of ownIndexByKey) {
     if (unreadable.has(keyString)) continue;
-    add(own.keys[ownIndex] as Uint8Array, 'own', own.headers[ownIndex] as Uint8Array, undefined);
+    addDifference(
+      own.keys[ownIndex] as Uint8Array,
+      'own',
+      own.headers[ownIndex] as Uint8Array,
+      undefined,
+    );
   }
   return { keys: differences, corrupt: [...unreadable.values()] };
 }

@@ -19,7 +19,7 @@ import type { RpcResponse } from '../../io/messages/peer-rpcs.js';
 import type { ComparisonSession } from './comparison-session.js';
 import type { BufferPosition } from '../../core/watch/resume-token.js';
 
-const NO_DIGEST = new Uint8Array(TREE_DIGEST_BYTES);
+const ZERO_DIGEST = new Uint8Array(TREE_DIGEST_BYTES);
 
 /**
  * Maps each differing partition to the XOR of its two root digests, which changes with any write.
@@ -42,12 +42,13 @@ export async function findDifferingPartitions(
   // responds even while it is comparing with another node.
   const { from, takes } = session;
   // An all-zero digest never matches, so the replica returns all its digests.
-  const own = await session.callSelf('digests', { from, partitions, combined: NO_DIGEST, takes });
-  if (own === undefined || !checkAvailable(session, session.self.nodeId, own)) return undefined;
+  const own = await session.callSelf('digests', { from, partitions, combined: ZERO_DIGEST, takes });
+  if (own === undefined || !continueIfAvailable(session, session.self.nodeId, own))
+    return undefined;
   const combined = combineDigests(partitions, own.digests);
   const request = { from, partitions, combined, takes, ...(onPosition && { watched: true }) };
   const theirs = await session.callPeer('digests', request);
-  if (theirs === undefined || !checkAvailable(session, session.peer.nodeId, theirs))
+  if (theirs === undefined || !continueIfAvailable(session, session.peer.nodeId, theirs))
     return undefined;
   if (theirs.changes !== undefined) onPosition?.(theirs.changes);
   const differing = new Map<number, Uint8Array>();
@@ -63,7 +64,7 @@ export async function findDifferingPartitions(
 }
 
 /** Returns whether the replica can take part in a comparison now. If not, ends the session. */
-function checkAvailable(
+function continueIfAvailable(
   session: ComparisonSession,
   nodeId: string,
   response: RpcResponse<'digests'>,
@@ -131,8 +132,15 @@ async function findSegmentsInGroups(
   if (wide || unexplainedGroups.size === 0) return segments;
   // Some groups differ although none of their segments does. Either the half-length digests
   // collided or the difference is gone. Full digests tell which.
-  const hidden = await findSegmentsInGroups(session, partition, [...unexplainedGroups], true);
-  return hidden === undefined ? undefined : [...segments, ...hidden].sort((a, b) => a - b);
+  const missedSegments = await findSegmentsInGroups(
+    session,
+    partition,
+    [...unexplainedGroups],
+    true,
+  );
+  return missedSegments === undefined
+    ? undefined
+    : [...segments, ...missedSegments].sort((a, b) => a - b);
 }
 
 /** Returns the indexes at which two equally long arrays of `width`-byte digests differ. */
@@ -145,5 +153,5 @@ function findDifferingIndexes(own: Uint8Array, theirs: Uint8Array, width: number
 }
 
 function xorDigestsAt(own: Uint8Array, theirs: Uint8Array, offset: number): Uint8Array {
-  return NO_DIGEST.map((_, i) => (own[offset + i] as number) ^ (theirs[offset + i] as number));
+  return ZERO_DIGEST.map((_, i) => (own[offset + i] as number) ^ (theirs[offset + i] as number));
 }

@@ -111,7 +111,7 @@ class Verification {
   /** The deadline of the first phase, which leaves time to read the suspects again. */
   readonly #compareUntilMs: number;
   readonly #timeoutMs: number;
-  #differing = 0;
+  #differingKeyCount = 0;
   readonly #partitionsDiffering = new Set<number>();
 
   constructor(
@@ -142,7 +142,7 @@ class Verification {
           reason: found.reason,
         }))
         .sort((a, b) => (a.nodeId < b.nodeId ? -1 : 1)),
-      differing: this.#differing,
+      differing: this.#differingKeyCount,
       partitionsDiffering: this.#partitionsDiffering.size,
       keys,
     };
@@ -262,7 +262,7 @@ class Verification {
   }
 
   #countDifference(partition: number): void {
-    this.#differing += 1;
+    this.#differingKeyCount += 1;
     this.#partitionsDiffering.add(partition);
   }
 

@@ -63,7 +63,7 @@ interface NameClash extends ReplicaFailure {
 
 export interface BootstrapOptions extends OmitDeps<'peerOf' | 'busy'> {
   /** The node's partitions, grouped by the other replicas that they have. */
-  readonly groups: () => readonly ReplicaGroup[];
+  readonly replicaGroups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
   /**
    * Starts a rebuild. `from` copies a source's data, `ahead` only prefetches its records, and
@@ -119,7 +119,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     this.#nameClashes.delete(nodeId);
     this.#changeReported ||= response.listVersion !== undefined;
     // Switches to state 'refilling' if the member remembers commits that this folder lacks.
-    this.options.replica.servingState.checkRememberedProgress(nodeId, response.remembers);
+    this.options.replica.servingState.detectDataLoss(nodeId, response.remembers);
     this.wake.raise();
   }
 
@@ -177,12 +177,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
     }
   }
 
-  get #others(): readonly string[] {
-    return [...new Set(this.options.groups().flatMap(({ others }) => others))];
+  get #otherReplicaIds(): readonly string[] {
+    return [...new Set(this.options.replicaGroups().flatMap(({ others }) => others))];
   }
 
   get #membershipMayHaveChanged(): boolean {
-    return this.#changeReported || this.options.replica.list.mayHaveChanged;
+    return this.#changeReported || this.options.replica.memberList.mayHaveChanged;
   }
 
   /**
@@ -200,8 +200,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
     // If too few other voters have kept their data to confirm the list, only an operator can help.
     // Confirming takes `blockingCount` of them, enough to overlap every majority (2 of 3, or 3 of
     // 5).
-    const { nodeId, list } = this.options.replica;
-    const { voters } = list.layout;
+    const { nodeId, memberList } = this.options.replica;
+    const { voters } = memberList.layout;
     const lostData = voters.filter((id) => this.#memberStates.get(id) === 'refilling');
     const isStuck =
       servingState.state === 'refilling' &&
@@ -251,7 +251,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const { clusterIdentity, servingState } = replica;
     const reported = [...this.#clusterIdentities].filter(([, identity]) => identity !== '');
     const [first] = reported;
-    if (clusterIdentity.known !== '' || first === undefined) return true;
+    if (clusterIdentity.id !== '' || first === undefined) return true;
     const other = reported.find(([, identity]) => identity !== first[1]);
     if (other !== undefined) {
       servingState.explain(
@@ -292,11 +292,11 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (await this.#waitIfNameClash()) continue;
       const responded = new Set(this.#memberStates.keys());
       // Members that a rescue has declared lost will never respond.
-      const missing = this.#others.filter(
-        (id) => !responded.has(id) && replica.list.layout.has(id),
+      const missing = this.#otherReplicaIds.filter(
+        (id) => !responded.has(id) && replica.memberList.layout.has(id),
       );
       const everyGroupResponded = this.options
-        .groups()
+        .replicaGroups()
         .every(({ others }) => others.length === 0 || countContained(others, responded) > 0);
       const limitMs = everyGroupResponded ? timing.gossipMs : NO_RESPONSE_WAIT_MS;
       const remainingMs = startedMs + limitMs - clock.monotonicMs();
@@ -341,7 +341,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (await this.#waitIfBlocked()) continue;
       // A member that has lost data itself cannot confirm that this node is new.
       const witnesses = new Set(
-        this.#others.filter((id) => hasKeptData(this.#memberStates.get(id))),
+        this.#otherReplicaIds.filter((id) => hasKeptData(this.#memberStates.get(id))),
       );
       const shortGroups = this.#findGroupsWithTooFew(witnesses, witnessesNeeded);
       if (shortGroups.length > 0) {
@@ -356,7 +356,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
         continue;
       }
       servingState.explain(
-        `it is new, and is waiting for ${listMissingMembers(this.options.groups(), recorded).join(', ')} to record it on disk`,
+        `it is new, and is waiting for ${listMissingMembers(this.options.replicaGroups(), recorded).join(', ')} to record it on disk`,
       );
       await this.wake.wait(RETRY_PAUSE_MS);
     }
@@ -368,7 +368,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     needed: (group: ReplicaGroup) => number,
   ): ReplicaGroup[] {
     return this.options
-      .groups()
+      .replicaGroups()
       .filter((group) => countContained(group.others, responded) < needed(group));
   }
 
@@ -402,7 +402,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
 
   async #recordIncarnationAtOthers(recorded: Set<string>): Promise<void> {
     const { peerOf } = this.options;
-    const targets = this.#others.filter((id) => !recorded.has(id) && peerOf(id)?.reachable);
+    const targets = this.#otherReplicaIds.filter(
+      (id) => !recorded.has(id) && peerOf(id)?.reachable,
+    );
     const responses = targets.map(async (id) => {
       if (await this.#recordIncarnationAt(peerOf(id))) recorded.add(id);
     });
@@ -443,7 +445,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     while (isCurrent()) {
       if (await this.#waitIfBlocked()) continue;
       const incompleteGroups = this.options
-        .groups()
+        .replicaGroups()
         .filter((group) => !canRebuildFrom(group, sources));
       if (incompleteGroups.length === 0) {
         const problem = await rebuild.finish();
@@ -552,7 +554,7 @@ class MemberStateSaver extends Loop<BootstrapOptions> {
   }
 
   protected async work(): Promise<void> {
-    const { memory, introductions, clusterIdentity, features, problem } = this.options.replica;
+    const { peerMemory, introductions, clusterIdentity, features, problem } = this.options.replica;
     // `problem` is set while the disk accepts no writes.
     if (problem !== undefined) return;
     try {
@@ -560,7 +562,7 @@ class MemberStateSaver extends Loop<BootstrapOptions> {
       await features.persist();
       // `memory` is how far each member is known to have progressed, and is saved by
       // `introductions`.
-      if (memory.dirty) await introductions.persist();
+      if (peerMemory.dirty) await introductions.persist();
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
     }

@@ -15,7 +15,7 @@ const TIMEOUT_MS = 10_000;
 interface IntentPorts {
   readonly self: Peer;
   /** `open.intents` lists the intents that the local replica currently stores. */
-  readonly promises: Pick<LocalReplica, 'open'>;
+  readonly promises: Pick<LocalReplica, 'openRecords'>;
   readonly clock: Clock;
   readonly placementVersion: () => number;
 }
@@ -48,13 +48,13 @@ export class CoveredIntents {
    */
   recordSourceCopied(source: Peer, partitions: PartitionSet): void {
     this.#sources.push({ source, partitions });
-    for (const { key } of this.ports.promises.open.intents) this.trackKey(key);
+    for (const { key } of this.ports.promises.openRecords.intents) this.trackKey(key);
   }
 
   /** Returns the merged records to store after the last source. Rejects with a KvError. */
-  async buildMergedRecords(wanted: PartitionSet): Promise<KeyRecord[]> {
+  async buildMergedRecords(rebuiltPartitions: PartitionSet): Promise<KeyRecord[]> {
     const results = await Promise.all(
-      [...this.#keys.values()].map((key) => this.#mergeKey(key, wanted)),
+      [...this.#keys.values()].map((key) => this.#mergeKey(key, rebuiltPartitions)),
     );
     return results.filter((record) => record !== undefined);
   }
@@ -63,21 +63,24 @@ export class CoveredIntents {
    * Merges the key's newest record with any intent that it covers. Returns undefined unless the
    * local record is a plain write.
    */
-  async #mergeKey(key: Uint8Array, wanted: PartitionSet): Promise<KeyRecord | undefined> {
+  async #mergeKey(
+    key: Uint8Array,
+    rebuiltPartitions: PartitionSet,
+  ): Promise<KeyRecord | undefined> {
     const partition = partitionOf(hash32(key));
-    if (!hasPartition(wanted, partition)) return undefined;
-    const own = await this.#read(this.ports.self, key);
-    if (own === undefined || !isPlainRecord(own)) return undefined;
+    if (!hasPartition(rebuiltPartitions, partition)) return undefined;
+    const localRecord = await this.#read(this.ports.self, key);
+    if (localRecord === undefined || !isPlainRecord(localRecord)) return undefined;
     const sources = this.#sources.filter(({ partitions }) => hasPartition(partitions, partition));
-    const theirs = await Promise.all(sources.map(({ source }) => this.#read(source, key)));
-    const copies = [own, ...theirs];
+    const sourceRecords = await Promise.all(sources.map(({ source }) => this.#read(source, key)));
+    const copies = [localRecord, ...sourceRecords];
     const newest = copies
       .filter((record) => record !== undefined)
       .sort(compareRecords)
       .at(-1);
     // If `newest` is a plain write, this attaches the latest intent that is found in `copies`.
     const merged = withCoveredIntent(key, newest, copies) as Uint8Array;
-    if (compareRecords(merged, own) >= 0) return new KeyRecord(key, merged);
+    if (compareRecords(merged, localRecord) >= 0) return new KeyRecord(key, merged);
     throw new KvError('UNAVAILABLE', 'other replicas must first settle a transaction');
   }
 

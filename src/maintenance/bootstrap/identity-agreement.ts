@@ -61,13 +61,13 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const { replica, random } = this.options;
     const { clusterIdentity } = replica;
     let retry = 0;
-    while (!this.signal.aborted && clusterIdentity.known === '') {
+    while (!this.signal.aborted && clusterIdentity.id === '') {
       if (!this.#hasMajority()) {
         await this.wake.wait(RETRY_BACKOFF.maxMs);
         continue;
       }
       // `mayVote` is false if this node may have lost votes that it cast.
-      if ((clusterIdentity.mayVote || (await this.#recoverVotes())) && (await this.#decide()))
+      if ((clusterIdentity.mayVote || (await this.#recoverVotes())) && (await this.#runBallot()))
         return;
       await this.wake.wait(backoffMs(RETRY_BACKOFF, retry++, 0.5 + random.fraction()));
     }
@@ -87,17 +87,17 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const request = { nodeId: replica.nodeId, incarnation };
     // A node that is waiting for its rebuild only reads the votes. Recording its new incarnation
     // would mark its previous folder as outdated, and that folder may still come back.
-    const onlyListens = replica.servingState.state === 'refilling';
+    const onlyReadsVotes = replica.servingState.state === 'refilling';
     const results = await this.#awaitAll(
       others.map(async (peer) => {
-        if (onlyListens) return this.#requestVote(peer, NO_BALLOT);
+        if (onlyReadsVotes) return this.#requestVote(peer, NO_BALLOT);
         const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
         const recorded = await peer.callRpc('record-incarnation', request, deadlineMs);
         return isReplicaFailure(recorded) ? recorded : this.#requestVote(peer, NO_BALLOT);
       }),
     );
     const votes = results.filter((response) => response.kind === 'reply');
-    if (this.#adoptDecidedIdentity(votes) || onlyListens) return false;
+    if (this.#adoptDecidedIdentity(votes) || onlyReadsVotes) return false;
     // Members on an earlier release do not vote, so they have no votes to report.
     const unsupported = results.filter(
       (response) => isReplicaFailure(response) && isUnknownRpc(response),
@@ -113,10 +113,10 @@ export class IdentityAgreement extends Task<AgreementOptions> {
    * Runs one ballot: a prepare phase with an empty identity, then an accept phase. Returns whether
    * the identity was decided.
    */
-  async #decide(): Promise<boolean> {
+  async #runBallot(): Promise<boolean> {
     const { replica, random } = this.options;
     // This counter grows whenever any member is found to have lost its data.
-    const { version } = replica.memory;
+    const { version } = replica.peerMemory;
     const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
     const promises = await this.#collectVotes({ ballot, identity: '' });
     if (promises === undefined) return false;
@@ -126,7 +126,7 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     if ((await this.#collectVotes({ ballot, identity })) === undefined) return false;
     // If a member has lost data in the meantime, a vote that it has forgotten may have been
     // counted.
-    if (replica.memory.version !== version) return false;
+    if (replica.peerMemory.version !== version) return false;
     replica.clusterIdentity.learn(identity);
     return true;
   }

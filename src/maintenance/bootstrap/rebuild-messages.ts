@@ -20,23 +20,23 @@ export function describeBlockedRebuild(
   nodeId: string,
   missing: readonly string[],
   lostData: readonly string[],
-  isRecorded: boolean,
+  isLossRecorded: boolean,
 ): string {
   const unreachable = missing.filter((id) => !lostData.includes(id));
   // All nodes that wait for each other must recommend the same node. If two were started with
   // --trust-folder, their empty folders would outvote one that has data.
-  const [trusted] = [nodeId, ...lostData].sort();
-  const trust = `restart ${trusted} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
+  const [nodeToTrust] = [nodeId, ...lostData].sort();
+  const trustAdvice = `restart ${nodeToTrust} once with --trust-folder (or QUORATE_TRUST_FOLDER=true), and no other node`;
   const needs = `to be rebuilt it needs ${describeMissing(missing, lostData)}`;
   if (unreachable.length > 0) {
-    const mount = `If the folder of ${[nodeId, ...lostData].sort().join(' or ')} still exists, such as on a volume that was not mounted, restart that node with it first`;
-    return `${needs}. ${mount}. If ${unreachable.join(', ')} will never come back, ${trust}: data held only by the missing or empty nodes is then lost`;
+    const mountAdvice = `If the folder of ${[nodeId, ...lostData].sort().join(' or ')} still exists, such as on a volume that was not mounted, restart that node with it first`;
+    return `${needs}. ${mountAdvice}. If ${unreachable.join(', ')} will never come back, ${trustAdvice}: data held only by the missing or empty nodes is then lost`;
   }
   const remount = `${needs}. ${REMOUNT_ADVICE}`;
   const lost = 'If not, data held only by them is lost';
-  return isRecorded
-    ? `${remount} first. ${lost}. In either case, if this message remains, ${trust}`
-    : `${remount}. ${lost}. To continue without it, ${trust}`;
+  return isLossRecorded
+    ? `${remount} first. ${lost}. In either case, if this message remains, ${trustAdvice}`
+    : `${remount}. ${lost}. To continue without it, ${trustAdvice}`;
 }
 
 /**

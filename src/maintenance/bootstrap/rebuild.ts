@@ -92,7 +92,7 @@ export interface RebuildPorts extends Pick<SystemPorts, 'clock' | 'timers'> {
   /** The local replica, which serves no requests for the data that is being rebuilt. */
   readonly self: Peer;
   readonly horizons: Pick<LocalReplica['horizons'], 'suspend' | 'adopt'>;
-  readonly promises: Pick<LocalReplica['promiseTransfer'], 'open' | 'suspend' | 'adopt'>;
+  readonly promises: Pick<LocalReplica['promiseTransfer'], 'openRecords' | 'suspend' | 'adopt'>;
   /** `sweeper.rebuild` rebuilds the local index and hash trees from the records on disk. */
   readonly sweeper: Pick<LocalReplica['sweeper'], 'rebuild'>;
   readonly placementVersion: () => number;
@@ -149,16 +149,16 @@ export class Rebuild {
    * Records that a source lacks, by partition and key. There are few, unless many keys were deleted
    * after this folder was saved.
    */
-  readonly #localOnly: (Map<string, LocalRecord> | undefined)[] = [];
+  readonly #localOnlyRecords: (Map<string, LocalRecord> | undefined)[] = [];
   /** Preserves the transaction intents (provisional writes) that newer copies would overwrite. */
-  readonly #covered: CoveredIntents;
+  readonly #coveredIntents: CoveredIntents;
   readonly #pace: Pacer;
 
   constructor(
     private readonly ports: RebuildPorts,
     private readonly signal: AbortSignal,
   ) {
-    this.#covered = new CoveredIntents(ports);
+    this.#coveredIntents = new CoveredIntents(ports);
     // The default pacer never pauses.
     this.#pace = ports.part?.pace ?? new Pacer(ports.clock, ports.timers, () => false, 0);
     this.#skipBulkCopy = ports.part?.begun;
@@ -185,7 +185,7 @@ export class Rebuild {
       // below these horizons.
       (await this.#readHorizons(source, partitions));
     if (problem !== undefined) return problem;
-    this.#covered.recordSourceCopied(source, partitions);
+    this.#coveredIntents.recordSourceCopied(source, partitions);
     for (const partition of listPartitions(partitions)) {
       this.#sourceCounts[partition] = (this.#sourceCounts[partition] ?? 0) + 1;
     }
@@ -213,7 +213,7 @@ export class Rebuild {
       horizons: this.#horizons[partition] ?? NO_HORIZONS,
     }));
     const deleted = partitionHorizons.flatMap(({ partition, horizons }) =>
-      [...(this.#localOnly[partition]?.values() ?? [])].filter(
+      [...(this.#localOnlyRecords[partition]?.values() ?? [])].filter(
         (local) =>
           local.missingFrom.size >= (this.#sourceCounts[partition] ?? 0) &&
           isAtOrBelow(local.header, horizons.committed),
@@ -227,7 +227,7 @@ export class Rebuild {
       return { key, record: encodeRecord(key, { version, tombstone: true, value: NO_BYTES }) };
     });
     try {
-      const covered = await this.#covered.buildMergedRecords(partitions);
+      const covered = await this.#coveredIntents.buildMergedRecords(partitions);
       const failure = await this.#applyAll([...tombstones, ...covered]);
       if (failure !== undefined) return { blocked: failure.message };
       await Promise.all(
@@ -252,13 +252,13 @@ export class Rebuild {
   async #copyRecords(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
     const begun = (this.#skipBulkCopy ??= await this.#findPartitionsWithData());
     if (begun === undefined) return { blocked: 'the data folder of this node cannot be read' };
-    const untouched = difference(partitions, begun);
-    if (countPartitions(untouched) === 0)
+    const emptyPartitions = difference(partitions, begun);
+    if (countPartitions(emptyPartitions) === 0)
       return this.#compare(source, partitions, COMPARE_TIMEOUT_MS);
     const startedAtMs = this.ports.clock.monotonicMs();
-    const blockedReason = await this.#copyPages(source, untouched);
+    const blockedReason = await this.#copyPages(source, emptyPartitions);
     if (blockedReason !== undefined) return blockedReason;
-    for (const partition of listPartitions(untouched)) addPartition(begun, partition);
+    for (const partition of listPartitions(emptyPartitions)) addPartition(begun, partition);
     return this.#compare(source, partitions, this.ports.clock.monotonicMs() - startedAtMs);
   }
 
@@ -395,10 +395,10 @@ export class Rebuild {
    */
   #recordDifference(source: Peer, partition: number, differing: KeyDifference): void {
     const { key, winner, header, olderHeader } = differing;
-    if (olderHeader !== undefined && hasIntent(olderHeader)) this.#covered.trackKey(key);
+    if (olderHeader !== undefined && hasIntent(olderHeader)) this.#coveredIntents.trackKey(key);
     if (olderHeader === undefined) {
       if (winner !== 'own') return;
-      const records = (this.#localOnly[partition] ??= new Map<string, LocalRecord>());
+      const records = (this.#localOnlyRecords[partition] ??= new Map<string, LocalRecord>());
       const name = toLatin1(key);
       const local = records.get(name) ?? {
         key: Uint8Array.from(key),

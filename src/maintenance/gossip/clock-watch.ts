@@ -3,7 +3,7 @@
 // quarantine, in which it coordinates no writes.
 
 import {
-  checkClockHealth,
+  computeClockHealth,
   findConfirmedTime,
   type ClockHealth,
 } from '../../core/clocks/clock-health.js';
@@ -107,10 +107,10 @@ export class ClockWatch {
     for (const peer of peers().flatMap((nodeId) => this.#peerClocks.get(nodeId) ?? [])) {
       peer.samples = peer.samples.filter(({ atMs }) => atMs > oldestMs);
       const best = findBestSample(peer.samples);
-      if (best !== undefined) offsets.push(provenOffsetMs(best, baseMs));
+      if (best !== undefined) offsets.push(computeMinOffsetMs(best, baseMs));
     }
     const before = this.#health;
-    const health = checkClockHealth(offsets, maxDriftMs);
+    const health = computeClockHealth(offsets, maxDriftMs);
     this.#health = health;
     if (before.quarantined === health.quarantined) return;
     // The sign is flipped to that of the node status: positive if this node's clock is ahead. `0 -
@@ -175,7 +175,7 @@ export class ClockWatch {
  * Returns the offset reduced by its measurement error, so that a slow response alone causes no
  * quarantine.
  */
-function provenOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number): number {
+function computeMinOffsetMs({ baseMs, roundTripMs }: Sample, ownBaseMs: number): number {
   const offsetMs = baseMs - ownBaseMs;
   return Math.sign(offsetMs) * Math.max(0, Math.abs(offsetMs) - roundTripMs / 2);
 }

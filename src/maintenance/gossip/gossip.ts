@@ -111,7 +111,7 @@ export type AskSeed = (
  * rounds during which this node was running.
  */
 export class Gossip implements BackgroundComponent {
-  readonly #members: Membership;
+  readonly #membership: Membership;
   readonly #probes: readonly Probe[];
   readonly #probesById: ReadonlyMap<string, Probe>;
   readonly #waits: CancelableWaits;
@@ -120,7 +120,7 @@ export class Gossip implements BackgroundComponent {
    * The members that were last reported to {@link GossipOptions.onStatus} as suspect or dead, with
    * that status. A member without an entry counts as alive.
    */
-  readonly #reported = new Map<string, MemberStatus>();
+  readonly #reportedNonAlive = new Map<string, MemberStatus>();
   /** The new addresses of members that are still connected at their old ones. */
   readonly #pendingMoves = new Map<string, string>();
   /** The order of members in this pass, and the position in it. */
@@ -145,14 +145,14 @@ export class Gossip implements BackgroundComponent {
     // The update with the higher generation wins, so using the wall time lets a restarted node
     // override what was said about it before. It is at least 1, because 0 means "never heard from".
     const generation = Math.max(1, clock.wallMs());
-    this.#members = new Membership(nodeId, generation, members, this.#roundAtMs);
+    this.#membership = new Membership(nodeId, generation, members, this.#roundAtMs);
     this.#waits = new CancelableWaits(clock, timers);
     const ports: ProbePorts = {
       nodeId,
       intervalMs,
       clock,
       waits: this.#waits,
-      updatesToSend: (to) => (this.#isRecognized(to) ? this.#members.selectUpdates(to) : []),
+      updatesToSend: (to) => (this.#isRecognized(to) ? this.#membership.selectUpdates(to) : []),
       applyUpdates: (from, updates) => {
         if (this.#isRecognized(from)) this.#applyUpdates(updates);
       },
@@ -185,7 +185,7 @@ export class Gossip implements BackgroundComponent {
     this.#applyUpdates(updates.slice(0, MAX_GOSSIP_UPDATES));
     // The second argument is what the sender said about itself. If that is outdated, the response
     // corrects it.
-    return this.#members.selectUpdates(
+    return this.#membership.selectUpdates(
       from,
       updates.find(({ nodeId }) => nodeId === from),
     );
@@ -202,19 +202,19 @@ export class Gossip implements BackgroundComponent {
 
   /** Everything that this node knows of the members. */
   get updates(): readonly GossipUpdate[] {
-    return this.#members.all;
+    return this.#membership.all;
   }
 
   addressOf(nodeId: string): string | undefined {
-    return this.#members.get(nodeId)?.address;
+    return this.#membership.get(nodeId)?.address;
   }
 
   /** Returns this node's view of each member, including itself, sorted by id. */
   memberStatuses(): readonly MemberBelief[] {
     const nowMs = this.options.clock.monotonicMs();
-    return this.#members.all.map((update) => ({
+    return this.#membership.all.map((update) => ({
       ...update,
-      forMs: nowMs - this.#members.sinceMs(update.nodeId),
+      forMs: nowMs - this.#membership.sinceMs(update.nodeId),
     }));
   }
 
@@ -242,7 +242,7 @@ export class Gossip implements BackgroundComponent {
     const probe = this.#probesById.get(nodeId);
     if (probe === undefined || this.#waits.stopped) return;
     probe.recordResponse();
-    if (this.#members.get(nodeId)?.status !== 'alive') this.#sendExtraPing(probe);
+    if (this.#membership.get(nodeId)?.status !== 'alive') this.#sendExtraPing(probe);
   }
 
   #isRecognized(nodeId: string): boolean {
@@ -255,15 +255,15 @@ export class Gossip implements BackgroundComponent {
     // If this process was paused, refutations may be waiting unread, so suspects get their full
     // time again.
     if (wasPausedSince(this.#roundAtMs + intervalMs, nowMs, intervalMs))
-      this.#members.restartSuspicions();
+      this.#membership.restartSuspicions();
     this.#roundAtMs = nowMs;
     this.#rounds++;
     this.#extraPingsLeft = EXTRA_PINGS_PER_ROUND;
     this.#mayRequestMembers = true;
     onRound?.();
-    for (const nodeId of this.#pendingMoves.keys()) this.#followMove(nodeId);
+    for (const nodeId of this.#pendingMoves.keys()) this.#followMoveIfDisconnected(nodeId);
     // `endRound` returns the suspects whose time to refute has run out, and which are now dead.
-    for (const nodeId of this.#members.endRound((id) => this.#hasResponded(id), nowMs)) {
+    for (const nodeId of this.#membership.endRound((id) => this.#hasResponded(id), nowMs)) {
       log.warn(
         { event: 'peer.dead', peer: nodeId },
         `${nodeId} is considered dead: it was suspected and has not answered since`,
@@ -282,7 +282,7 @@ export class Gossip implements BackgroundComponent {
   /** The members to probe in this round. */
   #pickTargets(): Iterable<Probe> {
     if (this.#probes.length <= PROBES_PER_ROUND) return this.#probes;
-    const { suspects } = this.#members;
+    const { suspects } = this.#membership;
     const targets = new Set<Probe>();
     // The starting index advances with each round, so that all suspects get their turn.
     for (let i = 0; i < Math.min(suspects.length, SUSPECT_PROBES_PER_ROUND); i++) {
@@ -306,17 +306,19 @@ export class Gossip implements BackgroundComponent {
    * connected and alive. A member that is already suspected or dead gets none.
    */
   #pickRelays({ nodeId }: Probe): readonly Probe[] {
-    if (this.#members.get(nodeId)?.status !== 'alive') return [];
+    if (this.#membership.get(nodeId)?.status !== 'alive') return [];
     const candidates = this.#probes.filter(
       (probe) =>
-        probe.nodeId !== nodeId && probe.peer.connected && !this.#reported.has(probe.nodeId),
+        probe.nodeId !== nodeId &&
+        probe.peer.connected &&
+        !this.#reportedNonAlive.has(probe.nodeId),
     );
     return this.#pickRandom(candidates, INDIRECT_PROBES);
   }
 
   #onMissed(probe: Probe): void {
     const { nodeId } = probe;
-    if (this.#members.suspect(nodeId, probe.missedAtMs)) {
+    if (this.#membership.suspect(nodeId, probe.missedAtMs)) {
       this.options.log.info(
         { event: 'peer.suspected', peer: nodeId },
         `${nodeId} is suspected: it answers neither this node nor others`,
@@ -330,8 +332,8 @@ export class Gossip implements BackgroundComponent {
     const nowMs = clock.monotonicMs();
     for (const update of updates) {
       const { nodeId } = update;
-      const before = this.#members.get(nodeId);
-      const outcome = this.#members.apply(update, nowMs);
+      const before = this.#membership.get(nodeId);
+      const outcome = this.#membership.apply(update, nowMs);
       // `refuted`: the update was a false claim about this node. `news`: it was newer than what
       // this node knew about another member, and has been applied.
       if (outcome === 'refuted') {
@@ -347,11 +349,11 @@ export class Gossip implements BackgroundComponent {
 
   #onMemberChanged(probe: Probe, before: GossipUpdate): void {
     const { nodeId } = probe;
-    const { address, status } = this.#members.get(nodeId) as GossipUpdate;
+    const { address, status } = this.#membership.get(nodeId) as GossipUpdate;
     if (address !== before.address) {
       this.options.log.info({ event: 'peer.moved', peer: nodeId, address }, `${nodeId} has moved`);
       this.#pendingMoves.set(nodeId, address);
-      this.#followMove(nodeId);
+      this.#followMoveIfDisconnected(nodeId);
     }
     this.#reportStatus(probe);
     // Another node cannot reach this member. If this node can, the ping notifies the member of the
@@ -364,7 +366,7 @@ export class Gossip implements BackgroundComponent {
    * to it at the old one. In that case, the new address may have come from another process with the
    * same name, so the move stays pending and is checked again in every round.
    */
-  #followMove(nodeId: string): void {
+  #followMoveIfDisconnected(nodeId: string): void {
     const address = this.#pendingMoves.get(nodeId);
     if (address === undefined) return;
     // Unlike in `#isRecognized`, a missing callback counts as false, or no move would be followed.
@@ -383,7 +385,7 @@ export class Gossip implements BackgroundComponent {
   /** Whether the member has responded to this node since its status last changed. */
   #hasResponded(nodeId: string): boolean {
     const lastResponseAtMs = this.#probesById.get(nodeId)?.lastResponseAtMs ?? -Infinity;
-    return lastResponseAtMs >= this.#members.sinceMs(nodeId);
+    return lastResponseAtMs >= this.#membership.sinceMs(nodeId);
   }
 
   /** Reports what requests should assume about the member, if that has changed. */
@@ -391,9 +393,9 @@ export class Gossip implements BackgroundComponent {
     if (probe === undefined) return;
     const { nodeId } = probe;
     const gossipStatus = this.#computeStatus(probe);
-    if (gossipStatus === (this.#reported.get(nodeId) ?? 'alive')) return;
-    if (gossipStatus === 'alive') this.#reported.delete(nodeId);
-    else this.#reported.set(nodeId, gossipStatus);
+    if (gossipStatus === (this.#reportedNonAlive.get(nodeId) ?? 'alive')) return;
+    if (gossipStatus === 'alive') this.#reportedNonAlive.delete(nodeId);
+    else this.#reportedNonAlive.set(nodeId, gossipStatus);
     this.options.onStatus?.(nodeId, gossipStatus);
   }
 
@@ -405,9 +407,9 @@ export class Gossip implements BackgroundComponent {
    *   from this node has failed since then.
    */
   #computeStatus({ nodeId, peer, missedAtMs }: Probe): MemberStatus {
-    const status = this.#members.get(nodeId)?.status ?? 'alive';
+    const status = this.#membership.get(nodeId)?.status ?? 'alive';
     if (status === 'alive' || this.#hasResponded(nodeId)) return 'alive';
-    const hasFailed = !peer.connected || missedAtMs >= this.#members.sinceMs(nodeId);
+    const hasFailed = !peer.connected || missedAtMs >= this.#membership.sinceMs(nodeId);
     return status === 'dead' && !hasFailed ? 'suspect' : status;
   }
 
@@ -429,15 +431,15 @@ export class Gossip implements BackgroundComponent {
   #querySeeds(): void {
     const { nodeId, seeds, askSeed, clock, intervalMs } = this.options;
     if (askSeed === undefined || this.#rounds < this.#nextSeedRound) return;
-    const reached = this.#probes.filter(({ peer }) => peer.connected);
-    if (reached.length === this.#probes.length) return;
-    const ids = [nodeId, ...reached.map((probe) => probe.nodeId)];
-    const known = new Set(ids.map((id) => this.addressOf(id)));
-    const others = [...new Set(seeds?.())].filter((seed) => !known.has(seed));
+    const connectedProbes = this.#probes.filter(({ peer }) => peer.connected);
+    if (connectedProbes.length === this.#probes.length) return;
+    const ids = [nodeId, ...connectedProbes.map((probe) => probe.nodeId)];
+    const connectedAddresses = new Set(ids.map((id) => this.addressOf(id)));
+    const candidateSeeds = [...new Set(seeds?.())].filter((seed) => !connectedAddresses.has(seed));
     const deadlineMs = clock.monotonicMs() + SEED_TIMEOUT_ROUNDS * intervalMs;
     this.#nextSeedRound = this.#rounds + SEED_TIMEOUT_ROUNDS;
-    for (let i = 0; i < Math.min(others.length, MAX_CONCURRENT_SEEDS); i++) {
-      const seed = others[this.#seedsQueried++ % others.length] as string;
+    for (let i = 0; i < Math.min(candidateSeeds.length, MAX_CONCURRENT_SEEDS); i++) {
+      const seed = candidateSeeds[this.#seedsQueried++ % candidateSeeds.length] as string;
       void this.#applyMembersResponse(askSeed(seed, deadlineMs));
     }
   }

@@ -96,7 +96,7 @@ export class AddressBook {
   }
 
   /** Returns false if this node has moved, and that member has not accepted it since. */
-  isConfirmed(nodeId: string): boolean {
+  isAcceptedBy(nodeId: string): boolean {
     return this.#entries.get(nodeId)?.isUnconfirmed !== true;
   }
 
@@ -110,7 +110,7 @@ export class AddressBook {
     const former = entries.flatMap(({ formerAddress }) => formerAddress ?? []);
     // Listed addresses do not count: until the first member change, they come from the settings.
     const known = new Set([this.#self.address, ...former, ...(this.#self.contacts ?? [])]);
-    const contacts = this.#contacts;
+    const contacts = this.#configuredAddresses;
     if (contacts.some((address) => !known.has(address))) return [];
     return former.filter((address) => !contacts.includes(address));
   }
@@ -122,7 +122,7 @@ export class AddressBook {
    */
   whyCutOff(): string | undefined {
     const { node } = this.settings;
-    const { layout } = this.replica.list;
+    const { layout } = this.replica.memberList;
     const others = [...this.#entries].filter(([id]) => id !== node && layout.has(id));
     const isCutOff =
       layout.has(node) &&
@@ -152,7 +152,7 @@ export class AddressBook {
   whyDistrusted(seed: string, updates: readonly GossipUpdate[]): string | undefined {
     const { node } = this.settings;
     if (this.replacedAddresses.includes(seed)) return undefined;
-    if (!this.#contacts.includes(seed)) {
+    if (!this.#configuredAddresses.includes(seed)) {
       if (!this.fallbackSeeds.includes(seed)) return 'this node has already found its cluster';
       // The seed is at a member's former address. Trust it only if it has seen this node go down.
       // Generation 0 means that it has not heard from this node since it restarted itself, for
@@ -192,12 +192,15 @@ export class AddressBook {
   }
 
   /** Records that the member has accepted this node. */
-  confirm(nodeId: string): void {
+  recordAcceptance(nodeId: string): void {
     for (const [id, entry] of this.#entries) {
       const isUnconfirmed = id === nodeId ? undefined : entry.isUnconfirmed;
       this.#entries.set(id, { ...entry, isUnconfirmed, formerAddress: undefined });
     }
-    this.#update(this.settings.node, { isUnconfirmed: undefined, contacts: this.#contacts });
+    this.#update(this.settings.node, {
+      isUnconfirmed: undefined,
+      contacts: this.#configuredAddresses,
+    });
   }
 
   get #self(): Entry {
@@ -205,7 +208,7 @@ export class AddressBook {
   }
 
   /** All addresses in the settings. */
-  get #contacts(): string[] {
+  get #configuredAddresses(): string[] {
     const { seeds = [], given = [] } = this.settings;
     return [...seeds, ...given.map(({ address }) => address)];
   }
@@ -213,7 +216,7 @@ export class AddressBook {
   /** Builds the entries at startup from the stored ones and the settings, by the rules above. */
   #buildInitialEntries(stored: ReadonlyMap<string, Entry>): Map<string, Entry> {
     const { node, listensAt, given: members = [] } = this.settings;
-    const { nodes } = this.replica.list.layout;
+    const { nodes } = this.replica.memberList.layout;
     const self = stored.get(node);
     const formerOwnAddress = self?.address ?? findAddress(nodes, node);
     const ownAddress = this.settings.address ?? formerOwnAddress ?? '';

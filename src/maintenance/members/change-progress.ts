@@ -57,15 +57,15 @@ export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgre
  */
 export function buildChangeProgress(layout: Layout, reports: Reports): ChangeProgress {
   const { list } = layout;
-  const all = [...reports.values()];
-  const partitionStates = all.flatMap((report) => report.places);
-  const copied = all.reduce((sum, report) => sum + report.copied, 0);
+  const allReports = [...reports.values()];
+  const partitionStates = allReports.flatMap((report) => report.places);
+  const copied = allReports.reduce((sum, report) => sum + report.copied, 0);
   // Keys are spread by hash, so all partitions have about the same size. The average is taken from
   // the partitions in state 'held' (served), whose records `report.held` counts. The divisor is at
   // least 1, in case there are none.
   const servedPartitions = partitionStates.filter((state) => state === 'held').length;
   const recordsPerPartition =
-    all.reduce((sum, report) => sum + report.held, 0) / Math.max(servedPartitions, 1);
+    allReports.reduce((sum, report) => sum + report.held, 0) / Math.max(servedPartitions, 1);
   // The partitions that are still being copied, either before the switch ('ahead') or after it.
   const gainedPartitions = partitionStates.filter(
     (state) => state === 'ahead' || isUnfilled(state),

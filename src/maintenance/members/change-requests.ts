@@ -68,10 +68,10 @@ export class ChangeRequests {
     dryRun = false,
   ): Promise<MemberChangeStarted> {
     const { ports, exchange } = this.reconfiguration;
-    const { nodeId, list } = ports.replica;
-    const declared = requested.absent.filter((id) => list.layout.mustWaitFor(id));
+    const { nodeId, memberList } = ports.replica;
+    const newlyDeclaredDead = requested.absent.filter((id) => memberList.layout.mustWaitFor(id));
     const responses = await Promise.all(
-      declared.map(async (id) => {
+      newlyDeclaredDead.map(async (id) => {
         const peer = ports.peerOf(id);
         if (peer?.reachable !== true) return id === nodeId;
         // Exchanging list versions serves as a ping. `Infinity` means that no list is sent up
@@ -79,7 +79,7 @@ export class ChangeRequests {
         return !isReplicaFailure(await exchange.sync(peer.raw, Infinity, LIVENESS_TIMEOUT_MS));
       }),
     );
-    const alive = declared.find((_, index) => responses[index]);
+    const alive = newlyDeclaredDead.find((_, index) => responses[index]);
     if (alive === undefined) return this.begin(requested, deadlineMs, dryRun);
     throw createRefusedChangeError(
       `${alive} is not down: it is responding`,
@@ -100,33 +100,35 @@ export class ChangeRequests {
     const { replica, clock, timers, random } = ports;
     const unresponsive = await this.#findUnresponsiveNodes(requested);
     this.#validate(requested);
-    if (requested.kind === 'rescue') checkVoters(replica.list.layout, requested, unresponsive);
+    if (requested.kind === 'rescue')
+      checkVoters(replica.memberList.layout, requested, unresponsive);
     // The nonce distinguishes this rescue from any other, if the change is one.
     const nonce = toHex(random.bytes(8));
     // `planMemberChange` throws if the change is not allowed, so it is refused before any new node
     // is contacted. It returns the list to propose, or undefined if the current list already has
     // the change.
-    if (planMemberChange(replica.list.layout, requested, nonce) !== undefined)
-      checkVoters(replica.list.layout, requested, unresponsive);
+    if (planMemberChange(replica.memberList.layout, requested, nonce) !== undefined)
+      checkVoters(replica.memberList.layout, requested, unresponsive);
     const change = await this.#resolveNewNodes(requested);
-    const lost = change.kind === 'rescue' ? [...replica.list.layout.list.lost, ...change.lost] : [];
+    const lost =
+      change.kind === 'rescue' ? [...replica.memberList.layout.list.lost, ...change.lost] : [];
     // A list that was proposed but not yet chosen may take effect first, and former replicas may
     // then delete their copies. So count the loss under that list too.
-    const { proposal } = replica.list.votes;
+    const { proposal } = replica.memberList.votes;
     const loss = computeLoss(
-      [replica.list.layout, ...(proposal ? [new Layout(proposal)] : [])],
+      [replica.memberList.layout, ...(proposal ? [new Layout(proposal)] : [])],
       lost,
     );
     // A node votes only while it serves, so a sole survivor must stop waiting for the lost members.
     if (!dryRun && this.#isWaitingSurvivor(change)) await ports.startup.stopWaiting();
     // Propose until the current list includes the change. Whenever the list changes, plan again.
     for (;;) {
-      const { layout } = replica.list;
+      const { layout } = replica.memberList;
       const wanted = planMemberChange(layout, change, nonce);
       const missingFeatures = this.#findMissingFeatures(layout.list, wanted);
       if (missingFeatures.length > 0) {
         await this.finalizer.enable(missingFeatures, change.absent, deadlineMs, dryRun);
-        if (replica.list.layout !== layout) continue;
+        if (replica.memberList.layout !== layout) continue;
       }
       if (wanted === undefined || dryRun) {
         const list = wanted ?? layout.list;
@@ -141,7 +143,7 @@ export class ChangeRequests {
       }
       // An expected disk or peer error is ignored here, and the loop retries.
       await ballots.propose(layout, this.#withAddresses(wanted)).catch(messageOrRethrow);
-      if (replica.list.layout !== layout) continue;
+      if (replica.memberList.layout !== layout) continue;
       if (clock.monotonicMs() + 2 * PAUSE_MS >= deadlineMs) throw noQuorumError(layout);
       await sleep(timers, PAUSE_MS * (0.5 + random.fraction()));
     }
@@ -150,15 +152,16 @@ export class ChangeRequests {
   async progress(): Promise<ChangeProgress> {
     const { ports, exchange } = this.reconfiguration;
     for (;;) {
-      const { layout } = ports.replica.list;
+      const { layout } = ports.replica.memberList;
       const reports = await exchange.collectReports(layout);
-      if (ports.replica.list.layout !== layout) continue;
+      if (ports.replica.memberList.layout !== layout) continue;
       // kvctl connects to these addresses. If this node runs on a copied data folder, the list has
       // those of the original cluster, so only addresses that are confirmed to be in this cluster
       // are returned.
       const members = layout.list.members.map((member) => ({
         ...member,
-        address: (ports.isConfirmed(member.id) && ports.addressOf(member.id)) || NO_ADDRESS,
+        address:
+          (ports.isConfirmedInOwnCluster(member.id) && ports.addressOf(member.id)) || NO_ADDRESS,
       }));
       return { ...buildChangeProgress(layout, reports), members };
     }
@@ -166,7 +169,7 @@ export class ChangeRequests {
 
   status(): MemberChangeReport {
     const { replica, needsSeeds } = this.reconfiguration.ports;
-    const { layout, states, hasAllPartitions } = replica.list;
+    const { layout, states, hasAllPartitions } = replica.memberList;
     const { version, members } = layout.list;
     return {
       listVersion: version,
@@ -185,8 +188,8 @@ export class ChangeRequests {
    */
   async #findUnresponsiveNodes({ absent }: MemberChange): Promise<string[]> {
     const { replica, peerOf } = this.reconfiguration.ports;
-    if (!replica.features.own.final.includes(MEMBER_LIST_FEATURE)) return [];
-    const { layout } = replica.list;
+    if (!replica.features.report.final.includes(MEMBER_LIST_FEATURE)) return [];
+    const { layout } = replica.memberList;
     const ids = idsOf(layout.nodes);
     const reports = await this.reconfiguration.exchange.collectReports(
       layout,
@@ -199,15 +202,15 @@ export class ChangeRequests {
   #validate(change: MemberChange): void {
     const { replica, peerOf } = this.reconfiguration.ports;
     const { nodeId, features } = replica;
-    const ids = idsOf(replica.list.layout.nodes);
+    const ids = idsOf(replica.memberList.layout.nodes);
     const mayBegin = replica.connected || this.#isWaitingSurvivor(change);
     const unavailableReason =
       this.reconfiguration.whyNotMember() ?? (mayBegin ? undefined : replica.servingState.reason);
     if (unavailableReason !== undefined)
       throw new KvError('UNAVAILABLE', `${nodeId}: ${unavailableReason}`);
-    if (!features.own.final.includes(MEMBER_LIST_FEATURE)) {
+    if (!features.report.final.includes(MEMBER_LIST_FEATURE)) {
       const old = ids
-        .filter((id) => features.knownBy(id)?.includes(MEMBER_LIST_FEATURE) === false)
+        .filter((id) => features.featuresSupportedBy(id)?.includes(MEMBER_LIST_FEATURE) === false)
         .join(', ');
       throw new KvError(
         'NOT_SUPPORTED',
@@ -221,7 +224,7 @@ export class ChangeRequests {
     }
     const lost = change.kind === 'rescue' ? change.lost : [];
     for (const id of [...change.absent, ...lost, ...('id' in change ? [change.id] : [])]) {
-      if (!ids.includes(id) && !wasRemovedBySameChange(replica.list.layout.list, change, id))
+      if (!ids.includes(id) && !wasRemovedBySameChange(replica.memberList.layout.list, change, id))
         throw invalidArgument('node', `"${id}" is not one of the members ${ids.join(', ')}`);
     }
     const alive = lost.find((id) => id === nodeId || peerOf(id)?.reachable === true);
@@ -242,14 +245,16 @@ export class ChangeRequests {
     return (
       change.kind === 'rescue' &&
       startup.awaitsPeers &&
-      replica.list.layout.voters.every((id) => id === replica.nodeId || change.lost.includes(id))
+      replica.memberList.layout.voters.every(
+        (id) => id === replica.nodeId || change.lost.includes(id),
+      )
     );
   }
 
   /** The features that must become final before any node is sent the `wanted` list. */
   #findMissingFeatures(current: MemberList, wanted: MemberList | undefined): string[] {
     if (wanted?.next === undefined) return [];
-    const { final } = this.reconfiguration.ports.replica.features.own;
+    const { final } = this.reconfiguration.ports.replica.features.report;
     const inUse = featuresForReplication((current.next ?? current).replication);
     return listMissing([...final, ...inUse], featuresForReplication(wanted.next.replication));
   }
@@ -268,19 +273,19 @@ export class ChangeRequests {
     const { ports, exchange } = this.reconfiguration;
     const { replica, withNonMember, addressOf, timers } = ports;
     const { id } = node;
-    if (replica.list.layout.has(id)) return { ...node, address: addressOf(id) };
+    if (replica.memberList.layout.has(id)) return { ...node, address: addressOf(id) };
     // A node that was started with seeds announces its address to the members. '' means unknown.
-    const find = (): string => node.address || (exchange.joinAddressOf(id) ?? '');
-    for (let ms = 0; find() === '' && ms < ANNOUNCE_WAIT_MS; ms += PAUSE_MS)
+    const findAddress = (): string => node.address || (exchange.joinAddressOf(id) ?? '');
+    for (let ms = 0; findAddress() === '' && ms < ANNOUNCE_WAIT_MS; ms += PAUSE_MS)
       await sleep(timers, PAUSE_MS);
-    const found = { ...node, address: find() };
+    const found = { ...node, address: findAddress() };
     if (found.address === '') {
       throw createRefusedChangeError(
         `${id} has not announced itself`,
         `Start it with --seeds, or name it as ${id}=HOST:PORT.`,
       );
     }
-    const { version } = replica.list.layout.list;
+    const { version } = replica.memberList.layout.list;
     const response = await withNonMember(found, (peer) => exchange.sync(peer));
     const cannotJoinError = (why: string): KvError =>
       createRefusedChangeError(`${id} cannot join: ${why}`, 'See its log.');
@@ -322,8 +327,8 @@ function computeLoss(
   layouts: readonly Layout[],
   lost: readonly string[],
 ): Pick<MemberChangeStarted, 'endangered' | 'withoutCopy'> {
-  const union = (find: typeof findEndangeredPartitions): number[] =>
-    [...new Set(layouts.flatMap((layout) => find(layout, lost)))].sort((a, b) => a - b);
+  const union = (findPartitions: typeof findEndangeredPartitions): number[] =>
+    [...new Set(layouts.flatMap((layout) => findPartitions(layout, lost)))].sort((a, b) => a - b);
   return { endangered: union(findEndangeredPartitions), withoutCopy: union(findLostPartitions) };
 }
 

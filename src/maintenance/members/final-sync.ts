@@ -34,7 +34,7 @@ export class FinalSync {
   /** The signal of the last attempt. A different one means that the work was restarted. */
   #signal: AbortSignal | undefined;
   /** By former replica: the partitions that have been copied from it completely. */
-  readonly #copied = new Map<string, Set<number>>();
+  readonly #copiedBySource = new Map<string, Set<number>>();
   /** Shortens the timeouts of calls to the sources, so that a lost call is retried soon. */
   readonly #timeout: AdaptiveTimeout;
 
@@ -53,10 +53,10 @@ export class FinalSync {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
     invariant(layout.list.before !== undefined, 'the final sync would run before the switch');
-    if (signal !== this.#signal) this.#copied.clear();
+    if (signal !== this.#signal) this.#copiedBySource.clear();
     this.#signal = signal;
     // The partitions that this node serves ('held'), and whose replicas have changed.
-    const moving = replica.list.partitions(
+    const moving = replica.memberList.partitions(
       (state, candidate) => state === 'held' && layout.isMoving(candidate),
     );
     if (moving.length === 0) return undefined;
@@ -68,8 +68,8 @@ export class FinalSync {
     const copyFrom = async (id: string): Promise<void> => {
       signal.throwIfAborted();
       const source = peerOf(id);
-      const copied = this.#copied.get(id) ?? new Set();
-      this.#copied.set(id, copied);
+      const copied = this.#copiedBySource.get(id) ?? new Set();
+      this.#copiedBySource.set(id, copied);
       const pending = moving.filter(
         (candidate) =>
           !copied.has(candidate) && idsOf(layout.formerReplicasOf(candidate)).includes(id),
@@ -90,7 +90,7 @@ export class FinalSync {
         layout,
         partition,
         nodeId,
-        hasRead: (id) => this.#copied.get(id)?.has(partition) === true,
+        hasCopiedFrom: (id) => this.#copiedBySource.get(id)?.has(partition) === true,
         stateOf: (id) => reports.get(id)?.places[partition],
       }),
     );
@@ -109,7 +109,7 @@ export class FinalSync {
     signal: AbortSignal,
   ): Promise<number[]> {
     const { replica: self, clock, timers } = this.ports;
-    const newer: KeyDifference[] = [];
+    const newerOnSource: KeyDifference[] = [];
     const ports = { self, clock, timers, placementVersion: () => layout.placement.version };
     const from = this.#timeout.wrap(source, layout.list.version);
     const result = await runExchange(ports, from, toPartitionSet(partitions), {
@@ -119,7 +119,8 @@ export class FinalSync {
       exact: true,
       signal,
       onDifference(_, difference) {
-        if (difference.winner === 'theirs' && newer.length < MAX_NEWER_KEYS) newer.push(difference);
+        if (difference.winner === 'theirs' && newerOnSource.length < MAX_NEWER_KEYS)
+          newerOnSource.push(difference);
       },
     });
     if (result.end !== 'complete') return [];
@@ -127,9 +128,9 @@ export class FinalSync {
     for (const { partition, corrupt, rejected } of result.differences) {
       if (corrupt + rejected === 0) continue;
       // The result only counts the copies that failed, so each newer key is checked.
-      const keys = newer.filter(({ keyHash }) => partitionOf(keyHash) === partition);
+      const keys = newerOnSource.filter(({ keyHash }) => partitionOf(keyHash) === partition);
       const arePresent = await Promise.all(keys.map((key) => this.#settleIfMissing(layout, key)));
-      if (corrupt > 0 || newer.length === MAX_NEWER_KEYS || arePresent.includes(false))
+      if (corrupt > 0 || newerOnSource.length === MAX_NEWER_KEYS || arePresent.includes(false))
         done.delete(partition);
     }
     return [...done];

@@ -44,7 +44,7 @@ export function chooseCopySource(
  */
 export class Forwarding {
   /** The nodes to send to, by partition. */
-  #joining: (readonly string[])[] = [];
+  #joiningByPartition: (readonly string[])[] = [];
   #inFlightBytes = 0;
 
   constructor(private readonly ports: MemberPorts) {}
@@ -52,7 +52,7 @@ export class Forwarding {
   /** Recomputes where to forward each partition. Call it for every new member list. */
   applyLayout(layout: Layout): void {
     const { nodeId, changes } = this.ports.replica;
-    this.#joining = EVERY_PARTITION.map((partition) => {
+    this.#joiningByPartition = EVERY_PARTITION.map((partition) => {
       const replicas = idsOf(layout.replicasOf(partition));
       // Nodes that were declared dead are not chosen as sources.
       const awaited = replicas.filter((id) => layout.mustWaitFor(id));
@@ -60,7 +60,7 @@ export class Forwarding {
       return idsOf(layout.plannedReplicasOf(partition)).filter((id) => !replicas.includes(id));
     });
     // The replica calls these listeners after each batch of writes that it stores.
-    if (this.#joining.some((ids) => ids.length > 0)) changes.listeners.add(this.#send);
+    if (this.#joiningByPartition.some((ids) => ids.length > 0)) changes.listeners.add(this.#send);
     else changes.listeners.delete(this.#send);
   }
 
@@ -70,10 +70,10 @@ export class Forwarding {
   readonly #send = (storedKeys: readonly GroupKeyState[]): void => {
     const { replica, clock, peerOf } = this.ports;
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
-    const placementVersion = replica.list.layout.placement.version;
+    const placementVersion = replica.memberList.layout.placement.version;
     const shared = { deadlineMs, placementVersion, onApplied: this.#onApplied };
     for (const { key, keyHash, winner } of storedKeys) {
-      for (const id of this.#joining[partitionOf(keyHash)] ?? []) {
+      for (const id of this.#joiningByPartition[partitionOf(keyHash)] ?? []) {
         const peer = peerOf(id);
         if (peer?.connected !== true || this.#inFlightBytes >= MAX_IN_FLIGHT_BYTES) continue;
         const record = winner as Uint8Array;

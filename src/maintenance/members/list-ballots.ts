@@ -48,18 +48,18 @@ export class ListBallots {
     const voters = layout.voters.filter((id) => !isRescue || !wanted.lost.includes(id));
     const needed = isRescue ? voters.length : majority(voters.length);
     // This version changes whenever a member is found to have lost its data.
-    const incarnationsVersion = replica.memory.version;
+    const incarnationsVersion = replica.peerMemory.version;
     const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
     const runPhase = async (proposal?: MemberList): Promise<ListVotes[] | undefined> => {
       const granted = await this.#collectVotes(list, voters, needed, { ballot, proposal });
       // A member that has lost its data meanwhile may have forgotten a vote that was counted.
-      return replica.memory.version === incarnationsVersion ? granted : undefined;
+      return replica.peerMemory.version === incarnationsVersion ? granted : undefined;
     };
     // The prepare phase has no proposal. The accept phase follows.
     const promises = await runPhase();
     const proposal = promises && (mergeVotes(NO_LIST_VOTES, promises).proposal ?? wanted);
     if (proposal === undefined || (await runPhase(proposal)) === undefined) return;
-    await replica.list.learn(proposal);
+    await replica.memberList.learn(proposal);
   }
 
   /**
@@ -73,7 +73,7 @@ export class ListBallots {
   async findNewest(): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId, incarnation } = replica;
-    const { layout } = replica.list;
+    const { layout } = replica.memberList;
     const { list, voters } = layout;
     await replica.servingState.persist();
     const others = voters.filter((id) => id !== nodeId);
@@ -92,7 +92,7 @@ export class ListBallots {
     // may come back, and would then count as outdated.
     if (others.length > 0 && witnesses.filter((id) => peerOf(id)?.connected).length < needed) {
       // If an operator decides to trust this folder, the next start must find the list in it.
-      await replica.list.persist();
+      await replica.memberList.persist();
       return waiting;
     }
     const recorded = await this.exchange.recordIncarnationAt(witnesses);
@@ -104,7 +104,7 @@ export class ListBallots {
     if (reportedVotes.length < needed || replica.incarnation !== incarnation) return waiting;
     // `recover` adopts the votes and marks the partitions as lacking. It returns false if the list
     // has changed, or data was lost again, in the meantime.
-    if (!(await replica.list.recover(layout, reportedVotes))) return waiting;
+    if (!(await replica.memberList.recover(layout, reportedVotes))) return waiting;
     if (mergeVotes(NO_LIST_VOTES, reportedVotes).proposal === undefined) return undefined;
     // A witness has accepted a next list, so complete that ballot before trying again.
     await this.propose(layout);

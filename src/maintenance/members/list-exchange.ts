@@ -52,9 +52,11 @@ export class ListExchange {
       return { kind: 'reply', ...this.#buildMessage(request.version), report: ownReport() };
     });
     replica.registerHandler('list-vote', async (request) => {
-      const isOurs = await this.#receive(request);
+      const isSameCluster = await this.#receive(request);
       try {
-        const votes = isOurs ? await replica.list.vote(request.version, request) : undefined;
+        const votes = isSameCluster
+          ? await replica.memberList.vote(request.version, request)
+          : undefined;
         return { kind: 'reply', ...this.#buildMessage(request.version), votes };
       } catch (error) {
         return { kind: 'failed', code: 'STORE_FAILED', message: messageOrRethrow(error) };
@@ -84,14 +86,16 @@ export class ListExchange {
     peerVersion = Infinity,
     timeoutMs = TIMEOUT_MS,
   ): Promise<RpcResponse<'member-list'> | ReplicaFailure> {
-    const { replica, clock, addressOf, certified, isConfirmed } = this.ports;
+    const { replica, clock, addressOf, certified, isConfirmedInOwnCluster } = this.ports;
     const from = replica.nodeId;
     // A node that is not a member sends its address, to ask to be added. `certified` holds the
     // address in its identity file.
-    const knock = replica.list.layout.has(from) ? undefined : addressOf(from) || certified?.address;
+    const knock = replica.memberList.layout.has(from)
+      ? undefined
+      : addressOf(from) || certified?.address;
     // This node may be running on a copied data folder. Its list must not reach the original
     // cluster, so it is sent only to peers that are confirmed to be in this one.
-    const maySendList = isConfirmed(peer.nodeId);
+    const maySendList = isConfirmedInOwnCluster(peer.nodeId);
     const request = { ...this.#buildMessage(maySendList ? peerVersion : Infinity), from, knock };
     const response = await peer.callRpc('member-list', request, clock.monotonicMs() + timeoutMs);
     if (isReplicaFailure(response)) return response;
@@ -133,7 +137,7 @@ export class ListExchange {
         addReport(id, response.report, isReliable && response.version === layout.list.version);
       }),
     );
-    addReport(replica.nodeId, this.ownReport(), replica.list.layout === layout);
+    addReport(replica.nodeId, this.ownReport(), replica.memberList.layout === layout);
     return reports;
   }
 
@@ -145,7 +149,7 @@ export class ListExchange {
     const { replica, peerOf, clock } = this.ports;
     const other = peerOf(nodeId);
     if (nodeId !== replica.nodeId && other?.reachable !== true) return undefined;
-    const clusterIdentity = replica.clusterIdentity.known;
+    const clusterIdentity = replica.clusterIdentity.id;
     const request = { clusterIdentity, version: list.version, list, ...ballot };
     const deadlineMs = clock.monotonicMs() + TIMEOUT_MS;
     const response = await (other?.raw ?? replica).callRpc('list-vote', request, deadlineMs);
@@ -172,10 +176,10 @@ export class ListExchange {
 
   #buildMessage(peerVersion: number): MemberListMessage {
     const { replica } = this.ports;
-    const { list } = replica.list.layout;
+    const { list } = replica.memberList.layout;
     const { version } = list;
     return {
-      clusterIdentity: replica.clusterIdentity.known,
+      clusterIdentity: replica.clusterIdentity.id,
       version,
       list: peerVersion < version ? list : undefined,
     };
@@ -187,15 +191,16 @@ export class ListExchange {
    */
   async #receive({ clusterIdentity, list }: MemberListMessage): Promise<boolean> {
     const { replica, log } = this.ports;
-    const { known } = replica.clusterIdentity;
+    const { id } = replica.clusterIdentity;
     const { isNew, state } = replica.servingState;
-    const isOurs = known !== '' && known === clusterIdentity;
+    const isSameCluster = id !== '' && id === clusterIdentity;
     // A node without data cannot check the identity, so it accepts a list from any sender. Version
     // 0 is a placeholder list that only names the nodes to contact.
     const isEmptyNode =
-      known === '' && (isNew || state === 'refilling' || replica.list.layout.list.version === 0);
+      id === '' && (isNew || state === 'refilling' || replica.memberList.layout.list.version === 0);
     try {
-      if (list !== undefined && (isOurs || isEmptyNode)) await replica.list.learn(list);
+      if (list !== undefined && (isSameCluster || isEmptyNode))
+        await replica.memberList.learn(list);
     } catch (error) {
       const problem = messageOrRethrow(error);
       if (problem !== this.#lastStoreError)
@@ -205,7 +210,7 @@ export class ListExchange {
         );
       this.#lastStoreError = problem;
     }
-    return isOurs;
+    return isSameCluster;
   }
 
   #recordJoinRequest(nodeId: string, address: string): void {

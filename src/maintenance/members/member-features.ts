@@ -9,13 +9,13 @@ import { messageOrRethrow } from './member-ports.js';
  * node that restarts during an outage cannot query the members that are down.
  */
 export class MemberFeatures {
-  #features: ReadonlyMap<string, readonly string[]>;
+  #savedFeatures: ReadonlyMap<string, readonly string[]>;
 
   private constructor(
     private readonly replica: LocalReplica,
     private storedJson: string,
   ) {
-    this.#features = new Map(JSON.parse(storedJson) as [string, string[]][]);
+    this.#savedFeatures = new Map(JSON.parse(storedJson) as [string, string[]][]);
   }
 
   static async load(replica: LocalReplica): Promise<MemberFeatures> {
@@ -40,7 +40,7 @@ export class MemberFeatures {
     const text = JSON.stringify(entries);
     if (text === this.storedJson) return;
     this.storedJson = text;
-    this.#features = new Map(entries);
+    this.#savedFeatures = new Map(entries);
     this.replica.saveMeta(MEMBER_FEATURES_KEY, Buffer.from(text)).catch(messageOrRethrow);
   }
 
@@ -48,8 +48,11 @@ export class MemberFeatures {
    * Returns each member's features: from its last handshake with this process, or else from disk.
    */
   #collect(): [string, readonly string[]][] {
-    const { list, features } = this.replica;
-    const ids = idsOf(list.layout.nodes).filter((id) => list.layout.has(id));
-    return ids.map((id) => [id, features.knownBy(id) ?? this.#features.get(id) ?? []]);
+    const { memberList, features } = this.replica;
+    const ids = idsOf(memberList.layout.nodes).filter((id) => memberList.layout.has(id));
+    return ids.map((id) => [
+      id,
+      features.featuresSupportedBy(id) ?? this.#savedFeatures.get(id) ?? [],
+    ]);
   }
 }

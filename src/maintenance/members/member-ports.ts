@@ -31,7 +31,7 @@ export interface MemberPorts extends OmitDeps<'placement' | 'timing' | 'peerOf' 
    * may be a clone (started on a copied data folder), since that node may then belong to the
    * original cluster.
    */
-  readonly isConfirmed: (nodeId: string) => boolean;
+  readonly isConfirmedInOwnCluster: (nodeId: string) => boolean;
   /** Connects to a node that is not a member, for the duration of `use`. Rejects with a KvError. */
   readonly withNonMember: <T>(node: Member, use: (peer: Peer) => Promise<T>) => Promise<T>;
   readonly startup: Startup;

@@ -60,11 +60,11 @@ export class PartitionTransfer {
    */
   async fill(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
-    const { nodeId, list } = replica;
-    const unfilled = list.partitions(isUnfilled);
+    const { nodeId, memberList } = replica;
+    const unfilled = memberList.partitions(isUnfilled);
     if (unfilled.length === 0) return undefined;
     await this.#dropDamaged(unfilled);
-    const isLacking = list.states.includes('lacking');
+    const isLacking = memberList.states.includes('lacking');
     const allSources = [
       ...new Set(unfilled.flatMap((partition) => listSources(layout, partition, nodeId))),
     ];
@@ -87,7 +87,7 @@ export class PartitionTransfer {
           layout,
           partition,
           nodeId,
-          hasRead: (id) => ids.includes(id) && canSupply(id, partition),
+          hasCopiedFrom: (id) => ids.includes(id) && canSupply(id, partition),
           stateOf: (id) => reports.get(id)?.places[partition],
         }),
       );
@@ -128,8 +128,8 @@ export class PartitionTransfer {
     const failure = await rebuild.finish(toPartitionSet(filled));
     if (failure !== undefined) return failure;
     signal.throwIfAborted();
-    await list.setPartitionStates(layout, filled, 'held');
-    return list.hasAllPartitions ? undefined : problem;
+    await memberList.setPartitionStates(layout, filled, 'held');
+    return memberList.hasAllPartitions ? undefined : problem;
   }
 
   /**
@@ -145,13 +145,13 @@ export class PartitionTransfer {
     isFirstPass: boolean,
   ): Promise<BlockedReason | undefined> {
     const { replica, peerOf, clock, timers } = this.ports;
-    const { list, nodeId } = replica;
-    const newlyPlanned = list.partitions(
+    const { memberList, nodeId } = replica;
+    const newlyPlanned = memberList.partitions(
       (state, candidate) =>
         state === 'none' && idsOf(layout.plannedReplicasOf(candidate)).includes(nodeId),
     );
-    if (newlyPlanned.length > 0) await list.setPartitionStates(layout, newlyPlanned, 'ahead');
-    const gained = list.partitions((state) => state === 'ahead');
+    if (newlyPlanned.length > 0) await memberList.setPartitionStates(layout, newlyPlanned, 'ahead');
+    const gained = memberList.partitions((state) => state === 'ahead');
     if (gained.length === 0) return undefined;
     await this.#dropDamaged(gained);
     const reports = await untilAborted(this.exchange.collectReports(layout), signal);
@@ -197,7 +197,7 @@ export class PartitionTransfer {
   /** Deletes the records and promises of partitions that the node has given up. */
   async purge(signal: AbortSignal): Promise<void> {
     const { replica, busy } = this.ports;
-    const released = replica.list.partitions((state) => state === 'none');
+    const released = replica.memberList.partitions((state) => state === 'none');
     replica.promises.dropPartitions(toPartitionSet(released));
     await this.#dropDamaged(released);
     for (const partition of released) {

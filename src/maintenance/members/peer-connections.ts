@@ -43,9 +43,9 @@ export interface ConnectionOptions {
   readonly newGossip: (nodes: readonly Member[], peers: readonly Peer[]) => Gossip;
   readonly onRefused: (nodeId: string, refusal: ReplicaFailure) => void;
   /** Called with a member's response to this node's introduction, whether or not it is serving. */
-  readonly onMet: (nodeId: string, response: IntroductionResponse) => void;
+  readonly onIntroductionResponse: (nodeId: string, response: IntroductionResponse) => void;
   /** Called once per connection, when the handshake is complete and the member is serving. */
-  readonly onIntroduced: (nodeId: string) => void;
+  readonly onPeerServing: (nodeId: string) => void;
 }
 
 /** Opens and closes connections as the member list changes, and handles incoming introductions. */
@@ -59,7 +59,7 @@ export class PeerConnections implements BackgroundComponent {
   groups: readonly ReplicaGroup[] = [];
   readonly #peers = new Map<string, IntroducedPeer>();
   /** Decides whether a peer belongs to this cluster. */
-  readonly #recognition: PeerClassifier;
+  readonly #classifier: PeerClassifier;
   /** Checks that a process that introduces itself really is the member that it claims to be. */
   readonly #claims: MemberClaims;
   readonly #sharedPartitions = new Map<string, PartitionSet>();
@@ -67,7 +67,7 @@ export class PeerConnections implements BackgroundComponent {
    * Members that have received a final response to their introduction: either that this node is
    * serving, or a permanent refusal.
    */
-  readonly #notified = new Set<string>();
+  readonly #notifiedIds = new Set<string>();
   #layout: Layout | undefined;
   #gossip: Gossip | undefined;
   #state: 'new' | 'started' | 'stopped' = 'new';
@@ -79,10 +79,10 @@ export class PeerConnections implements BackgroundComponent {
     private readonly options: ConnectionOptions,
   ) {
     const { replica } = options;
-    const { nodeId, memory, introductions, clusterIdentity, features } = replica;
+    const { nodeId, peerMemory, introductions, clusterIdentity, features } = replica;
     const peers = this.#peers;
-    this.#recognition = new PeerClassifier(clusterIdentity, memory);
-    memory.onLaterIncarnation = (id) => peers.get(id)?.onLaterIncarnation();
+    this.#classifier = new PeerClassifier(clusterIdentity, peerMemory);
+    peerMemory.onLaterIncarnation = (id) => peers.get(id)?.onLaterIncarnation();
     // When this node's features change, refuse the peers that are no longer compatible, and repeat
     // the introduction (`announce`) to the others.
     features.onChange = () => {
@@ -97,9 +97,9 @@ export class PeerConnections implements BackgroundComponent {
       selfId: nodeId,
       rawPeerOf: (id) => peers.get(id)?.raw,
       addressOf: (id) => this.addressOf(id),
-      isNew: () => replica.servingState.isNew,
-      recognition: this.#recognition,
-      memory,
+      isSelfNew: () => replica.servingState.isNew,
+      classifier: this.#classifier,
+      memory: peerMemory,
       clock: ports.clock,
       onCopy: ({ nodeId: peer, address }) =>
         ports.log.warn(
@@ -108,18 +108,18 @@ export class PeerConnections implements BackgroundComponent {
         ),
     });
     replica.registerHandler('introduce', async (request) => {
-      const unlisted = [request.nodeId, nodeId].find((id) => !replica.list.layout.has(id));
+      const unlisted = [request.nodeId, nodeId].find((id) => !replica.memberList.layout.has(id));
       if (unlisted !== undefined)
         return refused('UNAVAILABLE', `${unlisted} is not in the member list of ${nodeId}`);
       // Each check returns a refusal, or undefined if it passes.
       const refusal =
         (await this.#claims.check(request)) ?? features.compareWith(request.nodeId, request);
       if (refusal !== undefined) {
-        if (needsOperator(refusal)) this.#notified.add(request.nodeId);
+        if (needsOperator(refusal)) this.#notifiedIds.add(request.nodeId);
         return refusal;
       }
-      const response = introductions.introduce(request);
-      if (response.state === 'serving') this.#notified.add(request.nodeId);
+      const response = introductions.handleIntroduction(request);
+      if (response.state === 'serving') this.#notifiedIds.add(request.nodeId);
       peers.get(request.nodeId)?.onPeerIntroduction(request);
       return response;
     });
@@ -138,7 +138,7 @@ export class PeerConnections implements BackgroundComponent {
     return this.others
       .filter(({ refusal }) => refusal === undefined || !needsOperator(refusal))
       .map(({ nodeId }) => nodeId)
-      .filter((id) => !this.#notified.has(id));
+      .filter((id) => !this.#notifiedIds.has(id));
   }
 
   /** The gossip instance. It is replaced whenever nodes are added or removed. */
@@ -159,8 +159,8 @@ export class PeerConnections implements BackgroundComponent {
    * may be a clone, since the member may then belong to the original cluster. Nothing may be passed
    * on to such a member, and no client may be sent to it.
    */
-  readonly isConfirmed = (nodeId: string): boolean =>
-    !this.options.isRefused() && this.options.addresses.isConfirmed(nodeId);
+  readonly isConfirmedInOwnCluster = (nodeId: string): boolean =>
+    !this.options.isRefused() && this.options.addresses.isAcceptedBy(nodeId);
 
   /** The clones that were refused and are still running. */
   get refusedCopies(): RefusedCopy[] {
@@ -173,7 +173,7 @@ export class PeerConnections implements BackgroundComponent {
    */
   whySeedDistrusted(address: string, seed: SeedResponse): string | undefined {
     const { replica, addresses } = this.options;
-    const remembered = replica.memory.of(seed.nodeId)?.incarnation;
+    const remembered = replica.peerMemory.of(seed.nodeId)?.incarnation;
     if (remembered !== undefined && compareIncarnations(remembered, seed.incarnation) > 0)
       return `it runs on an old data folder of ${seed.nodeId}`;
     return addresses.whyDistrusted(address, seed.members);
@@ -194,8 +194,8 @@ export class PeerConnections implements BackgroundComponent {
    * list is new.
    */
   syncWithMemberList(): boolean {
-    const { nodeId, list } = this.options.replica;
-    const { layout } = list;
+    const { nodeId, memberList } = this.options.replica;
+    const { layout } = memberList;
     if (layout === this.#layout || this.#state === 'stopped') return false;
     this.options.addresses.applyLayout(layout);
     const nodes = this.#resolveNodes(layout);
@@ -235,7 +235,7 @@ export class PeerConnections implements BackgroundComponent {
       onIncarnations() {},
       onCommitCounter() {},
     };
-    const peer = peerTo(node, events, () => this.options.replica.clusterIdentity.known);
+    const peer = peerTo(node, events, () => this.options.replica.clusterIdentity.id);
     await connected.wait(CONNECT_TIMEOUT_MS);
     if (peer.connected) return use(peer).finally(() => release?.(peer));
     // `release` closes the connection, and returns why it failed if that is known.
@@ -259,20 +259,20 @@ export class PeerConnections implements BackgroundComponent {
   }
 
   #open(member: Member): IntroducedPeer {
-    const { replica, addresses, onRefused, onMet, onIntroduced } = this.options;
+    const { replica, addresses, onRefused, onIntroductionResponse, onPeerServing } = this.options;
     const { peerTo, clock, timers, log } = this.ports;
     const { id } = member;
     return new IntroducedPeer({
       nodeId: id,
-      connect: (events) => peerTo(member, events, () => replica.clusterIdentity.known),
+      connect: (events) => peerTo(member, events, () => replica.clusterIdentity.id),
       clock,
       timers,
-      memory: replica.memory,
-      introduction: () => ({
+      memory: replica.peerMemory,
+      buildIntroduction: () => ({
         ...replica.introductions.buildIntroduction(id, replica.nodeId),
         address: this.addressOf(replica.nodeId),
       }),
-      classify: (other) => this.#recognition.classify(other),
+      classify: (other) => this.#classifier.classify(other),
       checkFeatures: (response) => replica.features.compareWith(id, response),
       // Pinging immediately lets a node learn that its clock is wrong before it timestamps a write.
       onReachable: () => this.gossip.onConnected(id),
@@ -285,11 +285,11 @@ export class PeerConnections implements BackgroundComponent {
         // LOCKED means that the member knows another process under this node's name.
         if (refusal.code !== 'LOCKED' || !this.#mayIgnoreRefusal(id)) onRefused(id, refusal);
       },
-      onMet(response) {
-        addresses.confirm(id);
-        onMet(id, response);
+      onIntroductionResponse(response) {
+        addresses.recordAcceptance(id);
+        onIntroductionResponse(id, response);
       },
-      onIntroduced: () => onIntroduced(id),
+      onHandshakeComplete: () => onPeerServing(id),
     });
   }
 
@@ -302,7 +302,7 @@ export class PeerConnections implements BackgroundComponent {
     const accepting = this.others.filter(({ reachable }) => reachable).length;
     return (
       this.options.replica.servingState.state === 'serving' &&
-      this.isConfirmed(nodeId) &&
+      this.isConfirmedInOwnCluster(nodeId) &&
       accepting + 1 >= majority(this.others.length + 1)
     );
   }

@@ -66,13 +66,13 @@ export class Reconfiguration implements BackgroundComponent {
   /** When the work last restarted, on the monotonic clock. */
   #restartedAtMs: number;
   /** Aborted when the list or the serving state changes, which restarts the work. */
-  #step = new AbortController();
+  #workAbort = new AbortController();
   /** Why this node is not ready for the next list, or undefined once it has done its part. */
   #blockedReason: BlockedReason | undefined = WORKING;
   /** The duration of the last pass of copying ahead, or Infinity before the first. */
   #lastPassMs = Infinity;
   /** This node's latest votes on the next list, and since when they have been unchanged. */
-  #undecided: { readonly votes: ListVotes; readonly sinceMs: number } | undefined;
+  #lastVotes: { readonly votes: ListVotes; readonly sinceMs: number } | undefined;
   #isStopped = false;
   #running: Promise<unknown> = Promise.resolve();
 
@@ -85,7 +85,7 @@ export class Reconfiguration implements BackgroundComponent {
     this.#soleReplicaCheck = new SoleReplicaCheck(ports.replica);
     this.#wakeWork = new WakeSignal(ports.timers);
     this.#wakeVote = new WakeSignal(ports.timers);
-    this.#layout = ports.replica.list.layout;
+    this.#layout = ports.replica.memberList.layout;
     this.#restartedAtMs = ports.clock.monotonicMs();
   }
 
@@ -93,8 +93,10 @@ export class Reconfiguration implements BackgroundComponent {
     this.forwarding.applyLayout(this.#layout);
     if (this.#layout.list.version > 1 && this.whyNotMember() !== undefined) this.#logList();
     this.#running = Promise.all([
-      this.#repeat(this.#wakeWork, (layout, signal) => this.#work(layout, signal)),
-      this.#repeat(this.#wakeVote, (layout, signal) => untilAborted(this.#vote(layout), signal)),
+      this.#repeat(this.#wakeWork, (layout, signal) => this.#runWorkLoopOnce(layout, signal)),
+      this.#repeat(this.#wakeVote, (layout, signal) =>
+        untilAborted(this.#runVoteLoopOnce(layout), signal),
+      ),
     ]);
   }
 
@@ -106,7 +108,7 @@ export class Reconfiguration implements BackgroundComponent {
 
   /** Call this when the list, the partition states or the votes have changed. */
   changed(): void {
-    const { layout } = this.ports.replica.list;
+    const { layout } = this.ports.replica.memberList;
     if (layout === this.#layout) {
       if (!layout.isChanging) this.#wakeVote.raise();
       return;
@@ -125,7 +127,7 @@ export class Reconfiguration implements BackgroundComponent {
     const { version, members, next, before } = list;
     const step = next ? ' (planned)' : before ? ' (switched)' : '';
     const description = this.whyNotMember() ?? (describeChange(list) || idsOf(members).join(', '));
-    this.ports.log[this.ports.replica.list.isLost ? 'warn' : 'info'](
+    this.ports.log[this.ports.replica.memberList.isLost ? 'warn' : 'info'](
       { event: 'members.changed', listVersion: version },
       `member list ${version}${step}: ${description}`,
     );
@@ -133,8 +135,8 @@ export class Reconfiguration implements BackgroundComponent {
 
   /** Aborts this node's current work, and starts it again. */
   restart(): void {
-    this.#step.abort();
-    this.#step = new AbortController();
+    this.#workAbort.abort();
+    this.#workAbort = new AbortController();
     this.#blockedReason = WORKING;
     this.#lastPassMs = Infinity;
     this.#restartedAtMs = this.ports.clock.monotonicMs();
@@ -155,9 +157,9 @@ export class Reconfiguration implements BackgroundComponent {
 
   /** Returns a human-readable reason why this node is not a member, or undefined if it is one. */
   whyNotMember(): string | undefined {
-    const { nodeId, connected, list } = this.ports.replica;
+    const { nodeId, connected, memberList } = this.ports.replica;
     if (this.#layout.has(nodeId)) return undefined;
-    if (list.isLost)
+    if (memberList.isLost)
       return `a rescue declared ${nodeId} lost, so it serves no requests. Stop it. ${REUSE_AFTER_RESCUE_ADVICE}. Then run \`kvctl cluster add ${nodeId}\``;
     return connected
       ? `removed from the cluster by member list ${this.#layout.list.version} or earlier. Stop it; its data folder can be deleted`
@@ -172,7 +174,7 @@ export class Reconfiguration implements BackgroundComponent {
     const { replica } = this.ports;
     const notMemberReason = this.whyNotMember();
     if (notMemberReason !== undefined) return { blocked: notMemberReason };
-    if (this.#layout.list.version === 0 || replica.clusterIdentity.known === '')
+    if (this.#layout.list.version === 0 || replica.clusterIdentity.id === '')
       return { blocked: 'it is waiting for the member list' };
     try {
       const blockedReason = await untilAborted(this.ballots.findNewest(), signal);
@@ -202,7 +204,13 @@ export class Reconfiguration implements BackgroundComponent {
       listSources(layout, partition, nodeId),
     );
     const stateOf = (id: string) => reports.get(id)?.places[partition];
-    return isFilled({ layout, partition, nodeId, hasRead: (id) => responders.has(id), stateOf });
+    return isFilled({
+      layout,
+      partition,
+      nodeId,
+      hasCopiedFrom: (id) => responders.has(id),
+      stateOf,
+    });
   }
 
   /**
@@ -212,20 +220,20 @@ export class Reconfiguration implements BackgroundComponent {
    */
   report(): MemberReport {
     const { replica, isQuarantined, busy, needsSeeds, certified } = this.ports;
-    const { list, trees } = replica;
+    const { memberList, trees } = replica;
     let held = 0;
     let copied = 0;
-    list.states.forEach((state, partition) => {
+    memberList.states.forEach((state, partition) => {
       const records = Math.max(trees.counts(partition).records, 0);
       if (state === 'held') held += records;
       else if (state === 'ahead' || isUnfilled(state)) copied += records;
     });
     return {
-      places: replica.connected ? list.states : [],
+      places: replica.connected ? memberList.states : [],
       obstacle: (this.#notReadyReason() ?? this.#blockedReason)?.blocked ?? '',
       isQuarantined: isQuarantined(),
       isBusy: busy(),
-      ...(list.isLost && { isLost: true }),
+      ...(memberList.isLost && { isLost: true }),
       zone: certified?.zone,
       needsSeeds,
       held,
@@ -245,9 +253,9 @@ export class Reconfiguration implements BackgroundComponent {
     if (isStuck && replica.corruptKeys.length > 0) return DAMAGED;
     // The remaining checks apply only before the switch.
     if (this.#layout.list.next === undefined) return undefined;
-    if (isStuck && replica.isFull && replica.list.states.includes('ahead')) return DISK_FULL;
+    if (isStuck && replica.isFull && replica.memberList.states.includes('ahead')) return DISK_FULL;
     if (replica.corruptKeys.length > 0) return DAMAGED;
-    if (isQuarantined() && replica.list.states.includes('ahead'))
+    if (isQuarantined() && replica.memberList.states.includes('ahead'))
       return { blocked: 'its clock is wrong' };
     if (replica.problem !== undefined) return { blocked: replica.problem };
     return replica.trees.ready ? undefined : TREES_NOT_READY;
@@ -260,11 +268,11 @@ export class Reconfiguration implements BackgroundComponent {
   ): Promise<void> {
     let lastError = '';
     while (!this.#isStopped) {
-      const { signal } = this.#step;
+      const { signal } = this.#workAbort;
       let pauseMs = MAX_PAUSE_MS;
       try {
         // A cluster that still has its initial member list has nothing to do.
-        pauseMs = this.ports.replica.list.mayHaveChanged
+        pauseMs = this.ports.replica.memberList.mayHaveChanged
           ? await step(this.#layout, signal)
           : IDLE_MS;
       } catch (error) {
@@ -290,9 +298,10 @@ export class Reconfiguration implements BackgroundComponent {
   }
 
   /** One run of the work loop. Returns the pause before the next. */
-  async #work(layout: Layout, signal: AbortSignal): Promise<number> {
+  async #runWorkLoopOnce(layout: Layout, signal: AbortSignal): Promise<number> {
     const { replica } = this.ports;
-    if (!replica.connected || layout.list.version === 0 || replica.list.isLost) return IDLE_MS;
+    if (!replica.connected || layout.list.version === 0 || replica.memberList.isLost)
+      return IDLE_MS;
     if (!replica.trees.ready) return this.#pauseMs;
     // First copy the partitions that this node should be serving already. Only if none is blocked,
     // do the work for the next list.
@@ -311,8 +320,8 @@ export class Reconfiguration implements BackgroundComponent {
     await this.transfer.purge(signal);
     if (!replica.trees.ready) return WORKING;
     // If this node will be a partition's only replica, it first verifies its records on disk.
-    const unchecked = await this.#soleReplicaCheck.check(layout, signal);
-    if (unchecked !== undefined) return unchecked;
+    const soleReplicaProblem = await this.#soleReplicaCheck.check(layout, signal);
+    if (soleReplicaProblem !== undefined) return soleReplicaProblem;
     const startedAtMs = clock.monotonicMs();
     const blockedReason = await this.transfer.copyAhead(
       layout,
@@ -329,7 +338,7 @@ export class Reconfiguration implements BackgroundComponent {
   }
 
   /** One run of the vote loop. Returns the pause before the next. */
-  async #vote(layout: Layout): Promise<number> {
+  async #runVoteLoopOnce(layout: Layout): Promise<number> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
     // Proposing without a list of its own completes the ballot that was abandoned.
@@ -355,9 +364,9 @@ export class Reconfiguration implements BackgroundComponent {
    * not changed for `POLL_MS`. It also updates `#lastVotes`, which tracks that time.
    */
   #hasAbandonedProposal(): boolean {
-    const { votes } = this.ports.replica.list;
+    const { votes } = this.ports.replica.memberList;
     const nowMs = this.ports.clock.monotonicMs();
-    if (this.#undecided?.votes !== votes) this.#undecided = { votes, sinceMs: nowMs };
-    return votes.proposal !== undefined && nowMs - this.#undecided.sinceMs >= POLL_MS;
+    if (this.#lastVotes?.votes !== votes) this.#lastVotes = { votes, sinceMs: nowMs };
+    return votes.proposal !== undefined && nowMs - this.#lastVotes.sinceMs >= POLL_MS;
   }
 }

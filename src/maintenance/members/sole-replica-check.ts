@@ -25,11 +25,11 @@ export class SoleReplicaCheck {
    * any damage that this finds. Returns why the change must wait, or undefined if it may proceed.
    */
   async check(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
-    const { list, sweeper, nodeId } = this.replica;
+    const { memberList, sweeper, nodeId } = this.replica;
     const checked = this.#checked.get(signal) ?? new Set();
     this.#checked.set(signal, checked);
     // 'held' is the state of a partition that this node has and serves.
-    const unchecked = list.partitions(
+    const unchecked = memberList.partitions(
       (state, candidate) =>
         state === 'held' && !checked.has(candidate) && willBeSoleReplica(layout, candidate, nodeId),
     );

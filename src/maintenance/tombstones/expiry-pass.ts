@@ -56,7 +56,7 @@ export class ExpiryPass {
     if (!allMembersHave(KEEPS_EXPIRY_TOMBSTONES)) return;
     const { expired } = replica.horizons;
     this.#rounds += 1;
-    const checksStalled = this.#rounds % STALLED_ROUNDS === 0;
+    const checksAllPartitions = this.#rounds % STALLED_ROUNDS === 0;
     // Normally the horizon, which trails the clock by `horizonLagMs`, would have dropped the values
     // that expired before `dueMs`.
     const dueMs = Math.min(replica.horizons.wallMs, confirmedWallMs()) - timing.horizonLagMs;
@@ -67,13 +67,13 @@ export class ExpiryPass {
     const failures: unknown[] = [];
     // `preference` lists each partition's replicas, as indexes into `members`.
     for (const [partition, memberIndexes] of preference.entries()) {
-      if (!replica.connected || !replica.list.serves(partition)) continue;
+      if (!replica.connected || !replica.memberList.serves(partition)) continue;
       const lacksReplica = memberIndexes.some((index) => absent.has(members[index]?.id ?? ''));
-      if (!lacksReplica && !checksStalled) continue;
+      if (!lacksReplica && !checksAllPartitions) continue;
       const untilMs = lacksReplica ? dueMs : overdueMs;
       // One unreadable partition must not prevent the later ones from being freed.
       await expired
-        .replace({ partition, untilMs, apply: this.#apply, signal })
+        .replace({ partition, untilMs, apply: this.#storeTombstone, signal })
         .catch((error: unknown) => failures.push(error));
       signal.throwIfAborted();
     }
@@ -94,7 +94,7 @@ export class ExpiryPass {
   }
 
   /** Stores a tombstone on the local replica, and resolves with whether that succeeded. */
-  readonly #apply = (copy: TombstoneCopy): Promise<boolean> => {
+  readonly #storeTombstone = (copy: TombstoneCopy): Promise<boolean> => {
     const { replica, placement, clock } = this.options;
     return new Promise((resolve) => {
       replica.apply(

@@ -159,7 +159,7 @@ class HorizonRound {
     for (const [partition, memberIndexes] of preference.entries()) {
       const ids = memberIndexes.map((index) => members[index]?.id ?? '');
       // Skip partitions that this node does not serve, or whose replicas are being changed.
-      if (replica.gate.check(partition, version, 'horizon') !== undefined) continue;
+      if (replica.placementGate.check(partition, version, 'horizon') !== undefined) continue;
       // The first replica (rank 0) runs the vote. A later one does so only to take over.
       const rank = ids.indexOf(replica.nodeId);
       if (rank < 0 || (rank > 0 && !this.#isOverdue(partition, rank))) continue;
@@ -228,13 +228,14 @@ class HorizonRound {
     votes: readonly HorizonVote[],
   ): Promise<{ readonly clean: HorizonVote[]; readonly differing: HorizonVote[] }> {
     const failed = new Set<number>();
-    const dirty = new Set<number>();
+    const differingPartitions = new Set<number>();
     for (const [peer, partitions] of groupPartitionsByPeer(votes, this.options.replica)) {
       const remaining = partitions.filter((partition) => !failed.has(partition));
       if (remaining.length === 0) continue;
       const result = await this.#exchange(peer, remaining);
       for (const found of result.differences) {
-        if (found.belowHorizon + found.rejected + found.corrupt > 0) dirty.add(found.partition);
+        if (found.belowHorizon + found.rejected + found.corrupt > 0)
+          differingPartitions.add(found.partition);
       }
       if (result.reason !== undefined) this.#blockedReasons.add(result.reason);
       if (result.end === 'complete') continue;
@@ -242,8 +243,8 @@ class HorizonRound {
     }
     const compared = votes.filter(({ partition }) => !failed.has(partition));
     return {
-      clean: compared.filter(({ partition }) => !dirty.has(partition)),
-      differing: compared.filter(({ partition }) => dirty.has(partition)),
+      clean: compared.filter(({ partition }) => !differingPartitions.has(partition)),
+      differing: compared.filter(({ partition }) => differingPartitions.has(partition)),
     };
   }
 

@@ -40,11 +40,11 @@ export class KeyBlock {
     this.gte = copyBytes(gte);
     this.lt = copyBytes(lt);
     const keyBytes = keys.reduce((sum, key) => sum + LENGTH_BYTES + key.length, 0);
-    const slots = keys.length + Math.max(keys.length >> 1, MIN_SPARE_KEYS);
+    const maxKeys = keys.length + Math.max(keys.length >> 1, MIN_SPARE_KEYS);
     const dataBytes = keyBytes + Math.max(keyBytes >> 1, MIN_SPARE_KEYS * SHORT_KEY_BYTES);
     this.#buffer = new ArrayBuffer(dataBytes);
     this.#data = new Uint8Array(this.#buffer);
-    this.#offsets = new Uint32Array(slots);
+    this.#offsets = new Uint32Array(maxKeys);
     this.bytes = OVERHEAD_BYTES + gte.length + lt.length + dataBytes + this.#offsets.byteLength;
     for (const key of keys) this.#offsets[this.length++] = this.#append(key);
   }
@@ -103,9 +103,9 @@ export class KeyBlock {
     const data = this.#data;
     const offset = this.#offsets[index] as number;
     const length = readU16(data, offset);
-    const shared = Math.min(length, key.length);
-    if (shared > LONG_KEY_BYTES) return compareKeys(this.keyAt(index), key);
-    for (let i = 0, position = offset + LENGTH_BYTES; i < shared; i++, position++) {
+    const commonLength = Math.min(length, key.length);
+    if (commonLength > LONG_KEY_BYTES) return compareKeys(this.keyAt(index), key);
+    for (let i = 0, position = offset + LENGTH_BYTES; i < commonLength; i++, position++) {
       const difference = (data[position] as number) - (key[i] as number);
       if (difference !== 0) return difference;
     }

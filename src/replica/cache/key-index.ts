@@ -56,22 +56,22 @@ export class KeyIndex {
   /** The size of the largest record seen so far, including its key. */
   maxEntryBytes = 0;
   readonly #fingerprint: Fingerprint;
-  readonly #unindexed: KeyFilter;
+  readonly #unindexedFilter: KeyFilter;
   readonly #pages: DataView[] = [];
   /** The number of allocated slots, whether in use or free. This is also the number of buckets. */
-  #slots = 0;
+  #slotCount = 0;
   /** The number of keys whose header is stored. */
   size = 0;
   /** The head of the free list, which chains the slots whose entries were removed. */
-  #free = NONE;
+  #firstFreeSlot = NONE;
   /** The slot that the clock algorithm considers next for eviction. */
-  #hand = 0;
+  #clockHand = 0;
 
   /** `seed` must be random and secret. */
   constructor(bytes: number, seed: Uint8Array) {
     this.capacity = Math.max(1, Math.floor(bytes / INDEX_BYTES_PER_KEY));
     this.#fingerprint = new Fingerprint(seed);
-    this.#unindexed = new KeyFilter(this.capacity * FILTER_BYTES);
+    this.#unindexedFilter = new KeyFilter(this.capacity * FILTER_BYTES);
   }
 
   /** The part of its memory budget that the index has not allocated yet. */
@@ -81,9 +81,9 @@ export class KeyIndex {
 
   /** Returns a copy of the key's header, if it is indexed, and marks the entry as recently used. */
   get(key: Uint8Array): Uint8Array | undefined {
-    const slot = this.#find(key);
+    const slot = this.#findSlot(key);
     if (slot === NONE) return undefined;
-    this.#setUsed(slot, 1);
+    this.#swapUsedBit(slot, 1);
     const page = this.#pageOf(slot);
     const offset = offsetOf(slot) + HEADER_AT;
     const header = new Uint8Array(HEADER_BYTES);
@@ -96,7 +96,7 @@ export class KeyIndex {
    * the key is not indexed. This is meant for scans, so it does not mark the entry as used.
    */
   copyHeader(key: Uint8Array, target: Uint8Array): number | undefined {
-    const slot = this.#find(key);
+    const slot = this.#findSlot(key);
     if (slot === NONE) return undefined;
     const page = this.#pageOf(slot);
     const offset = offsetOf(slot) + HEADER_AT;
@@ -115,13 +115,13 @@ export class KeyIndex {
 
   /** Returns the record's size in bytes, rounded up, or undefined if the key is not indexed. */
   recordSize(key: Uint8Array): number | undefined {
-    const slot = this.#find(key);
+    const slot = this.#findSlot(key);
     return slot === NONE ? undefined : this.#sizeAt(slot);
   }
 
   /** Returns whether the index has a header for the key that does not match `record`. */
   contradicts(key: Uint8Array, record: Uint8Array | undefined): boolean {
-    const slot = this.#find(key);
+    const slot = this.#findSlot(key);
     if (slot === NONE) return false;
     if (record === undefined) return true;
     const page = this.#pageOf(slot);
@@ -132,7 +132,7 @@ export class KeyIndex {
 
   /** Returns false only if the key was never added, or has been removed. */
   mayHave(key: Uint8Array): boolean {
-    return this.#find(key) !== NONE || this.#mayBeUnindexed();
+    return this.#findSlot(key) !== NONE || this.#mayBeUnindexed();
   }
 
   /**
@@ -140,13 +140,13 @@ export class KeyIndex {
    * `record` is only a header. Returns approximately how many bytes larger the previous record was,
    * or undefined if the key was not indexed.
    */
-  set(key: Uint8Array, record: Uint8Array, bytes = record.length): number | undefined {
-    this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + bytes);
-    const slot = this.#find(key);
-    const before = slot === NONE ? undefined : this.#sizeAt(slot);
+  set(key: Uint8Array, record: Uint8Array, recordBytes = record.length): number | undefined {
+    this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + recordBytes);
+    const slot = this.#findSlot(key);
+    const previousSize = slot === NONE ? undefined : this.#sizeAt(slot);
     if (key.length > MAX_KEY_BYTES) this.#addToFilter();
-    else this.#writeHeader(slot === NONE ? this.#insert() : slot, record, bytes);
-    return before && before - this.#sizeAt(slot);
+    else this.#writeHeader(slot === NONE ? this.#insert() : slot, record, recordBytes);
+    return previousSize && previousSize - this.#sizeAt(slot);
   }
 
   /**
@@ -169,7 +169,7 @@ export class KeyIndex {
 
   /** Removes a key whose record is gone. Returns the record's rounded size, if it was indexed. */
   remove(key: Uint8Array): number | undefined {
-    const slot = this.#find(key);
+    const slot = this.#findSlot(key);
     if (slot === NONE) return undefined;
     this.#release(slot);
     return this.#sizeAt(slot);
@@ -177,16 +177,16 @@ export class KeyIndex {
 
   /** Removes all entries, but keeps the pages for reuse. */
   clear(): void {
-    this.#slots = this.size = this.#hand = 0;
-    this.#free = NONE;
-    this.#unindexed.clear();
+    this.#slotCount = this.size = this.#clockHand = 0;
+    this.#firstFreeSlot = NONE;
+    this.#unindexedFilter.clear();
   }
 
   /**
    * Returns the key's slot, or NONE. As a side effect, it leaves the key's fingerprint in
    * `#fingerprint`, on which `#insert`, `#mayBeUnindexed` and `#addToFilter` then operate.
    */
-  #find(key: Uint8Array): number {
+  #findSlot(key: Uint8Array): number {
     this.#fingerprint.compute(key);
     if (this.size === 0) return NONE;
     const { parts } = this.#fingerprint;
@@ -204,23 +204,23 @@ export class KeyIndex {
 
   #mayBeUnindexed(): boolean {
     const { parts } = this.#fingerprint;
-    return this.#unindexed.mayHave(parts[0] as number, parts[1] as number);
+    return this.#unindexedFilter.mayHave(parts[0] as number, parts[1] as number);
   }
 
   #addToFilter(): void {
     const { parts } = this.#fingerprint;
-    this.#unindexed.add(parts[0] as number, parts[1] as number);
+    this.#unindexedFilter.add(parts[0] as number, parts[1] as number);
   }
 
   /**
-   * Allocates an entry for the key that was last passed to `#find`, and returns its slot. The
+   * Allocates an entry for the key that was last passed to `#findSlot`, and returns its slot. The
    * entry's used bit starts as 0, so that keys that are seen only once evict each other.
    */
   #insert(): number {
     if (this.size === this.capacity) this.#evict();
-    let slot = this.#free;
+    let slot = this.#firstFreeSlot;
     if (slot === NONE) slot = this.#grow();
-    else this.#free = this.#readField(slot, NEXT_AT);
+    else this.#firstFreeSlot = this.#readField(slot, NEXT_AT);
     const { parts } = this.#fingerprint;
     this.#writeField(slot, FINGERPRINT_0_AT, parts[0] as number);
     this.#writeField(slot, FINGERPRINT_1_AT, parts[1] as number);
@@ -247,12 +247,12 @@ export class KeyIndex {
    * bound latency.
    */
   #evict(): void {
-    let slot = this.#hand;
-    for (let passed = 0; passed < PAGE_SLOTS && this.#setUsed(slot, 0) === 1; passed++) {
+    let slot = this.#clockHand;
+    for (let passed = 0; passed < PAGE_SLOTS && this.#swapUsedBit(slot, 0) === 1; passed++) {
       slot = (slot + 1) % this.capacity;
     }
-    this.#hand = (slot + 1) % this.capacity;
-    this.#unindexed.add(
+    this.#clockHand = (slot + 1) % this.capacity;
+    this.#unindexedFilter.add(
       this.#readField(slot, FINGERPRINT_0_AT),
       this.#readField(slot, FINGERPRINT_1_AT),
     );
@@ -260,7 +260,7 @@ export class KeyIndex {
   }
 
   /** Sets the entry's used bit, and returns the previous value. */
-  #setUsed(slot: number, bit: 0 | 1): number {
+  #swapUsedBit(slot: number, bit: 0 | 1): number {
     const page = this.#pageOf(slot);
     const offset = offsetOf(slot) + USED_AT;
     const byte = page.getUint8(offset);
@@ -276,8 +276,8 @@ export class KeyIndex {
     for (; this.#readField(before, field) !== slot; field = NEXT_AT)
       before = this.#readField(before, field);
     this.#writeField(before, field, this.#readField(slot, NEXT_AT));
-    this.#writeField(slot, NEXT_AT, this.#free);
-    this.#free = slot;
+    this.#writeField(slot, NEXT_AT, this.#firstFreeSlot);
+    this.#firstFreeSlot = slot;
     this.size -= 1;
   }
 
@@ -287,21 +287,21 @@ export class KeyIndex {
    * (binary 110) redistributes the chain of bucket 2 (binary 10) between the two.
    */
   #grow(): number {
-    const added = this.#slots++;
-    if (added === this.#pages.length * PAGE_SLOTS) {
+    const newSlot = this.#slotCount++;
+    if (newSlot === this.#pages.length * PAGE_SLOTS) {
       this.#pages.push(new DataView(new ArrayBuffer(PAGE_SLOTS * SLOT_BYTES)));
     }
-    this.#writeField(added, BUCKET_AT, NONE);
-    if (added === 0) return added;
-    const split = added & (maskOf(added) >>> 1);
-    let slot = this.#readField(split, BUCKET_AT);
-    this.#writeField(split, BUCKET_AT, NONE);
+    this.#writeField(newSlot, BUCKET_AT, NONE);
+    if (newSlot === 0) return newSlot;
+    const splitBucket = newSlot & (maskOf(newSlot) >>> 1);
+    let slot = this.#readField(splitBucket, BUCKET_AT);
+    this.#writeField(splitBucket, BUCKET_AT, NONE);
     while (slot !== NONE) {
       const next = this.#readField(slot, NEXT_AT);
       this.#link(slot);
       slot = next;
     }
-    return added;
+    return newSlot;
   }
 
   /** Inserts the entry at the head of its bucket's chain. */
@@ -315,9 +315,9 @@ export class KeyIndex {
    * Maps a hash to a bucket by its low bits, using one bit fewer if that bucket does not exist yet.
    */
   #bucketOf(hash: number): number {
-    const mask = maskOf(this.#slots);
+    const mask = maskOf(this.#slotCount);
     const bucket = hash & mask;
-    return bucket < this.#slots ? bucket : bucket & (mask >>> 1);
+    return bucket < this.#slotCount ? bucket : bucket & (mask >>> 1);
   }
 
   #readField(slot: number, field: number): number {

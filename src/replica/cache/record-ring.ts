@@ -35,7 +35,7 @@ const NO_WAY = -1;
 export class RecordRing {
   readonly #maxBytes: number;
   #buffer = new ArrayBuffer(0);
-  #slab = new Uint8Array(this.#buffer);
+  #ring = new Uint8Array(this.#buffer);
   /** The lookup table. It holds record positions, in the set that each record's digest selects. */
   #positions = new Float64Array(0);
   /**
@@ -60,8 +60,8 @@ export class RecordRing {
    */
   add(record: Uint8Array, keyCount: number): void {
     const bytes = LENGTH_BYTES + record.length;
-    if (record.length > MAX_RECORD_BYTES || bytes > this.#slab.length) return;
-    const remainingBytes = this.#slab.length - this.#offsetOf(this.#end);
+    if (record.length > MAX_RECORD_BYTES || bytes > this.#ring.length) return;
+    const remainingBytes = this.#ring.length - this.#offsetOf(this.#end);
     // A record never wraps around the end of the ring. If it does not fit, it starts the next lap.
     if (bytes >= remainingBytes) this.#endLap(remainingBytes, keyCount);
     this.#put(this.#end, record);
@@ -78,7 +78,7 @@ export class RecordRing {
     if (way === NO_WAY) return false;
     const position = this.#positions[way] as number;
     this.#positions[way] = NOT_CACHED;
-    if (record.length > readU16(this.#slab, this.#offsetOf(position))) this.add(record, keyCount);
+    if (record.length > readU16(this.#ring, this.#offsetOf(position))) this.add(record, keyCount);
     else this.#put(position, record);
     return true;
   }
@@ -94,7 +94,7 @@ export class RecordRing {
    * that is valid until the next record is added or replaced.
    */
   get(position: number): Uint8Array | undefined {
-    const slab = this.#slab;
+    const slab = this.#ring;
     if (position < this.#end - slab.length) return undefined;
     const offset = this.#offsetOf(position);
     return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(slab, offset));
@@ -103,22 +103,22 @@ export class RecordRing {
   /** Writes the record at `position`, and replaces the oldest position in its set with it. */
   #put(position: number, record: Uint8Array): void {
     const offset = this.#offsetOf(position);
-    writeU16(this.#slab, offset, record.length);
-    this.#slab.set(record, offset + LENGTH_BYTES);
+    writeU16(this.#ring, offset, record.length);
+    this.#ring.set(record, offset + LENGTH_BYTES);
     const positions = this.#positions;
-    const first = this.#setStart(record);
-    let oldest = first;
-    for (let way = first + 1; way < first + WAYS; way++) {
-      if ((positions[way] as number) < (positions[oldest] as number)) oldest = way;
+    const setStart = this.#setStart(record);
+    let oldestWay = setStart;
+    for (let way = setStart + 1; way < setStart + WAYS; way++) {
+      if ((positions[way] as number) < (positions[oldestWay] as number)) oldestWay = way;
     }
-    positions[oldest] = position;
+    positions[oldestWay] = position;
   }
 
   /** Returns the lookup table index of the record with this header, or NO_WAY. */
   #findWay(header: Uint8Array): number {
-    const slab = this.#slab;
-    const first = this.#setStart(header);
-    for (let way = first; way < first + WAYS; way++) {
+    const slab = this.#ring;
+    const setStart = this.#setStart(header);
+    for (let way = setStart; way < setStart + WAYS; way++) {
       const position = this.#positions[way] as number;
       if (position < this.#end - slab.length) continue;
       const offset = this.#offsetOf(position) + LENGTH_BYTES;
@@ -131,7 +131,7 @@ export class RecordRing {
    * Equivalent to `position % length`, which is much slower for numbers that may exceed 32 bits.
    */
   #offsetOf(position: number): number {
-    const { length } = this.#slab;
+    const { length } = this.#ring;
     return (position - Math.floor(position / length) * length) >>> 0;
   }
 
@@ -145,7 +145,7 @@ export class RecordRing {
    * keys. For example, if a lap held 1,000 records and there are 2,500 keys, the ring triples.
    */
   #endLap(remainingBytes: number, keyCount: number): void {
-    const { length } = this.#slab;
+    const { length } = this.#ring;
     const lapsNeeded = keyCount / Math.max(this.#addedInLap, 1);
     if (lapsNeeded > 1 && length < this.#maxBytes) this.#resize(length * Math.ceil(lapsNeeded));
     else this.#end += remainingBytes;
@@ -155,10 +155,10 @@ export class RecordRing {
   /**
    * Reallocates the ring and drops all records. Skipping a whole lap invalidates all old positions.
    */
-  #resize(wanted: number): void {
-    const bytes = Math.min(wanted, this.#maxBytes);
+  #resize(wantedBytes: number): void {
+    const bytes = Math.min(wantedBytes, this.#maxBytes);
     this.#buffer = new ArrayBuffer(bytes);
-    this.#slab = new Uint8Array(this.#buffer);
+    this.#ring = new Uint8Array(this.#buffer);
     this.#positions = new Float64Array(Math.ceil(bytes / RING_BYTES_PER_SET) * WAYS);
     this.#end = (Math.ceil(this.#end / bytes) + 1) * bytes;
   }

@@ -45,11 +45,11 @@ export class SortedKeys {
   bytes = 0;
   readonly #blocks: KeyBlock[] = [];
   /** The index of the block that is the next candidate for eviction. */
-  #hand = 0;
+  #clockHand = 0;
   /** For each load in flight, the keys added in the meantime, which its cursor may miss. */
-  readonly #loads = new Set<Uint8Array[]>();
+  readonly #addedKeysByLoad = new Set<Uint8Array[]>();
   /** The new keys of the batch that is being written. */
-  #writing: readonly Uint8Array[] = [];
+  #keysBeingWritten: readonly Uint8Array[] = [];
 
   /** `maxBytes` returns the memory limit, which shrinks as the replica's key index grows. */
   constructor(private readonly maxBytes: () => number) {}
@@ -77,10 +77,10 @@ export class SortedKeys {
     // the block, unless the block covers the range up to its end.
     if (length < to - from) return { keys, rest: rangeAfter(range, keys.at(-1) as Uint8Array) };
     const rest = reverse ? { gte, lt: block.gte, reverse } : { gte: block.lt, lt, reverse };
-    const isLast = reverse
+    const isLastBlock = reverse
       ? compareKeys(block.gte, gte) <= 0
       : block.lt.length === 0 || !isBelow(block.lt, lt);
-    return { keys, rest: isLast ? undefined : rest };
+    return { keys, rest: isLastBlock ? undefined : rest };
   }
 
   /**
@@ -93,25 +93,26 @@ export class SortedKeys {
   ): Promise<void> {
     const gap = this.#findGap(range);
     if (gap === undefined) return;
-    const added = this.#writing.map(copyBytes);
-    this.#loads.add(added);
+    const keysAddedDuringLoad = this.#keysBeingWritten.map(copyBytes);
+    this.#addedKeysByLoad.add(keysAddedDuringLoad);
     try {
       const loaded = await readStore(gap);
       // If the load is no longer registered, `clear` has discarded it.
-      if (loaded !== undefined && this.#loads.has(added)) this.#insert(gap, loaded, added);
+      if (loaded !== undefined && this.#addedKeysByLoad.has(keysAddedDuringLoad))
+        this.#insertLoadedBlock(gap, loaded, keysAddedDuringLoad);
     } finally {
-      this.#loads.delete(added);
+      this.#addedKeysByLoad.delete(keysAddedDuringLoad);
     }
   }
 
   /** Call this with a batch's new keys before it is written, and {@link afterWrite} afterwards. */
   beforeWrite(keys: readonly Uint8Array[]): void {
-    this.#writing = keys;
+    this.#keysBeingWritten = keys;
     for (const key of keys) this.add(key);
   }
 
   afterWrite(): void {
-    this.#writing = [];
+    this.#keysBeingWritten = [];
     // The write may have enlarged the key index, which shares its memory budget with this cache.
     this.#evict();
   }
@@ -121,7 +122,8 @@ export class SortedKeys {
     // Only corruption produces an overlong key. No block can hold it, so drop the block for its
     // range, which scans then read from the store.
     if (key.length > MAX_KEY_BYTES) return this.invalidate(key);
-    for (const added of this.#loads) added.push(copyBytes(key));
+    for (const keysAddedDuringLoad of this.#addedKeysByLoad)
+      keysAddedDuringLoad.push(copyBytes(key));
     const index = this.#indexOf(key);
     if (index >= 0 && !(this.#blocks[index] as KeyBlock).add(key)) this.#handleOverflow(index, key);
   }
@@ -144,15 +146,15 @@ export class SortedKeys {
   clear(): void {
     this.bytes = 0;
     this.#blocks.length = 0;
-    this.#loads.clear();
-    this.#writing = [];
+    this.#addedKeysByLoad.clear();
+    this.#keysBeingWritten = [];
   }
 
   /** Creates a block from a finished load, plus the keys that were added while it ran. */
-  #insert(
+  #insertLoadedBlock(
     requested: KeyRange,
     { keys, isComplete }: LoadedKeys,
-    added: readonly Uint8Array[],
+    keysAddedDuringLoad: readonly Uint8Array[],
   ): void {
     // Another load may have filled a part of the gap meanwhile.
     const gap = this.#findGap(requested);
@@ -163,14 +165,14 @@ export class SortedKeys {
     const gte = compareKeys(gap.gte, read.gte) > 0 ? gap.gte : read.gte;
     const lt = gap.lt.length > 0 && isBelow(gap.lt, read.lt) ? gap.lt : read.lt;
     const isWithin = (key: Uint8Array) => compareKeys(key, gte) >= 0 && isBelow(key, lt);
-    const within = keys.filter(isWithin);
-    if (requested.reverse) within.reverse();
-    const block = new KeyBlock(gte, lt, within);
+    const keysInBlock = keys.filter(isWithin);
+    if (requested.reverse) keysInBlock.reverse();
+    const block = new KeyBlock(gte, lt, keysInBlock);
     // If the keys that were added during the load do not fit, discard the block.
-    if (!added.filter(isWithin).every((key) => block.add(key))) return;
+    if (!keysAddedDuringLoad.filter(isWithin).every((key) => block.add(key))) return;
 
-    const index = this.#countUpTo(gte);
-    this.#put(index, block);
+    const index = this.#countBlocksUpTo(gte);
+    this.#addBlock(index, block);
     this.#mergeIfEmpty(index);
     this.#evict();
   }
@@ -184,15 +186,16 @@ export class SortedKeys {
     keys.splice(block.lowerBound(key), 0, key);
     // A large block is split in the middle. Otherwise `upperHalf` is empty, and one new block with
     // spare capacity takes all keys.
-    const isLarge = keys.length > 1 && keys.reduce((sum, one) => sum + one.length, 0) > SPLIT_BYTES;
-    const upper = isLarge ? keys.splice(keys.length >> 1) : [];
-    const [middle] = upper;
-    this.#put(index, new KeyBlock(block.gte, middle ?? block.lt, keys));
-    if (middle !== undefined) this.#put(index + 1, new KeyBlock(middle, block.lt, upper));
+    const isLarge =
+      keys.length > 1 && keys.reduce((sum, blockKey) => sum + blockKey.length, 0) > SPLIT_BYTES;
+    const upperHalf = isLarge ? keys.splice(keys.length >> 1) : [];
+    const [middle] = upperHalf;
+    this.#addBlock(index, new KeyBlock(block.gte, middle ?? block.lt, keys));
+    if (middle !== undefined) this.#addBlock(index + 1, new KeyBlock(middle, block.lt, upperHalf));
     this.#evict();
   }
 
-  #put(index: number, block: KeyBlock): void {
+  #addBlock(index: number, block: KeyBlock): void {
     this.#blocks.splice(index, 0, block);
     this.bytes += block.bytes;
   }
@@ -204,9 +207,9 @@ export class SortedKeys {
   #mergeIfEmpty(index: number): void {
     const block = this.#blocks[index];
     if (block?.length !== 0) return;
-    const before = this.#blocks[index - 1];
-    if (before === undefined || compareKeys(before.lt, block.gte) !== 0) return;
-    before.lt = block.lt;
+    const previousBlock = this.#blocks[index - 1];
+    if (previousBlock === undefined || compareKeys(previousBlock.lt, block.gte) !== 0) return;
+    previousBlock.lt = block.lt;
     this.#drop(index);
   }
 
@@ -216,10 +219,10 @@ export class SortedKeys {
    */
   #evict(): void {
     while (this.bytes > this.maxBytes()) {
-      this.#hand %= this.#blocks.length;
-      const block = this.#blocks[this.#hand] as KeyBlock;
-      if (block.wasRead) this.#hand++;
-      else this.#drop(this.#hand);
+      this.#clockHand %= this.#blocks.length;
+      const block = this.#blocks[this.#clockHand] as KeyBlock;
+      if (block.wasRead) this.#clockHand++;
+      else this.#drop(this.#clockHand);
       block.wasRead = false;
     }
   }
@@ -236,31 +239,31 @@ export class SortedKeys {
   #findGap(range: KeyRange): KeyRange | undefined {
     const { gte, lt, reverse } = range;
     const index = this.#indexOfStart(range);
-    const before = this.#blocks[index];
-    if (before !== undefined && containsStart(before, range)) return undefined;
+    const previousBlock = this.#blocks[index];
+    if (previousBlock !== undefined && containsStart(previousBlock, range)) return undefined;
     return reverse
-      ? { gte: before?.lt ?? NO_BYTES, lt, reverse }
+      ? { gte: previousBlock?.lt ?? NO_BYTES, lt, reverse }
       : { gte, lt: this.#blocks[index + 1]?.gte ?? NO_BYTES, reverse };
   }
 
   /** Returns the index of the only block in which the range can start, or -1. */
   #indexOfStart({ gte, lt, reverse }: KeyRange): number {
-    if (!reverse) return this.#countUpTo(gte) - 1;
+    if (!reverse) return this.#countBlocksUpTo(gte) - 1;
     if (lt.length === 0) return this.#blocks.length - 1;
     // `lt` is exclusive, so a block that begins exactly at `lt` has no key of the range.
-    const index = this.#countUpTo(lt) - 1;
+    const index = this.#countBlocksUpTo(lt) - 1;
     const block = this.#blocks[index];
     return block !== undefined && compareKeys(block.gte, lt) === 0 ? index - 1 : index;
   }
 
   /** Returns the index of the block whose range contains this key, or -1. */
   #indexOf(key: Uint8Array): number {
-    const index = this.#countUpTo(key) - 1;
+    const index = this.#countBlocksUpTo(key) - 1;
     return index >= 0 && isBelow(key, (this.#blocks[index] as KeyBlock).lt) ? index : -1;
   }
 
   /** Counts the blocks that begin at or before `key`. */
-  #countUpTo(key: Uint8Array): number {
+  #countBlocksUpTo(key: Uint8Array): number {
     let low = 0;
     for (let high = this.#blocks.length; low < high;) {
       const middle = (low + high) >>> 1;

@@ -101,10 +101,10 @@ export class ChangeBuffer {
 
   /** Like {@link keepRecording}, for a watch that this node serves. */
   watch(): Epoch | undefined {
-    const before = this.watchedEpoch;
+    const previousEpoch = this.watchedEpoch;
     const epoch = this.keepRecording();
     this.#watchedUntilMs = this.options.clock.monotonicMs() + WATCHED_MS;
-    if (epoch !== before) this.onWatched();
+    if (epoch !== previousEpoch) this.onWatched();
     return epoch;
   }
 
@@ -140,9 +140,9 @@ export class ChangeBuffer {
   #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
     if (isPlainRecord(record) || !isTombstone(record) || !isTombstone(before ?? record))
       return false;
-    const changed = changedVersionOf(record);
+    const changedVersion = changedVersionOf(record);
     const horizon = horizonVersion(this.source.horizonOf(partitionOf(keyHash)));
-    return changed.wallMs === 0 || compareVersions(changed, horizon) === 0;
+    return changedVersion.wallMs === 0 || compareVersions(changedVersion, horizon) === 0;
   }
 
   /** Adds an entry for a repaired record, which may be newer than any that this replica had. */
@@ -184,11 +184,12 @@ export class ChangeBuffer {
  * Returns whether the record changes nothing that users see: an expired value was replaced with its
  * tombstone, or a Paxos round is known to have stored the same value again.
  */
-function isInvisibleChange(record: Uint8Array, before: Uint8Array | undefined): boolean {
-  if (before === undefined) return false;
-  if (isExpiryTombstone(record)) return compareVersions(versionOf(record), versionOf(before)) === 0;
+function isInvisibleChange(record: Uint8Array, previousRecord: Uint8Array | undefined): boolean {
+  if (previousRecord === undefined) return false;
+  if (isExpiryTombstone(record))
+    return compareVersions(versionOf(record), versionOf(previousRecord)) === 0;
   // The version of the last change is compared below. Only records of Paxos rounds store one, and
   // it is unavailable if `previousRecord` is just a header that ends before that field.
-  if (isPlainRecord(record) || !isHead(before)) return false;
-  return compareVersions(changedVersionOf(record), changedVersionOf(before)) === 0;
+  if (isPlainRecord(record) || !isHead(previousRecord)) return false;
+  return compareVersions(changedVersionOf(record), changedVersionOf(previousRecord)) === 0;
 }

@@ -32,12 +32,12 @@ export class CommitGroup implements CommittingKeys {
   /** A chained hash table of the keys, by the low hash bits. A Map would be resized as it fills. */
   readonly #chains: (GroupKeyState | undefined)[] = [];
   /** The rejections from {@link decide}, by call index. There are almost never any. */
-  #refused: Map<number, ReplicaFailure> | undefined;
+  #refusalsByIndex: Map<number, ReplicaFailure> | undefined;
 
   /** `expectedCalls` only sizes the hash table. */
   constructor(calls: number) {
-    const chains = ceilPowerOfTwo(calls);
-    for (let i = 0; i < chains; i++) this.#chains.push(undefined);
+    const chainCount = ceilPowerOfTwo(calls);
+    for (let i = 0; i < chainCount; i++) this.#chains.push(undefined);
   }
 
   /**
@@ -45,8 +45,8 @@ export class CommitGroup implements CommittingKeys {
    * look up the stored record.
    */
   add(call: ApplyCall, slot: number): GroupKeyState | undefined {
-    const chain = this.#chainOf(call.keyHash);
-    const next = this.#chains[chain];
+    const chainIndex = this.#chainIndexOf(call.keyHash);
+    const next = this.#chains[chainIndex];
     const existing = find(next, call.keyHash, call.key);
     const keyState = existing ?? {
       key: call.key,
@@ -58,7 +58,7 @@ export class CommitGroup implements CommittingKeys {
       winner: undefined,
       lockAgeMs: undefined,
     };
-    if (existing === undefined) this.#chains[chain] = keyState;
+    if (existing === undefined) this.#chains[chainIndex] = keyState;
     this.#calls.push(call);
     this.#slots.push(slot);
     this.#keyStates.push(keyState);
@@ -66,14 +66,14 @@ export class CommitGroup implements CommittingKeys {
   }
 
   hasKeyHash(keyHash: number): boolean {
-    let keyState = this.#chains[this.#chainOf(keyHash)];
+    let keyState = this.#chains[this.#chainIndexOf(keyHash)];
     while (keyState !== undefined && keyState.keyHash !== keyHash) keyState = keyState.next;
     return keyState !== undefined;
   }
 
   /** Returns the key's state if the group has a write for it. */
   find(key: Uint8Array, keyHash: number): GroupKeyState | undefined {
-    return find(this.#chains[this.#chainOf(keyHash)], keyHash, key);
+    return find(this.#chains[this.#chainIndexOf(keyHash)], keyHash, key);
   }
 
   /**
@@ -92,14 +92,14 @@ export class CommitGroup implements CommittingKeys {
     for (let i = 0; i < this.#calls.length; i++) {
       const keyState = this.#keyStates[i] as GroupKeyState;
       if (keyState.failure !== undefined) continue;
-      const first = keyState.winner === undefined;
+      const isFirstWinOfKey = keyState.winner === undefined;
       const call = this.#calls[i] as ApplyCall;
-      const decided = applyRecord(keyState, call, horizons, promises, space, checkGuard);
-      if (decided === 'taken') {
-        if (first) winners.push(keyState);
-      } else if (decided !== 'kept') {
-        this.#refused ??= new Map();
-        this.#refused.set(i, decided);
+      const outcome = applyRecord(keyState, call, horizons, promises, space, checkGuard);
+      if (outcome === 'taken') {
+        if (isFirstWinOfKey) winners.push(keyState);
+      } else if (outcome !== 'kept') {
+        this.#refusalsByIndex ??= new Map();
+        this.#refusalsByIndex.set(i, outcome);
       }
     }
     return winners;
@@ -136,7 +136,7 @@ export class CommitGroup implements CommittingKeys {
     }
   }
 
-  #chainOf(keyHash: number): number {
+  #chainIndexOf(keyHash: number): number {
     return keyHash & (this.#chains.length - 1);
   }
 
@@ -144,7 +144,7 @@ export class CommitGroup implements CommittingKeys {
    * Returns the call's rejection, if it has one that applies whether or not the commit succeeds.
    */
   #refusalOf(index: number): ReplicaFailure | undefined {
-    return (this.#keyStates[index] as GroupKeyState).failure ?? this.#refused?.get(index);
+    return (this.#keyStates[index] as GroupKeyState).failure ?? this.#refusalsByIndex?.get(index);
   }
 }
 

@@ -63,12 +63,12 @@ export class GroupCommit {
 
   readonly #store: ReopeningStore;
   /** The in-memory view of the records on disk: key index, caches and Merkle trees. */
-  readonly #known: KnownRecords;
+  readonly #knownRecords: KnownRecords;
   readonly #queue: ApplyQueue;
   // The work that is waiting for the loop, besides the record writes in `#queue`.
   #prepares: PrepareGroup | undefined;
-  #changes: PendingChange[] = [];
-  #tasks: PendingTask[] = [];
+  #metadataChanges: PendingChange[] = [];
+  #exclusiveTasks: PendingTask[] = [];
 
   /**
    * The running loop, if there is work. It starts one event loop turn after the first call, so that
@@ -83,11 +83,11 @@ export class GroupCommit {
 
   constructor(private readonly options: GroupCommitOptions) {
     this.#store = options.store;
-    this.#known = options.known;
+    this.#knownRecords = options.known;
     this.#queue = new ApplyQueue(options.bounds);
     this.commitCounter = options.commitCounter;
     this.guards = new Guards(options, options.commitCounter);
-    this.#known.reloadIndex();
+    this.#knownRecords.reloadIndex();
   }
 
   /** The number of writes that are waiting for a commit. */
@@ -107,7 +107,7 @@ export class GroupCommit {
    * must respond to it.
    */
   apply(call: ApplyCall, slot: number): ReplicaFailure | undefined {
-    const refusal = this.#refusal();
+    const refusal = this.#currentRefusal();
     if (refusal !== undefined) return refusal;
     if (!this.#queue.add(call, slot)) return OVERLOADED;
     this.#wake();
@@ -119,7 +119,7 @@ export class GroupCommit {
    * response.
    */
   prepare(call: PrepareCall, slot: number): ReplicaFailure | undefined {
-    const refusal = this.#refusal();
+    const refusal = this.#currentRefusal();
     if (refusal !== undefined) return refusal;
     this.#prepares ??= new PrepareGroup();
     if (this.#prepares.length >= this.options.bounds.queueCalls) return OVERLOADED;
@@ -139,7 +139,7 @@ export class GroupCommit {
    * KvError, whose outcome is unknown if the sync failed.
    */
   change(fill: (batch: StoreBatch) => void): Promise<void> {
-    return this.#enqueue((caller) => this.#changes.push({ fill, ...caller }));
+    return this.#enqueue((caller) => this.#metadataChanges.push({ fill, ...caller }));
   }
 
   /**
@@ -152,7 +152,7 @@ export class GroupCommit {
    * rejects with a KvError.
    */
   runExclusive(run: (batch: StoreBatch) => Promise<(() => void) | void>): Promise<void> {
-    return this.#enqueue((caller) => this.#tasks.push({ run, ...caller }));
+    return this.#enqueue((caller) => this.#exclusiveTasks.push({ run, ...caller }));
   }
 
   /**
@@ -162,8 +162,8 @@ export class GroupCommit {
    */
   remove(batch: StoreBatch, key: Uint8Array, keyHash: number, header: Uint8Array): () => void {
     batch.del(recordKey(key)).del(segmentEntryKey(keyHash, key));
-    this.#known.isRemoving = true;
-    return () => this.#known.onRemoved(key, keyHash, header);
+    this.#knownRecords.isRemoving = true;
+    return () => this.#knownRecords.onRemoved(key, keyHash, header);
   }
 
   /**
@@ -173,12 +173,12 @@ export class GroupCommit {
   async stop(): Promise<boolean> {
     this.#stopping = true;
     await this.#loop;
-    await this.#known.indexLoader.stop();
+    await this.#knownRecords.indexLoader.stop();
     return this.#failure === undefined;
   }
 
   #enqueue(add: (caller: Caller) => void): Promise<void> {
-    const refusal = this.#refusal();
+    const refusal = this.#currentRefusal();
     if (refusal !== undefined) return Promise.reject(new KvError(refusal.code, refusal.message));
     return new Promise((resolve, reject) => {
       add({ resolve, reject });
@@ -186,7 +186,7 @@ export class GroupCommit {
     });
   }
 
-  #refusal(): ReplicaFailure | undefined {
+  #currentRefusal(): ReplicaFailure | undefined {
     return this.#stopping ? STOPPING : this.#failure;
   }
 
@@ -208,10 +208,10 @@ export class GroupCommit {
     while (this.#hasWork) {
       const startedAtMs = this.options.clock.monotonicMs();
       this.times.recordSent(startedAtMs);
-      const task = this.#tasks.shift();
+      const task = this.#exclusiveTasks.shift();
       if (task !== undefined) await this.#runTask(task);
-      const changes = this.#changes;
-      this.#changes = [];
+      const changes = this.#metadataChanges;
+      this.#metadataChanges = [];
       if (this.#failure === undefined) {
         await this.#commit(this.#queue.take(), this.#takePrepares(), changes);
       } else rejectAll(changes, this.#failure);
@@ -234,8 +234,8 @@ export class GroupCommit {
     return (
       this.#queue.length > 0 ||
       this.#prepares !== undefined ||
-      this.#changes.length > 0 ||
-      this.#tasks.length > 0
+      this.#metadataChanges.length > 0 ||
+      this.#exclusiveTasks.length > 0
     );
   }
 
@@ -244,16 +244,16 @@ export class GroupCommit {
     let failure: ReplicaFailure | undefined;
     try {
       batch = this.#store.batch();
-      const onDone = await task.run(batch);
+      const afterSync = await task.run(batch);
       if (batch.length === 0) await batch.discard();
       else failure = await this.#sync(batch);
-      if (failure === undefined) onDone?.();
+      if (failure === undefined) afterSync?.();
     } catch (error) {
       await batch?.discard();
       task.reject(error);
       return;
     } finally {
-      this.#known.isRemoving = false;
+      this.#knownRecords.isRemoving = false;
     }
     if (failure === undefined) task.resolve();
     else task.reject(new KvError(failure.code, failure.message, { outcome: 'unknown' }));
@@ -272,8 +272,8 @@ export class GroupCommit {
     const { horizons, promises, clock } = this.options;
     meter?.onCommitStarted(group?.calls.length ?? 0);
     const writes = new CommitGroup(group?.calls.length ?? 0);
-    const lookedUp = group === undefined ? [] : await this.#collectWrites(writes, group);
-    await prepares?.lookUp(this.#store, this.#known);
+    const keysReadFromDisk = group === undefined ? [] : await this.#collectWrites(writes, group);
+    await prepares?.lookUp(this.#store, this.#knownRecords);
     meter?.onLookupDone();
     // `winners` are the keys for which a write in this group is newer than the record on disk.
     const winners = writes.decide(
@@ -283,15 +283,15 @@ export class GroupCommit {
       this.#createGuardCheck(writes),
     );
     // Backup snapshots must see the writes before they change the disk.
-    this.#known.snapshots?.beforeBatch(writes);
+    this.#knownRecords.snapshots?.beforeBatch(writes);
     prepares?.decide(clock.monotonicMs(), writes, this.options);
-    // `hasDue` means that there are new Paxos promises, which must be synced before the response.
-    if (winners.length > 0 || changes.length > 0 || promises.entries.hasDue) {
-      this.#known.beforeCommit(writes, winners);
+    // `hasUnwritten` means that there are new Paxos promises, which must be synced before the response.
+    if (winners.length > 0 || changes.length > 0 || promises.entries.hasUnwritten) {
+      this.#knownRecords.beforeCommit(writes, winners);
       const failure = await this.#write(winners, changes);
       meter?.onCommitEnded(failure === undefined);
       if (failure !== undefined) {
-        this.#known.onCommitFailed(winners);
+        this.#knownRecords.onCommitFailed(winners);
         writes.respondWithFailure(failure);
         prepares?.respondWithFailure(failure);
         rejectAll(changes, failure);
@@ -301,15 +301,15 @@ export class GroupCommit {
     } else meter?.onCommitEnded(false);
     // The records of all accepts whose guards have passed are now on disk.
     this.guards.isAnyUnsynced = false;
-    this.#known.onSynced(winners);
+    this.#knownRecords.onSynced(winners);
     // A Paxos promise ends once the key's record on disk has reached the promised ballot.
-    for (const keyState of winners) promises.clearUpTo(keyState, keyState.winner as Uint8Array);
+    for (const keyState of winners) promises.endIfReached(keyState, keyState.winner as Uint8Array);
     const { applied, kept } = writes.respond();
     this.applied += applied;
     this.kept += kept;
     prepares?.respond();
     for (const change of changes) change.resolve();
-    this.#known.finishCommit(lookedUp, winners);
+    this.#knownRecords.finishCommit(keysReadFromDisk, winners);
   }
 
   /**
@@ -319,7 +319,7 @@ export class GroupCommit {
    */
   #createGuardCheck(writes: CommitGroup): CheckGuard {
     const findDecision: FindDecision = (key, keyHash) =>
-      writes.find(key, keyHash)?.winner ?? this.#known.open.findDecision(key);
+      writes.find(key, keyHash)?.winner ?? this.#knownRecords.open.findDecision(key);
     return (call, guard, current) => this.guards.check(call, guard, current, findDecision);
   }
 
@@ -343,10 +343,10 @@ export class GroupCommit {
       }
       const keyState = writes.add(call, slot);
       if (keyState === undefined) continue;
-      if (!this.#known.lookUpInMemory(keyState)) uncached.push(keyState);
+      if (!this.#knownRecords.lookUpInMemory(keyState)) uncached.push(keyState);
     }
     if (uncached.length > 0)
-      this.corrupt += await lookUpGroupKeys(this.#store, uncached, this.#known);
+      this.corrupt += await lookUpGroupKeys(this.#store, uncached, this.#knownRecords);
     return uncached;
   }
 
@@ -400,24 +400,24 @@ export class GroupCommit {
    * allows it.
    */
   async #recover(failure: ReplicaFailure): Promise<void> {
-    this.#known.clear();
+    this.#knownRecords.clear();
     this.#refuseWaiting(failure);
-    let logged = '';
+    let lastLoggedReason = '';
     // Log each reason once rather than at every attempt, because the log may be on the same full
     // disk.
     const logOnce = (reason: string): void => {
-      if (reason !== logged) this.options.log.warn({ event: 'disk.full' }, reason);
-      logged = reason;
+      if (reason !== lastLoggedReason) this.options.log.warn({ event: 'disk.full' }, reason);
+      lastLoggedReason = reason;
     };
     while (!this.#stopping) {
       try {
-        if (await this.#store.reopen((store) => this.#verify(store))) {
+        if (await this.#store.reopen((store) => this.#reloadCommitCounter(store))) {
           this.#failure = undefined;
           this.options.log.info(
             { event: 'disk.recovered' },
             'the store has been reopened and accepts writes',
           );
-          this.#known.reloadIndex();
+          this.#knownRecords.reloadIndex();
           return;
         }
         logOnce('the disk is full or cannot be written: writes are refused until that is fixed');
@@ -429,7 +429,7 @@ export class GroupCommit {
   }
 
   /** Throws if the reopened store has lost synced batches. Otherwise adopts its commit counter. */
-  async #verify(store: Store): Promise<void> {
+  async #reloadCommitCounter(store: Store): Promise<void> {
     this.commitCounter = await requireCommits(store, this.commitCounter);
   }
 
@@ -440,9 +440,9 @@ export class GroupCommit {
       }
     }
     this.#takePrepares()?.respondWithFailure(failure);
-    rejectAll([...this.#changes, ...this.#tasks], failure);
-    this.#changes = [];
-    this.#tasks = [];
+    rejectAll([...this.#metadataChanges, ...this.#exclusiveTasks], failure);
+    this.#metadataChanges = [];
+    this.#exclusiveTasks = [];
   }
 }
 

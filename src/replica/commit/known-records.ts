@@ -80,24 +80,24 @@ export class KnownRecords {
   readonly open: OpenRecords;
   /** Loads the key index in the background, and reports whether it is complete. */
   readonly indexLoader: KeyIndexLoader;
-  readonly #records: RecordRing;
-  readonly #changes = new ChangeTimes();
+  readonly #recordCache: RecordRing;
+  readonly #changeTimes = new ChangeTimes();
   /** The group that is being committed. A read may see its keys before or after the change. */
-  #committing: CommittingKeys | undefined;
+  #committingKeys: CommittingKeys | undefined;
 
   constructor(
     private readonly store: Store,
     { clock, log, random }: Omit<SystemPorts, 'timers'>,
-    private readonly memory: MemoryPlan,
+    private readonly memoryPlan: MemoryPlan,
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
     readonly changeBuffer?: ChangeBuffer,
   ) {
     this.lockAges = new LockAges(clock);
     this.open = new OpenRecords(clock);
-    this.index = new KeyIndex(memory.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
+    this.index = new KeyIndex(memoryPlan.indexBytes, random.bytes(FINGERPRINT_SEED_BYTES));
     this.sortedKeys = new SortedKeys(() => sortedKeyBytes(this.index.unusedBytes));
-    this.#records = new RecordRing(memory.recordBytes);
+    this.#recordCache = new RecordRing(memoryPlan.recordBytes);
     this.indexLoader = new KeyIndexLoader(
       store,
       log,
@@ -115,18 +115,22 @@ export class KnownRecords {
    * sixteenth of the node's memory. LevelDB reveals a record's size only by reading it, so a record
    * of unknown size is assumed to be the largest possible.
    */
-  findReadEnd(items: readonly { readonly key: Uint8Array }[], start: number, last: number): number {
+  findReadEnd(
+    items: readonly { readonly key: Uint8Array }[],
+    start: number,
+    limit: number,
+  ): number {
     const { index, indexLoader } = this;
-    const largest = Math.max(
+    const maxRecordBytes = Math.max(
       index.maxEntryBytes,
       indexLoader.isComplete ? 0 : DEFAULT_LIMITS.maxValueBytes,
     );
-    let remainingBytes = this.memory.totalBytes / 16;
-    if ((last - start) * largest <= remainingBytes) return last;
+    let remainingBytes = this.memoryPlan.totalBytes / 16;
+    if ((limit - start) * maxRecordBytes <= remainingBytes) return limit;
     let end = start;
-    while (end < last && remainingBytes > 0) {
+    while (end < limit && remainingBytes > 0) {
       const { key } = items[end++] as { key: Uint8Array };
-      remainingBytes -= index.recordSize(key) ?? (this.mayHave(key) ? largest : 0);
+      remainingBytes -= index.recordSize(key) ?? (this.mayHave(key) ? maxRecordBytes : 0);
     }
     return end;
   }
@@ -135,7 +139,7 @@ export class KnownRecords {
    * Returns whether the key's state on disk is known without a read. If so, sets `keyState.stored`.
    */
   lookUpInMemory(keyState: GroupKeyState): boolean {
-    invariant(this.#committing === undefined, DURING_BATCH);
+    invariant(this.#committingKeys === undefined, DURING_BATCH);
     keyState.stored = this.index.get(keyState.key);
     return keyState.stored !== undefined || !this.mayHave(keyState.key);
   }
@@ -151,7 +155,7 @@ export class KnownRecords {
    * the old one.
    */
   header(key: Uint8Array, keyHash: number): Uint8Array | undefined {
-    if (this.#committing?.hasKeyHash(keyHash) === true) return undefined;
+    if (this.#committingKeys?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.get(key);
   }
 
@@ -160,7 +164,7 @@ export class KnownRecords {
    * size.
    */
   copyHeader(key: Uint8Array, keyHash: number, target: Uint8Array): number | undefined {
-    if (this.#committing?.hasKeyHash(keyHash) === true) return undefined;
+    if (this.#committingKeys?.hasKeyHash(keyHash) === true) return undefined;
     return this.index.copyHeader(key, target);
   }
 
@@ -180,7 +184,7 @@ export class KnownRecords {
    * Returns whether the key is known to have no record. This is safe while a batch is in flight.
    */
   isAbsent(key: Uint8Array, keyHash: number): boolean {
-    return !this.mayHave(key) && this.#committing?.hasKeyHash(keyHash) !== true;
+    return !this.mayHave(key) && this.#committingKeys?.hasKeyHash(keyHash) !== true;
   }
 
   /**
@@ -194,7 +198,7 @@ export class KnownRecords {
 
   /** Returns a view of the cached record with this header, if there is one. */
   findRecord(header: Uint8Array): Uint8Array | undefined {
-    return this.#records.get(this.#records.find(header));
+    return this.#recordCache.get(this.#recordCache.find(header));
   }
 
   /**
@@ -202,7 +206,7 @@ export class KnownRecords {
    * {@link verifyRead} and {@link cacheRead} with the result.
    */
   get changeSeq(): number {
-    return this.#changes.now;
+    return this.#changeTimes.now;
   }
 
   /**
@@ -211,8 +215,8 @@ export class KnownRecords {
    */
   isUnchanged(keyHash: number, changeSeq: number): boolean {
     return (
-      this.#changes.isUnchanged(keyHash, changeSeq) &&
-      this.#committing?.hasKeyHash(keyHash) !== true
+      this.#changeTimes.isUnchanged(keyHash, changeSeq) &&
+      this.#committingKeys?.hasKeyHash(keyHash) !== true
     );
   }
 
@@ -248,10 +252,11 @@ export class KnownRecords {
    * Caches an intact record that was read, unless it may have been replaced since the read began.
    */
   cacheRead(key: Uint8Array, keyHash: number, record: Uint8Array, changeSeq: number): void {
-    if (!this.#changes.isUnchanged(keyHash, changeSeq)) return;
+    if (!this.#changeTimes.isUnchanged(keyHash, changeSeq)) return;
     // If a batch is in flight, its record of the key will overwrite this entry afterwards.
     if (this.index.get(key) === undefined) this.index.set(key, record);
-    if (this.#records.find(record) === NOT_CACHED) this.#records.add(record, this.index.size);
+    if (this.#recordCache.find(record) === NOT_CACHED)
+      this.#recordCache.add(record, this.index.size);
   }
 
   /**
@@ -260,7 +265,7 @@ export class KnownRecords {
    * the expiry time that would show this. No batch may be in flight.
    */
   isOnDisk(key: Uint8Array, header: Uint8Array): boolean {
-    invariant(this.#committing === undefined, DURING_BATCH);
+    invariant(this.#committingKeys === undefined, DURING_BATCH);
     if (header.length !== HEADER_BYTES || hasExpiry(header)) return false;
     const indexed = this.index.get(key);
     return indexed !== undefined && haveSameHeader(indexed, header);
@@ -271,7 +276,7 @@ export class KnownRecords {
    * call {@link finishCommit} or {@link onCommitFailed}.
    */
   beforeCommit(group: CommittingKeys, winners: readonly GroupKeyState[]): void {
-    this.#committing = group;
+    this.#committingKeys = group;
     const newKeys: Uint8Array[] = [];
     for (const keyState of winners) if (keyState.stored === undefined) newKeys.push(keyState.key);
     this.sortedKeys.beforeWrite(newKeys);
@@ -280,7 +285,7 @@ export class KnownRecords {
   /** Invalidates the keys of a failed batch, which may or may not be on disk. */
   onCommitFailed(winners: readonly GroupKeyState[]): void {
     this.snapshots?.releaseAll('a write to its disk failed');
-    this.#committing = undefined;
+    this.#committingKeys = undefined;
     for (const { key } of winners) this.index.markUnindexed(key);
     this.#invalidateAllKeys();
   }
@@ -299,8 +304,11 @@ export class KnownRecords {
   }
 
   /** Caches the records that the group has read or written, and ends the commit. */
-  finishCommit(lookedUp: readonly GroupKeyState[], winners: readonly GroupKeyState[]): void {
-    for (const { key, stored, storedBytes, winner } of lookedUp) {
+  finishCommit(
+    keysReadFromDisk: readonly GroupKeyState[],
+    winners: readonly GroupKeyState[],
+  ): void {
+    for (const { key, stored, storedBytes, winner } of keysReadFromDisk) {
       if (stored !== undefined && winner === undefined) this.index.set(key, stored, storedBytes);
     }
     for (const { key, keyHash, stored, storedBytes = stored?.length, winner } of winners) {
@@ -313,13 +321,13 @@ export class KnownRecords {
       );
       // If the old record was cached, cache the new one, so that a frequently read key stays in
       // memory.
-      const keys = this.index.size;
-      const wasCached = stored !== undefined && this.#records.replace(stored, record, keys);
-      if (!wasCached && isReadByNextRound(key, record)) this.#records.add(record, keys);
-      this.#changes.recordChange(keyHash);
+      const keyCount = this.index.size;
+      const wasCached = stored !== undefined && this.#recordCache.replace(stored, record, keyCount);
+      if (!wasCached && isReadByNextRound(key, record)) this.#recordCache.add(record, keyCount);
+      this.#changeTimes.recordChange(keyHash);
     }
     this.sortedKeys.afterWrite();
-    this.#committing = undefined;
+    this.#committingKeys = undefined;
   }
 
   /** Reports that the key's record, which had this header, has been deleted from the disk. */
@@ -328,7 +336,7 @@ export class KnownRecords {
     this.sortedKeys.remove(key);
     // An index load in flight may still come across the record, but it skips unindexed keys.
     if (!this.indexLoader.isComplete) this.index.markUnindexed(key);
-    this.#changes.recordChange(keyHash);
+    this.#changeTimes.recordChange(keyHash);
     this.trees.replace(keyHash, header, undefined);
     this.open.onStored(key, undefined);
   }
@@ -358,7 +366,7 @@ export class KnownRecords {
     // Watches may have missed changes, so end the recording from which they read.
     this.changeBuffer?.end();
     this.#invalidateAllKeys();
-    this.#changes.invalidateReads();
+    this.#changeTimes.invalidateReads();
     this.indexLoader.clear();
     this.trees.clear();
     this.corrupt.clear();
@@ -366,8 +374,8 @@ export class KnownRecords {
 
   /** Empties the index, and starts reloading it in the background. No batch may be in flight. */
   reloadIndex(): void {
-    invariant(this.#committing === undefined, DURING_BATCH);
-    this.#changes.recordAllChanged();
+    invariant(this.#committingKeys === undefined, DURING_BATCH);
+    this.#changeTimes.recordAllChanged();
     this.sortedKeys.clear();
     this.indexLoader.startLoad();
   }
@@ -383,7 +391,7 @@ export class KnownRecords {
   invalidate(key: Uint8Array, keyHash: number): void {
     this.index.markUnindexed(key);
     this.sortedKeys.add(key);
-    this.#changes.recordChange(keyHash);
+    this.#changeTimes.recordChange(keyHash);
   }
 
   #addReleasedBytes(bytes: number): void {
@@ -392,7 +400,7 @@ export class KnownRecords {
 
   #invalidateAllKeys(): void {
     this.lockAges.clear();
-    this.#changes.recordAllChanged();
+    this.#changeTimes.recordAllChanged();
     this.sortedKeys.clear();
   }
 }

@@ -22,7 +22,7 @@ export interface HintSaverOptions {
    * Has `fill` add entries to the next batch that the replica writes to disk. Resolves when that
    * batch is synced.
    */
-  readonly change: (fill: (batch: StoreBatch) => void) => Promise<void>;
+  readonly addToNextBatch: (fill: (batch: StoreBatch) => void) => Promise<void>;
   readonly timers: Timers;
   /** The hints by target node id, including which of them are not on disk yet. */
   readonly targets: ReadonlyMap<string, HintedKeys>;
@@ -44,7 +44,7 @@ export class HintSaver {
     this.#cancelTimer?.();
     await this.#saving;
     // Save until no hint is left unsaved.
-    if (this.#unsavedCount > 0) await this.#save(1).catch(() => {});
+    if (this.#unsavedCount > 0) await this.#saveBatches(1).catch(() => {});
   }
 
   get #unsavedCount(): number {
@@ -68,7 +68,7 @@ export class HintSaver {
 
   async #saveAndReschedule(): Promise<void> {
     try {
-      await this.#save(MAX_HINTS_PER_BATCH);
+      await this.#saveBatches(MAX_HINTS_PER_BATCH);
       this.#isFailing = false;
     } catch {
       // The failure has been logged by `change`. The hints remain flagged as unsaved, and are
@@ -85,7 +85,7 @@ export class HintSaver {
   }
 
   /** Writes one batch, and further ones while at least `minUnsaved` hints are unsaved. */
-  async #save(minUnsaved: number): Promise<void> {
+  async #saveBatches(minUnsaved: number): Promise<void> {
     do await this.#saveBatch();
     while (this.#unsavedCount >= minUnsaved);
   }
@@ -93,7 +93,7 @@ export class HintSaver {
   async #saveBatch(): Promise<void> {
     const taken: (readonly [string, HintMark[]])[] = [];
     try {
-      await this.options.change((batch) => {
+      await this.options.addToNextBatch((batch) => {
         let remaining = MAX_HINTS_PER_BATCH;
         for (const [nodeId, keys] of this.options.targets) {
           const marks = keys.takeUnsaved(remaining);

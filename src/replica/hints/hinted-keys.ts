@@ -21,16 +21,16 @@ export class HintedKeys {
    * The keys in flight. The value is true if the target has missed another write to the key since
    * it was taken, so that the record being sent may be outdated.
    */
-  readonly #sending = new Map<HintMark, boolean>();
+  readonly #inFlight = new Map<HintMark, boolean>();
   readonly #unsaved = new Set<HintMark>();
   /**
    * A long-lived iterator, which keeps its position and also sees keys that are added later. A new
    * iterator for each key would have to skip all the deleted entries.
    */
-  #next = this.#waiting.values();
+  #waitingIterator = this.#waiting.values();
 
   get size(): number {
-    return this.#waiting.size + this.#sending.size;
+    return this.#waiting.size + this.#inFlight.size;
   }
 
   /** The number of hints whose state may differ from the disk. */
@@ -39,15 +39,15 @@ export class HintedKeys {
   }
 
   has(mark: HintMark): boolean {
-    return this.#waiting.has(mark) || this.#sending.has(mark);
+    return this.#waiting.has(mark) || this.#inFlight.has(mark);
   }
 
   /**
    * Records that the target has missed a write to the key. Returns false if a hint already exists.
    */
   add(mark: HintMark): boolean {
-    if (this.#sending.has(mark)) {
-      this.#sending.set(mark, true);
+    if (this.#inFlight.has(mark)) {
+      this.#inFlight.set(mark, true);
       return false;
     }
     if (this.#waiting.has(mark)) return false;
@@ -57,14 +57,14 @@ export class HintedKeys {
 
   /** Returns the key that has waited longest, and marks it as in flight. */
   take(): HintMark | undefined {
-    let next = this.#next.next();
+    let next = this.#waitingIterator.next();
     if (next.done === true) {
-      this.#next = this.#waiting.values();
-      next = this.#next.next();
+      this.#waitingIterator = this.#waiting.values();
+      next = this.#waitingIterator.next();
       if (next.done === true) return undefined;
     }
     this.#waiting.delete(next.value);
-    this.#sending.set(next.value, false);
+    this.#inFlight.set(next.value, false);
     return next.value;
   }
 
@@ -73,23 +73,23 @@ export class HintedKeys {
    * the meantime, requeues it instead and returns false.
    */
   finish(mark: HintMark): boolean {
-    if (this.#sending.get(mark) === true) {
+    if (this.#inFlight.get(mark) === true) {
       this.requeue(mark);
       return false;
     }
-    return this.#sending.delete(mark);
+    return this.#inFlight.delete(mark);
   }
 
   /** Puts a key that could not be delivered back in the queue. */
   requeue(mark: HintMark): void {
-    if (this.#sending.delete(mark)) this.#waiting.add(mark);
+    if (this.#inFlight.delete(mark)) this.#waiting.add(mark);
   }
 
   /** Removes all hints, and returns them. */
   clear(): HintMark[] {
-    const marks = [...this.#waiting, ...this.#sending.keys()];
+    const marks = [...this.#waiting, ...this.#inFlight.keys()];
     this.#waiting.clear();
-    this.#sending.clear();
+    this.#inFlight.clear();
     return marks;
   }
 

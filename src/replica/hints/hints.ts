@@ -115,7 +115,7 @@ export class Hints {
     const marks = keys.map(toLatin1);
     for (const mark of marks) this.#add(nodeId, mark);
     try {
-      await this.options.change((batch) => this.#saver.write(batch, nodeId, marks));
+      await this.options.addToNextBatch((batch) => this.#saver.write(batch, nodeId, marks));
     } catch (error) {
       for (const mark of marks) this.#markUnsaved(nodeId, mark);
       throw error;
@@ -216,15 +216,15 @@ export class Hints {
     this.#saver.saveSoon();
   }
 
-  async #load(tries: number): Promise<void> {
+  async #load(attempt: number): Promise<void> {
     const { timers, log } = this.options;
     try {
       await this.#loadAll();
     } catch (error) {
       log.warn({ event: 'hints.unreadable', err: error }, 'the hints on disk cannot be read');
-      if (tries < MAX_LOAD_ATTEMPTS && !this.#isStopping) {
+      if (attempt < MAX_LOAD_ATTEMPTS && !this.#isStopping) {
         this.#cancelLoad = timers.after(RETRY_MS, () => {
-          this.#loading = this.#load(tries + 1);
+          this.#loading = this.#load(attempt + 1);
         });
         return;
       }

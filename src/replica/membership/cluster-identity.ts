@@ -64,22 +64,23 @@ export type FolderHistory = 'new' | 'whole' | 'forgot' | 'trusted';
  * `currentIncarnation` is the one in which the node starts.
  */
 export function buildStartupIdentity(
-  before: StoredIdentity | undefined,
+  previous: StoredIdentity | undefined,
   history: FolderHistory,
-  current: Uint8Array,
-  found = current,
+  currentIncarnation: Uint8Array,
+  foundIncarnation = currentIncarnation,
 ): StoredIdentity {
-  const incarnation = toHex(current);
-  const { identity = '', votes = NO_VOTES, incarnations = [] } = before ?? {};
-  const all = identity === '' ? [...new Set([...incarnations, toHex(found), incarnation])] : [];
-  const rest = { identity, votes, incarnations: all.slice(-MAX_INCARNATIONS) };
-  if (history === 'trusted') return { ...rest, votesOf: incarnation, votesAreAll: true };
-  if (history === 'forgot') return { ...rest, votesOf: '', votesAreAll: false };
+  const incarnation = toHex(currentIncarnation);
+  const { identity = '', votes = NO_VOTES, incarnations = [] } = previous ?? {};
+  const allIncarnations =
+    identity === '' ? [...new Set([...incarnations, toHex(foundIncarnation), incarnation])] : [];
+  const commonFields = { identity, votes, incarnations: allIncarnations.slice(-MAX_INCARNATIONS) };
+  if (history === 'trusted') return { ...commonFields, votesOf: incarnation, votesAreAll: true };
+  if (history === 'forgot') return { ...commonFields, votesOf: '', votesAreAll: false };
   // Keep what the previous entry says about the votes. Without an entry, the folder is either
   // empty, so that votes may have been lost with an earlier one, or comes from a release that never
   // voted, so that no vote is missing if the folder is intact.
-  const { votesOf = incarnation, votesAreAll = history === 'whole' } = before ?? {};
-  return { ...rest, votesOf, votesAreAll };
+  const { votesOf = incarnation, votesAreAll = history === 'whole' } = previous ?? {};
+  return { ...commonFields, votesOf, votesAreAll };
 }
 
 /**
@@ -104,7 +105,7 @@ export class ClusterIdentity {
   }
 
   /** The cluster's identity, or an empty string while it is unknown. */
-  get known(): string {
+  get id(): string {
     return this.#stored.identity;
   }
 
@@ -125,8 +126,8 @@ export class ClusterIdentity {
 
   /** Records the agreed identity. It is durable at the latest after the next {@link persist}. */
   learn(identity: string): void {
-    if (this.known !== '') return;
-    this.#change({ ...this.#stored, identity, incarnations: [] });
+    if (this.id !== '') return;
+    this.#setStored({ ...this.#stored, identity, incarnations: [] });
     this.persist().catch(() => {});
     this.onKnown();
   }
@@ -138,14 +139,14 @@ export class ClusterIdentity {
   async vote(request: IdentityBallot): Promise<RpcResponse<'vote-identity'> | ReplicaFailure> {
     const { ballot, identity } = request;
     const before = this.#stored.votes;
-    if (this.known !== '') return { kind: 'reply', ...before, decided: this.known };
+    if (this.id !== '') return { kind: 'reply', ...before, decided: this.id };
     // A node whose votes may be incomplete can report them, but not vote. After a data loss, it can
     // do neither.
     if (this.#hasLostData || (ballot !== '' && !this.mayVote)) return MAY_HAVE_VOTED;
     // `voteOn` applies the Paxos acceptor rules, and returns the same object if nothing changes.
     const votes = voteOn(before, ballot, identity === '' ? undefined : { identity });
     if (votes !== before) {
-      this.#change({ ...this.#stored, votes });
+      this.#setStored({ ...this.#stored, votes });
       const failure = await catchWriteFailure(this.persist());
       if (failure !== undefined) return failure;
     }
@@ -161,7 +162,7 @@ export class ClusterIdentity {
     const { promised, accepted, identity } = mergeVotes(this.#stored.votes, reported);
     const votes = { promised, accepted, identity };
     const votesOf = toHex(this.replica.incarnation);
-    this.#change({ ...this.#stored, votes, votesOf, votesAreAll: true });
+    this.#setStored({ ...this.#stored, votes, votesOf, votesAreAll: true });
   }
 
   /** Writes the entry if it has changed. Rejects with a KvError. */
@@ -172,7 +173,7 @@ export class ClusterIdentity {
     if (this.#stored === stored) this.#dirty = false;
   }
 
-  #change(stored: StoredIdentity): void {
+  #setStored(stored: StoredIdentity): void {
     this.#stored = stored;
     this.#dirty = true;
   }

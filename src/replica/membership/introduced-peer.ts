@@ -66,7 +66,7 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
   /** The last known progress of every other node. */
   readonly memory: PeerMemory;
   /** Builds this node's introduction: its own state, and what it remembers of the peer. */
-  readonly introduction: () => Introduction;
+  readonly buildIntroduction: () => Introduction;
   /** Determines whether the peer belongs to this cluster. */
   readonly classify: (other: PeerIdentity) => ClusterAffiliation;
   /** Compares the two nodes' features. Returns a rejection if either is too old for the other. */
@@ -79,9 +79,9 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
    */
   readonly onRefused: (refusal: ReplicaFailure) => void;
   /** Called when the peer has responded to an introduction, whether or not it is serving. */
-  readonly onMet: (response: IntroductionResponse) => void;
+  readonly onIntroductionResponse: (response: IntroductionResponse) => void;
   /** Called once per connection, when the handshake is complete and the peer is serving. */
-  readonly onIntroduced: () => void;
+  readonly onHandshakeComplete: () => void;
 }
 
 /**
@@ -97,26 +97,26 @@ export class IntroducedPeer extends ForwardingPeer {
   protected readonly inner: Peer;
   #closed = false;
   /** The incarnation in which the peer is serving. Undefined until the handshake is complete. */
-  #incarnation: Uint8Array | undefined;
+  #servingIncarnation: Uint8Array | undefined;
   /**
    * Whether the peer has proved, on this connection, to belong to this cluster. Only then are its
    * reports about other nodes trusted.
    */
-  #recognized = false;
+  #isInSameCluster = false;
   #refusal: ReplicaFailure | undefined;
   /** Whether the peer said in its last response to an introduction that it is being rebuilt. */
   #isRebuilding = false;
   /** The cluster identity that the peer sent when it connected. */
   #clusterIdentity = '';
   /** The incarnations that the peer sent last: its own, and those it knows of other nodes. */
-  #incarnations: Incarnations | undefined;
+  #reportedIncarnations: Incarnations | undefined;
   /**
    * The peer's latest commit counter. It is copied to `PeerMemory` only when the next one arrives.
    * The reason is that the latest counter may come from the greeting of a peer that has restarted
    * and lost data. `PeerMemory` must then keep the earlier counter, because the introduction sends
    * it to the peer to reveal the loss.
    */
-  #counter: number | undefined;
+  #commitCounter: number | undefined;
   /** Incremented by each new connection or incarnation, which invalidates earlier introductions. */
   #generation = 0;
   /** Cuts the pause before the next attempt short. Undefined unless a pause is in progress. */
@@ -132,8 +132,8 @@ export class IntroducedPeer extends ForwardingPeer {
       onConnected: () => this.#onConnected(),
       onIncarnations: (incarnations) => this.#onIncarnations(incarnations),
       onCommitCounter: (commitCounter) => {
-        this.#recordCounter();
-        this.#counter = commitCounter;
+        this.#rememberCommitCounter();
+        this.#commitCounter = commitCounter;
       },
     });
   }
@@ -144,12 +144,12 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   override get connected(): boolean {
-    return this.#incarnation !== undefined && this.inner.connected;
+    return this.#servingIncarnation !== undefined && this.inner.connected;
   }
 
   /** Whether the peer is connected and belongs to this cluster, even if it does not serve yet. */
   get reachable(): boolean {
-    return this.#recognized && this.inner.connected;
+    return this.#isInSameCluster && this.inner.connected;
   }
 
   /** The reason, if known, why the two nodes do not work together although they are connected. */
@@ -159,7 +159,7 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /** The peer's latest commit counter. */
   override get seenCommit(): number | undefined {
-    return this.#counter;
+    return this.#commitCounter;
   }
 
   /** The failure that calls get while the connection is open but the handshake is incomplete. */
@@ -168,22 +168,22 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   override apply(call: ApplyCall, slot: number): void {
-    if (this.#incarnation !== undefined) this.inner.apply(call, slot);
+    if (this.#servingIncarnation !== undefined) this.inner.apply(call, slot);
     else this.ports.timers.turn(() => call.onApplied(slot, this.#buildUnavailableFailure()));
   }
 
   override read(call: ReadCall, slot: number, part: 'record' | 'header'): void {
-    if (this.#incarnation !== undefined) this.inner.read(call, slot, part);
+    if (this.#servingIncarnation !== undefined) this.inner.read(call, slot, part);
     else this.ports.timers.turn(() => call.onRead(slot, this.#buildUnavailableFailure()));
   }
 
   override prepare(call: PrepareCall, slot: number): void {
-    if (this.#incarnation !== undefined) this.inner.prepare(call, slot);
+    if (this.#servingIncarnation !== undefined) this.inner.prepare(call, slot);
     else this.ports.timers.turn(() => call.onPrepared(slot, this.#buildUnavailableFailure()));
   }
 
   override async scan(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
-    return this.#incarnation !== undefined
+    return this.#servingIncarnation !== undefined
       ? this.inner.scan(request, deadlineMs)
       : this.#buildUnavailableFailure();
   }
@@ -193,7 +193,7 @@ export class IntroducedPeer extends ForwardingPeer {
     request: RpcRequest<K>,
     deadlineMs: number,
   ): Promise<RpcResponse<K> | ReplicaFailure> {
-    if (this.#incarnation === undefined && !RPC_RULES[kind].beforeIntroduction)
+    if (this.#servingIncarnation === undefined && !RPC_RULES[kind].beforeIntroduction)
       return this.#buildUnavailableFailure();
     return this.inner.callRpc(kind, request, deadlineMs);
   }
@@ -213,7 +213,7 @@ export class IntroducedPeer extends ForwardingPeer {
    */
   announce(): void {
     if (this.#retryNow !== undefined) this.#retryNow();
-    else if (this.#incarnation !== undefined && this.inner.connected) void this.#introduce();
+    else if (this.#servingIncarnation !== undefined && this.inner.connected) void this.#introduce();
   }
 
   /**
@@ -222,13 +222,13 @@ export class IntroducedPeer extends ForwardingPeer {
    * stop, and a new introduction informs it.
    */
   onLaterIncarnation(): void {
-    if (this.#incarnation !== undefined && this.#isSuperseded(this.#incarnation))
+    if (this.#servingIncarnation !== undefined && this.#isSuperseded(this.#servingIncarnation))
       this.#startIntroducing();
   }
 
   /** Stops sending introductions. The connection itself is closed by its owner. */
   close(): void {
-    this.#recordCounter();
+    this.#rememberCommitCounter();
     this.#closed = true;
     this.#retryNow?.();
   }
@@ -240,10 +240,14 @@ export class IntroducedPeer extends ForwardingPeer {
    */
   #onIncarnations(incarnations: Incarnations): void {
     const { incarnation, known } = incarnations;
-    this.#incarnations = incarnations;
-    if (this.#recognized) this.ports.memory.learnAll(known);
-    if (!this.#incarnation || compareIncarnations(incarnation, this.#incarnation) === 0) return;
-    this.#incarnation = undefined;
+    this.#reportedIncarnations = incarnations;
+    if (this.#isInSameCluster) this.ports.memory.learnAll(known);
+    if (
+      !this.#servingIncarnation ||
+      compareIncarnations(incarnation, this.#servingIncarnation) === 0
+    )
+      return;
+    this.#servingIncarnation = undefined;
     if (this.inner.connected) this.#startIntroducing();
   }
 
@@ -252,10 +256,11 @@ export class IntroducedPeer extends ForwardingPeer {
    */
   #onGreeted(clusterIdentity: string): KvError | undefined {
     this.#clusterIdentity = clusterIdentity;
-    this.#recognized = false;
+    this.#isInSameCluster = false;
     this.#refusal = undefined;
-    const own = this.ports.introduction().clusterIdentity ?? '';
-    if (own === '' || clusterIdentity === '' || own === clusterIdentity) return undefined;
+    const ownClusterId = this.ports.buildIntroduction().clusterIdentity ?? '';
+    if (ownClusterId === '' || clusterIdentity === '' || ownClusterId === clusterIdentity)
+      return undefined;
     return new KvError('WRONG_CLUSTER', `this ${this.nodeId} belongs to another cluster`);
   }
 
@@ -265,14 +270,14 @@ export class IntroducedPeer extends ForwardingPeer {
     this.#startIntroducing();
   }
 
-  #recordCounter(): void {
-    if (this.#incarnation === undefined || this.#counter === undefined) return;
-    this.ports.memory.learn(this.nodeId, this.#incarnation, this.#counter);
+  #rememberCommitCounter(): void {
+    if (this.#servingIncarnation === undefined || this.#commitCounter === undefined) return;
+    this.ports.memory.learn(this.nodeId, this.#servingIncarnation, this.#commitCounter);
   }
 
   #startIntroducing(): void {
-    this.#incarnation = undefined;
-    this.#counter = undefined;
+    this.#servingIncarnation = undefined;
+    this.#commitCounter = undefined;
     this.#generation++;
     this.#retryNow?.();
     void this.#keepIntroducing(this.#generation);
@@ -285,8 +290,8 @@ export class IntroducedPeer extends ForwardingPeer {
       const incarnation = await this.#introduce();
       if (!isCurrent()) return;
       if (incarnation !== undefined) {
-        this.#incarnation = incarnation;
-        this.ports.onIntroduced();
+        this.#servingIncarnation = incarnation;
+        this.ports.onHandshakeComplete();
         return;
       }
       // Another process serves under this node's name. If this one kept retrying, it would take
@@ -303,8 +308,8 @@ export class IntroducedPeer extends ForwardingPeer {
    * the commits that this node remembers of it.
    */
   async #introduce(): Promise<Uint8Array | undefined> {
-    const { clock, memory, introduction, onMet } = this.ports;
-    const sent = introduction();
+    const { clock, memory, buildIntroduction, onIntroductionResponse } = this.ports;
+    const sent = buildIntroduction();
     const generation = this.#generation;
     // Send nothing to a node of another cluster. If it runs an earlier release, it would conclude
     // from an introduction that it has lost data.
@@ -313,7 +318,7 @@ export class IntroducedPeer extends ForwardingPeer {
     if (this.#closed || generation !== this.#generation) return undefined;
     if (isReplicaFailure(response)) {
       // STALE may only be due to commits that this node has made since it sent the introduction.
-      return response.code === 'STALE' && isAhead(introduction(), sent)
+      return response.code === 'STALE' && isAhead(buildIntroduction(), sent)
         ? undefined
         : this.refuse(response);
     }
@@ -323,9 +328,9 @@ export class IntroducedPeer extends ForwardingPeer {
     const tooOld = this.ports.checkFeatures(response);
     if (tooOld !== undefined) return this.refuse(tooOld);
     this.#refusal = undefined;
-    if (affiliation === 'member') this.#recognize();
+    if (affiliation === 'member') this.#markInSameCluster();
     this.#isRebuilding = response.state === 'refilling';
-    onMet(response);
+    onIntroductionResponse(response);
     if (affiliation !== 'member' || response.state !== 'serving') return undefined;
     // The peer lacks commits that this node remembers, was told so, and still claims to be serving.
     // Do not rely on it.
@@ -348,8 +353,8 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /** Returns whether the peer's greeting shows that it belongs to another cluster. */
   #isOfOtherCluster(selfId: string): boolean {
-    if (this.#incarnations === undefined || this.#recognized) return false;
-    const { incarnation, known } = this.#incarnations;
+    if (this.#reportedIncarnations === undefined || this.#isInSameCluster) return false;
+    const { incarnation, known } = this.#reportedIncarnations;
     const remembers = known.find(({ nodeId }) => nodeId === selfId)?.incarnation;
     const clusterIdentity = this.#clusterIdentity;
     return this.#classify({ incarnation, remembers, clusterIdentity }) === 'foreign';
@@ -359,10 +364,11 @@ export class IntroducedPeer extends ForwardingPeer {
     return refused('WRONG_CLUSTER', `this ${this.nodeId} belongs to another cluster`);
   }
 
-  #recognize(): void {
-    if (this.#recognized) return;
-    this.#recognized = true;
-    if (this.#incarnations !== undefined) this.ports.memory.learnAll(this.#incarnations.known);
+  #markInSameCluster(): void {
+    if (this.#isInSameCluster) return;
+    this.#isInSameCluster = true;
+    if (this.#reportedIncarnations !== undefined)
+      this.ports.memory.learnAll(this.#reportedIncarnations.known);
     this.ports.onReachable();
   }
 
@@ -373,14 +379,14 @@ export class IntroducedPeer extends ForwardingPeer {
   refuse(failure: ReplicaFailure): undefined {
     // Ignore a transient failure after the handshake, which comes from `announce`. The nodes still
     // work together, and nothing would ever clear the recorded reason.
-    if (this.#incarnation !== undefined && !needsOperator(failure)) return undefined;
+    if (this.#servingIncarnation !== undefined && !needsOperator(failure)) return undefined;
     const isNewReason = this.#refusal?.message !== failure.message;
     this.#refusal = failure;
     if (!needsOperator(failure)) return undefined;
-    this.#recognized = false;
+    this.#isInSameCluster = false;
     if (isNewReason) this.ports.onRefused(failure);
     // The handshake completed before the rejection was known, so repeat it.
-    if (this.#incarnation !== undefined) this.#startIntroducing();
+    if (this.#servingIncarnation !== undefined) this.#startIntroducing();
     return undefined;
   }
 

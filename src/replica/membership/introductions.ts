@@ -32,12 +32,12 @@ export interface IntroducedReplica extends RpcServer {
   /** Whether this node may serve, and its own progress. */
   readonly servingState: ServingState;
   /** The last known progress of every other node. */
-  readonly memory: PeerMemory;
+  readonly peerMemory: PeerMemory;
   /** The random id that tells this cluster from others. */
   readonly clusterIdentity: ClusterIdentity;
   /** The features of this node's release, by which nodes check that they are compatible. */
   readonly features: NodeFeatures;
-  readonly list: MemberListStore;
+  readonly memberList: MemberListStore;
   /** A random id of this process. It is named for its other use, in the versions of writes. */
   readonly writer: string;
 }
@@ -51,7 +51,7 @@ export class Introductions {
     private readonly replica: IntroducedReplica,
     private readonly commit: GroupCommit,
   ) {
-    replica.registerHandler('introduce', async (request) => this.introduce(request));
+    replica.registerHandler('introduce', async (request) => this.handleIntroduction(request));
     replica.registerHandler('record-incarnation', (request) => this.recordIncarnation(request));
   }
 
@@ -61,7 +61,7 @@ export class Introductions {
    */
   get incarnations(): Incarnations {
     const { incarnation } = this.replica.servingState;
-    const { known } = this.replica.memory;
+    const { known } = this.replica.peerMemory;
     if (this.#incarnations?.incarnation !== incarnation || this.#incarnations.known !== known) {
       this.#incarnations = { incarnation, known };
     }
@@ -77,34 +77,34 @@ export class Introductions {
       start: processId,
       // The commit counters at this node's recent restarts, which show the commits that it lacks.
       starts: servingState.starts,
-      ...this.#describeTo(peerId),
+      ...this.#buildCommonFields(peerId),
     };
   }
 
   /** Handles another node's introduction, and returns this node's side of the handshake. */
-  introduce(request: RpcRequest<'introduce'>): RpcResponse<'introduce'> {
+  handleIntroduction(request: RpcRequest<'introduce'>): RpcResponse<'introduce'> {
     // If the sender remembers more progress than this node has, this call stops it from serving.
     // The sender's own progress is not recorded here: only serving nodes have data to lose, and the
     // request does not say whether the sender is serving.
-    this.replica.servingState.checkRememberedProgress(request.nodeId, request.remembers);
-    const { list, servingState } = this.replica;
+    this.replica.servingState.detectDataLoss(request.nodeId, request.remembers);
+    const { memberList, servingState } = this.replica;
     return {
       kind: 'reply',
-      ...this.#describeTo(request.nodeId),
+      ...this.#buildCommonFields(request.nodeId),
       state: servingState.state,
       // The presence of this field tells the sender that the membership may have changed.
-      ...(list.mayHaveChanged && {
-        listVersion: Math.max(list.layout.list.version, MIN_REPORTED_LIST_VERSION),
+      ...(memberList.mayHaveChanged && {
+        listVersion: Math.max(memberList.layout.list.version, MIN_REPORTED_LIST_VERSION),
       }),
     };
   }
 
   /** Builds the fields that an introduction and its response have in common. */
-  #describeTo(peerId: string) {
-    const { servingState, clusterIdentity, features, memory } = this.replica;
+  #buildCommonFields(peerId: string) {
+    const { servingState, clusterIdentity, features, peerMemory } = this.replica;
     // The peer's progress as this node last saw it, if it has ever met the peer.
-    const remembers = memory.of(peerId);
-    const identityAndFeatures = { clusterIdentity: clusterIdentity.known, features: features.own };
+    const remembers = peerMemory.of(peerId);
+    const identityAndFeatures = { clusterIdentity: clusterIdentity.id, features: features.report };
     return { ...servingState.progress, ...identityAndFeatures, ...(remembers && { remembers }) };
   }
 
@@ -117,11 +117,11 @@ export class Introductions {
     request: RpcRequest<'record-incarnation'>,
   ): Promise<Done | ReplicaFailure> {
     const { nodeId, incarnation } = request;
-    const remembered = this.replica.memory.of(nodeId);
+    const remembered = this.replica.peerMemory.of(nodeId);
     if (remembered !== undefined && compareIncarnations(incarnation, remembered.incarnation) < 0) {
       return refused('STALE', `a later incarnation of ${nodeId} is known here`);
     }
-    this.replica.memory.learn(nodeId, incarnation, NO_COMMIT_SEEN);
+    this.replica.peerMemory.learn(nodeId, incarnation, NO_COMMIT_SEEN);
     return (await catchWriteFailure(this.persist())) ?? DONE;
   }
 
@@ -129,10 +129,10 @@ export class Introductions {
   async persist(): Promise<void> {
     try {
       // `seal` adds a checksum.
-      await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.replica.memory.encode()));
+      await this.commit.putMeta(PEERS_KEY, seal(PEERS_KEY, this.replica.peerMemory.encode()));
     } catch (error) {
       // `encode` has marked the entries as saved, so undo that.
-      this.replica.memory.markDirty();
+      this.replica.peerMemory.markDirty();
       throw error;
     }
   }

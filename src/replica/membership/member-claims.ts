@@ -39,9 +39,9 @@ export interface ClaimPorts {
    * Returns whether this node started with an empty folder and has not served yet. It then knows
    * other members only by their addresses.
    */
-  readonly isNew: () => boolean;
+  readonly isSelfNew: () => boolean;
   /** Tells whether a node belongs to this cluster. */
-  readonly recognition: PeerClassifier;
+  readonly classifier: PeerClassifier;
   /** The last known incarnation and commit of every other node. */
   readonly memory: PeerMemory;
   readonly clock: Clock;
@@ -86,10 +86,10 @@ export class MemberClaims {
    * process's folder lacks.
    */
   async check(claim: Introduction): Promise<ReplicaFailure | undefined> {
-    const { recognition, selfId, isNew, addressOf } = this.ports;
+    const { classifier, selfId, isSelfNew, addressOf } = this.ports;
     const { nodeId } = claim;
     const identity = { ...claim, remembers: claim.remembers?.incarnation };
-    if (recognition.classify(identity) === 'foreign') {
+    if (classifier.classify(identity) === 'foreign') {
       return refused(
         'WRONG_CLUSTER',
         `${selfId} belongs to a different cluster than this ${nodeId}`,
@@ -102,13 +102,15 @@ export class MemberClaims {
         const where = `${nodeId} was last at ${addressOf(nodeId)}`;
         return this.#refuseCopy(claim, `${where}, with newer data than this folder has`);
       }
-      return isNew() || !this.#isGone(claim) ? this.#refuseAsNotReached(nodeId) : undefined;
+      return isSelfNew() || !this.#trackClaimUntilGone(claim)
+        ? this.#refuseAsNotReached(nodeId)
+        : undefined;
     }
     this.#newcomers.delete(nodeId);
     // A process responds at the known address. Usually, it is the claimant itself.
     if (isSameProcess(incumbent, claim)) return undefined;
-    if (isNew()) return this.#refuseAsNotReached(nodeId);
-    if (this.#isSuperseded(incumbent, claim)) return undefined;
+    if (isSelfNew()) return this.#refuseAsNotReached(nodeId);
+    if (this.#isIncumbentImpostor(incumbent, claim)) return undefined;
     const clash = `${nodeId} is already serving at ${addressOf(nodeId)}`;
     // Older releases, which send no address, refrain from serving only if they get LOCKED.
     return claim.address !== undefined && this.#hasOldFolder(claim)
@@ -151,7 +153,7 @@ export class MemberClaims {
    * would receive the member's data and take its place. A process without the member's folder must
    * therefore keep repeating its claim for RECONNECT_MS, and its first claim is recorded here.
    */
-  #isGone({ nodeId, incarnation, start = toHex(incarnation) }: Introduction): boolean {
+  #trackClaimUntilGone({ nodeId, incarnation, start = toHex(incarnation) }: Introduction): boolean {
     const { clock, memory } = this.ports;
     const nowMs = clock.monotonicMs();
     const remembered = memory.of(nodeId)?.incarnation;
@@ -170,7 +172,7 @@ export class MemberClaims {
    * Returns whether the claimant is the real member and the incumbent is not, because only the
    * claimant has the incarnation that this node remembers.
    */
-  #isSuperseded(incumbent: PingResponse, { nodeId, incarnation }: Introduction): boolean {
+  #isIncumbentImpostor(incumbent: PingResponse, { nodeId, incarnation }: Introduction): boolean {
     const remembered = this.ports.memory.of(nodeId)?.incarnation;
     return (
       remembered !== undefined &&

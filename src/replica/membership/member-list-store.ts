@@ -157,21 +157,22 @@ export class MemberListStore {
   async learn(list: MemberList): Promise<void> {
     if (list.version <= this.#layout.list.version) return;
     const { nodeId, servingState } = this.replica;
-    await this.#update((own) => {
-      if (list.version <= this.#layout.list.version) return own;
+    await this.#update((current) => {
+      if (list.version <= this.#layout.list.version) return current;
       // A node without data can adopt any list. A node with data must check the list's rescues: it
       // has to include all that this node knows, and a newer one may have excluded this node.
       const hasData = this.isLost || (!servingState.isNew && servingState.state !== 'refilling');
-      if (hasData && !descendsFrom(list, own.list)) {
+      if (hasData && !descendsFrom(list, current.list)) {
         throw new KvError(
           'WRONG_CLUSTER',
           `${nodeId} and the other node went through different rescues, and are now separate clusters; stop one of them`,
         );
       }
-      if (hasData && isLostSince(own.list, list, nodeId)) return { ...own, rescuedList: list };
+      if (hasData && isLostSince(current.list, list, nodeId))
+        return { ...current, rescuedList: list };
       return {
         list,
-        places: advancePartitionStates(own.places, own.list, new Layout(list), nodeId),
+        places: advancePartitionStates(current.places, current.list, new Layout(list), nodeId),
         votes: NO_LIST_VOTES,
       };
     });
@@ -182,7 +183,7 @@ export class MemberListStore {
    * KvError.
    */
   async persist(): Promise<void> {
-    if (!this.#isOnDisk) await this.#update((own) => ({ ...own }));
+    if (!this.#isOnDisk) await this.#update((current) => ({ ...current }));
   }
 
   /**
@@ -203,28 +204,30 @@ export class MemberListStore {
    */
   async vote(version: number, { ballot, proposal }: ListBallot): Promise<ListVotes | undefined> {
     let votes: ListVotes | undefined;
-    const isDone = await this.#update((own) => {
-      if (!this.mayVote(version)) return own;
-      votes = voteOn(own.votes, ballot, proposal && { proposal });
-      return votes === own.votes ? own : { ...own, votes };
+    const isSameIncarnation = await this.#update((current) => {
+      if (!this.mayVote(version)) return current;
+      votes = voteOn(current.votes, ballot, proposal && { proposal });
+      return votes === current.votes ? current : { ...current, votes };
     });
-    return isDone ? votes : undefined;
+    return isSameIncarnation ? votes : undefined;
   }
 
   /**
    * After a data loss, adopts the other nodes' votes and marks all of this node's partitions as
    * lacking. Returns false if the list has changed, or data was lost again, in the meantime.
    */
-  async recover(layout: Layout, others: readonly ListVotes[]): Promise<boolean> {
+  async recover(layout: Layout, otherNodesVotes: readonly ListVotes[]): Promise<boolean> {
     const { nodeId, servingState } = this.replica;
     const { incarnation } = servingState;
     const { list } = layout;
     const places = buildPartitionStates(layout, nodeId, 'lacking');
-    const isDone = await this.#update((own) =>
-      own.list === list ? { list, places, votes: mergeVotes(own.votes, others) } : own,
+    const isSameIncarnation = await this.#update((current) =>
+      current.list === list
+        ? { list, places, votes: mergeVotes(current.votes, otherNodesVotes) }
+        : current,
     );
     this.#recovered = { list, incarnation };
-    return isDone && this.#layout === layout;
+    return isSameIncarnation && this.#layout === layout;
   }
 
   /**
@@ -236,15 +239,15 @@ export class MemberListStore {
     partitions: readonly number[],
     state: PartitionState,
   ): Promise<void> {
-    await this.#update((own) =>
-      own.list === layout.list
+    await this.#update((current) =>
+      current.list === layout.list
         ? {
-            ...own,
-            places: own.places.map((previous, index) =>
+            ...current,
+            places: current.places.map((previous, index) =>
               partitions.includes(index) ? state : previous,
             ),
           }
-        : own,
+        : current,
     );
   }
 
@@ -253,18 +256,18 @@ export class MemberListStore {
    * nothing. Returns false if the node's incarnation has changed in the meantime, which means that
    * it has lost data.
    */
-  async #update(change: (own: StoredList) => StoredList): Promise<boolean> {
+  async #update(change: (current: StoredList) => StoredList): Promise<boolean> {
     const { servingState, clusterIdentity } = this.replica;
     const { incarnation } = servingState;
     await this.commit.runExclusive(async (batch) => {
       const stored = servingState.incarnation === incarnation ? change(this.#stored) : this.#stored;
       if (stored === this.#stored) return undefined;
       // Until the node knows its cluster identity, the list may have come from a wrong address.
-      const isWritten = clusterIdentity.known !== '';
-      if (isWritten) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
+      const shouldWrite = clusterIdentity.id !== '';
+      if (shouldWrite) batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, stored));
       // This callback runs once the batch is on disk.
       return () => {
-        this.#isOnDisk = isWritten;
+        this.#isOnDisk = shouldWrite;
         this.#adopt(stored);
       };
     });

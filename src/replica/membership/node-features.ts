@@ -75,7 +75,7 @@ export class NodeFeatures {
   }
 
   /** The features reported to other nodes and operators. `final` has only what is on disk. */
-  get own(): Features {
+  get report(): Features {
     return { knows: this.knows, needs: this.needs, final: this.#onDisk.final };
   }
 
@@ -85,7 +85,7 @@ export class NodeFeatures {
   }
 
   /** Returns the features that a member supported at its last handshake, if there has been one. */
-  knownBy(nodeId: string): readonly string[] | undefined {
+  featuresSupportedBy(nodeId: string): readonly string[] | undefined {
     return nodeId === this.replica.nodeId ? this.knows : this.#peerFeatures.get(nodeId);
   }
 
@@ -102,8 +102,8 @@ export class NodeFeatures {
     if (refusal !== undefined) return refusal;
     // Adopt features only from a node with the same cluster id. A node of another cluster, reached
     // through a wrong address, must not finalize this cluster's upgrade.
-    const { known } = this.replica.clusterIdentity;
-    if (known !== '' && clusterIdentity === known && this.#merge(features)) {
+    const { id } = this.replica.clusterIdentity;
+    if (id !== '' && clusterIdentity === id && this.#merge(features)) {
       // If this fails, maintenance/bootstrap/bootstrap.ts calls it again.
       this.persist().catch(() => {});
     }
@@ -133,7 +133,7 @@ export class NodeFeatures {
   async #handleFinalize(
     step: FinalizedFeatures,
   ): Promise<RpcResponse<'finalize'> | ReplicaFailure> {
-    if (this.replica.clusterIdentity.known === '') {
+    if (this.replica.clusterIdentity.id === '') {
       return refused('UNAVAILABLE', 'it does not know the identity of the cluster yet');
     }
     const refusal = this.#checkSupported(step);
@@ -144,7 +144,7 @@ export class NodeFeatures {
     this.#merge(step);
     const failure = await catchWriteFailure(this.persist());
     if (failure !== undefined) return failure;
-    return { kind: 'reply', features: this.own, isNew: this.isNew };
+    return { kind: 'reply', features: this.report, isNew: this.isNew };
   }
 
   /** Returns a rejection if this node's release lacks a feature that either side needs. */

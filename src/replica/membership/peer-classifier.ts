@@ -39,18 +39,20 @@ export class PeerClassifier {
     remembers,
     clusterIdentity = '',
   }: PeerIdentity): ClusterAffiliation {
-    const own = this.identity.known;
+    const ownIdentity = this.identity.id;
     // If both nodes know their cluster's identity (it is not empty), that decides it.
-    if (own !== '' && clusterIdentity !== '') return own === clusterIdentity ? 'member' : 'foreign';
+    if (ownIdentity !== '' && clusterIdentity !== '')
+      return ownIdentity === clusterIdentity ? 'member' : 'foreign';
     // Incarnations are random, so a node never remembers one from another cluster.
-    const remembered = this.memory.of(nodeId)?.incarnation;
+    const rememberedOfOther = this.memory.of(nodeId)?.incarnation;
     const haveMet =
-      this.identity.incarnations.some((one) => isSame(one, remembers)) ||
-      isSame(incarnation, remembered);
+      this.identity.incarnations.some((ownIncarnation) =>
+        isSameIncarnation(ownIncarnation, remembers),
+      ) || isSameIncarnation(incarnation, rememberedOfOther);
     // Each node remembers a different folder under the other's name.
-    if (!haveMet && remembers !== undefined && remembered !== undefined) return 'foreign';
+    if (!haveMet && remembers !== undefined && rememberedOfOther !== undefined) return 'foreign';
     // The other node knows no identity yet, and nothing suggests that it is foreign.
-    if (own !== '' || clusterIdentity === '') return 'member';
+    if (ownIdentity !== '' || clusterIdentity === '') return 'member';
     // Only the other node knows an identity. Adopt it only if the two have met before.
     if (!haveMet) return 'unsure';
     this.identity.learn(clusterIdentity);
@@ -58,6 +60,6 @@ export class PeerClassifier {
   }
 }
 
-function isSame(incarnation: Uint8Array, remembered: Uint8Array | undefined): boolean {
+function isSameIncarnation(incarnation: Uint8Array, remembered: Uint8Array | undefined): boolean {
   return remembered !== undefined && compareIncarnations(incarnation, remembered) === 0;
 }

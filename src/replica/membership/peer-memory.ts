@@ -31,12 +31,12 @@ export class PeerMemory {
    * `self` is this node's id. It is excluded from {@link known}, but tracked by {@link changedAt}.
    */
   constructor(
-    private readonly self: string,
+    private readonly selfId: string,
     encoded?: Uint8Array,
   ) {
     if (encoded === undefined) return;
-    const lines = JSON.parse(Buffer.from(encoded).toString()) as [string, string, number][];
-    for (const [nodeId, hex, commitCounter] of lines) {
+    const entries = JSON.parse(Buffer.from(encoded).toString()) as [string, string, number][];
+    for (const [nodeId, hex, commitCounter] of entries) {
       const incarnation = Uint8Array.from(Buffer.from(hex, 'hex'));
       if (incarnation.length === INCARNATION_BYTES)
         this.#nodes.set(nodeId, { incarnation, commitCounter });
@@ -60,7 +60,7 @@ export class PeerMemory {
   /** The incarnations of the other nodes. This is the same array until one of them changes. */
   get known(): Incarnations['known'] {
     this.#known ??= [...this.#nodes]
-      .filter(([nodeId]) => nodeId !== this.self)
+      .filter(([nodeId]) => nodeId !== this.selfId)
       .map(([nodeId, { incarnation }]) => ({ nodeId, incarnation }));
     return this.#known;
   }
@@ -91,17 +91,17 @@ export class PeerMemory {
   /** Records the incarnations that another node has reported. */
   learnAll(known: Incarnations['known']): void {
     for (const { nodeId, incarnation } of known) {
-      if (nodeId !== this.self) this.learn(nodeId, incarnation, NO_COMMIT_SEEN);
+      if (nodeId !== this.selfId) this.learn(nodeId, incarnation, NO_COMMIT_SEEN);
     }
   }
 
   /** Serializes all entries for the disk, and clears `dirty`. */
   encode(): Uint8Array {
     this.dirty = false;
-    const lines = [...this.#nodes]
-      .filter(([nodeId]) => nodeId !== this.self)
+    const entries = [...this.#nodes]
+      .filter(([nodeId]) => nodeId !== this.selfId)
       .map(([nodeId, node]) => [nodeId, toHex(node.incarnation), node.commitCounter]);
-    return Buffer.from(JSON.stringify(lines), 'utf8');
+    return Buffer.from(JSON.stringify(entries), 'utf8');
   }
 
   /** Call this if the result of {@link encode} did not reach the disk. */
@@ -111,9 +111,9 @@ export class PeerMemory {
 }
 
 /** Returns whether a node is remembered with more progress than it has, and so has lost data. */
-export function isAhead(remembered: CommitProgress, own: CommitProgress): boolean {
-  const order = compareIncarnations(remembered.incarnation, own.incarnation);
-  return order > 0 || (order === 0 && remembered.commitCounter > own.commitCounter);
+export function isAhead(remembered: CommitProgress, actual: CommitProgress): boolean {
+  const order = compareIncarnations(remembered.incarnation, actual.incarnation);
+  return order > 0 || (order === 0 && remembered.commitCounter > actual.commitCounter);
 }
 
 /**
@@ -123,9 +123,9 @@ export function isAhead(remembered: CommitProgress, own: CommitProgress): boolea
  */
 export function hasLostCommits(
   remembered: CommitProgress,
-  own: CommitProgress,
+  actual: CommitProgress,
   starts: readonly NodeStartRecord[],
 ): boolean {
-  const isSame = compareIncarnations(remembered.incarnation, own.incarnation) === 0;
-  return isAhead(remembered, own) || (isSame && lacksCommit(starts, remembered.commitCounter));
+  const isSame = compareIncarnations(remembered.incarnation, actual.incarnation) === 0;
+  return isAhead(remembered, actual) || (isSame && lacksCommit(starts, remembered.commitCounter));
 }

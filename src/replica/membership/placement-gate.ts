@@ -73,7 +73,7 @@ export class PlacementGate {
     return this.checkCall(call, 'fill');
   }
 
-  checkSet(
+  checkPartitions(
     partitions: PartitionSet,
     version: number,
     use: PartitionUse,
@@ -91,15 +91,17 @@ export class PlacementGate {
   checkRpc(kind: RpcKind, request: object): ReplicaFailure | undefined {
     const use = RPC_RULES[kind].placement;
     if (use === undefined) return undefined;
-    const placed = request as PartitionRpc & { readonly watched?: boolean };
-    const version = placed.placementVersion;
+    const partitionRequest = request as PartitionRpc & { readonly watched?: boolean };
+    const version = partitionRequest.placementVersion;
     const partitions =
-      'partitions' in placed ? placed.partitions : toPartitionSet([placed.partition]);
+      'partitions' in partitionRequest
+        ? partitionRequest.partitions
+        : toPartitionSet([partitionRequest.partition]);
     // `watched` marks an anti-entropy comparison on which watches rely. They assume that it covered
     // all partitions that the two nodes share, so refuse any list from before the last move.
-    if (placed.watched === true && version < this.list.layout.placement.version)
+    if (partitionRequest.watched === true && version < this.list.layout.placement.version)
       return OUTDATED_LIST;
-    return this.checkSet(partitions, version, use);
+    return this.checkPartitions(partitions, version, use);
   }
 
   /**

@@ -15,9 +15,9 @@ import { readWallMs } from '../../core/records/version.js';
  */
 export class DropTimes {
   /** The time of each segment. Undefined as long as they all equal `earliestMs`. */
-  #segments: Float64Array | undefined;
+  #segmentTimes: Float64Array | undefined;
   /** See {@link trackValues}. */
-  #values: DropTimes | undefined;
+  #expiringValueTimes: DropTimes | undefined;
 
   /** `earliestMs` is the partition's drop time, or Infinity if no record can be dropped. */
   constructor(public earliestMs = Infinity) {}
@@ -33,7 +33,7 @@ export class DropTimes {
     const times = this.#times;
     times[segment] = Math.min(times[segment] as number, wallMs);
     this.earliestMs = Math.min(this.earliestMs, wallMs);
-    if (!isTombstone(record)) this.#values?.track(segment, record);
+    if (!isTombstone(record)) this.#expiringValueTimes?.track(segment, record);
   }
 
   /**
@@ -43,11 +43,11 @@ export class DropTimes {
    * one, and is discarded when the horizon has advanced.
    */
   trackValues(): DropTimes {
-    if (this.#values === undefined) {
-      this.#values = new DropTimes(this.earliestMs);
-      this.#values.#segments = this.#segments?.slice();
+    if (this.#expiringValueTimes === undefined) {
+      this.#expiringValueTimes = new DropTimes(this.earliestMs);
+      this.#expiringValueTimes.#segmentTimes = this.#segmentTimes?.slice();
     }
-    return this.#values;
+    return this.#expiringValueTimes;
   }
 
   /**
@@ -73,7 +73,7 @@ export class DropTimes {
     } catch (error) {
       // The true times are unknown now, so fall back to the partition's, which is never too high.
       for (const segment of segments) times[segment] = this.earliestMs;
-      this.#values = undefined;
+      this.#expiringValueTimes = undefined;
       throw error;
     }
   }
@@ -85,7 +85,7 @@ export class DropTimes {
   raise(): void {
     const earliestMs = this.#times.reduce((min, wallMs) => Math.min(min, wallMs));
     this.earliestMs = Math.max(this.earliestMs, earliestMs);
-    this.#values = undefined;
+    this.#expiringValueTimes = undefined;
   }
 
   /**
@@ -93,10 +93,10 @@ export class DropTimes {
    */
   clear(): void {
     this.earliestMs = Infinity;
-    this.#values = undefined;
+    this.#expiringValueTimes = undefined;
   }
 
   get #times(): Float64Array {
-    return (this.#segments ??= new Float64Array(SEGMENTS).fill(this.earliestMs));
+    return (this.#segmentTimes ??= new Float64Array(SEGMENTS).fill(this.earliestMs));
   }
 }

@@ -59,7 +59,7 @@ export class TreeRpcHandler {
   #leasedTo = '';
   #leaseEndsMs = 0;
   /** The number of comparisons in flight that this node has started itself. */
-  #exchanges = 0;
+  #ownComparisons = 0;
 
   constructor(private readonly options: TreeRpcHandlerOptions) {
     const { replica } = options;
@@ -72,11 +72,11 @@ export class TreeRpcHandler {
    * Records that this node has started a comparison of its own, which lasts until the returned
    * function is called. Other nodes get `busy` in the meantime.
    */
-  beginExchange(): () => void {
-    this.#exchanges += 1;
+  beginOwnComparison(): () => void {
+    this.#ownComparisons += 1;
     let ended = false;
     return () => {
-      if (!ended) this.#exchanges -= 1;
+      if (!ended) this.#ownComparisons -= 1;
       ended = true;
     };
   }
@@ -104,7 +104,7 @@ export class TreeRpcHandler {
       ...watchFields,
     } as const;
     if (!trees.ready) return { ...baseResponse, digests: NO_BYTES };
-    if (Buffer.compare(trees.combined(partitions), combined) === 0) {
+    if (Buffer.compare(trees.combinedDigest(partitions), combined) === 0) {
       return { ...baseResponse, equal: true, digests: NO_BYTES };
     }
     if (!takes && this.#isBusyFor(from)) return { ...baseResponse, busy: true, digests: NO_BYTES };
@@ -117,7 +117,7 @@ export class TreeRpcHandler {
    */
   async segments(request: RpcBody<'segments'>): Promise<RpcResponse<'segments'> | ReplicaFailure> {
     const { from, partition, groups, wide } = request;
-    if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
+    if (!isValidIndex(partition, PARTITIONS)) return outOfBounds('partition');
     if (groups.length > GROUPS || groups.some((group) => group >= GROUPS)) {
       return outOfBounds('groups');
     }
@@ -138,9 +138,9 @@ export class TreeRpcHandler {
    */
   async keys(request: RpcBody<'keys'>): Promise<KeysResponse | ReplicaFailure> {
     const { from, partition, segments } = request;
-    if (!isBelow(partition, PARTITIONS)) return outOfBounds('partition');
+    if (!isValidIndex(partition, PARTITIONS)) return outOfBounds('partition');
     const isAscending = segments.every(
-      (one, i) => isBelow(one, SEGMENTS) && one > (segments[i - 1] ?? -1),
+      (segment, i) => isValidIndex(segment, SEGMENTS) && segment > (segments[i - 1] ?? -1),
     );
     if (segments.length === 0 || !isAscending) return outOfBounds('segments');
     if (!this.options.known.trees.ready) return REBUILDING;
@@ -172,8 +172,8 @@ export class TreeRpcHandler {
       for (const entryKey of entries) listed.push(entryKey);
       segmentsListed += 1;
     }
-    const { unread, ...found } = await this.#readHeaders(listed, committed);
-    if (unread !== undefined) segmentsListed = segments.indexOf(unread);
+    const { firstUnreadSegment, ...found } = await this.#readHeaders(listed, committed);
+    if (firstUnreadSegment !== undefined) segmentsListed = segments.indexOf(firstUnreadSegment);
     return { kind: 'reply', ...found, listed: segmentsListed, committed };
   }
 
@@ -184,7 +184,9 @@ export class TreeRpcHandler {
   async #readHeaders(
     entries: readonly Uint8Array[],
     committed: Uint8Array,
-  ): Promise<Pick<KeysResponse, 'keys' | 'headers' | 'corrupt'> & { readonly unread?: number }> {
+  ): Promise<
+    Pick<KeysResponse, 'keys' | 'headers' | 'corrupt'> & { readonly firstUnreadSegment?: number }
+  > {
     const keys: Uint8Array[] = [];
     const headers: Uint8Array[] = [];
     const corrupt: Uint8Array[] = [];
@@ -193,7 +195,7 @@ export class TreeRpcHandler {
     const { store, known } = this.options;
     for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {
       if (segmentOfEntry(entryKey) !== segment && bytes > MAX_READ_BYTES) {
-        return { keys, headers, corrupt, unread: segmentOfEntry(entryKey) };
+        return { keys, headers, corrupt, firstUnreadSegment: segmentOfEntry(entryKey) };
       }
       segment = segmentOfEntry(entryKey);
       if (record instanceof Uint8Array) bytes += record.length;
@@ -217,12 +219,12 @@ export class TreeRpcHandler {
     // The lease holder may continue. All others must wait, including this node's own comparison.
     if (this.options.clock.monotonicMs() < this.#leaseEndsMs) return from !== this.#leasedTo;
     if (from === this.options.replica.nodeId) return false;
-    return this.#exchanges > 0 || this.isCatchingUp(from);
+    return this.#ownComparisons > 0 || this.isCatchingUp(from);
   }
 
   #extendLease(from: string): void {
     // This node's own comparison needs no lease, because it ends explicitly: see
-    // {@link beginExchange}.
+    // {@link beginOwnComparison}.
     if (from === this.options.replica.nodeId) return;
     // Grant no lease while this replica has corrupt records. A node that is rebuilding from it
     // compares repeatedly until they are repaired, and would lock out all other nodes.
@@ -232,6 +234,6 @@ export class TreeRpcHandler {
   }
 }
 
-function isBelow(value: number, bound: number): boolean {
+function isValidIndex(value: number, bound: number): boolean {
   return Number.isInteger(value) && value >= 0 && value < bound;
 }

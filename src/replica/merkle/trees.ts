@@ -164,7 +164,7 @@ export class Trees {
   }
 
   /** Starts a recount of the partition's records, and invalidates any unfinished one. */
-  recount(partition: number): Recount {
+  startRecount(partition: number): Recount {
     if (this.#recount) this.#recount.isValid = false;
     return (this.#recount = new Recount(partition));
   }
@@ -188,7 +188,7 @@ export class Trees {
   }
 
   /** Returns a single digest for all these partitions. */
-  combined(partitions: PartitionSet): Uint8Array {
+  combinedDigest(partitions: PartitionSet): Uint8Array {
     return combineDigests(partitions, this.digests(partitions));
   }
 

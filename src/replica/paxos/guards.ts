@@ -42,7 +42,7 @@ export class Guards {
   /** Whether a guard has passed for a record that is not yet known to be on disk. */
   isAnyUnsynced = false;
   /** For each partition, the lowest `seenCommit` that a guard may have. Lower ones have expired. */
-  readonly #validFrom: Float64Array;
+  readonly #minSeenCommit: Float64Array;
 
   /**
    * `commitCounter` is the counter at startup, which is above any that the data folder had before.
@@ -51,7 +51,7 @@ export class Guards {
     private readonly deps: GuardDeps,
     commitCounter: number,
   ) {
-    this.#validFrom = new Float64Array(PARTITIONS).fill(commitCounter);
+    this.#minSeenCommit = new Float64Array(PARTITIONS).fill(commitCounter);
   }
 
   /**
@@ -60,7 +60,7 @@ export class Guards {
    */
   expire(partitions: PartitionSet, commitCounter: number): void {
     for (const partition of listPartitions(partitions))
-      this.#validFrom[partition] = commitCounter + 1;
+      this.#minSeenCommit[partition] = commitCounter + 1;
   }
 
   /**
@@ -76,8 +76,8 @@ export class Guards {
   ): ReplicaFailure | undefined {
     const isMet =
       guard.decisionKey === undefined
-        ? this.#completesPromises(call, guard, current)
-        : this.#completesDecision(call, guard, guard.decisionKey, findDecision);
+        ? this.#canCastPromise(call, guard, current)
+        : this.#hasAcceptedDecision(call, guard, guard.decisionKey, findDecision);
     this.isAnyUnsynced ||= isMet;
     if (isMet) return undefined;
     const { record } = call;
@@ -89,13 +89,9 @@ export class Guards {
    * Returns whether this replica's promise would have left the coordinator's proposal unchanged,
    * had the coordinator waited for it and seen this replica's record.
    */
-  #completesPromises(
-    call: ApplyCall,
-    guard: AcceptGuard,
-    current: Uint8Array | undefined,
-  ): boolean {
+  #canCastPromise(call: ApplyCall, guard: AcceptGuard, current: Uint8Array | undefined): boolean {
     const { committed } = this.deps.horizons.of(partitionOf(call.keyHash));
-    return this.#isValid(guard, call.keyHash) && isProposalUnchanged(guard, current, committed);
+    return this.#isUnexpired(guard, call.keyHash) && isProposalUnchanged(guard, current, committed);
   }
 
   /**
@@ -103,7 +99,7 @@ export class Guards {
    * read of the decision's key, the replica must serve that key, and the record must not be *in
    * doubt* (stored by a repair rather than by Paxos).
    */
-  #completesDecision(
+  #hasAcceptedDecision(
     { placementVersion }: ApplyCall,
     guard: AcceptGuard,
     key: Uint8Array,
@@ -114,10 +110,10 @@ export class Guards {
     const current = findDecision(key, decision.keyHash);
     if (current === undefined || !haveSameHeader(current, guard.base)) return false;
     const refusal = checkPlacement(decision) ?? promises.checkNotInDoubt(decision);
-    return refusal === undefined && this.#isValid(guard, decision.keyHash);
+    return refusal === undefined && this.#isUnexpired(guard, decision.keyHash);
   }
 
-  #isValid({ seenCommit }: AcceptGuard, keyHash: number): boolean {
-    return seenCommit >= (this.#validFrom[partitionOf(keyHash)] as number);
+  #isUnexpired({ seenCommit }: AcceptGuard, keyHash: number): boolean {
+    return seenCommit >= (this.#minSeenCommit[partitionOf(keyHash)] as number);
   }
 }

@@ -11,7 +11,7 @@ const MAX_AGE_MS = 0xffff_ffff;
 
 interface TrackedLock {
   /** The version of the lock's last change. */
-  readonly changed: Version;
+  readonly changeVersion: Version;
   /** When this replica stored that change, on the monotonic clock. */
   readonly sinceMs: number;
 }
@@ -57,13 +57,13 @@ export class LockAges {
       if (this.#locks.size > 0) this.#locks.delete(toLatin1(key));
       return undefined;
     }
-    const changed = decodeLockChange(record);
-    if (changed === undefined) return undefined;
+    const changeVersion = decodeLockChange(record);
+    if (changeVersion === undefined) return undefined;
     const name = toLatin1(key);
     const tracked = this.#locks.get(name);
-    if (tracked !== undefined && compareVersions(tracked.changed, changed) === 0)
+    if (tracked !== undefined && compareVersions(tracked.changeVersion, changeVersion) === 0)
       return this.#ageOf(tracked) || undefined;
-    this.#track(name, { changed, sinceMs: this.clock.monotonicMs() });
+    this.#track(name, { changeVersion, sinceMs: this.clock.monotonicMs() });
     return undefined;
   }
 
@@ -74,7 +74,7 @@ export class LockAges {
   peek(key: Uint8Array, record: Uint8Array): number {
     const tracked = this.#locks.size === 0 ? undefined : this.#locks.get(toLatin1(key));
     const changed = tracked && decodeLockChange(record);
-    return tracked && changed && compareVersions(tracked.changed, changed) === 0
+    return tracked && changed && compareVersions(tracked.changeVersion, changed) === 0
       ? this.#ageOf(tracked)
       : 0;
   }
@@ -84,11 +84,11 @@ export class LockAges {
    * lock again, which would otherwise look like a change.
    */
   onRead(key: Uint8Array, record: Uint8Array): void {
-    const changed = isPlainRecord(record) ? undefined : decodeLockChange(record);
-    if (changed === undefined) return;
+    const changeVersion = isPlainRecord(record) ? undefined : decodeLockChange(record);
+    if (changeVersion === undefined) return;
     const name = toLatin1(key);
     if (this.#locks.has(name)) return;
-    this.#track(name, { changed, sinceMs: this.#untrackedSinceMs });
+    this.#track(name, { changeVersion, sinceMs: this.#untrackedSinceMs });
   }
 
   /** Forgets all locks, because the disk may have changes that were not reported here. */

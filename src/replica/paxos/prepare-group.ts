@@ -46,31 +46,32 @@ export class PrepareGroup {
   }
 
   /** Looks up each key's current record, in memory if possible. No batch may be in flight. */
-  async lookUp(store: Store, known: KnownRecords): Promise<void> {
-    const keys: Uint8Array[] = [];
-    const indexes: number[] = [];
+  async lookUp(store: Store, knownRecords: KnownRecords): Promise<void> {
+    const keysToRead: Uint8Array[] = [];
+    const callIndexes: number[] = [];
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
       this.#found.push(undefined);
-      if (!known.mayHave(call.key)) continue;
-      if (known.isOnDisk(call.key, call.known)) {
+      if (!knownRecords.mayHave(call.key)) continue;
+      if (knownRecords.isOnDisk(call.key, call.known)) {
         this.#found[i] = call.known;
         continue;
       }
-      const cached = known.record(call.key, call.keyHash);
+      const cached = knownRecords.record(call.key, call.keyHash);
       if (cached !== undefined) this.#found[i] = Buffer.from(cached);
       else {
-        keys.push(recordKey(call.key));
-        indexes.push(i);
+        keysToRead.push(recordKey(call.key));
+        callIndexes.push(i);
       }
     }
-    if (keys.length === 0) return;
-    for (const [position, found] of (await lookUp(store, keys)).entries()) {
-      const index = indexes[position] as number;
+    if (keysToRead.length === 0) return;
+    for (const [position, found] of (await lookUp(store, keysToRead)).entries()) {
+      const index = callIndexes[position] as number;
       const { key, keyHash } = this.#calls[index] as PrepareCall;
       // `verifyRead` checks the checksum, and that the result agrees with the in-memory key index.
       const isValid =
-        found instanceof StoreError || known.verifyRead(key, keyHash, found, known.changeSeq);
+        found instanceof StoreError ||
+        knownRecords.verifyRead(key, keyHash, found, knownRecords.changeSeq);
       this.#found[index] = isValid ? found : DAMAGED;
     }
   }
@@ -84,7 +85,7 @@ export class PrepareGroup {
       const response =
         call.deadlineMs <= nowMs
           ? DEADLINE_PASSED
-          : (recheck(call) ?? this.#decide(call, this.#found[i], writes, deps));
+          : (recheck(call) ?? this.#decideCall(call, this.#found[i], writes, deps));
       if (response.kind === 'promised') this.#trackLock(call, this.#found[i], known);
       this.#responses.push(response);
     }
@@ -117,16 +118,16 @@ export class PrepareGroup {
     }
   }
 
-  #decide(
+  #decideCall(
     call: PrepareCall,
     found: Lookup,
     writes: CommitGroup,
     { horizons, promises }: CommitDeps,
   ): PrepareResponse {
     // If this batch also writes the key, the winning write is its current record.
-    const applied = writes.find(call.key, call.keyHash);
-    if (applied?.failure !== undefined) return applied.failure;
-    const current = applied?.winner ?? found;
+    const batchWrite = writes.find(call.key, call.keyHash);
+    if (batchWrite?.failure !== undefined) return batchWrite.failure;
+    const current = batchWrite?.winner ?? found;
     if (current instanceof StoreError) return refused('STORE_FAILED', describeStoreError(current));
     if (current === DAMAGED) return CORRUPT;
     // The partition's tombstone GC horizon is a version. Ballots must be above the `promised` one,

@@ -16,7 +16,7 @@ export interface TrackedPromise extends StoredPromise {
   /** The entry that is known to hold the promise on disk, perhaps with an earlier ballot. */
   entry: PromiseEntry | undefined;
   /** Whether the promise must be written with the next batch. */
-  isDue: boolean;
+  needsWrite: boolean;
   /**
    * Whether the promise is no longer needed, because a stored record or tombstone GC has reached
    * its ballot, and rejects lower ballots in its place.
@@ -31,7 +31,7 @@ interface PromiseEntry {
   /** The promises that may still be live. */
   readonly promises: readonly TrackedPromise[];
   /** How many of its promises are live: they have not ended, and no later entry has them. */
-  live: number;
+  liveCount: number;
   /**
    * Whether the entry may be compacted once fewer than half of its promises are live. False while
    * it is among the newest, or once its live promises are due to be rewritten.
@@ -54,7 +54,7 @@ interface PromiseEntry {
  */
 export class PromiseEntries {
   #nextNumber = 0;
-  #due: TrackedPromise[] = [];
+  #unwritten: TrackedPromise[] = [];
   /** Entries that are to be deleted. */
   #obsolete: PromiseEntry[] = [];
   /** What the last batch writes and deletes, until it is known to be on disk. */
@@ -63,8 +63,8 @@ export class PromiseEntries {
   readonly #recent: PromiseEntry[] = [];
 
   /** Whether a new or changed promise must be written before its coordinator gets a response. */
-  get hasDue(): boolean {
-    return this.#due.length > 0;
+  get hasUnwritten(): boolean {
+    return this.#unwritten.length > 0;
   }
 
   /**
@@ -73,16 +73,16 @@ export class PromiseEntries {
    */
   addLoaded(number: number, size: number, promises: readonly TrackedPromise[]): void {
     this.#nextNumber = number + 1;
-    const entry: PromiseEntry = { number, size, promises, live: 0, mayCompact: true };
+    const entry: PromiseEntry = { number, size, promises, liveCount: 0, mayCompact: true };
     this.#adopt(entry);
-    this.#compact(entry);
+    this.#compactIfSparse(entry);
   }
 
   /** Schedules a new or changed promise for the next batch. */
-  markDue(promise: TrackedPromise): void {
-    if (promise.isDue) return;
-    promise.isDue = true;
-    this.#due.push(promise);
+  scheduleWrite(promise: TrackedPromise): void {
+    if (promise.needsWrite) return;
+    promise.needsWrite = true;
+    this.#unwritten.push(promise);
   }
 
   /** Records that a record or a tombstone GC horizon on disk has ended the promise. */
@@ -97,10 +97,10 @@ export class PromiseEntries {
    */
   write(batch: StoreBatch): void {
     this.#retryLastBatch();
-    for (let start = 0; start < this.#due.length; start += MAX_PER_ENTRY) {
-      this.#addEntry(this.#due.slice(start, start + MAX_PER_ENTRY));
+    for (let start = 0; start < this.#unwritten.length; start += MAX_PER_ENTRY) {
+      this.#addEntry(this.#unwritten.slice(start, start + MAX_PER_ENTRY));
     }
-    this.#due = [];
+    this.#unwritten = [];
     this.#deleting = this.#obsolete;
     this.#obsolete = [];
     for (const { number, promises } of this.#writing) {
@@ -120,7 +120,7 @@ export class PromiseEntries {
     while (this.#recent.length > RECENT_ENTRIES) {
       const entry = this.#recent.shift() as PromiseEntry;
       entry.mayCompact = true;
-      this.#compact(entry);
+      this.#compactIfSparse(entry);
     }
   }
 
@@ -130,23 +130,29 @@ export class PromiseEntries {
    */
   #retryLastBatch(): void {
     for (const entry of this.#writing) {
-      for (const promise of entry.promises) this.markDue(promise);
+      for (const promise of entry.promises) this.scheduleWrite(promise);
     }
     this.#obsolete.push(...this.#writing, ...this.#deleting);
     this.#writing = [];
     this.#deleting = [];
   }
 
-  #addEntry(due: readonly TrackedPromise[]): void {
+  #addEntry(unwritten: readonly TrackedPromise[]): void {
     const promises: TrackedPromise[] = [];
-    for (const promise of due) {
-      promise.isDue = false;
+    for (const promise of unwritten) {
+      promise.needsWrite = false;
       if (!promise.hasEnded) promises.push(promise);
     }
     if (promises.length === 0) return;
     const number = this.#nextNumber;
     this.#nextNumber += 1;
-    this.#writing.push({ number, size: promises.length, promises, live: 0, mayCompact: false });
+    this.#writing.push({
+      number,
+      size: promises.length,
+      promises,
+      liveCount: 0,
+      mayCompact: false,
+    });
   }
 
   /**
@@ -157,9 +163,9 @@ export class PromiseEntries {
       if (promise.hasEnded) continue;
       this.#release(promise);
       promise.entry = entry;
-      entry.live += 1;
+      entry.liveCount += 1;
     }
-    if (entry.live === 0) this.#obsolete.push(entry);
+    if (entry.liveCount === 0) this.#obsolete.push(entry);
   }
 
   /** Detaches the promise from its entry, which may then be deleted or compacted. */
@@ -167,17 +173,17 @@ export class PromiseEntries {
     const { entry } = promise;
     if (entry === undefined) return;
     promise.entry = undefined;
-    entry.live -= 1;
-    if (entry.live === 0) this.#obsolete.push(entry);
-    else this.#compact(entry);
+    entry.liveCount -= 1;
+    if (entry.liveCount === 0) this.#obsolete.push(entry);
+    else this.#compactIfSparse(entry);
   }
 
   /** If fewer than half of its promises are live, rewrites those, so the entry can be deleted. */
-  #compact(entry: PromiseEntry): void {
-    if (!entry.mayCompact || entry.live * 2 >= entry.size) return;
+  #compactIfSparse(entry: PromiseEntry): void {
+    if (!entry.mayCompact || entry.liveCount * 2 >= entry.size) return;
     entry.mayCompact = false;
     for (const promise of entry.promises) {
-      if (promise.entry === entry) this.markDue(promise);
+      if (promise.entry === entry) this.scheduleWrite(promise);
     }
   }
 }

@@ -34,12 +34,12 @@ export class PromiseTransfer {
     replica: RpcServer & { readonly promises: PromisedBallots },
     private readonly commit: GroupCommit,
     private readonly store: Store,
-    readonly open: OpenRecords,
+    readonly openRecords: OpenRecords,
   ) {
     this.#promises = replica.promises;
     replica.registerHandler(
       'promises',
-      async (request) => (await this.#expireGuards(request.partitions)) ?? this.#list(request),
+      async (request) => (await this.#expireGuards(request.partitions)) ?? this.#listPage(request),
     );
   }
 
@@ -60,7 +60,7 @@ export class PromiseTransfer {
   }
 
   /** Returns one page of the promises for the keys after `after`. */
-  #list({ partitions, after }: RpcRequest<'promises'>): RpcResponse<'promises'> {
+  #listPage({ partitions, after }: RpcRequest<'promises'>): RpcResponse<'promises'> {
     const keys: Uint8Array[] = [];
     const ballots: Uint8Array[] = [];
     let bytes = 0;
@@ -95,22 +95,24 @@ export class PromiseTransfer {
    *   partition.
    */
   async adopt(
-    adopted: readonly StoredPromise[],
-    mayDoubt: (partition: number) => boolean = () => true,
+    fetched: readonly StoredPromise[],
+    mayMarkInDoubt: (partition: number) => boolean = () => true,
     partitions = allPartitions(),
   ): Promise<void> {
-    const wanted = adopted.filter(({ key }) => hasPartition(partitions, partitionOf(hash32(key))));
+    const fetchedInPartitions = fetched.filter(({ key }) =>
+      hasPartition(partitions, partitionOf(hash32(key))),
+    );
     // The empty key starts the listing at the first key.
-    const all = [...this.#promises.listSorted(partitions, NO_BYTES), ...wanted];
+    const candidates = [...this.#promises.listSorted(partitions, NO_BYTES), ...fetchedInPartitions];
     const toInstall: StoredPromise[] = [];
-    for (let start = 0; start < all.length; start += MAX_PAGE_KEYS) {
-      const chunk = all.slice(start, start + MAX_PAGE_KEYS);
+    for (let start = 0; start < candidates.length; start += MAX_PAGE_KEYS) {
+      const chunk = candidates.slice(start, start + MAX_PAGE_KEYS);
       const storeKeys = chunk.map(({ key }) => recordKey(key));
       const records = await lookUp(this.store, storeKeys);
       for (const [i, { key, ballot }] of chunk.entries()) {
         const record = records[i];
         if (isAtOrAbove(key, record, ballot)) continue;
-        const isInDoubt = record !== undefined && mayDoubt(partitionOf(hash32(key)));
+        const isInDoubt = record !== undefined && mayMarkInDoubt(partitionOf(hash32(key)));
         toInstall.push({ key, ballot, isInDoubt });
       }
     }

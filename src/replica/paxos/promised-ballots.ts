@@ -60,7 +60,7 @@ interface Promised extends Chained<Promised>, TrackedPromise {
    * Whether the round seems abandoned, so that the next {@link PromisedBallots.collectUnsettled}
    * reports the key. Each such call sets this, and a new ballot clears it.
    */
-  isStale: boolean;
+  seemsAbandoned: boolean;
   /** Whether the record on disk may have been copied in despite the promise: see `markInDoubt`. */
   isInDoubt: boolean;
 }
@@ -83,7 +83,7 @@ interface Promised extends Chained<Promised>, TrackedPromise {
  */
 export class PromisedBallots {
   /** A hash table by key. Promises in the same bucket are linked through `next`. */
-  readonly #promised = new HashChains<Promised>();
+  readonly #promises = new HashChains<Promised>();
   readonly #inDoubt = new Set<Promised>();
   /** Writes the promises to disk. */
   readonly entries = new PromiseEntries();
@@ -91,7 +91,7 @@ export class PromisedBallots {
   readonly #refusedCopies = new Map<string, UnsettledKey>();
 
   /** The partitions whose promises are enforced. */
-  #enforced = allPartitions();
+  #enforcedPartitions = allPartitions();
 
   constructor(
     stored: readonly StoredEntry[] = [],
@@ -104,7 +104,7 @@ export class PromisedBallots {
   }
 
   get size(): number {
-    return this.#promised.size;
+    return this.#promises.size;
   }
 
   get hasKeysInDoubt(): boolean {
@@ -116,13 +116,13 @@ export class PromisedBallots {
    * promise.
    */
   of(key: Uint8Array, keyHash: number): Uint8Array | undefined {
-    if (this.#promised.size === 0) return undefined;
+    if (this.#promises.size === 0) return undefined;
     return this.#find(key, keyHash)?.ballot;
   }
 
   /** Returns the promises in these partitions for keys after `after`, in key order. */
   listSorted(partitions: PartitionSet, after: Uint8Array): readonly StoredPromise[] {
-    return [...this.#promised]
+    return [...this.#promises]
       .filter(({ keyHash }) => hasPartition(partitions, partitionOf(keyHash)))
       .filter(({ key }) => compareKeys(key, after) > 0)
       .sort((a, b) => compareKeys(a.key, b.key));
@@ -130,11 +130,12 @@ export class PromisedBallots {
 
   /** Suspends promises until {@link enforce}: the replica has lost data, and must accept copies. */
   suspend(partitions = allPartitions()): void {
-    this.#enforced = difference(this.#enforced, partitions);
+    this.#enforcedPartitions = difference(this.#enforcedPartitions, partitions);
   }
 
   enforce(partitions = allPartitions()): void {
-    for (const partition of listPartitions(partitions)) addPartition(this.#enforced, partition);
+    for (const partition of listPartitions(partitions))
+      addPartition(this.#enforcedPartitions, partition);
   }
 
   /**
@@ -155,16 +156,19 @@ export class PromisedBallots {
   markInDoubt(key: Uint8Array, keyHash: number): void {
     const promised = this.#find(key, keyHash);
     if (promised === undefined) return;
-    promised.isStale = true;
+    promised.seemsAbandoned = true;
     if (promised.isInDoubt) return;
     promised.isInDoubt = true;
     this.#inDoubt.add(promised);
-    this.entries.markDue(promised);
+    this.entries.scheduleWrite(promised);
   }
 
   /** Returns a rejection if the key's record is in doubt. */
   checkNotInDoubt(call: Pick<GroupKeyState, 'key' | 'keyHash'>): ReplicaFailure | undefined {
-    if (this.#promised.size === 0 || !hasPartition(this.#enforced, partitionOf(call.keyHash)))
+    if (
+      this.#promises.size === 0 ||
+      !hasPartition(this.#enforcedPartitions, partitionOf(call.keyHash))
+    )
       return undefined;
     const promised = this.#find(call.key, call.keyHash);
     return promised?.isInDoubt === true ? preempted(promised.ballot) : undefined;
@@ -175,7 +179,7 @@ export class PromisedBallots {
    * if a promise, a transaction's intent or a ballot lease forbids storing it.
    */
   checkWrite(call: ApplyCall, current: Uint8Array | undefined): ReplicaFailure | undefined {
-    if (!hasPartition(this.#enforced, partitionOf(call.keyHash))) return undefined;
+    if (!hasPartition(this.#enforcedPartitions, partitionOf(call.keyHash))) return undefined;
     const { record } = call;
     const ballot = this.of(call.key, call.keyHash);
     if (ballot !== undefined && isBelow(record, ballot)) return preempted(ballot);
@@ -184,12 +188,12 @@ export class PromisedBallots {
     // coordinator retry it as a Paxos round, which waits for the transaction.
     if (hasIntent(current) && isPlainRecord(record)) return preempted(copyOfVersion(record));
     if (!leaseRefuses(current, record)) return undefined;
-    const above = encodeLastLeasedBallot(current);
+    const lastLeasedBallot = encodeLastLeasedBallot(current);
     if (call.source === 'copy' && this.#refusedCopies.size < MAX_REFUSED_COPIES) {
       const key = Uint8Array.from(call.key);
-      this.#refusedCopies.set(toLatin1(key), { key, above });
+      this.#refusedCopies.set(toLatin1(key), { key, above: lastLeasedBallot });
     }
-    return preempted(above);
+    return preempted(lastLeasedBallot);
   }
 
   /**
@@ -204,10 +208,10 @@ export class PromisedBallots {
       this.#refusedCopies.delete(name);
       keys.push(unsettled);
     }
-    for (const promise of this.#promised) {
-      if (promise.isStale && keys.length < limit)
+    for (const promise of this.#promises) {
+      if (promise.seemsAbandoned && keys.length < limit)
         keys.push({ key: promise.key, above: promise.ballot });
-      promise.isStale = true;
+      promise.seemsAbandoned = true;
     }
     return keys;
   }
@@ -225,9 +229,12 @@ export class PromisedBallots {
     // `above` is the ballot with which a replica rejected the coordinator's last attempt, or empty.
     const { key, keyHash, ballot, above } = call;
     const existing = this.#find(key, keyHash);
-    const before = existing?.ballot;
-    if (before !== undefined && compareBytesAt(ballot, 0, before, 0, VERSION_BYTES) <= 0) {
-      return preempted(before);
+    const promisedBallot = existing?.ballot;
+    if (
+      promisedBallot !== undefined &&
+      compareBytesAt(ballot, 0, promisedBallot, 0, VERSION_BYTES) <= 0
+    ) {
+      return preempted(promisedBallot);
     }
     if (current !== undefined) {
       if (compareBytesAt(ballot, 0, current, VERSION_OFFSET, VERSION_BYTES) <= 0) {
@@ -236,10 +243,14 @@ export class PromisedBallots {
       if (leaseRefusesBallot(current, ballot)) return preempted(encodeLastLeasedBallot(current));
     }
     if (compareHorizons(ballot, promisedHorizon) <= 0) return preempted(promisedHorizon);
-    const highestKnownMs = Math.max(wallMsOf(before), reservedUntilMs(current), wallMsOf(above));
+    const highestKnownMs = Math.max(
+      wallMsOf(promisedBallot),
+      reservedUntilMs(current),
+      wallMsOf(above),
+    );
     const refusal = this.checkBallot(ballot, highestKnownMs);
     if (refusal !== undefined) return refusal;
-    if (before === undefined && this.#promised.size >= MAX_PROMISES) return OVERLOADED;
+    if (promisedBallot === undefined && this.#promises.size >= MAX_PROMISES) return OVERLOADED;
     this.#setBallot(existing ?? this.#add(key, keyHash), ballot);
     return undefined;
   }
@@ -254,8 +265,8 @@ export class PromisedBallots {
   }
 
   /** Ends the key's promise if `record`, which is now on disk, has reached its ballot. */
-  clearUpTo({ key, keyHash }: GroupKeyState, record: Uint8Array): void {
-    if (this.#promised.size === 0) return;
+  endIfReached({ key, keyHash }: GroupKeyState, record: Uint8Array): void {
+    if (this.#promises.size === 0) return;
     const promised = this.#find(key, keyHash);
     if (promised !== undefined && !isBelow(record, promised.ballot)) this.#end(promised);
   }
@@ -264,7 +275,7 @@ export class PromisedBallots {
    * Ends the partition's promises up to a horizon that is on disk. The horizon rejects those
    * ballots from now on.
    */
-  drop(partition: number, horizon: Uint8Array): void {
+  endUpToHorizon(partition: number, horizon: Uint8Array): void {
     this.#endAll(
       (promise) =>
         partitionOf(promise.keyHash) === partition && compareHorizons(promise.ballot, horizon) <= 0,
@@ -272,7 +283,7 @@ export class PromisedBallots {
   }
 
   #endAll(hasEnded: (promise: Promised) => boolean): void {
-    for (const promise of [...this.#promised].filter(hasEnded)) this.#end(promise);
+    for (const promise of [...this.#promises].filter(hasEnded)) this.#end(promise);
   }
 
   /** Restores a promise from disk. Returns undefined if an earlier entry has a higher ballot. */
@@ -288,14 +299,14 @@ export class PromisedBallots {
     const loaded = existing ?? this.#add(key, keyHash);
     loaded.ballot = new Uint8Array(ballot);
     loaded.isInDoubt = isInDoubt === true;
-    loaded.isStale = loaded.isInDoubt;
+    loaded.seemsAbandoned = loaded.isInDoubt;
     if (loaded.isInDoubt) this.#inDoubt.add(loaded);
     else this.#inDoubt.delete(loaded);
     return loaded;
   }
 
   #find(key: Uint8Array, keyHash: number): Promised | undefined {
-    let promise = this.#promised.chain(keyHash);
+    let promise = this.#promises.chain(keyHash);
     while (
       promise !== undefined &&
       (promise.keyHash !== keyHash || Buffer.compare(promise.key, key) !== 0)
@@ -312,25 +323,25 @@ export class PromisedBallots {
       keyHash,
       ballot: NO_BYTES,
       next: undefined,
-      isStale: false,
+      seemsAbandoned: false,
       isInDoubt: false,
       entry: undefined,
-      isDue: false,
+      needsWrite: false,
       hasEnded: false,
     };
-    this.#promised.add(promised);
+    this.#promises.add(promised);
     return promised;
   }
 
   #setBallot(promised: Promised, ballot: Uint8Array): void {
     invariant(compareHorizons(ballot, promised.ballot) > 0, 'a promise would be lowered');
     promised.ballot = new Uint8Array(ballot);
-    promised.isStale = false;
-    this.entries.markDue(promised);
+    promised.seemsAbandoned = false;
+    this.entries.scheduleWrite(promised);
   }
 
   #end(promised: Promised): void {
-    this.#promised.delete(promised);
+    this.#promises.delete(promised);
     if (promised.isInDoubt) this.#inDoubt.delete(promised);
     this.entries.markEnded(promised);
   }

@@ -29,11 +29,11 @@ type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
 export class CachedPageReader {
   /** The header and the rounded size of the record that `#findInMemory` found last. */
   readonly #header = new Uint8Array(HEADER_BYTES);
-  #size: number | undefined;
+  #recordSize: number | undefined;
 
   constructor(
     private readonly store: Store,
-    private readonly known: KnownRecords,
+    private readonly knownRecords: KnownRecords,
   ) {}
 
   /**
@@ -52,7 +52,7 @@ export class CachedPageReader {
     keys: readonly Uint8Array[],
     isRepeated: boolean,
   ): Promise<'full' | 'exhausted' | 'missing'> {
-    let read: ReadRecords | undefined;
+    let pointReads: ReadRecords | undefined;
     for (let position = 0; position < keys.length; position++) {
       if (page.isFull) return 'full';
       const key = keys[position] as Uint8Array;
@@ -62,16 +62,16 @@ export class CachedPageReader {
         page.skip(key);
         continue;
       }
-      const cached = this.#find(page, key, keyHash);
-      const size = cached && this.#size;
-      if (cached === undefined && read?.has(position) !== true) {
+      const cached = this.#findInMemory(page, key, keyHash);
+      const size = cached && this.#recordSize;
+      if (cached === undefined && pointReads?.has(position) !== true) {
         // Many point reads make LevelDB compact its files, which is too high a price for values
         // that are read only once.
         if (!isRepeated && page.needsValue(keyHash)) return 'missing';
-        read = await this.#readMissing(page, keys, position, isRepeated);
-        if (read === undefined) return 'missing';
+        pointReads = await this.#readMissing(page, keys, position, isRepeated);
+        if (pointReads === undefined) return 'missing';
       }
-      const record = cached ?? read?.get(position);
+      const record = cached ?? pointReads?.get(position);
       if (record === undefined) page.skip(key);
       else if (!page.add(key, keyHash, record, cached !== undefined, size)) return 'full';
     }
@@ -82,12 +82,12 @@ export class CachedPageReader {
   /**
    * Returns the header if that is all the page needs, or else the cached record. Both are views.
    */
-  #find(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
+  #findInMemory(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
     const header = this.#header;
-    this.#size = this.known.copyHeader(key, keyHash, header);
-    if (this.#size === undefined) return undefined;
-    const isEnough = !page.needsValue(keyHash) && page.acceptsHeader(keyHash, header);
-    return isEnough ? header : this.known.findRecord(header);
+    this.#recordSize = this.knownRecords.copyHeader(key, keyHash, header);
+    if (this.#recordSize === undefined) return undefined;
+    const isHeaderEnough = !page.needsValue(keyHash) && page.acceptsHeader(keyHash, header);
+    return isHeaderEnough ? header : this.knownRecords.findRecord(header);
   }
 
   /**
@@ -100,44 +100,44 @@ export class CachedPageReader {
     from: number,
     isRepeated: boolean,
   ): Promise<ReadRecords | undefined> {
-    const { known } = this;
-    const positions: number[] = [];
+    const { knownRecords } = this;
+    const missingPositions: number[] = [];
     const limit = Math.min(MAX_POINT_READS, page.remainingEntries);
     let position = from;
-    for (; position < keys.length && positions.length < limit; position++) {
+    for (; position < keys.length && missingPositions.length < limit; position++) {
       const key = keys[position] as Uint8Array;
       const keyHash = hash32(key);
-      if (!page.covers(keyHash) || this.#find(page, key, keyHash) !== undefined) continue;
-      if (known.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;
-      positions.push(position);
+      if (!page.covers(keyHash) || this.#findInMemory(page, key, keyHash) !== undefined) continue;
+      if (knownRecords.index.sizeOf(key) > MAX_RECORD_BYTES) return undefined;
+      missingPositions.push(position);
     }
     if (
-      positions.length > POINT_READ_THRESHOLD &&
-      positions.length * KEYS_PER_POINT_READ > position - from
+      missingPositions.length > POINT_READ_THRESHOLD &&
+      missingPositions.length * KEYS_PER_POINT_READ > position - from
     )
       return undefined;
     // The change counter lets the checks below detect writes that overlap this read.
-    const { changeSeq } = known;
+    const { changeSeq } = knownRecords;
     const records = await this.store.getMany(
-      positions.map((keyIndex) => recordKey(keys[keyIndex] as Uint8Array)),
+      missingPositions.map((keyIndex) => recordKey(keys[keyIndex] as Uint8Array)),
     );
-    const read = new Map<number, Uint8Array | undefined>();
-    for (const [i, keyIndex] of positions.entries()) {
+    const pointReads = new Map<number, Uint8Array | undefined>();
+    for (const [i, keyIndex] of missingPositions.entries()) {
       const key = keys[keyIndex] as Uint8Array;
       const [keyHash, record] = [hash32(key), records[i]];
       // The iterator that takes over will report the corrupt key.
-      if (!known.verifyRead(key, keyHash, record, changeSeq)) return undefined;
-      read.set(keyIndex, record);
+      if (!knownRecords.verifyRead(key, keyHash, record, changeSeq)) return undefined;
+      pointReads.set(keyIndex, record);
       if (record === undefined) {
         // A key that is being added or removed may have no record. If the key is unchanged, the
         // cached key list is wrong, so its block is dropped.
-        if (!known.isUnchanged(keyHash, changeSeq)) continue;
-        known.sortedKeys.invalidate(key);
+        if (!knownRecords.isUnchanged(keyHash, changeSeq)) continue;
+        knownRecords.sortedKeys.invalidate(key);
         return undefined;
       }
       if (record.length > MAX_RECORD_BYTES) return undefined;
-      if (isRepeated) known.cacheRead(key, keyHash, record, changeSeq);
+      if (isRepeated) knownRecords.cacheRead(key, keyHash, record, changeSeq);
     }
-    return read;
+    return pointReads;
   }
 }

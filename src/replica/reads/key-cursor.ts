@@ -21,7 +21,7 @@ export class KeyCursor {
   readonly #direction: 1 | -1;
   /** The byte budget for the next read. */
   #readBytes = FIRST_READ_BYTES;
-  #last: Uint8Array | undefined;
+  #lastKey: Uint8Array | undefined;
 
   constructor(
     store: Store,
@@ -50,9 +50,9 @@ export class KeyCursor {
     const entries = await this.#cursor.next(Math.min(count, maxKeys));
     const keys = entries.map((entry) => userKeyOf(entry[0]));
     for (const key of keys) {
-      if (this.#last !== undefined && this.#direction * compareKeys(key, this.#last) <= 0)
+      if (this.#lastKey !== undefined && this.#direction * compareKeys(key, this.#lastKey) <= 0)
         return undefined;
-      this.#last = key;
+      this.#lastKey = key;
     }
     return keys;
   }

@@ -31,16 +31,16 @@ const READ_AHEAD_BYTES = 32 * 1024;
  */
 export async function loadKeys(
   store: Store,
-  known: KnownRecords,
+  knownRecords: KnownRecords,
   range: KeyRange,
-  wanted: number,
+  wantedKeys: number,
 ): Promise<void> {
   try {
     // `gap` is the uncached range from the start of `range` to the next cached block.
-    await known.sortedKeys.load(range, async (gap) => {
-      const cursor = new KeyCursor(store, known.index, gap);
+    await knownRecords.sortedKeys.load(range, async (gap) => {
+      const cursor = new KeyCursor(store, knownRecords.index, gap);
       try {
-        return await readKeys(cursor, known, range, wanted);
+        return await readKeys(cursor, knownRecords, range, wantedKeys);
       } finally {
         await cursor.close();
       }
@@ -53,32 +53,35 @@ export async function loadKeys(
 /** Reads keys in growing batches. Returns undefined if one of them appears to be corrupt. */
 async function readKeys(
   cursor: KeyCursor,
-  known: KnownRecords,
+  knownRecords: KnownRecords,
   range: KeyRange,
-  wanted: number,
+  wantedKeys: number,
 ): Promise<LoadedKeys | undefined> {
   const keys: Uint8Array[] = [];
   let keyBytes = 0;
   let recordBytes = 0;
   while (keys.length < MAX_KEYS && keyBytes < MAX_BLOCK_BYTES && recordBytes < MAX_READ_BYTES) {
-    const total = Math.min(Math.max(GROWTH_FACTOR * keys.length, FIRST_READ_KEYS), MAX_KEYS);
-    const read = await cursor.next(total - keys.length);
+    const targetKeyCount = Math.min(
+      Math.max(GROWTH_FACTOR * keys.length, FIRST_READ_KEYS),
+      MAX_KEYS,
+    );
+    const batch = await cursor.next(targetKeyCount - keys.length);
     // The cursor returns undefined if the keys are out of order.
-    if (read === undefined) return undefined;
-    if (read.length === 0) return { keys, isComplete: true };
-    for (const key of read) {
+    if (batch === undefined) return undefined;
+    if (batch.length === 0) return { keys, isComplete: true };
+    for (const key of batch) {
       if (key.length > MAX_KEY_BYTES) return undefined;
-      const bytes = known.index.recordSize(key);
+      const bytes = knownRecords.index.recordSize(key);
       // A key that the index knows to be absent is corrupt, or has just been removed.
-      if (bytes === undefined && known.isAbsent(key, hash32(key))) return undefined;
+      if (bytes === undefined && knownRecords.isAbsent(key, hash32(key))) return undefined;
       keys.push(key);
       keyBytes += key.length;
       recordBytes += key.length + (bytes ?? 0);
     }
-    const last = keys.at(-1) as Uint8Array;
-    const isInRange = compareKeys(last, range.gte) >= 0 && isBelow(last, range.lt);
+    const lastKey = keys.at(-1) as Uint8Array;
+    const isInRange = compareKeys(lastKey, range.gte) >= 0 && isBelow(lastKey, range.lt);
     // Continue while the scan needs more keys, and after that until the read-ahead is complete.
-    if (isInRange && keys.length < wanted) continue;
+    if (isInRange && keys.length < wantedKeys) continue;
     if (keys.length >= READ_AHEAD_KEYS || recordBytes >= READ_AHEAD_BYTES) break;
   }
   return { keys, isComplete: false };

@@ -42,19 +42,19 @@ export class PageFiller {
   readonly #entries: KeyRecord[] = [];
   /** Set only if the request asks for a digest instead of entries. */
   readonly #digest: PageDigest | undefined;
-  readonly #corrupt: Uint8Array[] = [];
+  readonly #corruptKeys: Uint8Array[] = [];
   /**
    * The buffer that copied records share. Allocating one per record would cost more than the copy.
    */
-  #copies = NO_BYTES;
+  #copyBuffer = NO_BYTES;
   /** Caches `#copyBuffer.buffer`, because reading that property calls into V8. */
-  #buffer: ArrayBufferLike | undefined;
+  #copyArrayBuffer: ArrayBufferLike | undefined;
   /** The number of bytes of `#copyBuffer` that are in use. */
-  #copied = 0;
-  #length = 0;
-  #examined = 0;
+  #copiedBytes = 0;
+  #entryCount = 0;
+  #examinedCount = 0;
   /** The size of the page so far, which `request.maxBytes` limits. */
-  #bytes = 0;
+  #pageBytes = 0;
   /** The size of the records that were processed, which {@link MAX_READ_BYTES} limits. */
   #readBytes = 0;
   #lastKey: Uint8Array | undefined;
@@ -71,7 +71,7 @@ export class PageFiller {
 
   /** How many more records fit into the page. */
   get remainingEntries(): number {
-    return this.request.limit - this.#length;
+    return this.request.limit - this.#entryCount;
   }
 
   /**
@@ -80,7 +80,7 @@ export class PageFiller {
    */
   get keysWanted(): number {
     // Adding 1 to both counts makes the ratio 1 for an empty page.
-    const examinedPerEntry = (this.#examined + 1) / (this.#length + 1);
+    const examinedPerEntry = (this.#examinedCount + 1) / (this.#entryCount + 1);
     return Math.min(Math.ceil((this.remainingEntries + 1) * examinedPerEntry), this.examineBudget);
   }
 
@@ -91,7 +91,7 @@ export class PageFiller {
 
   /** Whether the page has reached its limit of records, or of examined keys. */
   get isFull(): boolean {
-    return this.#length >= this.request.limit || this.examineBudget === 0;
+    return this.#entryCount >= this.request.limit || this.examineBudget === 0;
   }
 
   /** Returns whether the key belongs to one of the requested partitions. */
@@ -102,12 +102,12 @@ export class PageFiller {
   /** Counts the key as examined, without adding anything to the page. */
   skip(key: Uint8Array): void {
     this.#lastKey = key;
-    this.#examined += 1;
+    this.#examinedCount += 1;
     this.examineBudget -= 1;
   }
 
   addCorrupt(key: Uint8Array): void {
-    this.#corrupt.push(key);
+    this.#corruptKeys.push(key);
     this.skip(key);
   }
 
@@ -156,17 +156,21 @@ export class PageFiller {
       // A scan of a backup snapshot (`momentMs` is set) counts the full size even for heads. The
       // coordinator's merged page ends where the pages of whole records end, so heads beyond that
       // point would be read in vain.
-      const counted = isWhole || this.request.momentMs !== undefined ? size : headBytes(record);
-      const bytes = this.#bytes + key.length + counted;
-      if (this.#length > 0 && bytes > this.request.maxBytes) return false;
+      const countedBytes =
+        isWhole || this.request.momentMs !== undefined ? size : headBytes(record);
+      const bytes = this.#pageBytes + key.length + countedBytes;
+      if (this.#entryCount > 0 && bytes > this.request.maxBytes) return false;
       if (this.#digest === undefined) {
-        const returned = isWhole ? record : headOf(record);
+        const returnedPart = isWhole ? record : headOf(record);
         this.#entries.push(
-          new KeyRecord(key, isView || returned !== record ? this.#copyOf(returned) : returned),
+          new KeyRecord(
+            key,
+            isView || returnedPart !== record ? this.#copyOf(returnedPart) : returnedPart,
+          ),
         );
       } else this.#digest.add(record);
-      this.#length += 1;
-      this.#bytes = bytes;
+      this.#entryCount += 1;
+      this.#pageBytes = bytes;
     }
     // Whether it was added or hidden, the key now counts as examined.
     this.skip(key);
@@ -176,21 +180,21 @@ export class PageFiller {
   }
 
   #copyOf(record: Uint8Array): Uint8Array {
-    if (this.#copied + record.length > this.#copies.length) {
-      const doubled = Math.min(2 * this.#copies.length, MAX_COPIES_BYTES);
-      this.#copies = Buffer.allocUnsafe(Math.max(doubled, MIN_COPIES_BYTES, record.length));
-      this.#buffer = this.#copies.buffer;
-      this.#copied = 0;
+    if (this.#copiedBytes + record.length > this.#copyBuffer.length) {
+      const doubled = Math.min(2 * this.#copyBuffer.length, MAX_COPIES_BYTES);
+      this.#copyBuffer = Buffer.allocUnsafe(Math.max(doubled, MIN_COPIES_BYTES, record.length));
+      this.#copyArrayBuffer = this.#copyBuffer.buffer;
+      this.#copiedBytes = 0;
     }
-    const offset = this.#copies.byteOffset + this.#copied;
-    this.#copies.set(record, this.#copied);
-    this.#copied += record.length;
-    return new Uint8Array(this.#buffer as ArrayBufferLike, offset, record.length);
+    const offset = this.#copyBuffer.byteOffset + this.#copiedBytes;
+    this.#copyBuffer.set(record, this.#copiedBytes);
+    this.#copiedBytes += record.length;
+    return new Uint8Array(this.#copyArrayBuffer as ArrayBufferLike, offset, record.length);
   }
 
   /** Returns the page for a range that has no more keys. */
   buildFinalPage(): ReplicaPage {
-    const page: ReplicaPage = { kind: 'page', entries: this.#entries, corrupt: this.#corrupt };
+    const page: ReplicaPage = { kind: 'page', entries: this.#entries, corrupt: this.#corruptKeys };
     return this.#digest === undefined ? page : { digest: this.#digest.end(), ...page };
   }
 

@@ -57,17 +57,17 @@ export class RangeScans {
   readonly #queue: ScanQueue;
   readonly #cachedReader: CachedPageReader;
   /** The hashes of the start keys of recent pages, indexed by their low bits. */
-  readonly #recent = new Uint32Array(RECENT_PAGES);
+  readonly #recentStartHashes = new Uint32Array(RECENT_PAGES);
 
   constructor(
     private readonly store: Store,
-    private readonly known: KnownRecords,
+    private readonly knownRecords: KnownRecords,
     private readonly horizons: HorizonTable,
     private readonly clock: Clock,
     private readonly timers: Timers,
   ) {
     this.#queue = new ScanQueue(clock, timers);
-    this.#cachedReader = new CachedPageReader(store, known);
+    this.#cachedReader = new CachedPageReader(store, knownRecords);
   }
 
   /**
@@ -75,7 +75,7 @@ export class RangeScans {
    * was taken at that time.
    */
   async page(request: ReplicaScan, deadlineMs: number): Promise<ScanResponse> {
-    const problem = checkScan(request);
+    const problem = findScanProblem(request);
     if (problem !== undefined) return refused('INVALID_ARGUMENT', problem);
     const { momentMs } = request;
     return this.#queue.run(request.limit, deadlineMs, () =>
@@ -90,20 +90,20 @@ export class RangeScans {
     request: ReplicaScan,
     deadlineMs: number,
   ): Promise<ScanResponse> {
-    const page = await this.known.snapshots?.page(momentMs, request);
+    const page = await this.knownRecords.snapshots?.page(momentMs, request);
     if (page?.kind === 'page' && page.corrupt.length > 0) {
       // Only a live record can be repaired, and it may be intact by now. So read the same page from
       // the live data, and mark the keys that are corrupt there.
       const livePage = await this.#readPage(request, deadlineMs);
       if (livePage.kind === 'page')
-        for (const key of livePage.corrupt) this.known.markCorrupt(key, hash32(key));
+        for (const key of livePage.corrupt) this.knownRecords.markCorrupt(key, hash32(key));
     }
     return page ?? refused('STALE', 'holds no snapshots');
   }
 
   /** Rejects further pages, and resolves when those in flight have finished. */
   stop(): Promise<void> {
-    this.known.snapshots?.releaseAll('it is stopping');
+    this.knownRecords.snapshots?.releaseAll('it is stopping');
     return this.#queue.stop();
   }
 
@@ -125,7 +125,7 @@ export class RangeScans {
    * and 'no records' if it has the keys but cannot supply their records.
    */
   async #fill(page: PageFiller, deadlineMs: number): Promise<PageEnd> {
-    const isRepeated = this.#isRepeated(page.request);
+    const isRepeated = this.#recordStartAndDetectRepeat(page.request);
     const end = await this.#fromSortedKeys(page, isRepeated, deadlineMs);
     if (end !== 'no keys' && end !== 'no records') return end;
     if (end === 'no keys' && !page.hasValues && this.#hasAllHeaders) {
@@ -139,16 +139,16 @@ export class RangeScans {
   }
 
   /** Records the page's start key, and returns whether a recent page began at the same key. */
-  #isRepeated({ gte, lt, reverse }: KeyRange): boolean {
-    const start = hash32(reverse ? lt : gte);
-    const isRepeated = this.#recent[start % RECENT_PAGES] === start;
-    this.#recent[start % RECENT_PAGES] = start;
+  #recordStartAndDetectRepeat({ gte, lt, reverse }: KeyRange): boolean {
+    const startHash = hash32(reverse ? lt : gte);
+    const isRepeated = this.#recentStartHashes[startHash % RECENT_PAGES] === startHash;
+    this.#recentStartHashes[startHash % RECENT_PAGES] = startHash;
     return isRepeated;
   }
 
   /** Whether the key index is fully loaded, and has capacity for every key. */
   get #hasAllHeaders(): boolean {
-    const { index, indexLoader } = this.known;
+    const { index, indexLoader } = this.knownRecords;
     return indexLoader.isComplete && index.size < index.capacity;
   }
 
@@ -160,25 +160,25 @@ export class RangeScans {
     isRepeated: boolean,
     deadlineMs: number,
   ): Promise<PageEnd | 'no keys' | 'no records'> {
-    const { sortedKeys } = this.known;
+    const { sortedKeys } = this.knownRecords;
     let hasLoaded = false;
-    let examined = 0;
+    let keysSinceYield = 0;
     for (let range: KeyRange | undefined = page.request; range !== undefined;) {
-      if (examined >= ENTRIES_PER_READ) {
-        examined = 0;
+      if (keysSinceYield >= ENTRIES_PER_READ) {
+        keysSinceYield = 0;
         await nextTurn(this.timers);
       }
       if (this.clock.monotonicMs() >= deadlineMs) return 'late';
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
-        const isWorthwhile = this.#hasAllHeaders && sortedKeys.hasCapacity;
+        const isLoadWorthwhile = this.#hasAllHeaders && sortedKeys.hasCapacity;
         // Even if loading is not worthwhile, a repeated page loads one block per request, so that a
         // polled range ends up in memory.
-        if (!isWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
+        if (!isLoadWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
         // With 0, only the minimum read-ahead is loaded. That suits a page of values, which will
         // have to iterate over the records anyway.
-        const wanted = isWorthwhile && !page.hasValues ? page.keysWanted : 0;
-        await loadKeys(this.store, this.known, range, wanted);
+        const wantedKeys = isLoadWorthwhile && !page.hasValues ? page.keysWanted : 0;
+        await loadKeys(this.store, this.knownRecords, range, wantedKeys);
         hasLoaded = true;
         run = sortedKeys.read(range, page.keysWanted);
       }
@@ -186,7 +186,7 @@ export class RangeScans {
       const result = await this.#cachedReader.fill(page, run.keys, isRepeated);
       // 'exhausted' means that all these keys were used, and the page can take more.
       if (result !== 'exhausted') return result === 'full' ? result : 'no records';
-      examined += run.keys.length;
+      keysSinceYield += run.keys.length;
       range = run.rest;
     }
     return 'end';
@@ -198,7 +198,7 @@ export class RangeScans {
     isRepeated: boolean,
     deadlineMs: number,
   ): Promise<PageEnd | 'no records'> {
-    const cursor = new KeyCursor(this.store, this.known.index, page.rest);
+    const cursor = new KeyCursor(this.store, this.knownRecords.index, page.rest);
     try {
       for (;;) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
@@ -221,25 +221,27 @@ export class RangeScans {
     deadlineMs: number,
   ): Promise<PageEnd> {
     // The change counter lets `verifyRead` and `cacheRead` detect writes that overlap this read.
-    const { changeSeq } = this.known;
+    const { changeSeq } = this.knownRecords;
     const { gte, lt } = recordRange(page.rest.gte, page.rest.lt);
     const cursor = this.store.cursor({ gte, lt, reverse: page.request.reverse, snapshot: false });
-    const found: FoundRecord[] = [];
+    const recordsToCache: FoundRecord[] = [];
     let end: PageEnd | undefined;
     try {
       while (end === undefined) {
         if (this.clock.monotonicMs() >= deadlineMs) return 'late';
         const entries = await cursor.next(Math.min(page.keysWanted, ENTRIES_PER_READ));
         if (entries.length === 0) end = 'end';
-        else if (!this.#addRecords(page, entries, changeSeq, found, maxCached)) end = 'full';
+        else if (!this.#addRecords(page, entries, changeSeq, recordsToCache, maxCached))
+          end = 'full';
       }
     } finally {
       await cursor.close();
     }
     // Cache only now. Closing the cursor throws if it has skipped a corrupt block, which may have
     // held newer records than those that were found.
-    if (found.length > maxCached) return end;
-    for (const one of found) this.known.cacheRead(...one, changeSeq);
+    if (recordsToCache.length > maxCached) return end;
+    for (const foundRecord of recordsToCache)
+      this.knownRecords.cacheRead(...foundRecord, changeSeq);
     return end;
   }
 
@@ -252,7 +254,7 @@ export class RangeScans {
     page: PageFiller,
     entries: readonly StoreEntry[],
     changeSeq: number,
-    found: FoundRecord[],
+    recordsToCache: FoundRecord[],
     maxCached: number,
   ): boolean {
     for (const [storeKey, record] of entries) {
@@ -260,17 +262,17 @@ export class RangeScans {
       const key = userKeyOf(storeKey);
       const keyHash = hash32(key);
       if (!page.covers(keyHash)) page.skip(key);
-      else if (!this.known.verifyRead(key, keyHash, record, changeSeq)) page.addCorrupt(key);
+      else if (!this.knownRecords.verifyRead(key, keyHash, record, changeSeq)) page.addCorrupt(key);
       else if (!page.add(key, keyHash, record)) return false;
-      else if (found.length <= maxCached && record.length <= MAX_RECORD_BYTES)
-        found.push([key, keyHash, record]);
+      else if (recordsToCache.length <= maxCached && record.length <= MAX_RECORD_BYTES)
+        recordsToCache.push([key, keyHash, record]);
     }
     return page.examineBudget > 0;
   }
 }
 
 /** Returns what is wrong with the request, or undefined if it is valid. */
-function checkScan(request: ReplicaScan): string | undefined {
+function findScanProblem(request: ReplicaScan): string | undefined {
   if (request.limit < 1) return `limit: ${request.limit}, the minimum is 1`;
   if (request.partitions.length !== PARTITION_SET_BYTES)
     return `partitions: not ${PARTITION_SET_BYTES} bytes`;

@@ -32,16 +32,16 @@ const MAX_WAITING = 16_384;
 
 const OVERLOADED = refused('OVERLOADED', 'too many reads are waiting for the disk of this replica');
 const ABSENT: ReadResponse = { kind: 'absent' };
-const NOTHING: readonly Lookup[] = [];
+const NO_LOOKUPS: readonly Lookup[] = [];
 
-type Part = 'record' | 'header';
+type RequestedPart = 'record' | 'header';
 
 /** Reads that share one store read. The arrays are parallel, with one element per call. */
 interface ReadGroup {
   readonly calls: ReadCall[];
   /** For each call, the number that its caller uses to match the response. */
   readonly slots: number[];
-  readonly parts: Part[];
+  readonly parts: RequestedPart[];
 }
 
 /**
@@ -52,7 +52,7 @@ interface ReadGroup {
 export class ReadBatching {
   #pending: ReadGroup = newGroup();
   #isScheduled = false;
-  #inFlight = 0;
+  #groupsInFlight = 0;
   #stopping = false;
   #onIdle: (() => void) | undefined;
   /** How often a stored record failed its checksum when it was read. */
@@ -63,14 +63,14 @@ export class ReadBatching {
     private readonly clock: Clock,
     private readonly timers: Timers,
     private readonly horizons: HorizonTable,
-    private readonly known: KnownRecords,
+    private readonly knownRecords: KnownRecords,
   ) {}
 
   /**
    * Queues a read. It gets exactly one response, and never synchronously. If a failure is returned
    * instead, the read was not queued, and the caller must respond to it.
    */
-  read(call: ReadCall, slot: number, part: Part): ReplicaFailure | undefined {
+  read(call: ReadCall, slot: number, part: RequestedPart): ReplicaFailure | undefined {
     if (this.#stopping) return STOPPING;
     const group = this.#pending;
     if (group.calls.length >= MAX_WAITING) return OVERLOADED;
@@ -84,14 +84,14 @@ export class ReadBatching {
   /** Stops accepting reads, and resolves when all accepted ones have their responses. */
   async stop(): Promise<void> {
     this.#stopping = true;
-    if (this.#idle) return;
+    if (this.#isIdle) return;
     await new Promise<void>((resolve) => {
       this.#onIdle = resolve;
     });
   }
 
-  get #idle(): boolean {
-    return this.#inFlight === 0 && this.#pending.calls.length === 0;
+  get #isIdle(): boolean {
+    return this.#groupsInFlight === 0 && this.#pending.calls.length === 0;
   }
 
   /**
@@ -99,11 +99,11 @@ export class ReadBatching {
    * nothing: the next group to finish calls this again.
    */
   #scheduleGroup(): void {
-    if (this.#isScheduled || this.#inFlight >= MAX_GROUPS_IN_FLIGHT) return;
+    if (this.#isScheduled || this.#groupsInFlight >= MAX_GROUPS_IN_FLIGHT) return;
     this.#isScheduled = true;
     this.timers.turn(() => {
       this.#isScheduled = false;
-      void this.#readGroup(this.#take());
+      void this.#readGroup(this.#takeGroup());
     });
   }
 
@@ -111,37 +111,37 @@ export class ReadBatching {
    * Removes as many pending reads from the queue as fit the key and memory limits of one store
    * read.
    */
-  #take(): ReadGroup {
-    const gathered = this.#pending;
-    const end = this.known.findReadEnd(
-      gathered.calls,
+  #takeGroup(): ReadGroup {
+    const group = this.#pending;
+    const end = this.knownRecords.findReadEnd(
+      group.calls,
       0,
-      Math.min(gathered.calls.length, MAX_GROUP_KEYS),
+      Math.min(group.calls.length, MAX_GROUP_KEYS),
     );
     this.#pending = {
-      calls: gathered.calls.splice(end),
-      slots: gathered.slots.splice(end),
-      parts: gathered.parts.splice(end),
+      calls: group.calls.splice(end),
+      slots: group.slots.splice(end),
+      parts: group.parts.splice(end),
     };
-    return gathered;
+    return group;
   }
 
   async #readGroup(group: ReadGroup): Promise<void> {
     const storeKeys = this.#respondFromMemory(group);
-    this.#inFlight += 1;
+    this.#groupsInFlight += 1;
     if (this.#pending.calls.length > 0) this.#scheduleGroup();
     // The change counter lets the verification below detect writes that overlap this read.
-    const { changeSeq } = this.known;
-    const found = storeKeys.length > 0 ? await this.#lookUp(group, storeKeys) : NOTHING;
-    this.#inFlight -= 1;
+    const { changeSeq } = this.knownRecords;
+    const found = storeKeys.length > 0 ? await this.#lookUp(group, storeKeys) : NO_LOOKUPS;
+    this.#groupsInFlight -= 1;
     for (let i = 0; i < group.calls.length; i++) {
       const call = group.calls[i] as ReadCall;
-      const part = group.parts[i] as Part;
+      const part = group.parts[i] as RequestedPart;
       const response = this.#verifyAndBuildResponse(call, found[i], part, changeSeq);
       call.onRead(group.slots[i] as number, response);
     }
     if (this.#pending.calls.length > 0) this.#scheduleGroup();
-    else if (this.#idle) this.#onIdle?.();
+    else if (this.#isIdle) this.#onIdle?.();
   }
 
   /**
@@ -154,10 +154,10 @@ export class ReadBatching {
     let { commits } = this.horizons;
     const found = await lookUp(this.store, storeKeys);
     while (this.horizons.commits !== commits) {
-      const since = commits;
+      const previousCommits = commits;
       ({ commits } = this.horizons);
       for (const [i, call] of group.calls.entries()) {
-        if (!this.horizons.isCommittedSince(partitionOf(call.keyHash), since)) continue;
+        if (!this.horizons.isCommittedSince(partitionOf(call.keyHash), previousCommits)) continue;
         [found[i]] = await lookUp(this.store, [storeKeys[i] as Buffer]);
       }
     }
@@ -174,13 +174,13 @@ export class ReadBatching {
     for (let i = 0; i < calls.length; i++) {
       const call = calls[i] as ReadCall;
       const slot = slots[i] as number;
-      const part = parts[i] as Part;
+      const part = parts[i] as RequestedPart;
       if (call.deadlineMs <= nowMs) {
         call.onRead(slot, DEADLINE_PASSED);
         continue;
       }
       const cached = this.#findInMemory(call, part);
-      if (cached !== undefined || this.known.isAbsent(call.key, call.keyHash)) {
+      if (cached !== undefined || this.knownRecords.isAbsent(call.key, call.keyHash)) {
         call.onRead(slot, this.#buildResponse(call, cached, part));
         continue;
       }
@@ -197,15 +197,15 @@ export class ReadBatching {
   }
 
   /** Returns a copy of the record or header from memory, or undefined if the store must be read. */
-  #findInMemory({ key, keyHash }: ReadCall, part: Part): Uint8Array | undefined {
+  #findInMemory({ key, keyHash }: ReadCall, part: RequestedPart): Uint8Array | undefined {
     if (part === 'header') {
-      const header = this.known.header(key, keyHash);
+      const header = this.knownRecords.header(key, keyHash);
       if (header === undefined || !hasExpiry(header)) return header;
       // The horizon may hide an expiring record, and the header lacks the expiry time.
       const { committed } = this.horizons.of(partitionOf(keyHash));
       return isAtOrBelow(header, committed) ? undefined : header;
     }
-    const record = this.known.record(key, keyHash);
+    const record = this.knownRecords.record(key, keyHash);
     return record && Buffer.from(record);
   }
 
@@ -216,21 +216,26 @@ export class ReadBatching {
   #verifyAndBuildResponse(
     call: ReadCall,
     record: Lookup,
-    part: Part,
+    part: RequestedPart,
     changeSeq: number,
   ): ReadResponse {
     if (record instanceof StoreError) return refused('STORE_FAILED', describeStoreError(record));
     // `verifyRead` fails if the checksum is wrong, or the key index shows another record.
-    if (!this.known.verifyRead(call.key, call.keyHash, record, changeSeq)) {
+    if (!this.knownRecords.verifyRead(call.key, call.keyHash, record, changeSeq)) {
       this.corrupt += 1;
       return CORRUPT;
     }
-    if (record !== undefined) this.known.cacheRead(call.key, call.keyHash, record, changeSeq);
+    if (record !== undefined)
+      this.knownRecords.cacheRead(call.key, call.keyHash, record, changeSeq);
     return this.#buildResponse(call, record, part);
   }
 
   /** Builds the response. If only the header was requested, `record` may be just a header. */
-  #buildResponse(call: ReadCall, record: Uint8Array | undefined, part: Part): ReadResponse {
+  #buildResponse(
+    call: ReadCall,
+    record: Uint8Array | undefined,
+    part: RequestedPart,
+  ): ReadResponse {
     const horizon = this.horizons.of(partitionOf(call.keyHash)).committed;
     if (record === undefined || isHidden(record, horizon)) {
       return horizon.length === 0 ? ABSENT : { kind: 'absent', horizon };
@@ -240,10 +245,14 @@ export class ReadBatching {
 }
 
 /** Builds the response for a record, omitting `horizon` if the partition has none, as most do. */
-function buildFoundResponse(record: Uint8Array, part: Part, horizon: Uint8Array): ReadResponse {
+function buildFoundResponse(
+  record: Uint8Array,
+  part: RequestedPart,
+  horizon: Uint8Array,
+): ReadResponse {
   // A view of a large record's header would keep the whole record in memory.
-  const isPinning = part === 'header' && record.length > SMALL_BYTES;
-  const header = isPinning ? copyBytes(headerOf(record)) : headerOf(record);
+  const wouldPinRecord = part === 'header' && record.length > SMALL_BYTES;
+  const header = wouldPinRecord ? copyBytes(headerOf(record)) : headerOf(record);
   if (horizon.length === 0) {
     return part === 'record' ? { kind: 'found', header, record } : { kind: 'found', header };
   }

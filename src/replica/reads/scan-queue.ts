@@ -26,7 +26,7 @@ const OVERLOADED = refused('OVERLOADED', 'too many scans are waiting for the dis
 /** Reads one page. It rejects only if there is a bug. */
 export type PageWork = () => Promise<ScanResponse>;
 
-interface Waiting {
+interface QueuedPage {
   readonly cost: number;
   readonly deadlineMs: number;
   readonly work: PageWork;
@@ -38,7 +38,7 @@ interface Waiting {
  * are rejected at once, before any work is done for them.
  */
 export class ScanQueue {
-  readonly #waiting = new Set<Waiting>();
+  readonly #waiting = new Set<QueuedPage>();
   readonly #inFlight = new Set<Promise<unknown>>();
   #waitingCost = 0;
   #isStopped = false;
@@ -56,7 +56,7 @@ export class ScanQueue {
   run(limit: number, deadlineMs: number, work: PageWork): Promise<ScanResponse> | ReplicaFailure {
     if (this.#isStopped) return STOPPING;
     if (this.#inFlight.size < MAX_PAGES_IN_FLIGHT && this.#waiting.size === 0)
-      return this.#begin(work);
+      return this.#startPage(work);
     const cost = limit + PAGE_COST;
     if (this.#waitingCost + cost > MAX_WAITING_COST) return OVERLOADED;
     this.#waitingCost += cost;
@@ -73,7 +73,7 @@ export class ScanQueue {
     await Promise.allSettled(this.#inFlight);
   }
 
-  async #begin(work: PageWork): Promise<ScanResponse> {
+  async #startPage(work: PageWork): Promise<ScanResponse> {
     const page = work();
     this.#inFlight.add(page);
     try {
@@ -82,18 +82,18 @@ export class ScanQueue {
       this.#inFlight.delete(page);
       // Continue in another event loop turn. Otherwise, pages served from memory would run back to
       // back and starve everything else.
-      if (this.#waiting.size > 0) this.timers.turn(() => this.#next());
+      if (this.#waiting.size > 0) this.timers.turn(() => this.#startWaitingPages());
     }
   }
 
   /** Starts waiting pages, oldest first, and refuses those whose deadline has passed. */
-  #next(): void {
+  #startWaitingPages(): void {
     for (const queued of this.#waiting) {
       if (this.#inFlight.size >= MAX_PAGES_IN_FLIGHT) return;
       this.#waiting.delete(queued);
       this.#waitingCost -= queued.cost;
       const isLate = this.clock.monotonicMs() >= queued.deadlineMs;
-      queued.resolve(isLate ? DEADLINE_PASSED : this.#begin(queued.work));
+      queued.resolve(isLate ? DEADLINE_PASSED : this.#startPage(queued.work));
     }
   }
 }

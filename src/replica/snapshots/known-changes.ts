@@ -38,7 +38,8 @@ export class KnownChanges {
     if (isPlainRecord(record) || isReserved(key)) return;
     const table = decodeRecord(record)?.dedupTable;
     if (table === undefined) return;
-    for (const one of listAllTables(table)) this.#collectFromTable(toLatin1(key), one, momentMs);
+    for (const listedTable of listAllTables(table))
+      this.#collectFromTable(toLatin1(key), listedTable, momentMs);
     if (this.#bytes > MAX_BYTES)
       throw new Error('too many keys changed just after the snapshot time');
   }
@@ -51,10 +52,10 @@ export class KnownChanges {
       if (code !== RESULT_CODES.applied && code !== RESULT_CODES.added) continue;
       // A counter addition stores its sum in the writer id of its version, so clear that part.
       const version = code === RESULT_CODES.added ? withoutSum(request.version) : request.version;
-      const known = this.#versions.get(name);
-      if (version.wallMs > momentMs || compareVersions(version, known ?? ZERO_VERSION) <= 0)
+      const newestKnown = this.#versions.get(name);
+      if (version.wallMs > momentMs || compareVersions(version, newestKnown ?? ZERO_VERSION) <= 0)
         continue;
-      if (known === undefined) this.#bytes += name.length + OVERHEAD_BYTES;
+      if (newestKnown === undefined) this.#bytes += name.length + OVERHEAD_BYTES;
       this.#versions.set(name, { ...version });
     }
   }

@@ -54,7 +54,7 @@ export class ReplicaSnapshot {
   readonly #intents: KeyRecord[] = [];
   isClosed = false;
   /** The late records in key order. Undefined until the snapshot is complete. */
-  #late: readonly KeyRecord[] | undefined;
+  #sortedLate: readonly KeyRecord[] | undefined;
 
   constructor(
     readonly momentMs: number,
@@ -64,7 +64,7 @@ export class ReplicaSnapshot {
   ) {}
 
   get isReadable(): boolean {
-    return this.#late !== undefined;
+    return this.#sortedLate !== undefined;
   }
 
   /**
@@ -93,18 +93,18 @@ export class ReplicaSnapshot {
   /** Keeps the record if it has an intent that was placed at or before the moment. */
   #collectIntent(key: Uint8Array, record: Uint8Array): void {
     if ((decodeIntent(record)?.placedAt.wallMs ?? Infinity) > this.momentMs) return;
-    this.#intents.push(this.#copy(key, record));
+    this.#intents.push(this.#copyWithinLimit(key, record));
   }
 
   #collectLate(key: Uint8Array, record: Uint8Array): void {
     const name = toLatin1(key);
     const before = this.#lateByKey.get(name);
     if (before !== undefined && compareRecords(record, before.record) <= 0) return;
-    this.#lateByKey.set(name, this.#copy(key, record));
+    this.#lateByKey.set(name, this.#copyWithinLimit(key, record));
   }
 
   /** Copies a record, and counts it towards the memory limit. Throws if that is exceeded. */
-  #copy(key: Uint8Array, record: Uint8Array): KeyRecord {
+  #copyWithinLimit(key: Uint8Array, record: Uint8Array): KeyRecord {
     this.#lateBytes += 2 * key.length + record.length + LATE_OVERHEAD_BYTES;
     if (this.#lateBytes > MAX_LATE_BYTES) throw new Error('too many records arrived late');
     // Copy both, because views would keep whole messages in memory.
@@ -145,23 +145,23 @@ export class ReplicaSnapshot {
       this.#collectLate(key, encodeRecord(key, { ...fields, version }));
     });
     await Promise.all(resolving);
-    this.#late = [...this.#lateByKey.values()].sort((a, b) => compareKeys(a.key, b.key));
+    this.#sortedLate = [...this.#lateByKey.values()].sort((a, b) => compareKeys(a.key, b.key));
     this.#lateByKey.clear();
   }
 
   /** Reads one page of a complete snapshot, in ascending order. Rejects with a StoreError. */
   async page(request: ReplicaScan): Promise<ReplicaPage> {
     const page = new PageFiller(request, NO_HORIZONS);
-    const all = this.#late ?? [];
-    const indexOf = (bound: Uint8Array): number => lowerBound(all, bound, ({ key }) => key);
+    const sortedLate = this.#sortedLate ?? [];
+    const indexOf = (bound: Uint8Array): number => lowerBound(sortedLate, bound, ({ key }) => key);
     const from = indexOf(request.gte);
     // An empty `lt` means no upper bound.
-    const to = request.lt.length === 0 ? all.length : indexOf(request.lt);
+    const to = request.lt.length === 0 ? sortedLate.length : indexOf(request.lt);
     // Take one more than the page may examine, so that a page that cannot hold all is not final.
-    const late = all.slice(from, Math.min(to, from + page.examineBudget + 1));
+    const late = sortedLate.slice(from, Math.min(to, from + page.examineBudget + 1));
     const cursor = (this.#view as StoreView).cursor(recordRange(request.gte, request.lt));
     try {
-      const filled = (await fill(page, cursor, late))
+      const filled = (await fillPage(page, cursor, late))
         ? page.buildFinalPage()
         : page.buildPartialPage();
       return this.#knownChanges.flagMissingChanges(filled, request);
@@ -176,7 +176,7 @@ export class ReplicaSnapshot {
 }
 
 /** Merges stored and late records into the page. Returns whether all of them fit. */
-async function fill(
+async function fillPage(
   page: PageFiller,
   cursor: StoreCursor,
   late: readonly KeyRecord[],

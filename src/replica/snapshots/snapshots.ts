@@ -58,7 +58,7 @@ export interface SnapshotPorts {
 
 interface Replica extends RpcServer {
   /** The records of unfinished transactions. */
-  readonly open: OpenRecords;
+  readonly openRecords: OpenRecords;
   /**
    * `ready` is false until the replica has read all its records after a crash. Until then, it may
    * not know all unfinished transactions.
@@ -73,7 +73,7 @@ interface Replica extends RpcServer {
 interface ActiveSnapshot {
   readonly snapshot: ReplicaSnapshot;
   /** The keys that have intents in its view. */
-  readonly intents: readonly Uint8Array[];
+  readonly intentKeys: readonly Uint8Array[];
   readonly placementVersion: number;
   readonly incarnation: Uint8Array;
   /** Aborted, with the reason, when the snapshot is released. */
@@ -101,7 +101,7 @@ export class Snapshots {
     replica.registerHandler('hold-snapshot', async ({ momentMs, isNew }) => {
       if (isNew) return this.#checkCanStart(momentMs) ?? this.#hold(momentMs);
       // The request renews an existing snapshot.
-      return this.#use(momentMs) === undefined ? NOT_HELD : DONE;
+      return this.#getAndRenew(momentMs) === undefined ? NOT_HELD : DONE;
     });
     replica.registerHandler('release-snapshot', async ({ momentMs, isBackedUp, lacksRoles }) => {
       const wasHeld = this.#active.has(momentMs);
@@ -132,7 +132,7 @@ export class Snapshots {
 
   /** Reads one page. Refuses unless the snapshot has all the requested partitions. */
   async page(momentMs: number, request: ReplicaScan): Promise<ScanResponse> {
-    const snapshot = this.#use(momentMs);
+    const snapshot = this.#getAndRenew(momentMs);
     if (snapshot === undefined) return NOT_HELD;
     const hasRequestedPartitions = snapshot.served.every(
       (isServed, partition) => isServed || !hasPartition(request.partitions, partition),
@@ -191,7 +191,7 @@ export class Snapshots {
   /** Starts a snapshot, and resolves when it is closed and readable. */
   async #hold(momentMs: number): Promise<Done | ReplicaFailure> {
     const { clock, timers, maxDriftMs, quarantined } = this.options;
-    const { snapshot, intents, ended } = this.#begin(momentMs);
+    const { snapshot, intentKeys, ended } = this.#begin(momentMs);
     const closeAtMs = momentMs + momentMarginMs(maxDriftMs);
     try {
       // Check the wall clock again after each sleep, in case it was set back in the meantime.
@@ -206,7 +206,7 @@ export class Snapshots {
         ended.signal.throwIfAborted();
         snapshot.close();
       });
-      await snapshot.complete(intents, (intent) => this.#fetchOutcome(intent, momentMs));
+      await snapshot.complete(intentKeys, (intent) => this.#fetchOutcome(intent, momentMs));
       ended.signal.throwIfAborted();
       return quarantined() ? this.#release(momentMs, 'its clock is wrong') : DONE;
     } catch (error) {
@@ -229,18 +229,18 @@ export class Snapshots {
     const { store, corrupt, serves } = this.ports;
     const { repaired } = corrupt;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
-    const intents: Uint8Array[] = [];
+    const intentKeys: Uint8Array[] = [];
     // The snapshot calls this function when it takes its view.
     const snapshot = new ReplicaSnapshot(momentMs, served, () => {
       // A repair bypasses `beforeBatch`, and may have stored a record from after the moment.
       if (corrupt.repaired !== repaired) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
-      for (const { key } of this.replica.open.intents) intents.push(key);
+      for (const { key } of this.replica.openRecords.intents) intentKeys.push(key);
       return store.view();
     });
     const active = {
       snapshot,
-      intents,
+      intentKeys,
       placementVersion: this.ports.placementVersion(),
       incarnation: this.replica.incarnation,
       ended: new AbortController(),
@@ -255,7 +255,7 @@ export class Snapshots {
    * may still count towards a majority, which it may not once this replica has lost data or
    * partitions have moved.
    */
-  #use(momentMs: number): ReplicaSnapshot | undefined {
+  #getAndRenew(momentMs: number): ReplicaSnapshot | undefined {
     const active = this.#active.get(momentMs);
     if (!active?.snapshot.isReadable || active.incarnation !== this.replica.incarnation)
       return undefined;

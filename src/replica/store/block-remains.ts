@@ -43,15 +43,15 @@ export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
   }
   const remains: BlockRemains = { proven: [], gaps: [] };
   // Walk through the spans in key order. Whatever they leave uncovered is a gap.
-  let next = gte;
+  let coveredUntil = gte;
   for (const { from, entry } of spans.sort((a, b) => compareKeys(a.from, b.from))) {
     // Runs overlap, so a span can occur several times.
-    if (compareKeys(from, next) < 0) continue;
-    if (compareKeys(next, from) < 0) remains.gaps.push({ gte: next, lt: from });
+    if (compareKeys(from, coveredUntil) < 0) continue;
+    if (compareKeys(coveredUntil, from) < 0) remains.gaps.push({ gte: coveredUntil, lt: from });
     remains.proven.push(entry);
-    next = keyAfter(entry[0]);
+    coveredUntil = keyAfter(entry[0]);
   }
-  if (compareKeys(next, lt) < 0) remains.gaps.push({ gte: next, lt });
+  if (compareKeys(coveredUntil, lt) < 0) remains.gaps.push({ gte: coveredUntil, lt });
   return remains;
 }
 

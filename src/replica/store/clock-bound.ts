@@ -35,7 +35,7 @@ export interface ClockBoundOptions extends Pick<SystemPorts, 'clock' | 'random'>
 export class ClockBound {
   #raiseInFlight: Promise<void> | undefined;
   /** How long it took to write the last limit. */
-  #raiseTookMs = 0;
+  #lastRaiseDurationMs = 0;
 
   constructor(private readonly options: ClockBoundOptions) {}
 
@@ -46,7 +46,7 @@ export class ClockBound {
   async stamp(): Promise<Version> {
     const { hlc, maxDriftMs } = this.options;
     for (;;) {
-      this.#startOverIfAhead();
+      this.#resetIfTooFarAhead();
       // The HLC returns undefined if the version would exceed the limit.
       const version = hlc.stamp();
       if (version !== undefined) {
@@ -65,21 +65,21 @@ export class ClockBound {
    * ahead.
    */
   latestMs(): number {
-    this.#startOverIfAhead();
+    this.#resetIfTooFarAhead();
     return this.options.hlc.latest.wallMs;
   }
 
   /** Raises the limit. Concurrent callers share one write. */
   #raiseLimit(): Promise<void> {
-    this.#raiseInFlight ??= this.#raiseOnce().finally(() => {
+    this.#raiseInFlight ??= this.#writeNewLimit().finally(() => {
       this.#raiseInFlight = undefined;
     });
     return this.#raiseInFlight;
   }
 
-  async #raiseOnce(): Promise<void> {
+  async #writeNewLimit(): Promise<void> {
     const { hlc, clock, commit, maxDriftMs } = this.options;
-    const limitMs = hlc.nextLimitMs(Math.max(maxDriftMs, 2 * this.#raiseTookMs));
+    const limitMs = hlc.nextLimitMs(Math.max(maxDriftMs, 2 * this.#lastRaiseDurationMs));
     const startedAtMs = clock.monotonicMs();
     const { writer } = hlc;
     try {
@@ -91,7 +91,7 @@ export class ClockBound {
         cause: error,
       });
     }
-    this.#raiseTookMs = Math.ceil(clock.monotonicMs() - startedAtMs);
+    this.#lastRaiseDurationMs = Math.ceil(clock.monotonicMs() - startedAtMs);
     // A different writer id means that the HLC was reset meanwhile, so this limit no longer
     // applies.
     if (writer === hlc.writer) hlc.raiseLimit(limitMs);
@@ -102,13 +102,13 @@ export class ClockBound {
    * `maxDriftMs` ahead, because it may have observed other nodes' versions up to that time, and new
    * versions must be above those.
    */
-  #startOverIfAhead(): void {
+  #resetIfTooFarAhead(): void {
     const { hlc, clock, random, maxDriftMs } = this.options;
     const aheadMs = driftMs(hlc.latest, clock.wallMs());
     if (aheadMs <= REPLICA_DRIFT_FACTOR * maxDriftMs) return;
-    const after = maxVersionAt(Math.floor(clock.wallMs()) + maxDriftMs - 1);
+    const resumeAfter = maxVersionAt(Math.floor(clock.wallMs()) + maxDriftMs - 1);
     // The new writer id has 64 random bits, in two halves.
     const writer = random.bytes(8);
-    hlc.restartAt(after, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
+    hlc.restartAt(resumeAfter, { hi: readU32(writer, 0), lo: readU32(writer, 4) });
   }
 }

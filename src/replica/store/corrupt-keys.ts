@@ -46,9 +46,9 @@ export class CorruptKeys {
 
   constructor(
     private readonly clock: Clock,
-    private readonly longestRequestMs: number,
+    private readonly maxRequestMs: number,
   ) {
-    this.#latestDeadlineMs = clock.monotonicMs() + longestRequestMs;
+    this.#latestDeadlineMs = clock.monotonicMs() + maxRequestMs;
   }
 
   get size(): number {
@@ -71,12 +71,16 @@ export class CorruptKeys {
   }
 
   /** Returns the scan page with the listed keys moved from its `entries` to its `corrupt` list. */
-  checkPage(page: ReplicaPage): ReplicaPage {
+  flagCorruptEntries(page: ReplicaPage): ReplicaPage {
     if (this.#keys.size === 0) return page;
-    const found = page.entries.filter(({ key }) => this.check(key) !== undefined);
-    if (found.length === 0) return page;
-    const entries = page.entries.filter((entry) => !found.includes(entry));
-    return { ...page, entries, corrupt: [...page.corrupt, ...found.map(({ key }) => key)] };
+    const corruptEntries = page.entries.filter(({ key }) => this.check(key) !== undefined);
+    if (corruptEntries.length === 0) return page;
+    const entries = page.entries.filter((entry) => !corruptEntries.includes(entry));
+    return {
+      ...page,
+      entries,
+      corrupt: [...page.corrupt, ...corruptEntries.map(({ key }) => key)],
+    };
   }
 
   isHidden(key: Uint8Array): boolean {
@@ -85,12 +89,12 @@ export class CorruptKeys {
 
   /** Lists a key, unless the set is full. For `isHidden`, see {@link CorruptKey.isHidden}. */
   add(key: Uint8Array, keyHash: number, isHidden = false): void {
-    const name = toLatin1(key);
-    if (this.isFull || this.#keys.has(name)) return;
-    const maxDeadlineMs = this.clock.monotonicMs() + this.longestRequestMs;
+    const mapKey = toLatin1(key);
+    if (this.isFull || this.#keys.has(mapKey)) return;
+    const maxDeadlineMs = this.clock.monotonicMs() + this.maxRequestMs;
     const responsesExpireAtMs =
       Math.min(this.#latestDeadlineMs, maxDeadlineMs) + DEADLINE_MARGIN_MS;
-    this.#keys.set(name, { key: Uint8Array.from(key), keyHash, responsesExpireAtMs, isHidden });
+    this.#keys.set(mapKey, { key: Uint8Array.from(key), keyHash, responsesExpireAtMs, isHidden });
   }
 
   /** Removes a key that has been repaired. */

@@ -133,12 +133,12 @@ export async function openDataFolder(
   const { nodeId } = options.identity;
   let store: ReopeningStore | undefined;
   try {
-    const isDamaged = (await opener.verify()) === 'damaged';
+    const isLogDamaged = (await opener.verify()) === 'damaged';
     store = await ReopeningStore.open(opener);
     const folder = (await isEmpty(store))
-      ? await initialize(store, options, isDamaged)
-      : await loadExisting(store, options, isDamaged);
-    if (isDamaged) await opener.acceptDamage();
+      ? await initialize(store, options, isLogDamaged)
+      : await loadExisting(store, options, isLogDamaged);
+    if (isLogDamaged) await opener.acceptDamage();
     return folder;
   } catch (error) {
     // Report the first error, not one that follows from it.
@@ -153,13 +153,13 @@ export async function openDataFolder(
  */
 export async function closeDataFolder(
   folder: DataFolder,
-  intact: boolean,
+  isStoreHealthy: boolean,
   fill: (batch: StoreBatch) => void = () => {},
 ): Promise<void> {
   try {
-    if (intact) {
-      const mark = seal(CLEAN_STOP_KEY, NO_BYTES);
-      const batch = folder.store.batch().put(CLEAN_STOP_KEY, mark);
+    if (isStoreHealthy) {
+      const marker = seal(CLEAN_STOP_KEY, NO_BYTES);
+      const batch = folder.store.batch().put(CLEAN_STOP_KEY, marker);
       fill(batch);
       await batch.commit({ sync: true });
     }
@@ -206,12 +206,12 @@ export async function restoreSalvagedMetadata(
 async function initialize(
   store: ReopeningStore,
   options: FolderOptions,
-  isDamaged: boolean,
+  isLogDamaged: boolean,
 ): Promise<DataFolder> {
   const { clusterId, clusterName, nodeId } = options.identity;
   const incarnation = newIncarnation(undefined, options);
-  const servingState = options.trustFolder ? SERVING : isDamaged ? LOG_DAMAGED : FOUND_EMPTY;
-  const history = options.trustFolder ? 'trusted' : isDamaged ? 'forgot' : 'new';
+  const servingState = options.trustFolder ? SERVING : isLogDamaged ? LOG_DAMAGED : FOUND_EMPTY;
+  const history = options.trustFolder ? 'trusted' : isLogDamaged ? 'forgot' : 'new';
   const clusterIdentity = buildStartupIdentity(undefined, history, incarnation);
   await writeFormat(store.batch(), NOT_FINALIZED)
     .put(IDENTITY_KEY, sealJson(IDENTITY_KEY, { clusterId, clusterName, nodeId }))
@@ -223,7 +223,7 @@ async function initialize(
     store,
     incarnation,
     servingState,
-    isUnused: !isDamaged,
+    isUnused: !isLogDamaged,
     clusterIdentity,
     features: { ...NOT_FINALIZED, knows: options.knows ?? KNOWN_FEATURES },
     peers: undefined,
@@ -241,30 +241,37 @@ async function initialize(
 async function loadExisting(
   store: ReopeningStore,
   options: FolderOptions,
-  isDamaged: boolean,
+  isLogDamaged: boolean,
 ): Promise<DataFolder> {
   const { knows = KNOWN_FEATURES } = options;
   const features = { ...(await readFormat(store, knows)), knows };
-  await checkIdentity(store, options.identity);
-  const before = await readMeta(store, INCARNATION_KEY);
-  if (before?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');
-  const stored = isDamaged ? LOG_DAMAGED : await readServingState(store);
-  const servingState = options.trustFolder ? SERVING : stored;
-  const keepsIncarnation = !options.trustFolder && stored.state !== 'refilling';
-  const incarnation = keepsIncarnation ? before : newIncarnation(before, options);
-  const history = options.trustFolder ? 'trusted' : HISTORY_BY_STATE[stored.state];
-  const known = await readJson<StoredIdentity>(store, CLUSTER_KEY);
-  const clusterIdentity = buildStartupIdentity(known, history, incarnation, before);
+  await requireFolderOwner(store, options.identity);
+  const previousIncarnation = await readMeta(store, INCARNATION_KEY);
+  if (previousIncarnation?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');
+  const storedServingState = isLogDamaged ? LOG_DAMAGED : await readServingState(store);
+  const servingState = options.trustFolder ? SERVING : storedServingState;
+  const keepsIncarnation = !options.trustFolder && storedServingState.state !== 'refilling';
+  const incarnation = keepsIncarnation
+    ? previousIncarnation
+    : newIncarnation(previousIncarnation, options);
+  const history = options.trustFolder ? 'trusted' : HISTORY_BY_STATE[storedServingState.state];
+  const storedClusterIdentity = await readJson<StoredIdentity>(store, CLUSTER_KEY);
+  const clusterIdentity = buildStartupIdentity(
+    storedClusterIdentity,
+    history,
+    incarnation,
+    previousIncarnation,
+  );
   const foundCommitCounter = await readMetaNumber(store, COMMIT_COUNTER_KEY);
-  const earlier = decodeStarts(await readMeta(store, STARTS_KEY));
+  const earlierStarts = decodeStarts(await readMeta(store, STARTS_KEY));
   // Each start makes the commit counter jump ahead, so that lost commits can be detected later.
-  const starts = [...earlier, createStart(foundCommitCounter, options.random)];
+  const starts = [...earlierStarts, createStart(foundCommitCounter, options.random)];
   const { commitCounter } = starts.at(-1) as NodeStartRecord;
   const clockBoundMs = await readMetaNumber(store, CLOCK_BOUND_KEY);
   const horizons = await loadHorizons(store);
   const promises = await loadPromises(store, horizons);
   const [peers, memberList] = await readMetas(store, [PEERS_KEY, MEMBER_LIST_KEY]);
-  const stoppedCleanly = !isDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
+  const stoppedCleanly = !isLogDamaged && (await readMeta(store, CLEAN_STOP_KEY)) !== undefined;
   // The commit also shows that the folder can be written, before the node reports that it is ready.
   await writeFormat(store.batch(), features)
     .del(CLEAN_STOP_KEY)
@@ -278,7 +285,7 @@ async function loadExisting(
     store,
     incarnation,
     servingState,
-    isUnused: stored.state === 'waiting',
+    isUnused: storedServingState.state === 'waiting',
     clusterIdentity,
     features,
     memberList,
@@ -318,9 +325,12 @@ async function readServingState(store: Store): Promise<StoredServingState> {
 }
 
 /** Creates the incarnation that follows `previousIncarnation`, or the first one. */
-export function newIncarnation(before: Uint8Array | undefined, options: FolderOptions): Uint8Array {
+export function newIncarnation(
+  previousIncarnation: Uint8Array | undefined,
+  options: FolderOptions,
+): Uint8Array {
   const nonce = options.random.bytes(INCARNATION_NONCE_BYTES);
-  return nextIncarnation(before, options.clock.wallMs(), nonce);
+  return nextIncarnation(previousIncarnation, options.clock.wallMs(), nonce);
 }
 
 async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<boolean> {
@@ -333,7 +343,7 @@ async function isEmpty(store: Store, range: StoreRange = WHOLE_STORE): Promise<b
   }
 }
 
-async function checkIdentity(store: Store, expected: FolderIdentity): Promise<void> {
+async function requireFolderOwner(store: Store, expected: FolderIdentity): Promise<void> {
   const found = await readJson<FolderIdentity>(store, IDENTITY_KEY);
   if (found === undefined) throw missingEntryError('identity');
   if (found.clusterId !== expected.clusterId) {

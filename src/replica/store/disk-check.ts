@@ -37,20 +37,20 @@ export async function checkDisk(
   onProgress: (progress: DiskCheck) => void,
 ): Promise<DiskCheck> {
   const scan = (range: StoreRange) => readFirstPage(store.cursor(range), RECORDS_PER_READ);
-  const found = { records: 0, misread: 0, misreadKeys: [] as Uint8Array[] };
+  const result = { records: 0, misread: 0, misreadKeys: [] as Uint8Array[] };
 
   /**
    * Repeats both reads with writes paused, since a write between them may explain a mismatch.
    * Counts the key as misread if they still disagree, and marks it for repair if its checksum is
    * wrong.
    */
-  const checkAgain = (storeKey: Uint8Array): Promise<void> =>
+  const recheckWithWritesPaused = (storeKey: Uint8Array): Promise<void> =>
     commit.runExclusive(async () => {
       const [entry] = await scan({ gte: storeKey, lt: keyAfter(storeKey) });
       const key = userKeyOf(storeKey);
       if (!isSame(entry?.[1], await store.get(storeKey))) {
-        found.misread += 1;
-        if (found.misread <= MAX_REPORTED_KEYS) found.misreadKeys.push(key);
+        result.misread += 1;
+        if (result.misread <= MAX_REPORTED_KEYS) result.misreadKeys.push(key);
       } else if (entry !== undefined && !isIntact(hash32(key), entry[1])) {
         known.markCorrupt(key, hash32(key));
       }
@@ -62,16 +62,16 @@ export async function checkDisk(
   for (;;) {
     signal.throwIfAborted();
     const entries = await scan({ ...ALL_RECORDS, gte });
-    if (entries.length === 0) return found;
+    if (entries.length === 0) return result;
     const pointReadRecords = await store.getMany(entries.map(([storeKey]) => storeKey));
     for (const [index, [storeKey, record]] of entries.entries()) {
       const isValid =
         isSame(record, pointReadRecords[index]) && isIntact(hash32(userKeyOf(storeKey)), record);
-      if (!isValid) await checkAgain(storeKey);
+      if (!isValid) await recheckWithWritesPaused(storeKey);
     }
     gte = keyAfter((entries.at(-1) as StoreEntry)[0]);
-    found.records += entries.length;
-    onProgress(found);
+    result.records += entries.length;
+    onProgress(result);
   }
 }
 

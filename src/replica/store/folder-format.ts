@@ -45,7 +45,7 @@ export function writeFormat(batch: StoreBatch, { needs, final }: FinalizedFeatur
  */
 export async function readFormat(
   store: Store,
-  knows: readonly string[],
+  supportedFeatures: readonly string[],
 ): Promise<FinalizedFeatures> {
   const format = await readMetaNumber(store, FORMAT_KEY);
   // 0 means that the folder has no format entry.
@@ -70,13 +70,14 @@ export async function readFormat(
   // A damaged store of format 5 may have lost its `needs` entry. An empty list would make
   // `writeFormat` revert it to format 4, so assume the feature 'finalize'. The node relearns the
   // other features from the members.
-  const implied = format === FIRST_FORMAT ? NOT_FINALIZED : { needs: ['finalize'], final: [] };
-  const finalized = (await readJson<FinalizedFeatures>(store, NEEDS_KEY)) ?? implied;
-  const unknown = listMissing(knows, finalized.needs);
-  if (unknown.length === 0) return finalized;
+  const fallbackFeatures =
+    format === FIRST_FORMAT ? NOT_FINALIZED : { needs: ['finalize'], final: [] };
+  const finalized = (await readJson<FinalizedFeatures>(store, NEEDS_KEY)) ?? fallbackFeatures;
+  const unsupportedFeatures = listMissing(supportedFeatures, finalized.needs);
+  if (unsupportedFeatures.length === 0) return finalized;
   throw new KvError(
     'INCOMPATIBLE',
-    `the data folder has been finalized with features that this release does not know (${unknown.join(', ')})`,
+    `the data folder has been finalized with features that this release does not know (${unsupportedFeatures.join(', ')})`,
     { advice: USE_LATER_RELEASE },
   );
 }

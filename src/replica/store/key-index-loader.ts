@@ -38,8 +38,8 @@ export class KeyIndexLoader {
     private readonly log: Log,
     private readonly index: KeyIndex,
     private readonly trees: Trees,
-    private readonly open: OpenRecords,
-    private readonly corrupt: Pick<CorruptKeys, 'repaired'>,
+    private readonly openRecords: OpenRecords,
+    private readonly corruptKeys: Pick<CorruptKeys, 'repaired'>,
     private readonly onCorrupt: (key: Uint8Array, keyHash: number) => void,
   ) {}
 
@@ -58,11 +58,14 @@ export class KeyIndexLoader {
    */
   startLoad(): void {
     this.clear();
-    this.#repairedAtStart = this.corrupt.repaired;
+    this.#repairedAtStart = this.corruptKeys.repaired;
     const rebuildTrees = !this.trees.ready;
     if (rebuildTrees) this.trees.clear();
     // A load that was stopped still uses its snapshot briefly, so `stop` must wait for it too.
-    this.#loading = Promise.all([this.#loading, this.#addStored(this.#generation, rebuildTrees)]);
+    this.#loading = Promise.all([
+      this.#loading,
+      this.#loadAllRecords(this.#generation, rebuildTrees),
+    ]);
   }
 
   /** Stops loading, and resolves when the store is no longer in use. */
@@ -71,7 +74,7 @@ export class KeyIndexLoader {
     await this.#loading;
   }
 
-  async #addStored(generation: number, rebuildTrees: boolean): Promise<void> {
+  async #loadAllRecords(generation: number, rebuildTrees: boolean): Promise<void> {
     try {
       // Use a snapshot (`view`) with its own cursor. The store's plain cursor would skip an
       // unreadable block, return the older records that the block masked, and fail only at the end.
@@ -81,7 +84,7 @@ export class KeyIndexLoader {
         for (;;) {
           const entries = await cursor.next(RECORDS_PER_TURN);
           if (entries.length === 0 || this.#generation !== generation) break;
-          for (const entry of entries) this.#add(entry, rebuildTrees);
+          for (const entry of entries) this.#addRecord(entry, rebuildTrees);
         }
         await cursor.close();
       } finally {
@@ -101,14 +104,14 @@ export class KeyIndexLoader {
     }
   }
 
-  #add([storeKey, record]: StoreEntry, rebuildTrees: boolean): void {
+  #addRecord([storeKey, record]: StoreEntry, rebuildTrees: boolean): void {
     const key = userKeyOf(storeKey);
     const keyHash = hash32(key);
     if (!isIntact(keyHash, record)) {
       // The snapshot may show damage that has been repaired since. So report the key only if no
       // repair has happened. Otherwise just make lookups of it go to the disk: if it is still
       // corrupt, a read or the periodic scrub will notice.
-      if (this.corrupt.repaired === this.#repairedAtStart) this.onCorrupt(key, keyHash);
+      if (this.corruptKeys.repaired === this.#repairedAtStart) this.onCorrupt(key, keyHash);
       else this.index.markUnindexed(key);
       return;
     }
@@ -117,6 +120,6 @@ export class KeyIndexLoader {
     if (!rebuildTrees) return;
     // Replacing no record (undefined) adds this one to the trees.
     this.trees.replace(keyHash, undefined, record);
-    this.open.addIfOpen(key, record);
+    this.openRecords.addIfOpen(key, record);
   }
 }

@@ -41,7 +41,7 @@ interface LookupDeps {
    * Returns the exclusive end index, at most `limit`, of the keys from `start` that one read can
    * fetch within its memory budget.
    */
-  findReadEnd(keys: readonly GroupKeyState[], start: number, last: number): number;
+  findReadEnd(keys: readonly GroupKeyState[], start: number, limit: number): number;
   /** Marks the key for repair from other replicas. */
   markCorrupt(key: Uint8Array, keyHash: number): void;
 }
@@ -55,24 +55,24 @@ interface LookupDeps {
 export async function lookUpGroupKeys(
   store: Store,
   keys: readonly GroupKeyState[],
-  known: LookupDeps,
+  knownRecords: LookupDeps,
 ): Promise<number> {
-  let corrupt = 0;
+  let corruptCount = 0;
   let start = 0;
   while (start < keys.length) {
-    const end = known.findReadEnd(keys, start, keys.length);
-    corrupt += await lookUpChunk(store, keys.slice(start, end), known);
+    const end = knownRecords.findReadEnd(keys, start, keys.length);
+    corruptCount += await lookUpChunk(store, keys.slice(start, end), knownRecords);
     start = end;
   }
-  return corrupt;
+  return corruptCount;
 }
 
 async function lookUpChunk(
   store: Store,
   keys: readonly GroupKeyState[],
-  known: LookupDeps,
+  knownRecords: LookupDeps,
 ): Promise<number> {
-  let corrupt = 0;
+  let corruptCount = 0;
   const found = await lookUp(
     store,
     keys.map((keyState) => keyState.storeKey),
@@ -84,8 +84,8 @@ async function lookUpChunk(
       keyState.failure = refused('STORE_FAILED', describeStoreError(record));
     } else if (record !== undefined && !isIntact(keyState.keyHash, record)) {
       keyState.failure = CORRUPT;
-      corrupt += 1;
-      known.markCorrupt(keyState.key, keyState.keyHash);
+      corruptCount += 1;
+      knownRecords.markCorrupt(keyState.key, keyState.keyHash);
     } else {
       keyState.stored = record;
       if (record === undefined || record.length <= SMALL_BYTES) continue;
@@ -93,5 +93,5 @@ async function lookUpChunk(
       keyState.storedBytes = record.length;
     }
   }
-  return corrupt;
+  return corruptCount;
 }

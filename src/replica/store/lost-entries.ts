@@ -49,7 +49,7 @@ const CLUSTER_STATE_KEYS = [
  * byte. LevelDB may use that byte as the boundary between two blocks, and a gap that merely
  * includes it has lost no promise.
  */
-const PROMISES = { ...layout.ALL_PROMISES, gte: layout.promisesKey(0) };
+const PROMISE_RANGE = { ...layout.ALL_PROMISES, gte: layout.promisesKey(0) };
 
 export interface LossOptions extends FolderOptions {
   /**
@@ -78,7 +78,7 @@ export async function planReplacements(
   const hasPeers = !options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined;
   if (hasPeers) {
     if (
-      overlaps(gaps, PROMISES) ||
+      overlaps(gaps, PROMISE_RANGE) ||
       (await Promise.all(CLUSTER_STATE_KEYS.map(isLost))).includes(true)
     )
       throw unboundedLossError('the cluster metadata or Paxos promises of the node');
@@ -146,40 +146,44 @@ async function replaceRecords(
   damage: StoreDamage,
   { proven, gaps }: BlockRemains,
 ): Promise<Replacement[]> {
-  const found = new Map<string, Replacement>();
+  const replacementsByKey = new Map<string, Replacement>();
   /**
    * Plans `replacement`, or a deletion if the key's other copy (`counterpart`) shows that it is
    * gone.
    */
-  const replace = async (replacement: Replacement, counterpart: Uint8Array): Promise<void> => {
+  const planReplacement = async (
+    replacement: Replacement,
+    counterpart: Uint8Array,
+  ): Promise<void> => {
     const [key] = replacement;
     const isDeleted = (await damage.get(counterpart)) === undefined;
-    found.set(toLatin1(key), isDeleted ? [key] : replacement);
+    replacementsByKey.set(toLatin1(key), isDeleted ? [key] : replacement);
   };
   /**
    * Takes the store key of a record or an index entry, and replaces whichever of the two is lost.
    */
-  const check = async (key: Uint8Array): Promise<void> => {
+  const replaceIfLost = async (key: Uint8Array): Promise<void> => {
     const isRecord = rangeContains(ALL_RECORDS, key);
     if (!isRecord && !rangeContains(ALL_SEGMENT_ENTRIES, key)) return;
     const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
-    const [record, entry] = [layout.recordKey(userKey), toSegmentEntryKey(userKey)];
-    if ((await isLostIn(damage, gaps, record)) && !found.has(toLatin1(record))) {
+    const [recordKey, indexEntryKey] = [layout.recordKey(userKey), toSegmentEntryKey(userKey)];
+    if ((await isLostIn(damage, gaps, recordKey)) && !replacementsByKey.has(toLatin1(recordKey))) {
       // The placeholder wraps the newest intact record that the corrupt blocks still have. With
       // 'prepend', the store appends the key's older value from other tables. Both may help the
       // repair.
-      const survivor = findSurvivor(hash32(userKey), findCandidateValues(damage, record));
-      await replace([record, encodePlaceholder(survivor), 'prepend'], entry);
+      const survivor = findSurvivor(hash32(userKey), findCandidateValues(damage, recordKey));
+      await planReplacement([recordKey, encodePlaceholder(survivor), 'prepend'], indexEntryKey);
     }
-    if (await isLostIn(damage, gaps, entry)) await replace([entry, layout.PRESENT], record);
+    if (await isLostIn(damage, gaps, indexEntryKey))
+      await planReplacement([indexEntryKey, layout.PRESENT], recordKey);
   };
-  const checkAll = (keys: Uint8Array[]) => Promise.all(keys.map(check));
-  await checkAll(proven.map(([key]) => key));
-  if (overlaps(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, checkAll);
-  if (overlaps(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, checkAll);
+  const replaceAllIfLost = (keys: Uint8Array[]) => Promise.all(keys.map(replaceIfLost));
+  await replaceAllIfLost(proven.map(([key]) => key));
+  if (overlaps(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, replaceAllIfLost);
+  if (overlaps(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, replaceAllIfLost);
   // If a deletion was lost, the key may survive only in the older entry that it masked.
-  for (const block of damage.blocks) await damage.visitKeys(block, checkAll);
-  return [...found.values()];
+  for (const block of damage.blocks) await damage.visitKeys(block, replaceAllIfLost);
+  return [...replacementsByKey.values()];
 }
 
 /**
@@ -192,7 +196,9 @@ function findCandidateValues({ blocks }: StoreDamage, key: Uint8Array): Uint8Arr
   const runs = blocks.filter((block) => rangeContains(block, key)).flatMap((block) => block.runs);
   return runs
     .flatMap(({ entries }) => entries)
-    .filter(([parsed, value]) => value.length <= SMALL_BYTES || compareKeys(parsed, key) === 0)
+    .filter(
+      ([parsedKey, value]) => value.length <= SMALL_BYTES || compareKeys(parsedKey, key) === 0,
+    )
     .map(([, value]) => value);
 }
 

@@ -11,18 +11,18 @@ import { compareRecords, HEADER_BYTES, isIntact } from '../../core/records/recor
 
 /** Zeros in place of a record's header, so that the record checksum fails. */
 const PLACEHOLDER_PREFIX = Buffer.alloc(HEADER_BYTES);
-const RECORD_AT = PLACEHOLDER_PREFIX.length + 4;
+const RECORD_OFFSET = PLACEHOLDER_PREFIX.length + 4;
 
 /** Encodes a placeholder without the older entry, which the store appends. */
 export function encodePlaceholder(record: Uint8Array | undefined): Uint8Array {
-  const head = Buffer.alloc(RECORD_AT);
-  head.writeUInt32BE(record?.length ?? 0, PLACEHOLDER_PREFIX.length);
-  return record ? Buffer.concat([head, record]) : head;
+  const prefixAndLength = Buffer.alloc(RECORD_OFFSET);
+  prefixAndLength.writeUInt32BE(record?.length ?? 0, PLACEHOLDER_PREFIX.length);
+  return record ? Buffer.concat([prefixAndLength, record]) : prefixAndLength;
 }
 
 export function isPlaceholder(stored: Uint8Array): boolean {
   return (
-    stored.length >= RECORD_AT &&
+    stored.length >= RECORD_OFFSET &&
     PLACEHOLDER_PREFIX.equals(stored.subarray(0, PLACEHOLDER_PREFIX.length))
   );
 }
@@ -46,8 +46,8 @@ function unwrap(stored: Uint8Array): Uint8Array[] {
   const records: Uint8Array[] = [];
   let rest = Buffer.from(stored.buffer, stored.byteOffset, stored.length);
   while (isPlaceholder(rest)) {
-    const end = RECORD_AT + rest.readUInt32BE(PLACEHOLDER_PREFIX.length);
-    records.push(rest.subarray(RECORD_AT, end));
+    const end = RECORD_OFFSET + rest.readUInt32BE(PLACEHOLDER_PREFIX.length);
+    records.push(rest.subarray(RECORD_OFFSET, end));
     rest = rest.subarray(end);
   }
   return [...records, rest];

@@ -141,11 +141,11 @@ function checksumError(key: Uint8Array): StoreError {
  * number of the last batch known to be synced. A store that lacks synced batches must not serve:
  * its folder was removed, its volume is not mounted, or its write-ahead log was damaged.
  */
-export async function requireCommits(store: Store, synced: number): Promise<number> {
+export async function requireCommits(store: Store, syncedCounter: number): Promise<number> {
   const commitCounter = await readMetaNumber(store, COMMIT_COUNTER_KEY);
-  if (commitCounter >= synced) return commitCounter;
+  if (commitCounter >= syncedCounter) return commitCounter;
   throw new KvError(
     'STORE_FAILED',
-    `the store has lost synced writes: it is at commit ${commitCounter}, and ${synced} was synced`,
+    `the store has lost synced writes: it is at commit ${commitCounter}, and ${syncedCounter} was synced`,
   );
 }

@@ -36,22 +36,22 @@ export class PartitionSweep {
   /** The digests of the records on disk. */
   readonly #diskTree = new HashTree();
   /** The segments that have a damaged record. */
-  readonly #corrupt = new Set<number>();
+  readonly #corruptSegments = new Set<number>();
   readonly #result = { records: 0, keys: 0, keyBytes: 0, dropped: 0, corrupt: 0, differing: 0 };
 
   constructor(
     readonly partition: number,
     private readonly trees: Trees,
-    private readonly drop: (record: Uint8Array) => boolean,
+    private readonly shouldDrop: (record: Uint8Array) => boolean,
   ) {
-    this.#recount = trees.recount(partition);
+    this.#recount = trees.startRecount(partition);
   }
 
   /** Adds an intact record. Returns true if it is to be removed. */
   add(segment: number, key: Uint8Array, record: Uint8Array): boolean {
     // A segment's digest is the XOR of its records' digests, so toggling adds the record.
     this.#diskTree.toggle(segment, record);
-    const isDropped = this.drop(record);
+    const isDropped = this.shouldDrop(record);
     if (isDropped) {
       this.#result.dropped += 1;
     } else {
@@ -67,7 +67,7 @@ export class PartitionSweep {
   }
 
   addCorrupt(segment: number): void {
-    this.#corrupt.add(segment);
+    this.#corruptSegments.add(segment);
     this.#result.corrupt += 1;
   }
 
@@ -79,10 +79,10 @@ export class PartitionSweep {
    * Call this after adding the segments' records, and before dropped records are removed from the
    * in-memory tree, because `#diskTree` includes them.
    */
-  check(until: number): void {
+  reconcileTree(until: number): void {
     for (let segment = this.nextSegment; segment < until; segment++) {
       if (this.trees.matchesSegment(this.partition, segment, this.#diskTree)) continue;
-      if (this.#corrupt.has(segment))
+      if (this.#corruptSegments.has(segment))
         this.trees.setSegment(this.partition, segment, this.#diskTree);
       else this.#result.differing += 1;
     }

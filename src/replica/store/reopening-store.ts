@@ -106,8 +106,8 @@ export class ReopeningStore implements Store {
    * Verifies the checksums of all files, or of one of `sliceCount` subsets. Does nothing while
    * closed.
    */
-  async checkFiles(part?: number, parts?: number): Promise<void> {
-    await this.#store?.checkFiles?.(part, parts);
+  async checkFiles(slice?: number, sliceCount?: number): Promise<void> {
+    await this.#store?.checkFiles?.(slice, sliceCount);
   }
 
   get space(): StoreSpace | undefined {

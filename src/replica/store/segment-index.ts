@@ -21,7 +21,7 @@ const CONCURRENT_RUNS = 4;
  */
 const FIRST_RECORDS = 8;
 const MAX_RECORDS = 32;
-const LARGE_BYTES = 256 * 1024;
+const LARGE_READ_BYTES = 256 * 1024;
 
 /** Reads all entries of the segments from `from` to `until` (exclusive). */
 export async function readSegments(
@@ -53,13 +53,16 @@ export async function* readScattered(
   const runs = splitIntoRuns(segments, keysPerSegment);
   for (let first = 0; first < runs.length; first += CONCURRENT_RUNS) {
     const chunk = runs.slice(first, first + CONCURRENT_RUNS);
-    const read = await Promise.all(
+    const entriesByRun = await Promise.all(
       chunk.map((run) =>
         readSegments(store, partition, run[0] as number, (run.at(-1) as number) + 1),
       ),
     );
     for (let i = 0; i < chunk.length; i++) {
-      yield* groupBySegment(read[i] as readonly Uint8Array[], chunk[i] as readonly number[]);
+      yield* groupBySegment(
+        entriesByRun[i] as readonly Uint8Array[],
+        chunk[i] as readonly number[],
+      );
     }
   }
 }
@@ -152,7 +155,7 @@ export async function* readIndexedRecords(
     let bytes = 0;
     for (const record of records) if (record instanceof Uint8Array) bytes += record.length;
     batchSize =
-      bytes > LARGE_BYTES ? Math.ceil(batchSize / 2) : Math.min(2 * batchSize, MAX_RECORDS);
+      bytes > LARGE_READ_BYTES ? Math.ceil(batchSize / 2) : Math.min(2 * batchSize, MAX_RECORDS);
     for (const [i, key] of keys.entries())
       yield { entryKey: chunk[i] as Uint8Array, key, keyHash: hash32(key), record: records[i] };
   }

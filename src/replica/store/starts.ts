@@ -39,9 +39,12 @@ export function createStart(found: number, random: Random): NodeStartRecord {
 }
 
 /** Returns whether a commit that another node remembers was lost before one of these starts. */
-export function lacksCommit(starts: readonly NodeStartRecord[], remembered: number): boolean {
+export function lacksCommit(
+  starts: readonly NodeStartRecord[],
+  rememberedCounter: number,
+): boolean {
   return starts.some(
-    ({ found, commitCounter }) => found < remembered && remembered < commitCounter,
+    ({ found, commitCounter }) => found < rememberedCounter && rememberedCounter < commitCounter,
   );
 }
 

@@ -63,18 +63,18 @@ export interface SweepOptions {
  */
 export class Sweeper {
   /** Resolves when the last queued sweep or rebuild has ended. */
-  #last: Promise<unknown> = Promise.resolve();
+  #lastQueuedWork: Promise<unknown> = Promise.resolve();
   /** How many sweeps have been completed. */
   swept = 0;
   /** How many segments differed from the disk without a known reason. */
   differed = 0;
   /** The result of the last sweep of each partition. */
-  readonly #sizes: (SweepResult | undefined)[] = [];
+  readonly #lastResults: (SweepResult | undefined)[] = [];
 
   constructor(
     private readonly store: Store,
     private readonly commit: GroupCommit,
-    private readonly known: KnownRecords,
+    private readonly knownRecords: KnownRecords,
     private readonly ports: Pick<SystemPorts, 'clock' | 'timers'>,
   ) {}
 
@@ -84,19 +84,19 @@ export class Sweeper {
    * by hash. Undefined if none has been swept, or the trees are not ready.
    */
   get liveBytes(): number | undefined {
-    const { trees } = this.known;
-    const swept = this.#sizes.filter((sizes) => sizes !== undefined);
+    const { trees } = this.knownRecords;
+    const swept = this.#lastResults.filter((result) => result !== undefined);
     if (!trees.ready || swept.length === 0) return undefined;
     const { records, tombstones } = trees.totals();
-    const keys = swept.reduce((sum, sizes) => sum + sizes.keys, 0);
-    const bytes = swept.reduce((sum, sizes) => sum + sizes.keyBytes, 0);
+    const keys = swept.reduce((sum, result) => sum + result.keys, 0);
+    const bytes = swept.reduce((sum, result) => sum + result.keyBytes, 0);
     if (keys === 0) return records === tombstones ? 0 : undefined;
     return Math.round((bytes / keys) * (records - tombstones));
   }
 
   /** Whether the last load of the key index hit unreadable data: see {@link reloadIndex}. */
   get needsIndexReload(): boolean {
-    return this.known.indexLoader.loadFailed;
+    return this.knownRecords.indexLoader.loadFailed;
   }
 
   /**
@@ -119,7 +119,7 @@ export class Sweeper {
     keyHash: number,
     record: Uint8Array | undefined,
   ): Promise<'replaced' | 'intact' | undefined> {
-    const { trees } = this.known;
+    const { trees } = this.knownRecords;
     const partition = partitionOf(keyHash);
     const segment = segmentOf(keyHash);
     let result: 'replaced' | 'intact' | undefined;
@@ -129,23 +129,24 @@ export class Sweeper {
       if (stored instanceof StoreError) throw stored;
       // `isHidden` means that the damage masks the record, and the disk shows an older one or none.
       const isCorrupt =
-        (stored !== undefined && !isIntact(keyHash, stored)) || this.known.corrupt.isHidden(key);
+        (stored !== undefined && !isIntact(keyHash, stored)) ||
+        this.knownRecords.corrupt.isHidden(key);
       const repairedRecord = isCorrupt ? record : stored;
       if (isCorrupt) this.#overwrite(batch, key, keyHash, record);
       // Recompute the segment's digest from the repaired record and all other intact ones. Digests
       // are combined by XOR, so `toggle` adds a record.
-      const disk = new HashTree();
-      if (repairedRecord !== undefined) disk.toggle(segment, repairedRecord);
+      const diskTree = new HashTree();
+      if (repairedRecord !== undefined) diskTree.toggle(segment, repairedRecord);
       const entries = await readSegments(this.store, partition, segment, segment + 1);
       for await (const other of readIndexedRecords(this.store, entries)) {
         if (other.record instanceof StoreError) throw other.record;
         if (other.record === undefined || compareKeys(other.key, key) === 0) continue;
-        if (isIntact(other.keyHash, other.record)) disk.toggle(segment, other.record);
+        if (isIntact(other.keyHash, other.record)) diskTree.toggle(segment, other.record);
       }
       return () => {
         result = isCorrupt ? 'replaced' : 'intact';
-        trees.setSegment(partition, segment, disk);
-        this.known.onRepaired(key, keyHash, repairedRecord);
+        trees.setSegment(partition, segment, diskTree);
+        this.knownRecords.onRepaired(key, keyHash, repairedRecord);
       };
     });
     return result;
@@ -165,7 +166,7 @@ export class Sweeper {
    * trees.
    */
   reloadIndex(): Promise<void> {
-    return this.commit.runExclusive(async () => this.known.reloadIndex());
+    return this.commit.runExclusive(async () => this.knownRecords.reloadIndex());
   }
 
   /**
@@ -178,8 +179,12 @@ export class Sweeper {
   }
 
   async #sweep(partition: number, options: SweepOptions): Promise<SweepResult | undefined> {
-    if (!this.known.trees.ready) return undefined;
-    const sweep = new PartitionSweep(partition, this.known.trees, options.drop ?? (() => false));
+    if (!this.knownRecords.trees.ready) return undefined;
+    const sweep = new PartitionSweep(
+      partition,
+      this.knownRecords.trees,
+      options.drop ?? (() => false),
+    );
     const { signal } = options;
     while (sweep.nextSegment < SEGMENTS) {
       signal?.throwIfAborted();
@@ -196,7 +201,7 @@ export class Sweeper {
     const result = sweep.end();
     this.swept += 1;
     this.differed += result.differing;
-    this.#sizes[partition] = result;
+    this.#lastResults[partition] = result;
     return result;
   }
 
@@ -213,8 +218,8 @@ export class Sweeper {
       SEGMENTS,
       STEP_RECORDS,
     );
-    const onDone: (() => void)[] = [];
-    let to = until;
+    const removalCallbacks: (() => void)[] = [];
+    let endSegment = until;
     let bytes = 0;
     // The segment of the previous entry; -1 before the first.
     let segment = -1;
@@ -224,7 +229,7 @@ export class Sweeper {
     )) {
       // Once the byte limit is reached, stop at the next segment boundary.
       if (segmentOfEntry(entryKey) !== segment && bytes >= STEP_BYTES) {
-        to = segmentOfEntry(entryKey);
+        endSegment = segmentOfEntry(entryKey);
         break;
       }
       if (record instanceof StoreError) throw record;
@@ -232,25 +237,25 @@ export class Sweeper {
       bytes += record?.length ?? 0;
       // Each record is corrupt, missing (its index entry is then deleted), to be dropped
       // (`sweep.add` returns true), or to be kept.
-      if (!this.known.verifyRead(key, keyHash, record, this.known.changeSeq)) {
+      if (!this.knownRecords.verifyRead(key, keyHash, record, this.knownRecords.changeSeq)) {
         sweep.addCorrupt(segment);
       } else if (record === undefined) {
         batch.del(entryKey);
         // The trees may still include the missing record. Its segment then counts as differing,
         // which a rebuild of the trees fixes.
-        this.known.invalidate(key, keyHash);
+        this.knownRecords.invalidate(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
-        onDone.push(this.commit.remove(batch, key, keyHash, record));
+        removalCallbacks.push(this.commit.remove(batch, key, keyHash, record));
       } else {
         // Corruption may have hidden the key when the sorted key cache was loaded, and a later
         // write may have made it visible again.
-        this.known.sortedKeys.add(key);
+        this.knownRecords.sortedKeys.add(key);
       }
     }
     return () => {
-      sweep.check(to);
-      for (const onRemoved of onDone) onRemoved();
-      sweep.advance(to);
+      sweep.reconcileTree(endSegment);
+      for (const onRemoved of removalCallbacks) onRemoved();
+      sweep.advance(endSegment);
     };
   }
 
@@ -260,7 +265,7 @@ export class Sweeper {
       batch.del(recordKey(key)).del(entryKey);
     } else {
       // Caches must not serve the old record while the batch is being written.
-      this.known.invalidate(key, keyHash);
+      this.knownRecords.invalidate(key, keyHash);
       batch.put(recordKey(key), record).put(entryKey, PRESENT);
     }
   }
@@ -269,14 +274,14 @@ export class Sweeper {
     signal?.throwIfAborted();
     const cursor = this.store.cursor({ ...ALL_RECORDS, values: false });
     for await (const records of readCursorPages(cursor, KEYS_PER_READ)) {
-      await this.#completeIndex(records.map(([storeKey]) => userKeyOf(storeKey)));
+      await this.#addMissingIndexEntries(records.map(([storeKey]) => userKeyOf(storeKey)));
       signal?.throwIfAborted();
     }
-    await this.commit.runExclusive(async () => this.known.rebuild());
+    await this.commit.runExclusive(async () => this.knownRecords.rebuild());
   }
 
   /** Adds the index entries that are missing for these keys, if their records still exist. */
-  async #completeIndex(keys: readonly Uint8Array[]): Promise<void> {
+  async #addMissingIndexEntries(keys: readonly Uint8Array[]): Promise<void> {
     const entries = await this.store.getMany(keys.map((key) => segmentEntryKey(hash32(key), key)));
     const missing = keys.filter((_, i) => entries[i] === undefined);
     for (let start = 0; start < missing.length; start += RECORDS_PER_READ) {
@@ -293,8 +298,8 @@ export class Sweeper {
 
   /** Runs `work` after all earlier sweeps and rebuilds have finished. */
   #runSerially<T>(work: () => Promise<T>): Promise<T> {
-    const done = this.#last.then(work);
-    this.#last = done.catch(() => {});
+    const done = this.#lastQueuedWork.then(work);
+    this.#lastQueuedWork = done.catch(() => {});
     return done;
   }
 }

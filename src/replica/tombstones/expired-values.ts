@@ -49,18 +49,18 @@ export class ExpiredValues {
     const { records, expiring } = trees.counts(partition);
     if (!trees.ready || expiring <= 0 || trees.dropTimes(partition).earliestMs > untilMs) return;
     // For each segment, the earliest time at which one of its values expires.
-    const times = trees.dropTimes(partition).trackValues();
+    const expiryTimes = trees.dropTimes(partition).trackValues();
     const keysPerSegment = Math.max(records, 0) / SEGMENTS;
-    const due = times.findDueSegments(untilMs);
-    while (due.length > 0) {
+    const dueSegments = expiryTimes.findDueSegments(untilMs);
+    while (dueSegments.length > 0) {
       signal.throwIfAborted();
       // Take enough segments for about STEP_KEYS keys. Adding 1 avoids a division by zero.
-      const segments = due.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
+      const segments = dueSegments.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
       // `recompute` resets the times of these segments, and the callback tracks the remaining
       // values.
-      await times.recompute(segments, async () => {
+      await expiryTimes.recompute(segments, async () => {
         const entries = await this.#findCandidates(partition, segments, keysPerSegment);
-        await this.#replaceAmong(entries, times, pass);
+        await this.#replaceAmong(entries, expiryTimes, pass);
       });
     }
   }
@@ -92,7 +92,7 @@ export class ExpiredValues {
    */
   async #replaceAmong(
     entries: readonly Uint8Array[],
-    times: DropTimes,
+    expiryTimes: DropTimes,
     { partition, untilMs, apply }: ExpiryPassOptions,
   ): Promise<void> {
     const { store, known, table } = this.options;
@@ -111,14 +111,14 @@ export class ExpiredValues {
       if (!isExpiringValue(record) || isHidden(record, horizon)) continue;
       const segment = segmentOfEntry(entryKey);
       // A record with a transaction's provisional write (an intent) is left for a later pass.
-      if (hasIntent(record) || !isExpired(record, untilMs)) times.track(segment, record);
+      if (hasIntent(record) || !isExpired(record, untilMs)) expiryTimes.track(segment, record);
       else
         copies.push({ segment, key, keyHash, horizon, record: buildExpiryTombstone(key, record) });
     }
     await Promise.all(
       copies.map(async ({ segment, ...copy }) => {
         if (await apply(copy)) this.replaced += 1;
-        else times.track(segment, copy.record);
+        else expiryTimes.track(segment, copy.record);
       }),
     );
   }

@@ -47,7 +47,7 @@ interface Pass {
    * For each segment (Merkle tree leaf), its *drop time*: the earliest horizon that could hide one
    * of its records. A segment is *due* when the horizon has reached that time.
    */
-  readonly times: DropTimes;
+  readonly dropTimes: DropTimes;
   /** The estimated average. */
   readonly keysPerSegment: number;
 }
@@ -61,7 +61,7 @@ type HeaderByEntry = Map<Uint8Array, Uint8Array>;
  * those segments remain due, and are processed later.
  */
 export class HiddenRecords {
-  readonly #waiting = new Set<number>();
+  readonly #waitingPartitions = new Set<number>();
   /** Partitions for which a read error has been logged. */
   readonly #unreadable = new Set<number>();
   #work: Promise<void> | undefined;
@@ -73,8 +73,8 @@ export class HiddenRecords {
 
   /** Schedules the removal of the records that the partition's committed horizon hides. */
   drop(partition: number): void {
-    if (!this.#mayHide(partition)) return;
-    this.#waiting.add(partition);
+    if (!this.#mayHaveHiddenRecords(partition)) return;
+    this.#waitingPartitions.add(partition);
     this.#work ??= this.#dropWaiting();
   }
 
@@ -94,7 +94,7 @@ export class HiddenRecords {
    * Returns whether the partition has a committed horizon (not empty) that has reached its drop
    * time, and removal can run now.
    */
-  #mayHide(partition: number): boolean {
+  #mayHaveHiddenRecords(partition: number): boolean {
     const { table, known } = this.options;
     const { committed } = table.of(partition);
     if (committed.length === 0 || !known.trees.ready || this.#stopping) return false;
@@ -103,16 +103,16 @@ export class HiddenRecords {
 
   async #dropWaiting(): Promise<void> {
     // This loop also reaches partitions that are added while it runs.
-    for (const partition of this.#waiting) {
-      this.#waiting.delete(partition);
-      if (!this.#mayHide(partition)) continue;
+    for (const partition of this.#waitingPartitions) {
+      this.#waitingPartitions.delete(partition);
+      if (!this.#mayHaveHiddenRecords(partition)) continue;
       try {
         await this.#dropFrom(partition);
         this.#unreadable.delete(partition);
       } catch (error) {
         // A StoreError comes from a read, so other partitions may still work. Any other error comes
         // from a write, which would fail for all partitions.
-        if (!(error instanceof StoreError)) this.#waiting.clear();
+        if (!(error instanceof StoreError)) this.#waitingPartitions.clear();
         if (this.#stopping) break;
         if (this.#unreadable.has(partition)) continue;
         if (error instanceof StoreError) this.#unreadable.add(partition);
@@ -127,32 +127,32 @@ export class HiddenRecords {
   async #dropFrom(partition: number): Promise<void> {
     const { table, known } = this.options;
     const horizon = table.of(partition).committed;
-    const times = known.trees.dropTimes(partition);
+    const dropTimes = known.trees.dropTimes(partition);
     const keysPerSegment = Math.max(known.trees.counts(partition).records, 0) / SEGMENTS;
-    const due = times.findDueSegments(readWallMs(horizon, 0));
+    const due = dropTimes.findDueSegments(readWallMs(horizon, 0));
     while (due.length > 0) {
-      if (!this.#mayHide(partition)) return;
+      if (!this.#mayHaveHiddenRecords(partition)) return;
       // Take enough segments for about STEP_KEYS keys. Adding 1 avoids a division by zero.
       const segments = due.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
       // `recompute` resets the drop times of these segments, and the step tracks the remaining
       // records.
-      await times.recompute(segments, () =>
-        this.#step({ partition, horizon, times, keysPerSegment }, segments),
+      await dropTimes.recompute(segments, () =>
+        this.#processSegments({ partition, horizon, dropTimes, keysPerSegment }, segments),
       );
     }
     // Raise the partition's own drop time to the earliest of its segments.
-    times.raise();
+    dropTimes.raise();
   }
 
   /** Removes the hidden records of these segments, and tracks the drop times of the others. */
-  async #step(pass: Pass, segments: readonly number[]): Promise<void> {
+  async #processSegments(pass: Pass, segments: readonly number[]): Promise<void> {
     const { store, known } = this.options;
     const { changeSeq } = known;
     const hidden: HeaderByEntry = new Map();
     let hiddenBytes = 0;
     const classify = (entryKey: Uint8Array, record: Uint8Array): void => {
       if (!isHidden(record, pass.horizon))
-        return pass.times.track(segmentOfEntry(entryKey), record);
+        return pass.dropTimes.track(segmentOfEntry(entryKey), record);
       // Copy the header, because a view would keep the whole record in memory.
       hidden.set(entryKey, Uint8Array.from(headerOf(record)));
       hiddenBytes += record.length;

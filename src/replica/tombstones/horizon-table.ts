@@ -61,7 +61,7 @@ export class HorizonTable {
   constructor(
     states: readonly HorizonState[] = [],
     firstMark = 0,
-    private readonly reachMs: () => number = () => Infinity,
+    private readonly maxPlausibleWallMs: () => number = () => Infinity,
   ) {
     this.#states = Array.from({ length: PARTITIONS }, (_, index) => states[index] ?? NO_HORIZONS);
     this.#marks = Array.from({ length: PARTITIONS }, () => firstMark);
@@ -113,8 +113,11 @@ export class HorizonTable {
     // The write is rejected. Adding `promised` tells the coordinator to retry it as a Paxos round
     // with a ballot above the horizon. That suits a Paxos accept. An ordinary write simply came too
     // late, unless the horizon is ahead of all correct clocks, so only then may it retry this way.
-    const isForRounds = call.source === 'accept' || readWallMs(state.promised, 0) > this.reachMs();
-    return isForRounds ? { ...WRITE_BELOW_HORIZON, promised: state.promised } : WRITE_BELOW_HORIZON;
+    const mayRetryWithPaxos =
+      call.source === 'accept' || readWallMs(state.promised, 0) > this.maxPlausibleWallMs();
+    return mayRetryWithPaxos
+      ? { ...WRITE_BELOW_HORIZON, promised: state.promised }
+      : WRITE_BELOW_HORIZON;
   }
 
   /**

@@ -71,7 +71,7 @@ const MARK_CHANGED = refused(
  */
 export class Horizons {
   readonly #table: HorizonTable;
-  readonly #wall: CautiousClock;
+  readonly #cautiousClock: CautiousClock;
   /** Deletes the hidden records from the disk. */
   readonly hidden: HiddenRecords;
   /** Frees the space of expired values while the horizon cannot advance. */
@@ -79,14 +79,14 @@ export class Horizons {
   /** By partition, the horizons that are not enforced while the replica is being rebuilt. */
   readonly #suspended: (HorizonState | undefined)[] = [];
   /** The horizons on disk. Each is the same object as in the table if nothing has to be written. */
-  readonly #stored: HorizonState[];
+  readonly #onDisk: HorizonState[];
 
   constructor(private readonly options: HorizonsOptions) {
     this.#table = options.table;
-    this.#wall = new CautiousClock(options.clock);
+    this.#cautiousClock = new CautiousClock(options.clock);
     this.hidden = new HiddenRecords(options);
     this.expired = new ExpiredValues(options);
-    this.#stored = Array.from({ length: PARTITIONS }, (_, index) => options.table.of(index));
+    this.#onDisk = Array.from({ length: PARTITIONS }, (_, index) => options.table.of(index));
   }
 
   registerHandlers(replica: RpcServer): void {
@@ -108,7 +108,7 @@ export class Horizons {
 
   /** The wall time that horizons are based on, which ignores recent forward jumps of the clock. */
   get wallMs(): number {
-    return this.#wall.wallMs();
+    return this.#cautiousClock.wallMs();
   }
 
   async list({
@@ -144,7 +144,7 @@ export class Horizons {
     if (sealed === undefined) return OTHER_PROMISE;
     // If the state is unchanged, this is a repeated request, and the mark no longer matters.
     if (sealed !== state && mark !== this.#mark(partition)) return MARK_CHANGED;
-    return this.#store(partition, sealed);
+    return this.#setAndPersist(partition, sealed);
   }
 
   async commit(request: RpcBody<'commit-horizon'>): Promise<Done | ReplicaFailure> {
@@ -153,11 +153,11 @@ export class Horizons {
     const { partition, horizon, promised } = request;
     const committed = commitHorizon(this.#table.of(partition), horizon, promised);
     if (committed === undefined) return NOT_SEALED;
-    const response = await this.#store(partition, committed);
+    const response = await this.#setAndPersist(partition, committed);
     if (response.kind === 'reply') {
       this.hidden.drop(partition);
       // The horizon now rejects all Paxos ballots up to it, so their promises are not needed.
-      this.options.promises.drop(partition, horizon);
+      this.options.promises.endUpToHorizon(partition, horizon);
     }
     return response;
   }
@@ -168,7 +168,7 @@ export class Horizons {
     const { partition, horizon, promised } = request;
     const released = releaseHorizon(this.#table.of(partition), horizon, promised);
     if (released === undefined) return OTHER_PROMISE;
-    return this.#store(partition, released);
+    return this.#setAndPersist(partition, released);
   }
 
   /**
@@ -192,10 +192,10 @@ export class Horizons {
    */
   async adopt(partition: number, state: HorizonState): Promise<void> {
     const own = mergeHorizons(this.#suspended[partition] ?? NO_HORIZONS, this.#table.of(partition));
-    const joined = mergeHorizons(own, state);
+    const merged = mergeHorizons(own, state);
     // An empty promised horizon means that no replica has any horizon yet.
-    if (joined.promised.length === 0) return;
-    this.#table.set(partition, joined);
+    if (merged.promised.length === 0) return;
+    this.#table.set(partition, merged);
     this.#suspended[partition] = undefined;
     this.#table.incrementMark(partition);
     const failure = await this.#write(partition);
@@ -212,9 +212,9 @@ export class Horizons {
   }
 
   /** Enforces the state at once, and persists it unless it is already on disk. */
-  async #store(partition: number, state: HorizonState): Promise<Done | ReplicaFailure> {
+  async #setAndPersist(partition: number, state: HorizonState): Promise<Done | ReplicaFailure> {
     this.#table.set(partition, state);
-    if (this.#stored[partition] === state) return DONE;
+    if (this.#onDisk[partition] === state) return DONE;
     return (await this.#write(partition)) ?? DONE;
   }
 
@@ -231,7 +231,7 @@ export class Horizons {
     } catch (error) {
       return toReplicaFailure(error);
     }
-    if (written !== undefined) this.#stored[partition] = written;
+    if (written !== undefined) this.#onDisk[partition] = written;
     return undefined;
   }
 

@@ -19,10 +19,10 @@ import type { NodeCall, Welcome } from '../../io/messages/link.js';
 export function checkAccessChange(
   { record, options }: Pick<NodeCall, 'record' | 'options'>,
   { wallMs, maxDriftMs }: Pick<Welcome, 'wallMs' | 'maxDriftMs'>,
-  membersWithoutRoles: readonly string[],
+  membersWithoutRoleSupport: readonly string[],
 ): string[] {
-  if (membersWithoutRoles.length > 0) {
-    const members = membersWithoutRoles.join(', ');
+  if (membersWithoutRoleSupport.length > 0) {
+    const members = membersWithoutRoleSupport.join(', ');
     throw new KvError(
       'NOT_SUPPORTED',
       `the release on ${members} would ignore roles and revocations; upgrade it first`,
@@ -42,12 +42,12 @@ export function checkAccessChange(
   }
   const before = expect.kind === 'value' ? decodeAccessIfValid(expect.value) : undefined;
   const after = decodeAccess(fields.value);
-  for (const [name, atMs] of after.revoked) {
+  for (const [name, revokedAtMs] of after.revoked) {
     // A revocation rejects the certificates of a name that were issued before its time. A time in
     // the future would therefore reject even new certificates until then. A time that is already
     // stored is accepted, or it would block every other change.
-    if (atMs - wallMs > maxDriftMs && atMs !== before?.revoked.get(name)) {
-      const aheadText = `is ${atMs - wallMs} ms ahead of the clock of the node`;
+    if (revokedAtMs - wallMs > maxDriftMs && revokedAtMs !== before?.revoked.get(name)) {
+      const aheadText = `is ${revokedAtMs - wallMs} ms ahead of the clock of the node`;
       throw invalidArgument(`revoked.${name}`, `${aheadText}, the limit is ${maxDriftMs}`);
     }
   }

@@ -17,7 +17,7 @@ import { decodeBody } from '../messages/range-codec.js';
 import { CLUSTER_SERVICE } from '../messages/services.js';
 import { toGrpcStatus } from '../server/grpc-status.js';
 import type { ForwardCall, Forwarder } from '../server/forwarder.js';
-import { Guard, type AccessControl } from './guard.js';
+import { AccessGuard, type AccessControl } from './access-guard.js';
 import type { MethodPermission, ServicePermissions } from './method-rules.js';
 
 export interface GateOptions<Services> {
@@ -27,7 +27,7 @@ export interface GateOptions<Services> {
   /** The roles, revocations and audit log. Undefined on a node that does not use TLS. */
   readonly access: AccessControl | undefined;
   /** Creates the services for one connection. They must check every key with the given guard. */
-  readonly createServices: (guard: Guard) => Services;
+  readonly createServices: (guard: AccessGuard) => Services;
   readonly clock: Clock;
 }
 
@@ -47,7 +47,7 @@ interface Method<Services> {
 
 /** The guard and the service instances of one caller. They are created on its first call. */
 interface CallerServices<Services> {
-  readonly guard: Guard;
+  readonly guard: AccessGuard;
   readonly services: Services;
 }
 
@@ -119,8 +119,8 @@ export class Gate<Services> {
     return getHandler(callerServices.services);
   }
 
-  #createGuard(caller: Caller): Guard {
-    return new Guard(caller, this.options.access, this.options.clock);
+  #createGuard(caller: Caller): AccessGuard {
+    return new AccessGuard(caller, this.options.access, this.options.clock);
   }
 
   /**
@@ -167,9 +167,14 @@ export class Gate<Services> {
     const { role, name, serial, notBeforeMs } = claimed as v1.ForwardedCaller;
     const principal = { role, name, serial, notBeforeMs };
     // The forwarding node may not have read a revocation yet.
-    const revoked = this.options.access?.revocations.findRejectionReason(principal);
-    if (revoked === undefined) return { from, principal };
-    this.options.access?.audit.record({ audit: 'refused', principal, from, message: revoked });
-    throw new KvError('UNAUTHENTICATED', revoked);
+    const revocationReason = this.options.access?.revocations.findRejectionReason(principal);
+    if (revocationReason === undefined) return { from, principal };
+    this.options.access?.audit.record({
+      audit: 'refused',
+      principal,
+      from,
+      message: revocationReason,
+    });
+    throw new KvError('UNAUTHENTICATED', revocationReason);
   }
 }

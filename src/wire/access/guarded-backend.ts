@@ -17,7 +17,7 @@ import {
 import { toKvError } from '../messages/status.js';
 import type { KvBackend, KvOperation } from '../server/kv-backend.js';
 import { checkAccessChange } from './access-change.js';
-import type { Guard } from './guard.js';
+import type { AccessGuard } from './access-guard.js';
 import { keyAfter } from '../../core/scans/key-range.js';
 import { decodeTransaction } from '../../core/transactions/transaction.js';
 
@@ -32,7 +32,7 @@ import { decodeTransaction } from '../../core/transactions/transaction.js';
 export class GuardedBackend implements KvBackend {
   constructor(
     private readonly backend: KvBackend,
-    private readonly guard: Guard,
+    private readonly guard: AccessGuard,
     /** Returns the node's description of itself, which includes its time and clock drift limit. */
     private readonly welcome: () => Welcome,
   ) {}
@@ -60,7 +60,7 @@ export class GuardedBackend implements KvBackend {
 
   /** Reads one page of a scan, snapshot or watch, or waits in the queue of a lock. */
   async page(request: PageRequest, deadlineMs: number, signal?: CallSignal): Promise<PageResponse> {
-    if (request.kind === 'group-poll') return this.#poll(request, deadlineMs, signal);
+    if (request.kind === 'group-poll') return this.#pollWatchGroup(request, deadlineMs, signal);
     const { guard } = this;
     const isLockWait = request.kind === 'lock-wait';
     // A wait for a lock is checked as a read of the range that holds only the lock's key.
@@ -88,7 +88,7 @@ export class GuardedBackend implements KvBackend {
    * when it joins the group. A forbidden range is rejected, and the others continue. The group is
    * bound to the role that passed those checks, so it ends when the rules change.
    */
-  async #poll(
+  async #pollWatchGroup(
     request: NodeGroupPoll,
     deadlineMs: number,
     signal?: CallSignal,
@@ -104,8 +104,8 @@ export class GuardedBackend implements KvBackend {
       if (guard.checkRange('scan', range.gte, range.lt) === undefined) added.push(range);
       else forbidden.push(range.id);
     }
-    const checked = { ...request, group: { ...request.group, added }, role, forbidden };
-    const page = await this.backend.page(checked, deadlineMs, signal);
+    const checkedRequest = { ...request, group: { ...request.group, added }, role, forbidden };
+    const page = await this.backend.page(checkedRequest, deadlineMs, signal);
     // The guard returns a different role object once the rules have changed.
     if (guard.resolveRole('scan') === role) return page;
     return toNodeFailure(

@@ -12,7 +12,7 @@ import type {
 export type MethodPermission =
   /** Any connection that the node has accepted. */
   | 'any'
-  /** Like `any`, but the {@link Guard} then checks each key and range in the call. */
+  /** Like `any`, but the {@link AccessGuard} then checks each key and range in the call. */
   | 'keys'
   /** A role with admin permissions. */
   | 'admin'

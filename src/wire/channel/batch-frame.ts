@@ -63,22 +63,22 @@ export class BatchTail implements FrameBody {
  */
 export function collectBatchTail(
   queue: readonly OutgoingCall[],
-  first: number,
+  firstIndex: number,
   remainingMs: number,
   maxBytes: number,
 ): BatchTail | undefined {
-  const call = queue[first] as OutgoingCall;
-  const latestMs =
+  const call = queue[firstIndex] as OutgoingCall;
+  const latestDeadlineMs =
     call.deadlineMs + Math.min(remainingMs * MAX_DEADLINE_SPREAD_FRACTION, MAX_DEADLINE_SPREAD_MS);
   let tail: BatchTail | undefined;
-  const end = Math.min(queue.length, first + MAX_BATCH_CALLS);
-  for (let i = first + 1; i < end; i++) {
+  const end = Math.min(queue.length, firstIndex + MAX_BATCH_CALLS);
+  for (let i = firstIndex + 1; i < end; i++) {
     const next = queue[i] as OutgoingCall;
     const { deadlineMs } = next;
     // The tail carries no ids, so they must be consecutive. A large record stays out of the tail,
     // because a message of its own can send it without copying it.
-    if (next.id !== call.id + i - first || next.frameBytes >= LARGE_RECORD_BYTES) break;
-    if (deadlineMs < call.deadlineMs || deadlineMs > latestMs) break;
+    if (next.id !== call.id + i - firstIndex || next.frameBytes >= LARGE_RECORD_BYTES) break;
+    if (deadlineMs < call.deadlineMs || deadlineMs > latestDeadlineMs) break;
     // `tryBatch` returns the key and record of `next` if all its other fields match those of
     // `call`.
     const write = call.tryBatch(next);
@@ -102,11 +102,11 @@ export function decodeBatchTail({ id, body }: v1.Call): readonly Uint8Array[] {
   }
   if (writes.length % 2 !== 0)
     throw invalidBodyError(`${writes.length} keys and records, they must come in pairs`);
-  const calls = 1 + writes.length / 2;
-  if (calls > MAX_BATCH_CALLS)
-    throw invalidBodyError(`a batch of ${calls} calls, the limit is ${MAX_BATCH_CALLS}`);
-  if (id + calls - 1 > MAX_ID) {
-    const problem = `a batch of ${calls} calls from id ${id} exceeds the highest id, ${MAX_ID}`;
+  const callCount = 1 + writes.length / 2;
+  if (callCount > MAX_BATCH_CALLS)
+    throw invalidBodyError(`a batch of ${callCount} calls, the limit is ${MAX_BATCH_CALLS}`);
+  if (id + callCount - 1 > MAX_ID) {
+    const problem = `a batch of ${callCount} calls from id ${id} exceeds the highest id, ${MAX_ID}`;
     throw invalidArgument('calls.id', problem);
   }
   return writes;

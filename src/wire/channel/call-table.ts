@@ -37,7 +37,7 @@ export interface CallTableOptions extends Pick<SystemPorts, 'clock' | 'timers'> 
  */
 export class CallTable {
   readonly #calls = new CallsById<OutgoingCall>();
-  #bytes = 0;
+  #inFlightBytes = 0;
   #lastId = 0;
   /**
    * No call has an earlier deadline than this. The next deadline check is scheduled for this time.
@@ -62,9 +62,9 @@ export class CallTable {
     const { bounds, endpoint } = this.options;
     const { size } = this.#calls;
     // A call larger than the limit must pass when it is alone, or it could never be sent.
-    const bytesExceeded = size > 0 && this.#bytes + call.frameBytes > bounds.bytes;
+    const bytesExceeded = size > 0 && this.#inFlightBytes + call.frameBytes > bounds.bytes;
     if (size >= bounds.calls || bytesExceeded) {
-      const inFlight = `${size} calls and ${this.#bytes} bytes are in flight to ${endpoint}`;
+      const inFlight = `${size} calls and ${this.#inFlightBytes} bytes are in flight to ${endpoint}`;
       const message = `${inFlight}; the limits are ${bounds.calls} and ${bounds.bytes}`;
       this.failLater(call, 'OVERLOADED', message);
       return false;
@@ -76,7 +76,7 @@ export class CallTable {
     this.#lastId = id;
     call.id = id;
     this.#calls.add(call);
-    this.#bytes += call.frameBytes;
+    this.#inFlightBytes += call.frameBytes;
     if (call.deadlineMs < this.#earliestDeadlineMs) this.#scheduleDeadlineCheck(call.deadlineMs);
     return true;
   }
@@ -93,7 +93,7 @@ export class CallTable {
   /** Removes a call without notifying it. The caller then delivers its response or failure. */
   remove(call: OutgoingCall): void {
     this.#calls.delete(call.id);
-    this.#bytes -= call.frameBytes;
+    this.#inFlightBytes -= call.frameBytes;
     call.id = 0;
     if (this.#calls.size === 0) this.#onIdle?.();
   }

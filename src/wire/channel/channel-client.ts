@@ -230,10 +230,12 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     this.#lastProgressAtMs = this.options.clock.monotonicMs();
   }
 
-  onFrame(frame: v1.AnswerFrame, from: ClientStream): void {
+  onFrame(frame: v1.AnswerFrame, stream: ClientStream): void {
     // A frame from a stream that is not yet active must be that stream's welcome.
     const isStillOpen =
-      from === this.#stream ? this.#readSenderState(frame, from) : this.#handleWelcome(frame, from);
+      stream === this.#stream
+        ? this.#readSenderState(frame, stream)
+        : this.#handleWelcome(frame, stream);
     if (!isStillOpen) return;
     const { answers: responses } = frame;
     // The server sends an empty frame to report that it is still receiving a large frame.
@@ -245,7 +247,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
       // `more` is a count: the same response also applies to that many ids after `response.id`.
       responseCount += 1 + response.more;
       if (response.more >= MAX_BATCH_CALLS || responseCount > MAX_RESPONSES_PER_FRAME)
-        return from.connection.end(`answered ${responseCount} calls in a frame`);
+        return stream.connection.end(`answered ${responseCount} calls in a frame`);
       for (let id = response.id; id <= response.id + response.more; id++) {
         const call = this.#calls.get(id);
         // The call was cancelled or timed out, and its caller has already received an error.
@@ -292,14 +294,14 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
    * Passes the sender's state to `onSenderState`. Returns false if the frame was malformed, which
    * closes the channel.
    */
-  #readSenderState(frame: v1.AnswerFrame, from: ClientStream): boolean {
+  #readSenderState(frame: v1.AnswerFrame, stream: ClientStream): boolean {
     const { onSenderState } = this.options;
     if (onSenderState === undefined) return true;
     let incarnations: Incarnations | undefined;
     try {
       incarnations = incarnationsFromWire(frame);
     } catch (error) {
-      from.connection.end(`sent a malformed frame (${toKvError(error).message})`);
+      stream.connection.end(`sent a malformed frame (${toKvError(error).message})`);
       return false;
     }
     onSenderState(incarnations, frame.commitCounter);
@@ -363,9 +365,9 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
       frame.addCancelledIds(this.#cancelledIds);
       this.#cancelledIds = [];
     }
-    let next = 0;
-    for (; next < queue.length; next++) {
-      const call = queue[next] as OutgoingCall;
+    let nextIndex = 0;
+    for (; nextIndex < queue.length; nextIndex++) {
+      const call = queue[nextIndex] as OutgoingCall;
       // Skip a call that was cancelled or timed out while it was queued.
       if (call.id === 0) continue;
       if (call.deadlineMs <= nowMs) {
@@ -376,7 +378,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
       // The frame is full, so send it and start another.
       if (frameBytes > 0 && frameBytes + call.frameBytes > FRAME_CUT_BYTES) {
         stream.write(frame);
-        frame = new FrameWriter(estimateBufferBytes(queue, next));
+        frame = new FrameWriter(estimateBufferBytes(queue, nextIndex));
         frameBytes = 0;
         if (stream.isBackpressured) break;
       }
@@ -385,20 +387,20 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
       const remainingMs = call.deadlineMs - nowMs;
       const message: OutgoingMessage = call.message(call.id, timeoutToSend(remainingMs));
       // Similar writes that directly follow this call (the tail) travel in the body of its message.
-      const tail = collectBatchTail(queue, next, remainingMs, FRAME_CUT_BYTES - frameBytes);
+      const tail = collectBatchTail(queue, nextIndex, remainingMs, FRAME_CUT_BYTES - frameBytes);
       if (tail !== undefined) {
         message.body = tail;
         frameBytes += tail.frameBytes;
         // Mark the calls of the tail as written, and advance `next` past them.
-        const last = next + tail.callCount;
-        while (next < last) (queue[++next] as OutgoingCall).written = true;
+        const last = nextIndex + tail.callCount;
+        while (nextIndex < last) (queue[++nextIndex] as OutgoingCall).written = true;
       }
       frame.addCall(message);
     }
     if (!frame.empty) stream.write(frame);
     // Start watching the connection for silence.
     this.#connections.expectResponse();
-    this.#queue = next === queue.length ? [] : queue.slice(next);
+    this.#queue = nextIndex === queue.length ? [] : queue.slice(nextIndex);
   };
 }
 

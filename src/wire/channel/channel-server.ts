@@ -103,7 +103,7 @@ interface RunningCall {
   /** When the call's timeout started to run. */
   timeoutStartMs: number;
   /** The request, if it is a read that may still be run a second time. See `#retryIfNoMemory`. */
-  repeatable: v1.Call | undefined;
+  repeatableRequest: v1.Call | undefined;
   /** The bytes that are charged to `#account` while the call executes. */
   workBytes: number;
   /** Cancels the call's execution, or its wait for memory. */
@@ -141,7 +141,7 @@ export class ServerChannel {
    */
   #closing = false;
   #ended = false;
-  readonly #running = new CallsById<RunningCall>();
+  readonly #runningCalls = new CallsById<RunningCall>();
   #runningBytes = 0;
   #responses: QueuedResponse[] = [];
   /** This node's incarnations at the time when the queued responses were produced. */
@@ -166,7 +166,7 @@ export class ServerChannel {
   /** The work bytes of completed calls. The next flush releases them from `#account`. */
   #completedWorkBytes = 0;
   /** The buffer bytes of large queued responses. The next flush releases them too. */
-  #responseBytes = 0;
+  #queuedResponseBytes = 0;
   /** When the latest frame arrived. */
   #frameAtMs = 0;
   #receivedFrames = 0;
@@ -189,13 +189,13 @@ export class ServerChannel {
     // messages.
     this.#frames.bypass(findUncompressedStream(stream));
     // The client sends no more calls, but still waits for responses.
-    stream.on('end', () => this.#close());
+    stream.on('end', () => this.#beginClosing());
     stream.on('cancelled', () => this.#abandon());
     stream.on('error', () => this.#abandon());
   }
 
   get inFlight(): number {
-    return this.#running.size;
+    return this.#runningCalls.size;
   }
 
   /** The number of this channel's calls that have had to wait for memory. */
@@ -218,7 +218,7 @@ export class ServerChannel {
     if (this.#complete(id) === undefined) return;
     this.#responses.push(response);
     if (bytes <= SMALL_BYTES) return;
-    this.#responseBytes += bytes;
+    this.#queuedResponseBytes += bytes;
     this.#account.chargeBuffer(bytes);
   }
 
@@ -228,11 +228,11 @@ export class ServerChannel {
    * so.
    */
   #retryIfNoMemory(id: number, bytes: number): boolean {
-    const running = this.#running.get(id);
-    const call = running?.repeatable;
+    const running = this.#runningCalls.get(id);
+    const call = running?.repeatableRequest;
     // Keep the response if the call cannot be repeated, has reserved memory already, or fits.
     if (!running || !call || running.workBytes > 0 || this.#account.canKeep(bytes)) return false;
-    running.repeatable = undefined;
+    running.repeatableRequest = undefined;
     // `CALL_CHANGES` is a watch's long poll. Its wait for changes must not count against the
     // timeout.
     if (call.kind === v1.CallKind.CALL_CHANGES)
@@ -246,25 +246,26 @@ export class ServerChannel {
    * if the call or the channel has already ended.
    */
   #complete(id: number): RunningCall | undefined {
-    const running = this.#ended ? undefined : this.#running.get(id);
+    const running = this.#ended ? undefined : this.#runningCalls.get(id);
     if (running === undefined) return undefined;
     const incarnations = this.host.sender?.incarnations;
     // A frame states one set of incarnations for all its responses. If the set has changed, first
     // send the responses that were produced under the old one.
-    if (this.#responses.length > 0 && incarnations !== this.#queuedIncarnations) this.#send();
+    if (this.#responses.length > 0 && incarnations !== this.#queuedIncarnations)
+      this.#sendResponses();
     if (this.#responses.length === 0) this.#queuedIncarnations = incarnations;
     this.#remove(running);
     if (!this.#isFlushScheduled) {
       this.#isFlushScheduled = true;
       // If no other call is running, no other response can join this frame, so it need not wait.
-      if (this.#running.size === 0) afterCallback(this.#flush);
+      if (this.#runningCalls.size === 0) afterCallback(this.#flush);
       else this.ports.timers.turn(this.#flush);
     }
     return running;
   }
 
   #remove(running: RunningCall): void {
-    this.#running.delete(running.id);
+    this.#runningCalls.delete(running.id);
     this.#runningBytes -= running.bytes;
     this.#completedWorkBytes += running.workBytes;
   }
@@ -276,7 +277,7 @@ export class ServerChannel {
 
   /** For fault injection: drops the call without a response, as if the network had lost it. */
   simulateLoss(id: number): void {
-    const running = this.#running.get(id);
+    const running = this.#runningCalls.get(id);
     if (running === undefined) return;
     this.#remove(running);
     this.ports.timers.turn(this.#flush);
@@ -291,7 +292,7 @@ export class ServerChannel {
       frame.addClosing();
       this.#write(frame);
     }
-    this.#close();
+    this.#beginClosing();
   }
 
   /**
@@ -303,10 +304,10 @@ export class ServerChannel {
     this.#chargePartialFrame(bytes);
     if (this.#isProgressReportScheduled || !this.#isHandshakeDone) return;
     this.#isProgressReportScheduled = true;
-    const frames = this.#receivedFrames;
+    const framesBefore = this.#receivedFrames;
     this.ports.timers.after(SLOW_FRAME_MS, () => {
       this.#isProgressReportScheduled = false;
-      const isSameFrame = this.#receivedFrames === frames;
+      const isSameFrame = this.#receivedFrames === framesBefore;
       if (isSameFrame && !this.#ended && this.#unwrittenBytes === 0)
         this.#write(this.#newFrame(undefined));
     });
@@ -351,7 +352,7 @@ export class ServerChannel {
       else this.#admit(call);
     }
     for (let i = 0; i < cancelled.length; i++) {
-      this.#running.get(cancelled[i] as number)?.handle?.cancel();
+      this.#runningCalls.get(cancelled[i] as number)?.handle?.cancel();
     }
     this.#updateFlowControl();
   }
@@ -393,22 +394,22 @@ export class ServerChannel {
   #admit(call: v1.Call): void {
     const { id } = call;
     if (id === 0) return this.#abortForInvalidField('calls.id', 'must not be 0');
-    if (this.#running.has(id))
+    if (this.#runningCalls.has(id))
       return this.#abortForInvalidField('calls.id', `${id} is already in use by another call`);
     const bytes = call.key.length + call.record.length + call.body.length;
     const running: RunningCall = {
       id,
       bytes,
       timeoutStartMs: this.#frameAtMs,
-      repeatable: isRepeatable(call) ? call : undefined,
+      repeatableRequest: isRepeatable(call) ? call : undefined,
       workBytes: 0,
       handle: undefined,
     };
-    this.#running.add(running);
+    this.#runningCalls.add(running);
     this.#runningBytes += bytes;
     if (this.#closing) {
       this.respond(this.#errorResponse(id, 'UNAVAILABLE', 'the node is stopping'));
-    } else if (this.#running.size > MAX_CALLS) {
+    } else if (this.#runningCalls.size > MAX_CALLS) {
       const reason = `${MAX_CALLS} calls are in flight on this channel, which is the limit`;
       this.respond(this.#errorResponse(id, 'OVERLOADED', reason));
     } else {
@@ -430,10 +431,10 @@ export class ServerChannel {
       running.workBytes = workBytes;
       this.#account.charge(workBytes);
     }
-    const started = this.#startSafely(call);
+    const handle = this.#startSafely(call);
     // The host may have responded synchronously, and `#retryIfNoMemory` may have made the read
     // wait. `handle` then cancels that wait, and must not be overwritten.
-    running.handle ??= started;
+    running.handle ??= handle;
   }
 
   /** Dispatches the call when the memory budget allows it. The wait counts against its timeout. */
@@ -441,30 +442,30 @@ export class ServerChannel {
     const refuse = (code: ErrorCode, reason: string) =>
       this.respond(this.#errorResponse(call.id, code, reason));
     // This call's contribution to `#waitingWrites`.
-    const writes = call.record.length > SMALL_BYTES ? 1 : 0;
+    const largeWriteCount = call.record.length > SMALL_BYTES ? 1 : 0;
     const endWait = (): void => {
       running.handle = undefined;
-      this.#account.withdraw(claim);
-      this.#waitingWrites -= writes;
+      this.#account.withdraw(onMemoryFree);
+      this.#waitingWrites -= largeWriteCount;
       this.#incomingAccount.chargeBuffer(-call.record.length);
     };
     // The account invokes this callback when memory is free. A `timeoutMs` of 0 means the default.
-    const claim: ByteClaim = () => {
+    const onMemoryFree: ByteClaim = () => {
       endWait();
       const waitedMs = this.ports.clock.monotonicMs() - running.timeoutStartMs;
       call.timeoutMs = Math.floor((call.timeoutMs || DEFAULT_TIMEOUT_MS) - waitedMs);
       if (call.timeoutMs > 0) this.#dispatch(running, call, workBytes);
       else refuse('TIMED_OUT', 'the call waited for memory behind others with large values');
-      if (writes > 0) afterCallback(() => this.#updateFlowControl());
+      if (largeWriteCount > 0) afterCallback(() => this.#updateFlowControl());
     };
     const cancel = (): void => {
       endWait();
       refuse('CANCELLED', 'the caller canceled the call');
     };
     running.handle = { cancel };
-    this.#waitingWrites += writes;
+    this.#waitingWrites += largeWriteCount;
     this.#incomingAccount.chargeBuffer(call.record.length);
-    this.#account.wait(claim);
+    this.#account.wait(onMemoryFree);
   }
 
   /** An unexpected error in one call must not end the others. */
@@ -490,9 +491,9 @@ export class ServerChannel {
     this.#isFlushScheduled = false;
     if (this.#ended) return;
     const releasedWorkBytes = this.#completedWorkBytes;
-    const releasedResponseBytes = this.#responseBytes;
-    this.#completedWorkBytes = this.#responseBytes = 0;
-    this.#send();
+    const releasedResponseBytes = this.#queuedResponseBytes;
+    this.#completedWorkBytes = this.#queuedResponseBytes = 0;
+    this.#sendResponses();
     // Release only after the frames are charged. A release may start other calls, which may respond
     // synchronously.
     this.#account.chargeBuffer(-releasedResponseBytes);
@@ -501,7 +502,7 @@ export class ServerChannel {
   };
 
   /** Sends the queued responses, in as many frames as they need. */
-  #send(): void {
+  #sendResponses(): void {
     const responses = this.#responses;
     if (responses.length === 0) return;
     this.#responses = [];
@@ -545,7 +546,7 @@ export class ServerChannel {
    */
   #updateFlowControl(): void {
     if (this.#ended) return;
-    const calls = this.#running.size;
+    const calls = this.#runningCalls.size;
     if (this.#closing && calls === 0 && this.#responses.length === 0) {
       this.#finish();
       this.stream.end();
@@ -569,7 +570,7 @@ export class ServerChannel {
   }
 
   /** Stops accepting calls. The stream ends when the running calls have their responses. */
-  #close(): void {
+  #beginClosing(): void {
     this.#closing = true;
     this.#updateFlowControl();
   }
@@ -601,8 +602,8 @@ export class ServerChannel {
   #abandon(): void {
     if (this.#ended) return;
     this.#finish();
-    for (const { handle } of this.#running.list()) handle?.cancel();
-    this.#running.clear();
+    for (const { handle } of this.#runningCalls.list()) handle?.cancel();
+    this.#runningCalls.clear();
   }
 
   /** Releases the channel's memory and notifies its owner. Every way of ending leads here. */

@@ -6,12 +6,12 @@ import protobuf from '../messages/protobuf.js';
  * creating a view on the ArrayBuffer takes a quarter of the time of slicing a Buffer.
  */
 export class FrameReader extends protobuf.Reader {
-  private readonly memory: ArrayBufferLike;
+  private readonly arrayBuffer: ArrayBufferLike;
   private readonly start: number;
 
   constructor(bytes: Uint8Array) {
     super(bytes);
-    this.memory = bytes.buffer;
+    this.arrayBuffer = bytes.buffer;
     this.start = bytes.byteOffset;
   }
 
@@ -19,6 +19,6 @@ export class FrameReader extends protobuf.Reader {
    * protobuf.js calls this to extract each `bytes` field. The offsets are relative to the frame.
    */
   override raw(start: number, end: number): Uint8Array {
-    return new Uint8Array(this.memory, this.start + start, end - start);
+    return new Uint8Array(this.arrayBuffer, this.start + start, end - start);
   }
 }

@@ -90,17 +90,17 @@ export class FrameStream {
   readonly #onChunk = (chunk: Uint8Array): void => {
     let rest = chunk;
     while (this.#bufferedBytes + rest.length >= this.#neededBytes) {
-      const taken = this.#neededBytes - this.#bufferedBytes;
+      const missingBytes = this.#neededBytes - this.#bufferedBytes;
       if (this.#neededBytes === MESSAGE_PREFIX_BYTES) {
         // The prefix is a compression flag byte followed by the message's length.
-        const length = readU32(this.#joinChunks(rest, taken), 1);
+        const length = readU32(this.#joinChunks(rest, missingBytes), 1);
         if (length > this.maxBytes) return this.#rejectOversizedFrame(length);
         this.#neededBytes += length;
         // Check again whether the whole message has arrived. An empty message is already complete.
         if (length > 0) continue;
       }
-      const message = this.#joinChunks(rest, taken);
-      rest = taken === rest.length ? NO_BYTES : rest.subarray(taken);
+      const message = this.#joinChunks(rest, missingBytes);
+      rest = missingBytes === rest.length ? NO_BYTES : rest.subarray(missingBytes);
       if (this.#bufferedBytes > 0) {
         this.#chunks = [];
         this.#bufferedBytes = 0;

@@ -32,10 +32,10 @@ export class RefusalLog {
    * Logs the refusal unless it is a repeat. The client's port is ignored, because it differs for
    * each attempt.
    */
-  record(code: string, from: string, message: string): void {
-    const dedupKey = `${from.replace(/:\d+$/, '')} ${message}`;
-    const isKnown = this.#currentInterval.has(dedupKey) || this.#previousInterval.has(dedupKey);
+  record(code: string, clientAddress: string, message: string): void {
+    const dedupKey = `${clientAddress.replace(/:\d+$/, '')} ${message}`;
+    const isRepeat = this.#currentInterval.has(dedupKey) || this.#previousInterval.has(dedupKey);
     if (this.#currentInterval.size < MAX_REMEMBERED_REFUSALS) this.#currentInterval.add(dedupKey);
-    if (!isKnown) this.#log.warn({ event: 'channel.refused', code, from }, message);
+    if (!isRepeat) this.#log.warn({ event: 'channel.refused', code, from: clientAddress }, message);
   }
 }

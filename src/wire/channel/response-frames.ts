@@ -55,10 +55,10 @@ export function fillFrame(
     next++;
     if (typeof response === 'number') {
       // Advance past the queued ids that continue this one: `response + 1`, `response + 2`, ...
-      const start = next;
-      const end = start + MAX_BATCH_CALLS - 1;
-      while (next < end && responses[next] === response + 1 + next - start) next++;
-      frame.addResponse({ id: response, more: next - start });
+      const runStart = next;
+      const runLimit = runStart + MAX_BATCH_CALLS - 1;
+      while (next < runLimit && responses[next] === response + 1 + next - runStart) next++;
+      frame.addResponse({ id: response, more: next - runStart });
     } else frame.addResponse(response);
   }
   return next;

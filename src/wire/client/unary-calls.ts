@@ -75,7 +75,7 @@ export class UnaryCaller implements ConnectionUser {
     private readonly timeoutMs: number,
     private readonly traceparent?: string,
     /** If set, the node forwards every call to the member with this id. */
-    private readonly member?: string,
+    private readonly forwardToId?: string,
   ) {
     this.#connections = new ConnectionManager(
       { ...target, redials: 'on-demand', minStepTimeoutMs: timeoutMs },
@@ -197,8 +197,12 @@ export class UnaryCaller implements ConnectionUser {
    * stream, but on the wire a stream of one message is the same as a unary response.
    */
   #route({ path, bytes }: Request): Pick<Request, 'path' | 'bytes'> {
-    if (this.member === undefined) return { path, bytes };
-    const forward = v1.ForwardRequest.encode({ node: this.member, method: path, request: bytes });
+    if (this.forwardToId === undefined) return { path, bytes };
+    const forward = v1.ForwardRequest.encode({
+      node: this.forwardToId,
+      method: path,
+      request: bytes,
+    });
     return { path: CLUSTER_SERVICE.forward.path, bytes: forward.finish() };
   }
 
@@ -211,9 +215,9 @@ export class UnaryCaller implements ConnectionUser {
   }
 }
 
-function buildHeaders(leftMs: number, traceparent: string | undefined): OutgoingHttpHeaders {
+function buildHeaders(remainingMs: number, traceparent: string | undefined): OutgoingHttpHeaders {
   // The suffix `m` stands for milliseconds.
-  const timeout = `${Math.min(Math.max(Math.ceil(leftMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
+  const timeout = `${Math.min(Math.max(Math.ceil(remainingMs), 1), MAX_SENT_TIMEOUT_MS)}m`;
   return { 'grpc-timeout': timeout, ...(traceparent === undefined ? {} : { traceparent }) };
 }
 

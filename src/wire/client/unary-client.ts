@@ -137,8 +137,11 @@ function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
 function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs: number) {
   const { verify, checkDisk, repair, finalize, changeMembers, followChange } = CLUSTER_SERVICE;
   // Makes a server-streaming call, and passes each message to the callback as a plain object.
-  const stream = <M extends Method>(rpc: M, fields: Fields<M['request']>, on: (_: never) => void) =>
-    callStreaming(caller, rpc, fields, (message) => on(plainMessage(message) as never));
+  const stream = <M extends Method>(
+    rpc: M,
+    fields: Fields<M['request']>,
+    onMessage: (_: never) => void,
+  ) => callStreaming(caller, rpc, fields, (message) => onMessage(plainMessage(message) as never));
   return {
     /**
      * Compares all replicas of all keys. It does not time out as long as the node reports progress.
@@ -181,11 +184,11 @@ function buildMaintenanceCalls(caller: UnaryCaller, endpoint: string, timeoutMs:
     async changeMembers(change: MemberChange, dryRun = false): Promise<MemberChangeStarted> {
       // A replacement names its new member in `by`, which the wire format carries in `nodes`.
       const fields = { ...change, ...('by' in change && { nodes: [change.by] }), dryRun };
-      const { planned, ...begun } = await awaitPlain<MemberChangeStarted>(
+      const { planned, ...started } = await awaitPlain<MemberChangeStarted>(
         call(caller, changeMembers, fields, 'unknown'),
       );
-      if (planned === undefined) return begun;
-      return { ...begun, planned: { ...planned, members: membersFromWire(planned.members) } };
+      if (planned === undefined) return started;
+      return { ...started, planned: { ...planned, members: membersFromWire(planned.members) } };
     },
     /**
      * Reports progress until no membership change is in progress, or a single time if `once` is

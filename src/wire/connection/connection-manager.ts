@@ -106,25 +106,25 @@ export class ConnectionManager {
    * All open connections, including those that are only finishing their calls because the server
    * has sent GOAWAY, HTTP/2's notice of a graceful shutdown.
    */
-  readonly #all = new Set<NodeConnection>();
+  readonly #openConnections = new Set<NodeConnection>();
   #isStopped = false;
   /**
    * Whether the last attempt failed to reach the node, as opposed to being refused or disconnected
    * later.
    */
-  #isDown = false;
+  #isUnreachable = false;
   /** The number of consecutive failures, which determines the backoff. */
-  #failures = 0;
+  #consecutiveFailures = 0;
   #openedAtMs = 0;
   /** Cancels the timeout of the attempt's current step, or the backoff before the next attempt. */
   #cancelWait: CancelTimer | undefined;
 
-  #cancelCheck: CancelTimer | undefined;
+  #cancelSilenceCheck: CancelTimer | undefined;
   #stopKeepalive: CancelTimer | undefined;
   /** The total bytes that the active connection had received at the last silence check. */
-  #receivedBytes = 0;
+  #lastReceivedBytes = 0;
   /** The bytes that were waiting for space in the kernel's send buffer at that check. */
-  #blockedBytes = 0;
+  #lastBlockedBytes = 0;
   #silentChecks = 0;
   /** The latest round-trip time, or 0 if none has been measured on this connection. */
   #roundTripMs = 0;
@@ -146,7 +146,7 @@ export class ConnectionManager {
   connect(): NodeConnection | undefined {
     // Stop using a connection whose HTTP/2 session accepts no new calls.
     const session = this.#active?.session;
-    if (session?.closed === true || session?.destroyed === true) this.#release();
+    if (session?.closed === true || session?.destroyed === true) this.#releaseActive();
     if (this.#active === undefined) this.#dial();
     return this.#active;
   }
@@ -156,7 +156,7 @@ export class ConnectionManager {
    * to reach it.
    */
   reconnectNow(): void {
-    if (!this.#isDown || this.#attempt !== undefined) return;
+    if (!this.#isUnreachable || this.#attempt !== undefined) return;
     this.#endWait();
     this.connect();
   }
@@ -169,7 +169,7 @@ export class ConnectionManager {
     // If a connection is already active, the new one was dialed to replace it. The old one wins if
     // it has transferred data since (`#updateProgress` then ends the new one), or if it must be
     // kept for its calls. Otherwise, it is ended. If the new one lost, it is no longer `#attempt`.
-    if (this.#active !== undefined && !this.#checkProgress()) {
+    if (this.#active !== undefined && !this.#updateProgress()) {
       if (!this.#isReplaceable) this.#endAttempt();
       else this.#active.end('stopped responding on one connection, but responded on a new one');
     }
@@ -178,7 +178,7 @@ export class ConnectionManager {
     this.#endWait();
     this.#attempt = undefined;
     this.#active = connection;
-    this.#isDown = false;
+    this.#isUnreachable = false;
     this.#openedAtMs = clock.monotonicMs();
     this.#roundTripMs = 0;
     this.#recordRoundTrip(roundTripMs);
@@ -194,9 +194,9 @@ export class ConnectionManager {
    * write.
    */
   expectResponse(): void {
-    if (this.#cancelCheck !== undefined || this.#active === undefined) return;
-    this.#receivedBytes = this.#active.receivedBytes;
-    this.#cancelCheck = this.options.timers.after(this.#checkIntervalMs, this.#checkSilence);
+    if (this.#cancelSilenceCheck !== undefined || this.#active === undefined) return;
+    this.#lastReceivedBytes = this.#active.receivedBytes;
+    this.#cancelSilenceCheck = this.options.timers.after(this.#checkIntervalMs, this.#checkSilence);
   }
 
   /** Stops dialing. The active connection stays open. */
@@ -207,7 +207,7 @@ export class ConnectionManager {
 
   close(reason: KvError): void {
     this.stop();
-    for (const connection of this.#all) connection.end(reason);
+    for (const connection of this.#openConnections) connection.end(reason);
   }
 
   #dial(): void {
@@ -219,7 +219,7 @@ export class ConnectionManager {
       onEnd: (reason) => this.#onEnd(connection, reason),
     });
     this.#attempt = connection;
-    this.#all.add(connection);
+    this.#openConnections.add(connection);
     this.#startStep(connection, 'lookup');
   }
 
@@ -238,19 +238,19 @@ export class ConnectionManager {
    * reaction.
    */
   #onEnd(connection: NodeConnection, reason: KvError): void {
-    this.#all.delete(connection);
+    this.#openConnections.delete(connection);
     const wasActive = connection === this.#active;
     if (wasActive) {
       // A connection that breaks right after opening does not reset the backoff.
       const wasStable = this.options.clock.monotonicMs() - this.#openedAtMs > DEFAULT_BACKOFF.maxMs;
-      this.#failures = wasStable ? 0 : this.#failures + 1;
-      this.#release();
+      this.#consecutiveFailures = wasStable ? 0 : this.#consecutiveFailures + 1;
+      this.#releaseActive();
     } else if (connection === this.#attempt) {
-      this.#failures++;
+      this.#consecutiveFailures++;
       this.#attempt = undefined;
       this.#endWait();
     } else return;
-    this.#isDown = !wasActive && reason.code === 'UNAVAILABLE';
+    this.#isUnreachable = !wasActive && reason.code === 'UNAVAILABLE';
     if (this.#attempt === undefined) this.#scheduleReconnect(reason, wasActive);
     if (this.#active === undefined) this.user.onDown(reason);
   }
@@ -263,7 +263,7 @@ export class ConnectionManager {
     const wasRefusedAsOverloaded = reason.code === 'OVERLOADED' && !wasOpen;
     const delayMs = isForeign(reason)
       ? FOREIGN_RETRY_MS
-      : reconnectDelayMs(this.#failures, wasRefusedAsOverloaded, random.fraction());
+      : reconnectDelayMs(this.#consecutiveFailures, wasRefusedAsOverloaded, random.fraction());
     this.#cancelWait = timers.after(delayMs, () => {
       this.#cancelWait = undefined;
       // While there is an active connection, the next silence check does the dialing.
@@ -278,18 +278,20 @@ export class ConnectionManager {
    */
   readonly #checkSilence = (): void => {
     const connection = this.#active as NodeConnection;
-    this.#cancelCheck = undefined;
+    this.#cancelSilenceCheck = undefined;
     // The last calls on a closed session have their own deadlines, and the next call dials anyway.
-    if (connection.session.closed && this.options.redials === 'on-demand') return this.#release();
-    if (!this.#checkProgress()) {
+    if (connection.session.closed && this.options.redials === 'on-demand')
+      return this.#releaseActive();
+    if (!this.#updateProgress()) {
       const checks = ++this.#silentChecks;
       if (checks * this.#checkIntervalMs >= MAX_SILENT_MS)
         return connection.end(`has been silent for ${MAX_SILENT_MS} ms`);
       if (checks === 1) this.#ping(connection);
-      const checksBeforeRedial = this.#blockedBytes > 0 ? SILENT_CHECKS_IF_BLOCKED : SILENT_CHECKS;
+      const checksBeforeRedial =
+        this.#lastBlockedBytes > 0 ? SILENT_CHECKS_IF_BLOCKED : SILENT_CHECKS;
       if (checks >= checksBeforeRedial && this.#isReplaceable) this.#dial();
     } else if (!this.user.hasCallsInFlight()) return;
-    this.#cancelCheck = this.options.timers.after(this.#checkIntervalMs, this.#checkSilence);
+    this.#cancelSilenceCheck = this.options.timers.after(this.#checkIntervalMs, this.#checkSilence);
   };
 
   /**
@@ -306,11 +308,12 @@ export class ConnectionManager {
    * since the last sample. If so, it resets the silence count and abandons any attempt to replace
    * that connection.
    */
-  #checkProgress(): boolean {
+  #updateProgress(): boolean {
     const { receivedBytes, blockedBytes } = this.#active as NodeConnection;
-    const hasProgressed = receivedBytes > this.#receivedBytes || blockedBytes < this.#blockedBytes;
-    this.#receivedBytes = receivedBytes;
-    this.#blockedBytes = blockedBytes;
+    const hasProgressed =
+      receivedBytes > this.#lastReceivedBytes || blockedBytes < this.#lastBlockedBytes;
+    this.#lastReceivedBytes = receivedBytes;
+    this.#lastBlockedBytes = blockedBytes;
     if (!hasProgressed) return false;
     this.#silentChecks = 0;
     this.#endAttempt();
@@ -340,11 +343,11 @@ export class ConnectionManager {
   }
 
   /** Stops using and monitoring the active connection, without closing it. */
-  #release(): void {
-    this.#cancelCheck?.();
+  #releaseActive(): void {
+    this.#cancelSilenceCheck?.();
     this.#stopKeepalive?.();
-    this.#active = this.#cancelCheck = undefined;
-    this.#silentChecks = this.#blockedBytes = 0;
+    this.#active = this.#cancelSilenceCheck = undefined;
+    this.#silentChecks = this.#lastBlockedBytes = 0;
   }
 
   #endAttempt(): void {

@@ -94,12 +94,12 @@ export function beginCall(connection: NodeConnection, call: GrpcCallOptions): Cl
     if (trailers !== undefined) return end(parseTrailers(trailers, node, proxy, outcome));
     if (connection.session.destroyed || connection.failure !== undefined)
       return fail('the connection broke');
-    const cut = `aborted the call after ${call.sentBytes()} bytes`;
+    const abortText = `aborted the call after ${call.sentBytes()} bytes`;
     // A proxy that has started its response can only reset the stream, whatever the reason.
     fail(
       proxy === undefined
-        ? `it ${cut}`
-        : `${proxy} ${cut}: it lost its connection to the node, or ${BODY_LIMIT_HINT}`,
+        ? `it ${abortText}`
+        : `${proxy} ${abortText}: it lost its connection to the node, or ${BODY_LIMIT_HINT}`,
     );
   };
   // Errors can be ignored, because `close` always follows.

@@ -121,7 +121,7 @@ export class NodeConnection {
         .then((session) => this.#dials.has(sockets) && this.#adoptSession(session, sockets))
         .catch((error: unknown) => {
           if (!this.#dials.delete(sockets)) return;
-          destroy(sockets);
+          destroySockets(sockets);
           // A refusal by a node is more informative than the socket error of another address.
           if (error instanceof KvError) refusal = error;
           if (addresses.length + this.#dials.size > 0) dialNext();
@@ -183,7 +183,7 @@ export class NodeConnection {
 
   #endDials(): void {
     this.#cancelNextAddress?.();
-    for (const sockets of this.#dials) destroy(sockets);
+    for (const sockets of this.#dials) destroySockets(sockets);
     this.#dials.clear();
   }
 
@@ -222,11 +222,11 @@ function beginHttp2(socket: Socket): Promise<ClientHttp2Session> {
  * Destroys the newest socket first, so that TLS closes before its TCP socket. Otherwise Node.js 20
  * can crash.
  */
-function destroy(sockets: readonly Socket[]): void {
+function destroySockets(sockets: readonly Socket[]): void {
   for (const socket of sockets.toReversed()) socket.destroy();
 }
 
-const lookups = new Map<string, Promise<readonly string[]>>();
+const pendingLookups = new Map<string, Promise<readonly string[]>>();
 
 /**
  * Resolves a host name. A lookup cannot be cancelled: it occupies a pool thread, and keeps the
@@ -236,12 +236,12 @@ const lookups = new Map<string, Promise<readonly string[]>>();
 function resolveHost(host: string): Promise<readonly string[]> {
   if (isIP(host) !== 0) return Promise.resolve([host]);
   const lookup =
-    lookups.get(host) ??
+    pendingLookups.get(host) ??
     dns.promises
       .lookup(host, { all: true })
       .then((found) => found.map(({ address }) => address))
-      .finally(() => lookups.delete(host));
-  lookups.set(host, lookup);
+      .finally(() => pendingLookups.delete(host));
+  pendingLookups.set(host, lookup);
   return lookup;
 }
 

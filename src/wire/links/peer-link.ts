@@ -259,8 +259,8 @@ export class PeerLink implements Peer, CallCarrier {
     const { delayMs } = this.#faults;
     if (delayMs === 0) this.#sendNow(call);
     else {
-      const leftMs = Math.max(0, call.deadlineMs - this.options.clock.monotonicMs());
-      this.options.timers.after(Math.min(delayMs, leftMs), () => this.#sendNow(call));
+      const remainingMs = Math.max(0, call.deadlineMs - this.options.clock.monotonicMs());
+      this.options.timers.after(Math.min(delayMs, remainingMs), () => this.#sendNow(call));
     }
   }
 

@@ -51,12 +51,16 @@ export async function queryConnectedSeed(
   deadlineMs: number,
 ): Promise<SeedResponse | ReplicaFailure> {
   // The ping carries no gossip updates (`rumours`). It only obtains the seed's id and incarnation.
-  const [pong, response] = await Promise.all([
+  const [pong, membersResponse] = await Promise.all([
     seed.ping({ from, rumours: [] }, deadlineMs),
     seed.callRpc('members', { from }, deadlineMs),
   ]);
   if (isReplicaFailure(pong)) return pong;
-  if (isReplicaFailure(response)) return response;
+  if (isReplicaFailure(membersResponse)) return membersResponse;
   // The incarnation is copied, because it may be a view into a network buffer.
-  return { ...response, nodeId: pong.nodeId, incarnation: Uint8Array.from(pong.incarnation) };
+  return {
+    ...membersResponse,
+    nodeId: pong.nodeId,
+    incarnation: Uint8Array.from(pong.incarnation),
+  };
 }

@@ -64,9 +64,9 @@ export function pickRareOptions(from: RareOptions): RareOptions {
 export function isPlainPut(options: WireOptions): boolean {
   const { receipt, minVersion, expect, traceparent, add, addWithTtl, inTurn, lockAge, openMs } =
     options;
-  const bytes = minVersion.length + expect.length + traceparent.length;
-  const adds = add !== 0 || addWithTtl !== 0;
-  return !receipt && bytes === 0 && !adds && !inTurn && !lockAge && openMs === 0;
+  const optionBytes = minVersion.length + expect.length + traceparent.length;
+  const isAddition = add !== 0 || addWithTtl !== 0;
+  return !receipt && optionBytes === 0 && !isAddition && !inTurn && !lockAge && openMs === 0;
 }
 
 /** On the wire, a query for the outcome of a commit is a commit without a record. */

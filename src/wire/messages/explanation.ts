@@ -32,11 +32,12 @@ export function explain(
     response.kind === 'absent' ? [response.horizon ?? NO_HORIZON] : [],
   );
   const replicas = copies.map((copy) => explainCopy(copy, horizons, nowMs));
-  const recordAt = ({ node }: ExplainedReplica): Uint8Array => {
+  const recordOfReplica = ({ node }: ExplainedReplica): Uint8Array => {
     const response = copies.find((copy) => copy.node === node)?.response;
     return response?.kind === 'found' ? (response.record ?? response.header) : NO_BYTES;
   };
-  const compare: ReplicaComparator = (a, b) => compareRecords(recordAt(a), recordAt(b));
+  const compare: ReplicaComparator = (a, b) =>
+    compareRecords(recordOfReplica(a), recordOfReplica(b));
   return { partition: partitionOf(keyHash), replicas, ...findWinner(replicas, compare) };
 }
 
@@ -83,7 +84,7 @@ export async function explainIntent(
   const intent = copies.map((copy) => decodeIntent(recordOf(copy))).find(Boolean);
   if (intent === undefined) return '';
   const { decisionKey, attempt, placedAt } = intent;
-  const views = (await readCopies(decisionKey)).map((copy) => {
+  const decisionTexts = (await readCopies(decisionKey)).map((copy) => {
     const { node, response } = copy;
     if (response.kind !== 'found' && response.kind !== 'absent') return `${node} ${response.kind}`;
     const decision = decodeDecision(decisionKey, recordOf(copy));
@@ -91,7 +92,7 @@ export async function explainIntent(
     return `${node} ${deriveOutcome(attempt, decision).kind === 'committed' ? 'applied' : 'not to be applied'}`;
   });
   const ageMs = Math.max(Math.round(nowMs - placedAt.wallMs), 0);
-  return ` The key has an intent of the transaction ${formatVersion(readTransactionId(decisionKey))}, ${ageMs} ms old. Its decision: ${views.join(', ')}.`;
+  return ` The key has an intent of the transaction ${formatVersion(readTransactionId(decisionKey))}, ${ageMs} ms old. Its decision: ${decisionTexts.join(', ')}.`;
 }
 
 function recordOf({ response }: ReplicaCopy): Uint8Array | undefined {
@@ -155,7 +156,7 @@ function explainCopy(
 function describeWinner(
   winners: readonly ExplainedReplica[],
   losers: readonly ExplainedReplica[],
-  replicas: number,
+  replicaCount: number,
 ): string {
   const [winning] = winners;
   if (winning === undefined) return 'No replica that answered holds a record of this key.';
@@ -166,9 +167,9 @@ function describeWinner(
         ? `a value${where} that has expired, so the key is absent`
         : `the value${where}`;
   if (losers.length === 0) {
-    return winners.length === replicas
+    return winners.length === replicaCount
       ? `All replicas hold the same record: ${describeRecord()}.`
-      : `${winners.length} of ${replicas} replicas hold ${describeRecord()}, and none that answered holds another record.`;
+      : `${winners.length} of ${replicaCount} replicas hold ${describeRecord()}, and none that answered holds another record.`;
   }
   const tied = losers.some(
     ({ version }) => version && winning.version && compareVersions(version, winning.version) === 0,

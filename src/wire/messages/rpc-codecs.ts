@@ -193,8 +193,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       const hasChangePosition = epoch.length === EPOCH_BYTES && position <= MAX_POSITION;
       // Digests are sent only if the receiver's trees are ready, some partition differs, and the
       // receiver is not busy with another comparison.
-      const isCompared = ready && !equal && !busy;
-      const bytes = isCompared ? TREE_DIGEST_BYTES * countPartitions(partitions) : 0;
+      const hasDigests = ready && !equal && !busy;
+      const bytes = hasDigests ? TREE_DIGEST_BYTES * countPartitions(partitions) : 0;
       return {
         kind: 'reply',
         ready,
@@ -333,8 +333,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       ballots: Buffer.concat(response.ballots),
     }),
     responseFromWire: ({ keys, ballots, more }: v1.PromisesReply) => {
-      const each = requireRows(ballots, keys.length, VERSION_BYTES, 'ballots');
-      return { kind: 'reply', keys, ballots: each, more };
+      const ballotPerKey = requireRows(ballots, keys.length, VERSION_BYTES, 'ballots');
+      return { kind: 'reply', keys, ballots: ballotPerKey, more };
     },
   },
 };
@@ -349,8 +349,8 @@ export function encodeRpc<K extends RpcKind>(kind: K, request: RpcRequest<K>): U
   const { placementVersion = 1 } = request as Partial<PartitionRpc>;
   // Placement version 1 is omitted, as in release 0.1.0, which has no other version and never sends
   // the field.
-  const version = placementVersion !== 1 && { placementVersion };
-  return v1.Ask.encode({ [field]: toWire?.(request) ?? request, ...version }).finish();
+  const placementField = placementVersion !== 1 && { placementVersion };
+  return v1.Ask.encode({ [field]: toWire?.(request) ?? request, ...placementField }).finish();
 }
 
 /**
@@ -365,8 +365,13 @@ export function decodeRpc(body: Uint8Array, from: string): DecodedRpc {
   }
   const { field, fromWire } = CODECS[kind];
   // Only RPCs about partitions have a placement version. An omitted one decodes as 0, and means 1.
-  const version = RPC_RULES[kind].placement && { placementVersion: ask.placementVersion || 1 };
-  return { kind, request: { ...fromWire(ask[field] as never, from), ...version } } as DecodedRpc;
+  const placementField = RPC_RULES[kind].placement && {
+    placementVersion: ask.placementVersion || 1,
+  };
+  return {
+    kind,
+    request: { ...fromWire(ask[field] as never, from), ...placementField },
+  } as DecodedRpc;
 }
 
 export function encodeRpcResponse<K extends RpcKind>(

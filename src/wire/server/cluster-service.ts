@@ -10,7 +10,7 @@ import { PARTITIONS } from '../../core/cluster/placement.js';
 import type { Welcome } from '../../io/messages/link.js';
 import type { ReplicaCopy } from '../../io/messages/peer.js';
 import type { Timers } from '../../io/ports/timers.js';
-import type { Guard } from '../access/guard.js';
+import type { AccessGuard } from '../access/access-guard.js';
 import { welcomeToWire, requireAtMost } from '../messages/codec.js';
 import { explain, explainIntent } from '../messages/explanation.js';
 import type { InjectedFaults } from '../links/link-faults.js';
@@ -58,7 +58,7 @@ const MAX_SKEW_MS = 86_400_000;
 export interface ClusterServiceOptions extends Pick<SystemPorts, 'clock' | 'timers'> {
   readonly nodeId: string;
   /** Checks the caller's permissions, and writes its actions to the audit log. */
-  readonly guard: Guard;
+  readonly guard: AccessGuard;
   /** Returns the node's current description of itself and its cluster, as sent in the handshake. */
   readonly welcome: () => Welcome;
   /** The version of the package. */
@@ -162,7 +162,8 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
           timeoutMs: request.timeoutMs || DEFAULT_TIMEOUT_MS,
           signal,
           onProgress,
-          onDifference: (one) => send({ difference: { ...one, replicas: replicasToWire(one) } }),
+          onDifference: (difference) =>
+            send({ difference: { ...difference, replicas: replicasToWire(difference) } }),
         });
         send({ summary });
       });
@@ -191,11 +192,11 @@ export function createClusterService(options: ClusterServiceOptions): UntypedSer
  */
 function withProgress<Progress>(
   timers: Timers,
-  first: Progress,
+  initialProgress: Progress,
   send: (progress: NoInfer<Progress>) => void,
   work: (onProgress: (progress: Progress) => void) => Promise<void>,
 ): Promise<void> {
-  let latest = first;
+  let latest = initialProgress;
   const stop = timers.every(PROGRESS_INTERVAL_MS, () => send(latest));
   return work((progress) => (latest = progress)).finally(stop);
 }
@@ -255,7 +256,7 @@ interface StopAnnouncements {
  * or has the value `PEER_STOPPING` and names another member that is stopping.
  */
 function createStopHandlers(
-  record: StopAnnouncements,
+  announcements: StopAnnouncements,
   welcome: () => Welcome,
 ): MethodHandlers<typeof CLUSTER_SERVICE> {
   return {
@@ -263,7 +264,7 @@ function createStopHandlers(
       const intent = STOP_INTENTS.find((known) => known === request.intent);
       if (intent !== undefined) {
         if (request.peer !== '') throw invalidArgument('peer', `needs the intent ${PEER_STOPPING}`);
-        return { previous: record.setIntent(intent) };
+        return { previous: announcements.setIntent(intent) };
       }
       if (request.intent !== PEER_STOPPING)
         throw invalidArgument(
@@ -272,8 +273,8 @@ function createStopHandlers(
         );
       if (!welcome().members.some(({ id }) => id === request.peer))
         throw invalidArgument('peer', 'must be the id of a member');
-      record.recordStoppingPeer(request.peer);
-      return { previous: record.intent };
+      announcements.recordStoppingPeer(request.peer);
+      return { previous: announcements.intent };
     },
   };
 }

@@ -69,14 +69,14 @@ export class Forwarder {
     const connection = this.#getConnection(node, principal !== undefined);
     // The account tracks the memory that the caller's connection holds on this node.
     const account = accountOf(call);
-    const large = this.#largeCalls.get(account) ?? new Set();
+    const largeCalls = this.#largeCalls.get(account) ?? new Set();
     // Every key-value call counts as large, because its response may contain large values.
     if (method.startsWith('/quorate.v1.Kv/') || request.request.length > SMALL_BYTES) {
-      if (large.size >= MAX_LARGE_CALLS) {
+      if (largeCalls.size >= MAX_LARGE_CALLS) {
         const reason = `a node forwards at most ${MAX_LARGE_CALLS} requests of a connection at once`;
         throw new KvError('OVERLOADED', reason);
       }
-      this.#largeCalls.set(account, large.add(call));
+      this.#largeCalls.set(account, largeCalls.add(call));
     }
     const forwarded = { node, method, request: request.request, caller: { from, ...principal } };
     const remainingMs = Number(call.getDeadline()) - systemClock.wallMs();
@@ -90,7 +90,7 @@ export class Forwarder {
     };
     // grpc-js emits `cancelled` whenever a call ends, even after a normal response.
     call.once('cancelled', () => {
-      large.delete(call);
+      largeCalls.delete(call);
       chargeBuffer(-unreadBytes);
       callerAbort.abort();
     });
@@ -150,8 +150,8 @@ export class Forwarder {
         : 'it is not a member';
       throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${reason}`);
     }
-    const name = `${member} ${hasIdentity}`;
-    const existing = this.#connections.get(name);
+    const connectionKey = `${member} ${hasIdentity}`;
+    const existing = this.#connections.get(connectionKey);
     // Prefer the IP address, because a link can outlive its DNS name, for example while a
     // Kubernetes namespace is being deleted.
     const endpoint = link.resolvedAddress ?? link.address;
@@ -161,7 +161,7 @@ export class Forwarder {
       hasIdentity && security ? { ...security.dialOptions(member), allowPlain: false } : undefined;
     const target = { ...systemPorts, endpoint, tls };
     const created = new UnaryCaller(target, DEFAULT_TIMEOUT_MS);
-    this.#connections.set(name, created);
+    this.#connections.set(connectionKey, created);
     return created;
   }
 }

@@ -99,10 +99,10 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   const channels = new Map<ServerChannel, string>();
   // With TLS, the listener authenticates each connection. It calls back when a connection is to be
   // closed gracefully. Its channels are then drained: they end once their calls have completed.
-  const listener =
+  const tlsListener =
     security &&
-    new TlsListener(security, server, (drained) => {
-      for (const [channel, from] of channels) if (from === drained) channel.drain();
+    new TlsListener(security, server, (drainedAddress) => {
+      for (const [channel, from] of channels) if (from === drainedAddress) channel.drain();
     });
   const removeChannel = (channel: ServerChannel): void => void channels.delete(channel);
   const createChannelHandler =
@@ -116,7 +116,7 @@ export async function startGrpcServer(options: GrpcServerOptions) {
       );
     };
   const forwarder = new Forwarder(options);
-  const callerOf = (from: string) => (listener ? listener.callerOf(from) : ANONYMOUS_CALLER);
+  const callerOf = (from: string) => (tlsListener ? tlsListener.callerOf(from) : ANONYMOUS_CALLER);
   // The gate identifies the caller of each method, and checks its permission.
   const gate = new Gate({ ...options, callerOf }, forwarder);
   const addService = <S extends ServiceDefinition>(
@@ -152,14 +152,14 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   // grpc-js does not listen itself. It is handed each connection through an injector.
   const injector = server.createConnectionInjector(ServerCredentials.createInsecure());
   const tcp = openPort((socket) =>
-    listener ? listener.onConnection(socket) : injector.injectConnection(socket),
+    tlsListener ? tlsListener.onConnection(socket) : injector.injectConnection(socket),
   );
   let port: number;
   try {
     port = await listenOn(tcp.bind, listen);
   } catch (error) {
     tcp.stop();
-    listener?.stop();
+    tlsListener?.stop();
     server.forceShutdown();
     throw error;
   }
@@ -199,11 +199,11 @@ export async function startGrpcServer(options: GrpcServerOptions) {
       for (const service of HEALTH_SERVICES) setServing(service, false);
       refusals.stop();
       tcp.stop();
-      listener?.stop();
+      tlsListener?.stop();
       for (const channel of channels.keys()) channel.drain();
       await shutDown(server, timers, graceMs);
       forwarder.close();
-      listener?.destroy();
+      tlsListener?.destroy();
     },
   };
 }

@@ -161,14 +161,14 @@ class KvService {
     requireAtMost(items.length, MAX_BATCH_ITEMS, 'items');
     requireConsistency(consistency);
     const results = Array.from<v1.BatchResult.$Properties>({ length: items.length });
-    let next = 0;
+    let nextIndex = 0;
     let valueBytes = 0;
     const maxValueBytes = this.options.limits.maxFrameBytes * BATCH_VALUE_FRACTION;
     const untraced = { ...context, traceparent: NO_BYTES };
     // Several workers run at once. Each takes the next item until none is left.
-    const work = async (): Promise<void> => {
-      while (next < items.length && !signal.aborted) {
-        const index = next++;
+    const runWorker = async (): Promise<void> => {
+      while (nextIndex < items.length && !signal.aborted) {
+        const index = nextIndex++;
         const item = items[index] as v1.BatchItem;
         const callContext = index === 0 ? context : untraced;
         let result = await this.#executeBatchItem(item, { consistency, zone }, callContext).catch(
@@ -182,7 +182,7 @@ class KvService {
         results[index] = result;
       }
     };
-    await Promise.all(Array.from({ length: Math.min(BATCH_PARALLELISM, items.length) }, work));
+    await Promise.all(Array.from({ length: Math.min(BATCH_PARALLELISM, items.length) }, runWorker));
     if (signal.aborted) throw disconnectedError('unknown');
     return { results };
   }
@@ -254,9 +254,9 @@ class KvService {
    */
   #checkTtl(ttlMs: number, version: Version, isCallerVersion: boolean): void {
     requireAtMost(ttlMs, MAX_TTL_MS, 'ttl_ms');
-    const agoMs = this.options.clock.wallMs() - expiryAfter(version, ttlMs);
-    if (isCallerVersion && agoMs >= 0) {
-      const problem = `ttl_ms: ${ttlMs}, counted from its version the value expired ${agoMs} ms ago`;
+    const expiredAgoMs = this.options.clock.wallMs() - expiryAfter(version, ttlMs);
+    if (isCallerVersion && expiredAgoMs >= 0) {
+      const problem = `ttl_ms: ${ttlMs}, counted from its version the value expired ${expiredAgoMs} ms ago`;
       throw new KvError('INVALID_ARGUMENT', problem, { outcome: 'unknown' });
     }
   }
@@ -312,12 +312,17 @@ class KvService {
     const outcome = mayBeRetry ? 'unknown' : response.outcome;
     // If a LINEARIZABLE write's outcome is unknown, include the id with which the caller can query
     // it.
-    const hasId = outcome === 'unknown' && record.length > 0 && options.level === 'LINEARIZABLE';
-    const request = hasId && { key, version: versionOf(record), isCommit: kind === 'commit' };
+    const needsRequestId =
+      outcome === 'unknown' && record.length > 0 && options.level === 'LINEARIZABLE';
+    const requestIdFields = needsRequestId && {
+      key,
+      version: versionOf(record),
+      isCommit: kind === 'commit',
+    };
     throw new KvError(response.code, response.message, {
       outcome,
       node: this.options.nodeId,
-      ...(request && { requestId: formatRequestId(request) }),
+      ...(requestIdFields && { requestId: formatRequestId(requestIdFields) }),
       ...(response.receipt === undefined ? {} : { receipt: response.receipt }),
     });
   }

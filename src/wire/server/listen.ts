@@ -32,21 +32,21 @@ export async function listenOn(bind: Bind, listen: string): Promise<number> {
   const host = listen.slice(0, colon).replace(/^\[|\]$/g, '');
   const addresses = await resolveAddresses(host, listen);
   let port = Number(listen.slice(colon + 1));
-  let bound = 0;
-  let missing: KvError | undefined;
+  let boundCount = 0;
+  let skippedLoopbackError: KvError | undefined;
   for (const address of addresses) {
     try {
       // With port 0, the other addresses get the port of the first one.
       port = await bind(address, port);
-      bound += 1;
+      boundCount += 1;
     } catch (error) {
       const message = (error as Error).message;
       const problem = bindError(listen, addresses.length > 1 ? address : undefined, message);
       if (!LOOPBACK.test(address) || !ADDRESS_UNAVAILABLE.test(message)) throw problem;
-      missing = problem;
+      skippedLoopbackError = problem;
     }
   }
-  if (bound === 0 && missing !== undefined) throw missing;
+  if (boundCount === 0 && skippedLoopbackError !== undefined) throw skippedLoopbackError;
   return port;
 }
 

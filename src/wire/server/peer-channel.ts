@@ -31,7 +31,7 @@ import {
   type ReadCall,
   type ReplicaFailure,
 } from '../../io/messages/peer.js';
-import type { Guard } from '../access/guard.js';
+import type { AccessGuard } from '../access/access-guard.js';
 import { gossipUpdatesFromWire, gossipUpdatesToWire } from '../messages/rpc-fields.js';
 import { decodeRpc, encodeRpcResponse } from '../messages/rpc-codecs.js';
 import { RPC_RULES } from '../../io/messages/peer-rpcs.js';
@@ -64,7 +64,7 @@ const NOT_A_MEMBER: ReplicaFailure = {
 export interface PeerChannelOptions
   extends Pick<SystemPorts, 'clock' | 'timers'>, Pick<ForwarderOptions, 'links'> {
   /** Access control: checks the peer's node id against its TLS certificate. */
-  readonly guard: Guard;
+  readonly guard: AccessGuard;
   /** This node's own replica. */
   readonly replica: Peer;
   /** Returns this node's current description of itself and its cluster, for the handshake. */
@@ -106,7 +106,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     const refusal =
       this.options.guard.checkNodeId('Peer.Channel', hello.nodeId) ??
       checkHello(hello, this.nodeId, welcome) ??
-      this.#checkNode(hello, welcome);
+      this.#admitPeer(hello, welcome);
     if (refusal !== undefined) return refusal;
     // The peer is evidently running, so this node's own link to it can skip its reconnect backoff.
     this.options.links?.find(({ nodeId }) => nodeId === hello.nodeId)?.reconnectNow();
@@ -121,7 +121,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     const tooOld = this.#olderPeerFeatures.size > 0 ? this.#tooOldReason(channel) : undefined;
     if (this.options.faults.dropsFrom(channel.peerNodeId)) channel.simulateLoss(call.id);
     else if (tooOld !== undefined) this.refuse(channel, call, new KvError('INCOMPATIBLE', tooOld));
-    else if (!isOpenToNonMembers && this.#isUnlisted(channel))
+    else if (!isOpenToNonMembers && this.#isNonMember(channel))
       this.respond(channel, buildReplicaFailureResponse(call.id, NOT_A_MEMBER));
     else this.#serve(call, channel);
   }
@@ -133,7 +133,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
         return this.#replica.apply(new IncomingApply(this, call, channel, 'write'), UNUSED_SLOT);
       // An existing record that another replica passes on, by read repair, a hint or anti-entropy.
       case v1.CallKind.CALL_COPY:
-        return this.#copy(call, channel);
+        return this.#applyCopy(call, channel);
       // The next three are the Paxos phases of a LINEARIZABLE request.
       case v1.CallKind.CALL_ACCEPT:
         return this.#replica.apply(new IncomingApply(this, call, channel, 'accept'), UNUSED_SLOT);
@@ -161,7 +161,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
     return this.options.clock.monotonicMs() + Math.min(timeoutMs, MAX_TIMEOUT_MS);
   }
 
-  #isUnlisted({ peerNodeId }: ServerChannel): boolean {
+  #isNonMember({ peerNodeId }: ServerChannel): boolean {
     return this.options.isListed?.(peerNodeId) === false;
   }
 
@@ -169,7 +169,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
    * Checks that the peer is a member, or a node that may ask to join. Also records its features
    * (`hello.knows`) if it lacks some that this node supports.
    */
-  #checkNode(hello: v1.Hello, welcome: Welcome): KvError | undefined {
+  #admitPeer(hello: v1.Hello, welcome: Welcome): KvError | undefined {
     const { nodeId } = hello;
     if (nodeId === this.nodeId) {
       const clash = `another node also uses the id ${nodeId}, or this node dialed its own address`;
@@ -201,7 +201,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /** Stores a record that comes from another replica. `fence` is that replica's horizon. */
-  #copy(call: v1.Call, channel: ServerChannel): void {
+  #applyCopy(call: v1.Call, channel: ServerChannel): void {
     const invalid = checkOptionalBytes('fence', call.fence, HORIZON_BYTES);
     if (invalid !== undefined) return this.refuse(channel, call, invalid);
     this.#replica.apply(new IncomingApply(this, call, channel, 'copy'), UNUSED_SLOT);
@@ -277,7 +277,7 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
 
   async #handleRpc(call: v1.Call, channel: ServerChannel): Promise<OutgoingResponse> {
     const { kind, request } = decodeRpc(call.body, channel.peerNodeId);
-    if (!RPC_RULES[kind].toNonMembers && this.#isUnlisted(channel))
+    if (!RPC_RULES[kind].toNonMembers && this.#isNonMember(channel))
       return buildReplicaFailureResponse(call.id, NOT_A_MEMBER);
     const response = await this.#replica.callRpc(kind, request, this.computeDeadline(call));
     if (isReplicaFailure(response)) {

@@ -19,7 +19,7 @@ type Handler = handleBidiStreamingCall<unknown, unknown>;
 type Method = MethodDefinition<unknown, unknown> & { readonly handle: Handler };
 
 /** The library's reflection methods, by gRPC path. Empty until the library is loaded. */
-const methods = new Map<string, Method>();
+const loadedMethods = new Map<string, Method>();
 
 /**
  * Adds gRPC server reflection, for tools such as grpcurl. Parsing the proto files would dominate a
@@ -47,7 +47,7 @@ export function addReflection(server: Pick<Server, 'addService'>): void {
  * Returns the library's implementation of a reflection method, and loads the library if necessary.
  */
 function loadMethod(path: string): Method {
-  if (methods.size === 0) {
+  if (loadedMethods.size === 0) {
     const { ReflectionService } = require('@grpc/reflection') as typeof Reflection;
     const fileDescriptorProtos = Object.entries(PROTO_FILES).map(describeFile);
     // The library reads only the file descriptors from a package definition, so one dummy type is
@@ -58,12 +58,12 @@ function loadMethod(path: string): Method {
     new ReflectionService({ all: { format, type: {}, fileDescriptorProtos } }).addToServer({
       addService(service, handlers) {
         for (const [name, method] of Object.entries(service)) {
-          methods.set(method.path, { ...method, handle: handlers[name] as Handler });
+          loadedMethods.set(method.path, { ...method, handle: handlers[name] as Handler });
         }
       },
     });
   }
-  return methods.get(path) as Method;
+  return loadedMethods.get(path) as Method;
 }
 
 /**

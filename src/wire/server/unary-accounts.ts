@@ -72,7 +72,7 @@ export function createAccountingInterceptor(
     if (requestStream || session === undefined) return call;
     const accounts = accountsBySession.get(session) ?? openAccounts(session, call.getPeer());
     accountsByStream.set(stream, accounts);
-    const { windows, uploads } = accounts;
+    const { windows: initialWindows, uploads } = accounts;
     stream.prependOnceListener('data', (chunk: Buffer) => {
       // Read the request's length from the gRPC message prefix: one flag byte, then four bytes of
       // length. Small requests need no accounting, and grpc-js rejects oversized ones.
@@ -84,12 +84,14 @@ export function createAccountingInterceptor(
       // Limit this connection's share, so that it cannot fill the buffers by itself. It may have a
       // quarter of all buffer memory, or only the per-connection limit while memory is scarce.
       const { connectionBytes, bufferBytes } = budget.limits;
-      if (windows.bufferBytes > (budget.isUnderPressure ? connectionBytes : bufferBytes / 4)) {
+      if (
+        initialWindows.bufferBytes > (budget.isUnderPressure ? connectionBytes : bufferBytes / 4)
+      ) {
         const reason = 'this connection has too many large requests in progress';
         return call.sendStatus(toGrpcStatus(new KvError('OVERLOADED', reason), nodeId));
       }
       const windowBytes = Math.min(bytes, session.localSettings.initialWindowSize ?? bytes);
-      chargeUntilClosed(stream, windows, windowBytes);
+      chargeUntilClosed(stream, initialWindows, windowBytes);
       if (bytes > windowBytes) readWhenMemoryFree(stream, uploads, bytes - windowBytes);
     });
     return call;
@@ -102,8 +104,8 @@ function chargeUntilClosed(stream: Http2Stream, account: ByteAccount, bytes: num
 }
 
 function readWhenMemoryFree(stream: Http2Stream, account: ByteAccount, bytes: number): void {
-  const claim = (): void => chargeUntilClosed(stream.resume(), account, bytes);
-  if (account.hasCapacityFor(bytes)) return claim();
-  stream.pause().once('close', () => account.withdraw(claim));
-  account.wait(claim);
+  const chargeAndResume = (): void => chargeUntilClosed(stream.resume(), account, bytes);
+  if (account.hasCapacityFor(bytes)) return chargeAndResume();
+  stream.pause().once('close', () => account.withdraw(chargeAndResume));
+  account.wait(chargeAndResume);
 }

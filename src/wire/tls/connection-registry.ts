@@ -40,7 +40,7 @@ interface ConnectionState {
  * is retired: it is drained after a random delay, and the other side reconnects.
  */
 export class ConnectionRegistry {
-  readonly #open = new Map<OpenConnection, ConnectionState>();
+  readonly #openConnections = new Map<OpenConnection, ConnectionState>();
   /**
    * The latest certificate that each node has presented. Its older connections may have used
    * another.
@@ -49,7 +49,7 @@ export class ConnectionRegistry {
   /** The IP address at which each node was last seen, by node id. */
   readonly #nodeAddresses = new Map<string, string>();
   /** The values of `#nodeAddresses`, for fast lookup. */
-  #knownAddresses = new Set<string>();
+  #nodeAddressSet = new Set<string>();
 
   constructor(private readonly ports: SecurityPorts) {}
 
@@ -77,40 +77,40 @@ export class ConnectionRegistry {
   }
 
   add(connection: OpenConnection): void {
-    this.#open.set(connection, { openedAtMs: this.ports.clock.monotonicMs() });
+    this.#openConnections.set(connection, { openedAtMs: this.ports.clock.monotonicMs() });
     const { principal } = connection;
     if (principal?.role !== NODE_ROLE) return;
     this.#nodeCertificates.set(principal.name, principal);
     this.#nodeAddresses.set(principal.name, ipAddressOf(connection));
-    this.#knownAddresses = new Set(this.#nodeAddresses.values());
+    this.#nodeAddressSet = new Set(this.#nodeAddresses.values());
   }
 
   remove(connection: OpenConnection): void {
-    this.#open.get(connection)?.cancelRetiring?.();
-    this.#open.delete(connection);
+    this.#openConnections.get(connection)?.cancelRetiring?.();
+    this.#openConnections.delete(connection);
   }
 
   /** Returns whether a node was last seen at this IP address. */
-  isNode(address: string): boolean {
-    return this.#knownAddresses.has(address);
+  isNodeAddress(address: string): boolean {
+    return this.#nodeAddressSet.has(address);
   }
 
   /** Returns the other side's current certificate for each TLS connection. */
   holders(): CertificateHolder[] {
-    return [...this.#open.keys()].flatMap(({ principal }) =>
+    return [...this.#openConnections.keys()].flatMap(({ principal }) =>
       principal === undefined ? [] : this.#latestCertificate(principal),
     );
   }
 
   /** Returns the remote IP address of each connection without TLS. */
   plainAddresses(): string[] {
-    return [...this.#open.keys()]
+    return [...this.#openConnections.keys()]
       .filter(({ principal }) => principal === undefined)
       .map(ipAddressOf);
   }
 
   destroyRevoked(): void {
-    for (const connection of this.#open.keys()) {
+    for (const connection of this.#openConnections.keys()) {
       const { principal, from } = connection;
       const message = principal && this.ports.revocations.findRejectionReason(principal);
       if (message === undefined) continue;
@@ -170,7 +170,7 @@ export class ConnectionRegistry {
     ) => boolean,
   ): void {
     const { timers, random, limits } = this.ports;
-    for (const [connection, state] of this.#open) {
+    for (const [connection, state] of this.#openConnections) {
       if (connection.principal === undefined || !isDue(connection.principal, connection, state))
         continue;
       state.cancelRetiring ??= timers.after(random.fraction() * limits.retireWithinMs, () => {

@@ -44,7 +44,7 @@ export async function dial(
   endpoint: string,
   options: DialOptions,
   trackSocket: TrackSocket,
-  dialAgain: () => Promise<Socket>,
+  openPlainSocket: () => Promise<Socket>,
 ): Promise<Socket> {
   // Reload the identity file. `context` holds its key and certificates, and is replaced if they
   // change.
@@ -96,6 +96,6 @@ export async function dial(
         'it answers without TLS. Start that node with --identity, or connect without one',
       );
     }
-    return dialAgain();
+    return openPlainSocket();
   }
 }

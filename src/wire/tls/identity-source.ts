@@ -13,7 +13,7 @@ const FOLDER_FILES = ['tls.key', 'tls.crt', 'ca.crt'] as const;
  * Matches a long run of base64, which suggests that an encoded identity was passed instead of a
  * path. It contains a private key, so it must never appear in an error message.
  */
-const ENCODED = /[\w+/=\s]{160}/;
+const BASE64_IDENTITY = /[\w+/=\s]{160}/;
 
 /**
  * Loads a TLS identity (private key, certificate and CAs) from a file, a folder or PEM text, and
@@ -36,7 +36,7 @@ export class IdentitySource {
   constructor(pathOrPem: string) {
     // PEM text has `-----BEGIN` lines. In an environment variable, its line breaks may be escaped.
     const isText = pathOrPem.includes('-----');
-    this.label = isText || ENCODED.test(pathOrPem) ? 'the given text' : pathOrPem;
+    this.label = isText || BASE64_IDENTITY.test(pathOrPem) ? 'the given text' : pathOrPem;
     this.#path = isText ? undefined : resolve(pathOrPem);
     try {
       this.#text =
@@ -117,18 +117,18 @@ function describeHolder({ role, name, cluster }: CertificateHolder): string {
  * path.
  */
 export function readPem(path: string): string {
-  let what = 'it';
+  let errorSubject = 'it';
   try {
     if (!statSync(path).isDirectory()) return readSmallFile(path);
     return FOLDER_FILES.map((name) => {
-      what = `it is a folder, and its ${name}`;
+      errorSubject = `it is a folder, and its ${name}`;
       return readSmallFile(join(path, name));
     }).join('\n');
   } catch (cause) {
     const { errno = 0, code, message } = cause as NodeJS.ErrnoException;
     // Bun and Deno lack this function, and could not load a module that imported it by name.
     const reason = util.getSystemErrorMap?.().get(errno)?.[1] ?? code ?? message;
-    throw new Error(`${what} cannot be read: ${reason}`, { cause });
+    throw new Error(`${errorSubject} cannot be read: ${reason}`, { cause });
   }
 }
 

@@ -68,7 +68,7 @@ export class TlsListener {
   ) {
     const { limits, timers } = security.ports;
     this.#unauthenticated = new UnauthenticatedConnections(limits, timers, (address) =>
-      security.connections.isNode(address),
+      security.connections.isNodeAddress(address),
     );
   }
 

@@ -41,7 +41,7 @@ export class NodeSecurity {
   readonly #source: IdentitySource;
   #identity: Identity;
   /** Why the identity file could not be loaded at the last check, or undefined if it could. */
-  #problem: string | undefined;
+  #loadProblem: string | undefined;
   /**
    * When the last warning was logged for each certificate that expires soon, by `role/name`. It is
    * rebuilt at every check, so it is empty if no certificate expires soon.
@@ -68,7 +68,7 @@ export class NodeSecurity {
    * invalid.
    */
   get healthy(): boolean {
-    return this.#problem === undefined && this.#warnedAtMs.size === 0;
+    return this.#loadProblem === undefined && this.#warnedAtMs.size === 0;
   }
 
   /**
@@ -121,18 +121,18 @@ export class NodeSecurity {
   }
 
   report(): IdentityReport {
-    const plain = new Map<string, number>();
+    const plainCountByAddress = new Map<string, number>();
     for (const address of this.connections.plainAddresses()) {
-      plain.set(address, (plain.get(address) ?? 0) + 1);
+      plainCountByAddress.set(address, (plainCountByAddress.get(address) ?? 0) + 1);
     }
     return {
       tls: true,
       issuedAtMs: this.#identity.holder.notBeforeMs,
       insecure: this.allowPlain,
       // Why the identity file could not be reloaded, or empty.
-      stale: this.#problem ?? '',
+      stale: this.#loadProblem ?? '',
       certificates: this.#listCertificates(),
-      plainClients: [...plain]
+      plainClients: [...plainCountByAddress]
         .slice(0, MAX_REPORTED)
         .map(([address, connections]) => ({ address, connections })),
     };
@@ -145,10 +145,10 @@ export class NodeSecurity {
     const { problem, label } = this.#source;
     const record = (message: string): void =>
       this.ports.audit.record({ audit: 'identity', principal, message });
-    if (problem !== undefined && problem !== this.#problem) {
+    if (problem !== undefined && problem !== this.#loadProblem) {
       record(`cannot load ${label}: ${problem}. The previous identity stays in use`);
     }
-    this.#problem = problem;
+    this.#loadProblem = problem;
     if (this.#identity === previous) return;
     record(
       `loaded a new identity from ${label}, valid until ${formatCertificateTime(principal.notAfterMs)}`,
@@ -169,9 +169,9 @@ export class NodeSecurity {
     for (const { role, name, endsAtMs, soon } of this.#listCertificates()) {
       if (!soon) continue;
       const who = `${role}/${name}`;
-      const lastMs = previous.get(who) ?? -Infinity;
-      const isDue = nowMs - lastMs >= WARNING_INTERVAL_MS;
-      this.#warnedAtMs.set(who, isDue ? nowMs : lastMs);
+      const lastWarnedAtMs = previous.get(who) ?? -Infinity;
+      const isDue = nowMs - lastWarnedAtMs >= WARNING_INTERVAL_MS;
+      this.#warnedAtMs.set(who, isDue ? nowMs : lastWarnedAtMs);
       if (!isDue) continue;
       this.ports.log.warn(
         { event: 'identity.ending', who, endsAtMs },
@@ -188,13 +188,14 @@ export class NodeSecurity {
     const nowMs = this.ports.clock.wallMs();
     const { holder, issuers } = this.#identity;
     const earliest = new Map<string, CertificateReport>();
-    const note = (role: string, name: string, validity: Validity): void => {
+    const addIfEarliest = (role: string, name: string, validity: Validity): void => {
       const endsAtMs = validity.notAfterMs;
       if (endsAtMs >= (earliest.get(`${role}/${name}`)?.endsAtMs ?? Infinity)) return;
       earliest.set(`${role}/${name}`, { role, name, endsAtMs, soon: expiresSoon(validity, nowMs) });
     };
-    for (const each of [holder, ...this.connections.holders()]) note(each.role, each.name, each);
-    for (const issuer of issuers) note('ca', 'ca', parseValidity(issuer));
+    for (const each of [holder, ...this.connections.holders()])
+      addIfEarliest(each.role, each.name, each);
+    for (const issuer of issuers) addIfEarliest('ca', 'ca', parseValidity(issuer));
     return [...earliest.values()]
       .sort((a, b) => Number(b.soon) - Number(a.soon) || a.endsAtMs - b.endsAtMs)
       .slice(0, MAX_REPORTED);

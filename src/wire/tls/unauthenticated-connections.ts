@@ -27,18 +27,18 @@ export class UnauthenticatedConnections {
    * per-address limit, so that stalled handshakes cannot use up that limit.
    */
   readonly #protected = new Set<UnauthenticatedConnection>();
-  readonly #perAddress = new Map<string, number>();
+  readonly #countByAddress = new Map<string, number>();
   /**
    * The connections that wait for the rate limit, each with the function that begins its handshake.
    */
-  readonly #waiting = new Map<UnauthenticatedConnection, () => void>();
+  readonly #queuedHandshakes = new Map<UnauthenticatedConnection, () => void>();
   #startedInInterval = 0;
   #cancelInterval: CancelTimer | undefined;
 
   constructor(
     private readonly limits: ConnectionLimits,
     private readonly timers: Timers,
-    private readonly isNode: (address: string) => boolean,
+    private readonly isNodeAddress: (address: string) => boolean,
   ) {}
 
   /**
@@ -61,7 +61,8 @@ export class UnauthenticatedConnections {
       this.#evictOne(
         connection,
         (address) =>
-          (this.#perAddress.get(address) ?? 0) + (this.isNode(address) ? 0 : unauthenticated),
+          (this.#countByAddress.get(address) ?? 0) +
+          (this.isNodeAddress(address) ? 0 : unauthenticated),
       );
     }
   }
@@ -69,7 +70,7 @@ export class UnauthenticatedConnections {
   /** Calls `begin` when the rate limit allows this connection's handshake. */
   queue(connection: UnauthenticatedConnection, begin: () => void): void {
     if (!this.#connections.has(connection)) return;
-    this.#waiting.set(connection, begin);
+    this.#queuedHandshakes.set(connection, begin);
     this.#startHandshakes();
   }
 
@@ -79,7 +80,7 @@ export class UnauthenticatedConnections {
     cancelDeadline();
     this.#protected.delete(connection);
     this.#connections.delete(connection);
-    this.#waiting.delete(connection);
+    this.#queuedHandshakes.delete(connection);
     this.#adjustCount(connection.address, -1);
   }
 
@@ -91,7 +92,7 @@ export class UnauthenticatedConnections {
 
   #startHandshakes(): void {
     const maxPerInterval = (this.limits.handshakesPerSecond * HANDSHAKE_INTERVAL_MS) / 1_000;
-    for (const [connection, begin] of this.#waiting) {
+    for (const [connection, begin] of this.#queuedHandshakes) {
       if (this.#startedInInterval >= maxPerInterval) return;
       this.#startedInInterval++;
       // The first handshake starts the interval.
@@ -103,7 +104,7 @@ export class UnauthenticatedConnections {
       }
       if (this.#protected.size < this.limits.unauthenticatedPerAddress / 2)
         this.#protected.add(connection);
-      this.#waiting.delete(connection);
+      this.#queuedHandshakes.delete(connection);
       begin();
     }
   }
@@ -114,10 +115,10 @@ export class UnauthenticatedConnections {
    */
   #evictOne(newcomer: UnauthenticatedConnection, rankOf: (address: string) => number): void {
     let chosen = newcomer;
-    let highest = 0;
+    let highestRank = 0;
     for (const connection of this.#connections.keys()) {
       const rank = this.#protected.has(connection) ? 0 : rankOf(connection.address);
-      if (rank > highest) [chosen, highest] = [connection, rank];
+      if (rank > highestRank) [chosen, highestRank] = [connection, rank];
     }
     chosen.notifyOverloaded?.();
     this.#close(chosen, 'too many connections have not authenticated yet');
@@ -130,9 +131,9 @@ export class UnauthenticatedConnections {
 
   /** Changes the number of connections from the address, and returns the new number. */
   #adjustCount(address: string, change: number): number {
-    const count = (this.#perAddress.get(address) ?? 0) + change;
-    if (count === 0) this.#perAddress.delete(address);
-    else this.#perAddress.set(address, count);
+    const count = (this.#countByAddress.get(address) ?? 0) + change;
+    if (count === 0) this.#countByAddress.delete(address);
+    else this.#countByAddress.set(address, count);
     return count;
   }
 }

@@ -12,7 +12,7 @@ import {
 import { silentLog } from '../../../src/io/ports/log.js';
 import { checkAccessChange } from '../../../src/wire/access/access-change.js';
 import { Gate } from '../../../src/wire/access/gate.js';
-import { Guard } from '../../../src/wire/access/guard.js';
+import { AccessGuard } from '../../../src/wire/access/access-guard.js';
 import { GuardedBackend } from '../../../src/wire/access/guarded-backend.js';
 import { KV_PERMISSIONS } from '../../../src/wire/access/method-rules.js';
 import { KV_SERVICE } from '../../../src/wire/messages/services.js';
@@ -23,11 +23,11 @@ const { clock, timers } = createVirtualTime();
 const reading = (prefix: string): Roles =>
   buildRoles(new Map([['orders', { read: [prefix], write: [] }]]));
 
-function guardOf(role: string, roles: () => Roles | undefined): Guard {
+function guardOf(role: string, roles: () => Roles | undefined): AccessGuard {
   const principal = { role, name: 'shop', serial: '1', notBeforeMs: 0 };
   const audit = new AuditLog(silentLog, timers);
   const access = { roles, revocations: new Revocations(), membersWithoutRoles: () => [], audit };
-  return new Guard({ from: 'a:1', principal }, access, clock);
+  return new AccessGuard({ from: 'a:1', principal }, access, clock);
 }
 
 test('a call on a connection that the node does not know reaches no handler', () => {

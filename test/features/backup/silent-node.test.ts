@@ -71,7 +71,7 @@ describe.each<Fault>(['frozen', 'cut off from its peers', 'unable to use its dis
         const holding = holdSnapshot(backup, OPTIONS);
         await sim.sleep(MARGIN_MS - 50);
         const counting = countUp(kv);
-        while (sim.world.nodes[victim]?.node?.replica.open.size === 0) await sim.sleep(0.05);
+        while (sim.world.nodes[victim]?.node?.replica.openRecords.size === 0) await sim.sleep(0.05);
         silence(sim, fault, victim);
         const [snapshot, tookMs] = await timed(sim, holding);
         expect(tookMs).toBeLessThan(limitMs);

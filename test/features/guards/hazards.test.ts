@@ -420,7 +420,7 @@ test('a replica does not count its copy of a decision whose partition it does no
     const { replica } = sim.node('n4');
     const version = { wallMs: sim.wallMs, logical: 0, writerHi: 7, writerLo: 7 };
     const decision = recordAt('decision', 'commit', 0, { version });
-    const terms = { placementVersion: replica.list.layout.placement.version };
+    const terms = { placementVersion: replica.memberList.layout.placement.version };
     const copy = applyCall(decisionKey, decision, { ...terms, source: 'copy' });
     replica.whileRebuilding.apply(copy, 0);
     await sim.until(() => copy.answers[0]?.kind === 'applied');

@@ -108,8 +108,8 @@ test('partitions that lack their data are filled even if the first list is still
   withChangingCluster({}, async (sim) => {
     const { replica, reconfiguration } = sim.node('n1');
     await sim.store(['n2', 'n3'], 'key', 'value');
-    await replica.list.recover(replica.list.layout, []);
-    expect(replica.gate.checkSet(allPartitions(), 1, 'read')).toBeDefined();
+    await replica.memberList.recover(replica.memberList.layout, []);
+    expect(replica.placementGate.checkPartitions(allPartitions(), 1, 'read')).toBeDefined();
     reconfiguration.restart();
     await sim.until(() => sim.serves('n1'));
     expect(sim.has('n1')).toBe(true);

@@ -50,7 +50,7 @@ export function withChangingCluster(
     const sim = new ChangingCluster(world);
     for (const node of world.nodes) node.start();
     await sim.until(() =>
-      world.members.nodes.every(({ node }) => node?.replica.features.own.final.length),
+      world.members.nodes.every(({ node }) => node?.replica.features.report.final.length),
     );
     await sim.until(() => world.nodes.every(({ node }) => node));
     await scene(sim);
@@ -79,7 +79,7 @@ export class ChangingCluster extends SimCluster {
         !this.world.members.layout.isChanging &&
         this.world.members.nodes.every(
           ({ node }) =>
-            node === undefined || node.replica.list.layout.list.version === this.list.version,
+            node === undefined || node.replica.memberList.layout.list.version === this.list.version,
         ),
     );
   }
@@ -90,9 +90,9 @@ export class ChangingCluster extends SimCluster {
       blocked: 'the scene holds it up',
     });
     if (behind !== undefined) {
-      const { list } = this.node(behind).replica;
-      const learn = list.learn.bind(list);
-      list.learn = async (later) => (later.before ? undefined : learn(later));
+      const { memberList } = this.node(behind).replica;
+      const learn = memberList.learn.bind(memberList);
+      memberList.learn = async (later) => (later.before ? undefined : learn(later));
     }
     await this.begin(change);
     await this.until(() => this.list.before !== undefined);
@@ -101,7 +101,7 @@ export class ChangingCluster extends SimCluster {
 
   serves(id: string): boolean {
     const replica = this.machine(id).node?.replica;
-    return replica?.connected === true && replica.list.serves(PARTITION);
+    return replica?.connected === true && replica.memberList.serves(PARTITION);
   }
 
   has(id: string): boolean {

@@ -23,11 +23,11 @@ test.each([
   withChangingCluster({ zones: zones.split(''), spares: 1, antiEntropyMs: 500 }, async (sim) => {
     const kv = await sim.connect();
     await kv.put('key', 'value', { consistency: 'ALL' });
-    const { list } = sim.node(damaged).replica;
-    const learn = list.learn.bind(list);
-    list.learn = (later) => {
+    const { memberList } = sim.node(damaged).replica;
+    const learn = memberList.learn.bind(memberList);
+    memberList.learn = (later) => {
       if (later.before === undefined) return learn(later);
-      list.learn = learn;
+      memberList.learn = learn;
       sim.damage(damaged, 'key');
       const ballot = { wallMs: sim.wallMs, logical: 0, writerHi: 1, writerLo: 1 };
       sim.node('n1').replica.promises.raise(KEY, hash32(KEY), encodeVersion(ballot));

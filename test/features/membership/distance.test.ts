@@ -43,7 +43,7 @@ test('a distant node that was declared dead is heard when it is back', () =>
     await sim.switchTo(removing('n4', 'n3'));
     await sim.sleep(3_000);
     const { exchange, ports } = sim.node('n1').reconfiguration;
-    const { layout } = ports.replica.list;
+    const { layout } = ports.replica.memberList;
     expect(layout.mustWaitFor('n3')).toBe(false);
     expect([...(await exchange.collectReports(layout)).keys()]).toContain('n3');
   }));

@@ -34,7 +34,7 @@ function ask(world: World, stream: Stream, declaresDead: boolean): void {
   const { node, clock, process } = machine;
   if (node === undefined) return;
   const deadlineMs = clock.monotonicMs() + ASK_MS;
-  if (!node.replica.features.own.final.includes(MEMBER_LIST_FEATURE)) {
+  if (!node.replica.features.report.final.includes(MEMBER_LIST_FEATURE)) {
     node.finalizer.finalize([], deadlineMs).catch(messageOrRethrow);
     return;
   }

@@ -73,8 +73,9 @@ export class MemberWatch {
   }
 
   /** A replica that leaves is not rebuilt, so its loss lasts until the change is over. */
-  hasRecovered({ connected, list, nodeId }: LocalReplica): boolean {
-    const isBack = connected && list.hasAllPartitions && this.layout.list.before === undefined;
+  hasRecovered({ connected, memberList, nodeId }: LocalReplica): boolean {
+    const isBack =
+      connected && memberList.hasAllPartitions && this.layout.list.before === undefined;
     return isBack || !this.layout.has(nodeId);
   }
 
@@ -117,7 +118,7 @@ export class MemberWatch {
   async untilOver(withinMs: number): Promise<void> {
     const { kernel } = this.world;
     const isCalm = ({ node }: SimNode): boolean => {
-      const own = node?.replica.list;
+      const own = node?.replica.memberList;
       return (
         own?.layout.list.version === this.layout.list.version &&
         own.hasAllPartitions &&

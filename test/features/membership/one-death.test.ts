@@ -34,6 +34,6 @@ test('keys whose joining replica needs a dead node have QUORUM again once it is 
     await dieAtSwitch(sim, adding('n4', 'b'), 'n3');
     await expect(firstPage()).rejects.toMatchObject({ retryable: true });
     await sim.begin({ ...adding('n4', 'b'), absent: ['n3'] });
-    await sim.until(() => sim.node('n4').replica.list.hasAllPartitions);
+    await sim.until(() => sim.node('n4').replica.memberList.hasAllPartitions);
     expect(await firstPage()).toMatchObject({ value: { keyText: 'key' } });
   }));

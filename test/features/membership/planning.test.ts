@@ -273,7 +273,7 @@ describe('while n4 replaces n3', () => {
         layout: new Layout(SWITCHED),
         partition: 0,
         nodeId,
-        hasRead: (id: string) => read.includes(id),
+        hasCopiedFrom: (id: string) => read.includes(id),
         stateOf: (id: string) => states[id] ?? 'held',
       };
       expect([isFilled(progress), isSynced(progress)]).toEqual(expected);

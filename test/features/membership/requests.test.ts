@@ -70,8 +70,8 @@ describe('a request for a change', () => {
   ])('before finalization names the outdated nodes: "%s"', (old, message, advice) =>
     withChangingCluster(THREE, async (sim) => {
       const { features } = sim.node('n1').replica;
-      Object.defineProperty(features, 'own', { value: { ...features.own, final: [] } });
-      features.knownBy = (id) => (id === old ? [] : undefined);
+      Object.defineProperty(features, 'own', { value: { ...features.report, final: [] } });
+      features.featuresSupportedBy = (id) => (id === old ? [] : undefined);
       await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
         code: 'NOT_SUPPORTED',
         message: expect.stringContaining(message),
@@ -214,7 +214,7 @@ describe('a node', () => {
     withChangingCluster({}, async (sim) => {
       const { exchange, finalSync, ports } = sim.node('n1').reconfiguration;
       const switched = imagineSwitch(sim);
-      const reports = await exchange.collectReports(ports.replica.list.layout, ['n2']);
+      const reports = await exchange.collectReports(ports.replica.memberList.layout, ['n2']);
       exchange.collectReports = async () => reports;
       const { signal } = new AbortController();
       const blocked = 'it has yet to compare its records with n3';
@@ -228,11 +228,11 @@ describe('a node', () => {
 
   test('exchanges lists if their versions differ, or if it waits to be added', () =>
     withChangingCluster({}, async (sim) => {
-      await sim.until(() => idsOf(sim.node('n4').replica.list.layout.nodes).includes('n2'));
+      await sim.until(() => idsOf(sim.node('n4').replica.memberList.layout.nodes).includes('n2'));
       const countSyncs = (id: string, ahead: number): number => {
         const { reconfiguration, replica } = sim.node(id);
         const sync = vi.spyOn(reconfiguration.exchange, 'sync').mockClear();
-        reconfiguration.onListVersion('n2', replica.list.layout.list.version + ahead);
+        reconfiguration.onListVersion('n2', replica.memberList.layout.list.version + ahead);
         return sync.mock.calls.length;
       };
       expect([countSyncs('n1', 0), countSyncs('n1', 1), countSyncs('n4', 0)]).toEqual([0, 1, 1]);
@@ -300,7 +300,7 @@ describe('a node', () => {
       const { replica, reconfiguration } = sim.node('n1');
       const purge = vi.spyOn(reconfiguration.transfer, 'purge');
       const layout = new Layout({ ...sim.list, version: 0, moved: EVERY_PARTITION.map(() => 0) });
-      Object.defineProperties(replica.list, {
+      Object.defineProperties(replica.memberList, {
         layout: { value: layout },
         mayHaveChanged: { value: true },
       });
@@ -368,7 +368,7 @@ test.each([true, false])(
       const { finalSync, exchange, ports } = sim.node('n1').reconfiguration;
       const { replica } = ports;
       await sim.store(['n3'], 'key', 'value');
-      const reports = await exchange.collectReports(replica.list.layout);
+      const reports = await exchange.collectReports(replica.memberList.layout);
       exchange.collectReports = async () => reports;
       const apply = replica.apply.bind(replica);
       replica.apply = (call, slot) => {

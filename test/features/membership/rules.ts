@@ -40,18 +40,18 @@ const reads =
     reconfiguration.transfer.isFilled = (progress) => isFilled({ ...progress, ...bend(progress) });
   };
 const skips = (skipped: string): Patch =>
-  reads(({ hasRead }) => ({ hasRead: (id) => id === skipped || hasRead(id) }));
+  reads(({ hasCopiedFrom }) => ({ hasCopiedFrom: (id) => id === skipped || hasCopiedFrom(id) }));
 const checks =
   (bend: (version: number, use: PartitionUse, own: number) => [number, PartitionUse]): Patch =>
-  ({ replica: { gate, list } }) => {
-    const check = gate.check.bind(gate);
-    gate.check = (partition, version, use) =>
-      check(partition, ...bend(version, use, list.layout.list.version));
+  ({ replica: { placementGate, memberList } }) => {
+    const check = placementGate.check.bind(placementGate);
+    placementGate.check = (partition, version, use) =>
+      check(partition, ...bend(version, use, memberList.layout.list.version));
   };
 const servesLater = checks((version, use, own) => [Math.min(version, own), use]);
 const checksNothing: Patch = ({ members, reconfiguration, replica }) => {
   members.begin = async () => {
-    const { layout } = replica.list;
+    const { layout } = replica.memberList;
     await reconfiguration.ballots.propose(layout, planned(layout.list, 3));
     return { listVersion: 2, change: '', again: false, endangered: [], withoutCopy: [] };
   };
@@ -125,12 +125,12 @@ export const RULES: readonly Rule[] = [
   {
     says: 'a write that waits for its group commit is refused if the switch is recorded first',
     async scene(sim) {
-      void sim.node('n1').replica.list.learn(advanceChange(planned(sim.list, 2)));
+      void sim.node('n1').replica.memberList.learn(advanceChange(planned(sim.list, 2)));
       expect(await sim.write('n1', 1)).toMatchObject(MOVED);
     },
     defects: {
       'no-rejudge'({ replica }) {
-        replica.gate.recheck = () => undefined;
+        replica.placementGate.recheck = () => undefined;
       },
     },
   },
@@ -257,10 +257,10 @@ export const RULES: readonly Rule[] = [
       ).toHaveProperty('code');
     },
     defects: {
-      'all-at-once'({ replica: { list } }) {
-        const { onChange } = list;
-        list.onChange = () => {
-          list.layout.mustWaitForChange = () => false;
+      'all-at-once'({ replica: { memberList } }) {
+        const { onChange } = memberList;
+        memberList.onChange = () => {
+          memberList.layout.mustWaitForChange = () => false;
           onChange();
         };
       },
@@ -277,14 +277,14 @@ export const RULES: readonly Rule[] = [
       await sim.sleep(6_000);
       const { replica } = sim.node('n1');
       expect(replica.connected).toBe(false);
-      expect(await replica.list.vote(sim.list.version, { ballot: BALLOT })).toBeUndefined();
+      expect(await replica.memberList.vote(sim.list.version, { ballot: BALLOT })).toBeUndefined();
     },
     defects: {
       'believes-members'({ reconfiguration }) {
         reconfiguration.ballots.findNewest = async () => undefined;
       },
-      'votes-at-once'({ replica: { list } }) {
-        list.mayVote = (version) => version === list.layout.list.version;
+      'votes-at-once'({ replica: { memberList } }) {
+        memberList.mayVote = (version) => version === memberList.layout.list.version;
       },
     },
   },
@@ -294,7 +294,7 @@ export const RULES: readonly Rule[] = [
       const proposal = { ...sim.list, version: 2 };
       for (const id of ['n2', 'n3']) sim.node(id).reconfiguration.ballots.propose = async () => {};
       for (const id of ['n1', 'n2'])
-        await sim.node(id).replica.list.vote(1, { ballot: BALLOT, proposal });
+        await sim.node(id).replica.memberList.vote(1, { ballot: BALLOT, proposal });
       sim.wipe('n1');
       await sim.until(() => sim.serves('n1'));
       expect(sim.list.version).toBe(2);
@@ -313,17 +313,17 @@ export const RULES: readonly Rule[] = [
     says: 'a ballot is given up when a member turns out to have lost its votes',
     async scene(sim) {
       const { reconfiguration, replica } = sim.node('n1');
-      const proposing = reconfiguration.ballots.propose(replica.list.layout, {
+      const proposing = reconfiguration.ballots.propose(replica.memberList.layout, {
         ...sim.list,
         version: 2,
       });
-      replica.memory.learn('n2', nextIncarnation(undefined, sim.wallMs, new Uint8Array(2)), 0);
+      replica.peerMemory.learn('n2', nextIncarnation(undefined, sim.wallMs, new Uint8Array(2)), 0);
       await proposing;
       expect(sim.list.version).toBe(1);
     },
     defects: {
       'earlier-incarnation'({ replica }) {
-        Object.defineProperty(replica.memory, 'version', { get: () => 0, set() {} });
+        Object.defineProperty(replica.peerMemory, 'version', { get: () => 0, set() {} });
       },
     },
   },
@@ -338,7 +338,7 @@ export const RULES: readonly Rule[] = [
     },
     defects: {
       'any-base'({ replica }) {
-        replica.list.mayVote = () => replica.connected;
+        replica.memberList.mayVote = () => replica.connected;
       },
     },
   },

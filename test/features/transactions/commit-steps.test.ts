@@ -17,7 +17,7 @@ import {
 } from '../../../src/core/records/version.js';
 import {
   ABORTED,
-  isDeleted,
+  isDeletedCommit,
   proposeDecision,
   type Decision,
 } from '../../../src/core/transactions/decision.js';
@@ -74,7 +74,7 @@ async function commit(script: Script) {
       });
     }
     if (step.kind === 'decide') {
-      steps.push(isDeleted(step.proposed) ? 'delete' : `propose ${step.proposed.kind}${how}`);
+      steps.push(isDeletedCommit(step.proposed) ? 'delete' : `propose ${step.proposed.kind}${how}`);
       const prepared = {
         record: undefined,
         horizon,

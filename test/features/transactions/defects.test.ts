@@ -301,7 +301,7 @@ const CASES: readonly Case[] = [
     law: 'serializable',
     plant: (sim) =>
       around(KeyCalls, 'round', (round, [key, options, scope]) => {
-        const firstBallot = options.base && { ...options.above, wallMs: sim.wallMs };
+        const firstBallot = options.base && { ...options.ballotMustExceed, wallMs: sim.wallMs };
         return round(key, firstBallot ? { ...options, firstBallot } : options, scope);
       }),
     scene: (play) =>

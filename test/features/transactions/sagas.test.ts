@@ -340,7 +340,7 @@ describe('a saga', () => {
     'is resumed although its %s connected before the cluster had an identity',
     (who) =>
       scene(async (kv, sim) => {
-        const unknown = vi.spyOn(ClusterIdentity.prototype, 'known', 'get').mockReturnValue('');
+        const unknown = vi.spyOn(ClusterIdentity.prototype, 'id', 'get').mockReturnValue('');
         const early = await clientKilledAt(sim, who === 'starter' ? 1 : Infinity);
         unknown.mockRestore();
         expect(early.kv.cluster().identity).toBe('');

@@ -25,7 +25,7 @@ async function commitUntil(sim: SimCluster, gate: Gate, timeoutMs = 30_000) {
 /** The virtual time until no node except `gone` has an intent or a decision. */
 function timeToSettle(sim: SimCluster, gone?: SimNode): Promise<number> {
   const others = sim.world.nodes.filter((one) => one !== gone);
-  const isSettled = () => others.every(({ node }) => node?.replica.open.size === 0);
+  const isSettled = () => others.every(({ node }) => node?.replica.openRecords.size === 0);
   expect(isSettled()).toBe(false);
   return sim.until(isSettled);
 }

@@ -174,7 +174,7 @@ const RULES: readonly Rule[] = [
     rule: 'a busy peer resolves nothing',
     defect: 'comparisons that ended busy count',
     scene: missedWrite((sim) => {
-      for (const id of ['n2', 'n3']) sim.node(id).replica.treeRpcs.beginExchange();
+      for (const id of ['n2', 'n3']) sim.node(id).replica.treeRpcs.beginOwnComparison();
       return compare(sim, 200);
     }),
     breakIt: () =>

@@ -109,7 +109,7 @@ function countedTooLong(): Pick<KnownDefect, 'peer' | 'node' | 'replica'> {
   return {
     peer: missingTheThird,
     node({ replica }, process) {
-      replica.memory.changedAt = () => 0;
+      replica.peerMemory.changedAt = () => 0;
       const apply: Peer['apply'] = replica.apply.bind(replica);
       applies.set(replica, apply);
       replica.apply = (call, slot) => void process.post(SLOW_MS, () => apply(call, slot));

@@ -10,7 +10,7 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
     node({ replica }) {
       Object.defineProperty(replica.clusterIdentity, 'known', { get: () => 'one for all' });
       replica.registerHandler('introduce', async (request) =>
-        replica.introductions.introduce(request),
+        replica.introductions.handleIntroduction(request),
       );
     },
   },
@@ -31,7 +31,7 @@ export const IDENTITY_DEFECTS: readonly KnownDefect[] = [
     nodes: 3,
     node({ replica }) {
       replica.registerHandler('introduce', async (request) =>
-        replica.introductions.introduce(request),
+        replica.introductions.handleIntroduction(request),
       );
     },
   },

@@ -159,7 +159,7 @@ test.each([
     const { kernel } = sim.world;
     const [kv, doomed] = [await sim.clientOf(0), await sim.clientOf(2)];
     transact(doomed, 'a', 'b').catch(() => {});
-    while (sim.node(0).node?.replica.open.size !== 2) await kernel.sleep(0.05);
+    while (sim.node(0).node?.replica.openRecords.size !== 2) await kernel.sleep(0.05);
     sim.node(2).pause();
     const beganMs = kernel.nowMs;
     await kv.put('a', 'v', options);

@@ -142,7 +142,9 @@ export class Scene {
     let result!: T;
     await kernel.run(async () => {
       for (const node of nodes) node.start();
-      while (!nodes.every(({ node }) => node?.replica.features.own.final.includes('transactions')))
+      while (
+        !nodes.every(({ node }) => node?.replica.features.report.final.includes('transactions'))
+      )
         await kernel.sleep(50);
       const kv = await this.connect(CALLER);
       for (const key of KEYS) await kv.put(key, 'v');

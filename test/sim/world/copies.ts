@@ -105,7 +105,7 @@ export class Copies {
     return () => {
       for (const [at, { id }] of late.entries()) {
         const isOutdated = others.some(({ node }) => {
-          const known = node?.replica.memory.of(id)?.incarnation;
+          const known = node?.replica.peerMemory.of(id)?.incarnation;
           return known && compareIncarnations(known, incarnations[at] as Uint8Array) > 0;
         });
         if (isOutdated) this.#broken('idle-start', `the intact folder of ${id} counts as outdated`);

@@ -100,7 +100,7 @@ function brokenLaw(
   wasAsked: boolean,
   declared: ReadonlySet<string>,
 ): string | undefined {
-  const final = nodes.flatMap(({ node }) => node?.replica.features.own.final ?? []);
+  const final = nodes.flatMap(({ node }) => node?.replica.features.report.final ?? []);
   const open: string[] = [];
   for (const { id, disk, node } of nodes) {
     const entry = disk.holds(NEEDS_KEY);

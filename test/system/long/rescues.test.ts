@@ -33,9 +33,9 @@ test.each(SEEDS)('nodes that are lost during a change can be given up: seed %i',
 
     const { layout } = sim.world.members;
     // The operator does what the refusals advise.
-    const { list } = sim.node('n1').replica;
-    const lost = (): string[] => dead.filter((id) => list.layout.has(id));
-    const over = () => sim.until(() => !list.layout.isChanging);
+    const { memberList } = sim.node('n1').replica;
+    const lost = (): string[] => dead.filter((id) => memberList.layout.has(id));
+    const over = () => sim.until(() => !memberList.layout.isChanging);
     const loss = await sim.begin({ kind: 'rescue', lost: lost(), absent: [] }).then(
       (begun): Loss => begun,
       async (error: unknown): Promise<Loss> => {

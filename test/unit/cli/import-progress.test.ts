@@ -40,7 +40,7 @@ describe('the progress of an import', () => {
     first.close();
 
     const second = open();
-    expect([second.resumedAfter, second.byte, second.rejected]).toEqual([2, 20, 1]);
+    expect([second.resumedAfter, second.byte, second.rejectedInAllRuns]).toEqual([2, 20, 1]);
     begin(second, 2, 3);
     second.recordRejected(2, 'worse');
     second.recordStored(3);
@@ -48,7 +48,7 @@ describe('the progress of an import', () => {
     second.close();
 
     expect(second.records).toBe(4);
-    expect([second.stored, second.rejected]).toEqual([1, 2]);
+    expect([second.storedThisRun, second.rejectedInAllRuns]).toEqual([1, 2]);
     expect(existsSync(join(folder, 'resume'))).toBe(false);
     expect(readFileSync(join(folder, 'rejects'), 'utf8')).toBe(
       '{"line":2,"reason":"bad","text":"text 1"}\n{"line":3,"reason":"worse","text":"text 2"}\n',
@@ -60,17 +60,17 @@ describe('the progress of an import', () => {
     begin(first, 0, 1, 2);
     first.recordStored(0);
     first.recordRejected(2, 'bad');
-    expect(first.rejected).toBe(1);
+    expect(first.rejectedInAllRuns).toBe(1);
     first.save();
     expect(first.isSaved).toBe(true);
     first.close();
 
     const second = open();
-    expect([second.resumedAfter, second.rejected]).toEqual([1, 0]);
+    expect([second.resumedAfter, second.rejectedInAllRuns]).toEqual([1, 0]);
     begin(second, 1, 2);
     second.recordStored(1);
     second.recordRejected(2, 'bad');
-    expect(second.rejected).toBe(1);
+    expect(second.rejectedInAllRuns).toBe(1);
     second.close();
   });
 

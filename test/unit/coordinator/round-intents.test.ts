@@ -85,7 +85,7 @@ describe('a write that finds an intent', () => {
 
   const place: StepOptions = {
     step: { kind: 'place', intent: intentOf(4), expect: undefined },
-    above,
+    ballotMustExceed: above,
   };
 
   test.each([
@@ -169,7 +169,7 @@ describe('a step of a transaction', () => {
     const resolved = new Map([
       [INTENT.attempt, { kind: 'committed', version: COMMITTED_AT } as const],
     ]);
-    const get = cluster.round({ step, resolved, above: COMMITTED_AT });
+    const get = cluster.round({ step, resolved, ballotMustExceed: COMMITTED_AT });
     await cluster.serve();
     expect(valueOf(get.answers[0]?.record)).toBe('new');
   });
@@ -180,7 +180,7 @@ describe('a step of a transaction', () => {
     const get = cluster.round({
       step: { kind: 'place', intent: OTHER_INTENT, expect: undefined },
       resolved,
-      above,
+      ballotMustExceed: above,
     });
     await cluster.serve();
     expect(decodeIntent(get.answers[0]?.record)?.attempt).toBe(OTHER_INTENT.attempt);
@@ -189,7 +189,7 @@ describe('a step of a transaction', () => {
   test('proposes its first ballot without a prepare, but no later one', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const firstBallot = versionAt(-5);
-    cluster.round({ step, above, firstBallot, base: recordAt('k', 'base', -10) });
+    cluster.round({ step, ballotMustExceed: above, firstBallot, base: recordAt('k', 'base', -10) });
     expect(await cluster.calls()).toBe('accept n1');
     const proposed = cluster.held as Uint8Array;
     expect([versionOf(proposed), valueOf(proposed)]).toEqual([firstBallot, 'base']);
@@ -199,7 +199,7 @@ describe('a step of a transaction', () => {
 
   test('that decides is not kept for a next round, which its key rarely has', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
-    cluster.round({ step: { kind: 'decide', proposed: ABORTED }, above });
+    cluster.round({ step: { kind: 'decide', proposed: ABORTED }, ballotMustExceed: above });
     await cluster.serve();
     cluster.round();
     await cluster.serve();
@@ -209,7 +209,7 @@ describe('a step of a transaction', () => {
   test('ends when the transaction abandons its rounds', async () => {
     const cluster = await ScriptedCluster.start({ replicas: 1 });
     const scope = { deadlineMs: Infinity, traceparent: NO_BYTES, abandonAtMs: UPTIME_MS + 10 };
-    const get = cluster.round({ step, above }, {}, scope);
+    const get = cluster.round({ step, ballotMustExceed: above }, {}, scope);
     await cluster.time.advance(5);
     expect(get.answers).toEqual([]);
     await cluster.time.advance(5);

@@ -376,7 +376,7 @@ describe('the memory of a coordinator', () => {
 
   test('does not limit the steps of a transaction', async () => {
     const cluster = await ScriptedCluster.start({ maxBytes });
-    cluster.round({ step: { kind: 'resolve' }, above: versionAt(-1) });
+    cluster.round({ step: { kind: 'resolve' }, ballotMustExceed: versionAt(-1) });
     await cluster.answer(promiseOf(maxBytes), 'n1', 'n2');
     expect(await cluster.calls()).toBe('prepare n1 n2, accept n1 n2 n3');
   });

@@ -22,7 +22,7 @@ import {
 } from './scripted-cluster.js';
 
 const SUCCESS = { code: undefined, result: RESULT_CODES.applied };
-const RESOLVE = { step: { kind: 'resolve' }, above: versionAt(-1) } as const;
+const RESOLVE = { step: { kind: 'resolve' }, ballotMustExceed: versionAt(-1) } as const;
 
 function ballotOf({ lastPrepare }: ScriptedCluster): Version {
   return readVersion(lastPrepare?.ballot as Uint8Array, 0);

@@ -1,7 +1,7 @@
 import fc from 'fast-check';
 import { describe, expect, test } from 'vitest';
 import {
-  checkClockHealth,
+  computeClockHealth,
   findConfirmedTime,
   medianOffset,
 } from '../../../src/core/clocks/clock-health.js';
@@ -19,13 +19,13 @@ function seenBy(errorsMs: readonly number[], index: number): number[] {
 
 describe('a clock', () => {
   test('alone is healthy', () => {
-    expect(checkClockHealth([], MAX_DRIFT_MS)).toEqual({ offsetMs: 0, quarantined: false });
+    expect(computeClockHealth([], MAX_DRIFT_MS)).toEqual({ offsetMs: 0, quarantined: false });
   });
 
   test('of two that disagree is not blamed, since nobody knows which is wrong', () => {
     fc.assert(
       fc.property(fc.integer(), (offset) => {
-        expect(checkClockHealth([offset], MAX_DRIFT_MS)).toEqual({
+        expect(computeClockHealth([offset], MAX_DRIFT_MS)).toEqual({
           offsetMs: 0,
           quarantined: false,
         });
@@ -36,20 +36,20 @@ describe('a clock', () => {
 
   test('a minute behind two others is quarantined, and they are not', () => {
     const errorsMs = [0, 3, -60_000];
-    expect(checkClockHealth(seenBy(errorsMs, 0), MAX_DRIFT_MS).quarantined).toBe(false);
-    expect(checkClockHealth(seenBy(errorsMs, 1), MAX_DRIFT_MS).quarantined).toBe(false);
-    expect(checkClockHealth(seenBy(errorsMs, 2), MAX_DRIFT_MS)).toEqual({
+    expect(computeClockHealth(seenBy(errorsMs, 0), MAX_DRIFT_MS).quarantined).toBe(false);
+    expect(computeClockHealth(seenBy(errorsMs, 1), MAX_DRIFT_MS).quarantined).toBe(false);
+    expect(computeClockHealth(seenBy(errorsMs, 2), MAX_DRIFT_MS)).toEqual({
       offsetMs: 60_000,
       quarantined: true,
     });
   });
 
   test('that is exactly at the bound is healthy, and one beyond is not', () => {
-    expect(checkClockHealth([500, 500], MAX_DRIFT_MS)).toEqual({
+    expect(computeClockHealth([500, 500], MAX_DRIFT_MS)).toEqual({
       offsetMs: 500,
       quarantined: false,
     });
-    expect(checkClockHealth([-501, -501], MAX_DRIFT_MS)).toEqual({
+    expect(computeClockHealth([-501, -501], MAX_DRIFT_MS)).toEqual({
       offsetMs: -501,
       quarantined: true,
     });
@@ -58,8 +58,8 @@ describe('a clock', () => {
   test('gets the same verdict whatever the order of its peers', () => {
     fc.assert(
       fc.property(offsets, (heard) => {
-        expect(checkClockHealth([...heard].reverse(), MAX_DRIFT_MS)).toEqual(
-          checkClockHealth(heard, MAX_DRIFT_MS),
+        expect(computeClockHealth([...heard].reverse(), MAX_DRIFT_MS)).toEqual(
+          computeClockHealth(heard, MAX_DRIFT_MS),
         );
       }),
       LAW,
@@ -69,11 +69,11 @@ describe('a clock', () => {
   test('gets the opposite offset when the errors of all clocks are reversed', () => {
     fc.assert(
       fc.property(offsets, (heard) => {
-        const mirrored = checkClockHealth(
+        const mirrored = computeClockHealth(
           heard.map((offset) => -offset),
           MAX_DRIFT_MS,
         );
-        expect(mirrored.offsetMs + checkClockHealth(heard, MAX_DRIFT_MS).offsetMs).toBe(0);
+        expect(mirrored.offsetMs + computeClockHealth(heard, MAX_DRIFT_MS).offsetMs).toBe(0);
       }),
       LAW,
     );
@@ -82,8 +82,8 @@ describe('a clock', () => {
   test('is healthy once it has been set forward by its offset', () => {
     fc.assert(
       fc.property(offsets, (heard) => {
-        const { offsetMs } = checkClockHealth(heard, MAX_DRIFT_MS);
-        const afterwards = checkClockHealth(
+        const { offsetMs } = computeClockHealth(heard, MAX_DRIFT_MS);
+        const afterwards = computeClockHealth(
           heard.map((offset) => offset - offsetMs),
           MAX_DRIFT_MS,
         );
@@ -104,7 +104,7 @@ describe('a clock', () => {
       fc.property(clusters, ({ good, bad }) => {
         const errorsMs = [...good, ...bad];
         for (const index of good.keys()) {
-          expect(checkClockHealth(seenBy(errorsMs, index), MAX_DRIFT_MS).quarantined).toBe(false);
+          expect(computeClockHealth(seenBy(errorsMs, index), MAX_DRIFT_MS).quarantined).toBe(false);
         }
       }),
       LAW,
@@ -119,7 +119,7 @@ describe('a clock', () => {
     fc.assert(
       fc.property(clusters, ({ good, bad }) => {
         expect(
-          checkClockHealth(seenBy([...good, bad], good.length), MAX_DRIFT_MS).quarantined,
+          computeClockHealth(seenBy([...good, bad], good.length), MAX_DRIFT_MS).quarantined,
         ).toBe(true);
       }),
       LAW,

@@ -83,17 +83,17 @@ test('a node that has only seeds believes them, also after it has found another 
 test('a node that listens elsewhere withholds its unchanged address until a member accepts it', async () => {
   const start = folder();
   await start(OLD);
-  expect((await start(OLD, NEW.n1)).isConfirmed('n1')).toBe(false);
+  expect((await start(OLD, NEW.n1)).isAcceptedBy('n1')).toBe(false);
   const restarted = await start(OLD, NEW.n1);
-  expect(restarted.isConfirmed('n1')).toBe(false);
-  restarted.confirm('n2');
-  expect(Object.keys(OLD).filter((id) => restarted.isConfirmed(id))).toEqual(['n1', 'n2']);
+  expect(restarted.isAcceptedBy('n1')).toBe(false);
+  restarted.recordAcceptance('n2');
+  expect(Object.keys(OLD).filter((id) => restarted.isAcceptedBy(id))).toEqual(['n1', 'n2']);
 });
 
 /** A folder whose node has worked with its cluster, and had only these seeds. */
 async function usedFolder(seeds: string[]) {
   const start = folder();
-  (await start({}, OLD.n1, seeds)).confirm('n2');
+  (await start({}, OLD.n1, seeds)).recordAcceptance('n2');
   return start;
 }
 
@@ -150,7 +150,7 @@ test('a copy that another copy has accepted forgets the original, and ignores it
   const start = await usedFolder([]);
   const book = await start({}, NEW.n1, []);
   book.recordMove('n2', NEW.n2);
-  book.confirm('n2');
+  book.recordAcceptance('n2');
   expect(book.whyDistrusted(OLD.n3, rumourOfSelf('dead', 5))).toBeDefined();
   expect(book.whyCutOff()).toBeUndefined();
   expect((await start({}, NEW.n1, [])).fallbackSeeds).toEqual([]);
@@ -164,7 +164,7 @@ test('a list gives the addresses of new members, unless it has this node elsewhe
         createInitialList({ members: membersAt({ ...listed, n4: 'four:1' }), replication: 3 }),
       ),
     );
-    return [book.addressOf('n4'), book.isConfirmed('n4')];
+    return [book.addressOf('n4'), book.isAcceptedBy('n4')];
   };
   expect(await findN4(OLD)).toEqual(['four:1', true]);
   expect(await findN4({ n2: OLD.n2 })).toEqual(['four:1', true]);

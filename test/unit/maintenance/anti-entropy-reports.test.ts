@@ -34,7 +34,7 @@ function createScripted(ids = ['n2', 'n9']) {
     timers,
     self: {} as Peer,
     placementVersion: () => 1,
-    begin: () => () => {},
+    markBusy: () => () => {},
   });
   const exchange = vi.spyOn(exchangeQueue, 'exchange').mockResolvedValue(EQUAL);
   const changes = {

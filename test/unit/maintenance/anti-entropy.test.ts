@@ -36,7 +36,7 @@ async function createCluster(held: readonly (readonly Held[])[] = []): Promise<C
     (_, node) =>
       new ExchangeQueue({
         ...three.ports(node),
-        begin: () => three.of(node).treeRpcs.beginExchange(),
+        markBusy: () => three.of(node).treeRpcs.beginOwnComparison(),
       }),
   );
   const antiEntropy = NODES.map(
@@ -64,7 +64,7 @@ function some(count: number, name: string): Held[] {
 }
 
 function areEqual(three: ThreeReplicas): boolean {
-  const digests = NODES.map((_, node) => three.of(node).trees.combined(ALL_PARTITIONS));
+  const digests = NODES.map((_, node) => three.of(node).trees.combinedDigest(ALL_PARTITIONS));
   return digests.every((digest) => Buffer.from(digest).equals(digests[0] as Uint8Array));
 }
 
@@ -108,7 +108,7 @@ test('a peer that has just connected is compared soon, and one that is not conne
 test('a busy peer is asked again soon', async () => {
   const { three, ways, antiEntropy } = await createCluster([some(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
-  const end = three.of(1).treeRpcs.beginExchange();
+  const end = three.of(1).treeRpcs.beginOwnComparison();
   const [toSecond] = ways[0] as [FarPeer, FarPeer];
   await three.time.advance(5_000);
   expect(toSecond.asked.length).toBeGreaterThan(8);
@@ -121,7 +121,7 @@ test('a busy peer is asked again soon', async () => {
 test('a peer that is always busy does not keep a node from comparing with others', async () => {
   const { three, ways, antiEntropy } = await createCluster([some(5, 'a')]);
   for (const node of [1, 2]) await antiEntropy[node]?.stop();
-  three.of(1).treeRpcs.beginExchange();
+  three.of(1).treeRpcs.beginOwnComparison();
   const [toSecond] = ways[0] as [FarPeer, FarPeer];
   await three.time.until(() => toSecond.asked.length > 0, 5_000);
   await three.hold(0, [put('late')]);
@@ -179,7 +179,7 @@ test('stop ends a comparison in progress', async () => {
 
 test('an operator repair compares with every peer now, waits for busy ones, and reports progress', async () => {
   const { three, antiEntropy, ways } = await createCluster([some(60, 'a'), some(60, 'b')]);
-  const busyUntil = three.of(2).treeRpcs.beginExchange();
+  const busyUntil = three.of(2).treeRpcs.beginOwnComparison();
   three.time.timers.after(700, busyUntil);
   const told: string[] = [];
   const deadlineMs = three.time.clock.monotonicMs() + 10_000;
@@ -203,7 +203,7 @@ test('an operator repair compares with every peer now, waits for busy ones, and 
 test('comparisons that one node starts run one after another', async () => {
   const three = await ThreeReplicas.open();
   await three.hold(0, some(30, 'a'));
-  const turns = new ExchangeQueue({ ...three.ports(0), begin: () => () => {} });
+  const turns = new ExchangeQueue({ ...three.ports(0), markBusy: () => () => {} });
   const log: string[] = [];
   const compare = (name: string) =>
     turns.enqueue(async () => {

@@ -164,7 +164,7 @@ describe('a node that comes back', () => {
       const next = Buffer.from(cluster.node('n3').replica.incarnation);
       expect(Buffer.compare(next, incarnation)).toBeGreaterThan(0);
       for (const id of ['n1', 'n2']) {
-        const remembered = cluster.node(id).replica.memory.of('n3');
+        const remembered = cluster.node(id).replica.peerMemory.of('n3');
         expect(Buffer.from(remembered?.incarnation ?? [])).toEqual(next);
       }
       // A restart changes nothing.
@@ -179,7 +179,7 @@ describe('a node that comes back', () => {
     'without the last commit that it had told of knows that, though it is met %i starts later',
     async (starts) => {
       const cluster = await threeNodes();
-      const told = cluster.node('n2').replica.memory.of('n3')?.commitCounter ?? 0;
+      const told = cluster.node('n2').replica.peerMemory.of('n3')?.commitCounter ?? 0;
       await cluster.stop('n3');
       // A torn log, as after any crash. But this part of it had been synced.
       setCommitCounter(cluster.diskOf('n3'), told - 1);

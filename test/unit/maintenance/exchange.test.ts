@@ -313,7 +313,7 @@ describe('an exchange ends by itself', () => {
   test('when a replica is busy, has no hash trees, or sends malformed answers', async () => {
     const three = await ThreeReplicas.open();
     await three.hold(0, [put('a')]);
-    const end = three.of(1).treeRpcs.beginExchange();
+    const end = three.of(1).treeRpcs.beginOwnComparison();
     expect((await three.exchange(0, three.far(1))).end).toBe('busy');
     end();
     const first = three.far(1);

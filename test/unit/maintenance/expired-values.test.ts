@@ -122,7 +122,8 @@ test('a value whose tombstone a promise has refused is replaced by a later pass'
     }
     await sim.sleep(6_000);
     expect(disks(sim)).toBe('value value value');
-    for (const promised of promises) promised.drop(partitionOf(hash32(KEY_BYTES)), ballot);
+    for (const promised of promises)
+      promised.endUpToHorizon(partitionOf(hash32(KEY_BYTES)), ballot);
     await untilDisks(sim, 'tombstone tombstone value');
   }));
 

@@ -49,7 +49,7 @@ async function finalize(cluster: ScriptedCluster, ...dead: string[]): Promise<st
 /** How far each node has come. */
 function steps(cluster: ScriptedCluster): string {
   const each = cluster.ids.map((id) => {
-    const own = cluster.running(id)?.replica.features.own;
+    const own = cluster.running(id)?.replica.features.report;
     if (own === undefined) return 'down';
     return own.final.length > 0 ? 'final' : own.needs.length > 0 ? 'needed' : 'open';
   });
@@ -93,7 +93,7 @@ describe('without an operator', () => {
       cluster.serves(id) && cluster.node(id).finalizer.whyNotReady() === undefined;
     await cluster.until(() => {
       for (const id of cluster.ids.filter(isReady))
-        expect(cluster.node(id).replica.features.own.final).toContain('transactions');
+        expect(cluster.node(id).replica.features.report.final).toContain('transactions');
       return cluster.ids.every(isReady);
     }, SETTLED_MS);
   });
@@ -103,7 +103,7 @@ describe('without an operator', () => {
     cluster.via = (_, link) => {
       const ask = link.callRpc.bind(link);
       const cutAtFinalize: Peer['callRpc'] = (kind, request, deadlineMs) => {
-        if (kind === 'finalize' && cluster.node('n1').replica.clusterIdentity.known !== '')
+        if (kind === 'finalize' && cluster.node('n1').replica.clusterIdentity.id !== '')
           for (const id of ['n1', 'n2']) cluster.cut(id, 'n3');
         return ask(kind, request, deadlineMs);
       };

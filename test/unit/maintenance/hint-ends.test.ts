@@ -37,7 +37,12 @@ async function delivering(shares = true) {
   const time = createVirtualTime();
   const { clock, timers } = time;
   const store = await createMemoryStoreOpener().open();
-  const hints = new Hints({ store, change: () => Promise.resolve(), timers, log: silentLog });
+  const hints = new Hints({
+    store,
+    addToNextBatch: () => Promise.resolve(),
+    timers,
+    log: silentLog,
+  });
   const holder = Object.assign(new Replica('n1', time), { hints });
   const told: string[] = [];
   const peers = { target: new Replica('n2', time) };

@@ -64,7 +64,7 @@ async function createCluster(
     replica: self,
     exchangeQueue: new ExchangeQueue({
       ...three.ports(0),
-      begin: () => self.treeRpcs.beginExchange(),
+      markBusy: () => self.treeRpcs.beginOwnComparison(),
     }),
     peerOf: (id) => (id === 'n1' ? self : ways[Number(id.slice(1)) - 2]),
     placement: () => placement,

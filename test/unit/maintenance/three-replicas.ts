@@ -131,7 +131,7 @@ export class ThreeReplicas {
 
   /** Starts an exchange as a node does: others are told that it is busy until the end. */
   async begin(node: number, peer: Peer): Promise<ExchangeResult> {
-    const end = this.of(node).treeRpcs.beginExchange();
+    const end = this.of(node).treeRpcs.beginOwnComparison();
     const deadlineMs = this.time.clock.monotonicMs() + 60_000;
     const result = await runExchange(this.ports(node), peer, ALL_PARTITIONS, { deadlineMs });
     end();

@@ -30,7 +30,7 @@ async function createFixture(nodeId: string = NODES[0], replication = 3): Promis
   const peerOf = (id: string): Peer | undefined =>
     id === nodeId ? three.of(NODES.indexOf(id as (typeof NODES)[0])) : far.get(id);
   const { clock, timers } = three.time;
-  const exchangeQueue = new ExchangeQueue({ ...three.ports(0), begin: () => () => {} });
+  const exchangeQueue = new ExchangeQueue({ ...three.ports(0), markBusy: () => () => {} });
   const ports = { nodeId, exchangeQueue, placement: () => placement, peerOf, clock, timers };
   return {
     three,
@@ -208,10 +208,10 @@ test('reads nothing again after it was cancelled', async () => {
 test('waits for a busy replica, and reports it if it stays busy', async () => {
   const { three, run } = await createFixture();
   await three.hold(0, [put('missing')]);
-  const end = three.of(1).treeRpcs.beginExchange();
+  const end = three.of(1).treeRpcs.beginOwnComparison();
   three.time.timers.after(2_000, end);
   expect(await run()).toMatchObject({ differing: 1, uncompared: [] });
-  three.of(1).treeRpcs.beginExchange();
+  three.of(1).treeRpcs.beginOwnComparison();
   const { uncompared } = await run({ deadlineMs: three.time.clock.monotonicMs() + 3_000 });
   expect(uncompared).toEqual([
     { nodeId: 'n2', partitions: 256, reason: 'n2: is comparing with another node' },

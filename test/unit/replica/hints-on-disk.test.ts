@@ -26,7 +26,7 @@ async function opened(readFailures = 0, bounds: HintBounds = { marksPerTarget: 9
     if (disk.readFailures-- > 0) throw new Error('unreadable');
     return store.cursor(range);
   };
-  async function change(fill: (batch: StoreBatch) => void): Promise<void> {
+  async function addToNextBatch(fill: (batch: StoreBatch) => void): Promise<void> {
     const batch = store.batch();
     fill(batch);
     batches.push(`${time.clock.monotonicMs()} ms: ${batch.length}`);
@@ -37,7 +37,7 @@ async function opened(readFailures = 0, bounds: HintBounds = { marksPerTarget: 9
   }
   const log = { ...silentLog, warn: ({ event }: LogFields) => void logged.push(event) };
   const { timers } = time;
-  const hints = new Hints({ store: { cursor } as Store, change, timers, log, bounds });
+  const hints = new Hints({ store: { cursor } as Store, addToNextBatch, timers, log, bounds });
   await time.runReady();
 
   function mark(count: number, target = 'n3', first = 0): void {
@@ -83,7 +83,7 @@ describe('hints that cannot be read', () => {
     const time = createVirtualTime();
     const store = await createMemoryStoreOpener().open();
     await store.close();
-    await new Hints({ store, change, timers: time.timers, log: silentLog }).stop();
+    await new Hints({ store, addToNextBatch: change, timers: time.timers, log: silentLog }).stop();
     await time.runReady();
     expect(time.waiting).toBe(0);
   });

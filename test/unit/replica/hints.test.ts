@@ -31,7 +31,7 @@ async function holderOver(store: Store, bounds?: HintBounds): Promise<Holder> {
   const time = createVirtualTime();
   const warned: string[] = [];
   const holder = { time, store, fails: false, batches: 0, warned };
-  const change = async (fill: (batch: StoreBatch) => void): Promise<void> => {
+  const addToNextBatch = async (fill: (batch: StoreBatch) => void): Promise<void> => {
     const batch = store.batch();
     fill(batch);
     if (holder.fails) throw new KvError('STORE_FAILED', 'the disk is sick');
@@ -40,7 +40,7 @@ async function holderOver(store: Store, bounds?: HintBounds): Promise<Holder> {
   };
   const hints = new Hints({
     store,
-    change,
+    addToNextBatch,
     timers: time.timers,
     log: { ...silentLog, warn: (_: object, said: string) => void warned.push(said) },
     ...(bounds === undefined ? {} : { bounds }),

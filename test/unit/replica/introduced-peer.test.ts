@@ -36,7 +36,7 @@ function checkFeatures(reply: { current: IntroductionResponse }) {
     clock: time.clock,
     timers: time.timers,
     memory,
-    introduction() {
+    buildIntroduction() {
       const remembers = memory.of('n1');
       return {
         nodeId: 'n2',
@@ -49,8 +49,8 @@ function checkFeatures(reply: { current: IntroductionResponse }) {
     checkFeatures: () => undefined,
     onReachable: () => {},
     onRefused: () => {},
-    onMet: () => {},
-    onIntroduced: () => {},
+    onIntroductionResponse: () => {},
+    onHandshakeComplete: () => {},
   });
   memory.onLaterIncarnation = () => peer.onLaterIncarnation();
   const connect = async () => {

@@ -32,7 +32,7 @@ describe('entries of promises', () => {
           promises.entries.write(batch);
           await batch.commit({ sync: true });
           promises.entries.onSynced();
-          for (const key of fulfilled) promises.clearUpTo(heldOf(key), recordOf(key, 10));
+          for (const key of fulfilled) promises.endIfReached(heldOf(key), recordOf(key, 10));
         };
         const restart = async (): Promise<void> => {
           const { size } = promises;
@@ -81,7 +81,7 @@ describe('entries of promises', () => {
     for (const passed of [true, false]) {
       const batch = store.batch();
       promises.entries.write(batch);
-      if (passed) promises.drop(partitionOf(hash32(key)), ballotAt(10));
+      if (passed) promises.endUpToHorizon(partitionOf(hash32(key)), ballotAt(10));
       await batch.commit({ sync: true });
       promises.entries.onSynced();
       expect(await entriesIn(store)).toHaveLength(passed ? 1 : 0);

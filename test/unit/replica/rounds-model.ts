@@ -69,7 +69,7 @@ class Acceptor {
     const answer = buildApplyResponse(held, record);
     if (held.winner !== undefined) {
       this.record = held.winner;
-      this.promises.clearUpTo(held, held.winner);
+      this.promises.endIfReached(held, held.winner);
     }
     return answer;
   }

@@ -69,7 +69,7 @@ describe('a replica that another node compares with', () => {
       busy: false,
       digests: trees.digests(ALL_PARTITIONS),
     });
-    const equal = await look(node, 'n2', Buffer.from(trees.combined(ALL_PARTITIONS)));
+    const equal = await look(node, 'n2', Buffer.from(trees.combinedDigest(ALL_PARTITIONS)));
     expect(equal).toMatchObject({ equal: true, busy: false, digests: new Uint8Array(0) });
   });
 
@@ -80,7 +80,7 @@ describe('a replica that another node compares with', () => {
     await node.time.advance(999);
     expect(await look(node, 'n3')).toMatchObject({ busy: true, digests: new Uint8Array(0) });
     expect(await look(node, 'n2')).toMatchObject({ busy: false });
-    const combined = Buffer.from(node.replica.trees.combined(ALL_PARTITIONS));
+    const combined = Buffer.from(node.replica.trees.combinedDigest(ALL_PARTITIONS));
     expect(await look(node, 'n3', combined)).toMatchObject({ equal: true, busy: false });
     await step(node, 'n2');
     await node.time.advance(999);
@@ -103,8 +103,8 @@ describe('a replica that another node compares with', () => {
   test('keeps all nodes waiting while it compares itself with another', async () => {
     const node = await openTestReplica(createFaultyDisk());
     await fill(node, KEYS.slice(0, 5));
-    const endFirst = node.replica.treeRpcs.beginExchange();
-    const endSecond = node.replica.treeRpcs.beginExchange();
+    const endFirst = node.replica.treeRpcs.beginOwnComparison();
+    const endSecond = node.replica.treeRpcs.beginOwnComparison();
     endFirst();
     endFirst();
     expect(await look(node, 'n2')).toMatchObject({ busy: true });

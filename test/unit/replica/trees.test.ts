@@ -93,11 +93,13 @@ describe('the trees of a replica', () => {
         const both = await held([...some, ...others]);
         const differs =
           Buffer.compare(
-            one.trees.combined(ALL_PARTITIONS),
-            other.trees.combined(ALL_PARTITIONS),
+            one.trees.combinedDigest(ALL_PARTITIONS),
+            other.trees.combinedDigest(ALL_PARTITIONS),
           ) !== 0;
         expect(differs).toBe(JSON.stringify(one.records) !== JSON.stringify(other.records));
-        expect(both.trees.combined(ALL_PARTITIONS)).toEqual(same.trees.combined(ALL_PARTITIONS));
+        expect(both.trees.combinedDigest(ALL_PARTITIONS)).toEqual(
+          same.trees.combinedDigest(ALL_PARTITIONS),
+        );
       }),
       { seed: 12, numRuns: 40 },
     );

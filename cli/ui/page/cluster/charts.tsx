@@ -55,7 +55,7 @@ function Chart(props: (typeof CHARTS)[number] & { samples: readonly Partial<Samp
     };
   }, []);
   useEffect(() => plot.current?.setData([times, values]), [samples]);
-  const known = values.filter((value) => value !== null);
+  const knownValues = values.filter((value) => value !== null);
   // Without a hover, the index -1 yields no time here, and the latest value in `values.at` below.
   const hoveredMs = times[hoveredIndex ?? -1];
   const spanMs = Math.max((times.at(-1) ?? 0) - (times[0] ?? 0), MIN_SPAN_MS);
@@ -68,7 +68,7 @@ function Chart(props: (typeof CHARTS)[number] & { samples: readonly Partial<Samp
         <span class="grow">
           {hoveredMs ? displayTime(hoveredMs).slice(0, -4) : `last ${Math.round(spanMs / 1_000)} s`}
         </span>
-        {known.length > 0 && <span>peak {format(Math.max(...known))}</span>}
+        {knownValues.length > 0 && <span>peak {format(Math.max(...knownValues))}</span>}
       </p>
     </section>
   );

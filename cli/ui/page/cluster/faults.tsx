@@ -51,18 +51,14 @@ export function ClusterFaults({ cluster: { local, nodes } }: { cluster: ClusterO
 }
 
 /** The controls for the selected node: isolate, pause, kill, network delay and clock skew. */
-export function NodeFaults({
-  node: { id: node, state, isResponding: responses, faults },
-}: {
-  node: NodeRow;
-}) {
+export function NodeFaults({ node: { id: node, state, isResponding, faults } }: { node: NodeRow }) {
   const { inject, button, errorToast } = useFaults();
   const isPaused = state === 'paused';
-  const hasProcess = responses || isPaused || state === 'unreachable';
+  const hasProcess = isResponding || isPaused || state === 'unreachable';
   const menu = (label: string, kind: 'delay' | 'skew', amounts: readonly number[]) => (
     <select
       aria-label={label}
-      disabled={!responses}
+      disabled={!isResponding}
       value=""
       onChange={({ currentTarget: select }) => {
         inject({ kind, node, ms: Number(select.value) });
@@ -84,10 +80,10 @@ export function NodeFaults({
       <p class="grow">
         <strong>{node}</strong>{' '}
         <span class="muted">
-          {responses ? (faults.length > 0 ? `is ${faults.join(', ')}` : 'has no faults') : state}
+          {isResponding ? (faults.length > 0 ? `is ${faults.join(', ')}` : 'has no faults') : state}
         </span>
       </p>
-      {button('Cut off', { kind: 'cut', node }, responses)}
+      {button('Cut off', { kind: 'cut', node }, isResponding)}
       {button(
         isPaused ? 'Resume' : 'Pause',
         { kind: isPaused ? 'resume' : 'pause', node },

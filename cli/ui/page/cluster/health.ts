@@ -18,8 +18,7 @@ export function countPartitions(
 
 export function clusterHealth(cluster: ClusterOverview): Health {
   const { nodes, findings } = cluster;
-  if (!nodes.some(({ isResponding: responses }) => responses))
-    return { tone: 'bad', label: 'Unreachable' };
+  if (!nodes.some(({ isResponding }) => isResponding)) return { tone: 'bad', label: 'Unreachable' };
   if (findings.some(({ fails }) => fails)) return { tone: 'bad', label: 'Degraded' };
   if (countPartitions(cluster, 'differs') > 0) return { tone: 'warn', label: 'Healing' };
   return findings.length > 0
@@ -27,10 +26,10 @@ export function clusterHealth(cluster: ClusterOverview): Health {
     : { tone: 'good', label: 'Healthy' };
 }
 
-export function nodeHealth(node: NodeRow, all: readonly NodeRow[]): Health {
+export function nodeHealth(node: NodeRow, allNodes: readonly NodeRow[]): Health {
   if (!node.isResponding) return { tone: 'bad', label: node.state };
   if (node.state !== 'serving') return { tone: 'warn', label: node.state };
-  const others = all.filter((other) => other !== node && other.state === 'serving');
+  const others = allNodes.filter((other) => other !== node && other.state === 'serving');
   const isIsolated = others.length > 0 && others.every(({ id }) => node.links[id] === undefined);
   return isIsolated ? { tone: 'warn', label: 'cut off' } : { tone: 'good', label: 'serving' };
 }

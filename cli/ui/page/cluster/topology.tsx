@@ -93,19 +93,20 @@ function Ring({ nodes, selected }: Props) {
 }
 
 /** Scales coordinates linearly to the range from `margin` to `100 - margin` percent. */
-function scaleToPercent(all: number[], margin: number): number[] {
-  const [low, high] = [Math.min(...all), Math.max(...all)];
+function scaleToPercent(coordinates: number[], margin: number): number[] {
+  const [low, high] = [Math.min(...coordinates), Math.max(...coordinates)];
   // Coordinates that are all equal, apart from rounding, are centered.
-  const share = (one: number) => (high - low < 0.01 ? 0.5 : (one - low) / (high - low));
-  return all.map((one) => margin + (100 - 2 * margin) * share(one));
+  const share = (coordinate: number) =>
+    high - low < 0.01 ? 0.5 : (coordinate - low) / (high - low);
+  return coordinates.map((coordinate) => margin + (100 - 2 * margin) * share(coordinate));
 }
 
 /** Spaces the nodes evenly on a circle, and stretches the circle to fill the drawing. */
 function layOutRing(nodes: readonly NodeRow[]): PlacedNode[] {
   // An odd number of nodes has one at the top. An even number is rotated by half a step, so that
   // two nodes share the top.
-  const first = nodes.length % 2 === 0 ? -0.5 : 0;
-  const angles = nodes.map((_, index) => (2 * Math.PI * (index + first)) / nodes.length);
+  const rotationSteps = nodes.length % 2 === 0 ? -0.5 : 0;
+  const angles = nodes.map((_, index) => (2 * Math.PI * (index + rotationSteps)) / nodes.length);
   const project = (trig: (angle: number) => number) => angles.map((angle) => -trig(angle));
   const xs = scaleToPercent(project(Math.sin), nodes.length > 4 ? 13 : 21);
   const ys = scaleToPercent(project(Math.cos), 16);

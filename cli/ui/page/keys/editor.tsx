@@ -13,7 +13,7 @@ import { fromHex, toHex, isJson, decodeUtf8, toBase64 } from './bytes.js';
 import { describeWriteGuarantee } from './request.js';
 
 /** A value that the page has loaded from the cluster. */
-export interface DisplayedValue {
+export interface LoadedValue {
   /** The value's version and expiry, and whether it exists. */
   readonly seen: SeenValue;
   readonly bytes: Uint8Array;
@@ -23,7 +23,7 @@ interface Props {
   /** The key, the consistency level and the coordinator of the put. */
   readonly target: KeyTarget;
   /** The value that editing started from. */
-  readonly initial: DisplayedValue;
+  readonly initial: LoadedValue;
   /**
    * The key's current version, which the page shows below the form. After a conflict, the user may
    * choose to overwrite it.
@@ -66,7 +66,7 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
   const [ttl, setTtl] = useState('');
   // A save that would break JSON waits for "Save it anyway". This remembers which version that save
   // was to replace: the initial one, or the current one if the user chose to overwrite.
-  const [pendingSeen, setPendingSeen] = useState(initial.seen);
+  const [versionToReplaceOnConfirm, setVersionToReplaceOnConfirm] = useState(initial.seen);
   // The new-key form passes a new empty array on every render. As an effect dependency, that would
   // erase what the user has typed, so all empty arrays are mapped to the same value, `false`.
   const initialBytesUnlessEmpty = initial.bytes.length > 0 && initial.bytes;
@@ -85,18 +85,18 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
     else setFailure(undefined);
     return bytes;
   };
-  const convert = (format: Draft['format']) => {
+  const switchFormat = (format: Draft['format']) => {
     const bytes = parseDraft();
     if (bytes === undefined) return;
     const converted = toDraft(bytes, format);
     if (converted.format !== format) showError('these bytes cannot be edited as text');
     setDraft(converted);
   };
-  const save = async (versionToReplace: SeenValue, isConfirmed = false) => {
+  const save = async (versionToReplace: SeenValue, allowBrokenJson = false) => {
     const bytes = parseDraft();
     if (bytes === undefined || isBusy) return;
-    if (!isConfirmed && breaksJson(initial.bytes, bytes)) {
-      setPendingSeen(versionToReplace);
+    if (!allowBrokenJson && breaksJson(initial.bytes, bytes)) {
+      setVersionToReplaceOnConfirm(versionToReplace);
       const advice = 'Programs that read it as JSON would fail. Nothing was saved.';
       showError('the value is no longer JSON', 'NOT_JSON', advice);
       return;
@@ -130,7 +130,7 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
           </button>
         )}
         {failure?.code === 'NOT_JSON' && (
-          <button type="button" onClick={() => void save(pendingSeen, true)}>
+          <button type="button" onClick={() => void save(versionToReplaceOnConfirm, true)}>
             Save it anyway
           </button>
         )}
@@ -140,7 +140,7 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
           label="Format"
           value={draft.format}
           options={['Text', 'Bytes']}
-          onChange={convert}
+          onChange={switchFormat}
         />
         <label class="field grow">
           <span>Expires in</span>

@@ -22,7 +22,7 @@ import {
   FailureState,
 } from '../components.js';
 import { fromBase64 } from './bytes.js';
-import { Editor, type DisplayedValue } from './editor.js';
+import { Editor, type LoadedValue } from './editor.js';
 import { msUntilExpiry } from './key-list.js';
 import { Replicas } from './replicas.js';
 import {
@@ -62,34 +62,35 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
   useEffect(() => setPartition(live.data?.partition ?? UNKNOWN_PARTITION), [live.data]);
   const { act, isBusy, failure } = useAction();
   // The newest value, once `WinningValue` has fetched it.
-  const [loaded, setLoaded] = useState<DisplayedValue>();
+  const [loadedValue, setLoadedValue] = useState<LoadedValue>();
   // The value that the open editor started from. Undefined while the editor is closed.
-  const [editing, setEditing] = useState<DisplayedValue>();
+  const [valueBeingEdited, setValueBeingEdited] = useState<LoadedValue>();
   // The version that the open confirmation dialog would delete.
-  const [deleting, setDeleting] = useState<SeenValue>();
+  const [versionToDelete, setVersionToDelete] = useState<SeenValue>();
   const target = { key, ...parseRequestOptions(params) };
   // The copy with the highest version, which may be a tombstone or an expired value.
   const winner = live.data?.copies.find(({ wins }) => wins);
   const hasValue = winner?.holds === 'value';
-  const absent = {
+  const absentValue = {
     seen: { found: false, version: winner?.version?.text },
     bytes: new Uint8Array(),
   };
-  const displayed = hasValue ? loaded : live.data && absent;
+  const displayed = hasValue ? loadedValue : live.data && absentValue;
   const showResult = ({ data }: { data?: RequestResult | undefined }) => onOutcome(data);
-  const startEditing = (from: DisplayedValue) => {
-    setEditing(from);
+  const startEditing = (from: LoadedValue) => {
+    setValueBeingEdited(from);
     onOutcome(undefined);
   };
   // The `draft` URL parameter opens the editor with a prefilled value. That must wait until the
   // user's last write is displayed, or the save would conflict with that write. Version strings
   // sort in version order, and the empty string (no version) sorts first.
-  const isCurrent = displayed && (displayed.seen.version ?? '') >= (outcome?.version?.text ?? '');
+  const showsLastWrite =
+    displayed && (displayed.seen.version ?? '') >= (outcome?.version?.text ?? '');
   useEffect(() => {
-    if (params.draft === undefined || !isCurrent || cluster.readOnly) return;
+    if (params.draft === undefined || !showsLastWrite || cluster.readOnly) return;
     startEditing({ ...displayed, bytes: decodeKeyText(params.draft) });
     replaceParams({ draft: '' });
-  }, [params.draft, isCurrent]);
+  }, [params.draft, showsLastWrite]);
   return (
     <>
       <section class="card" aria-label="Key">
@@ -105,14 +106,14 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
           {!cluster.readOnly && (
             <>
               <button
-                disabled={!displayed || !!editing}
+                disabled={!displayed || !!valueBeingEdited}
                 onClick={() => displayed && startEditing(displayed)}
               >
                 Edit
               </button>
               <button
                 disabled={!displayed?.seen.found}
-                onClick={() => setDeleting(displayed?.seen)}
+                onClick={() => setVersionToDelete(displayed?.seen)}
               >
                 Delete
               </button>
@@ -120,16 +121,16 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
           )}
         </div>
         <FailureNotice failure={failure} />
-        {editing && (
+        {valueBeingEdited && (
           <Editor
             target={target}
-            initial={editing}
+            initial={valueBeingEdited}
             currentVersion={displayed?.seen}
             onOutcome={(data) => {
               showResult({ data });
-              if (!data.failure) setEditing(undefined);
+              if (!data.failure) setValueBeingEdited(undefined);
             }}
-            onCancel={() => setEditing(undefined)}
+            onCancel={() => setValueBeingEdited(undefined)}
           />
         )}
       </section>
@@ -137,20 +138,21 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
       <Card title="Replicas" note={live.data && `partition ${live.data.partition}`}>
         <QueryResult live={live}>{(copies) => <Replicas name={key} {...copies} />}</QueryResult>
       </Card>
-      {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoaded} />}
-      {live.data && !hasValue && !editing && (
+      {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoadedValue} />}
+      {live.data && !hasValue && !valueBeingEdited && (
         <div class="card">
           <EmptyState
             title={ABSENCE_TITLES[winner?.holds ?? ''] ?? describeMissingRecord(live.data.copies)}
           />
         </div>
       )}
-      {deleting && (
+      {versionToDelete && (
         <ConfirmDelete
           target={target}
           onClose={(isConfirmed) => {
-            setDeleting(undefined);
-            if (isConfirmed) void act('delete', { ...target, seen: deleting }).then(showResult);
+            setVersionToDelete(undefined);
+            if (isConfirmed)
+              void act('delete', { ...target, seen: versionToDelete }).then(showResult);
           }}
         />
       )}
@@ -176,7 +178,7 @@ function describeMissingRecord(copies: readonly ReplicaCopyView[]): string {
 function WinningValue(props: {
   name: KeyText;
   copy: ReplicaCopyView;
-  onLoaded: (displayed?: DisplayedValue) => void;
+  onLoaded: (displayed?: LoadedValue) => void;
 }) {
   const { name: key, copy, onLoaded } = props;
   const fingerprint = copy.version?.text;

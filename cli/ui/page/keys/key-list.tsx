@@ -23,8 +23,8 @@ export function KeyList({ cluster, params }: ViewProps) {
   /** The start keys of the previous pages, for the Previous button. */
   const [previousPages, setPreviousPages] = useState<readonly KeyText[]>([]);
   useEffect(() => setPreviousPages([]), [prefix]);
-  const goToPage = (to: KeyText | undefined, trail: readonly KeyText[]) => {
-    setPreviousPages(trail);
+  const goToPage = (to: KeyText | undefined, earlierPages: readonly KeyText[]) => {
+    setPreviousPages(earlierPages);
     replaceParams({ from: to });
   };
   // A row without a version is a folder.

@@ -13,12 +13,15 @@ import { Receipt, RequestOptionsPicker, parseRequestOptions } from './request.js
 export function KeysView({ cluster, params }: ViewProps) {
   // The result of the user's last request. It is kept here so that it survives the switch from the
   // new-key form to the detail pane.
-  const [last, setLast] = useState<{ key: KeyText; outcome: RequestResult | undefined }>();
+  const [lastRequest, setLastRequest] = useState<{
+    key: KeyText;
+    outcome: RequestResult | undefined;
+  }>();
   const { key } = params;
   const renderDetail = () => {
     if (params.new && !cluster.readOnly) {
       const onCreated = (newKey: KeyText, outcome: RequestResult) => {
-        setLast({ key: newKey, outcome });
+        setLastRequest({ key: newKey, outcome });
         location.hash = urlWithParams({ new: undefined, key: newKey });
       };
       return <NewKey cluster={cluster} params={params} onCreated={onCreated} />;
@@ -38,8 +41,8 @@ export function KeysView({ cluster, params }: ViewProps) {
         name={key}
         cluster={cluster}
         params={params}
-        outcome={last?.key === key ? last.outcome : undefined}
-        onOutcome={(outcome) => setLast({ key, outcome })}
+        outcome={lastRequest?.key === key ? lastRequest.outcome : undefined}
+        onOutcome={(outcome) => setLastRequest({ key, outcome })}
       />
     );
   };
@@ -54,7 +57,7 @@ export function KeysView({ cluster, params }: ViewProps) {
 function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: RequestResult) => void }) {
   const { cluster, params } = props;
   const [key, setKey] = useState(params.prefix ?? '');
-  const [failed, setFailed] = useState<RequestResult>();
+  const [failedPut, setFailedPut] = useState<RequestResult>();
   return (
     <>
       <section class="card" aria-label="New key">
@@ -66,7 +69,7 @@ function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: RequestR
           target={{ key, ...parseRequestOptions(params) }}
           initial={{ seen: { found: false }, bytes: new Uint8Array() }}
           onOutcome={(outcome) =>
-            outcome.failure ? setFailed(outcome) : props.onCreated(key, outcome)
+            outcome.failure ? setFailedPut(outcome) : props.onCreated(key, outcome)
           }
           onCancel={() => (location.hash = urlWithParams({ new: undefined }))}
         >
@@ -76,7 +79,7 @@ function NewKey(props: ViewProps & { onCreated: (key: KeyText, outcome: RequestR
           </label>
         </Editor>
       </section>
-      {failed && <Receipt outcome={failed} />}
+      {failedPut && <Receipt outcome={failedPut} />}
     </>
   );
 }

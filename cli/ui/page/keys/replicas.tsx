@@ -28,7 +28,7 @@ export function Replicas({ name, copies, why, differ }: KeyCopiesView & { name: 
     if (!differ) return ['good', 'in sync'];
     return wins ? ['good', 'wins'] : ['warn', 'behind'];
   };
-  const winning = copies.find(({ wins }) => wins)?.version;
+  const winningVersion = copies.find(({ wins }) => wins)?.version;
   return (
     <>
       <div class="replicas">
@@ -53,22 +53,25 @@ export function Replicas({ name, copies, why, differ }: KeyCopiesView & { name: 
         })}
       </div>
       <p>
-        {why} {differ && winning && <span class="muted">{explainWin(winning, copies)}</span>}
+        {why}{' '}
+        {differ && winningVersion && (
+          <span class="muted">{explainWin(winningVersion, copies)}</span>
+        )}
       </p>
     </>
   );
 }
 
 /** Explains which part of the winning version makes it higher than the runner-up. */
-function explainWin(winning: VersionParts, copies: readonly ReplicaCopyView[]): string {
+function explainWin(winningVersion: VersionParts, copies: readonly ReplicaCopyView[]): string {
   const runnerUp = copies
-    .flatMap(({ version }) => (version && version.text < winning.text ? version : []))
+    .flatMap(({ version }) => (version && version.text < winningVersion.text ? version : []))
     .sort((a, b) => (a.text < b.text ? 1 : -1))[0];
   if (runnerUp === undefined) return '';
-  const laterMs = winning.wallMs - runnerUp.wallMs;
+  const laterMs = winningVersion.wallMs - runnerUp.wallMs;
   if (laterMs > 0)
     return `It was written ${displayCount(laterMs)} ms later, by the writers’ clocks.`;
-  return winning.counter > runnerUp.counter
+  return winningVersion.counter > runnerUp.counter
     ? 'The times are equal, and its counter is higher.'
     : 'Times and counters are equal, and its writer id is higher.';
 }
@@ -97,7 +100,9 @@ function Preview({
   const input = { key, node, maxBytes: PREVIEW_BYTES };
   const { data, failure } = useLiveQuery('value', input, { fingerprint: version?.text });
   if (failure || !data?.found) return <>…</>;
-  const start = fromBase64(data.base64);
+  const firstBytes = fromBase64(data.base64);
   const isTruncated = bytes > PREVIEW_BYTES;
-  return <bdi>{`${decodeUtf8(start, isTruncated) ?? toHex(start)}${isTruncated ? '…' : ''}`}</bdi>;
+  return (
+    <bdi>{`${decodeUtf8(firstBytes, isTruncated) ?? toHex(firstBytes)}${isTruncated ? '…' : ''}`}</bdi>
+  );
 }

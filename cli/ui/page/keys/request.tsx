@@ -14,7 +14,7 @@ const OPERATIONS = { get: 'Get', put: 'Put', delete: 'Delete' };
 
 /** Reads the consistency level and the coordinator (`via`) from the URL parameters. */
 export function parseRequestOptions({ level, via = '' }: RouteParams): Omit<KeyTarget, 'key'> {
-  return { level: LEVELS.find((known) => known === level) ?? DEFAULT_CONSISTENCY, via };
+  return { level: LEVELS.find((candidate) => candidate === level) ?? DEFAULT_CONSISTENCY, via };
 }
 
 export function RequestOptionsPicker({ cluster, params }: ViewProps) {
@@ -72,11 +72,11 @@ export function Receipt({ outcome }: { outcome: RequestResult }) {
       {receipt && (
         <ul>
           {receipt.replicas.map((replica) => {
-            const [mark, label, detail] = describeReplicaResult(replica, outcome);
+            const [replicaTone, label, detail] = describeReplicaResult(replica, outcome);
             return (
               <li key={replica.node}>
                 <strong>{replica.node}</strong>
-                <StatusBadge tone={mark}>{label}</StatusBadge>
+                <StatusBadge tone={replicaTone}>{label}</StatusBadge>
                 <span class="muted">
                   {replica.tookMs === undefined ? detail : displayMs(replica.tookMs)}
                 </span>
@@ -114,6 +114,6 @@ function describeResult({
     return `${toSentence(failure.message)} ${operation === 'get' ? '' : effect}`;
   }
   if (operation === 'get') return preview === undefined ? 'No value found.' : 'Value:';
-  const hidden = isShadowed ? ' A newer version supersedes this write.' : '';
-  return `Version timestamp: ${version && displayTime(version.wallMs)}.${hidden}`;
+  const supersededNote = isShadowed ? ' A newer version supersedes this write.' : '';
+  return `Version timestamp: ${version && displayTime(version.wallMs)}.${supersededNote}`;
 }

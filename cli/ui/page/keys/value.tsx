@@ -21,12 +21,14 @@ export function Value({ bytes, copy }: { bytes: Uint8Array; copy: ReplicaCopyVie
     return isJson(text) ? ['JSON', 'Text', 'Bytes'] : ['Text', 'Bytes'];
   }, [text]);
   const format = formats.find((each) => each === preferredFormat) ?? formats[0] ?? 'Bytes';
-  const end = showsAll ? undefined : INITIAL_LENGTH;
-  const shown = useMemo(() => {
-    if (format === 'Bytes' || text === undefined) return hexDump(bytes.subarray(0, end));
+  const lengthLimit = showsAll ? undefined : INITIAL_LENGTH;
+  const displayText = useMemo(() => {
+    if (format === 'Bytes' || text === undefined) return hexDump(bytes.subarray(0, lengthLimit));
     // Indentation lengthens JSON, so it may show four times as many characters.
-    return format === 'JSON' ? indentJson(text).slice(0, end && 4 * end) : text.slice(0, end);
-  }, [bytes, format, end]);
+    return format === 'JSON'
+      ? indentJson(text).slice(0, lengthLimit && 4 * lengthLimit)
+      : text.slice(0, lengthLimit);
+  }, [bytes, format, lengthLimit]);
   // The slice drops the milliseconds.
   const expiry =
     copy.expiresAtMs &&
@@ -45,7 +47,7 @@ export function Value({ bytes, copy }: { bytes: Uint8Array; copy: ReplicaCopyVie
       }
     >
       <pre class={`value ${format === 'Bytes' ? 'dump' : ''}`} tabIndex={0}>
-        {shown}
+        {displayText}
       </pre>
       {!showsAll && bytes.length > INITIAL_LENGTH && (
         <p class="row">

@@ -35,7 +35,7 @@ export class CallbackRun<T> implements CallbackEffects {
   failure: KvError | undefined;
   /** What the callback returned or threw. Undefined while it is running. */
   #outcome: PromiseSettledResult<T> | undefined;
-  readonly #names = new Set<string>();
+  readonly #usedKeyNames = new Set<string>();
   readonly #startedReads = new Map<string, Promise<StoredValue>>();
   #readsInFlight = 0;
   #resolveEnded: () => void = () => undefined;
@@ -83,26 +83,27 @@ export class CallbackRun<T> implements CallbackEffects {
    * Counts keys toward the transaction's limit. Throws if they exceed it, or if the callback has
    * ended.
    */
-  reserve(names: readonly string[], insertKeyCount = 0): void {
+  reserveKeys(names: readonly string[], insertKeyCount = 0): void {
     if (this.#outcome !== undefined || this.hasEnded) throw this.failure ?? this.#failUseAfterEnd();
-    const count = new Set([...this.#names, ...names]).size + this.insertKeyCount + insertKeyCount;
+    const count =
+      new Set([...this.#usedKeyNames, ...names]).size + this.insertKeyCount + insertKeyCount;
     if (count > MAX_TRANSACTION_KEYS) {
       const problem = `a transaction can use ${MAX_TRANSACTION_KEYS} keys, but this one needs at least ${count}`;
       const advice = 'Split the transaction. Reads, writes, jobs and appends all count as keys.';
       throw new KvError('INVALID_ARGUMENT', `keys: ${problem}`, { advice });
     }
-    for (const name of names) this.#names.add(name);
+    for (const name of names) this.#usedKeyNames.add(name);
     this.insertKeyCount += insertKeyCount;
   }
 
   /** Returns the value that a key had before this run. Each key is read only once. */
   read(name: string): Promise<StoredValue> {
-    const reading = this.#startedReads.get(name) ?? this.#read(name);
+    const reading = this.#startedReads.get(name) ?? this.#readFromSource(name);
     this.#startedReads.set(name, reading);
     return reading;
   }
 
-  async #read(name: string): Promise<StoredValue> {
+  async #readFromSource(name: string): Promise<StoredValue> {
     this.#readsInFlight++;
     try {
       const value = await this.source.read(this.retry, name);

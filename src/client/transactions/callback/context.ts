@@ -31,7 +31,7 @@ interface ReturnedValue {
 
 /** The `tx` for one Kv's namespace and codec. All contexts of one run share their state. */
 export class CallbackContext<V> implements TransactionContext<V> {
-  readonly #kv: Transactor<V>;
+  readonly #transactor: Transactor<V>;
   readonly #run: CallbackRun<unknown>;
   /**
    * Decodes values, and re-encodes them so that what the callback left alone keeps its stored form.
@@ -42,7 +42,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   /** `parent` is the context whose `in()` created this one. */
   constructor(kv: Transactor<V>, run: CallbackRun<unknown>, parent?: CallbackContext<unknown>) {
-    this.#kv = kv;
+    this.#transactor = kv;
     this.#run = run;
     this.#editor = parent ? parent.#editor : new ValueEditor(kv.parts.connection);
     this.#returnedValues = parent ? parent.#returnedValues : new Map<string, ReturnedValue[]>();
@@ -50,32 +50,32 @@ export class CallbackContext<V> implements TransactionContext<V> {
 
   in<T>(kv: KvOf<T>): TransactionContext<T> {
     // Reserves nothing, but throws if the callback has already ended.
-    this.#run.reserve([]);
-    return new CallbackContext(this.#kv.forKv(kv), this.#run, this);
+    this.#run.reserveKeys([]);
+    return new CallbackContext(this.#transactor.forKv(kv), this.#run, this);
   }
 
   async get(key: Key, extra?: unknown): Promise<V | undefined> {
-    reportExtra(this.#kv.parts.connection, 'tx.get', extra);
-    const stored = this.#kv.storedKey(key);
-    this.#run.reserve([toLatin1(stored)]);
+    reportExtra(this.#transactor.parts.connection, 'tx.get', extra);
+    const stored = this.#transactor.storedKey(key);
+    this.#run.reserveKeys([toLatin1(stored)]);
     return this.#get(stored);
   }
 
   async getMany(keys: Iterable<Key>, extra?: unknown): Promise<(V | undefined)[]> {
-    reportExtra(this.#kv.parts.connection, 'tx.getMany', extra);
+    reportExtra(this.#transactor.parts.connection, 'tx.getMany', extra);
     const stored = Array.from(checkIterable('keys', keys), (key, index) =>
-      withErrorPath(`keys[${index}]`, () => this.#kv.storedKey(key)),
+      withErrorPath(`keys[${index}]`, () => this.#transactor.storedKey(key)),
     );
-    this.#run.reserve(stored.map(toLatin1));
+    this.#run.reserveKeys(stored.map(toLatin1));
     return Promise.all(stored.map((key) => this.#get(key)));
   }
 
   put(key: Key, value: V, options?: TransactionPutOptions): void {
-    const { connection, codec } = this.#kv.parts;
+    const { connection, codec } = this.#transactor.parts;
     checkOptions(connection, 'tx.put', KNOWN_OPTIONS.transactionPut, options);
-    const stored = this.#kv.storedKey(key);
+    const stored = this.#transactor.storedKey(key);
     const name = toLatin1(stored);
-    this.#run.reserve([name]);
+    this.#run.reserveKeys([name]);
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
     const returned = this.#findReturned(name, value);
@@ -88,19 +88,19 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   delete(key: Key, extra?: unknown): void {
-    reportExtra(this.#kv.parts.connection, 'tx.delete', extra);
-    const name = toLatin1(this.#kv.storedKey(key));
+    reportExtra(this.#transactor.parts.connection, 'tx.delete', extra);
+    const name = toLatin1(this.#transactor.storedKey(key));
     const { reads } = this.#run;
-    this.#run.reserve([name]);
+    this.#run.reserveKeys([name]);
     this.#returnedValues.delete(name);
     const isAbsent = reads.has(name) && reads.get(name) === undefined;
     this.#setWrite(name, isAbsent ? undefined : { kind: 'delete' });
   }
 
   add<T>(queue: Queue<T>, data: T, options: AddOptions = {}): void {
-    const insert = createInsert(this.#kv, 'queue', queue, data, options);
+    const insert = createInsert(this.#transactor, 'queue', queue, data, options);
     // A job with an id uses two keys.
-    this.#run.reserve([], options.id === undefined ? 1 : 2);
+    this.#run.reserveKeys([], options.id === undefined ? 1 : 2);
     this.#run.inserts.push(insert);
   }
 
@@ -109,8 +109,8 @@ export class CallbackContext<V> implements TransactionContext<V> {
       const advice = 'For expected, use the conditional form, kv.transaction().append(...)';
       throw invalidArgument('options', `tx.append takes no options. ${advice}`);
     }
-    const insert = createInsert(this.#kv, 'stream', stream, events, {});
-    this.#run.reserve([], 1);
+    const insert = createInsert(this.#transactor, 'stream', stream, events, {});
+    this.#run.reserveKeys([], 1);
     this.#run.inserts.push(insert);
   }
 
@@ -124,7 +124,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     const name = toLatin1(key);
     const write = this.#run.writes.get(name);
     const current = write === undefined ? await this.#run.read(name) : asPut(write);
-    const original = this.#editor.read(this.#kv.parts.codec, key, current);
+    const original = this.#editor.read(this.#transactor.parts.codec, key, current);
     const returned = { original: original as OriginalValue, write };
     const earlierValues = this.#returnedValues.get(name);
     if (earlierValues === undefined) this.#returnedValues.set(name, [returned]);
@@ -138,7 +138,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
    * value.
    */
   #findReturned(name: string, value: V): ReturnedValue | undefined {
-    const { codec } = this.#kv.parts;
+    const { codec } = this.#transactor.parts;
     // JSON codecs with the same schema are interchangeable. Any other codec matches only itself.
     const format = jsonFormatOf(codec) ?? codec;
     const candidates = this.#returnedValues
@@ -150,7 +150,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
   /** Validates a put's expiry options, and resolves `keepTtl` to the key's current expiry. */
   #resolveLifetime(name: string, options: TransactionPutOptions): TransactionPutOptions {
     const { keepTtl = false } = options;
-    const lifetime = this.#kv.checkLifetime(options);
+    const lifetime = this.#transactor.checkLifetime(options);
     checkFlag('keepTtl', keepTtl);
     if (!keepTtl) return lifetime;
     const { reads, writes } = this.#run;

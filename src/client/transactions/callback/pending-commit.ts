@@ -42,9 +42,9 @@ export class PendingCommit {
   /** The first record that was read for each key. */
   readonly #records = new Map<string, RecordFields | undefined>();
   /** The keys whose records came from `loadSnapshot`. */
-  #snapshot: readonly string[] = [];
+  #snapshotNames: readonly string[] = [];
   /** The keys for which the commit must check that the record in `#records` is still current. */
-  readonly #checks = new Set<string>();
+  readonly #namesToCheck = new Set<string>();
   readonly #writes = new Map<string, ItemWrite>();
   #insertKeyCount = 0;
 
@@ -64,14 +64,14 @@ export class PendingCommit {
   async loadSnapshot(retry: RetryContext, names: readonly string[]): Promise<void> {
     const records = await readSnapshot(retry, names.map(toKeyBytes));
     names.forEach((name, index) => this.#records.set(name, records[index]));
-    this.#snapshot = names;
+    this.#snapshotNames = names;
   }
 
   /**
    * Whether all the reads came from the snapshot, and so are consistent without any further check.
    */
   isFromSnapshot({ reads }: CallbackEffects): boolean {
-    return !this.hasWrites && [...reads.keys()].every((name) => this.#snapshot.includes(name));
+    return !this.hasWrites && [...reads.keys()].every((name) => this.#snapshotNames.includes(name));
   }
 
   /**
@@ -80,7 +80,7 @@ export class PendingCommit {
    */
   matchesReads({ reads }: CallbackEffects): boolean {
     return [...reads].every(
-      ([name, seen]) => this.#hasKey(name) && isSame(seen, this.#valueOf(name)),
+      ([name, readValue]) => this.#hasKey(name) && isSame(readValue, this.#valueOf(name)),
     );
   }
 
@@ -89,9 +89,9 @@ export class PendingCommit {
    * any.
    */
   canFit({ reads, writes, insertKeyCount }: CallbackEffects): boolean {
-    if (!this.hasWrites && this.#checks.size === 0) return true;
+    if (!this.hasWrites && this.#namesToCheck.size === 0) return true;
     const allWrites = new Map([...this.#writes, ...writes]);
-    const names = new Set([...this.#checks, ...reads.keys(), ...allWrites.keys()]);
+    const names = new Set([...this.#namesToCheck, ...reads.keys(), ...allWrites.keys()]);
     let bytes = 0;
     for (const write of allWrites.values()) bytes += asPut(write)?.value.length ?? 0;
     return (
@@ -102,7 +102,7 @@ export class PendingCommit {
 
   /** Adds a run's effects. The caller must have checked {@link matchesReads}. */
   add({ reads, writes, inserts, insertKeyCount }: CallbackEffects): void {
-    for (const name of reads.keys()) if (!this.#writes.has(name)) this.#checks.add(name);
+    for (const name of reads.keys()) if (!this.#writes.has(name)) this.#namesToCheck.add(name);
     for (const [name, write] of writes) this.#writes.set(name, write);
     this.inserts.push(...inserts);
     this.#insertKeyCount += insertKeyCount;
@@ -110,10 +110,10 @@ export class PendingCommit {
 
   /** Returns the check and write of each key, not including those of the inserts. */
   buildItems(): TransactionItem[] {
-    return Array.from(new Set([...this.#checks, ...this.#writes.keys()]), (name) => ({
+    return Array.from(new Set([...this.#namesToCheck, ...this.#writes.keys()]), (name) => ({
       key: toKeyBytes(name),
       // A key that was read must still have that version, or still be absent. Others have no check.
-      expect: this.#checks.has(name)
+      expect: this.#namesToCheck.has(name)
         ? expectVersion(toVersionedValue(unlessTombstone(this.#records.get(name)))?.version)
         : NO_BYTES,
       write: this.#writes.get(name),
@@ -126,7 +126,7 @@ export class PendingCommit {
    */
   async validateReads(
     retry: RetryContext,
-    names: Iterable<string> = this.#checks,
+    names: Iterable<string> = this.#namesToCheck,
   ): Promise<boolean> {
     const plan = retry.nextPlan();
     const isUnchanged = async (name: string) =>

@@ -8,7 +8,7 @@
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
-import type { BatchStrategy, QueuedCall, CallGroup } from '../../ordering/call-group.js';
+import type { GroupStrategy, QueuedCall, CallGroup } from '../../ordering/call-group.js';
 import { CALLBACK_SLICE_MS } from '../../tuning.js';
 import { ClientCommit, type CommitOutcome } from '../commit.js';
 import type { CallbackRun } from './callback-run.js';
@@ -39,20 +39,20 @@ type TransactionGroup = CallGroup<QueuedTransaction, SharedCommitResult>;
  * including the writes of those before it, and its callback runs again if they differ. Then all
  * share one commit, which checks the version of every key that they read.
  */
-export const SHARED_COMMITS: BatchStrategy<QueuedTransaction, SharedCommitResult> = {
+export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult> = {
   isCommit: true,
   // Returns the test of whether one more transaction may join the group. It keeps a running count
   // of the keys, which must stay within the limit for one commit.
-  startBatch(first) {
+  createJoinPredicate(first) {
     const reads = new Set<string>();
-    let otherKeys = 0;
+    let unsharedKeyCount = 0;
     const fits = ({ run }: QueuedTransaction): boolean => {
       for (const name of run.reads.keys()) reads.add(name);
       // Count a write-only key again for every call. It is often computed from a read, such as a
       // sequence number, and so will differ once the callbacks run again.
-      for (const name of run.writes.keys()) if (!run.reads.has(name)) otherKeys++;
-      otherKeys += run.insertKeyCount;
-      return reads.size + otherKeys <= MAX_TRANSACTION_KEYS;
+      for (const name of run.writes.keys()) if (!run.reads.has(name)) unsharedKeyCount++;
+      unsharedKeyCount += run.insertKeyCount;
+      return reads.size + unsharedKeyCount <= MAX_TRANSACTION_KEYS;
     };
     // The first transaction always joins. This call only counts its keys.
     fits(first);
@@ -98,7 +98,7 @@ async function addCalls(
   const untilMs = connection.nowMs() + Math.min(CALLBACK_SLICE_MS, group.first.maxCallbackMs);
   // Only the first call is awaited without a limit, so that a slow callback cannot delay the commit
   // of those before it.
-  const waitFor = ({ ended }: CallbackRun<unknown>): Promise<void> =>
+  const waitForRun = ({ ended }: CallbackRun<unknown>): Promise<void> =>
     added.length === 0
       ? ended
       : new Promise((resolve) => {
@@ -111,10 +111,10 @@ async function addCalls(
   for (const call of group.calls) {
     const { task } = call;
     if (call.hasEnded) continue;
-    if (!task.run.hasEnded) await waitFor(task.run);
+    if (!task.run.hasEnded) await waitForRun(task.run);
     if (task.run.hasEnded && !task.run.failure && !pending.matchesReads(task.run)) {
       task.run = call.scope.runInAsyncScope(() => task.startRun(pending));
-      await waitFor(task.run);
+      await waitForRun(task.run);
     }
     const { run } = task;
     // Fail the call, leave it and the rest for the next group, complete it at once because it only
@@ -146,14 +146,14 @@ async function commit(
   }
   const { connection } = retry;
   const sentMs = connection.nowMs();
-  const outcome = await group.write<CommitOutcome>(
+  const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
     calls.filter(({ task }) => task.run.hasWrites),
     (plan, sink) => new ClientCommit(retry, items, plan, sink),
   );
   // Nothing was sent, because one of the callers has given up. The others are retried.
   if (outcome === undefined) return;
   const contention = Contention.forConnection(connection);
-  const names = [...new Set(calls.flatMap((call) => call.names))];
+  const names = [...new Set(calls.flatMap((call) => call.queueNames))];
   if (outcome.kind === 'committed') {
     for (const call of calls) call.done('done');
     // If other connections compete for these keys, leave a gap for them before the next commit.

@@ -42,11 +42,11 @@ const PLAINTEXT_ROLE: Role = { grant: ADMIN_GRANT, rate: undefined };
  * returns the error that rejects the call, or undefined if it is allowed. The `call` parameter is
  * the call's name in the audit log.
  */
-export class Guard {
+export class AccessGuard {
   /**
    * The caller's role, as looked up in `#cachedRoles`. Both are refreshed when the roles change.
    */
-  #role: Role | undefined;
+  #cachedRole: Role | undefined;
   #cachedRoles: Roles | undefined;
 
   /** `access` is undefined on a node without a TLS identity. */
@@ -131,7 +131,7 @@ export class Guard {
    * which refreshes the cached role.
    */
   checkRate(): KvError | undefined {
-    const rate = this.#role?.rate;
+    const rate = this.#cachedRole?.rate;
     if (rate === undefined || rate.tryAcquire(this.clock.monotonicMs())) return undefined;
     const role = this.caller.principal?.role ?? '';
     this.access?.onRateLimited?.(role);
@@ -159,9 +159,10 @@ export class Guard {
     if (roles !== this.#cachedRoles) {
       this.#cachedRoles = roles;
       // A revocation closes the connection, but calls that were already read may still arrive.
-      this.#role = this.#revocationReason === undefined ? roles?.get(principal.role) : undefined;
+      this.#cachedRole =
+        this.#revocationReason === undefined ? roles?.get(principal.role) : undefined;
     }
-    return this.#role;
+    return this.#cachedRole;
   }
 
   #missingRoleError(call: string): KvError {
