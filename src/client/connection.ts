@@ -226,7 +226,7 @@ export class Connection {
    * Switches to a new writer id, the random part of this connection's versions. A key remembers
    * only the last *serial* request of each writer, which is a write sent while the writer has no
    * other such write of the key in flight. Switching keeps later requests from evicting an outcome
-   * that a caller may still query. See `SERIAL` in core/paxos/dedup-table.ts.
+   * that a caller may still query. See `SERIAL_FLAG` in core/paxos/dedup-table.ts.
    */
   changeWriter(): void {
     this.#versionIssuer?.changeWriter();

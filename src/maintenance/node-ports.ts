@@ -59,7 +59,7 @@ export interface NodeSettings {
   readonly trustFolder?: boolean;
   /**
    * The features that the node supports, which lets the simulation run an earlier release. Default:
-   * {@link KNOWS}.
+   * {@link KNOWN_FEATURES}.
    */
   readonly knows?: readonly string[];
 }

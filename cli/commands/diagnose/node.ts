@@ -68,7 +68,8 @@ export function nodeCommand(): KvCommand {
         ['writes', formatCount(status.writes)],
         ['reads', formatCount(status.reads)],
         ['read repairs', formatCount(status.repairs)],
-        ['hints owed', formatPendingHints(status.hints)],
+        // Scripts find this line of `-o raw` by its label.
+        [format === 'raw' ? 'hints owed' : 'pending hints', formatPendingHints(status.hints)],
         ['hints delivered', formatCount(status.hints.delivered)],
         ['hints dropped', formatCount(status.hints.dropped)],
         ['hash trees', status.repair.treesReady ? 'ready' : 'being rebuilt'],

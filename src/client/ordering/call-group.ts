@@ -380,7 +380,7 @@ export class CallGroup<T = unknown, R = unknown> {
     const affected = this.#writers ?? this.calls;
     const { outcome } = error as Partial<KvError>;
     // Callers may query this outcome. A later request with the same writer id would evict it from
-    // the key's history (`SERIAL` in core/paxos/dedup-table.ts), so switch to a new id.
+    // the key's history (`SERIAL_FLAG` in core/paxos/dedup-table.ts), so switch to a new id.
     if (outcome === 'unknown') this.retry.connection.changeWriter();
     // A caller that stopped waiting may have blocked the write by querying its outcome. The other
     // calls are then retried.

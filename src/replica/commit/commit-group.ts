@@ -34,7 +34,7 @@ export class CommitGroup implements CommittingKeys {
   /** The rejections from {@link decide}, by call index. There are almost never any. */
   #refusalsByIndex: Map<number, ReplicaFailure> | undefined;
 
-  /** `expectedCalls` only sizes the hash table. */
+  /** `calls` is the expected number of calls, and only sizes the hash table. */
   constructor(calls: number) {
     const chainCount = ceilPowerOfTwo(calls);
     for (let i = 0; i < chainCount; i++) this.#chains.push(undefined);
