@@ -30,11 +30,14 @@ const TARGET_REPLICATION = 3;
 const CERTIFICATE_LIFETIME_MS = 3_650 * 86_400_000;
 /** Makes `waitUntilComplete` wait only for the change in progress, if there is one. */
 const ANY_LIST_VERSION = 0;
+/** Makes `fetchProgress` return the current report instead of following a change. */
+const FETCH_ONCE = true;
+const DRY_RUN = true;
 
 /**
- * Starts nodes and adds them in one membership change. A cluster that was created with fewer than
- * three nodes has a replication factor equal to that initial count (`nodeCount`). If it still does,
- * the factor is then raised to three.
+ * Starts nodes and adds them in one membership change. Afterward, it raises the replication factor
+ * to three if the cluster was only too small for that. Such a cluster still has a factor equal to
+ * `nodeCount`, the number of nodes that it was created with.
  */
 export async function addNodes(context: ClusterContext, count: number): Promise<void> {
   const { replication } = await changeWithNewNodes(context, count, (nodes) => ({
@@ -56,8 +59,7 @@ export async function addNodes(context: ClusterContext, count: number): Promise<
  */
 export async function removeNodes(context: ClusterContext, ids: readonly string[]): Promise<void> {
   for (const { id } of selectNodeSpecs(requireState(context), ids)) {
-    // With `true`, this returns the current report instead of following a change.
-    const { members } = await createChangeClient(context).fetchProgress(true);
+    const { members } = await createChangeClient(context).fetchProgress(FETCH_ONCE);
     // A node that is no longer a member needs no change, but its removal may still be in progress.
     if (idsOf(members).includes(id))
       await runMemberChange(context, { kind: 'remove', id, absent: absentIfDown(context, id) });
@@ -128,12 +130,12 @@ async function changeWithNewNodes(
 ): Promise<ChangeProgress> {
   // No node is started until the cluster responds and has no other change in progress.
   await createChangeClient(context).waitUntilComplete(
-    (await createChangeClient(context).fetchProgress(true)).listVersion,
+    (await createChangeClient(context).fetchProgress(FETCH_ONCE)).listVersion,
   );
   const nodes = await startSpares(context, count);
   try {
-    // A dry run. If the cluster rejects the change, the new nodes are deleted again.
-    await createChangeClient(context).begin(buildChange(nodes), true);
+    // If the cluster rejects the change in a dry run, the new nodes are deleted again.
+    await createChangeClient(context).begin(buildChange(nodes), DRY_RUN);
   } catch (error) {
     for (const { id } of nodes) await deleteNode(context, id);
     throw error;

@@ -28,9 +28,13 @@ export interface KeyState {
 }
 
 /**
- * Has one node read all copies of the key, and then queries each replica for its own repair state.
- * A hung replica delays both steps, so they share the timeout: the first gets half of it, and the
- * second gets the remainder if a replica did not respond.
+ * Gathers the copies of a key in two steps:
+ *
+ * 1. One node reads all copies, within half of the timeout.
+ * 2. Each replica is queried for its own repair state.
+ *
+ * A hung replica would delay both steps. So if a replica did not respond in step 1, step 2 gets
+ * only what is left of the timeout.
  */
 export async function gatherCopies(key: Uint8Array, settings: Settings) {
   let deadlineMs = Infinity;

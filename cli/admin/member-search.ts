@@ -68,7 +68,9 @@ export class MemberSearch {
   readonly #calls = new Map<string, Promise<StatusResponse>>();
   /** The results of the calls that have finished, by endpoint. */
   readonly #responses = new Map<string, StatusResponse>();
+  /** Resolves `HEAD_START_MS` after the first node has responded, or all calls have failed. */
   readonly #headStart: Promise<undefined>;
+  /** Resolves after `statusTimeoutMs`, but not until a node has responded or all calls failed. */
   readonly #statusTimeout: Promise<unknown>;
 
   /** `fetchStatus` is called at most once per endpoint. */
@@ -78,8 +80,7 @@ export class MemberSearch {
     private readonly fetchStatus: (endpoint: string) => Promise<StatusResponse>,
   ) {
     const endpoints = [...cluster.members.map(({ address }) => address), ...settings.endpoints];
-    // Starts a status call to every known address. Both timers below also wait for the first
-    // successful response, or for all calls to fail.
+    // Start a status call to every known address.
     const firstReport = firstDefined(
       endpoints.map(async (each) => (await this.#fetchOnce(each)).report),
     );
@@ -98,19 +99,22 @@ export class MemberSearch {
       const viaEndpoints = firstDefined(
         this.settings.endpoints.map((each) => this.#queryMember(each, id)),
       );
+      // The endpoints get the same head start before forwarding is tried.
       await Promise.race([viaEndpoints, this.#headStart]);
-      // Prefer to forward through the member itself, then through a node in contact with it, then
-      // through any node. Forwarding makes sense even at an endpoint where the member has
-      // responded: that may be a load balancer, which picks another node next time.
+      // Choose the node that forwards the call. The first choice is an endpoint at which the member
+      // itself has responded. That endpoint may be a load balancer, which picks another node next
+      // time, so later calls need forwarding too. Next comes a node in contact with the member,
+      // then any node.
       const forwarder =
         this.#findDirectResponse(id) ?? this.#findNodeInContactWith(id) ?? this.#directResponses[0];
       if (isFinished || forwarder === undefined) return viaEndpoints;
       return (await this.#queryMember(`${forwarder.endpoint}/${id}`, id)) ?? viaEndpoints;
     };
     const search = firstDefined([directQuery, tryOtherRoutes()]);
-    // At the timeout, give up (with undefined), unless a node is in contact with the member. In
-    // that case, keep waiting for the search.
-    const afterTimeout = this.#statusTimeout.then(() => this.#findNodeInContactWith(id) && search);
+    // At the timeout, keep waiting for the search only if some node is in contact with the member.
+    const afterTimeout = this.#statusTimeout.then(() =>
+      this.#findNodeInContactWith(id) === undefined ? undefined : search,
+    );
     const found = (await Promise.race([search, afterTimeout])) ?? this.#findDirectResponse(id);
     isFinished = true;
     return { ...(found ?? this.#explainNotFound(member)), id, address, zone };
@@ -180,14 +184,15 @@ export class MemberSearch {
       const reason = `${direct.reason}. ${contactId} does reach it, but nodes before 0.4.0 cannot forward calls`;
       return { ...direct, reason, failure: undefined, isOutOfReach: true };
     }
-    // If no address in the member list works from here, the direct failure means nothing. In that
-    // case, report a responding node's view of the member.
+    // Behind a tunnel, no address in the member list works from this machine, so the direct failure
+    // says nothing about the member. Report a responding node's view of the member instead.
     const addresses = new Map(this.cluster.members.map((each) => [each.id, each.address]));
     const canUseMemberAddresses = this.#directResponses.some(
       (node) => node.endpoint === addresses.get(node.report.nodeId),
     );
     const observer = this.#directResponses[0]?.report;
-    if ((canUseMemberAddresses && address !== NO_ADDRESS) || observer === undefined) return direct;
+    const isDirectFailureMeaningful = canUseMemberAddresses && address !== NO_ADDRESS;
+    if (isDirectFailureMeaningful || observer === undefined) return direct;
     const link = observer.peers.find(({ nodeId }) => nodeId === id);
     const forwardingReason = codeOf(forwarded) === 'UNAVAILABLE' ? forwarded?.reason : undefined;
     const why = link?.reason || forwardingReason || 'no answer';

@@ -43,12 +43,12 @@ export async function withNode<T>(
 }
 
 /**
- * Queries all endpoints concurrently, and returns the most complete response.
+ * Queries all endpoints concurrently, and returns the most complete response. `countMissing` says
+ * how much a response lacks, such as the number of peers that its node cannot reach.
  *
  * A node that is cut off from the others may respond first, and knows less than they do. But
- * waiting for all responses would also wait for hung nodes. So a response for which `countMissing`
- * is 0 is returned at once. After any other, better ones have {@link BETTER_RESPONSE_WAIT_MS} to
- * arrive.
+ * waiting for all responses would also wait for hung nodes. So a complete response is returned at
+ * once. An incomplete one waits up to {@link BETTER_RESPONSE_WAIT_MS} for a better one.
  */
 export function queryMostComplete<T>(
   settings: Settings,
@@ -106,9 +106,9 @@ function countUnreachablePeers({ peers, members }: NodeStatusReport): number {
 }
 
 /**
- * Fetches the member list and cluster settings. A process that runs on an outdated data folder is
- * refused by the cluster, and reports `NO_ADDRESS` for members. The response with the fewest such
- * placeholders is therefore preferred.
+ * Fetches the member list and cluster settings. An endpoint may lead to a node with an outdated
+ * data folder, which the cluster refuses. Such a node lists members with the placeholder
+ * `NO_ADDRESS`. So the response with the fewest placeholders is preferred.
  */
 export function describeCluster(settings: Settings): Promise<Welcome> {
   return queryMostComplete(
@@ -119,9 +119,10 @@ export function describeCluster(settings: Settings): Promise<Welcome> {
 }
 
 /**
- * Finds a route to each of these members, and calls `use` for each as soon as its search ends. If
- * the search failed, `found.report` is undefined and `found.reason` says why. Handshakes are slow
- * under load, so `node` reuses the connection on which the member responded.
+ * Calls `use` for each of these members, as soon as kvctl has reached it, either directly or
+ * through another node. `found` has the member's status. If the member was not reached,
+ * `found.report` is undefined and `found.reason` says why. Handshakes are slow under load, so
+ * `node` reuses the connection on which the member responded.
  */
 export async function withMembers<T>(
   settings: Settings,
@@ -179,7 +180,8 @@ export async function fetchClusterStatus(
       const report = await node.status();
       // A node gets a new random `writer` id at each start. If it has restarted between the calls,
       // its counters were reset, so the first status is dropped.
-      const beforeField = between && first.writer === report.writer && { before: first };
+      const isSameProcess = first.writer === report.writer;
+      const beforeField = between && isSameProcess ? { before: first } : {};
       return { ...found, report, ...beforeField, roundTripMs: performance.now() - sentAtMs };
     } catch (error) {
       return { ...found, ...toFailedResponse(endpoint, error) };
@@ -189,8 +191,9 @@ export async function fetchClusterStatus(
 }
 
 /**
- * Fetches the status of a node, given by id or `HOST:PORT`. In the result, `through` is the address
- * that was called if the member's own was not used. Throws if the node does not respond.
+ * Fetches the status of a node, given by id or `HOST:PORT`. Throws if the node does not respond. In
+ * the result, `address` is the node's address in the member list. `through` is set if kvctl reached
+ * a node given by id by way of a different address.
  */
 export async function fetchNodeStatus(name: string, settings: Settings) {
   if (name.includes(':')) {
@@ -208,16 +211,16 @@ export async function fetchNodeStatus(name: string, settings: Settings) {
   const through = endpoint === address ? undefined : endpoint.replace(/\/.*/, '');
   if (report !== undefined) return { endpoint: address, address, through, status: report };
   if (failure instanceof KvError) throw failure;
-  const advice = isOutOfReach && { advice: OUT_OF_REACH_ADVICE };
-  throw new KvError('UNAVAILABLE', `${name} cannot be reached: ${reason}`, { ...advice });
+  const details = isOutOfReach ? { advice: OUT_OF_REACH_ADVICE } : {};
+  throw new KvError('UNAVAILABLE', `${name} cannot be reached: ${reason}`, details);
 }
 
 const OUT_OF_REACH_ADVICE =
   'The cluster can reach the node, but kvctl cannot. Add a reachable address for it to --endpoints, run kvctl on the same network as the nodes, or upgrade them.';
 
 /**
- * Returns `advice`, unless the unresponsive nodes are healthy and only this machine cannot reach
- * them.
+ * Returns the advice to show for unresponsive nodes. If the cluster can reach all of them and only
+ * kvctl cannot, the advice says so. Otherwise it is `advice`.
  */
 export function chooseUnresponsiveAdvice(nodes: readonly NodeReport[], advice: string): string {
   const unresponsive = nodes.filter(({ report }) => report === undefined);
@@ -228,7 +231,7 @@ export function chooseUnresponsiveAdvice(nodes: readonly NodeReport[], advice: s
 
 /**
  * Builds a table column from a field of each node's report. A missing value is shown as a dash.
- * Passing `formatFigure` makes it a right-aligned, numeric column.
+ * Passing `formatNumber` makes it a right-aligned, numeric column.
  */
 export function reportColumn<T>(
   title: string,

@@ -32,6 +32,7 @@ export function splitReason(reason: string): { what: string; step: string | unde
  * rescue`, the forced removal of lost members.
  */
 export function appendRescueAdvice(advice: string, status: ClusterStatus): string {
+  // The nodes that neither kvctl nor any other node can reach.
   const unresponsive = idsOf(
     status.nodes.filter(
       ({ id, report }) => !report && listNodesInContactWith(status, id).length === 0,
@@ -62,7 +63,8 @@ export function isStaleCopy({ report }: ObservedMember): boolean {
  * member's address.
  */
 export function reporterAddressOf(node: ObservedMember): string {
-  // No member forwards to a copy that it refuses, so the endpoint is the copy's own.
+  // kvctl can reach a node through another member, but no member forwards to a stale copy. The
+  // endpoint that kvctl dialed is therefore the copy's own address.
   return isStaleCopy(node) ? stripForwardTarget(node.endpoint) : node.address;
 }
 
@@ -77,10 +79,11 @@ export function checkStaleCopies(status: ClusterStatus): Finding[] {
   const respondedToKvctl = status.nodes.filter(isStaleCopy).map((node) => {
     const { id, address } = node;
     const finding = buildStaleCopyFinding(id, reporterAddressOf(node));
-    // Without a member address that differs from the copy's, there is no original to point to.
-    const nextStep = [NO_ADDRESS, reporterAddressOf(node)].includes(address)
-      ? 'For a staging cluster, give every copy --members with the new addresses.'
-      : `Then start ${id} at ${address} with its data folder on that machine, unless it is already running.`;
+    // If the member list has another address for this id, the real member belongs there.
+    const hasOtherAddress = address !== NO_ADDRESS && address !== reporterAddressOf(node);
+    const nextStep = hasOtherAddress
+      ? `Then start ${id} at ${address} with its data folder on that machine, unless it is already running.`
+      : 'For a staging cluster, give every copy --members with the new addresses.';
     return { ...finding, fails: true, advice: `${finding.advice} ${nextStep}` };
   });
   // If both sources report the same copy, the later finding, which has more advice, wins.

@@ -49,11 +49,14 @@ export async function fetchSlowRequests(
   // replica to respond or, if the request failed, those that did not respond.
   const addRelatedActivity = (request: LoggedRequest & { through: string }): SlowRequestRow => {
     const { through, waitedFor, tookMs } = request;
+    // Each node logs times by its own clock. `toClusterTime` makes them comparable.
     const startedAtMs = toClusterTime(status, through, request.atMs);
     const msSinceStart = (node: string, atMs: number) =>
       toClusterTime(status, node, atMs) - startedAtMs;
-    // A commit is related if its disk sync began and ended during the request. The slowest is used.
-    const commits = (request.operation === 'put' ? waitedFor : []).flatMap((node) =>
+    // Only a put waits for a group commit, a batch of writes that share one disk sync. A commit is
+    // related if its sync began and ended during the request. Each node's slowest comes first.
+    const committingNodes = request.operation === 'put' ? waitedFor : [];
+    const commits = committingNodes.flatMap((node) =>
       (responses.get(node)?.commits ?? [])
         .filter((commit) => {
           const endedMs = msSinceStart(node, commit.atMs + commit.tookMs);
@@ -72,7 +75,7 @@ export async function fetchSlowRequests(
   };
   const rows = [...responses]
     .flatMap(([through, lists]) =>
-      lists[failed ? 'failed' : 'slow'].map((one) => ({ ...one, through })),
+      lists[failed ? 'failed' : 'slow'].map((request) => ({ ...request, through })),
     )
     .filter(
       ({ through, waitedFor }) =>
@@ -81,6 +84,7 @@ export async function fetchSlowRequests(
     .sort((a, b) => (failed ? b.atMs - a.atMs : b.tookMs - a.tookMs))
     .slice(0, limit)
     .map(addRelatedActivity);
+  // `checkHotKeys` is a rule of `kvctl doctor`. It reads each node's `slow` response.
   const nodes = status.nodes.map((node) => ({ ...node, slow: responses.get(node.id) }));
   return {
     rows,

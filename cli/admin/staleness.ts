@@ -13,8 +13,8 @@ const LEVELS = ['ONE', 'QUORUM', 'ALL', 'LINEARIZABLE'] as const;
 /** The delays between a write and its read, which trials cycle through. */
 export const DELAYS_MS = [0, 1, 10, 100];
 /**
- * Trials take turns, so that they run one at a time. A turn ends after this long at the latest, so
- * that a slow trial cannot hold up the others.
+ * Trials run one at a time. After this long the next trial starts anyway, so that a slow trial
+ * cannot hold up the others.
  */
 const MAX_TURN_MS = 10;
 const ERROR_BACKOFF_MS = 50;
@@ -25,9 +25,11 @@ const VALUE = Buffer.from('probe');
 const FATAL_CODES = new Set(['FORBIDDEN', 'UNAUTHENTICATED', 'INVALID_ARGUMENT']);
 
 /**
- * The key and the measurements for one combination of write level and read level. `overlaps` says
- * whether their quorums must intersect, and `after` counts all reads and stale reads for each
- * delay.
+ * The key and the measurements for one combination of write level and read level.
+ *
+ * - `overlaps`: whether every read quorum shares a replica with every write quorum.
+ * - `after`: for each delay in `DELAYS_MS`, how many reads were made that long after their write,
+ *   and how many of those reads were stale.
  */
 interface PairState extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'after'> {
   readonly key: Uint8Array;
@@ -39,13 +41,17 @@ interface PairState extends Pick<LevelPair, 'write' | 'read' | 'overlaps' | 'aft
 
 /**
  * Measures how often a read misses an acknowledged write (t-visibility, Bailis et al. 2012), for
- * `kvctl bench --staleness` and the web console. A trial writes a key, waits, reads it and compares
- * the versions.
+ * `kvctl bench --staleness` and the web console.
+ *
+ * 1. `run` starts one `#measure` loop for each pair of write level and read level. Each pair has
+ *    its own key.
+ * 2. The loops take turns (`#takeTurn`), so that they do not slow each other down.
+ * 3. In its turn, a loop runs one trial (`#runTrial`): it writes the key, waits, reads the key and
+ *    compares the versions. It reads only once, because a read may trigger read repair.
+ * 4. When the time is up, each loop deletes its key.
  *
  * The SDK would send the read to the same node as the write, and see nothing stale. So each request
- * goes through a random replica, as if writer and reader were different programs. A read may
- * trigger read repair, so each write is read only once. Each pair of levels has one key, and one
- * request in flight.
+ * goes through a random replica, as if writer and reader were different programs.
  */
 export class StalenessProbe {
   readonly #pairs: readonly PairState[];
@@ -88,7 +94,7 @@ export class StalenessProbe {
     return Math.min((performance.now() - this.#startedAtMs) / (this.seconds * 1_000), 1);
   }
 
-  /** Measures, and then deletes its keys. Rejects if it may not write them. */
+  /** Measures, and then deletes the keys. Rejects on an error that no retry can fix. */
   async run(): Promise<void> {
     const outcomes = await Promise.allSettled(this.#pairs.map((pair) => this.#measure(pair)));
     for (const client of this.#clients.values()) client.close();
@@ -129,8 +135,7 @@ export class StalenessProbe {
   }
 
   /**
-   * Waits for the previous trial, and returns a function that lets the next one start. Concurrent
-   * trials would measure how long they wait for each other.
+   * Waits until the previous trial has ended its turn. Returns the function that ends this turn.
    */
   async #takeTurn(): Promise<() => void> {
     const previousTurnEnded = this.#lastTurnEnded;
@@ -141,10 +146,7 @@ export class StalenessProbe {
     return endTurn;
   }
 
-  /**
-   * Runs one trial. Calls `onLongWait` before a long delay, during which another trial can use the
-   * nodes.
-   */
+  /** Runs one trial. Ends its turn early if the delay is long, so that another trial can run. */
   async #runTrial(pair: PairState, round: number, onLongWait: () => void): Promise<void> {
     const { key, endpoints } = pair;
     const delayStats = pair.after[round % pair.after.length] as PairState['after'][number];

@@ -1,7 +1,9 @@
 // Summarizes the state of a rolling upgrade, for `kvctl cluster status` and the web console. Each
-// node reports lists of features: `knows` (its release supports them), `needs` (a release must
-// support them to open the node's data, which rules out a downgrade) and `pending` (they wait for
-// `kvctl cluster finalize`).
+// node reports three lists of features:
+//
+// - `knows`: Its release supports them.
+// - `needs`: Its data requires them, which rules out a downgrade to a release without them.
+// - `pending`: They are not enabled until `kvctl cluster finalize`.
 
 import { listMissing, NO_FEATURES } from '../../src/core/cluster/features.js';
 import type { NodeReport } from './node-reports.js';
@@ -34,13 +36,13 @@ export function describeUpgrade(nodes: readonly Member[]): string[] {
     unresponsive.length === 0 ? '' : ` when ${joinIds(unresponsive)} can be reached`;
   if (olderNodes.length > 0) {
     const lacking = listMissing(commonFeatures, allFeatures).join(', ');
-    // Some node's data already needs a feature that the older release lacks.
-    const noDowngradeText =
-      listMissing(commonFeatures, needs).length > 0 ? ' A downgrade is no longer possible.' : '';
+    const dataNeedsNewRelease = listMissing(commonFeatures, needs).length > 0;
+    const noDowngradeText = dataNeedsNewRelease ? ' A downgrade is no longer possible.' : '';
     lines.push(
       `Upgrade: waiting for the new release on ${joinIds(olderNodes)} (for ${lacking}).${noDowngradeText}`,
     );
   } else if (needs.some((name) => pending.includes(name))) {
+    // A feature is required on one node, and still pending on another.
     lines.push(
       `Upgrade: partly finalized, so a downgrade is no longer possible. Run \`kvctl cluster finalize\`${conditionText}.`,
     );

@@ -19,9 +19,14 @@ export class CsvRows implements LineRecordParser {
   }
 
   /**
-   * Returns a record (`value` and `json`), `nothing` for a line without a record, or `open` if a
-   * quoted cell continues on the next line. A `problem` rejects the whole row. A `fault` rejects
-   * only the row's first line, and the caller parses the other lines again.
+   * Parses the next line of the file. Returns one of:
+   *
+   * - `{ value, json }`: the record that ends on this line.
+   * - `'nothing'`: the line is blank, is the header, or is above the header.
+   * - `'open'`: a quoted cell continues on the next line.
+   * - `{ problem }`: the row has the wrong number of cells. All its lines are rejected.
+   * - `{ fault }`: a quote is not closed properly. Only the row's first line is rejected. The later
+   *   lines may be rows of their own, so the caller parses them again.
    */
   parseLine({ number, text, lineBreak }: TextLine): LineParseResult {
     if (this.#header === undefined) {
@@ -47,13 +52,14 @@ export class CsvRows implements LineRecordParser {
     return buildRecord(header, row.cells);
   }
 
-  /** Discards the incomplete row, and returns what is wrong with it, to follow "line N". */
+  /** Discards the incomplete row. Returns the end of an error message that begins "line N". */
   discardPending(): string {
     this.#pendingRow = undefined;
     if (this.#header === undefined) this.#headerSearch.discardPending();
     return 'is not CSV: a quoted cell has no closing quote';
   }
 
+  /** Called at the end of the input. Throws if the file has text, but no header. */
   end(): void {
     if (this.#header === undefined) this.#headerSearch.end();
   }
@@ -61,7 +67,8 @@ export class CsvRows implements LineRecordParser {
 
 /**
  * The prototype of all records. With `Object.prototype`, a column named `__proto__` would set the
- * record's prototype. Records with a null prototype would be three times slower.
+ * record's prototype. So records inherit from this empty object. Giving the records themselves a
+ * null prototype would also work, but is three times slower.
  */
 const EMPTY_PROTOTYPE = Object.create(null) as object;
 

@@ -58,33 +58,35 @@ export async function* readForeignExport(
       );
     return;
   }
-  // An etcd export wraps its array of keys in an object. Match and skip the text before the array,
-  // stream its elements, and let the splitter check the text after it (the tail). Latin-1 has one
-  // character per byte, so the lengths of the matches are byte counts.
+  // Otherwise this is an etcd export, which wraps its array of keys in an object. Skip the text
+  // before the array, and stream the array's elements. Latin-1 has one character per byte, so the
+  // lengths of the matches are byte counts.
   const [header = ''] = ETCD_START.exec(toLatin1(start)) ?? [];
   const rest = toLatin1(start).slice(header.length);
   const arrayPrefix = ETCD_KEYS.exec(rest)?.[0];
-  if (header === '' || (arrayPrefix === undefined && !ETCD_TAIL.test(rest.replace(/\s/g, '')))) {
+  // For a range without keys, etcdctl prints no array, so the tail follows the header.
+  const isEmptyExport = arrayPrefix === undefined && ETCD_TAIL.test(rest.replace(/\s/g, ''));
+  if (header === '' || (arrayPrefix === undefined && !isEmptyExport)) {
     throw new UnreadableInputError(
       'the input does not look like output of etcdctl',
       "Export with: etcdctl get '' --prefix -w json",
     );
   }
-  // For a range without keys, etcdctl prints only the header.
   if (arrayPrefix === undefined) return;
+  // The splitter checks the text after the array against `ETCD_TAIL`, and keeps it in `tail`.
   const splitter = new ArraySplitter({ isDecoded, tail: ETCD_TAIL });
-  // `etcd-keys` accepts an export without values, so it starts as if one had been seen.
-  let hasValue = store === 'etcd-keys';
-  // etcdctl omits empty values, and with --keys-only it omits all values. Importing the latter as
-  // empty values would lose data. Records are therefore buffered until one has a value, and the
-  // import is rejected if the input ends or the buffer fills first.
+  // etcdctl omits empty values, and with --keys-only it omits all values. Importing a --keys-only
+  // export would store every key with an empty value. Records are therefore buffered until one has
+  // a value, and the import is rejected if the input ends or the buffer fills first. `etcd-keys`
+  // skips this check.
+  let mayYield = store === 'etcd-keys';
   let buffered: InputRecord[] = [];
   const arrayChunks = skipBytes(header.length + arrayPrefix.length, chunks);
   for await (const records of readArray(arrayChunks, splitter)) {
-    hasValue ||= anyHasField(records, 'value');
+    mayYield ||= anyHasField(records, 'value');
     buffered.push(...records.map(convertEtcdRecord));
-    if (!hasValue && buffered.length <= MAX_BUFFERED_KEYS) continue;
-    if (!hasValue) throw noValuesError();
+    if (!mayYield && buffered.length <= MAX_BUFFERED_KEYS) continue;
+    if (!mayYield) throw noValuesError();
     yield buffered;
     buffered = [];
   }

@@ -36,9 +36,12 @@ export type LineParseResult =
    * line.
    */
   | { readonly value: unknown; readonly json: string; readonly rest?: string }
-  /** The record ends on this line, and all of its lines are rejected. */
+  /** The record is invalid, but its end is known: this line. All of its lines are rejected. */
   | { readonly problem: string }
-  /** Only the record's first line is rejected. The lines after it may be separate records. */
+  /**
+   * A syntax error makes the record's end unknown. Only its first line is rejected, and the later
+   * lines are parsed again.
+   */
   | { readonly fault: string };
 
 /**
@@ -108,8 +111,8 @@ export class RecordAssembler {
   #processLine(line: TextLine, records: InputRecord[]): void {
     // The first line of the current record. It is this line if no record is incomplete.
     const firstLine = this.#pendingLines[0] ?? line;
-    // The line is too long or is not UTF-8. If it continues a record, that record is rejected
-    // first, and this line is rejected when it is parsed again.
+    // `line.problem` is set if the line is too long or is not UTF-8. If the line continues a
+    // record, that record is rejected now, and the line is rejected when it is parsed again.
     if (line.problem !== undefined) {
       const fault = firstLine === line ? line.problem : this.parser.discardPending();
       this.#pendingLines.push(line);
@@ -118,15 +121,20 @@ export class RecordAssembler {
     }
     const result = this.parser.parseLine(line);
     if (result === 'nothing') return;
-    if (result === 'open' || 'fault' in result) {
+    if (result === 'open') {
       this.#pendingLines.push(line);
-      if (result !== 'open') this.#rejectFirstLine(result.fault, records);
-      else if (line.endByte - firstLine.endByte > this.maxBytes) {
+      if (line.endByte - firstLine.endByte > this.maxBytes) {
         const fault = `${this.parser.discardPending()}; it does not end within ${this.maxBytes} bytes`;
         this.#rejectFirstLine(fault, records);
       }
       return;
     }
+    if ('fault' in result) {
+      this.#pendingLines.push(line);
+      this.#rejectFirstLine(result.fault, records);
+      return;
+    }
+    // The record ends on this line.
     const { endByte } = line;
     if ('problem' in result) {
       const text = [...this.#pendingLines, line]

@@ -12,7 +12,7 @@ const WRAP_INDENT = '  ';
 
 export interface ListColumn<T> extends Column<T> {
   /** The content of the cell, as the lines to print if the table is too wide. */
-  items?(row: T): readonly string[];
+  readonly items?: (row: T) => readonly string[];
 }
 
 /**

@@ -22,8 +22,15 @@ const WAIT_STATUS = '${^CHILD_ERROR_NATIVE}';
  * - `ended WAIT_STATUS HAD_TERMINAL`: the command exited with this waitpid status. HAD_TERMINAL is 1 if
  *   it was in the foreground.
  *
- * In the script, `$own` is kvctl's process group, and `has(GROUP)` tests whether a group is in the
- * foreground. `kill(SIGNAL, 0)` signals kvctl's process group, which includes the script itself.
+ * The script forks the command, and then loops, waiting for the command to stop or exit. If the
+ * command stopped, the script stops kvctl too, unless the command was in the background and kvctl
+ * is in the foreground, as after `fg`. It later continues the command. Names in the script:
+ *
+ * - `$own`: kvctl's process group. `$pid` is both the command's process and its group.
+ * - `has(GROUP)`: whether that group has the terminal, that is, is in the foreground.
+ * - `$had`: whether the command had the terminal when it stopped or exited.
+ * - `kill(SIGNAL, 0)`: signals kvctl's process group, which includes the script itself.
+ * - `select(undef, undef, undef, 0.1)`: sleeps for 0.1 seconds.
  */
 export const TERMINAL_JOB_SCRIPT = String.raw`
 use strict;

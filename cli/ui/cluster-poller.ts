@@ -24,7 +24,7 @@ const DESCRIBE_INTERVAL_MS = 10_000;
 const HISTORY_MS = 180_000;
 /** If the last result is older than this, no page is polling any more. */
 const MAX_RESULT_AGE_MS = 5 * POLL_INTERVAL_MS;
-/** How long `poll` reuses a result. Is below the interval, so that a page's next poll is fresh. */
+/** How long `poll` reuses a result. It is below the interval, so a page's next poll is fresh. */
 const REUSE_RESULT_MS = 0.8 * POLL_INTERVAL_MS;
 
 /** The result of one poll, plus what is derived from earlier polls. */
@@ -45,6 +45,11 @@ type NodeResponse = StatusResponse &
 /**
  * Polls the status of all members for the web console's server. It has no timer: it polls only when
  * a page requests data, and all open pages share the results.
+ *
+ * 1. `poll` returns the last result if that is fresh, and otherwise runs `#pollMembers`.
+ * 2. `#pollMembers` calls `#queryNode` for each member in the newest known member list.
+ * 3. If the responses reveal a newer member list, it also queries the members of that list.
+ * 4. It compares the replicas' partition digests, and adds a sample to the charts' history.
  */
 export class ClusterPoller {
   #lastResult: PollResult | undefined;
@@ -76,9 +81,10 @@ export class ClusterPoller {
     const last = this.#lastResult;
     if (last && !this.#isInvalidated && performance.now() - last.atMs < REUSE_RESULT_MS)
       return last;
-    return (this.#pollInFlight ??= this.#pollMembers().finally(
-      () => (this.#pollInFlight = undefined),
-    ));
+    this.#pollInFlight ??= this.#pollMembers().finally(() => {
+      this.#pollInFlight = undefined;
+    });
+    return this.#pollInFlight;
   }
 
   /** Makes the next `poll` query the nodes again. Called after the user has changed something. */
@@ -94,9 +100,9 @@ export class ClusterPoller {
     if (previous === undefined) this.#lastResponses.clear();
     const initialCluster = this.#newestMemberList() ?? (await describeCluster(this.settings));
     const queried = new Map<string, Promise<NodeResponse>>();
-    // Gets the status of every member in `cluster`, a node's description of the cluster.
-    // `MemberSearch` tries the member's own address, then --endpoints, then forwarding through
-    // another node. `queried` ensures that this poll calls each endpoint only once.
+    // Gets the status of every member in `cluster`. `MemberSearch` tries the member's own address,
+    // then --endpoints, then forwarding through another node. Each endpoint is called only once per
+    // poll.
     const queryMembers = (cluster: Welcome) => {
       const search = new MemberSearch(cluster, this.settings, (endpoint) => {
         const response = queried.get(endpoint) ?? this.#queryNode(endpoint);
@@ -124,13 +130,15 @@ export class ClusterPoller {
     const sample = computeSample(status, partitions);
     const history =
       this.#lastResult?.history.filter((old) => old.atMs > sample.atMs - HISTORY_MS) ?? [];
-    return (this.#lastResult = { ...status, atMs, partitions, history: [...history, sample] });
+    this.#lastResult = { ...status, atMs, partitions, history: [...history, sample] };
+    return this.#lastResult;
   }
 
   /**
-   * Returns the cluster description with the highest member list version. Descriptions of another
-   * cluster count only if no node of this one responded. If there is none, returns the description
-   * that the previous poll used, or undefined before the first poll.
+   * Returns the cluster description with the highest member list version. An endpoint may now
+   * belong to another cluster, so descriptions of the cluster that was polled last take precedence.
+   * Without any description, returns the one that the previous poll used. Returns undefined during
+   * the first poll.
    */
   #newestMemberList(): Welcome | undefined {
     const last = this.#lastResult?.cluster;
@@ -183,10 +191,11 @@ export class ClusterPoller {
         const isSameMemberList =
           before?.clusterIdentity === report.clusterIdentity &&
           before.memberChange?.listVersion === report.memberChange?.listVersion;
-        if (isSameMemberList && nowMs - (lastResponse?.describedAtMs ?? 0) < DESCRIBE_INTERVAL_MS)
-          return response;
-        // `slow` returns the slow requests and hot keys. Only an admin may call it, and the
-        // overview can do without it, so a failure is ignored.
+        const descriptionAgeMs = nowMs - (lastResponse?.describedAtMs ?? 0);
+        if (isSameMemberList && descriptionAgeMs < DESCRIBE_INTERVAL_MS) return response;
+        // `slow` returns the slow requests and hot keys. It is called only if the node's previous
+        // report had load statistics. Only an admin may call it, and the overview can do without
+        // it, so a failure is ignored.
         const [welcome, slow] = await Promise.all([
           node.describe(),
           lastResponse?.report?.load && node.slow().catch(() => undefined),
@@ -201,8 +210,8 @@ export class ClusterPoller {
 
 /**
  * Returns the member with the given id. If `id` is empty, returns the serving candidate that is
- * connected to the most other nodes. The page names nodes only by id, so it cannot make the console
- * connect anywhere else.
+ * connected to the most other nodes. The page passes an id and never an address, so it cannot make
+ * the console connect to a host outside the cluster.
  */
 export function chooseNode(
   { nodes }: ClusterStatus,

@@ -17,9 +17,9 @@ import { decodeKeyText } from './key-text.js';
 import { reaches } from '../admin/peers.js';
 
 /**
- * How long a node may wait for replicas across a network partition. A node that has not noticed the
- * partition yet would otherwise wait until the call's deadline. A short deadline would have the
- * same effect, but would fail on a busy machine. Nodes before 0.3.0 ignore this limit.
+ * How long a node may wait for replicas across a network partition. Without this limit, a node that
+ * has not noticed the partition yet would wait until the call's deadline. Shortening the deadline
+ * instead would make the call fail on a busy machine. Nodes before 0.3.0 ignore this limit.
  */
 const PARTITIONED_WAIT_MS = 500;
 /**
@@ -29,9 +29,9 @@ const PARTITIONED_WAIT_MS = 500;
 const MAX_BYTES_PER_MS = 500;
 
 /**
- * Returns the record that each replica stores. During a network partition no node sees all copies,
- * but the console may reach both sides. It therefore queries directly those replicas that the
- * chosen node cannot reach.
+ * Returns the record that each replica stores. One replica, the coordinator, collects them all.
+ * During a network partition it cannot reach every replica, but the console may reach both sides.
+ * So the console also queries the disconnected replicas directly, and merges the results.
  */
 export async function fetchCopies(
   poller: ClusterPoller,
@@ -61,7 +61,8 @@ export async function fetchCopies(
       hasReportedCopy(copy) ? copy : (directCopies.find(({ node }) => node === copy.node) ?? copy),
     )
     .sort((a, b) => a.node.localeCompare(b.node));
-  // The coordinator chose its winner without the directly fetched copies, so choose again.
+  // The winner is the copy that a read would return. The coordinator chose it without the directly
+  // fetched copies, so choose again.
   const report = {
     ...coordinatorReport,
     replicas: copies,
@@ -76,6 +77,7 @@ export async function fetchCopies(
       node: copy.node,
       holds: classifyCopy(copy),
       reason: copy.reason,
+      // `winner` lists the nodes that have the winning copy, separated by commas.
       wins: report.winner.split(',').includes(copy.node),
       version: copy.version && toVersionParts(copy.version),
       expiresAtMs: copy.expiresAtMs,

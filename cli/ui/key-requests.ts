@@ -29,7 +29,10 @@ const PREVIEW_CHARACTERS = 200;
 type SendResult = Pick<RequestResult, 'version' | 'preview' | 'isShadowed' | 'failure'> & {
   readonly receipt?: Receipt | undefined;
 };
-/** Sends a request to a node. `nowMs` returns the current time on that node's clock. */
+/**
+ * The request itself, which `sendTraced` runs on a connected node. `nowMs` returns the current time
+ * on that node's clock.
+ */
 type Send<T> = (node: UnaryClient, options: UnaryWriteOptions, nowMs: () => number) => Promise<T>;
 
 export function getKey(poller: ClusterPoller, target: KeyTarget): Promise<RequestResult> {
@@ -74,10 +77,12 @@ export function deleteKey(
 }
 
 /**
- * Writes unless the key has changed since the user saw it. Only LINEARIZABLE can compare and write
- * atomically. At the other levels, every reachable replica is read just before the write. If those
- * are not a majority, they may all have missed a write, so the key is also read at the request's
- * level.
+ * Writes unless the key has changed since the user loaded it (`input.seen`).
+ *
+ * 1. Read the key from every reachable replica, and refuse if any of them has a newer version.
+ * 2. At LINEARIZABLE, make the write conditional. No other level can compare and write atomically.
+ * 3. At the other levels, fewer than a majority may have responded in step 1, and they may all have
+ *    missed a write. In that case, also read the key at the request's level before writing.
  */
 async function writeIfUnchanged(
   poller: ClusterPoller,
@@ -104,8 +109,8 @@ async function writeIfUnchanged(
     'Nothing was written. Check its current value.',
   );
   if (copies.some(isNewerThanSeen)) throw conflict;
-  // The condition for a LINEARIZABLE write. If the value has expired since the user saw it,
-  // replicas report the same version but `found: false`. The write must then expect an absent key.
+  // Build the condition for step 2. A value that has expired keeps its version, but replicas report
+  // `found: false`. The write must then expect an absent key.
   const seenValueStillExists =
     input.seen.found && !copies.some((each) => hasSeenVersion(each) && !each.found);
   const expect: UnaryWriteOptions['expect'] =
@@ -159,7 +164,8 @@ async function sendTraced(
       });
     const tookMs = performance.now() - startedAtMs;
     // Only an admin may read traces, and older nodes have none. The receipt then lacks the times.
-    const { spans = [] } = (receipt && (await node.trace(traceId).catch(() => undefined))) ?? {};
+    const trace = receipt && (await node.trace(traceId).catch(() => undefined));
+    const spans = trace?.spans ?? [];
     return {
       ...result,
       operation,

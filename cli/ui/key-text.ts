@@ -5,6 +5,7 @@
 
 import type { KeyText } from './api.js';
 
+/** Matches a `KeyText`: letters, digits and `_.~/:-` stand for themselves, and `%hh` for a byte. */
 export const KEY_TEXT_PATTERN = /^(?:[\w.~/:-]|%[\dA-Fa-f]{2})*$/;
 
 export function encodeKeyText(bytes: Uint8Array): KeyText {
@@ -25,10 +26,21 @@ export function decodeKeyText(text: KeyText): Uint8Array {
   return Uint8Array.from(parts.flat());
 }
 
-/** Matches a percent-encoded UTF-8 character of 2, 3 or 4 bytes, a literal `\xff`, or one byte. */
+/**
+ * Matches the encoded form of one unit of display text. The alternatives are, in order:
+ *
+ * - A UTF-8 character of 2, 3 or 4 bytes. Its first byte is c0-df, e0-ef or f0-ff, and the others
+ *   are 80-bf.
+ * - Text that looks like an escape, such as `\xff`. `%5c` is the backslash.
+ * - Any other encoded byte.
+ */
 const ENCODED_CHARACTER =
   /%[cd].%[89ab].|%e.(?:%[89ab].){2}|%f.(?:%[89ab].){3}|%5cx[\dA-Fa-f]{2}|%../g;
-/** Characters that are invisible, look like a space, or change the direction of the text. */
+/**
+ * Matches a character that is invisible, looks like a space, or changes the direction of the text.
+ * The lookahead exempts the ordinary space, and the variation selectors that emoji use. U+2800 is
+ * the blank Braille pattern.
+ */
 const INVISIBLE =
   /(?! |\p{Variation_Selector})[\p{Cc}\p{Z}\p{Default_Ignorable_Code_Point}\u2800]/u;
 /** Spaces that a user would miss: repeated ones, and those at either end of a path segment. */

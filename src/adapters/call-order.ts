@@ -1,5 +1,10 @@
 // Keeps the calls of a library adapter (keyv, unstorage, express-session) in order for each key,
-// even if the application does not await them.
+// even if the application does not await them. A call on some keys takes these steps:
+//
+// 1. `#deleteAheadOfClear` deletes the keys now, if a running `clear` covers them.
+// 2. `#runInOrder` waits for the earlier calls in each key's queue, and then runs the call.
+// 3. Meanwhile, the call is the new end of those queues, so later calls wait for it.
+// 4. `#trackWrite` remembers a write until it finishes, so that scans and clears can wait for it.
 
 import { deletePrefix } from '../client/bulk/prefixes.js';
 import type { Connection } from '../client/connection.js';
@@ -12,9 +17,9 @@ interface KeyQueue {
   /** Resolves when none of these calls blocks a new call any longer. */
   readonly unblocked: Promise<void>;
   /**
-   * Set if the latest multi-step writes all belong to one `group`, a label for writes that may run
-   * concurrently. A new write of that group waits only for `waitsFor`, which is the promise that
-   * those writes waited for.
+   * Set if the latest multi-step writes all have the same `group`, a label for writes that may run
+   * concurrently. For example, take a call A, and then writes B and C of one group. `waitsFor` is
+   * then A's promise, so C waits for A but not for B.
    */
   readonly concurrent:
     { readonly group: string; readonly waitsFor: Promise<void> | undefined } | undefined;
@@ -44,8 +49,8 @@ const callsByConnection = new WeakMap<Connection, SharedCalls>();
 
 type Call<T> = () => Promise<T>;
 
-/** A 'read' or 'write' is a single SDK call. A 'change' is a write that takes several SDK calls. */
-type CallOrderKind = 'read' | 'write' | 'change';
+/** A 'read' or 'write' is a single SDK call. A 'multi-step' write takes several SDK calls. */
+type CallOrderKind = 'read' | 'write' | 'multi-step';
 
 /**
  * Makes an adapter's calls take effect in the order in which they were made.
@@ -89,7 +94,7 @@ export class CallOrder {
    * Runs a write that takes several steps. Writes in the same `group` do not wait for each other.
    */
   multiStepWrite<T>(keys: readonly string[], call: Call<T>, group?: string): Promise<T> {
-    return this.#trackWrite(this.#begin(keys, call, 'change', group));
+    return this.#trackWrite(this.#begin(keys, call, 'multi-step', group));
   }
 
   /** Runs a scan after all earlier writes have finished, so that it sees them. */
@@ -162,26 +167,29 @@ export class CallOrder {
     const fullKeys = keys.map((key) => this.#prefix + key);
     const blockers = fullKeys.flatMap((fullKey) => blockerOf(queues.get(fullKey), group) ?? []);
     // A single SDK call that has nothing to wait for needs no queue entry.
-    if (blockers.length === 0 && kind !== 'change') return call();
+    if (blockers.length === 0 && kind !== 'multi-step') return call();
     const earlierDone = blockers.length === 0 ? undefined : Promise.all(blockers);
     const result = earlierDone === undefined ? call() : earlierDone.then(this.#withDeadline(call));
     // A multi-step write blocks later calls until it finishes. A single SDK call blocks them only
     // until it starts, because the SDK orders it from then on.
     const stopsBlocking = whenSettled(
-      kind === 'change' ? result : (earlierDone as Promise<unknown>),
+      kind === 'multi-step' ? result : (earlierDone as Promise<unknown>),
     );
     for (const fullKey of fullKeys) {
       const previousQueue = queues.get(fullKey);
       const unblocked = stopsBlocking.then(() => previousQueue?.unblocked);
       const concurrent =
         group === undefined ? undefined : { group, waitsFor: blockerOf(previousQueue, group) };
+      // A read does not end a run of concurrent writes, so it keeps the previous group.
       const queue = {
         unblocked,
         concurrent: kind === 'read' ? previousQueue?.concurrent : concurrent,
       };
       queues.set(fullKey, queue);
       // Remove the entry once it blocks nothing, unless a later call has replaced it.
-      void unblocked.then(() => queues.get(fullKey) === queue && queues.delete(fullKey));
+      void unblocked.then(() => {
+        if (queues.get(fullKey) === queue) queues.delete(fullKey);
+      });
     }
     return result;
   }

@@ -39,12 +39,16 @@ interface SessionData {
 }
 
 /**
- * A session is stored slightly longer than its cookie is valid. This "margin" is `MARGIN_FRACTION`
- * of the cookie's lifetime, but at most `MAX_MARGIN_MS`. For example, the session of a 10-minute
- * cookie is stored for 12 seconds more. Each request extends the cookie, but during those 12
- * seconds the stored session still outlasts it, so `touch` need not write.
+ * A session is stored slightly longer than its cookie is valid, so that most calls of `touch` need
+ * not write. This *margin* is `MARGIN_FRACTION` of the cookie's lifetime, but at most
+ * `MAX_MARGIN_MS`.
+ *
+ * For example, the session of a 10-minute cookie is stored for 10 minutes and 12 seconds. A request
+ * 5 seconds later extends the cookie by 5 seconds. The stored session still outlasts the cookie, so
+ * nothing is written.
  */
-const [MARGIN_FRACTION, MAX_MARGIN_MS] = [0.02, 60_000];
+const MARGIN_FRACTION = 0.02;
+const MAX_MARGIN_MS = 60_000;
 
 type Callback = (error: unknown, result?: unknown) => void;
 
@@ -55,6 +59,7 @@ export function quorateStore<Store extends object>(
   options: SessionStoreOptions = {},
 ): Store {
   checkKv(kv);
+  // Reports misspelled options.
   reportUnknown(
     kv,
     'quorateStore',
@@ -94,9 +99,9 @@ export function quorateStore<Store extends object>(
       if (found === undefined) return;
       // How long the stored session outlasts the cookie. It is negative if the session ends first.
       const outlastsCookieByMs = (found.expiresAtMs ?? Infinity) - cookieExpiresAtMs;
-      // Skip the write if the stored session outlasts the cookie, but only slightly. Up to twice
-      // the margin is allowed, because another request may have renewed the session since this one
-      // started.
+      // The write can be skipped if the stored session outlasts the cookie, but only slightly. The
+      // limit is two margins rather than one, because a later request may already have renewed the
+      // session.
       const isExpiryCloseEnough =
         outlastsCookieByMs >= 0 && outlastsCookieByMs <= 2 * storageMarginMs;
       if (isExpiryCloseEnough && hasSameCookie(found.value, renewed)) return;
@@ -104,9 +109,10 @@ export function quorateStore<Store extends object>(
       // it. `atomic` is a read-modify-write, which here leaves a deleted session deleted.
       return sessions.atomic(id, (current) => current && { ...current, ...renewed }, ttlOption);
     };
-    // A web page makes many requests at once. Touches with the same `group` run concurrently
-    // instead of in order. They share a group if their cookies are equal, and their remaining times
-    // round to the same multiple of the margin.
+    // A web page makes many requests at once, and their touches would queue behind each other.
+    // Touches with the same `group` string run concurrently instead. The string is the same if they
+    // would store about the same thing: an equal cookie, and a remaining time that rounds to the
+    // same number of margins.
     const group = JSON.stringify([
       withoutExpiry(renewed.cookie),
       Math.round(cookieRemainingMs / storageMarginMs),
@@ -140,8 +146,7 @@ export function quorateStore<Store extends object>(
  * `ttlOption` is undefined if the session has expired and must be deleted.
  */
 function computeLifetime(data: SessionData, defaultMs: number) {
-  // The types are checked below because all three fields are `false` after `cookie.expires =
-  // false`.
+  // After `cookie.expires = false`, all three fields are `false`. So their types are checked below.
   const { maxAge, originalMaxAge, expires } = data?.cookie ?? {};
   let [cookieRemainingMs, cookieLifetimeMs] = [maxAge, originalMaxAge].map((ms) =>
     typeof ms === 'number' ? ms : undefined,
@@ -167,8 +172,12 @@ function computeLifetime(data: SessionData, defaultMs: number) {
   };
 }
 
-/** Returns whether two sessions' cookies are equal apart from their remaining time. */
-function hasSameCookie(current: SessionData, { cookie = current.cookie }: SessionData): boolean {
+/**
+ * Whether storing `update` would change only the cookie's remaining time. An update without a
+ * cookie changes nothing.
+ */
+function hasSameCookie(current: SessionData, update: SessionData): boolean {
+  const { cookie = current.cookie } = update;
   return isDeepStrictEqual(withoutExpiry(current.cookie), withoutExpiry(cookie));
 }
 

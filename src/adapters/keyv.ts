@@ -1,4 +1,12 @@
 // The storage adapter for the keyv caching library, versions 4 to 6.
+//
+// Keyv 6 does not use `clear` to clear a namespace. It iterates over the keys, and then awaits one
+// delete after another, which would be slow. The adapter speeds that up:
+//
+// 1. `iterator` suspects a clear if keyv reads none of the values, and remembers the keys.
+// 2. `#expectDeletes` registers a handler for the key that keyv should delete next.
+// 3. `delete` calls that handler, which usually resolves before the delete has finished. Many
+//    deletes are then in flight at once.
 
 import { DEFAULT_PAGE_SIZE } from '../client/bulk/scan.js';
 import { bytesCodec } from '../client/codec.js';
@@ -59,10 +67,11 @@ export class KeyvQuorate {
   }
 
   /**
-   * A getter with a side effect, which detects keyv 6: no other version reads this property. It
-   * then adds `setMany` and `deleteMany`, which must be hidden from keyv 5 because that version
-   * expects different results from them. `hasMany` is not added, because keyv 6 would then stop
-   * prefixing keys with its namespace, and Keyv instances could not share an adapter.
+   * Detects keyv 6, the only version that reads this property. As a side effect, the getter adds
+   * `setMany` and `deleteMany`. Keyv 5 must not see them, because it expects different results.
+   *
+   * `hasMany` is left out on purpose. With it, keyv 6 would stop prefixing keys with its namespace,
+   * and Keyv instances could not share an adapter.
    */
   get capabilities(): undefined {
     this.#isKeyv6 = true;
@@ -105,7 +114,8 @@ export class KeyvQuorate {
       await bytes.delete(key);
       return existed;
     };
-    // Each reader of an expired key deletes it. Naming a group lets these deletes run concurrently.
+    // Every keyv call that reads an expired key deletes it. Writes in one group, here 'delete', do
+    // not wait for each other.
     return order.multiStepWrite([key], deleteKey, 'delete');
   }
 
@@ -116,24 +126,23 @@ export class KeyvQuorate {
   async *iterator<T>(namespace?: string): AsyncGenerator<[string, Awaited<T>], void> {
     const { values, order } = this.#namespaceViews();
     const prefix = this.#isKeyv6 && namespace !== this.namespace ? namespace : undefined;
-    // Keyv 6 clears a namespace by iterating over its keys without reading any value, and then
-    // deleting them one by one. `keysToClear` collects the keys for as long as this iteration looks
-    // like such a clear. Each value is yielded through a getter, and reading one shows that it is
-    // an ordinary iteration, so the getter sets `keysToClear` to undefined.
+    // The keys seen so far. Undefined if this iteration is known not to be a keyv 6 clear.
     let keysToClear: string[] | undefined = prefix ? [] : undefined;
     const entries = await order.scan(async () => values.scan({ prefix }));
     for await (const entry of entries) {
       const { keyText } = entry;
       if (keyText.startsWith(`${prefix}::`)) keysToClear?.push(keyText);
+      if (keysToClear === undefined) {
+        yield [keyText, entry.value as Awaited<T>];
+        continue;
+      }
+      // Yield the value through a getter. If keyv reads the value, this is an ordinary iteration.
       const get = (): unknown => {
         keysToClear = undefined;
         return entry.value;
       };
-      const pair = [keyText, keysToClear === undefined ? entry.value : undefined] as [
-        string,
-        Awaited<T>,
-      ];
-      yield keysToClear === undefined ? pair : Object.defineProperty(pair, 1, { get });
+      const pair = [keyText, undefined] as [string, Awaited<T>];
+      yield Object.defineProperty(pair, 1, { get });
     }
     if (keysToClear !== undefined) this.#expectDeletes(keysToClear.toReversed(), []);
   }
@@ -147,11 +156,9 @@ export class KeyvQuorate {
   }
 
   /**
-   * Speeds up a keyv 6 `clear`, which awaits each key's delete before it requests the next.
-   * Registers a handler for the delete of the next key, which is the last of `reversedKeys`. The
-   * handler starts the delete, registers the following key, and resolves immediately, so that many
-   * deletes are sent together. Only every `DEFAULT_PAGE_SIZE`th delete, and the final one, waits
-   * for those in flight. No key is deleted before keyv requests it.
+   * Registers the handler for the next delete of a keyv 6 clear. The next key is the last of
+   * `reversedKeys`. The handler starts that delete, and registers the following key. No key is
+   * deleted before keyv requests it.
    */
   #expectDeletes(reversedKeys: string[], inFlight: Promise<unknown>[]): void {
     const key = reversedKeys.pop();
@@ -159,9 +166,9 @@ export class KeyvQuorate {
     this.#nextToClear.set(key, async () => {
       const { bytes, order } = this.#namespaceViews();
       this.#nextToClear.delete(key);
-      const count = inFlight.push(order.write([key], () => bytes.delete(key)));
-      if (count === DEFAULT_PAGE_SIZE || reversedKeys.length === 0)
-        await Promise.all(inFlight.splice(0));
+      inFlight.push(order.write([key], () => bytes.delete(key)));
+      const isBatchComplete = inFlight.length === DEFAULT_PAGE_SIZE || reversedKeys.length === 0;
+      if (isBatchComplete) await Promise.all(inFlight.splice(0));
       this.#expectDeletes(reversedKeys, inFlight);
     });
   }

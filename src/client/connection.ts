@@ -48,9 +48,12 @@ const CLOSE_GRACE_MS = 5_000;
  * The state shared by every Kv that comes from one `connect()`: the links to the nodes, the clock
  * that generates write versions, the retry budget, and the requests in flight.
  *
- * The connection dials its endpoints on first use. A node completes the handshake with a `Welcome`,
- * which reports the cluster's time, limits and members. Until the first one arrives, requests wait
- * as they do when all nodes are down.
+ * 1. The first `checkOpen` or `waitUntilConnected` dials the endpoints.
+ * 2. A node completes the handshake with a `Welcome`, which reports the cluster's time, limits and
+ *    members. `#onOpen` handles it. Until then, requests wait as they do when all nodes are down.
+ * 3. A Kv calls `stamp` for the version of a write, and passes each request to `start`.
+ * 4. `#onPingInterval` pings the nodes, and keeps the estimate of the cluster's time current.
+ * 5. `close` lets the pending calls finish, and closes the links.
  */
 export class Connection {
   /** The known nodes and their health. It chooses the node for each request. */
@@ -83,7 +86,7 @@ export class Connection {
   readonly timers: Timers;
   /** A monotonic clock that also counts the time for which the machine slept, for leases. */
   readonly sleepClock: SleepClock;
-  /** The lock and election leases whose keys are being watched (locks/lease.ts). */
+  /** The lock and election leases whose keys are being watched, to limit their number. */
   readonly watchedLeases = new Set<object>();
   /**
    * Timers for response timeouts. They fire late after an event loop stall, so do not use them for
@@ -159,6 +162,7 @@ export class Connection {
         if (error === undefined) resolve();
         else reject(error);
       };
+      // `linkToSignal` makes the signal call this object's `abort`.
       const caller = {
         abort: (cause: unknown) =>
           stop(new KvError('CANCELLED', 'The caller canceled the connection attempt.', { cause })),
@@ -168,8 +172,9 @@ export class Connection {
         stop(new KvError(this.unreachableCode(), message));
       };
       const checkState = (): void => {
-        const refusal = this.#hasConnected ? undefined : this.#findPermanentError();
-        if (this.#hasConnected || refusal !== undefined) stop(refusal);
+        if (this.#hasConnected) return stop();
+        const refusal = this.#findPermanentError();
+        if (refusal !== undefined) stop(refusal);
       };
       const cancelTimer =
         timeoutMs === undefined ? undefined : this.deadlines.after(timeoutMs, giveUp);
@@ -182,10 +187,11 @@ export class Connection {
   }
 
   /**
-   * Runs an application call that needs several requests, its *steps*, or rejects if the connection
-   * is closing. `close` waits for the call. Its requests must use a Kv from `allowWhileClosing`, or
-   * they would be rejected as new calls during the close. `isStep` means that this call is itself
-   * part of an earlier one.
+   * Runs `steps`, an application call that needs several requests, and makes `close` wait for it.
+   * Rejects if the connection is closing, as {@link checkOpen} describes.
+   *
+   * `steps` must send its requests through a Kv from `allowWhileClosing`. Otherwise, they would be
+   * rejected as new calls during the close.
    */
   async call<T>(steps: () => Promise<T>, isStep = false): Promise<T> {
     this.checkOpen(isStep);
@@ -215,18 +221,20 @@ export class Connection {
    * except those too far in the future for a healthy node to accept.
    */
   stamp(): Version {
-    const version = (this.#versionIssuer ??=
-      this.#createVersionIssuer(DEFAULT_MAX_DRIFT_MS)).next();
+    // Before the first handshake, the cluster's drift limit is unknown.
+    this.#versionIssuer ??= this.#createVersionIssuer(DEFAULT_MAX_DRIFT_MS);
+    const version = this.#versionIssuer.next();
     if (version === undefined)
       throw new KvError('INTERNAL', 'The clock cannot issue another version.');
     return version;
   }
 
   /**
-   * Switches to a new writer id, the random part of this connection's versions. A key remembers
-   * only the last *serial* request of each writer, which is a write sent while the writer has no
-   * other such write of the key in flight. Switching keeps later requests from evicting an outcome
-   * that a caller may still query. See `SERIAL_FLAG` in core/paxos/dedup-table.ts.
+   * Switches to a new writer id, the random part of this connection's versions.
+   *
+   * A caller may query the outcome of a write that timed out. But for writes that are sent one at a
+   * time, a key remembers only the last outcome of each writer id. Under a new id, later writes
+   * cannot evict that outcome. See `SERIAL_FLAG` in core/paxos/dedup-table.ts.
    */
   changeWriter(): void {
     this.#versionIssuer?.changeWriter();
@@ -247,15 +255,16 @@ export class Connection {
   }
 
   /**
-   * Returns the error code to report when no node can be reached. It is UNAVAILABLE unless at least
-   * half of the nodes refuse this client, because a refusal is not retryable and ends watches. A
-   * minority may just have a bad certificate or clock while the others restart.
+   * Returns the error code to report when no node can be reached. If at least half of the nodes
+   * refuse this client, it is the code of their refusal. Otherwise, it is UNAVAILABLE.
    *
-   * NOT_SUPPORTED (HTTP 404) from a proxy that worked earlier does not count as a refusal: the
-   * proxy is being redeployed, which is an outage.
+   * A refusal is not retryable and ends watches, so a minority must not cause one. That minority
+   * may just have a bad certificate or clock while the other nodes restart.
    */
   unreachableCode(): ErrorCode {
     const { nodes } = this.map;
+    // NOT_SUPPORTED (HTTP 404) from a proxy that worked earlier is an outage, not a refusal: the
+    // proxy is being redeployed.
     const refused = nodes.filter(
       (node) => isRefused(node) && !(this.#hasConnected && node.failure?.code === 'NOT_SUPPORTED'),
     );
@@ -276,9 +285,9 @@ export class Connection {
   }
 
   /**
-   * Throws UNAVAILABLE if the connection is closing. `isStep` means that the request is part of a
-   * call that started earlier, so it is rejected only once the connection is fully closed. Every
-   * call passes through here, so this is also where the first call dials the endpoints.
+   * Throws UNAVAILABLE if the connection is closing. A request that continues an earlier call is
+   * rejected only once the connection is fully closed. Every call passes through here, so this is
+   * also where the first call dials the endpoints.
    */
   checkOpen(isStep = false): void {
     if (isStep ? this.#isClosed : this.closingSignal.aborted) throw closedError();
@@ -313,7 +322,10 @@ export class Connection {
     });
   }
 
-  /** Resolves when the permit is granted or refused, at `untilMs`, or when `signal` is aborted. */
+  /**
+   * Waits for a permit, which is a slot in a concurrency limit such as `commits`. Resolves when the
+   * permit is granted or refused, at `untilMs`, or when `signal` is aborted.
+   */
   async waitForPermit(permit: Permit, untilMs: number, signal: AbortSignal): Promise<void> {
     const decided = new AbortController();
     permit.onDecided = () => decided.abort(permit);
@@ -345,8 +357,8 @@ export class Connection {
   }
 
   /**
-   * Releases locks, lets earlier calls finish for up to `CLOSE_GRACE_MS`, cancels the rest,
-   * and closes the links.
+   * Aborts `closingSignal`, which makes the locks release themselves. Then lets earlier calls
+   * finish for up to `CLOSE_GRACE_MS`, cancels the rest, and closes the links.
    */
   close(): Promise<void> {
     if (this.#closing === undefined) {
@@ -382,6 +394,7 @@ export class Connection {
   #findPermanentError(): KvError | undefined {
     if (this.#isClosed) return closedError();
     const { nodes, refused } = this.map;
+    // `refused` lists the endpoints that are ignored for their cluster or protocol version.
     if (refused[0] !== undefined && nodes.length === 0)
       return new KvError(refused[0].code, refused[0].message, { node: refused[0].endpoint });
     if (nodes.length === 0 || !nodes.every(isRefused)) return undefined;

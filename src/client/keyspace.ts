@@ -117,9 +117,13 @@ type UpdateAll = (current: unknown[]) => readonly unknown[];
  * Keyspace is a view of the keys under one prefix, with one codec and one set of default options.
  * Many views share a connection.
  *
- * A typical method validates its options, merges them with the defaults into a *plan*, encodes the
- * key and value, and starts a request on the connection. The request reports to a result sink under
- * an index, which is its position in a batch, or 0 for a single request.
+ * A typical method, such as `put`:
+ *
+ * 1. Checks the names of its options (`checkOptions`).
+ * 2. Merges the options with the defaults into a *plan*, the settings of one request.
+ * 3. Encodes the key and value, and starts a request on the connection.
+ * 4. Returns the promise of a *sink*, the object to which the request reports its result. The
+ *    request also passes an index to the sink: its position in a batch, or 0 if it is alone.
  *
  * A parameter named `extra` exists only to warn JavaScript callers who pass options to a method
  * that takes none.
@@ -133,7 +137,8 @@ export class Keyspace<V> implements Kv<V> {
   /** The default plan of `cas`, `atomic` and counters, which are always LINEARIZABLE. */
   readonly #linearizablePlan: RequestPlan;
   /**
-   * Runs multi-key operations. Its `parts` are this view's connection, prefix, codec and defaults.
+   * Runs multi-key operations. Its field `parts` bundles this view's connection, prefix, codec and
+   * defaults, and is also passed to helpers.
    */
   readonly #transactor: Transactor<V>;
   /** Turn a stored record into the result of `get` and of `getEntry`, respectively. */
@@ -213,7 +218,7 @@ export class Keyspace<V> implements Kv<V> {
       createOperation: (key, sink, index) =>
         new ClientGet(this.#connection, key, itemPlan, this.#valueReader, sink, index),
     }).run();
-    throwFirstFailure(outcome, 'keys', false);
+    throwFirstFailure(outcome, 'keys', /* writes */ false);
     return outcome.results as (V | undefined)[];
   }
 
@@ -245,7 +250,7 @@ export class Keyspace<V> implements Kv<V> {
       createOperation: ([key, value], sink, index) =>
         new ClientWrite(this.#connection, key, value, itemPlan, sink, index),
     }).run();
-    throwFirstFailure(outcome, 'entries', true);
+    throwFirstFailure(outcome, 'entries', /* writes */ true);
     return outcome.results as Written[];
   }
 
@@ -366,8 +371,9 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   /**
-   * Returns a view whose requests count as steps of a call that is already running, so they are
-   * still accepted while the connection closes.
+   * Returns a view whose requests are accepted even while the connection closes. `close` waits for
+   * calls that are already running, and such a call needs this view for its remaining requests (its
+   * *steps*).
    */
   [ALLOW_WHILE_CLOSING](): Keyspace<V> {
     const { read, write } = this.#profile;
@@ -400,6 +406,7 @@ export class Keyspace<V> implements Kv<V> {
     const { timeoutMs, signal, ttlMs } = options;
     const plan = this.#buildPlan(this.#linearizablePlan, { timeoutMs, signal, ttlMs });
     const stored = this.storedKey(key);
+    // `trackTask` makes `close` wait for the whole update, even between its requests.
     return this.#connection.window.trackTask(() =>
       updateAtomically(this.#transactor.parts, stored, update, options, plan),
     );
@@ -435,6 +442,8 @@ export class Keyspace<V> implements Kv<V> {
 
   counter(key: Key, extra?: unknown): Counter {
     reportExtra(this.#connection, 'counter', extra);
+    // `storedKey` validates the key. The counter's view adds the prefix again, so it is removed
+    // here.
     const unprefixedKey = this.storedKey(key).subarray(this.#prefix.length);
     const buildPlan = (options: AtomicOptions) => this.#buildPlan(this.#linearizablePlan, options);
     return createCounter(this.withCodec(counterCodec), unprefixedKey, buildPlan);
@@ -453,7 +462,7 @@ export class Keyspace<V> implements Kv<V> {
   async count(prefix: Key, options: PrefixOptions = {}): Promise<number> {
     checkOptions(this.#connection, 'count', KNOWN_OPTIONS.prefix, options);
     return this.#runMultiStep((kv) =>
-      countPrefix((range) => kv.#scan(range, true), this.#prefix, prefix, options),
+      countPrefix((range) => kv.#scan(range, /* countOnly */ true), this.#prefix, prefix, options),
     );
   }
 
@@ -564,7 +573,7 @@ export class Keyspace<V> implements Kv<V> {
     return applyDefaults(this.#profile, defaults);
   }
 
-  /** Creates the namespace and other dependencies of one queue, stream or CRDT (`merging…`). */
+  /** Creates the namespace and other dependencies of a *pattern*: a queue, stream or CRDT. */
   #createPatternContext(kind: string, name: string, profile = this.#profile): PatternContext {
     const patternPrefix = buildPatternPrefix(kind, name);
     const { level, zone, timeoutMs } = profile.write;
@@ -574,7 +583,8 @@ export class Keyspace<V> implements Kv<V> {
       jsonCodec,
       profile,
     );
-    // Writes under one id may be combined, so the id includes their options.
+    // Writes under one id may be combined. The id includes the options, so that only writes with
+    // equal options are combined.
     const id = `${Buffer.from(this.#prefix).toString()}${patternPrefix}${level} ${timeoutMs} ${zone}`;
     return { kv, id, timeoutMs, connection: this.#connection };
   }
@@ -634,8 +644,8 @@ export class Keyspace<V> implements Kv<V> {
   }
 
   /**
-   * Returns the stored key for a request that is about to start. To preserve call order, it first
-   * starts the items of earlier batches that have the same key.
+   * Returns the stored key for a request that is about to start. An earlier batch may still have
+   * unsent items for the same key. They are started first, to preserve call order.
    */
   #prepareKey(key: Key): Uint8Array {
     const bytes = this.storedKey(key);

@@ -25,6 +25,7 @@ const warned = getSharedGlobal('lossyJsonWarnings', new Set<string>());
 const NO_PATH: JsonPath = [];
 
 interface CheckedCodec<V> extends Codec<V> {
+  /** The codec's schema, or `true` for JSON without a schema. */
   readonly [READS_JSON]?: JsonFormat | undefined;
 }
 
@@ -34,8 +35,7 @@ interface CheckedCodec<V> extends Codec<V> {
  * because `strict` is an option of the connection.
  */
 export function withLossCheck<V>(codec: Codec<V>, strict: boolean): Codec<V> {
-  // JSON codecs are recognized by marker symbols on their methods: `WRITES_JSON` on `encode`, and
-  // `READS_JSON` on `decode`. The latter holds the codec's *format*: its schema, or `true`.
+  // Only a JSON codec has the marker symbol `WRITES_JSON` on its `encode` method.
   if (!(WRITES_JSON in Reflect.get(codec, 'encode'))) return codec;
   const checked: CheckedCodec<V> = {
     name: codec.name,
@@ -46,6 +46,7 @@ export function withLossCheck<V>(codec: Codec<V>, strict: boolean): Codec<V> {
       return bytes;
     },
     decode: (bytes) => codec.decode(bytes),
+    // A JSON codec keeps its schema on `decode`. Copy the schema for `jsonFormatOf`.
     [READS_JSON]: Reflect.get(Reflect.get(codec, 'decode'), READS_JSON) as JsonFormat | undefined,
   };
   return checked;
@@ -81,9 +82,9 @@ export function formatPath(path: JsonPath): string {
 function report(problem: string, strict: boolean): void {
   if (strict) throw invalidArgument('value', problem);
   // Paths that differ only in digits, such as array indexes, share one warning.
-  const kind = problem.replaceAll(/\d+/g, '');
-  if (warned.has(kind) || warned.size === MAX_WARNINGS) return;
-  warned.add(kind);
+  const warningKey = problem.replaceAll(/\d+/g, '');
+  if (warned.has(warningKey) || warned.size === MAX_WARNINGS) return;
+  warned.add(warningKey);
   process.emitWarning(problem, {
     type: 'QuorateWarning',
     code: 'QUORATE_LOSSY_JSON',
@@ -118,7 +119,7 @@ function findLossInChildren(value: object): Loss | undefined {
       // `JSON.stringify` omits these values from an object, but turns them into null in an array.
       const isNull = item === undefined || typeof item === 'function' || typeof item === 'symbol';
       const loss = isNull
-        ? createLoss(item ? `a ${typeof item}` : 'undefined')
+        ? createLoss(item === undefined ? 'undefined' : `a ${typeof item}`)
         : findLoss(item, index);
       if (loss !== undefined) return { ...loss, path: [index, ...loss.path] };
     }
@@ -130,8 +131,10 @@ function findLossInChildren(value: object): Loss | undefined {
   }
   for (const name in value) {
     const part = (value as Record<string, unknown>)[name];
+    // Skip the most common fields, which are never lost.
     if (typeof part === 'string' || Number.isFinite(part)) continue;
-    const loss = Object.hasOwn(value, name) && findLoss(part, name);
+    if (!Object.hasOwn(value, name)) continue;
+    const loss = findLoss(part, name);
     if (loss) return { ...loss, path: [name, ...loss.path] };
   }
   return undefined;
@@ -140,8 +143,10 @@ function findLossInChildren(value: object): Loss | undefined {
 /** Whether `value` is a built-in object whose content is not in its fields, such as a Set. */
 export function hidesContent(value: object): boolean {
   const tag = tagOf(value);
+  // JSON writes these types in full: ordinary objects, and boxed primitives.
   if (tag === 'Object' || tag === 'Number' || tag === 'String' || tag === 'Boolean') return false;
-  // An object with another built-in type and no fields, such as a Map, would be written as `{}`.
+  // An error loses its message, and a typed array its type. Any other object without fields, such
+  // as a Map, would be written as `{}`.
   return tag === 'Error' || ArrayBuffer.isView(value) || Object.keys(value).length === 0;
 }
 

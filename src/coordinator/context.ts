@@ -61,18 +61,18 @@ export interface CoordinatorOptions extends PeerStateOptions {
   readonly incarnations?: IncarnationChanges;
   /**
    * Tells whether transactions may be used yet. A node of an earlier release could overwrite an
-   * intent, so they stay disabled until all nodes have been upgraded. If unset, they are disabled.
+   * intent, so transactions stay disabled until all nodes have been upgraded. Default: disabled.
    *
-   * - `own.final` lists the features that are enabled ("finalized") on this node.
-   * - `isNew` is true if the node started with an empty data folder. A new cluster enables its
-   *   features by itself, so a disabled feature is then only a temporary error.
+   * - `report.final` lists the features that are enabled ("finalized") on this node.
+   * - `isNew` is true if the node started with an empty data folder. A new cluster soon enables its
+   *   features by itself.
    */
   readonly features?: Pick<NodeFeatures, 'report' | 'isNew'>;
   /** Returns the features that a member's release supports. By default, they are unknown. */
   readonly knownBy?: NodeFeatures['featuresSupportedBy'];
   /**
-   * For the key of a distributed lock: `peek` returns how long its record on the local replica has
-   * been unchanged. Clients use that age to tell whether the lock's lease has run out.
+   * `peek` returns how long the local record of a distributed lock has been unchanged. Clients use
+   * that age to tell whether the lock's lease has run out.
    */
   readonly lockAges?: Pick<LockAges, 'peek'>;
   /**
@@ -102,9 +102,9 @@ export interface CoordinatorContext extends Omit<CoordinatorOptions, 'inFlight'>
   readonly counters: CoordinatorCounters;
   /** Returns the replicas of each partition under the current placement. */
   readonly routes: () => RouteTable;
-  /** Where a read or write continues if it cannot complete without a Paxos round. */
+  /** Takes over a read or write that cannot complete without a Paxos round. */
   readonly rounds: PaxosFallback;
-  /** Where a request continues if a transaction has locked its key. */
+  /** Takes over a request whose key a transaction has locked. */
   readonly intents: IntentHandler;
 }
 
@@ -126,8 +126,8 @@ export interface IntentWaiter {
   /** When the request was first blocked, on the monotonic clock. */
   readonly blockedAtMs: number;
   /**
-   * Set if the request is itself a transaction. It gives that transaction's age, because an older
-   * transaction aborts a younger one instead of waiting.
+   * Set if the blocked request is itself a transaction. The fields rank the two transactions by
+   * age: the older one aborts the younger one instead of waiting.
    */
   readonly ownIntent?: Pick<Intent, 'startedWallMs' | 'decisionKey'> | undefined;
   /** How long a slow commit currently takes, judging by the round trips to a majority. */
@@ -153,9 +153,9 @@ export interface IntentHandler {
 export interface PaxosFallback {
   read(target: RequestTarget): void;
   /**
-   * `outcome` says whether the attempt without Paxos may have taken effect. `ballotMustExceed` is
-   * set if that attempt found a record whose version lies in the future because of a faulty clock.
-   * It is that version, encoded.
+   * `outcome` says whether the attempt without Paxos may have taken effect. If that attempt found a
+   * record that a faulty clock has dated in the future, `ballotMustExceed` is the record's encoded
+   * version.
    */
   write(target: RequestTarget, outcome: Outcome, ballotMustExceed?: Uint8Array): void;
 }

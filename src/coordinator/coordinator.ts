@@ -62,17 +62,19 @@ export class NodeCoordinator implements Coordinator {
       options.timers,
       options.inFlight ?? DEFAULT_IN_FLIGHT,
     );
-    // Rounds and transactions need the context, and the context needs them.
+    // The context is built in two steps. `#rounds` and `transactions` are created from the
+    // incomplete context, and are then added to it.
     const context = {
       ...options,
+      // Tracks which replicas have lost their data. By default, no replica ever does.
       incarnations: options.incarnations ?? { version: 0, changedAt: () => 0 },
       inFlight,
       hedging: new HedgePolicy(),
       counters: createCounters(inFlight),
       routes: () => this.#router.routes(),
-      // Issues a version (a "stamp") from the node's clock, unless the node is quarantined because
-      // that clock is wrong. One stamp from a faulty clock would keep all later versions of the
-      // node too high.
+      // Issues a version (a "stamp") from the node's clock. A node whose clock is wrong is
+      // quarantined and issues none, because a single stamp from the future would keep all later
+      // versions of the node too high.
       stamp: () =>
         options.isQuarantined() ? Promise.reject(this.#createQuarantineError()) : options.stamp(),
     } as CoordinatorContext;
@@ -181,12 +183,11 @@ export class NodeCoordinator implements Coordinator {
 
   /**
    * Completes an abandoned Paxos round or transaction on a key, by running a round that changes
-   * nothing. Afterwards the replicas of the key are equal, and none holds a promise above its
-   * record.
+   * nothing. Afterwards the key's replicas hold the same record, and no promise is left open.
    *
    * `localPromise` is the encoded ballot that the local replica has promised. The new ballot must
-   * exceed it. Otherwise a majority of the other replicas could complete the round, and the local
-   * promise would remain.
+   * be higher. With a lower ballot, the other replicas could complete the round by themselves, and
+   * the local promise would stay open.
    */
   async settle(
     key: Uint8Array,
@@ -267,12 +268,13 @@ export class NodeCoordinator implements Coordinator {
       context.counters.driftRefusals++;
       return driftError;
     }
-    // A write with a time to live is also rejected if its timestamp is so old that much of that
-    // time has passed.
+    // A time to live counts from the version's timestamp. Reject the write if that timestamp is so
+    // old that the value would lose much of its time to live.
     const lagError = checkLag(operation, wallMs - version.wallMs, context.maxDriftMs);
     if (lagError !== undefined) return lagError;
     const target = resolveTarget(operation, keyHash, context.routes());
     if (target instanceof KvError) return target;
+    // Deletes are allowed even if the disks are full.
     const diskFullError = isTombstone(operation.record)
       ? undefined
       : checkDiskSpace(context, target);

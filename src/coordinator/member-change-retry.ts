@@ -33,10 +33,16 @@ export interface MemberChangeRetryOptions extends Pick<SystemPorts, 'clock' | 't
 }
 
 /**
- * Wraps a coordinator to hide membership changes from clients. During a change, a replica refuses
- * requests until it has the coordinator's member list and has copied its data. A request that fails
- * with NO_QUORUM is therefore retried under the newest list, with the same record or request id.
- * Outside a change, requests pass straight through.
+ * Wraps a coordinator to hide membership changes from clients. Outside a change, requests pass
+ * straight through.
+ *
+ * During a change, a replica refuses requests until it has the coordinator's member list and has
+ * copied its data. Requests can then fail with NO_QUORUM, so they are retried:
+ *
+ * 1. `executeWithRetries` (for one key) or `pageWithRetries` (for a scan page) takes the request.
+ * 2. Each attempt asks `findRefusal` whether this node can serve it now. If so, `inner` runs it
+ *    under the newest member list, with the same record or request id.
+ * 3. After a failure, the function from `createRetryPolicy` decides whether to pause and try again.
  */
 export function retryDuringMemberChange(
   inner: Coordinator,
@@ -48,10 +54,12 @@ export function retryDuringMemberChange(
     'none',
     `${nodeId} is not a member of the cluster`,
   );
-  // The cancel function of each operation that may be retried, and the total size of those
-  // operations. Retries stop when their number or size exceeds the in-flight limits.
+  // The cancel function of each operation that may be retried. The function cancels the current
+  // attempt, or the pause before the next attempt.
   const cancels = new Map<Operation, () => void>();
+  /** The total size of the operations that may be retried. */
   let retryableBytes = 0;
+  /** Whether no change is in progress, and this node is a member. */
   const isStable = (): boolean => !layout().isChanging && layout().has(nodeId);
 
   /** Returns the error response if this node cannot serve the partitions at this level now. */
@@ -74,26 +82,26 @@ export function retryDuringMemberChange(
     let lastLayout = layout();
     let retryPeriodStartMs = clock.monotonicMs();
     return (code: ErrorCode | undefined): number | undefined => {
-      if (code !== 'NO_QUORUM' || cancels.size > maxOperations || retryableBytes > maxBytes)
-        return undefined;
+      if (code !== 'NO_QUORUM') return undefined;
+      const holdsTooMuch = cancels.size > maxOperations || retryableBytes > maxBytes;
+      if (holdsTooMuch) return undefined;
       const nowMs = clock.monotonicMs();
-      // Restart the retry period if the member list has changed, or if new replicas are still
-      // copying data. `list.before`, the previous set of members, is set until they finish.
-      if (lastLayout !== layout() || lastLayout.list.before !== undefined)
-        retryPeriodStartMs = nowMs;
+      // `list.before`, the previous set of members, is set until the new replicas have their data.
+      const wasCopyingData = lastLayout.list.before !== undefined;
+      const hasNewList = lastLayout !== layout();
+      if (hasNewList || wasCopyingData) retryPeriodStartMs = nowMs;
       lastLayout = layout();
       const pauseMs = backoffMs(RETRY_BACKOFF, tries++, NO_JITTER);
+      const retryUntilMs = Math.min(deadlineMs, retryPeriodStartMs + PROPAGATION_MS);
       // Retry only if there is time for the pause, and as much again for the attempt.
-      return nowMs + 2 * pauseMs < Math.min(deadlineMs, retryPeriodStartMs + PROPAGATION_MS)
-        ? pauseMs
-        : undefined;
+      return nowMs + 2 * pauseMs < retryUntilMs ? pauseMs : undefined;
     };
   };
 
   const executeWithRetries = (operation: Operation): void => {
     const { kind, key, record, options: callOptions, deadlineMs } = operation;
     const nextPauseMs = createRetryPolicy(deadlineMs);
-    // Becomes 'unknown' once any attempt may have taken effect.
+    // Changes from 'none' (no effect) to 'unknown' once any attempt may have taken effect.
     let outcome: Outcome = 'none';
     retryableBytes += key.length + record.length;
     const onResponse = (response: NodeResponse): void => {

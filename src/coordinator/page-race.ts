@@ -3,10 +3,13 @@ import type { CoordinatorContext } from './context.js';
 import type { PeerState } from './peer-state.js';
 
 /**
- * Hedges the read of one page of a scan or snapshot. The first attempt may use all nodes. If every
- * node that is still pending is overdue (much slower than usual), another attempt starts in
- * parallel, without those nodes. The first attempt to succeed provides the result, and the read
- * fails only if all attempts fail.
+ * Hedges the read of one page of a scan or snapshot, so that a slow node does not delay the page.
+ *
+ * 1. The constructor starts the first attempt, which may use all nodes.
+ * 2. The attempt calls replicas through `scanReplica`, which tracks the pending calls.
+ * 3. The owner calls `onTick` periodically. If all pending nodes are overdue (much slower than
+ *    usual), another attempt starts in parallel, without those nodes.
+ * 4. The first attempt to succeed resolves `result`. It rejects only if all attempts fail.
  */
 export class PageRace<T> {
   readonly result: Promise<T>;
@@ -15,8 +18,9 @@ export class PageRace<T> {
   /** For each attempt so far, the ids of the nodes that it excluded, joined into one string. */
   readonly #triedExclusions = new Set<string>();
   /**
-   * The time of the last call or response, on the hedging clock, which excludes pauses of this
-   * process. Waits are measured from here, because a large page is slow on every node.
+   * When the last call was sent or the last response arrived, not counting pauses of this process.
+   * A node is overdue relative to this time, rather than to its own call, because a large page is
+   * slow on every node.
    */
   #lastActivityMs = 0;
   #runningAttempts = 0;
@@ -52,9 +56,11 @@ export class PageRace<T> {
     const sentAtMs = clock.monotonicMs();
     this.#lastActivityMs = hedging.activeTimeMs(sentAtMs);
     this.#pendingPeers.push(peer);
-    peer.recordCallSent(peer.scans, sentAtMs, 0);
+    // `peer.scans` holds the node's scan response times. A scan request carries no value.
+    const requestBytes = 0;
+    peer.recordCallSent(peer.scans, sentAtMs, requestBytes);
     const page = await peer.peer.scan(request, deadlineMs);
-    peer.recordResponse(peer.scans, page, 0, sentAtMs);
+    peer.recordResponse(peer.scans, page, requestBytes, sentAtMs);
     this.#pendingPeers.splice(this.#pendingPeers.indexOf(peer), 1);
     this.#lastActivityMs = hedging.activeTimeMs(clock.monotonicMs());
     return page;
@@ -67,18 +73,16 @@ export class PageRace<T> {
   onTick(nowMs: number): void {
     const { hedging, counters } = this.context;
     const pendingPeers = [...new Set(this.#pendingPeers)];
-    // Never repeat an attempt. This also returns if no call is pending, because the first attempt
-    // excluded no nodes.
+    // Never repeat an attempt with the same exclusions. If no call is pending, the exclusions are
+    // empty like those of the first attempt, so nothing starts.
     if (this.#triedExclusions.has(joinNodeIds(pendingPeers))) return;
-    if (
-      !pendingPeers.every((peer) =>
-        hedging.isOverdue(peer, peer.scans, this.#lastActivityMs, nowMs),
-      )
-    )
-      return;
+    const areAllOverdue = pendingPeers.every((peer) =>
+      hedging.isOverdue(peer, peer.scans, this.#lastActivityMs, nowMs),
+    );
+    if (!areAllOverdue) return;
     const callsBeforeAttempt = this.#pendingPeers.length;
     this.#attempt(pendingPeers);
-    // If the remaining nodes do not suffice, the attempt has sent no call, and is not a hedge.
+    // An attempt sends no call if too few nodes remain. Count it as a hedge only if it sent one.
     if (this.#pendingPeers.length > callsBeforeAttempt) counters.hedges++;
   }
 
@@ -87,7 +91,8 @@ export class PageRace<T> {
     this.#triedExclusions.add(joinNodeIds(excluded));
     this.gather(this, excluded).then(this.#resolve, (error: unknown) => {
       if (excluded.length === 0) this.#firstAttemptError = error;
-      if (--this.#runningAttempts === 0) this.#reject(this.#firstAttemptError);
+      this.#runningAttempts--;
+      if (this.#runningAttempts === 0) this.#reject(this.#firstAttemptError);
     });
   }
 }

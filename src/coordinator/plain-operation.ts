@@ -23,7 +23,7 @@ export abstract class PlainOperation extends InFlightRequest {
   protected readonly peers: readonly PeerState[];
   /** The latest response of each replica, by slot. */
   protected readonly responses: SlotResponse[] = [];
-  /** The count of known replica data losses when the operation began. */
+  /** A counter that rises whenever a replica is found to have lost data, as of the start. */
   readonly #incarnationsVersion: number;
 
   constructor(
@@ -51,7 +51,9 @@ export abstract class PlainOperation extends InFlightRequest {
   }
 
   /**
-   * No response may count after the deadline, because maintenance/record-repair.ts relies on that.
+   * Subclasses must not count a response once this is true. Before a replica replaces a corrupt
+   * record, it waits for the deadlines of the calls that it has served. It then assumes that no
+   * quorum can still be formed with its earlier responses.
    */
   protected get isPastDeadline(): boolean {
     return this.context.clock.monotonicMs() >= this.deadlineMs;
@@ -59,7 +61,8 @@ export abstract class PlainOperation extends InFlightRequest {
 
   /**
    * Discards the responses of replicas that have lost data since the operation began. Call it
-   * before every check for a quorum.
+   * before every check for a quorum. `isCounted` selects the responses that `tally` may have
+   * counted (default: the successful ones).
    */
   protected discardInvalidatedResponses(
     tally: { discard(slot: number): void },

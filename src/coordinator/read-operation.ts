@@ -31,13 +31,21 @@ import type { TrailingAccept } from './trailing-accepts.js';
 import { resolveTarget, type RequestTarget } from './validation.js';
 
 /**
- * Coordinates the read of one key. It requests the full record from one replica, and only the
- * header (version and flags, without the value) from as many others as the consistency level needs.
- * If they differ, it repairs the stale replicas before it responds. If a read repair is not
- * possible or not sufficient, the read continues as a Paxos round.
+ * Coordinates the read of one key. {@link ReadTally} counts the responses and decides each next
+ * step, and this class carries the step out.
  *
- * {@link ReadTally} decides each next step, and this class carries it out. A slot is the index of a
- * replica in `peers`, and `Slots` is a bit set of them.
+ * 1. `start` requests the full record from one replica, and only the header (version and flags)
+ *    from as many others as the consistency level needs.
+ * 2. `onRead` passes each response to the tally, and `#proceed` asks the tally for the next step.
+ * 3. If the replicas differ, `#executeStep` sends the newest record to the stale ones (read
+ *    repair). They respond to `onApplied`.
+ * 4. If a replica is overdue (much slower than usual), `onTick` also calls another one (a hedge).
+ * 5. `#respond` returns the record. If a read repair is impossible or insufficient,
+ *    `#continueAsRound` hands the read over to a Paxos round instead.
+ *
+ * A slot is the index of a replica in `peers`, and `Slots` is a bit set of slots. Each of `peers`
+ * tracks a replica's health and latency, and its field `peer` makes the calls. The base class keeps
+ * the last response of each slot in `responses`.
  */
 export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall {
   /** Tells replicas that a record from this operation is a repair, and not a new write. */
@@ -49,7 +57,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   #followUpSlots: Slots = 0;
   /** When a follow-up read or a repair was last sent. Its latency is measured from then. */
   #followUpSentMs: number;
-  /** When the last call was sent, by the clock of {@link CoordinatorContext.hedging}. */
+  /** When the last call was sent, on the clock that is used to detect overdue replicas. */
   #lastCallMs: number;
   /** Whether a replica refused a read or a repair because of a promised Paxos ballot. */
   #isBlockedByPromise = false;
@@ -85,8 +93,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   }
 
   /**
-   * Sent with a repair: the version up to which tombstones are dropped (the tombstone GC horizon)
-   * on a replica that holds the record.
+   * Sent with a repair: the version up to which the record's source has dropped tombstones. It lets
+   * the receiver refuse a record that may have been deleted since.
    */
   get horizon(): Uint8Array {
     return this.#tally.recordHorizon;
@@ -96,6 +104,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const { order } = this.#tally;
     if (order.length < this.target.needed) return this.fail('NO_QUORUM');
     this.context.inFlight.add(this);
+    // Each read adds to the budget that hedges are paid from.
     this.context.hedging.budget.deposit();
     this.#tally.start();
     for (let i = 0; i < this.target.needed; i++) {
@@ -109,6 +118,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     peer.recordResponse(peer.reads, received, this.key.length, sentAtMs);
     const response = peer.local || this.#isIntact(received) ? received : CORRUPT_RESPONSE;
     if (!this.isInFlight) return;
+    // Count the record against the node's memory limit. `chargeBytes` returns false if it does not
+    // fit.
     if (
       response.kind === 'found' &&
       !this.context.inFlight.chargeBytes(this, response.record?.length ?? 0)
@@ -134,8 +145,9 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     const wasStored = isStored(response);
     if (wasStored) this.context.counters.repairs++;
     if (!this.isInFlight) return;
-    // The replica kept a newer record from a Paxos round. That round may have repeated an older
-    // value, so the replica does not count as repaired.
+    // The replica ignored the repair, because a Paxos round has stored a newer version there. That
+    // round may have rewritten an older value, so the record that this read found may never take
+    // effect. Start over.
     if (response.kind === 'kept' && !countsAsStored(response.header, this.record))
       return this.#restart();
     this.responses[slot] = response;
@@ -148,7 +160,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   /** Marks slow replicas as overdue, and hedges their calls. */
   override onTick(nowMs: number): void {
     const tally = this.#tally;
-    // The slots with a call in flight that is not overdue yet.
+    // `expected` has the slots with a call in flight that is not overdue yet.
     const { expected } = tally;
     const kind = tally.isRepairing ? 'writes' : 'reads';
     for (let slot = 0; slot < this.peers.length; slot++) {
@@ -158,7 +170,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
         tally.onOverdue(slot);
     }
     // If a replica has just become overdue, the calls that replace it are hedges.
-    if (tally.expected !== expected) this.#proceed(true);
+    if (tally.expected !== expected) this.#proceed(/* isHedging */ true);
   }
 
   cancel(): void {
@@ -208,27 +220,31 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
    */
   #proceed(isHedging = false): void {
     const tally = this.#tally;
+    // A replica that has lost its data since it responded no longer counts.
     this.discardInvalidatedResponses(tally, wasCalled);
     this.isHedging = isHedging;
     let step = tally.next();
     for (; step.kind === 'ask' || step.kind === 'repair'; step = tally.next())
       this.#executeStep(step);
     this.isHedging = false;
-    // 'missed': too few replicas responded. 'stale': none has `minVersion`. 'differ': the replicas
-    // differ, and a LINEARIZABLE read may not repair them. Otherwise the tally says to wait.
     if (step.kind === 'answer') this.#respond();
+    // Too few replicas responded, or too few stored the repair.
     else if (step.kind === 'missed') this.#handleUnmetLevel();
+    // No replica has the `minVersion` that the caller requires.
     else if (step.kind === 'stale') this.#respondStale();
+    // The replicas differ, and a LINEARIZABLE read may repair them only in a Paxos round.
     else if (step.kind === 'differ') this.#continueAsRound();
+    // The tally says to wait, but every pending call is overdue.
     else if (tally.expected === 0) this.#handleAllOverdue();
   }
 
   /**
-   * Handles a read whose pending replicas are all overdue, and may never respond. An internal read
-   * that `prefersStale` fails with STALE if they are needed only for `minVersion`.
+   * Handles a read whose pending replicas are all overdue, and may never respond. By default, the
+   * read keeps waiting.
    */
   #handleAllOverdue(): void {
     if (this.#isBlockedByPromise) return this.#continueAsRound();
+    // An internal read (`prefersStale`) fails with STALE if it is waiting only for `minVersion`.
     if (this.operation.prefersStale !== true || !this.#tally.lacksMinVersion) return;
     // A watch must not skip a version that the local replica holds, so wait for that replica.
     const localResponse = this.responses[this.peers.findIndex(({ local }) => local)];
@@ -241,6 +257,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
     this.#followUpSentMs = nowMs;
     this.#lastCallMs = this.context.hedging.activeTimeMs(nowMs);
     if (this.isHedging) this.context.counters.hedges++;
+    // A replica that is suspected to be down counts as overdue from the start.
     if (peer.isAvoided(nowMs)) this.#tally.onOverdue(step.slot);
     if (step.kind === 'ask') {
       this.#followUpSlots |= slotBit(step.slot);
@@ -274,8 +291,7 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
   }
 
   /**
-   * Restarts the read, because a Paxos round has replaced the record that it found, which may never
-   * have taken effect.
+   * Reads the key again from the start. After `MAX_REREADS` restarts, uses a Paxos round instead.
    */
   #restart(): void {
     if (this.restarts === MAX_REREADS) return this.#continueAsRound();
@@ -349,9 +365,8 @@ export class ReadOperation extends PlainOperation implements ReadCall, ApplyCall
 }
 
 /**
- * Selects the replicas whose vote is discarded if they lose data. That is every replica that was
- * called, because one whose latest call is pending or has failed may still count for an earlier
- * response.
+ * Whether a replica may have been counted by the tally. Even a replica whose latest call is pending
+ * or has failed may have been counted for an earlier response.
  */
 function wasCalled(response: SlotResponse): boolean {
   return response !== 'not-asked';
@@ -359,15 +374,14 @@ function wasCalled(response: SlotResponse): boolean {
 
 /** Whether returning this record requires a Paxos round, even though enough replicas have it. */
 function needsRound(record: Uint8Array, hasExpired: boolean, options: CallOptions): boolean {
-  // The record is a plain write to a replica that missed a transaction's lock on the key (its
-  // intent), so it may never take effect.
+  // A transaction has locked the key (with an *intent*), and a replica that missed the lock
+  // accepted this non-Paxos write. Only a round can tell whether the write takes effect.
   if (coversIntent(record)) return true;
-  // Clocks differ, so a round must decide that a record has expired. A request for the age of a
-  // distributed lock needs a round too, because replicas report that age when they store the
-  // record.
-  return (
-    options.level === 'LINEARIZABLE' && (hasExpired || (options.lockAge && !isTombstone(record)))
-  );
+  if (options.level !== 'LINEARIZABLE') return false;
+  // Clocks differ, so a round must decide that a record has expired.
+  if (hasExpired) return true;
+  // Replicas report the age of a client's lock only when they store its record in a round.
+  return options.lockAge && !isTombstone(record);
 }
 
 /**

@@ -69,25 +69,32 @@ type Race = PageRace<MergedRange | ReplicaPage>;
  * Coordinates the read of one page of a range scan.
  *
  * Keys are hashed to partitions, so a scan needs a *cover*: a set of nodes that together hold each
- * partition as many times as the consistency level requires. Each node sends a page for its *part*
- * of the cover, and the pages are merged up to the last key that all of them reach. For each
- * partition, one node sends full records, and the others only *heads* (version, flags and expiry,
- * without the value).
+ * partition as many times as the consistency level requires. A *part* of the cover is one node with
+ * its partitions. For each partition, one node sends full records, and the others only *heads*
+ * (version, flags and expiry, without the value).
  *
- * Keys on which replicas differ are read again individually. That repairs them, so a later scan
- * never returns an older value. Keys for which only a head arrived are also read again. Deleted,
- * expired and reserved (internal) keys are omitted.
+ * 1. `#readPage` finds the range that remains after the request's token.
+ * 2. `#gather` requests a page for each part, and merges the pages up to the last key that all of
+ *    them reach.
+ * 3. `#buildFromMergedRange` reads a key again if its replicas differ, or if only a head arrived.
+ *    That read repairs the replicas, so a later scan never returns an older value.
+ * 4. `#createPage` builds the response, with a token for the next page. Deleted, expired and
+ *    reserved (internal) keys are omitted.
  */
 export class ScanOperation extends InFlightRequest {
   readonly bytes = CHARGE_BYTES;
   readonly response: Promise<PageResponse>;
   readonly #scope: TokenScope;
-  /** Set while pages are awaited. It starts another attempt in parallel if some nodes are slow. */
+  /**
+   * Set while pages are awaited. If some nodes are slow, the race calls `#gather` again in
+   * parallel, without those nodes. The first success wins.
+   */
   #race: Race | undefined;
   #resolve: (response: PageResponse) => void = () => {};
 
   constructor(
     private readonly context: CoordinatorContext,
+    /** Computes the covers for the current member list. */
     private readonly plans: ScanPlans,
     private readonly request: Omit<NodeScan, 'kind'>,
     readonly deadlineMs: number,
@@ -105,8 +112,8 @@ export class ScanOperation extends InFlightRequest {
   start(): void {
     this.context.inFlight.add(this);
     this.#readPage().then(
-      // No response may count after the deadline, because maintenance/record-repair.ts relies on
-      // that.
+      // A page that arrives after the deadline counts as a timeout. The record repair
+      // (maintenance/record-repair.ts) relies on no read succeeding after its deadline.
       (page) =>
         this.context.clock.monotonicMs() < this.deadlineMs ? this.#finish(page) : this.expire(),
       (error: unknown) => this.#finish(toPageFailure(error)),
@@ -154,12 +161,12 @@ export class ScanOperation extends InFlightRequest {
   }
 
   /**
-   * Requests pages from the nodes of a cover, without the `overdue` ones, and merges them. If nodes
-   * fail, it tries once more with a cover that excludes them.
+   * Requests pages from the nodes of a cover, without the `overdue` nodes, and merges them. If
+   * nodes fail, it tries once more with a cover that excludes them.
    *
-   * If all nodes hold the same partitions (the cover is mirrored), only the first sends a page, and
-   * the others send a digest of it. Equal digests confirm the page. Otherwise the others are
-   * queried again, this time for heads. That extra pass does not count as a failed attempt.
+   * There is a shortcut for a *mirrored* cover, in which all nodes hold the same partitions. Only
+   * the first node sends a page, and the others send a digest of theirs. If the digests match, the
+   * first page is returned as it is.
    */
   async #gather(
     race: Race,
@@ -168,6 +175,7 @@ export class ScanOperation extends InFlightRequest {
   ): Promise<MergedRange | ReplicaPage> {
     const excluded = new Map<PeerState, ErrorCode>(overdue.map((peer) => [peer, 'TIMED_OUT']));
     const earlierPages: EarlierPage[] = [];
+    // Remember the current state, to detect a node that loses its data while the scan runs.
     const { incarnations } = this.context;
     const incarnationsVersion = incarnations.version;
     let useDigests = true;
@@ -203,18 +211,21 @@ export class ScanOperation extends InFlightRequest {
       if (failures.length === 0) {
         const [firstPage, ...others] = receivedPages as [MergePage & ReplicaPage];
         const digestsMatch = useDigests && cover.isMirrored && matchesDigests(firstPage, others);
-        // A plain write to a replica that missed a transaction's lock on the key (its intent) may
-        // never take effect, so it must be read again.
+        // `coversIntent`: a replica accepted this write only because it had missed a transaction's
+        // lock on the key. The write may never take effect, so it must go through the merge and be
+        // read again.
         if (digestsMatch && !firstPage.entries.some(({ record }) => coversIntent(record)))
           return firstPage;
-        if (!useDigests || receivedPages.every(({ digest }) => digest === undefined)) {
-          return mergePages(receivedPages, cover.assigned, reverse, !keysOnly);
-        }
+        const canMerge = !useDigests || receivedPages.every(({ digest }) => digest === undefined);
+        const hasFullRecords = !keysOnly;
+        if (canMerge) return mergePages(receivedPages, cover.assigned, reverse, hasFullRecords);
+        // The shortcut failed, so request heads instead of digests. This does not count as a failed
+        // attempt.
         useDigests = false;
         continue;
       }
       for (const { peer, failure } of failures) excluded.set(peer, failure.code);
-      if (attempt++ === MAX_ATTEMPTS) {
+      if (attempt === MAX_ATTEMPTS) {
         const descriptions = failures.map(
           ({ peer, failure }) => `${peer.nodeId} ${failure.message}`,
         );
@@ -222,6 +233,7 @@ export class ScanOperation extends InFlightRequest {
         const code = isShed ? 'OVERLOADED' : 'NO_QUORUM';
         throw new KvError(code, `two attempts failed: ${descriptions.join(', ')}`);
       }
+      attempt++;
     }
   }
 
@@ -230,8 +242,8 @@ export class ScanOperation extends InFlightRequest {
   }
 
   /**
-   * Requests the page of every part, reusing those from earlier attempts. It goes in reverse order,
-   * because the first part may be local, and is then read while the other nodes work.
+   * Requests the page of every part, reusing pages from earlier attempts. The first part may be
+   * local. It is requested last, so that the other nodes work during the local read.
    */
   #requestAllParts(
     race: Race,
@@ -261,17 +273,19 @@ export class ScanOperation extends InFlightRequest {
     const { reverse, limit, keysOnly } = this.request;
     const part = parts[index] as CoverPart;
     const asDigest = useDigests && index > 0;
-    // The digest covers the page that the first node sends.
+    // A digest must describe the same page that the first node sends, so it uses that node's
+    // settings.
     const { fullRecordPartitions } = asDigest ? (parts[0] as CoverPart) : part;
     const share = Math.min((countPartitions(part.partitions) / PARTITIONS) * SHARE_MARGIN, 1);
     const peer = this.#peerOf(part);
-    // Calls to other nodes are sent at the end of this event loop turn, so start the local read in
-    // the next.
+    // Calls to other nodes are sent at the end of this event loop turn. Delay the local read until
+    // the next turn, so that it does not hold them up.
     if (peer.local && parts.length > 1) await nextTurn(this.context.timers);
     const page = await race.scanReplica(
       peer,
       {
-        // Adding fields after a spread is slow in V8: it took 3 % of a short scan.
+        // The range is copied field by field, because a spread here took 3 % of a short scan's
+        // time.
         gte: range.gte,
         lt: range.lt,
         reverse,
@@ -310,8 +324,8 @@ export class ScanOperation extends InFlightRequest {
     const entries: KeyRecord[] = [];
     let bytes = 0;
     let lastExaminedKey: Uint8Array | undefined;
-    // The whole page uses one time for expiry. If the clock were set back in between, a key that was
-    // skipped as expired could be needed after all, and only its header is here.
+    // Use one time for all expiry checks. Otherwise, if the clock were set back, a key whose value
+    // was not fetched because it had expired could count as alive again.
     const nowMs = this.context.clock.wallMs();
     for (let start = 0, end: number; start < keys.length && this.isInFlight; start = end) {
       end = this.#findBatchEnd(keys, start, nowMs);
@@ -373,6 +387,7 @@ export class ScanOperation extends InFlightRequest {
     // A reserved key is left out anyway, so damage to it must not fail the scan.
     if (isReserved(key)) return false;
     if (!agreed || newest === undefined || coversIntent(newest)) return true;
+    // Only a head arrived, but the caller needs the value.
     return !isFullRecord && !this.request.keysOnly && !isDeletedOrExpired(newest, nowMs);
   }
 

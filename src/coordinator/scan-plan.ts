@@ -12,6 +12,9 @@ import { LONG_SILENCE_MS } from '../core/load/tuning.js';
 
 const MAX_PLANS = 64;
 
+/** The code of each member's health in a cache key. A slow or suspected member is `avoided`. */
+const HEALTH_CODES = { healthy: 0, avoided: 1, unusable: -1 } as const;
+
 /** The nodes that a scan must not call, each with the code of its failure. */
 type ExcludedPeers = ReadonlyMap<PeerState, ErrorCode>;
 
@@ -45,10 +48,10 @@ export class ScanPlans {
     const usable = this.table.members.map(
       (peer) => !excluded.has(peer) && peer.unavailableReason(nowMs) === undefined,
     );
-    // The cache key encodes each member as healthy (0), slow or suspected (1), or unusable (-1).
-    const healthCodes = this.table.members.map((peer, index) =>
-      usable[index] ? Number(peer.isAvoided(nowMs)) : -1,
-    );
+    const healthCodes = this.table.members.map((peer, index) => {
+      if (!usable[index]) return HEALTH_CODES.unusable;
+      return peer.isAvoided(nowMs) ? HEALTH_CODES.avoided : HEALTH_CODES.healthy;
+    });
     const cacheKey = `${level} ${healthCodes.join('')} ${zone}`;
     // Response times change, so a cached plan expires after LONG_SILENCE_MS.
     const cached = this.#plans.get(cacheKey);
@@ -92,11 +95,11 @@ export class ScanPlans {
     nowMs: number,
   ): ScanCover {
     const { placement, members, routes } = this.table;
-    // These arrays are indexed by partition, and a replica is an index into `members`. `candidates`
-    // count toward the level, `reachable` are those of them that may be called, and `needed` is how
-    // many must be read (0 for a partition that is not watched).
+    // These three arrays are indexed by partition. A replica is an index into `members`.
     const reachable: number[][] = [];
+    // The replicas that count toward the level, whether or not they can be called.
     const candidates: (readonly number[])[] = [];
+    // How many replicas must be read.
     const needed: number[] = [];
     for (const [partition, replicas] of placement.preference.entries()) {
       const counted = isLocal(level)
@@ -109,20 +112,13 @@ export class ScanPlans {
       const requiredByLevel = (routes[partition] as Route).requiredResponses(level, counted.length);
       if (requiredByLevel > counted.length)
         throw createTooFewReplicasError(level, requiredByLevel, counted.length);
-      needed.push(
-        this.watchedPartitions === undefined || hasPartition(this.watchedPartitions, partition)
-          ? requiredByLevel
-          : 0,
-      );
+      const isScanned =
+        this.watchedPartitions === undefined || hasPartition(this.watchedPartitions, partition);
+      needed.push(isScanned ? requiredByLevel : 0);
       candidates.push(counted);
       const live = counted.filter((member) => usable[member]);
-      reachable.push(
-        this.#preferResponsive(
-          this.#preferFullyCopied(live, partition, requiredByLevel),
-          requiredByLevel,
-          nowMs,
-        ),
-      );
+      const fullyCopied = this.#preferFullyCopied(live, partition, requiredByLevel);
+      reachable.push(this.#preferResponsive(fullyCopied, requiredByLevel, nowMs));
     }
     const localIndex = members.findIndex((peer) => peer.local);
     if (this.watchedPartitions !== undefined && usable[localIndex] !== true) {
@@ -130,8 +126,8 @@ export class ScanPlans {
     }
     const cover = coverPartitions(reachable, needed, orderPeers(members), localIndex);
     if (cover.kind === 'cover') return cover;
-    // This partition has too few usable replicas. Report whether overload or unreachability is the
-    // cause.
+    // There is no cover, and the result names a partition with too few usable replicas. Report
+    // whether overload or unreachability is the cause.
     const { partition } = cover;
     const requiredCount = needed[partition] as number;
     const reachableCount = reachable[partition]?.length ?? 0;

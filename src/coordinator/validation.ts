@@ -23,6 +23,7 @@ import {
 } from '../core/records/record.js';
 import { countSlots, type Slots } from '../core/quorums/slots.js';
 import { VERSION_BYTES, type Version } from '../core/records/version.js';
+import { keyAfter } from '../core/scans/key-range.js';
 import type { CallOptions, PageRequest } from '../io/messages/link.js';
 import type { Operation } from './request.js';
 import { routeOf, type Route, type RouteTable } from './routes.js';
@@ -138,7 +139,10 @@ function checkBound(field: string, { length }: Uint8Array, limits: Limits): KvEr
 
 /** Validates the size of a page and its key range. Errors name the fields as they are on the wire. */
 function checkPageExtent(request: PageRequest, limits: Limits): KvError | undefined {
-  if (request.kind === 'lock-wait') return checkBound('gte', request.lockKey, limits);
+  if (request.kind === 'lock-wait') {
+    const { lockKey } = request;
+    return checkBound('gte', lockKey, limits) ?? checkBound('lt', keyAfter(lockKey), limits);
+  }
   const { limit } = request;
   if (!Number.isInteger(limit) || limit < 1 || limit > MAX_SCAN_LIMIT) {
     return invalidArgument('limit', `${limit}, must be 1 to ${MAX_SCAN_LIMIT}`);

@@ -30,13 +30,15 @@ import { PlainOperation } from './plain-operation.js';
 import type { RequestTarget } from './validation.js';
 
 /**
- * Coordinates one write below LINEARIZABLE. The record is sent to all replicas in parallel, and the
- * caller gets a response as soon as the consistency level is met or can no longer be met. The
- * operation then continues until each replica has responded or timed out, so that hints can be
- * stored for those that failed.
+ * Coordinates one write below LINEARIZABLE. A slot is the index of a replica in `peers`.
  *
- * If Paxos promises or records block the write, it continues as a Paxos round. A slot is the index
- * of a replica in `peers`.
+ * 1. `start` sends the record to all replicas in parallel.
+ * 2. Each replica calls `onApplied` with its response.
+ * 3. `#finishIfDecided` responds to the caller once the consistency level is met or cannot be met.
+ * 4. When every replica has responded or timed out, hints are stored for those that failed.
+ *
+ * LINEARIZABLE operations on the same key can block the write, by a Paxos promise or by a record
+ * that they wrote. `#continueAsRound` then hands the write over to a Paxos round.
  */
 export class WriteOperation extends PlainOperation implements ApplyCall {
   /** Tells replicas that the record is a new write, and not a repair or a Paxos accept. */
@@ -46,11 +48,11 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   readonly record: Uint8Array;
   /** Counts the responses. Its verdict on the consistency level is 'pending', 'met' or 'missed'. */
   readonly #tally: WriteTally;
-  /** The header of a newer record that a replica holds, which supersedes (shadows) this write. */
+  /** The header of the newest record that a replica holds instead of this write, if any. */
   #shadow: Uint8Array | undefined;
   /**
-   * The highest version from a faulty clock that a replica holds. It would override the write, so a
-   * round must place the write above it.
+   * The highest version that a replica holds from a clock that was too far ahead. That version
+   * would override the write, so a Paxos round must place the write above it.
    */
   #futureVersion: Uint8Array | undefined;
 
@@ -150,16 +152,24 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     this.discardInvalidatedResponses(this.#tally);
     const verdict = this.#tally.verdict;
     if (verdict === 'pending') return;
-    if (this.isPastDeadline) this.fail('TIMED_OUT');
-    else if (verdict === 'met' && this.#futureVersion === undefined) this.#succeed();
-    else if (verdict === 'met' || responses.some((response) => this.#needsRound(response)))
+    if (this.isPastDeadline) {
+      this.fail('TIMED_OUT');
+    } else if (verdict === 'met') {
+      if (this.#futureVersion === undefined) this.#succeed();
+      // Enough replicas have the write, but a version from a faulty clock would override it.
+      else this.#continueAsRound();
+    } else if (responses.some((response) => this.#needsRound(response))) {
+      // The level was missed, but a Paxos round can get past the replicas that blocked the write.
       this.#continueAsRound();
-    else if (!this.#mayAllDisksBeFull) this.fail(chooseUnmetLevelCode(responses));
+    } else if (!this.#mayAllDisksBeFull) {
+      this.fail(chooseUnmetLevelCode(responses));
+    }
   }
 
   /**
-   * Whether to wait for the remaining replicas before failing. Disks often fill up together, and if
-   * all replicas refuse, the client can be told that the write had no effect.
+   * Whether some replica has reported a full disk, none has stored the write, and others have yet
+   * to respond. Disks often fill up together. If all replicas refuse, the client can be told that
+   * the write had no effect, so it is worth waiting for them.
    */
   get #mayAllDisksBeFull(): boolean {
     return (
@@ -168,9 +178,9 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   /**
-   * Handles a write that one replica blocked, but that the pending replicas could still complete.
-   * If those are unresponsive, only a Paxos round can finish it. This is rare, so it polls with a
-   * timer of its own. Past the deadline it starts no round, and polls until the write expires.
+   * Watches a write that one replica has blocked, but that the pending replicas could still
+   * complete. Checks on every tick, and starts a Paxos round once all pending replicas look
+   * unresponsive. Past the deadline, it starts no round and lets the write expire.
    */
   #fallBackIfStalled(): void {
     this.context.timers.after(TICK_MS, () => {
@@ -187,6 +197,7 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
     invariant(this.#tally.responseCount >= this.target.needed, 'too few replicas have a write');
     this.context.inFlight.remove(this);
     const shadow = this.#shadow;
+    // Advance this node's clock, so that its next version is above the superseding record.
     if (shadow !== undefined) this.context.observe(versionOf(shadow));
     const receipt = this.operation.options.receipt ? this.buildReceipt() : undefined;
     const isBare = shadow === undefined && receipt === undefined;
@@ -194,9 +205,11 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
   }
 
   /**
-   * Whether a replica did not store the write, but a Paxos round could. Either the replica has
-   * promised a ballot, or it kept a record that comes from a round or a faulty clock. Such a record
-   * may hold an older value under a higher version, so it does not supersede the write.
+   * Whether a replica did not store the write, but a Paxos round could. There are two cases:
+   *
+   * - The replica refused the write because it has promised a Paxos ballot.
+   * - The replica kept a record from a Paxos round or a faulty clock. Such a record may hold an
+   *   older value under a higher version, so it does not supersede the write.
    */
   #needsRound(response: SlotResponse): boolean {
     if (typeof response === 'string') return false;
@@ -234,7 +247,12 @@ export class WriteOperation extends PlainOperation implements ApplyCall {
       needed,
       answered: responseCount,
       replicas: this.peers.map(({ nodeId }, slot) =>
-        buildReplicaOutcome(nodeId, this.responses[slot] ?? 'not-asked', false, this.record),
+        buildReplicaOutcome(
+          nodeId,
+          this.responses[slot] ?? 'not-asked',
+          /* repaired */ false,
+          this.record,
+        ),
       ),
       ...(this.#shadow === undefined ? {} : { shadowedBy: versionOf(this.#shadow) }),
     };

@@ -1,9 +1,17 @@
 // Memory-based admission control for a node's gRPC server. A `ByteBudget` limits the bytes that
 // calls hold across all connections, and each connection tracks its share in a `ByteAccount`.
+//
+// 1. Before it starts a call, the server asks the connection's account: `hasCapacityFor`.
+// 2. If there is no capacity, the server passes a *claim*, a callback that starts the call, to
+//    `wait`.
+// 3. A call that starts adds its bytes with `charge`, and releases them the same way when it ends.
+// 4. Each change reaches `ByteBudget.onAccountChanged`, which starts the claims that now fit.
 
 import type { CallSignal } from './cancellation.js';
 
-/** Work of at most this size never waits for the budget. Limits on the number of calls bound it. */
+/**
+ * Work of at most this size never waits. Separate limits on the number of calls bound its memory.
+ */
 export const SMALL_BYTES = 1024;
 /** Work also never waits if its connection would hold at most this many bytes in total. */
 export const CONNECTION_ALLOWANCE_BYTES = 64 * 1024;
@@ -12,13 +20,10 @@ export const CONNECTION_ALLOWANCE_BYTES = 64 * 1024;
 export type ByteClaim = () => void;
 
 export interface ByteLimits {
-  /**
-   * The limit on the work bytes of all connections together. See {@link ByteBudget} for the two
-   * kinds of bytes.
-   */
+  /** The limit on `ByteBudget.workBytes`: the bytes of all calls that are being processed. */
   readonly callBytes: number;
   /**
-   * A connection starts no work on large values while its work and buffer bytes reach this limit.
+   * The limit on one connection's work bytes plus buffer bytes. At the limit, its large calls wait.
    */
   readonly connectionBytes: number;
   /** The limit on the buffer bytes of all connections together. */
@@ -31,12 +36,12 @@ export interface ByteLimits {
  *
  * *Work* bytes are held while the node processes a call. The node releases them without the
  * client's help, so other work may wait for them. Waiting accounts are served round-robin. Work
- * starts as long as any of the budget is free, so no claim is too large. Work that holds bytes must
- * never wait for the same budget.
+ * starts as long as any of the budget is free, so even a call that is larger than the budget can
+ * run. Work that holds bytes must never wait for the same budget, or it could deadlock.
  *
- * *Buffer* bytes hold data that a client has not read yet, or has only partly sent. That may last
- * forever, so only the same connection waits for them. If all buffers together exceed their limit,
- * the connection that has gone longest without progress is evicted.
+ * *Buffer* bytes hold data that a client has not read yet, or has only partly sent. A stalled
+ * client may hold them forever, so they delay only the calls of its own connection. If all buffers
+ * together exceed their limit, the connection that has gone longest without progress is evicted.
  */
 export class ByteBudget {
   workBytes = 0;
@@ -67,8 +72,9 @@ export class ByteBudget {
   }
 
   /**
-   * Called by a {@link ByteAccount} when its bytes have changed by these amounts. Both are 0 if
-   * only its claims have changed.
+   * Called by a {@link ByteAccount} when its bytes have changed by these amounts. Both amounts are
+   * 0 if only its claims have changed. Updates the totals, and may then evict an account and start
+   * waiting claims.
    */
   onAccountChanged(account: ByteAccount, workBytes: number, bufferBytes: number): void {
     this.workBytes += workBytes;
@@ -133,9 +139,9 @@ export class ByteAccount {
   }
 
   /**
-   * Whether a response whose size was not known in advance may be kept. If not, the read should
-   * wait for capacity and be repeated. That costs a second read, so unless buffers are under
-   * pressure, the connection may buffer up to four times its limit first.
+   * Whether a read's response, whose size was not known in advance, may be kept. If not, the caller
+   * discards the response, waits for capacity, and reads again. A second read is costly, so the
+   * connection may first buffer up to four times its limit, unless buffers are under pressure.
    */
   canKeep(bytes: number): boolean {
     const { isUnderPressure, limits } = this.budget;
@@ -172,7 +178,8 @@ export class ByteAccount {
         const claim = (): void => {
           signal.removeEventListener('abort', claim);
           this.withdraw(claim);
-          resolve(this.charge(bytes));
+          this.charge(bytes);
+          resolve();
         };
         signal.addEventListener('abort', claim);
         this.wait(claim);
@@ -223,11 +230,11 @@ export class ByteAccount {
     return this.#claims.size > 0 && this.#isBelowConnectionLimit;
   }
 
-  /** Starts the oldest waiting claim. */
   startNext(): void {
     const [claim] = this.#claims;
     this.#claims.delete(claim as ByteClaim);
     claim?.();
+    // No bytes have changed, but the account must queue up again if it has more claims.
     this.budget.onAccountChanged(this, 0, 0);
   }
 

@@ -43,6 +43,9 @@ const LOW_MEMORY_BYTES = 512 * MIB;
 
 /**
  * How a node divides its memory. Each field is an upper bound: memory is allocated as keys arrive.
+ *
+ * `ByteLimits` adds three limits: `callBytes` for all calls that are being processed,
+ * `connectionBytes` for one connection, and `bufferBytes` for the buffers of all connections.
  */
 export interface MemoryPlan extends ByteLimits {
   readonly totalBytes: number;
@@ -58,8 +61,8 @@ export interface MemoryPlan extends ByteLimits {
    */
   readonly indexBytes: number;
   /**
-   * The limit on writes that are queued for one replica. Only a slow replica reaches it, because
-   * the call budgets admit less.
+   * The limit on writes that are queued for one replica. It is twice `callBytes`, so only a replica
+   * that falls behind reaches it.
    */
   readonly backlogBytes: number;
   /**

@@ -1,6 +1,10 @@
 // Flow control for copying records between replicas, shared by hinted handoff and anti-entropy.
-// Each copy reads a record from one replica and applies it to another. The window is the number of
-// copies that may be in flight.
+//
+// 1. The owner calls `pump` whenever there may be keys to copy.
+// 2. While the limits allow, `pump` takes a key from `options.next`, and reads it from the source.
+// 3. `onRead` sends the record to the receiver.
+// 4. `onApplied` adjusts the *window* (the number of copies that may be in flight), reports the
+//    result to `options.onEnd`, and pumps again.
 
 import { NO_BYTES } from '../core/bytes.js';
 import { AimdWindow } from '../core/load/aimd-window.js';
@@ -20,9 +24,8 @@ import type { Pacer } from './pace.js';
 
 const MIN_WINDOW = 16;
 /**
- * The limit on concurrent reads, which is needed because a record's size is only estimated until it
- * is read. Reads from a peer may exceed it while records are small: as many are allowed as would
- * fit in `MAX_DISTANT_BYTES` if each were as large as the largest record so far.
+ * The limit on concurrent reads. The byte limits are not enough, because a record's size is unknown
+ * until it is read. More reads from a remote peer are allowed while all records have been small.
  */
 const MAX_CONCURRENT_READS = 128;
 /**
@@ -32,13 +35,13 @@ const MAX_CONCURRENT_READS = 128;
 const MAX_BYTES = 2 * 1024 * 1024;
 const MAX_DISTANT_BYTES = 8 * 1024 * 1024;
 /**
- * The estimated record size decays by this factor with each record, unless that record is larger.
+ * After each record, the size estimate shrinks by this factor, but not below that record's size.
  */
 const SIZE_ESTIMATE_DECAY = 0.98;
 /**
- * The longest that a copy may queue before the window shrinks, since requests wait behind copies.
- * Two round trips do not count as queueing: one is network latency, and a lost packet costs
- * another.
+ * The window shrinks if a copy spends longer than this in queues, because client requests wait in
+ * the same queues. Two round trips are not counted: one for network latency, and one for a lost
+ * packet.
  */
 const MAX_QUEUED_MS = 100;
 const TIMEOUT_MS = 5_000;
@@ -70,11 +73,9 @@ export interface CopyFlowOptions<T> {
   /** This node's own replica. */
   readonly self: Peer;
   readonly placementVersion: () => number;
-  /**
-   * The maximum window for a nearby peer. `busyWindow` is the maximum while the node is serving
-   * requests.
-   */
+  /** The maximum window for a nearby peer. */
   readonly maxWindow: number;
+  /** The maximum window for a nearby peer while the node is busy with client requests. */
   readonly busyWindow: number;
   /** The next key to copy; undefined if there is none now. */
   readonly next: () => KeyToCopy<T> | undefined;
@@ -94,7 +95,9 @@ export interface CopyFlowOptions<T> {
  * receiver can reject a record that may have been deleted.
  */
 export class CopyFlow<T> {
+  /** Grows additively and shrinks multiplicatively. */
   readonly #window: AimdWindow;
+  /** All reads in flight, including those from this node's own replica. */
   #readsInFlight = 0;
   #localReadsInFlight = 0;
   #sendsInFlight = 0;
@@ -122,6 +125,11 @@ export class CopyFlow<T> {
   /** Starts as many copies as allowed. Call it whenever there may be more to copy. */
   pump(): void {
     while (this.#mayStartCopy()) {
+      const throttlePause = this.options.pace.pauseIfDue();
+      if (throttlePause !== undefined) {
+        void this.pause(throttlePause);
+        return;
+      }
       const next = this.options.next();
       if (next === undefined) return;
       this.#readsInFlight += 1;
@@ -193,26 +201,23 @@ export class CopyFlow<T> {
     return this.#readsInFlight + this.#sendsInFlight;
   }
 
-  /** Returns whether the limits allow another copy. Starts a throttling pause if one is due. */
+  /** Returns whether the window and the limits on reads and bytes allow another copy. */
   #mayStartCopy(): boolean {
     if (this.#isStopped || this.#isPaused || this.#localReadsInFlight >= MAX_CONCURRENT_READS)
       return false;
-    if (
-      this.#readsInFlight >=
-      Math.max(MAX_CONCURRENT_READS, MAX_DISTANT_BYTES / this.#largestRecordBytes)
-    )
-      return false;
+    // How many reads would fit in the byte limit if each returned the largest record so far.
+    const readsThatFit = MAX_DISTANT_BYTES / this.#largestRecordBytes;
+    if (this.#readsInFlight >= Math.max(MAX_CONCURRENT_READS, readsThatFit)) return false;
     const { pace, busyWindow } = this.options;
     // Until a record has been read, sizes are unknown, so the limits are not scaled up.
     const latencyScale = this.#estimatedRecordBytes === 0 ? 1 : pace.latencyScale;
     const window = pace.busy ? Math.min(busyWindow, this.#window.size) : this.#window.size;
     if (this.#inFlight >= window * latencyScale) return false;
-    const bytes = this.#sendingBytes + (this.#readsInFlight + 1) * this.#estimatedRecordBytes;
-    if (bytes > Math.min(MAX_BYTES * latencyScale, MAX_DISTANT_BYTES) && this.#inFlight > 0)
-      return false;
-    const throttlePause = pace.pauseIfDue();
-    if (throttlePause !== undefined) void this.pause(throttlePause);
-    return throttlePause === undefined;
+    const bytesWithNextCopy =
+      this.#sendingBytes + (this.#readsInFlight + 1) * this.#estimatedRecordBytes;
+    const maxBytes = Math.min(MAX_BYTES * latencyScale, MAX_DISTANT_BYTES);
+    // A single copy is always allowed, however large its record is.
+    return bytesWithNextCopy <= maxBytes || this.#inFlight === 0;
   }
 }
 

@@ -22,8 +22,8 @@ const NEW_CLUSTER_TIMEOUT_MS = 5_000;
 /** A new cluster retries after this long, or as soon as a member connects. */
 const RETRY_PAUSE_MS = 250;
 /**
- * How long a new cluster that is serving waits for members that have never started, or for its
- * first member to finalize.
+ * How long a new cluster waits for members that have never started, before it finalizes without
+ * them. Also how long the other members wait for the first member to finalize.
  */
 const MISSING_MEMBER_WAIT_MS = 5_000;
 
@@ -52,16 +52,18 @@ interface FinalizerOptions extends PickDeps<'replica' | 'placement' | 'clock' | 
 }
 
 /**
- * Runs the finalization protocol.
+ * Runs the finalization protocol. There are three entry points: `finalize` for the operator's
+ * command, `finalizeFeatures` for a membership change, and `run`, which the base class calls at
+ * startup.
  *
- * It is not enough that all members run the new release now. One of them could be restarted with
- * the earlier release a moment later, and would misread what the others send it. There are
- * therefore three steps, and each begins only when every member has responded to the previous one:
+ * It is not enough that all members run the new release now. One member could be restarted with the
+ * earlier release a moment later, and would misread what the others send it. There are therefore
+ * three steps, and each begins only when every member has responded to the previous step:
  *
- * 1. Each member reports the features that it supports. If one lacks a feature, nothing changes.
- * 2. Each syncs the features to disk as `needs`. From then on, the earlier release cannot open its
- *    folder, and it refuses nodes of that release.
- * 3. Each syncs them as `final`, and may use them.
+ * 1. Each member reports the features that it supports. If a member lacks one, nothing changes.
+ * 2. Each member syncs the features to disk as `needs`. From then on, the earlier release cannot
+ *    open the member's folder, and the member refuses nodes of that release.
+ * 3. Each member syncs the features as `final`, and may use them.
  *
  * The steps only add feature names, so they can be repeated after a failure, and by several nodes
  * at once. CockroachDB raises its cluster version in a similar way.
@@ -86,8 +88,8 @@ export class Finalizer extends Task<FinalizerOptions> {
   }
 
   /**
-   * Finalizes all members but the `dead`. Resolves with the features that were not final on all of
-   * them before. Rejects with a KvError.
+   * Finalizes all members but the `dead`. Resolves with the features that were newly finalized on
+   * at least one member. Rejects with a KvError.
    */
   async finalize(dead: readonly string[], deadlineMs: number): Promise<string[]> {
     if (this.options.replica.memberList.layout.isChanging)
@@ -120,13 +122,14 @@ export class Finalizer extends Task<FinalizerOptions> {
   }
 
   /**
-   * Returns why the node must not report ready yet, if it belongs to a new cluster that is about to
-   * finalize itself. If a member failed before finalization, transactions would stay unavailable.
+   * Returns why the node must not report ready yet, or undefined if it may.
+   *
+   * A new cluster reports ready only after it has finalized itself. Otherwise a member could fail
+   * first and block finalization, and transactions would stay unavailable.
    */
   whyNotReady(): string | undefined {
     if (this.#hasEnded || !this.#isNewAndPending()) return undefined;
     const missing = this.#missingIds();
-    // `knownBy` returns the features that a member supports, or undefined if it never connected.
     const neverSeen = missing.filter(
       (id) => !this.options.replica.features.featuresSupportedBy(id),
     );
@@ -138,7 +141,7 @@ export class Finalizer extends Task<FinalizerOptions> {
     if (missing.length === 0)
       return this.#lastFailure === undefined ? enabling : `${enabling}, but ${this.#lastFailure}`;
     const waiting = `${enabling}, and is waiting for ${missing.join(', ')}`;
-    // Without a majority, kvctl gives the advice for any cluster in that state.
+    // Too many members are missing for `--dead`. kvctl adds its general advice for a lost majority.
     if (!mayFinalizeWithout(this.options.placement(), missing)) return waiting;
     const advised = `${waiting}. If this persists, start the missing nodes`;
     // Nodes refuse to finalize until they have agreed on the identity of the cluster.
@@ -158,8 +161,8 @@ export class Finalizer extends Task<FinalizerOptions> {
 
   /**
    * Whether finalization may skip these members. A member that has ever connected may have data or
-   * an earlier release, so it is never skipped. The rest must also be a majority of the members,
-   * and at least half of the replicas of every partition.
+   * an earlier release, so it is never skipped. The remaining members must also be a majority of
+   * the cluster, and at least half of the replicas of every partition.
    */
   #mayLeaveOut(missing: readonly string[]): boolean {
     const { replica, placement } = this.options;
@@ -170,9 +173,9 @@ export class Finalizer extends Task<FinalizerOptions> {
   }
 
   /**
-   * Finalizes a new cluster, which has no earlier release to go back to. Any other cluster waits
-   * for its operator. The first member that serves does this, and the others take over if it does
-   * not.
+   * Finalizes the cluster if it is new, because a new cluster has no earlier release to go back to.
+   * The first connected member in the list does the work. The other members wait longer, and take
+   * over if it has not finished by then.
    */
   async #finalizeIfNew(): Promise<void> {
     const { replica, others, placement, clock } = this.options;
@@ -181,19 +184,21 @@ export class Finalizer extends Task<FinalizerOptions> {
     if (memberList.layout.list.version !== 1 || !memberList.layout.has(nodeId)) return;
     let waitingSinceMs = clock.monotonicMs();
     while (!this.signal.aborted && this.#isNewAndPending()) {
+      // Sleeps for the pause, or until a member connects.
       await this.wake.wait(RETRY_PAUSE_MS);
       const missing = this.#missingIds();
-      // The wait for missing members starts only once finalization could do without them.
+      // Keep restarting the wait for as long as finalization cannot do without the missing members.
       if (!this.#mayLeaveOut(missing)) waitingSinceMs = clock.monotonicMs();
       const isFirst = placement().members.find(({ id }) => !missing.includes(id))?.id === nodeId;
-      const waitMs =
-        (missing.length > 0 ? MISSING_MEMBER_WAIT_MS : 0) + (isFirst ? 0 : MISSING_MEMBER_WAIT_MS);
-      if (clock.monotonicMs() - waitingSinceMs < waitMs) continue;
+      const waitForMissingMs = missing.length > 0 ? MISSING_MEMBER_WAIT_MS : 0;
+      const waitForFirstMs = isFirst ? 0 : MISSING_MEMBER_WAIT_MS;
+      if (clock.monotonicMs() - waitingSinceMs < waitForMissingMs + waitForFirstMs) continue;
       const members = [replica, ...others()].filter(({ connected }) => connected);
       try {
         const deadlineMs = clock.monotonicMs() + NEW_CLUSTER_TIMEOUT_MS;
         const responses = await this.#checkSupport(this.#upgrade, members, deadlineMs);
-        // A member is new if it has never served from another folder or with another release.
+        // If any member has served from another folder or with another release, the cluster is not
+        // new after all. Finalizing is then left to the operator.
         if (responses.every(({ isNew }) => isNew))
           await this.#persistFeatures(this.#upgrade, members, deadlineMs);
         return;
@@ -235,7 +240,8 @@ export class Finalizer extends Task<FinalizerOptions> {
     deadlineMs: number,
   ): Promise<RpcResponse<'finalize'>[]> {
     const { features } = this.options.replica;
-    // Release 0.1.0 cannot respond to this request, but its handshake has listed its features.
+    // Check the features from the handshakes first, because release 0.1.0 cannot respond to the
+    // request below.
     const connected = members.filter((member) => member.connected);
     this.#requireSupport(goal, connected, ({ nodeId }) => features.featuresSupportedBy(nodeId));
     // `NOT_FINALIZED` names no features, so this request only reads each member's state.

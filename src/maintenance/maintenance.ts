@@ -19,7 +19,8 @@ export interface MaintenanceOptions extends OmitDeps<'busy'>, ExpiryPassOptions 
   /** The other members. It returns a new array whenever the member list changes. */
   readonly others: () => readonly Peer[];
   /**
-   * Whether enough replicas responded to repair a record in a partition that is changing replicas.
+   * Whether enough replicas have responded to repair a damaged record, while a membership change is
+   * moving its partition.
    */
   readonly mayRepair: NonNullable<RecordRepairOptions['mayRepair']>;
   /** Asks the members for the hashes of the keys on which they are committing transactions. */
@@ -33,15 +34,16 @@ export interface MaintenanceOptions extends OmitDeps<'busy'>, ExpiryPassOptions 
 
 /**
  * Creates, starts and stops the background tasks that keep a node's replica consistent and its disk
- * healthy: hinted handoff, anti-entropy, tombstone GC, repair of damaged records, completion of
- * abandoned Paxos rounds, the scrub and compaction. Each node has one instance.
+ * healthy. Each node has one instance. The end of the constructor lists the tasks.
  */
 export class Maintenance implements BackgroundComponent {
   readonly antiEntropy: AntiEntropy;
   readonly recordRepair: RecordRepair;
   /** Whether the node has client requests to serve. */
   readonly busy: () => boolean;
+  /** Tracks which reconnected members are still receiving hints, the writes that they missed. */
   readonly #catchUp: HintCatchUpTracker;
+  /** Queues this node's Merkle tree comparisons with other replicas. */
   readonly #exchangeQueue: ExchangeQueue;
   readonly #hints: HintDelivery;
   readonly #components: readonly BackgroundComponent[];
@@ -51,13 +53,14 @@ export class Maintenance implements BackgroundComponent {
     const placementVersion = (): number => placement().version;
     // Writes that other coordinators send to this replica for their clients also count as requests.
     const started = (): number => requests.started() + replica.foregroundWrites;
-    const busy = (this.busy = createBusyCheck(clock, requests.inFlight, started));
+    const busy = createBusyCheck(clock, requests.inFlight, started);
+    this.busy = busy;
     this.#catchUp = new HintCatchUpTracker(clock, (id) => replica.hints.pendingCount(id));
     const isCatchingUp = (id: string): boolean => this.#catchUp.isCatchingUp(id);
-    // `treeRpcs` responds to other nodes' comparisons. It declines those of a node that is still
-    // receiving hints, and all of them from `beginOwnComparison` until the function that it returns is
-    // called.
+    // `treeRpcs` responds when another node wants to compare Merkle trees. It declines a node that
+    // is still receiving hints.
     replica.treeRpcs.isCatchingUp = isCatchingUp;
+    // It also declines all nodes while this node runs a comparison of its own.
     const markBusy = () => replica.treeRpcs.beginOwnComparison();
     this.#exchangeQueue = new ExchangeQueue({
       self: replica,
@@ -81,20 +84,26 @@ export class Maintenance implements BackgroundComponent {
       isCatchingUp,
       changes: replica.changes,
     });
-    // `onWatched` is called when the node gets its first watch. A watch can fail over to another
-    // replica only after that replica has been compared with this one, so schedule early
-    // comparisons, as for peers that have just connected.
+    // A client's watch can fail over to another replica only after the two replicas have been
+    // compared. So when this node gets its first watch, schedule an early comparison with every
+    // member. `onConnected` does exactly that.
     replica.changes.onWatched = () => {
       for (const { nodeId } of others()) this.antiEntropy.onConnected(nodeId);
     };
     this.recordRepair = new RecordRepair({ ...shared, everyMs: timing.antiEntropyMs });
     this.#components = [
+      // Hinted handoff.
       this.#hints,
       this.antiEntropy,
+      // Tombstone GC: agrees with the other replicas on which tombstones may be dropped.
       new HorizonRounds(shared),
+      // Replaces damaged records with copies from other replicas.
       this.recordRepair,
+      // Completes abandoned Paxos rounds and transactions.
       new SettleRounds(shared),
+      // Reads the stored records to detect corruption.
       new Scrub({ ...shared, everyMs: timing.scrubMs }),
+      // Compacts the store to free the space of deleted records.
       new SpaceReclaimer({ ...shared, everyMs: timing.horizonEveryMs / 2 }),
     ];
   }

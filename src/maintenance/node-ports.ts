@@ -20,27 +20,27 @@ export interface NodeSettings {
   readonly members: readonly Member[];
   readonly replication: number;
   /**
-   * Set for a node that joins, or whose cluster's membership has changed. `members` then only lists
-   * the nodes to contact.
+   * The cluster's id. It is set if this node is joining, or if the membership has changed since the
+   * first start. `members` is then only a list of nodes to contact.
    */
   readonly clusterId?: string | undefined;
   /** Where others reach this node. Default: as the member list says. */
   readonly address?: string | undefined;
   /**
-   * The address that the node listens on. A clone (a node started on a copied folder) may differ
-   * from its original only in this.
+   * The address that the node listens on. It helps to detect a node that was started on a copy of
+   * another node's folder, because all other settings of the two may be equal.
    */
   readonly listensAt?: string;
-  /** The address and zone in the node's identity file (its key and certificate). */
+  /** The address and zone according to the node's TLS identity file (its key and certificate). */
   readonly certified?: Member | undefined;
   /**
-   * The members that the node's own settings name, regardless of the agreed member list. If
-   * undefined, the node stores no addresses on disk.
+   * The members and addresses that the operator configured for this node. They may differ from the
+   * member list that the cluster has agreed on. If undefined, the node saves no addresses on disk.
    */
   readonly given?: readonly Member[];
   /**
-   * Whether the node should be started with `--seeds`: its flags name no node that it could contact
-   * after losing its data folder.
+   * True if the node's flags name no other node to contact after a loss of its data folder. The
+   * operator should then add `--seeds`.
    */
   readonly needsSeeds?: boolean;
   /** The maximum clock skew that is tolerated between nodes. */
@@ -58,8 +58,8 @@ export interface NodeSettings {
    */
   readonly trustFolder?: boolean;
   /**
-   * The features that the node supports, which lets the simulation run an earlier release. Default:
-   * {@link KNOWN_FEATURES}.
+   * The features that the node supports. The simulation sets fewer to imitate an earlier release.
+   * Default: {@link KNOWN_FEATURES}.
    */
   readonly knows?: readonly string[];
 }

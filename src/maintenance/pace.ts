@@ -6,12 +6,13 @@ import { sleep, type Timers } from '../io/ports/timers.js';
 const MAX_PAUSE_MS = 500;
 
 /**
- * Throttles background work with one peer, such as anti-entropy or hint delivery, while the node is
- * serving client requests. After each slice of work (`WORK_SLICE_MS`), it pauses for a multiple of the
- * time worked. An idle node never pauses.
+ * Throttles background work with one peer, such as anti-entropy or hint delivery, so that client
+ * requests come first. The task calls `pauseIfDue` before each piece of work. Once it has worked
+ * for `WORK_SLICE_MS`, it pauses for a multiple of the time worked. A node without client requests
+ * never pauses.
  *
- * The peer's fastest response is taken as the network round-trip time, which counts as neither work
- * nor overload.
+ * Waiting for the network is not work, so the pacer also estimates the round-trip time to the peer.
+ * The estimate is the fastest response so far.
  */
 export class Pacer {
   #fastestResponseMs: number | undefined;
@@ -51,8 +52,9 @@ export class Pacer {
   }
 
   /**
-   * Records the response to a call that was sent at `sentAtMs`. `pingMs` caps the sample, so that a
-   * slow disk is not mistaken for network latency.
+   * Records the response to a call that was sent at `sentAtMs`. The response time includes the
+   * peer's disk. Pass the peer's ping time, if known, so that a slow disk is not mistaken for
+   * network latency.
    */
   recordResponse(sentAtMs: number, pingMs = Infinity): void {
     this.recordRoundTrip(Math.min(this.clock.monotonicMs() - sentAtMs, pingMs));
@@ -67,9 +69,7 @@ export class Pacer {
     this.#fastestResponseMs = undefined;
   }
 
-  /**
-   * Call this when work starts after an idle period, so that the idle time does not count as work.
-   */
+  /** Call this when work resumes, so that the idle time before it does not count as work. */
   begin(): void {
     if (this.#pause === undefined) this.#countedAtMs = this.clock.monotonicMs();
   }
@@ -83,8 +83,8 @@ export class Pacer {
     const nowMs = this.clock.monotonicMs();
     const stepMs = nowMs - this.#countedAtMs;
     this.#countedAtMs = nowMs;
-    // `stepMs` is the time since the previous call. If it is a whole slice or longer, the work is
-    // assumed to have waited for the peer, so one round trip is subtracted.
+    // A long gap since the previous call probably includes a wait for the peer, so one round trip
+    // of the gap does not count as work.
     this.#workedMs += stepMs < WORK_SLICE_MS ? stepMs : Math.max(stepMs - this.roundTripMs, 0);
     if (this.#workedMs < WORK_SLICE_MS) return undefined;
     const pauseMs = Math.min(this.#workedMs * this.pauseRatio, MAX_PAUSE_MS);

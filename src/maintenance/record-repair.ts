@@ -53,32 +53,35 @@ type LossPolicy = 'refuse' | 'accept';
 type Result = 'copied' | 'removed' | 'intact' | undefined;
 
 /**
- * Repairs unreadable records by querying the key's other replicas and storing the newest record
- * that they hold. Until then, this replica does not serve the key. If it is the only replica, or
- * others have lost the key too, that lasts until an operator accepts the loss. A local record that
- * survived a bad disk block (replica/store/lost-record.ts) is a candidate too, but does not count
- * as a response, because it may be stale.
+ * Repairs unreadable records. For each damaged key, `repairRecord`:
  *
- * A damaged record is lost data, so the repair must preserve everything that others rely on:
+ * 1. queries the key's other replicas (`fetchKeyState`),
+ * 2. chooses the newest record that they hold (`chooseReplacement`),
+ * 3. stores their Paxos promises, and then that record.
  *
- * 1. Past quorums. A quorum may have counted this replica's record. As many replicas must therefore
- *    respond as are needed to rebuild a replica that lost data (core/cluster/replica-groups.ts).
- *    Every majority includes one of them.
+ * Until then, this replica does not serve the key. If no other replica has an intact copy, the key
+ * stays unavailable until an operator accepts the loss.
  *
- * 2. Quorums in flight. A coordinator may have this replica's response, and be waiting for one
- *    more. It counts nothing after its deadline, which it sent with the call, so the repair waits
- *    for the latest such deadline. For calls to an earlier process of this node, it assumes the
- *    longest time that a request may take.
+ * A damaged record is lost data that other nodes may have relied on. Three rules protect them.
  *
- * 3. Paxos promises. Promises without a record are stored separately and are not lost, but the
- *    damaged record may have superseded one. If a majority made that promise, one of the responses
- *    contains it, or a record at or above its ballot. This replica therefore adopts the promises in
- *    the responses, and also their ballot leases (marks in a record that reserve the key's next
- *    ballots for one coordinator).
+ * Rule 1, past quorums. Suppose that a write reached only n1 and n2, and n1's record is damaged. A
+ * copy from n3 alone would lose the write. So enough replicas must respond that every majority
+ * includes one of them, as for the rebuild of a replica.
  *
- *    A round may have relied on this replica to reject a record below those ballots. If the
- *    replacement is such a record, it is stored as in doubt (unreadable) until another round
- *    settles it. The repair must not wait for that round, because the round may need this replica.
+ * Rule 2, quorums in flight. A coordinator may have this replica's response, and be waiting for one
+ * more. Each call carries the coordinator's deadline, after which it counts no response. So the
+ * repair waits for the latest deadline. For calls from before a restart, it assumes the longest
+ * time that a request may take.
+ *
+ * Rule 3, Paxos promises. Promises without a record are stored separately and are not lost. But the
+ * damaged record may have superseded a promise. If a majority made that promise, then some response
+ * contains the promise, or a record at or above its ballot. So this replica adopts the promises in
+ * the responses. It also adopts their ballot leases, which are marks in a record that reserve the
+ * key's next ballots for one coordinator.
+ *
+ * If the replacement is below an adopted ballot, a round may have relied on this replica to reject
+ * it. The replacement is then stored as *in doubt*: unreadable until another round settles the key.
+ * The repair must not wait for that round, because the round may need this replica.
  */
 export class RecordRepair extends Loop<RecordRepairOptions> {
   protected readonly name = 'the repair of damaged records';
@@ -208,6 +211,7 @@ async function repairRecord(
   const group = buildReplicaGroups(options.placement(), self).find(({ partitions }) =>
     hasPartition(partitions, partition),
   );
+  // A partition is moving while a membership change gives it other replicas.
   const isMoving = layout.isMoving(partition);
   const others = isMoving ? listSources(layout, partition, self) : (group?.others ?? []);
   // `isSource` is false if this node does not have the partition's data.
@@ -224,23 +228,27 @@ async function repairRecord(
   const isEnough = isMoving
     ? ids.size > 0 && (await options.mayRepair?.(layout, partition, ids))
     : group && canRebuildFrom(group, ids);
-  // Even an operator's request gives up nothing while a replica may respond to a retry.
+  // If a replica may respond to a retry, do not accept a loss yet, even at an operator's request.
   const acceptsLoss =
     loss === 'accept' &&
     responses.every((one) => one.kind === 'heard' || !TRANSIENT_ERRORS.has(one.code));
   if (isEnough !== true && !acceptsLoss) return undefined;
   const copies = successes.map(({ response }) => response);
+  // A bad disk block may have left a *survivor*: an intact but possibly stale local record. It is a
+  // candidate for the replacement, but does not count as a response for rule 1.
   const survivor = await replica.sweeper.readSurvivor(key, keyHash);
-  // The survivor is an intact but possibly stale local record. It is ignored if it is at or below
-  // the tombstone GC horizon and another replica responded: all replicas were equal up to that
-  // version, so the other replica is more reliable.
+  // All replicas were equal up to the tombstone GC horizon. So for a survivor at or below the
+  // horizon, the response of any other replica is more reliable.
   const { committed } = replica.horizons.of(partition);
   if (survivor !== undefined && (successes.length === 0 || !isAtOrBelow(survivor, committed)))
     copies.push({ kind: 'found', header: headerOf(survivor), record: survivor });
   const records = copies.map((copy) => (copy.kind === 'found' ? copy.record : undefined));
-  // Keep any transaction intent that the newest record would otherwise hide.
+  // An intent is a transaction's provisional write. If only an older copy has one, carry it over.
   const newest = withCoveredIntent(key, chooseReplacement(copies), records);
+  // Losing the record of roles and revocations would readmit revoked identities. So for that key,
+  // use the node's saved copy if it is newer.
   const record = acceptsLoss ? await preferSavedAccessRecord(replica, key, newest) : newest;
+  // If the member list has changed meanwhile, the wrong replicas may have been queried.
   if (replica.memberList.layout !== layout) return undefined;
   // Rule 3: keep the promises that are above the replacement record.
   const ballots = [
@@ -283,9 +291,9 @@ function findRejectingLease(
  * Chooses the replacement for a damaged record from the responses of enough other replicas. Returns
  * undefined if the key should have no record.
  *
- * As in reads, a record counts as deleted if it lies at or below the tombstone GC horizon of a
- * replica that has nothing for the key, unless the holder of the record has committed the same
- * horizon.
+ * As in reads, an absent key can win over a record. Suppose that n2 has no record and a tombstone
+ * GC horizon of 10, and n3 has a record of version 7. Then n2 may have dropped a newer tombstone,
+ * so n3's record counts as deleted. But if n3's horizon has also reached 10, the record is live.
  */
 export function chooseReplacement(responses: readonly ReadResponse[]): Uint8Array | undefined {
   let absentUpTo: Uint8Array = NO_HORIZON;

@@ -1,8 +1,9 @@
 // Reads one key's record and Paxos promise from another replica, so that a damaged local record can
 // be replaced (record-repair.ts).
 //
-// A record is "in doubt" if it lies below a ballot that its replica has promised. The replica
-// refuses normal reads of it until a Paxos round settles the key.
+// A record is "in doubt" if its replica has promised a Paxos ballot that is newer than the record.
+// A newer value may have been chosen, so the replica refuses normal reads of the key until a Paxos
+// round settles it.
 
 import { toPartitionSet } from '../core/cluster/partition-set.js';
 import { partitionOf } from '../core/cluster/placement.js';
@@ -41,8 +42,8 @@ export async function fetchKeyState(
   { clock, placement }: PickDeps<'clock' | 'placement'>,
 ): Promise<ReplicaKeyState | ReplicaFailure> {
   const deadlineMs = clock.monotonicMs() + READ_TIMEOUT_MS;
-  // The promise must be read before the record. A promise that is released in between has been
-  // replaced by a record, which is then read.
+  // Read the promise before the record. In the opposite order, the replica could accept a new
+  // record and release its promise between the two reads, and both would be missed.
   let promised = await fetchPromise(peer, key, keyHash, deadlineMs, placement().version);
   // Only a failure has a `code`.
   if (promised !== undefined && 'code' in promised) return promised;
@@ -67,8 +68,8 @@ async function fetchPromise(
   placementVersion: number,
 ): Promise<Uint8Array | undefined | ReplicaFailure> {
   const partitions = toPartitionSet([partitionOf(keyHash)]);
-  // The RPC lists the promises after a given key, in key order. The key without its last byte sorts
-  // before the key itself, so starting there puts the key among the first.
+  // The RPC lists only the promises strictly after a given key, a page at a time. So start just
+  // before the key, at the key without its last byte, and page forward until the key is reached.
   let after: Uint8Array | undefined = key.subarray(0, -1);
   while (after !== undefined) {
     const request: RpcRequest<'promises'> = { partitions, after, placementVersion };
@@ -106,9 +107,10 @@ export async function readStoredRecord(
 ): Promise<ReadResponse> {
   const keyHash = hash32(key);
   const partitions = toPartitionSet([partitionOf(keyHash)]);
-  // `whole` selects the partitions for which full records are returned, including their values.
+  // The range holds only the key. A scan returns its first entry even if it exceeds `maxBytes`.
   const range = { gte: key, lt: keyAfter(key), reverse: false, limit: 1, maxBytes: 1 };
   const page = await peer.scan(
+    // `whole` selects the partitions for which full records are returned, including their values.
     { ...range, partitions, whole: partitions, asDigest: false, placementVersion },
     deadlineMs,
   );

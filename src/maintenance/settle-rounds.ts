@@ -1,6 +1,9 @@
 // A background task that settles (completes) the Paxos rounds and transactions that their
-// coordinators abandoned. It looks for promises that no record has followed, and for open records,
-// which hold a transaction's intent (provisional write) or its commit decision.
+// coordinators abandoned. It looks for two kinds of leftovers:
+//
+// - A *promise* without a write: n1 prepared a ballot on this replica, and died before the accept.
+// - An *open record*, which holds a transaction's intent (provisional write) or its commit
+//   decision.
 
 import { partitionOf } from '../core/cluster/placement.js';
 import { hash32 } from '../core/records/hash.js';
@@ -32,13 +35,13 @@ export interface SettleRoundsOptions extends PickDeps<
 }
 
 /**
- * Finishes CASPaxos rounds whose coordinator died or whose caller went away. Such a round leaves a
- * promise behind, which costs memory and rejects copies of older records, so the replicas would
- * stay different. Each replica checks its own promises at random times, so that replicas seldom
- * settle the same key at once.
+ * Settles each leftover by running a no-op Paxos round on its key. An abandoned promise costs
+ * memory. It also makes the replica reject older records that repair copies to it, so the replicas
+ * would stay different. Each replica checks at random times, so that replicas seldom settle the
+ * same key at once.
  *
- * The same rounds resolve the intents and decisions of abandoned transactions. That aborts an
- * undecided transaction, so a key is skipped while a coordinator reports a running commit on it.
+ * Settling a key of an undecided transaction aborts the transaction. A key is therefore skipped
+ * while a coordinator reports a running commit on it.
  */
 export class SettleRounds extends Loop<SettleRoundsOptions> {
   protected readonly name = 'settling abandoned Paxos rounds';
@@ -50,6 +53,7 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
 
   protected async work(signal: AbortSignal): Promise<void> {
     const { replica, settle, findCommittingKeys, clock } = this.options;
+    // For the local replica, `connected` means that it is serving.
     if (!replica.connected) return;
     const extraMs = Math.min(
       (EXTRA_MS_PER_MIB * replica.openRecords.bytes) / 2 ** 20,
@@ -57,7 +61,7 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
     );
     if (clock.monotonicMs() < this.#lastCheckAtMs + extraMs) return;
     this.#lastCheckAtMs = clock.monotonicMs();
-    // The keys whose promise is unchanged since the last check, or has rejected a copy.
+    // The keys whose promise is unchanged since the last check, or has blocked a copied record.
     const promised = replica.promises.collectUnsettled(MAX_PROMISES_PER_CHECK);
     const open = replica.openRecords.findOlderThan(
       CHECK_INTERVAL_MS + extraMs,
@@ -70,8 +74,8 @@ export class SettleRounds extends Loop<SettleRoundsOptions> {
       findCommittingKeys(this.#lastCheckAtMs + timeoutMs),
       signal,
     );
-    // While the members were queried, a commit may have ended and a new one may have taken its key.
-    // Keep only the records that are still the same, so that the new commit is not aborted.
+    // While the members were queried, a commit may have ended and a new commit may have taken its
+    // key. Keep only the records that are still the same, so that the new commit is not aborted.
     const stillOpen = open.filter((record) => replica.openRecords.isStillOpen(record));
     const keys = [...promised, ...stillOpen].filter(({ key }) => {
       const keyHash = hash32(key);

@@ -1,6 +1,12 @@
-// Wires together the components of a node: its local replica, request coordinator, peer
-// connections, gossip, repair and membership changes. All I/O comes in through `ports`, so the same
-// code runs in production (see `runNode`) and in simulations.
+// Wires together the components of a node. All I/O comes in through `ports`, so the same code runs
+// in production (see `runNode`) and in simulations.
+//
+// 1. `createNode` opens the data folder as the local replica.
+// 2. The `Node` constructor creates the other components, and connects them with callbacks.
+// 3. `start` starts the background work. The node exchanges handshakes ("introductions") with its
+//    peers, from which `Bootstrap` learns whether the node may serve or must be rebuilt first.
+// 4. The network server, which the caller owns, passes client requests to `requests`.
+// 5. `stop` drains the requests and closes the folder.
 
 import { retryDuringMemberChange } from '../coordinator/member-change-retry.js';
 import type { Coordinator } from '../coordinator/request.js';
@@ -59,17 +65,20 @@ export async function createNode(settings: NodeSettings, ports: NodePorts): Prom
     // The initial member list has version 1. A node with an explicit cluster id knows only whom to
     // contact, so its list gets version 0.
     firstList: createInitialList(settings, settings.clusterId === undefined ? 1 : 0),
+    // The replica opens before the node exists, so these two callbacks have defaults until then.
     quarantined: () => node?.clockWatch.quarantined() ?? false,
     gossip: (request) => node?.handlePing(request) ?? [],
     horizonLagMs,
     maxRequestMs,
     memory: settings.memory,
     trustFolder: settings.trustFolder ?? false,
+    // The features that this node supports.
     knows: settings.knows ?? KNOWN_FEATURES,
     // Whether other nodes store copies of this node's data, from which it could be rebuilt.
     hasCopies: Math.min(members.length, replication) > 1,
     isAlone: members.length === 1,
   });
+  // The coordinator does not exist yet, so it is looked up on each call.
   const readInternal: NodeCoordinator['readInternal'] = (...args) =>
     (node as Node).coordinator.readInternal(...args);
   // With TLS, load the cluster's access rules (roles and revocations), and keep them up to date.
@@ -106,6 +115,7 @@ export class Node {
   readonly finalizer: Finalizer;
   /** Background work, such as anti-entropy, hint delivery and tombstone GC. */
   readonly maintenance: Maintenance;
+  /** Carries out membership changes, including copying the partitions that move to this node. */
   readonly reconfiguration: Reconfiguration;
   /** Handles operators' requests for membership changes. */
   readonly members: ChangeRequests;
@@ -139,7 +149,7 @@ export class Node {
   ) {
     const { clock, timers, random, log } = ports;
     const { node: nodeId, maxDriftMs, maxValueBytes, timing = DEFAULT_TIMING } = settings;
-    const sharedDeps = (this.#sharedDeps = {
+    const sharedDeps = {
       clock,
       timers,
       random,
@@ -158,7 +168,8 @@ export class Node {
       // Finishes a Paxos round or transaction on a key that its coordinator abandoned.
       settle: (...round: Parameters<NodeCoordinator['settle']>) =>
         this.coordinator.settle(...round),
-    });
+    };
+    this.#sharedDeps = sharedDeps;
     this.#limits = { ...DEFAULT_LIMITS, maxValueBytes };
     this.clockWatch = new ClockWatch({ ...sharedDeps, peers: () => this.connections.ids });
     this.connections = this.#createConnections();
@@ -291,7 +302,7 @@ export class Node {
     };
   }
 
-  /** Returns another member's peer, wrapped in the node-to-node handshake (the "introduction"). */
+  /** Returns the connection to another member, or undefined if the id is not that of one. */
   readonly #introducedPeer = (id: string) => this.connections.introduced.get(id);
 
   /** The background components, in start order. */
@@ -327,6 +338,7 @@ export class Node {
     const { nodeId, replica, peerOf } = this.#sharedDeps;
     return new NodeCoordinator({
       ...this.#sharedDeps,
+      // Estimates the size of a record before it is read.
       sizes: replica.index,
       clusterId: this.clusterId,
       peerOf: (id) => this.ports.observer?.wrapPeer(peerOf(id) as Peer) ?? (peerOf(id) as Peer),
@@ -356,6 +368,7 @@ export class Node {
       isDiskFull: (id) => (id === nodeId ? replica.isFull : this.#fullDisks.has(id)),
       // Advances this node's hybrid logical clock past a version that it has seen.
       observe: (version) => void replica.hlc.observe(version),
+      // Any response from a member shows gossip that the member is alive.
       onAlive: (id) => this.connections.gossip.recordResponse(id),
     });
   }
@@ -408,8 +421,8 @@ export class Node {
     address: string,
     response: SeedResponse | ReplicaFailure,
   ): SeedResponse | ReplicaFailure {
-    const reason =
-      !isReplicaFailure(response) && this.connections.whySeedDistrusted(address, response);
+    if (isReplicaFailure(response)) return response;
+    const reason = this.connections.whySeedDistrusted(address, response);
     if (!reason) return response;
     if (!this.#ignoredSeeds.has(address))
       this.ports.log.warn(

@@ -1,6 +1,13 @@
 // Determines at startup which cluster a node belongs to: its name, id, members and replication
 // factor, together called the node's "origin". The flags alone are not enough, because the
 // membership may have changed since they were written.
+//
+// `findOrigin` takes the first of these that applies:
+//
+// 1. The origin saved in the data folder, if it lists this node.
+// 2. The flags, if they list this node, and the folder has a store but no saved origin.
+// 3. The newest member list that a seed (a running node) reports.
+// 4. If no seed responds: the saved origin or the flags, where that is safe. Otherwise it waits.
 
 import { existsSync, readFileSync, renameSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
@@ -43,11 +50,7 @@ export interface SeedWaitOptions {
   readonly onWaiting?: (reason: string) => void;
 }
 
-/**
- * Finds the node's origin. In order of precedence, it comes from the data folder, from the seeds
- * (running nodes to contact), or from the flags. A node that its flags do not list as a member
- * waits until a seed responds.
- */
+/** Finds the node's origin. A joining node, which its flags do not list, waits for a seed. */
 export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
   const { node, members, data } = flags;
   const saved = loadOrigin(data);
@@ -58,41 +61,39 @@ export async function findOrigin(flags: Flags, log: Log): Promise<Origin> {
     );
     return saved;
   }
-  const isListed = saved === undefined && idsOf(members).includes(node);
+  // A saved origin that omits this node overrules flags that list it.
+  const isMemberByFlags = saved === undefined && idsOf(members).includes(node);
   // LevelDB's CURRENT file shows that the node has run before. It saved no origin, so the membership
   // has not changed, and the flags still apply.
-  if (isListed && existsSync(join(data, 'CURRENT'))) return flags;
-  return findOriginFromSeeds(flags, saved, isListed, log);
+  if (isMemberByFlags && existsSync(join(data, 'CURRENT'))) return flags;
+  return findOriginFromSeeds(flags, saved, isMemberByFlags, log);
 }
 
 /**
- * Queries the seeds for the origin. If none responds, falls back to `saved` or the flags where that
- * is safe, and otherwise keeps trying.
- *
- * `saved` is an origin from the data folder that does not list this node. `isListed` says that there
- * is no saved origin, and that the flags list this node as a member.
+ * Queries the seeds for the origin. If none responds, falls back to `savedWithoutSelf` (a saved
+ * origin that does not list this node) or to the flags, and otherwise keeps trying.
  */
 async function findOriginFromSeeds(
   flags: Flags,
-  saved: Origin | undefined,
-  isListed: boolean,
+  savedWithoutSelf: Origin | undefined,
+  isMemberByFlags: boolean,
   log: Log,
 ): Promise<Origin> {
   const { members } = flags;
-  const seeds = listSeeds(flags, isListed);
-  // A node that is alone in its list must wait for its seeds, because only they can tell it that
-  // the cluster has grown and that it has lost its data.
+  const seeds = listSeeds(flags, isMemberByFlags);
+  // A node that started alone may have been joined by others, and then lost its data. Its flags
+  // would make it start a second cluster. So if it has other nodes as seeds, it waits for them.
   const mayHaveGrown =
     members.length === 1 &&
     flags.trustFolder !== true &&
     seeds.some((seed) => seed !== members[0]?.address);
-  const mayStartWithoutSeed = (isListed && !mayHaveGrown) || saved !== undefined;
-  const advice = isListed ? '. If the cluster is new, start once with --trust-folder' : '';
+  const mayStartWithoutSeed = (isMemberByFlags && !mayHaveGrown) || savedWithoutSelf !== undefined;
+  const advice = isMemberByFlags ? '. If the cluster is new, start once with --trust-folder' : '';
   for (let tries = 0; ; tries++) {
     const responses = await Promise.all(seeds.map((seed) => querySeed(seed, flags)));
-    const newest = findNewestWelcome(responses, flags, isListed);
-    if (newest !== undefined) return buildOrigin(newest, flags, isListed);
-    if (mayStartWithoutSeed) return saved ?? flags;
+    const newest = findNewestWelcome(responses, flags, isMemberByFlags);
+    if (newest !== undefined) return buildOrigin(newest, flags, isMemberByFlags);
+    if (mayStartWithoutSeed) return savedWithoutSelf ?? flags;
     const problems = responses.filter((response) => typeof response === 'string').join('; ');
     const reason = `no seed of this cluster answers; trying again (${problems})${advice}`;
     flags.onWaiting?.(reason);
@@ -102,13 +103,15 @@ async function findOriginFromSeeds(
 }
 
 /** Returns the addresses to query: the explicit seeds, and in some cases the listed members. */
-function listSeeds(flags: Flags, isListed: boolean): string[] {
+function listSeeds(flags: Flags, isMemberByFlags: boolean): string[] {
   const { node, members, identity } = flags;
-  // A listed node normally checks its member list against its peers before it serves, so it need
-  // not query them here. There are two exceptions. A list from an identity file may be outdated.
-  // And with a replication factor of 1, no peer stores any of this node's keys, so the node would
-  // start serving without contacting anyone.
-  const checksWithPeers = identity === undefined && isListed && flags.replication > 1;
+  // A member by its flags normally checks its member list against its peers before it serves, so it
+  // need not query them here. There are two exceptions:
+  //
+  // - A list from an identity file may be outdated.
+  // - With a replication factor of 1, no peer stores this node's keys. The node would start serving
+  //   without contacting anyone.
+  const checksWithPeers = identity === undefined && isMemberByFlags && flags.replication > 1;
   const memberSeeds = checksWithPeers ? [] : members.filter(({ id }) => id !== node);
   return [...new Set([...(flags.seeds ?? []), ...memberSeeds.map(({ address }) => address)])];
 }
@@ -120,30 +123,33 @@ function listSeeds(flags: Flags, isListed: boolean): string[] {
 function findNewestWelcome(
   responses: readonly (Welcome | string)[],
   flags: Flags,
-  isListed: boolean,
+  isMemberByFlags: boolean,
 ): Welcome | undefined {
   const { node, members, given: configuredMembers = members } = flags;
   const [newest] = responses
     .filter((response) => typeof response !== 'string')
-    .filter((welcome) => !isListed || matchesFlags(welcome, flags))
+    .filter((welcome) => !isMemberByFlags || matchesFlags(welcome, flags))
     // Ignore a seed that lists no address for itself, which means that other nodes refuse it.
     .filter((welcome) => findAddress(welcome.members, welcome.nodeId) !== undefined)
     // Ignore a seed that shares no addresses with this node's settings. If this cluster was started
     // from a copy of another's data, that seed may belong to the original.
     .filter(
-      (welcome) => !isListed || !haveDisjointAddresses(configuredMembers, welcome.members, node),
+      (welcome) =>
+        !isMemberByFlags || !haveDisjointAddresses(configuredMembers, welcome.members, node),
     )
     .sort((a, b) => b.placementVersion - a.placementVersion);
   return newest;
 }
 
 /** Builds the origin from a seed's response, with this node's own address in its member entry. */
-function buildOrigin(welcome: Welcome, flags: Flags, isListed: boolean): Origin {
+function buildOrigin(welcome: Welcome, flags: Flags, isMemberByFlags: boolean): Origin {
   const { node } = flags;
   const { clusterName: cluster, clusterId, replicationFactor: replication } = welcome;
+  // The id of a cluster that still has its initial list can be derived from that list. An explicit
+  // `clusterId` marks a node that joins, or a cluster whose membership has changed.
   const isInitialMember =
     welcome.placementVersion === INITIAL_LIST_VERSION && idsOf(welcome.members).includes(node);
-  if (isInitialMember && isListed) return flags;
+  if (isInitialMember && isMemberByFlags) return flags;
   const { address } = deriveSelfSettings(flags);
   const seedMembers = welcome.members.map((member) =>
     member.id === node && address !== undefined ? { ...member, address } : member,

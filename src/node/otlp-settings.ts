@@ -8,6 +8,8 @@ import type { OtlpSettings } from '../observe/otlp.js';
 
 /** The longest delay that Node.js timers support. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
+/** The `otlp-endpoint` setting may be given with or without this path. */
+const OPTIONAL_TRACES_PATH = /(?:\/v1\/traces)?\/?$/;
 
 export interface OtlpSources {
   readonly node: string;
@@ -18,8 +20,12 @@ export interface OtlpSources {
   readonly environment?: Readonly<Record<string, string | undefined>> | undefined;
 }
 
-/** A description of the valid values, for warnings, and a function that throws on invalid text. */
-type Parser<T> = readonly [rule: string, parse: (text: string) => T];
+interface Parser<T> {
+  /** Describes the valid values, for warnings. */
+  readonly rule: string;
+  /** Throws if the text is invalid. */
+  readonly parse: (text: string) => T;
+}
 
 /**
  * Returns the exporter's settings, or undefined if no spans are to be exported. As the
@@ -29,7 +35,7 @@ type Parser<T> = readonly [rule: string, parse: (text: string) => T];
 export function readOtlpSettings(sources: OtlpSources, log: Log): OtlpSettings | undefined {
   const { node, cluster, otlpEndpoint, environment = {} } = sources;
   const warn = (text: string): void => log.warn({ event: 'spans.setting' }, text);
-  const read = <T>(name: string, [rule, parse]: Parser<T>): T | undefined => {
+  const read = <T>(name: string, { rule, parse }: Parser<T>): T | undefined => {
     const text = environment[`OTEL_${name}`]?.trim();
     try {
       if (text) return parse(text);
@@ -38,18 +44,19 @@ export function readOtlpSettings(sources: OtlpSources, log: Log): OtlpSettings |
     }
     return undefined;
   };
-  const readExporterOption = <T>(name: string, parse: Parser<T>): T | undefined =>
-    read(`EXPORTER_OTLP_TRACES_${name}`, parse) ?? read(`EXPORTER_OTLP_${name}`, parse);
+  // The variable for traces takes precedence over the general one.
+  const readExporterOption = <T>(name: string, parser: Parser<T>): T | undefined =>
+    read(`EXPORTER_OTLP_TRACES_${name}`, parser) ?? read(`EXPORTER_OTLP_${name}`, parser);
 
   const exporter = read('TRACES_EXPORTER', EXPORTER);
   if (read('SDK_DISABLED', oneOf('true', 'false')) === 'true' || exporter === 'none')
     return undefined;
-  // Without any endpoint, use the default one only if OTEL_TRACES_EXPORTER is 'otlp'.
+  const defaultUrl = exporter === 'otlp' ? new URL('http://localhost:4318/v1/traces') : undefined;
   const url = otlpEndpoint
-    ? toTracesUrl(new URL(otlpEndpoint), /(?:\/v1\/traces)?\/?$/)
+    ? toTracesUrl(new URL(otlpEndpoint), OPTIONAL_TRACES_PATH)
     : (read('EXPORTER_OTLP_TRACES_ENDPOINT', HTTP_URL) ??
-      read('EXPORTER_OTLP_ENDPOINT', [HTTP_URL[0], (text) => toTracesUrl(HTTP_URL[1](text))]) ??
-      (exporter && new URL('http://localhost:4318/v1/traces')));
+      read('EXPORTER_OTLP_ENDPOINT', BASE_URL) ??
+      defaultUrl);
   if (url === undefined) return undefined;
   const protocol = readExporterOption('PROTOCOL', oneOf('http/json', 'http/protobuf', 'grpc'));
   // With gRPC, the endpoint from the environment is unusable. The `otlp-endpoint` setting always
@@ -72,27 +79,30 @@ export function readOtlpSettings(sources: OtlpSources, log: Log): OtlpSettings |
       cert: readExporterOption('CLIENT_CERTIFICATE', FILE),
       key: readExporterOption('CLIENT_KEY', FILE),
     },
-    // A timeout of 0 means no limit.
-    timeoutMs:
-      (readExporterOption('TIMEOUT', integerBetween(0, MAX_TIMER_MS)) ?? 10_000) || MAX_TIMER_MS,
+    timeoutMs: zeroAsNoLimit(
+      readExporterOption('TIMEOUT', integerBetween(0, MAX_TIMER_MS)) ?? 10_000,
+    ),
     everyMs: read('BSP_SCHEDULE_DELAY', integerBetween(1, MAX_TIMER_MS)) ?? 1_000,
     maxQueued,
     maxBatch: Math.min(
       maxQueued,
       read('BSP_MAX_EXPORT_BATCH_SIZE', integerBetween(1, 1_000_000)) ?? 1_024,
     ),
-    // A node creates spans only under a sampled parent, so the parent-based samplers keep all of
-    // them.
+    // A node creates spans only under a sampled parent. So every `parentbased_*` sampler keeps all
+    // spans, and gets the ratio 1.
     ratio: sampler === 'always_off' ? 0 : (ratio ?? 1),
     resource: {
       'service.namespace': cluster,
       'service.instance.id': node,
       'quorate.cluster': cluster,
       ...attributes,
-      'service.name':
-        read('SERVICE_NAME', ['', String]) ?? attributes?.['service.name'] ?? 'quorate',
+      'service.name': read('SERVICE_NAME', ANY_TEXT) ?? attributes?.['service.name'] ?? 'quorate',
     },
   };
+}
+
+function zeroAsNoLimit(timeoutMs: number): number {
+  return timeoutMs === 0 ? MAX_TIMER_MS : timeoutMs;
 }
 
 /** Replaces the end of the URL's path (by default, a trailing slash) with `/v1/traces`. */
@@ -107,58 +117,74 @@ function requireValid<T>(value: T, isValid: boolean): T {
 }
 
 function oneOf<T extends string>(...words: T[]): Parser<T> {
-  const parse = (word: T): T => requireValid(word, words.includes(word));
-  return [`one of ${words.join(', ')}`, (text) => parse(text.toLowerCase() as T)];
+  return {
+    rule: `one of ${words.join(', ')}`,
+    parse(text) {
+      const word = text.toLowerCase() as T;
+      return requireValid(word, words.includes(word));
+    },
+  };
 }
 
 function integerBetween(min: number, max: number): Parser<number> {
-  const parse = (n: number): number => requireValid(n, Number.isInteger(n) && n >= min && n <= max);
-  return [`a whole number from ${min} to ${max}`, (text) => parse(Number(text))];
+  return {
+    rule: `a whole number from ${min} to ${max}`,
+    parse(text) {
+      const n = Number(text);
+      return requireValid(n, Number.isInteger(n) && n >= min && n <= max);
+    },
+  };
 }
 
+const ANY_TEXT: Parser<string> = { rule: '', parse: String };
 const SAMPLER = oneOf(
   ...['always_on', 'always_off', 'traceidratio'].flatMap((name) => [name, `parentbased_${name}`]),
 );
-const EXPORTER: Parser<'otlp' | 'none'> = [
-  'otlp or none',
-  (text) => (/(?:^|,) *otlp *(?:,|$)/i.test(text) ? 'otlp' : oneOf('none')[1](text)),
-];
-const FRACTION: Parser<number> = [
-  '0 to 1',
-  (text) => requireValid(+text, +text >= 0 && +text <= 1),
-];
-const FILE: Parser<Buffer> = ['the path of a readable PEM file', (path) => readFileSync(path)];
-const HTTP_URL: Parser<URL> = [
-  'a URL like http://HOST:4318',
-  (text) => requireValid(new URL(text), /^https?:\/\//i.test(text)),
-];
-const PAIRS: Parser<Record<string, string>> = [
-  'KEY=VALUE,... in percent-encoding',
-  (text) => {
+/** The variable is a comma-separated list of exporters. Any list that includes `otlp` is valid. */
+const EXPORTER: Parser<'otlp' | 'none'> = {
+  rule: 'otlp or none',
+  parse: (text) => (/(?:^|,) *otlp *(?:,|$)/i.test(text) ? 'otlp' : oneOf('none').parse(text)),
+};
+const FRACTION: Parser<number> = {
+  rule: '0 to 1',
+  parse: (text) => requireValid(+text, +text >= 0 && +text <= 1),
+};
+const FILE: Parser<Buffer> = {
+  rule: 'the path of a readable PEM file',
+  parse: (path) => readFileSync(path),
+};
+const HTTP_URL: Parser<URL> = {
+  rule: 'a URL like http://HOST:4318',
+  parse: (text) => requireValid(new URL(text), /^https?:\/\//i.test(text)),
+};
+/** A collector's URL, to which the path for traces is appended. */
+const BASE_URL: Parser<URL> = {
+  rule: HTTP_URL.rule,
+  parse: (text) => toTracesUrl(HTTP_URL.parse(text)),
+};
+const PAIRS: Parser<Record<string, string>> = {
+  rule: 'KEY=VALUE,... in percent-encoding',
+  parse(text) {
     const pairs = text.split(',').filter((pair) => pair.trim() !== '');
-    return Object.fromEntries(
-      pairs.map((pair) => {
-        const equalsIndex = pair.indexOf('=');
-        const [key, value] = [
-          pair.slice(0, equalsIndex).trim(),
-          pair.slice(equalsIndex + 1).trim(),
-        ];
-        return requireValid(
-          [decodeURIComponent(key), decodeURIComponent(value)],
-          equalsIndex > 0 && key !== '',
-        );
-      }),
-    );
+    return Object.fromEntries(pairs.map(parsePair));
   },
-];
-const HEADERS: Parser<Record<string, string>> = [
-  `HTTP headers as ${PAIRS[0]}`,
-  (text) => {
-    const headers = PAIRS[1](text);
+};
+const HEADERS: Parser<Record<string, string>> = {
+  rule: `HTTP headers as ${PAIRS.rule}`,
+  parse(text) {
+    const headers = PAIRS.parse(text);
     for (const [name, value] of Object.entries(headers)) {
       validateHeaderName(name);
       validateHeaderValue(name, value);
     }
     return headers;
   },
-];
+};
+
+function parsePair(pair: string): [key: string, value: string] {
+  const equalsIndex = pair.indexOf('=');
+  const key = pair.slice(0, equalsIndex).trim();
+  const value = pair.slice(equalsIndex + 1).trim();
+  const hasKey = equalsIndex > 0 && key !== '';
+  return requireValid([decodeURIComponent(key), decodeURIComponent(value)], hasKey);
+}

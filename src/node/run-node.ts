@@ -1,6 +1,12 @@
-// Starts and stops a complete node on real I/O. It locks the data folder, determines the node's
-// cluster, creates the node, and serves it over gRPC. `kvctl serve`, embedded nodes and the test
-// store all use it.
+// Starts and stops a complete node on real I/O, for `kvctl serve`, embedded nodes and the test
+// store.
+//
+// 1. `runNode` locks the data folder and calls `startOnce`. It calls `startOnce` again if the store
+//    turns out to be damaged while the node runs.
+// 2. `startOnce` sets up logging and security, and finds out which cluster the node belongs to.
+// 3. It creates the links to the peers, and then the node itself (`createNode`).
+// 4. It starts the gRPC server and the periodic health checks.
+// 5. The `stop` that it returns drains client requests, and closes the server, links and node.
 
 import { computeClusterId } from '../core/cluster/cluster-id.js';
 import { DEFAULT_LIMITS, type Limits } from '../core/limits.js';
@@ -101,9 +107,10 @@ export async function runNode(options: NodeOptions, output: Log = silentLog): Pr
   });
   try {
     const node = await restartAfterDamage(output, (onDamage, signal) => {
-      // Only a restart has a `signal`. It drops `trustFolder`, because the operator vouched for the
-      // folder at the first start, not for later damage.
-      const restartOptions = signal && { trustFolder: false, signal };
+      // A restart turns `trustFolder` off. The operator vouched for the folder at the first start,
+      // not for later damage.
+      const isRestart = signal !== undefined;
+      const restartOptions = isRestart ? { trustFolder: false, signal } : {};
       return startOnce({ ...options, ...restartOptions }, output, { lock, onDamage });
     });
     let stopping: Promise<void> | undefined;
@@ -135,6 +142,7 @@ async function startOnce(
     options.testOverrides ?? {};
   const clock: Clock = { ...baseClock, wallMs: () => baseClock.wallMs() + faults.settings.skewMs };
   const observer = createObserver(options, clock, output);
+  // For callbacks that may run before `createNode` has returned.
   let createdNode: Node | undefined;
   // Logs unreachable peers as info instead of as warnings while the node is new.
   const log = expectAbsentPeers(
@@ -143,15 +151,16 @@ async function startOnce(
   );
   const audit = new AuditLog(log, systemTimers);
   const security = createSecurity(options, { revocations, audit, log });
-  const withoutIdentity = await reportWithoutIdentity(options);
-  const identityReport = () => security?.report() ?? withoutIdentity;
+  // The security section of the status. `security` is undefined without a TLS identity.
+  const plaintextReport = await reportWithoutIdentity(options);
+  const identityReport = () => security?.report() ?? plaintextReport;
   // The cluster's name, id and members, from the data folder, the seeds or the flags.
   const origin = options.testOverrides ? options : await findOrigin(options, log);
   const { cluster, members, replication } = origin;
   const limits: Limits = { ...DEFAULT_LIMITS, maxValueBytes: options.maxValueBytes };
-  // Links may connect before `createNode` returns the features that this node requires of its peers
-  // (`needs`). The empty placeholder is safe, because the node-to-node handshake that follows
-  // compares the features again.
+  // The data formats (features) that this node requires of its peers. They are known only after
+  // `createNode`, but links may connect earlier. The empty placeholder is safe, because the
+  // node-to-node handshake compares the features again after a link has connected.
   let features: Pick<Features, 'needs'> = NO_FEATURES;
   // What this node tells a peer about its cluster when a link connects.
   const facts: ClusterFacts = {
@@ -174,7 +183,7 @@ async function startOnce(
     : options.testOverrides?.opener;
   const rateLimitedByRole = new Map<string, { calls: number; atMs: number }>();
   let isMember = false;
-  let onLeft: (() => void) | undefined;
+  let onLeftCluster: (() => void) | undefined;
   const node = await createNode(
     { ...options, ...origin, ...deriveSelfSettings(options) },
     {
@@ -188,10 +197,11 @@ async function startOnce(
       onList({ list }) {
         const wasMember = isMember;
         isMember = list.members.some(({ id }) => id === options.node);
-        if (wasMember && !isMember) onLeft?.();
-        // Save the member list only if the flags no longer determine it. They do while the list is
-        // the initial one (version 1), and the cluster id can be derived from them.
-        if (options.testOverrides || (list.version <= 1 && origin.clusterId === undefined)) return;
+        if (wasMember && !isMember) onLeftCluster?.();
+        if (options.testOverrides) return;
+        // Nothing needs saving while the next start can derive the list and the id from the flags.
+        const followsFromFlags = list.version <= 1 && origin.clusterId === undefined;
+        if (followsFromFlags) return;
         const roster = { members: list.members, replication: list.replication };
         saveOrigin(options.data, { cluster, clusterId: facts.clusterId, ...roster }, log);
       },
@@ -204,6 +214,7 @@ async function startOnce(
 
   const startedAtMs = clock.monotonicMs();
   let stopping: Promise<void> | undefined;
+  // Holds the planned stops that `kvctl cluster prepare-stop` announces, for the status report.
   const announcement = new StopAnnouncement(clock);
   const status = (request: StatusRequestOptions = {}) =>
     reportStatus({
@@ -262,7 +273,7 @@ async function startOnce(
   }
   // When this node leaves the cluster, make its clients reconnect. SDKs of release 0.1.0 read the
   // member list only when they connect.
-  onLeft = () => server.drainClients();
+  onLeftCluster = () => server.drainClients();
   observer.start({ server, comparisons: () => listRelevantRounds(node, clock) });
   const timerCancelers = [
     warnOfExposure(options, identityReport(), log),

@@ -203,8 +203,8 @@ function applyDefaults(values: Values, source: SettingSource) {
     throw invalidArgument(setting, source.whenMissing(setting));
   };
   const identity = values.identity === undefined ? undefined : source.openIdentity(values.identity);
-  // An identity file supplies defaults: the certificate's subject (`holder`), the members, and the
-  // cluster's initial members (`founders`) if nodes were added later.
+  // An identity file supplies defaults. `holder` is the subject of its certificate. `founders` is
+  // the cluster's initial member list, and is present only if nodes were added to the file later.
   const { holder, members: listed, founders } = identity?.identity ?? {};
   if (holder !== undefined && holder.role !== NODE_ROLE)
     throw new KvError(
@@ -213,14 +213,15 @@ function applyDefaults(values: Values, source: SettingSource) {
     );
   const node = values.node ?? holder?.name ?? throwMissing('node');
   // A node that joins through seeds needs no member list, because it gets one from them.
+  const getsMembersFromSeeds = listed === undefined && Boolean(values.seeds?.length);
   const members =
     values.members ??
-    (listed === undefined && values.seeds?.length
+    (getsMembersFromSeeds
       ? []
       : parseSetting('members', listed ?? throwMissing('members'), 'members in the identity file'));
   const self = members.find(({ id }) => id === node);
-  // A node may be missing from the list only if it can join: through seeds, or because the list
-  // comes from its identity file.
+  // A node that is missing from the member list must join the cluster, so it needs nodes to
+  // contact. Those are the seeds, or the members in the identity file.
   const mayJoin = Boolean(values.seeds?.length) || values.members === undefined;
   if (self === undefined && !mayJoin) {
     const memberIds = members.map(({ id }) => id).join(', ');
@@ -229,10 +230,11 @@ function applyDefaults(values: Values, source: SettingSource) {
       `node: "${node}" is not in the member list (${memberIds})`,
     );
   }
-  // If nodes were added to the identity file later, `founders` is the initial member list. All the
-  // other nodes in the file then serve as the default seeds.
+  // In a cluster that has grown, every node still starts from the same initial member list,
+  // `founders`. All other nodes in the identity file are the default seeds.
   const hasGrown = values.members === undefined && founders !== undefined;
   const seedMembers = hasGrown ? members.filter(({ id }) => id !== node) : [];
+  // The values before defaults apply, kept to warn about settings that the cluster ignores.
   const explicit: ExplicitSettings = {
     cluster: values.cluster,
     replication: values.replication,
@@ -243,12 +245,15 @@ function applyDefaults(values: Values, source: SettingSource) {
     cluster: values.cluster ?? holder?.cluster ?? 'quorate',
     node,
     listen: parseHostPort(values.listen ?? self?.address ?? throwMissing('listen')) as HostPort,
+    // The cluster's initial member list.
     members: hasGrown
       ? parseSetting('members', founders, 'founders in the identity file')
       : members,
-    // The members as this node's settings list them, including any that were added later.
+    // All configured members, including nodes that were added later. Their addresses are contacted
+    // like seeds.
     given: members,
-    // This node's address and zone, if they come from its identity file.
+    // This node's entry (address and zone) in the identity file. Undefined if the `members` setting
+    // overrides the file.
     certified: values.members === undefined ? self : undefined,
     seeds: values.seeds ?? seedMembers.map((member) => member.address),
     replication: values.replication ?? 3,

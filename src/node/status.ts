@@ -65,7 +65,8 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
   const { nodeId, clusterName, clusterId, clusterIdentity = '' } = node.buildWelcome();
   const { counters } = node.coordinator;
   const { brief, partitionDigests } = sources.request;
-  const replica = await node.replica.status(!brief);
+  const withStoreSize = !brief;
+  const replica = await node.replica.status(withStoreSize);
   const resources = await readResources(sources.dataFolder);
   // The Merkle trees that anti-entropy compares.
   const { trees } = node.replica;
@@ -86,7 +87,9 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     clusterIdentity,
     release: RELEASE,
     upgrade: {
+      // The features that the node supports, requires and may use.
       ...features,
+      // A node that has never served with another release or folder has no upgrade to finalize.
       pending: node.replica.features.isNew ? [] : listPendingFeatures(features),
     },
     ...determineState(sources),
@@ -102,6 +105,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
         indexCapacity: node.replica.index.capacity,
       },
       hedges: counters.hedges,
+      // The records written to disk so far, and the writes that are waiting for the disk.
       commitRecords: replica.applied,
       commitWaiting: replica.waiting,
     },
@@ -109,6 +113,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     // The clock watch reports how far the peers' median is ahead of this node, but operators expect
     // the opposite sign. `0 - x` avoids -0.
     offsetMs: 0 - node.clockWatch.offsetMs(),
+    // Writes that were refused because their version was too far from this node's clock.
     driftRefusals: counters.driftRefusals + replica.driftRefusals,
     commitCounter: replica.commitCounter,
     storeBytes: replica.storeBytes ?? 0,
@@ -122,7 +127,9 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
     writes: counters.writes,
     reads: counters.reads,
     repairs: counters.repairs,
+    // Requests refused with OVERLOADED.
     shed: counters.shed,
+    // `writer` is a random id of this process. The incarnation changes when the node loses writes.
     writer: node.replica.writer,
     incarnation: toHex(node.replica.incarnation),
     snapshots: {
@@ -157,7 +164,7 @@ export async function reportStatus(sources: StatusSources): Promise<NodeStatusRe
       stoppingPeers: sources.announcement.stoppingPeers,
       // Members that have not yet found this node serving, and so send it no requests.
       unheardPeers: node.connections.unnotifiedMembers,
-      // Whether the node can serve all keys at LOCAL_QUORUM, in a zone that could survive its loss.
+      // Whether the node can serve all keys at LOCAL_QUORUM, and its zone could do so without it.
       hasRegionalQuorum: hasRegionalQuorum(placement, nodeId, unreachableIds),
       // Whether the node reaches no quorum, or is on the worse side of a network partition.
       cutOff: isCutOff(placement, nodeId, unreachableIds),
@@ -218,8 +225,8 @@ function determineState({
   const problem = folderProblem ?? node.replica.problem;
   if (problem !== undefined) return { state: 'read-only', reason: problem };
   const { state, reason } = node.replica.servingState;
-  // A node is "lost" if a forced membership change excluded it. That case is reported below, as a
-  // membership problem.
+  // A node that a forced membership change excluded (`isLost`) does not serve either.
+  // `findMembershipProblem` reports that case.
   if (state !== 'serving' && !node.replica.memberList.isLost) return { state, reason };
   const membershipProblem = findMembershipProblem(node);
   if (membershipProblem !== undefined) return membershipProblem;

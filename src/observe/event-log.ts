@@ -30,9 +30,14 @@ interface RateWindow {
 }
 
 /**
- * A log that writes at most 5 lines per 10 seconds for each event and peer. The next line that it
- * writes reports in `times` how many were suppressed. Errors may use up to 50 lines if their texts
- * differ. Debug and audit lines pass through, and are neither limited nor retained.
+ * A log that limits the lines for each event and peer. In a window of 10 seconds, it writes:
+ *
+ * - at most 5 info or warning lines in a row, whatever their text;
+ * - at most 5 identical errors in a row;
+ * - at most 50 lines in total.
+ *
+ * The next line that it writes reports in `times` how many were suppressed. Debug and audit lines
+ * pass through, and are neither limited nor retained.
  */
 export class EventLog implements Log {
   readonly #ring = new RingBuffer<LoggedEvent>(MAX_RETAINED_LOG_LINES);
@@ -60,6 +65,7 @@ export class EventLog implements Log {
     this.#write('error', fields, message);
   }
 
+  /** Writes an audit line. An output without `always` gets the line at the info level. */
   always(fields: LogFields, message: string): void {
     const auditFields: LogFields = { event: 'audit', ...fields };
     if (this.output.always === undefined) this.output.info(auditFields, message);

@@ -58,14 +58,21 @@ import { PARTITIONS } from '../core/cluster/placement.js';
 /**
  * The storage side of a node: the records in its data folder, and the clock that assigns versions
  * to writes. This class wires up the components in this folder, and exposes them to the rest of the
- * node. Coordinators call it through the same `Peer` interface as a remote replica. The base class
- * forwards those calls to `inner`.
+ * node.
  *
- * Unless its {@link ServingState} is `serving`, it responds only to the requests by which nodes
- * find out whether they have lost data.
+ * 1. `openLocalReplica` opens the data folder, and creates the replica.
+ * 2. Coordinators call the replica through the same `Peer` interface as a remote replica. The base
+ *    class forwards those calls to `inner`.
+ * 3. `inner` validates each call. It passes writes to `#groupCommit`, and reads to `#reads` or
+ *    `#scans`.
+ * 4. `close` finishes the accepted calls, and records a clean shutdown.
+ *
+ * Unless its {@link ServingState} is `serving`, the replica responds only to the requests by which
+ * nodes find out whether they have lost data.
  */
 export class LocalReplica extends ForwardingPeer {
   readonly nodeId: string;
+  /** Whether the replica may serve requests, which depends on whether it has lost data. */
   readonly servingState: ServingState;
   /**
    * The last disk write that each other node is known to have made. A node that comes back without
@@ -82,7 +89,9 @@ export class LocalReplica extends ForwardingPeer {
   readonly memberList: MemberListStore;
   /** Rejects calls that were routed with an outdated member list. */
   readonly placementGate: PlacementGate;
-  /** A view of this replica for its own rebuild, which responds in every serving state. */
+  /**
+   * The `Peer` through which this node rebuilds its own data. It responds in every serving state.
+   */
   readonly whileRebuilding: Peer;
   /** The node's clock. It has observed the version of every record that was written here. */
   readonly hlc: HybridClock;
@@ -157,19 +166,21 @@ export class LocalReplica extends ForwardingPeer {
       after: maxVersionAt(folder.clockBoundMs),
       limitMs: folder.clockBoundMs,
     });
-    // Tombstone GC counts the changes to each partition's old records. The counters start at a
-    // random value, so that a count from before a restart does not match by accident.
+    // Tombstone GC detects changes to a partition's old records by comparing a counter. The
+    // counters start at a random value, so that a count from before a restart does not match by
+    // accident.
     const firstChangeCount = readU32(options.random.bytes(4), 0) * 2 ** 16;
     const table = new HorizonTable(folder.horizons, firstChangeCount, () =>
       maxAcceptedWallMs(clock.wallMs(), maxDriftMs),
     );
     const corrupt = new CorruptKeys(clock, maxRequestMs);
 
+    // The callbacks below run only after construction, so they may use fields that are set later.
     this.changes = new ChangeBuffer(options, {
       serves: (partition) => this.memberList.serves(partition),
       horizonOf: (partition) => table.of(partition).committed,
       isHealthy: () => this.connected && this.problem === undefined,
-      // An empty exclusive task resolves once the batch in flight has finished.
+      // The buffer waits for the batch in flight. An empty exclusive task runs after that batch.
       whenReported: () => this.#groupCommit.runExclusive(async () => undefined),
     });
     this.#knownRecords = new KnownRecords(
@@ -253,8 +264,8 @@ export class LocalReplica extends ForwardingPeer {
       nextTurn: new NextTurn(timers),
       isStopping: () => this.#stopping,
     };
-    this.inner = new ReplicaCalls(callDeps, false);
-    this.whileRebuilding = new ReplicaCalls(callDeps, true);
+    this.inner = new ReplicaCalls(callDeps, /* isForRebuild */ false);
+    this.whileRebuilding = new ReplicaCalls(callDeps, /* isForRebuild */ true);
     this.promiseTransfer = new PromiseTransfer(
       this,
       this.#groupCommit,
@@ -279,7 +290,8 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   /**
-   * Whether the replica is serving. It is always reachable, and otherwise responds with rejections.
+   * Whether the replica is serving. A local replica is always reachable, so this is what
+   * `connected` means for it.
    */
   override get connected(): boolean {
     return this.servingState.state === 'serving';
@@ -405,8 +417,8 @@ export class LocalReplica extends ForwardingPeer {
   }
 
   /**
-   * Returns the data for `kvctl node status` and metrics. `withSize` has to check the size of each
-   * store file.
+   * Returns the data for `kvctl node status` and metrics. Pass false to skip `storeBytes`, which
+   * needs a look at every file of the store.
    */
   async status(withSize = true) {
     const [commit, known, sweeper] = [this.#groupCommit, this.#knownRecords, this.sweeper];
@@ -485,8 +497,9 @@ export async function openLocalReplica(options: LocalReplicaOptions): Promise<Lo
   const trees = new Trees();
   // The Merkle trees are saved only at a clean shutdown. If they are not loaded, they are rebuilt
   // from the records in the background.
-  if (folder.stoppedCleanly && !(await loadTrees(folder.store, trees, folder.foundCommitCounter))) {
-    trees.clear();
+  if (folder.stoppedCleanly) {
+    const isLoaded = await loadTrees(folder.store, trees, folder.foundCommitCounter);
+    if (!isLoaded) trees.clear();
   }
   return new LocalReplica(options, folder, trees);
 }

@@ -72,8 +72,8 @@ export class ReplicaCalls implements Peer {
   readonly nodeId: string;
   readonly connected = true;
   /**
-   * The kind of access that the placement gate checks for reads, and below for writes. 'fill'
-   * (copying data in) is allowed even if this replica does not serve the partition yet.
+   * The kind of access for which the placement gate checks reads and writes. A rebuild uses 'fill'
+   * (copying data in), which is allowed even if this replica does not serve the partition yet.
    */
   readonly #readUse: PartitionUse;
   readonly #writeUse: PartitionUse;
@@ -104,13 +104,13 @@ export class ReplicaCalls implements Peer {
   }
 
   /**
-   * Returns whether this node is copying the key's partition in advance (state 'ahead'), because a
-   * membership change will make it a replica, and already has some of its records. It then also
-   * accepts the new writes that the current replicas forward to it. That is safe, because this node
-   * is not yet in any quorum for the key.
+   * Whether this node accepts forwarded writes for the key's partition. A membership change will
+   * make the node a replica, so it is copying the partition in advance (state 'ahead'). The current
+   * replicas forward new writes to it meanwhile. Accepting them is safe, because the node is not
+   * yet in any quorum for the key.
    *
-   * A partition without records must stay empty: only an empty one is copied in bulk, and any other
-   * is copied key by key.
+   * The copy must have stored some records already. Only an empty partition is copied in bulk, so a
+   * forwarded write that came first would force a copy key by key.
    */
   #isCopyingAhead({ keyHash }: ApplyCall): boolean {
     const { replica, known } = this.deps;
@@ -130,8 +130,8 @@ export class ReplicaCalls implements Peer {
       this.#servingRefusal ??
       validator.checkCall(call, this.#readUse) ??
       replica.promises.checkNotInDoubt(call);
-    // If all checks passed, start the read. `reads` responds later, unless it refuses it now. The
-    // wrapper checks the placement again then, in case the partition was deleted in the meantime.
+    // The partition may be deleted while the read waits, so the wrapper checks the placement again
+    // when the read responds. `reads.read` starts the read, or returns a refusal.
     refusal ??= reads.read(replica.placementGate.wrapWithRecheck(call, this.#readUse), slot, part);
     if (refusal !== undefined) nextTurn.run(() => call.onRead(slot, refusal));
   }
@@ -157,9 +157,9 @@ export class ReplicaCalls implements Peer {
     const servesAllKeys = known.corrupt.size === 0 && !replica.promises.hasKeysInDoubt;
     const scan = servesAllKeys ? request : { ...request, asDigest: false };
     const response = await scans.page(scan, deadlineMs);
-    // With `momentMs`, the page comes from a backup's frozen snapshot of that time. The steps below
-    // concern only current records: deleting a partition does not affect a snapshot, and a key that
-    // is corrupt there may be intact by now.
+    // `momentMs` selects a backup's frozen snapshot, for which the checks below do not apply.
+    // Deleting a partition does not affect a snapshot, and a key that is corrupt there may be
+    // intact by now.
     const isFromSnapshot = request.momentMs !== undefined;
     if (response.kind !== 'page' || isFromSnapshot) return response;
     for (const key of response.corrupt) known.markCorrupt(key, hash32(key));
@@ -201,8 +201,8 @@ export class ReplicaCalls implements Peer {
       ? STOPPING
       : (this.#servingRefusal ?? placementGate.checkRpc(kind, request));
     const response = await rpcs.dispatch(kind, request, deadlineMs, refusal);
-    // The response is invalid if the replica has lost its data while the handler ran, which changes
-    // its incarnation id. RPCs that work without data, such as the handshake, are exempt.
+    // If the replica lost its data while the handler ran, its incarnation id has changed, and the
+    // response is invalid. RPCs that work without data, such as the handshake, are exempt.
     if (servingState.incarnation !== incarnation && !RPC_RULES[kind].whileNotServing)
       return LOST_DATA;
     // The replica may also have given up the partition in that time.

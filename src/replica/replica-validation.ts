@@ -29,9 +29,15 @@ export interface ReplicaValidatorOptions {
 
 /**
  * Validates the calls to a replica before any work is done for them (see replica-calls.ts). It
- * checks that the record passes its checksum, its version is not too far ahead of the clock, the
- * coordinator has used the current member list, and the key's stored record is not known to be
- * corrupt. Each check returns a rejection, or undefined if the call may proceed.
+ * checks that:
+ *
+ * - the coordinator has used the current member list;
+ * - the key's stored record is not known to be corrupt;
+ * - a new record passes its checksum, and its version is not too far ahead of the clock.
+ *
+ * Each check returns a rejection, or undefined if the call may proceed. Its parameter `use` says
+ * what the call does with the partition, such as 'read' or 'write'. An accepted version also
+ * advances the node's hybrid logical clock.
  */
 export class ReplicaValidator {
   /** How many calls were refused because their version was too far ahead. */
@@ -46,10 +52,11 @@ export class ReplicaValidator {
     const refusal = this.checkCall(call, use);
     if (refusal !== undefined) return refusal;
     if (!isIntact(call.keyHash, call.record)) return DAMAGED;
-    // Check for clock drift only where a version is new: in a client's write, and in a Paxos accept
-    // that also serves as the prepare (it has a `guard` without a `decisionKey`). Any other accept
-    // had its ballot checked when it was promised, and a copy has already been stored by a replica.
+    // Check for clock drift only where a version is new, as in a write. A copy from another
+    // replica was checked there, and a Paxos accept is normally checked in its prepare phase.
     const { source, guard } = call;
+    // A *guard* is a condition that an accept carries. Unless it names a transaction's decision, it
+    // stands in for the prepare phase on this replica.
     const servesAsPrepare = guard !== undefined && guard.decisionKey === undefined;
     return this.#observeVersion(call.record, VERSION_OFFSET, source === 'write' || servesAsPrepare);
   }
@@ -57,10 +64,10 @@ export class ReplicaValidator {
   /**
    * Checks that a Paxos ballot is not too far ahead of the clock.
    *
-   * `highestKnownMs` is the key's highest wall time on any replica that the coordinator knows of. A
-   * ballot up to one millisecond above it is exempt from the check. Otherwise, a version from a
-   * clock that was an hour fast would block its key for an hour, because every ballot must exceed
-   * it.
+   * Every ballot must exceed the key's version, so a version from a clock that was an hour fast
+   * would block its key for an hour. A ballot is therefore exempt if it is at most one millisecond
+   * above `highestKnownMs`, the key's highest wall time on any replica that the coordinator knows
+   * of.
    */
   readonly checkBallot = (ballot: Uint8Array, highestKnownMs: number): ReplicaFailure | undefined =>
     this.#observeVersion(ballot, 0, readWallMs(ballot, 0) > highestKnownMs + 1);
@@ -95,7 +102,7 @@ export class ReplicaValidator {
     use: PartitionUse,
   ): ReplicaFailure | undefined {
     const { corrupt, gate } = this.options;
-    // `corrupt` keeps track of how long a response that was already given may still be counted.
+    // If a record is later found to be corrupt, its repair waits until this deadline has passed.
     corrupt.recordDeadline(call.deadlineMs);
     return gate.checkCall(call, use) ?? corrupt.check(call.key);
   }

@@ -18,7 +18,7 @@ const NO_COMMIT_SEEN = 0;
 export interface ServingStateOptions extends Omit<SystemPorts, 'timers'> {
   readonly nodeId: string;
   readonly stored: StoredServingState;
-  /** An id that the node changes whenever it loses data. */
+  /** The id of this node's data. The node takes a new, later id whenever it loses data. */
   readonly incarnation: Uint8Array;
   /** The node's recent starts on this folder, which reveal commits that were lost between runs. */
   readonly starts: readonly NodeStartRecord[];
@@ -88,13 +88,16 @@ export class ServingState {
 
   /**
    * Whether the folder was empty, and it is still unknown whether the node is new or has lost its
-   * data.
+   * data. Only such a folder has `waiting` on disk. An intact folder waits in memory only.
    */
   get isNew(): boolean {
     return this.#stored.state === 'waiting';
   }
 
-  /** Tells operators what happened to the folder. */
+  /**
+   * What happened to the folder, such as how it lost data. Unlike `reason`, this is stored on disk,
+   * and does not change while a rebuild progresses.
+   */
   get cause(): string {
     return this.#stored.reason;
   }
@@ -119,24 +122,28 @@ export class ServingState {
   }
 
   /**
-   * Compares this node's progress with what the node `from` remembers of it, if anything. If the
-   * folder is behind that, this node has lost data, and enters `refilling`.
+   * Enters `refilling` if the node `from` remembers data of this node that the folder lacks. For
+   * example, n2 remembers n1 at commit 900, but n1 was restarted on an old copy of its folder,
+   * which ends at commit 700.
    */
   detectDataLoss(from: string, remembered: CommitProgress | undefined): void {
     if (remembered === undefined) return;
     const ownProgress = this.progress;
-    // Positive if the remembered incarnation is later than this node's.
     const order = compareIncarnations(remembered.incarnation, ownProgress.incarnation);
+    const remembersLaterIncarnation = order > 0;
+    const remembersOtherIncarnation = order !== 0;
     if (this.#state === 'refilling') {
-      // The loss is already known, but the new incarnation must be later than all remembered ones.
-      if (order > 0) this.#onDataLoss(this.cause, remembered.incarnation);
+      // The loss is already known. But the new incarnation must be later than all remembered ones,
+      // so this may need to take yet another.
+      if (remembersLaterIncarnation) this.#onDataLoss(this.cause, remembered.incarnation);
     } else if (hasLostCommits(remembered, ownProgress, this.starts)) {
-      const lost =
-        order > 0
-          ? 'with newer data than its folder has'
-          : `at commit ${remembered.commitCounter}, which its folder does not have`;
+      const lost = remembersLaterIncarnation
+        ? 'with newer data than its folder has'
+        : `at commit ${remembered.commitCounter}, which its folder does not have`;
       this.#onDataLoss(`${from} remembers it ${lost}`, remembered.incarnation);
-    } else if (this.isNew && order !== 0) {
+    } else if (this.isNew && remembersOtherIncarnation) {
+      // The peer knew this node under another incarnation, so the empty folder replaced one with
+      // data.
       this.#onDataLoss(
         `its data folder was empty, and ${from} remembers it`,
         ownProgress.incarnation,
@@ -156,9 +163,9 @@ export class ServingState {
   }
 
   /**
-   * Enters `serving`, unless a data loss is detected before that state is on disk. What this node
-   * has learned about other nodes is written in the same batch, because they rely on it from now
-   * on. Rejects with a KvError if the disk fails.
+   * Enters `serving`, unless a data loss is detected before that state is on disk. The same batch
+   * stores `memory`, because the other nodes now rely on this node to remember their progress.
+   * Rejects with a KvError if the disk fails.
    */
   async serve(): Promise<void> {
     const { commit, memory } = this.options;
@@ -170,6 +177,7 @@ export class ServingState {
           batch.put(SERVING_STATE_KEY, sealJson(SERVING_STATE_KEY, SERVING)).put(PEERS_KEY, peers);
         });
       } catch (error) {
+        // The batch failed, so `memory` still has to be written.
         memory.markDirty();
         throw error;
       }

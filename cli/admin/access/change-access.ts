@@ -220,12 +220,12 @@ export function waitUntilInForce(
         if (access.version >= version) return undefined;
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
-        // If an admin revokes its own name, a rejection by a node that accepted it earlier proves
-        // that the change is in force.
+        // An admin may revoke its own name. The node accepted that name before the change (it sent
+        // a `report`), so a rejection now proves that the change is in force.
         if (revokesSelf && report !== undefined && error.code === 'UNAUTHENTICATED') {
           if (!endpoint.includes('/')) return undefined;
-          // The endpoint is `HOST:PORT/ID`, so the rejection came from the forwarding node. Query
-          // the member directly.
+          // An endpoint of the form `HOST:PORT/ID` reaches the member through another node. The
+          // rejection then came from that other node, so query the member directly.
           return waitUntilInForce({ ...member, endpoint: address }, version, settings, change);
         }
         reason = error.message;

@@ -47,8 +47,8 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   const nodeRules = [checkState, checkClock, checkHints, checkReplicaSync, checkCertificates];
   const linkFindings = [...checkLinks(status)];
   // A stale copy is a process that runs on an old data folder of a member, and that the cluster
-  // refuses. It replaces the members' addresses with `NO_ADDRESS`. If only stale copies respond,
-  // members with that placeholder could not be called at all, so they are not reported as down.
+  // refuses. A stale copy reports `NO_ADDRESS` for the other members. If only stale copies respond,
+  // kvctl has never called those members, so it must not report them as down.
   const hidesAddresses =
     listResponding(status).length > 0 && listResponding(status).every(isStaleCopy);
   const unresponsive = status.nodes.filter(
@@ -71,6 +71,7 @@ export function collectFindings(status: ClusterStatus): Finding[] {
   // Remove duplicates: several nodes can report the same certificate, and both replicas of a pair
   // report the same difference.
   const unique = [...new Map(all.map((each) => [each.sentence, each])).values()];
+  // Put failures first, and follow each root cause with the findings that blame its node.
   const causes = unique.filter(({ because }) => because === undefined);
   const ordered = causes
     .sort((a, b) => Number(b.fails === true) - Number(a.fails === true))
@@ -80,8 +81,8 @@ export function collectFindings(status: ClusterStatus): Finding[] {
 }
 
 /**
- * Whether a member sent no status. A member that kvctl has no route to (`isOutOfReach`) counts as
- * responsive while other nodes are in contact with it.
+ * Whether a member sent no status. There is one exception: kvctl has no route to the member
+ * (`isOutOfReach`), but other nodes are in contact with it.
  */
 function isUnresponsive(
   { id, report, isOutOfReach }: ObservedMember,
@@ -155,8 +156,8 @@ function idIfUnresponsive(status: ClusterStatus, nodeId: string): string | undef
 
 /**
  * Returns an unresponsive member that keeps node `id` from being rebuilt, if there is one. A
- * rebuild needs enough other replicas to include one from every write quorum: both others of 3
- * replicas, or three others of 5.
+ * rebuild must copy from at least one member of every write quorum. With 3 replicas, one
+ * unresponsive member prevents that. With 5 replicas, two do.
  */
 function findMissingRebuildSource(id: string, status: ClusterStatus): string | undefined {
   for (const ids of listReplicaIdSets(status).filter((each) => each.includes(id))) {
@@ -178,9 +179,10 @@ function hasRefusedLink({ peers }: RespondingMember['report']): boolean {
 function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Finding> {
   const { id, report } = node;
   const { reason } = report;
-  const { what, step: nextStep } = splitReason(reason);
+  const { what: explanation, step: nextStep } = splitReason(reason);
   const failure = { node: id, fails: true };
   if (['serving', 'quarantined', 'removed'].includes(report.state) || isStaleCopy(node)) return;
+  // Blame an unresponsive member only if nothing else explains why this node is not serving.
   const hasOtherExplanation =
     report.state === 'stopping' || report.memberChange?.change || hasRefusedLink(report);
   const missingSourceId = hasOtherExplanation ? undefined : findMissingRebuildSource(id, status);
@@ -206,7 +208,7 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
     yield {
       ...failure,
       trouble: 'not-serving',
-      sentence: `${id} is ${report.state}: ${what}.`,
+      sentence: `${id} is ${report.state}: ${explanation}.`,
       advice:
         nextStep ??
         (isRebuildingWithCorruption
@@ -218,7 +220,7 @@ function* checkState(node: RespondingMember, status: ClusterStatus): Iterable<Fi
       ...failure,
       trouble: 'rebuild-stuck',
       because: missingSourceId,
-      sentence: `${id} cannot serve until ${missingSourceId} is running: ${what}.`,
+      sentence: `${id} cannot serve until ${missingSourceId} is running: ${explanation}.`,
       // A waiting node's own advice takes precedence: if the node used to have data, the operator
       // should check its volume before starting its peers.
       advice:

@@ -72,17 +72,17 @@ export function describeTradeOffs(status: ClusterStatus): string[] {
 /** Warns of probable mistakes in the planned layout, and of whatever it makes worse. */
 export function listLayoutWarnings(status: ClusterStatus, planned: Placement): string[] {
   const [before, after] = [reportTolerance(buildPlacement(status)), reportTolerance(planned)];
-  // A cluster of two regions cannot survive the loss of one, and its operator has accepted that.
-  // Warn about that risk only if the change increases it.
+  // A cluster of two regions (self-sufficient zones) cannot keep QUORUM if it loses one, and its
+  // operator has accepted that. Warn about that risk only if the change increases it.
   const acceptedZoneRisk = findRisks(buildPlacement(status), findLevelsInUse(status)).find(
     ({ trouble, kind }) => trouble === 'zone-loss' && kind === 'trade-off',
   );
   return findRisks(planned, findLevelsInUse(status))
-    .filter(
-      ({ kind, goal }) =>
-        (kind === 'mistake' && goal !== acceptedZoneRisk?.goal) ||
-        minAvailableShare(after, goal) < minAvailableShare(before, goal),
-    )
+    .filter(({ kind, goal }) => {
+      const isUnacceptedMistake = kind === 'mistake' && goal !== acceptedZoneRisk?.goal;
+      const getsWorse = minAvailableShare(after, goal) < minAvailableShare(before, goal);
+      return isUnacceptedMistake || getsWorse;
+    })
     .map(({ sentence, advice }) => `${sentence} ${advice}`);
 }
 
@@ -127,9 +127,9 @@ function findRisks(placement: Placement, levelsInUse: ReadonlySet<string>): Risk
         : 'To tolerate that, use zones of equal size and an odd replication factor.',
   };
 
-  // A zone with a single node, beside zones with several, is probably a typing error.
-  const hasStrayZone =
-    zones.filter((zone) => filterByZone(zone, members).length === 1).length === 1;
+  // If exactly one zone has a single node, that node's zone name is probably a typing error.
+  const singleNodeZones = zones.filter((zone) => filterByZone(zone, members).length === 1);
+  const hasStrayZone = singleNodeZones.length === 1;
   const usesLocal = levelsInUse.has('LOCAL_ONE') || levelsInUse.has('LOCAL_QUORUM');
   const missingKeys: Risk = {
     trouble: 'zone-lacks-keys',
@@ -140,7 +140,7 @@ function findRisks(placement: Placement, levelsInUse: ReadonlySet<string>): Risk
       'Check the zone names: `kvctl cluster zone NODE ZONE` moves a node. The LOCAL levels need a replica in every zone.',
   };
 
-  // Check the strictest local level that clients use, and LOCAL_QUORUM if they use neither.
+  // Check LOCAL_QUORUM, unless LOCAL_ONE is the only local level that clients use.
   const level =
     levelsInUse.has('LOCAL_ONE') && !levelsInUse.has('LOCAL_QUORUM') ? 'LOCAL_ONE' : 'LOCAL_QUORUM';
   const goal: Goal = { level, field: 'afterNodeLoss' };
@@ -151,6 +151,7 @@ function findRisks(placement: Placement, levelsInUse: ReadonlySet<string>): Risk
     sentence: `If one node is down, ${level} fails in its zone for ${describeFailingKeys(goal)}.`,
     advice: 'To tolerate that, give each zone 3 nodes and 3 replicas, or use ONE or QUORUM.',
   };
+  // If a zone lacks keys even with all nodes up, the effect of losing a node there adds nothing.
   const risks = [zoneLoss, misses(ZONES_HAVE_ALL_KEYS) ? missingKeys : localNodeLoss];
   return risks.filter((risk) => misses(risk.goal));
 }

@@ -64,6 +64,7 @@ export function* checkLinks(status: ClusterStatus): Iterable<Finding> {
           advice: `If ${peer.id} has moved, start ${node.id} with that address in --members or --seeds.`,
         };
       } else if (!reaches(node, peer.id)) {
+        // Only a missing link between two serving nodes counts as a cut.
         if ([node, peer].some(({ report }) => report.state !== 'serving')) continue;
         cuts.get(node)?.add(peer);
         cuts.get(peer)?.add(node);
@@ -93,21 +94,6 @@ function* reportCuts(cuts: Cuts, status: ClusterStatus): Iterable<Finding> {
   for (const [node, others] of [...cuts].sort(([, a], [, b]) => b.size - a.size)) {
     // Remove the reverse entries, so that the peers do not report the same cuts again.
     for (const other of others) cuts.get(other)?.delete(node);
-    const buildFindings = (
-      peers: RespondingMember[],
-      sentence: (names: string) => string,
-    ): Finding[] => {
-      if (peers.length === 0) return [];
-      const names = formatNames(peers.map(({ id }) => id).sort());
-      const advice = peers.some((peer) => isDropped(node, peer) || isDropped(peer, node))
-        ? INJECTED_FAULT_ADVICE
-        : isLocalCluster(status)
-          ? 'No fault is injected, so they should connect again within seconds.'
-          : `Check firewall and routes between ${node.id} and ${names}.`;
-      return [
-        { trouble: 'link-cut', node: node.id, fails: true, sentence: sentence(names), advice },
-      ];
-    };
     const { id } = node;
     const cutPeers = [...others];
     const inboundCut = cutPeers.filter(
@@ -121,16 +107,38 @@ function* reportCuts(cuts: Cuts, status: ClusterStatus): Iterable<Finding> {
       (peer) => receivesNothingFrom(node, peer) === receivesNothingFrom(peer, node),
     );
     const verb = outboundCut.length === 1 ? 'receives' : 'receive';
-    yield* buildFindings(twoWayCut, (names) => `${id} is cut off from ${names}.`);
-    yield* buildFindings(
+    yield* reportCut(status, node, twoWayCut, (names) => `${id} is cut off from ${names}.`);
+    yield* reportCut(
+      status,
+      node,
       inboundCut,
       (names) => `${id} receives nothing from ${names}. The opposite direction works.`,
     );
-    yield* buildFindings(
+    yield* reportCut(
+      status,
+      node,
       outboundCut,
       (names) => `${names} ${verb} nothing from ${id}. The opposite direction works.`,
     );
   }
+}
+
+/** Yields one finding for the cut between `node` and `peers`, unless `peers` is empty. */
+function* reportCut(
+  status: ClusterStatus,
+  node: RespondingMember,
+  peers: readonly RespondingMember[],
+  describe: (peerNames: string) => string,
+): Iterable<Finding> {
+  if (peers.length === 0) return;
+  const names = formatNames(peers.map(({ id }) => id).sort());
+  const isInjected = peers.some((peer) => isDropped(node, peer) || isDropped(peer, node));
+  const advice = isInjected
+    ? INJECTED_FAULT_ADVICE
+    : isLocalCluster(status)
+      ? 'No fault is injected, so they should connect again within seconds.'
+      : `Check firewall and routes between ${node.id} and ${names}.`;
+  yield { trouble: 'link-cut', node: node.id, fails: true, sentence: describe(names), advice };
 }
 
 /** Whether an injected fault drops the messages in this direction. */

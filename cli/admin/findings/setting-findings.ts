@@ -1,9 +1,6 @@
 // The rules of `kvctl doctor` for configuration: dangerous flags, rate limits that reject calls,
-// settings that a node ignores, and settings that differ between nodes. Each yields findings:
-// problems with a code (`trouble`) and advice.
-//
-// A node ignores a setting if the cluster has agreed on another value. `original` marks an ignored
-// setting that the cluster was created with, and that a membership change has since overridden.
+// settings that a node ignores because the cluster has agreed on another value, and settings that
+// differ between nodes. Each rule yields findings: problems with a code (`trouble`) and advice.
 
 import {
   formatIgnoredSettingAdvice,
@@ -43,7 +40,7 @@ export function* checkSettings(status: ClusterStatus): Iterable<Finding> {
     yield* checkDangerousFlags(node, status);
     yield* checkRateLimits(node);
   }
-  yield* checkIgnoredSettings(status, ({ original }) => !original);
+  yield* checkIgnoredSettings(status, (setting) => !isOutdated(setting));
   for (const [setting, field, effect] of CLUSTER_WIDE_SETTINGS) {
     const values = nodes.flatMap(({ id, welcome }) =>
       welcome ? { id, value: welcome[field] } : [],
@@ -65,8 +62,13 @@ export function* checkSettings(status: ClusterStatus): Iterable<Finding> {
  * findings, because the change was deliberate.
  */
 export function describeOutdatedSettings(status: ClusterStatus): string[] {
-  const outdated = checkIgnoredSettings(status, ({ original }) => original);
+  const outdated = checkIgnoredSettings(status, isOutdated);
   return outdated.map(({ sentence, advice }) => `${sentence} ${advice}`);
+}
+
+/** Whether the cluster was created with this setting, and a membership change has overridden it. */
+function isOutdated(setting: IgnoredSetting): boolean {
+  return setting.original;
 }
 
 /**
@@ -134,12 +136,12 @@ function* checkDangerousFlags(
 function* checkRateLimits({ id, report, before }: RespondingMember): Iterable<Finding> {
   for (const { role, calls, agoMs } of report.conditions?.limitedRoles ?? []) {
     if (agoMs > RATE_LIMIT_WINDOW_MS) continue;
+    // `before` is the node's previous report. Only a rejection since then counts as failing now.
+    const sincePreviousReportMs = report.uptimeMs - (before ?? report).uptimeMs;
     yield {
       trouble: 'rate-limited',
       node: id,
-      // The limit counts as failing now only if its last rejection (`agoMs` ago) falls between the
-      // previous status (`before`) and the current one.
-      fails: agoMs < report.uptimeMs - (before ?? report).uptimeMs,
+      fails: agoMs < sincePreviousReportMs,
       sentence: `The rate limit of role ${role} has refused ${formatItems(calls, 'call')} on ${id}, the last one ${formatDuration(agoMs)} ago.`,
       advice: `Raise it with kvctl role grant ${role} --per-second CALLS, or slow down the clients of that role.`,
     };

@@ -12,8 +12,8 @@ import type { Finding } from '../verdict.js';
  * The rule of `kvctl doctor` that reports failed nodes which block garbage collection. Tombstones
  * are dropped only when all replicas of their partition agree.
  *
- * `causes` holds the findings of the other rules. A node is examined only if one of them reports a
- * failure of that node (`fails`) which no other node explains (no `because`).
+ * `causes` holds the findings of the other rules. In a finding, `fails` marks a failure, and
+ * `because` names the node that is its root cause, if another finding explains it.
  */
 export function* checkTombstoneGc(
   status: ClusterStatus,
@@ -22,16 +22,17 @@ export function* checkTombstoneGc(
   const replicaIdSets = listReplicaIdSets(status);
   for (const member of status.nodes) {
     const { id } = member;
-    if (!causes.some(({ node, fails, because }) => node === id && fails && !because)) continue;
+    const isRootCause = causes.some(({ node, fails, because }) => node === id && fails && !because);
+    if (!isRootCause) continue;
     const coReplicaIds = new Set(replicaIdSets.filter((ids) => ids.includes(id)).flat());
-    // Consider the nodes that share a partition with the failed node. If the failed node still
-    // responds, consider only those with no connection to it. Pick the one with the most
-    // tombstones, and in a tie one that is read-only.
+    // A node is blocked if it shares a partition with the failed node, and cannot work with it.
+    const isBlocked = (node: ObservedMember): boolean => {
+      if (node.id === id || !coReplicaIds.has(node.id)) return false;
+      return member.report === undefined || !reaches(node, id);
+    };
+    // Pick the blocked node with the most tombstones. In a tie, prefer a read-only node.
     const [mostAffected] = listResponding(status)
-      .filter(
-        (node) =>
-          node.id !== id && coReplicaIds.has(node.id) && !(member.report && reaches(node, id)),
-      )
+      .filter(isBlocked)
       .sort(
         (a, b) =>
           countTombstones(b) - countTombstones(a) || Number(isReadOnly(b)) - Number(isReadOnly(a)),

@@ -17,7 +17,8 @@ export interface DiskForecast {
   /** The estimated size of the store after the change. */
   readonly expectedBytes: number;
   /**
-   * The bytes that the node must copy. It deletes the partitions that it gives up only afterwards.
+   * The bytes that the node must copy from others. The node frees the space of its old partitions
+   * only after this copy.
    */
   readonly incomingBytes: number;
   /** The current size of the store. Undefined if the node does not report it. */
@@ -47,10 +48,11 @@ export function forecastDisks(
     const { id, report } = node;
     const [current, planned] = [listPartitions(id, before), listPartitions(id, after)];
     const retainedCount = planned.filter((partition) => current.includes(partition)).length;
-    // For the partitions that the node keeps, its own average is more accurate than the cluster's,
-    // unless its data is incomplete and other nodes' is not.
+    // The node's own average partition size is more accurate than the cluster's, if the node has
+    // all its data. If no node has all its data, there is no cluster average to use.
+    const prefersOwnAverage = completeNodes.includes(node) || completeNodes.length === 0;
     const retainedPartitionBytes =
-      report && retainedCount > 0 && (completeNodes.includes(node) || completeNodes.length === 0)
+      report && retainedCount > 0 && prefersOwnAverage
         ? report.storeBytes / current.length
         : meanPartitionBytes;
     const incomingBytes = Math.round((planned.length - retainedCount) * meanPartitionBytes);

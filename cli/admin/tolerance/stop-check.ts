@@ -47,7 +47,7 @@ export type RequiredLevel = Pick<Settings, 'consistency' | 'zone'>;
  */
 export type NodeExclusion = (node: ObservedMember) => string | undefined;
 
-/** Decides whether all keys stay available if the nodes in `ids` stop now. */
+/** Decides whether all keys stay available if the nodes in `stoppingIds` stop now. */
 export function checkStop(
   status: ClusterStatus,
   ids: readonly string[],
@@ -118,9 +118,12 @@ export function memberListLeadOf({ report }: ObservedMember, { cluster }: Cluste
 }
 
 /**
- * Returns the nodes that cannot be counted on. This is stricter than `cluster status`, because a
- * wrong yes causes an outage. A link counts only with a recent ping, and a node only if it can
- * serve every one of its keys. If the network is split, `shareWithout` decides which side to keep.
+ * Returns the nodes that cannot be counted on. This is stricter than `cluster status`, because
+ * wrongly allowing a stop causes an outage. A node must be able to serve all of its keys, and a
+ * link between two nodes counts only with a recent ping.
+ *
+ * `shareWithout` returns the share of keys that stay available without the given nodes. If the
+ * network is split, the side with the smaller share is counted as unavailable.
  */
 function findUnreliable(
   status: ClusterStatus,
@@ -136,15 +139,16 @@ function findUnreliable(
     if (report.repair.corruptKeys > 0) return { id, reason: 'has damaged records' };
     return memberListLeadOf(node, status) < 0 ? { id, reason: 'has an outdated member list' } : [];
   });
+  // Among the remaining nodes, find those that are down, not serving or cut off.
   const others = nodes.filter(({ id }) => !idsOf(impaired).includes(id));
   const shareAmongOthers = (ids: readonly string[]) => shareWithout([...idsOf(impaired), ...ids]);
   return [...impaired, ...findUnavailable(others, isInContactWith, shareAmongOthers)];
 }
 
 /**
- * Returns the consistency levels that must stay available. Unless the user named one, that is
- * QUORUM, plus LOCAL_QUORUM in each zone that normally survives the loss of a node and is stopped
- * only in part.
+ * Returns the consistency levels that must stay available. If the user named none, QUORUM must. So
+ * must LOCAL_QUORUM in a zone, if the zone normally survives the loss of a node and some, but not
+ * all, of its nodes are stopping.
  */
 function chooseLevels(
   placement: Placement,
@@ -168,6 +172,7 @@ function chooseLevels(
     const stopped = members.filter(({ id }) => ids.includes(id));
     return stopped.length > 0 && stopped.length < members.length;
   };
+  // `afterNodeLoss` is the share of keys that survive the worst loss of one node, so 1 means all.
   const localQuorumLevels = reportTolerance(placement).filter(
     (row) => row.level === 'LOCAL_QUORUM' && row.afterNodeLoss === 1 && isPartlyStopped(row.zone),
   );

@@ -1,7 +1,14 @@
 // Decides which of several nodes that want to stop goes first, for `kvctl cluster prepare-stop`.
 // There is no lock, because a cluster that is shutting down has no quorum. Instead, each node
 // announces an intent in its status: `none`, `waiting` (it wants to stop) or `stopping` (it claims
-// the turn). Each caller reads the intents of the others.
+// the turn). The command repeats these steps for its node:
+//
+// 1. It reads the statuses of all nodes.
+// 2. It calls `decideTurn`, and has the node announce the resulting intent.
+// 3. It lets the node stop if the check says yes, and the node had already announced `stopping`
+//    when the statuses were read.
+//
+// Of two nodes that claim the turn at once, at least one thus sees the other's claim.
 
 import type { NodeStatusReport, StopIntent } from '../../../src/wire/messages/reports.js';
 import type { ClusterStatus, ObservedMember } from '../cluster-status.js';
@@ -21,7 +28,7 @@ const SHUTDOWN_ADVICE =
   'to shut down the whole cluster anyway, stop the nodes without waiting for this check';
 
 export interface StopTurn {
-  /** A yes is final only if the node had announced `stopping` before the statuses were read. */
+  /** Whether it is safe to stop the node now. */
   readonly check: StopCheck;
   /** What the node announces next. */
   readonly intent: StopIntent;
@@ -34,8 +41,7 @@ export interface StopTurn {
 export function decideTurn(status: ClusterStatus, id: string, required: RequiredLevel): StopTurn {
   const others = status.nodes.filter((node) => node.id !== id);
   const isLastRunning = others.every((node) => isDown(node, status));
-  // If all other members are down or leaving, the cluster is shutting down. A member that went down
-  // without taking its turn is an outage, and does not count as leaving.
+  // If all other members are down, or all are leaving, the whole cluster is shutting down.
   if (isLastRunning || others.every((node) => isLeaving(node, status)))
     return {
       check: safeBecause('no other member is staying up, so the whole cluster will be down'),
@@ -43,13 +49,15 @@ export function decideTurn(status: ClusterStatus, id: string, required: Required
     };
 
   const stoppingNodes = others.filter((node) => intentOf(node) === 'stopping');
-  // The check runs twice. To keep its claim, the node need only yield to claims of lower ids. To
-  // actually stop, it must be safe with all claims counted. So if n1 and n2 block each other, n2
+  // Suppose that n1 and n2 both claim the turn, but only one may stop. Both fail `check`, which
+  // counts all claims. To break the tie, `keepsClaim` counts only the claims of lower ids. So n2
   // goes back to `waiting`, and the next check of n1 passes.
   const higherPriorityNodes = stoppingNodes.filter((node) => node.id < id);
   const hasPriority =
     checkStop(status, [id], required, buildExclusion(higherPriorityNodes)).answer === 'yes';
   const check = checkStop(status, [id], required, buildExclusion(stoppingNodes));
+  // Some members are leaving, and the others went down without taking a turn. That may be a
+  // shutdown or an outage, so only the operator can decide.
   const mayBeShutdown = others.every((node) => isDown(node, status) || isLeaving(node, status));
   return {
     check:
@@ -91,7 +99,8 @@ function intentOf({ report }: ObservedMember): StopIntent {
 }
 
 /**
- * Excludes the given nodes, and nodes that started too recently for clients to have reconnected.
+ * Returns a function that tells `checkStop` which nodes to count as down, and why: the `stopping`
+ * nodes, and nodes that started too recently for clients to have reconnected.
  */
 function buildExclusion(stopping: readonly ObservedMember[]): NodeExclusion {
   return (node) => {

@@ -45,13 +45,13 @@ type BrokenLinks = ReadonlyMap<string, ReadonlySet<string>>;
 
 /**
  * Returns the nodes to exclude so that all others are serving and reach each other in both
- * directions. `shareWithout` gives the fraction of keys available without the given nodes. If the
- * network is split, the side that serves the most keys is kept, as it is in a load balancer.
+ * directions. If the network is split, only the side that serves the most keys is kept. A load
+ * balancer would send clients to that side too.
  */
 export function findUnavailable(
   nodes: readonly ObservedMember[],
   hasLink: (from: RespondingMember, to: string) => boolean,
-  shareWithout: (ids: readonly string[]) => number,
+  availableShareWithout: (ids: readonly string[]) => number,
 ): UnavailableNode[] {
   const down: UnavailableNode[] = [];
   const serving: RespondingMember[] = [];
@@ -67,15 +67,16 @@ export function findUnavailable(
   const brokenLinks: BrokenLinks = new Map(
     serving.map((node) => [node.id, new Set(idsOf(serving.filter((other) => isCut(node, other))))]),
   );
-  // Nodes with the same broken links are on the same side of a split. For each side, try excluding
-  // the nodes that it cannot reach. If n1 is cut off from n2 and n3, the candidates are to exclude
-  // {n2, n3} or {n1}. The candidate that keeps the most keys wins, and in a tie the smaller one.
+  // If n1 is cut off from n2 and n3, there are two candidates: exclude {n2, n3}, or exclude {n1}.
+  // So each candidate starts from the nodes that one side cannot reach. Nodes on the same side have
+  // the same broken links, and the map removes those duplicates.
   const unreachableBySide = new Map(
     [...brokenLinks.values()].map((peers) => [[...peers].join(), peers]),
   );
+  // The best candidate keeps the most keys available. In a tie, it excludes the fewest nodes.
   const [best] = [...unreachableBySide.values()]
     .map((peers) => excludeUntilConnected(brokenLinks, peers))
-    .map((ids) => ({ ids, share: shareWithout([...idsOf(down), ...ids]) }))
+    .map((ids) => ({ ids, share: availableShareWithout([...idsOf(down), ...ids]) }))
     .sort((a, b) => b.share - a.share || a.ids.length - b.ids.length);
   const excluded = best?.ids ?? [];
   const describe = (id: string): UnavailableNode => ({

@@ -207,7 +207,8 @@ function loadCommand(): KvCommand {
       const loaded = decodeAccess(
         await readEntireInput(openInput(file, ''), 2 * DEFAULT_LIMITS.maxValueBytes),
       );
-      // The names whose revocation could lock out a member or this command.
+      // The names whose revocation could lock out a member or this command. `edit` finds them, and
+      // the warning at the end lists them.
       let lockoutNames: readonly string[] = [];
       await changeAccess(settings, {
         isDryRun: options.dryRun,
@@ -217,19 +218,15 @@ function loadCommand(): KvCommand {
             (stored && decodeAccessIfValid(stored)) ?? EMPTY_ACCESS;
           // The certificates that must keep working: those of the members and of this command.
           const essentialCertificates = listEssentialCertificates(nodes, settings);
-          // Only the names that `addRevocations` would skip to protect those certificates are used.
+          // A trial merge, to find the revocations that would reject one of those certificates.
           lockoutNames = addRevocations(
             currentRevocations,
             loaded.revoked,
             essentialCertificates,
           ).skipped;
-          const revocationsToLoad = new Map(loaded.revoked);
-          // With --spare-members, those names keep their current revocation state.
-          for (const name of options.spareMembers ? lockoutNames : []) {
-            const atMs = currentRevocations.get(name);
-            if (atMs === undefined) revocationsToLoad.delete(name);
-            else revocationsToLoad.set(name, atMs);
-          }
+          const revocationsToLoad = options.spareMembers
+            ? keepCurrentRevocations(lockoutNames, loaded.revoked, currentRevocations)
+            : new Map(loaded.revoked);
           if (options.replaceRevocations) return { ...loaded, revoked: revocationsToLoad };
           // Keep the current revocations, so that an old file cannot readmit a name that was
           // revoked later. The empty map means that no certificate is exempt from revocation.
@@ -238,10 +235,26 @@ function loadCommand(): KvCommand {
             revoked: addRevocations(currentRevocations, revocationsToLoad, new Map()).revoked,
           };
         },
-      }).finally(() =>
-        (options.spareMembers ? warnOfSkippedRevocations : warnOfLockouts)(lockoutNames),
-      );
+      }).finally(() => {
+        if (options.spareMembers) warnOfSkippedRevocations(lockoutNames);
+        else warnOfLockouts(lockoutNames);
+      });
     });
+}
+
+/** Returns a copy of `loaded` in which each of `names` is revoked, or not, as in `current`. */
+function keepCurrentRevocations(
+  names: readonly string[],
+  loaded: ReadonlyMap<string, number>,
+  current: ReadonlyMap<string, number>,
+): Map<string, number> {
+  const revocations = new Map(loaded);
+  for (const name of names) {
+    const atMs = current.get(name);
+    if (atMs === undefined) revocations.delete(name);
+    else revocations.set(name, atMs);
+  }
+  return revocations;
 }
 
 function collectPrefix(prefix: string, earlier: readonly string[] = []): string[] {

@@ -1,6 +1,11 @@
-// Reads and verifies one backup file. The file consists of JSON lines: a header, then one line per
-// key in key order. The lines are grouped into pieces. Each piece is followed by a checksum line
-// with the SHA-256 of all preceding bytes, and the last checksum line also holds a summary.
+// Reads and verifies one backup file. The file consists of JSON lines, in *pieces* that each end
+// with a checksum line:
+//
+//     header
+//     key lines, in key order
+//     {"sha256": ...}                 the SHA-256 of all preceding bytes of the file
+//     more key lines
+//     {"sha256": ..., "end": true}    the last checksum line, which also holds a summary
 
 import { createHash } from 'node:crypto';
 import { decodeAccessIfValid } from '../../../src/core/access/access-record.js';
@@ -89,7 +94,9 @@ export class BackupFile {
   /** Reads the whole file and verifies its checksums, without parsing the key lines. */
   async verify(): Promise<BackupSummary> {
     const pieces = this.#readPieces();
-    for (;;) if ((await pieces.next()).done === true) return this.summary as BackupSummary;
+    let next = await pieces.next();
+    while (next.done !== true) next = await pieces.next();
+    return this.summary as BackupSummary;
   }
 
   /** Yields the key lines of each verified piece, without the header and checksum lines. */
@@ -103,21 +110,19 @@ export class BackupFile {
     for await (const chunk of this.chunks()) {
       unverified = Buffer.concat([unverified, chunk]);
       for (;;) {
-        // The next complete checksum line runs from `lineStart` to the line break at `lineEnd`. If
-        // `unverified` has no checksum line yet, `lineStart` is 0; if it is incomplete, `lineEnd`
-        // is -1.
-        const lineStart = unverified.indexOf(CHECKSUM_LINE_START) + 1;
-        const lineEnd = lineStart === 0 ? -1 : unverified.indexOf(LF, lineStart);
-        if (lineEnd === -1) break;
+        const line = findChecksumLine(unverified);
+        if (line === undefined) break;
+        const { lineStart, lineEnd } = line;
         const piece = unverified.subarray(1, lineStart);
         // Only the first piece begins with the header.
         const headerBytes = checksumLine === undefined ? piece.indexOf(LF) + 1 : 0;
-        // A checksum line may also carry the roles and revocations, in its field `access`. The
-        // line's own checksum does not cover that field, but the next one does. So the field is
-        // taken from the previous checksum line, which is verified below.
+        // A checksum line may also carry the roles and revocations, in its field `access`. A line's
+        // checksum covers only the bytes before that line. So take `access` from the previous
+        // checksum line, which the current checksum is about to verify.
         if (checksumLine?.['access'] !== undefined) accessLine ??= checksumLine;
         checksumLine = parseFields(unverified.toString('utf8', lineStart, lineEnd));
-        if (checksumLine['sha256'] !== hash.update(piece).copy().digest('hex'))
+        hash.update(piece);
+        if (checksumLine['sha256'] !== hash.copy().digest('hex'))
           throw damagedBackupError(this.name, 'fails its checksum');
         hash.update(unverified.subarray(lineStart, lineEnd + 1));
         unverified = unverified.subarray(lineEnd);
@@ -136,6 +141,15 @@ export class BackupFile {
       state: String(checksumLine['state']),
     };
   }
+}
+
+/** Finds the first complete checksum line. `lineEnd` is the index of its final line break. */
+function findChecksumLine(bytes: Buffer): { lineStart: number; lineEnd: number } | undefined {
+  const precedingBreak = bytes.indexOf(CHECKSUM_LINE_START);
+  if (precedingBreak === -1) return undefined;
+  const lineStart = precedingBreak + 1;
+  const lineEnd = bytes.indexOf(LF, lineStart);
+  return lineEnd === -1 ? undefined : { lineStart, lineEnd };
 }
 
 /** Returns an empty object if the text is not a JSON object. */
@@ -182,6 +196,8 @@ function parseSavedAccess(name: string, { access, cas }: Fields): SavedAccess {
 
 /** Returns undefined if the fields are not those of a valid key line. */
 function parseLine({ key, value, version, expiresAt, deleted }: Fields): BackupLine | undefined {
+  // `name` is the key's bytes as Latin-1 text. An ASCII key needs no conversion. An invalid key
+  // becomes '', which fails the caller's check of the key order.
   const isAscii = typeof key === 'string' && !NOT_ASCII.test(key);
   const name = isAscii ? key : toLatin1(jsonToBytes(key) ?? new Uint8Array(0));
   if (deleted === true) return { name, value: undefined, version: '', expiresAt: undefined };

@@ -94,17 +94,19 @@ async function addFile(job: BackupJob): Promise<SavedBackup> {
   const { folder, origin, fullEvery } = job;
   const newestPresent = (await listBackupNames(folder)).at(-1);
   // A marker file names the last backup that was made, even if that backup has since been lost.
+  // Names sort by time, so the greater name is the later backup.
   const markedName = (await readLatestMarker(folder)) ?? '';
-  const previous = markedName > (newestPresent ?? '') ? markedName : newestPresent;
-  if (previous !== newestPresent) job.note(`warning: the last backup, ${markedName}, is missing`);
-  // `openChain` opens `newestPresent` and the files that it builds on. An empty chain makes the new
-  // file a full backup.
+  const isLastMissing = markedName > (newestPresent ?? '');
+  const previous = isLastMissing ? markedName : newestPresent;
+  if (isLastMissing) job.note(`warning: the last backup, ${markedName}, is missing`);
+  // `openChain` opens `newestPresent` and the files that it builds on.
   const currentChain =
     newestPresent === undefined || fullEvery === 1 ? [] : await openChain(folder, newestPresent);
+  // An empty chain makes the new file a full backup.
   const chain = currentChain.length < fullEvery ? currentChain : [];
   return withSnapshots(job, async (snapshot) => {
-    // The previous backup was taken in the same second, so the file names would not sort correctly.
-    // Returning undefined repeats this callback with a later snapshot.
+    // A backup from the same second as the previous one could sort before it. Returning undefined
+    // makes `withSnapshots` try again with a later snapshot.
     if (newestPresent !== undefined && !sortsAfter(newestPresent, snapshot.momentMs))
       return undefined;
     const part = await keepBestPartialFile(folder, origin);
@@ -114,8 +116,8 @@ async function addFile(job: BackupJob): Promise<SavedBackup> {
 }
 
 /**
- * Runs `use` on a snapshot. Repeats it on a new snapshot if the nodes lose the snapshot (`STALE`)
- * or `use` returns undefined.
+ * Takes a snapshot, runs `use` on it, and releases it. Starts over with a new snapshot if the nodes
+ * lose the snapshot (`STALE`), or if `use` returns undefined.
  */
 async function withSnapshots<T extends BackupCounts>(
   job: BackupSource,
@@ -128,8 +130,9 @@ async function withSnapshots<T extends BackupCounts>(
     try {
       const result = await use(snapshot);
       if (result === undefined) continue;
-      // Only a whole-cluster backup is reported to the nodes as a backup. Otherwise a backup of one
-      // prefix could hide that whole-cluster backups are failing.
+      // The release tells the nodes whether to record a successful backup, and whether that backup
+      // lacks the access roles. A backup of one prefix does not count, because it could hide that
+      // whole-cluster backups are failing.
       isBackedUp = job.origin.prefix === '';
       lacksRoles = result.access === undefined;
       return result;
@@ -150,12 +153,12 @@ async function withSnapshots<T extends BackupCounts>(
 }
 
 /**
- * Returns whether a backup taken at `momentMs` gets a file name that sorts after `newest`. File
- * names have a resolution of one second. Throws for an earlier time, because restores would not
- * find the newest backup.
+ * Returns whether `momentMs` is in a later second than the time in the file name `newest`. Throws
+ * if `momentMs` is earlier than that time, because restores would then not find the newest backup.
  */
 function sortsAfter(newest: string, momentMs: number): boolean {
-  if (momentMs >= parseFileTime(newest)) return momentMs >= parseFileTime(newest) + 1_000;
+  const newestMs = parseFileTime(newest);
+  if (momentMs >= newestMs) return momentMs >= newestMs + 1_000;
   throw refusalError(
     'CLOCK_DRIFT',
     `${newest} is dated in the future, according to the cluster's clocks`,

@@ -2,12 +2,13 @@ import { listBackupNames, openBackupFile, parseFileTime, ignoreDamage } from './
 import { damagedBackupError } from './file-format.js';
 import type { BackupFolder } from './folder.js';
 
-// Detects backup files that are missing from a folder.
+// Detects backup files that are missing from a folder. Backup names start with a timestamp, so they
+// sort by time.
 //
-// No file builds on the last file of a chain (a full backup and its increments). If that file were
-// lost, a restore would silently use an older snapshot. Each backup therefore names its predecessor
-// in its header, and an empty marker file names the newest backup. A folder without a marker is
-// still valid.
+// An incremental backup needs the files before it, so their loss is noticed. But nothing needs the
+// last file of a chain (a full backup and its increments). If that file were lost, a restore would
+// silently use an older snapshot. Each backup therefore names its predecessor in its header, and an
+// empty marker file names the newest backup. A folder without a marker is still valid.
 
 const MARKER = /^latest-(\d{8}T\d{6}Z-(?:full|changes))$/;
 
@@ -28,8 +29,8 @@ export async function writeLatestMarker(folder: BackupFolder, name: string): Pro
 }
 
 /**
- * Throws if a backup that was made after the backup `name`, and no later than `atMs`, is known to
- * be missing.
+ * Checks that the backup `name` really is the newest one up to the time `atMs`. Throws if a newer
+ * backup was made by then, and its file is missing.
  */
 export async function checkNoneLostAfter(
   folder: BackupFolder,
@@ -37,8 +38,8 @@ export async function checkNoneLostAfter(
   atMs: number,
 ): Promise<void> {
   const next = (await listBackupNames(folder)).find((other) => other > name);
-  // The name of the backup that `next` follows or, if no file follows `name`, of the newest backup.
-  // If no file is missing, this is `name` itself.
+  // For example, backups A, B and C were made, B is lost, and `name` is A. The next file is C,
+  // whose header names B. If there is no next file, the marker names B instead.
   const expectedName = await (next === undefined
     ? readLatestMarker(folder)
     : readPredecessorName(folder, next));
@@ -56,6 +57,8 @@ async function readPredecessorName(
   name: string,
 ): Promise<string | undefined> {
   const { header } = (await openBackupFile(folder, name).catch(ignoreDamage)) ?? {};
+  // `after` is the file that an increment builds on. `previous` is set only if the preceding backup
+  // is a different file.
   return typeof header?.previous === 'string' ? header.previous : header?.after;
 }
 

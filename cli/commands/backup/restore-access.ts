@@ -60,7 +60,7 @@ export async function restoreAccess(
   settings: Settings,
   isDryRun: boolean,
 ): Promise<AccessRestoreResult> {
-  // The chain is the full backup and the increments that are being restored.
+  // `job.chain` lists the files being restored: a full backup, followed by its increments.
   const saved = await findSavedAccess(job.chain, job.folder, note);
   if (saved === undefined) {
     if (settings.identity !== undefined) {
@@ -71,8 +71,8 @@ export async function restoreAccess(
     return resultWithoutRevocations('not-in-backup');
   }
   const { cluster } = (job.chain.at(-1) as BackupFile).header;
-  // The TLS certificates that this command uses, which tell the target cluster's name and
-  // certificate authority (CA). Revocations that were made for another cluster or CA are dropped.
+  // This command's TLS certificate tells the target cluster's name and certificate authority (CA).
+  // Revocations that were made for another cluster or CA are dropped.
   const targetIdentity = settings.identity?.identity;
   const { access, foreign } = dropForeignRevocations(saved, cluster, targetIdentity, note);
   const result = await applyIfPermitted(job, settings, access, isDryRun);
@@ -124,18 +124,20 @@ async function applyAccess(
   isDryRun: boolean,
 ): Promise<AccessRestoreResult> {
   const current = await kv.get(ACCESS_KEY);
-  const { identity } = (chain.at(-1) as BackupFile).header;
-  // If this is the cluster that was backed up, its access record is newer than the saved one. A
-  // role that it lacks was deleted on purpose. The id is '' if the cluster had none yet.
-  if (current !== undefined && identity !== '' && identity === kv.cluster().identity) {
+  // A cluster's `identity` is its random id, not a TLS identity. It is '' if it had none yet.
+  const { identity: savedClusterId } = (chain.at(-1) as BackupFile).header;
+  // The cluster that was backed up has a newer access record than the backup. A role that it lacks
+  // was deleted on purpose, and must not come back.
+  if (current !== undefined && savedClusterId !== '' && savedClusterId === kv.cluster().identity) {
     note('this is the cluster that was backed up, so it keeps its current roles and revocations');
     return resultWithoutRevocations('skipped');
   }
 
   // Fetches each node's status and the cluster's time. Throws if a node's release ignores roles.
   const { nodes, wallMs } = await queryNodesRequiringRoles(settings);
-  // The issue times of the certificates that must not be revoked: those of the members and of this
-  // command.
+  // A revocation covers the certificates of a name that were issued before some time. The plan
+  // needs the issue times of the members' certificates and of this command's, so that it revokes
+  // none of them.
   const issuedAtMs = listEssentialCertificates(nodes, settings);
   let plan = planAccessRestore(decodeStoredAccess(current), saved, issuedAtMs);
   if (plan.addedRoles.length + plan.addedRevocations.length === 0)
@@ -172,7 +174,7 @@ function reportPlan(plan: AccessPlan, saved: SavedAccess, isDryRun: boolean): Ac
   else note(`${isDryRun ? 'would restore' : 'restored'} ${counts}`);
   if (addedRevocations.length > 0) {
     note(`${isDryRun ? 'would revoke' : 'revoked'}: ${formatNames(addedRevocations)}`);
-    // `cas` lists the CAs that the revocations were made for.
+    // `cas` is the plural of CA: the certificate authorities that the revocations were made for.
     if (saved.cas === undefined) {
       note(
         'warning: this backup does not identify its CA. Its revocations apply because the cluster name matches. Even if this cluster has a different CA, its certificates with those names are revoked: issue new ones afterward, or avoid this by restoring with --no-roles.',

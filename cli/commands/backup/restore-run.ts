@@ -1,7 +1,6 @@
 // The core of `kvctl restore`. It merges the keys of a backup with those in the cluster, in key
 // order, and writes the differences. `checkRestore` makes a first, read-only pass, and
-// `restoreKeys` then writes. Throughout, `name` is a key as latin1 text, `left` is its entry in the
-// backup and `right` is its entry in the cluster.
+// `restoreKeys` then writes. Throughout, `name` is a key as latin1 text.
 
 import { toLatin1 } from '../../../src/core/bytes.js';
 import { KvError } from '../../../src/core/errors.js';
@@ -82,27 +81,28 @@ export async function checkRestore(job: RestoreJob): Promise<number> {
     // Only `refuse` fails on conflicts, so the other modes need not read the cluster here.
     job.onConflict === 'refuse' ? readClusterEntries(job) : [],
   )) {
-    for (const { name, left, right } of pairs) {
-      if (right !== undefined && !isEqual(left, right))
-        (left === undefined ? conflicts.extra : conflicts.differing).add(name);
-      if (left === undefined) continue;
+    for (const { name, left: saved, right: current } of pairs) {
+      if (current !== undefined && !isEqual(saved, current))
+        (saved === undefined ? conflicts.extra : conflicts.differing).add(name);
+      if (saved === undefined) continue;
       keys++;
-      if (valueToPut(job, left) === undefined) expired.add(name);
-      const problem = findEntryProblem(left, limits);
+      if (valueToPut(job, saved) === undefined) expired.add(name);
+      const problem = findEntryProblem(saved, limits);
       if (problem === undefined) continue;
       throw usageError(`the key ${quoteKey(name)} ${problem}`, 'Nothing was written.');
     }
     job.onKeys(keys);
   }
-  // Whether there is nothing to restore: all selected keys have expired, or one of those named by
-  // --key has.
-  const hasNothingToRestore = job.keys === undefined ? expired.count === keys : expired.count > 0;
-  if (hasNothingToRestore && job.onConflict === 'replace')
-    await throwIfSelectedKeysExist(job, expired);
+  // `--replace` deletes a key whose saved value has expired. Refuse if it would do only that to the
+  // whole prefix, or to any key that was named with --key.
+  const wouldOnlyDelete = job.keys === undefined ? expired.count === keys : expired.count > 0;
+  if (wouldOnlyDelete && job.onConflict === 'replace') await throwIfSelectedKeysExist(job, expired);
   if (conflicts.count === 0) return keys;
-  // The remaining lines only choose the explanation for the conflicts.
+  // Choose the explanation for the conflicts. The keys were in the way under the `--to` prefix,
+  // were written to this cluster after the backup, or belong to a different cluster.
   if (job.from !== job.to) throw conflicts.toError('otherPlace');
   const { header } = job.chain.at(-1) as BackupFile;
+  // Only the cluster is compared: the copy of `header` has the same prefix.
   const isSameCluster = isSameOrigin(header, { ...header, cluster, identity });
   throw conflicts.toError(isSameCluster ? 'later' : 'otherCluster');
 }
@@ -117,7 +117,7 @@ async function throwIfSelectedKeysExist(job: RestoreJob, expired: KeyCounter): P
     const cause =
       expired.count === 0 ? 'the backup has no keys' : `${expired.text} expired after the backup`;
     throw usageError(
-      `${cause}, so --replace would only delete keys and restore none`,
+      `${cause}, so --replace would delete keys instead of restoring them`,
       'Nothing was changed. Use --print to see what the backup contains, or kvctl del to delete keys.',
     );
   }
@@ -129,10 +129,10 @@ export async function* previewRestore(
   tally: RestoreTally,
 ): AsyncGenerator<KeyChange[]> {
   for await (const pairs of findKeysToWrite(job, tally)) {
-    yield pairs.flatMap(({ name, left, right }) => {
-      const type = valueToPut(job, left) === undefined ? 'delete' : 'put';
+    yield pairs.flatMap(({ name, left: saved, right: current }) => {
+      const type = valueToPut(job, saved) === undefined ? 'delete' : 'put';
       // Classifies the write as a create, overwrite or delete.
-      return predictChanges(type, latin1ToKey(name), right !== undefined);
+      return predictChanges(type, latin1ToKey(name), current !== undefined);
     });
   }
 }
@@ -171,11 +171,11 @@ async function* findKeysToWrite(job: RestoreJob, tally: RestoreTally): AsyncGene
   for await (const pairs of mergeKeys(readBackupEntries(job), readClusterEntries(job))) {
     const writes: EntryPair[] = [];
     for (const pair of pairs) {
-      const { name, left, right } = pair;
-      if (left !== undefined) keys++;
-      if (right !== undefined && isEqual(left, right)) tally.counts.unchanged++;
-      else if (right === undefined || job.onConflict === 'replace') writes.push(pair);
-      else countKept(tally, name, left);
+      const { name, left: saved, right: current } = pair;
+      if (saved !== undefined) keys++;
+      if (current !== undefined && isEqual(saved, current)) tally.counts.unchanged++;
+      else if (current === undefined || job.onConflict === 'replace') writes.push(pair);
+      else countKept(tally, name, saved);
     }
     yield writes;
     job.onKeys(keys);
@@ -195,18 +195,18 @@ function valueToPut({ time }: RestoreJob, saved: KeyEntry | undefined): Uint8Arr
 /** Puts or deletes one key, and retries until that succeeds or `giveUpMs` has passed. */
 async function writeUntilDone(
   job: RestoreJob,
-  { name, left, right }: EntryPair,
+  { name, left: saved, right: current }: EntryPair,
   tally: RestoreTally,
 ): Promise<KeyResult> {
   const { kv, time } = job;
   const key = latin1ToKey(name);
   const startedAtMs = time.nowMs();
-  const expiresAtMs = left?.expiresAtMs;
-  let value = valueToPut(job, left);
+  const expiresAtMs = saved?.expiresAtMs;
+  let value = valueToPut(job, saved);
   for (;;) {
     try {
-      if (value === undefined && right === undefined) return 'expired';
-      // Write only if the key is still absent.
+      if (value === undefined && current === undefined) return 'expired';
+      // With `--missing`, write only if the key is still absent.
       if (job.onConflict === 'keep') {
         const { swapped } = await kv.cas(key, { expect: 'absent', expiresAtMs }, value);
         return swapped ? 'written' : 'kept';
@@ -229,7 +229,7 @@ async function writeUntilDone(
       if (!(error instanceof KvError) || error.outcome !== 'none') tally.hasUncountedWrites = true;
       // A value that has just expired is handled as absent from the backup in the next attempt.
       // Otherwise wait and retry, unless the error is permanent or `giveUpMs` has passed.
-      if (value !== undefined && isJustExpired(job, error, expiresAtMs)) value = undefined;
+      if (value !== undefined && wasRejectedAsExpired(job, error, expiresAtMs)) value = undefined;
       else await pauseOrThrow(job, error, startedAtMs);
     }
   }
@@ -240,7 +240,11 @@ async function writeUntilDone(
  * may be slightly ahead of the clock, and a put that expires before that timestamp is rejected.
  * "About to" means within three times the cluster's maximum clock drift.
  */
-function isJustExpired({ kv, time }: RestoreJob, error: unknown, expiresAtMs = Infinity): boolean {
+function wasRejectedAsExpired(
+  { kv, time }: RestoreJob,
+  error: unknown,
+  expiresAtMs = Infinity,
+): boolean {
   const isRefused = error instanceof KvError && error.code === 'INVALID_ARGUMENT';
   return isRefused && expiresAtMs <= time.wallMs() + 3 * kv.cluster().maxDriftMs;
 }

@@ -161,8 +161,8 @@ export function parseSnapshotTime(text: string): number {
   if (day === undefined || Number.isNaN(atMs) || !new Date(day).toISOString().startsWith(day)) {
     throw new InvalidArgumentError('Specify a time with a time zone, such as 2026-12-18T16:00Z.');
   }
-  // `seconds` has three characters (":05") if the time has seconds but no fraction.
-  return seconds?.length === 3 ? atMs + 999 : atMs;
+  const isWholeSecond = seconds !== undefined && !seconds.includes('.');
+  return isWholeSecond ? atMs + 999 : atMs;
 }
 
 async function runRestore(path: string, options: RestoreOptions, command: Command): Promise<void> {
@@ -177,9 +177,9 @@ async function runRestore(path: string, options: RestoreOptions, command: Comman
   const stats = path === '-' ? undefined : await stat(path);
   if (stats?.isDirectory() !== true) {
     if (options.list || options.at !== undefined) throw usageError('--list and --at need a folder');
-    return withSingleFile(path, stats?.isFile() === true, (file) =>
-      runOnChain([file], options, command),
-    );
+    // Anything else, such as standard input, is read as a pipe.
+    const isRegularFile = stats?.isFile() === true;
+    return withSingleFile(path, isRegularFile, (file) => runOnChain([file], options, command));
   }
   const folder = openDiskFolder(path);
   if (options.list) return printBackupList(outputFormatOf(command), folder);
@@ -197,6 +197,7 @@ async function runOnChain(
   command: Command,
   folder?: BackupFolder,
 ): Promise<void> {
+  // Keys are handled as Latin-1 strings, which have one character per byte.
   const toLatin1Key = (text: string) => toLatin1(keyArgument(text, options.keyHex));
   const [prefix, to] = [options.prefix, options.to].map((text) => text && toLatin1Key(text));
   const keys = options.key?.map(toLatin1Key);
@@ -264,9 +265,11 @@ async function restoreToCluster(
       progress.update(keys);
     },
   };
-  // A read-only pass, which throws on damaged files and on conflicts that no option resolves.
-  const keys = await checkRestore(job).finally(() => progress.stop());
-  // "Access" means the roles and certificate revocations.
+  // A read-only pass that counts the keys. It throws on damaged files, and on conflicts that no
+  // option resolves.
+  const keyCount = await checkRestore(job).finally(() => progress.stop());
+  // "Access" means the roles and certificate revocations. They are restored only if neither the
+  // backup (`prefix`) nor the options select a subset of the keys.
   const isWholeCluster = prefix === '' && !options.prefix && !options.key && !options.to;
   const includesAccess = isWholeCluster && options.roles;
   const access = includesAccess
@@ -281,13 +284,13 @@ async function restoreToCluster(
     for await (const changes of previewRestore(job, tally)) await preview.add(changes);
     await preview.end();
   } else {
-    progress = new Progress({ verb: 'restored', items: 'keys', total: keys });
+    progress = new Progress({ verb: 'restored', items: 'keys', total: keyCount });
     await restoreKeys(job, tally)
       .finally(() => progress.stop())
       .catch((error: unknown) => Promise.reject(toPartialRestoreError(error, tally)));
-    await printCounts(format, at, keys, tally, access);
+    await printCounts(format, at, keyCount, tally, access);
   }
-  if (keys === 0) note('warning: the backup has no keys. Check that it is the right backup.');
+  if (keyCount === 0) note('warning: the backup has no keys. Check that it is the right backup.');
   else if (options.missing) noteUnrestoredKeys(tally, options);
 }
 
@@ -298,6 +301,7 @@ function printCounts(
   { counts }: RestoreTally,
   access: AccessRestoreResult,
 ) {
+  // `performance.now()` counts from the start of the process.
   const durationMs = Math.round(performance.now());
   const countTexts = Object.entries(counts)
     .filter(([result, count]) => count > 0 || result === 'written' || result === 'deleted')

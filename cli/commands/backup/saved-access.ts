@@ -41,9 +41,11 @@ export async function fetchAccess(
 
 /**
  * Returns the roles and revocations to restore with a chain (a full backup and its increments), or
- * undefined if none were saved. The chain must have been read to its end. The revocations of the
- * folder's newest backup are added, so that restoring earlier data does not readmit a certificate
- * that was revoked later.
+ * undefined if none were saved. The chain must have been read to its end.
+ *
+ * They come from the chain's newest file that has any, or else from a later backup in the folder. A
+ * later backup's revocations are always added. Otherwise, restoring Monday's backup would readmit a
+ * certificate that was revoked on Tuesday.
  */
 export async function findSavedAccess(
   chain: BackupChain,
@@ -69,6 +71,7 @@ export async function findSavedAccess(
  */
 function addLaterRevocations(first: SavedAccess, later: SavedAccess): SavedAccess {
   const withRevocations = [first, later].filter(({ revoked }) => revoked.size > 0);
+  // The list of authorities is valid only if every backup with revocations recorded its own.
   const areCasKnown = withRevocations.every(({ cas }) => cas !== undefined);
   return {
     roles: first.roles,

@@ -42,6 +42,7 @@ export interface RestoreSelection {
 export function selectPrefix(chain: BackupChain, prefix?: string, to?: string): RestoreSelection {
   const backedUpPrefix = savedPrefix(chain);
   const requested = prefix ?? backedUpPrefix;
+  // Select by the longer prefix. It must extend the shorter one, or no key could match both.
   const from = requested.length > backedUpPrefix.length ? requested : backedUpPrefix;
   if (!from.startsWith(requested) || !from.startsWith(backedUpPrefix))
     throw outsideBackupError('--prefix', backedUpPrefix);
@@ -64,6 +65,7 @@ export function selectKeys(
     throw outsideBackupError('--key', backedUpPrefix);
   const keys = new Set(names.toSorted());
   if (to === undefined) return { chain, from: '', to: '', keys, isEntireBackup: false };
+  // A rename treats the whole key as the prefix to replace.
   if (keys.size > 1)
     throw usageError(
       '--to renames a single key, so it cannot be combined with more than one --key',
@@ -78,8 +80,7 @@ export function toTargetName({ from, to }: RestoreSelection, name: string): stri
 
 /**
  * Yields the selected keys under their target names. Throws at the end if nothing matched or a
- * `--key` was not found, because the intended keys are then in another snapshot or mistyped. An
- * empty result is allowed only for a whole backup, and only if no other snapshot has keys.
+ * `--key` was not found, because the intended keys are then in another snapshot or mistyped.
  */
 export async function* readSelectedLines(
   selection: RestoreSelection,
@@ -101,8 +102,9 @@ export async function* readSelectedLines(
   const isWanted = ({ name }: BackupLine) =>
     missingKey === undefined ? name.startsWith(from) : name === missingKey;
   const otherSnapshotTime = folder && (await findNewestSnapshotWith(folder, isWanted))?.header.at;
-  if (!isEntireBackup || otherSnapshotTime !== undefined)
-    throw keysNotFoundError(selection, missingKey, otherSnapshotTime);
+  // The backup of an empty cluster is valid, unless another snapshot in the folder has keys.
+  if (isEntireBackup && otherSnapshotTime === undefined) return;
+  throw keysNotFoundError(selection, missingKey, otherSnapshotTime);
 }
 
 /**
@@ -135,8 +137,8 @@ async function findNewestSnapshotWith(
     try {
       const chain = await openChain(folder, name);
       if (await hasAny(readChain(chain), isWanted)) return chain.at(-1);
-      // The chain's last snapshot has no wanted key. If an increment mentions a wanted key, the
-      // last such increment must therefore have deleted it, and the preceding snapshot has it.
+      // The chain's last snapshot has no wanted key. So the newest increment that mentions a wanted
+      // key is the one that deleted it. The snapshot before that increment still has the key.
       for (let index = chain.length - 1; index > 0; index--)
         if (await hasAny((chain[index] as BackupFile).lines(), isWanted)) return chain[index - 1];
       for (const file of chain) searched.add(file.name);

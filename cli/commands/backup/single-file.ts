@@ -29,12 +29,12 @@ export async function withSingleFile(
 ): Promise<void> {
   const name = path === '-' ? 'the input' : path;
   await using handle = await (isFile ? open(path) : spool(path));
-  // Reads the file's first byte, to detect gzip.
-  const { buffer } = await handle.read(Buffer.alloc(1), 0, 1, 0);
+  const { buffer: firstByte } = await handle.read(Buffer.alloc(1), 0, 1, 0);
+  const isGzip = firstByte[0] === GZIP_FIRST_BYTE;
   const readText = () =>
-    normalizeText(
-      buffer[0] === GZIP_FIRST_BYTE ? gunzipChunks(name, readChunks(handle)) : readChunks(handle),
-    );
+    normalizeText(isGzip ? gunzipChunks(name, readChunks(handle)) : readChunks(handle));
+  // The file is read from the start several times: first to find the last restart, and then by
+  // `BackupFile`.
   const abandonedBytes = await countAbandonedBytes(readText());
   const file = await BackupFile.open(name, () => skipBytes(abandonedBytes, readText()));
   if (file.header.kind !== 'full') {
@@ -52,10 +52,12 @@ export async function withSingleFile(
  */
 async function* normalizeText(chunks: AsyncIterable<Uint8Array>): AsyncGenerator<Buffer> {
   let decoder: TextDecoder | undefined;
-  // Stands in for the previous chunk's last character: a line break, or a space for anything else.
-  // It is prepended and then cut off again, so that line breaks are also collapsed across chunks.
+  // A run of line breaks may span two chunks. To collapse it, each chunk gets a one-character
+  // prefix, which is cut off again afterward. The prefix is a line break if the previous chunk
+  // ended with one, and otherwise a space.
   let lastCharacter = '\n';
   for await (const chunk of chunks) {
+    // Without a byte order mark, the encoding is undefined, which means UTF-8.
     decoder ??= new TextDecoder(ENCODINGS[chunk[0] as number]);
     // JSON escapes line breaks, so none of those replaced here is part of a key or value.
     const text = (lastCharacter + decoder.decode(chunk, { stream: true })).replaceAll(

@@ -53,11 +53,11 @@ export interface BackupCounts {
   readonly access: SavedAccess | undefined;
 }
 
-/**
- * The lines of one key in three sources: `left.left` is from the chain, `left.right` from the
- * partial file, and `right` from the snapshot, where the value may be omitted.
- */
-type KeySources = KeyedPair<KeyedPair<BackupLine, BackupLine>, BackupLine>;
+/** One key's lines in the files: `left` is from the chain, and `right` from the partial file. */
+type SavedLines = KeyedPair<BackupLine, BackupLine>;
+
+/** One key's saved lines (`left`), and its snapshot line (`right`), which may omit the value. */
+type KeySources = KeyedPair<SavedLines, BackupLine>;
 
 export function buildBackupHeader({
   origin,
@@ -78,8 +78,9 @@ export function buildBackupHeader({
 }
 
 /**
- * Writes how the snapshot differs from the chain. The versions of all keys are compared, because a
- * write may arrive late with an old version, and the tombstone of a delete may have been collected.
+ * Writes how the snapshot differs from the chain. It compares the versions of all keys. Reading
+ * only recent versions would miss a write that arrived late with an old version, and a delete whose
+ * tombstone has been collected.
  */
 export async function writeSnapshot(
   task: BackupWriteTask,
@@ -92,10 +93,11 @@ export async function writeSnapshot(
   for await (const pairs of joinSources(task)) {
     const lines = await fillInValues(task.snapshot, pairs);
     const changes: BackupLine[] = [];
-    for (const [i, { name, left }] of pairs.entries()) {
+    for (const [i, { name, left: saved }] of pairs.entries()) {
       const line = lines[i];
+      const chainLine = saved?.left;
       // Skip a key that has the same version in the chain, or is absent from both.
-      if (line?.version === left?.left?.version) continue;
+      if (line?.version === chainLine?.version) continue;
       if (line === undefined) deleted++;
       // A line without a value records a deletion.
       changes.push(line ?? { name, value: undefined, version: '', expiresAt: undefined });
@@ -120,7 +122,8 @@ function joinSources({
 }: BackupWriteTask): AsyncIterable<KeySources[]> {
   // Without a chain, the time 0 makes the scan return all values.
   const chainSnapshotMs = chain.at(-1)?.momentMs ?? 0;
-  // The scan omits the values of versions up to this time, which the files probably contain.
+  // The scan omits the values of versions up to this time, which the files probably contain. It
+  // rereads this variable as it goes, because `readPartialFile` lowers it.
   let valuesAfterMs = part?.momentMs ?? chainSnapshotMs;
   async function* readPartialFile(): AsyncGenerator<BackupLine[]> {
     try {
@@ -152,8 +155,10 @@ async function fillInValues(
   const indexesToFetch = new Map<string, number>();
   const lines = pairs.map(({ name, left: saved, right: line }, index) => {
     if (line === undefined || line.value !== undefined) return line;
-    if (saved?.left?.version === line.version) return saved.left;
-    if (saved?.right?.version === line.version) return saved.right;
+    const chainLine = saved?.left;
+    const partialFileLine = saved?.right;
+    if (chainLine?.version === line.version) return chainLine;
+    if (partialFileLine?.version === line.version) return partialFileLine;
     indexesToFetch.set(name, index);
     return undefined;
   });

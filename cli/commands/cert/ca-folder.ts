@@ -64,7 +64,8 @@ interface CaState {
   readonly cluster: string;
   readonly members: readonly Member[];
   /**
-   * The initial member list, if the members have changed since. The cluster id is computed from it.
+   * The founders are the initial members, from which a node computes the cluster id. This is their
+   * formatted list, or undefined if the members have never changed.
    */
   readonly founders?: string | undefined;
   /** Normally one CA. During a CA rotation, the old CA followed by the new one. */
@@ -176,25 +177,27 @@ export class CaFolder {
 
   /**
    * Gives identities a new key and certificate, and the CA a new certificate for the same key.
-   * `due` selects the identities in the last third of their validity period. Revoked names and
-   * former members are renewed only if they are named explicitly.
+   * `which` selects the identities:
+   *
+   * - A list of names: exactly those.
+   * - `all`: all except revoked names and former members.
+   * - `due`: like `all`, but only those in the last third of their validity period.
    */
   async renew(
     which: 'due' | 'all' | readonly string[],
     renewal: RenewalOptions = {},
   ): Promise<IssuedFile[]> {
     const { validForMs, members } = renewal;
-    const loadedIdentities = await this.#loadIdentities(
-      typeof which === 'string' ? undefined : which,
-    );
+    const explicitNames = typeof which === 'string' ? undefined : which;
+    const loadedIdentities = await this.#loadIdentities(explicitNames);
     if (members !== undefined) this.#setMembers(members);
-    const due =
+    const candidates =
       which === 'due'
         ? loadedIdentities.filter(({ identity }) => isDue(identity))
         : loadedIdentities;
     const chosen =
-      typeof which === 'string'
-        ? await this.#filterRenewable(due, loadedIdentities, renewal)
+      explicitNames === undefined
+        ? await this.#filterRenewable(candidates, loadedIdentities, renewal)
         : loadedIdentities;
     if (chosen.length === 0 && members === undefined) return [];
     const { cluster, authorities } = this.state;
@@ -230,6 +233,8 @@ export class CaFolder {
     }
     const run = rotationRuns + 1;
     const isLastRun = run === 3;
+    // Advance the state in memory first, because it selects the signer and the trusted CAs of the
+    // new files. It is saved only once all of them are written.
     this.state = isLastRun
       ? { ...this.state, authorities: authorities.slice(1), rotationRuns: 0 }
       : { ...this.state, rotationRuns: run };
@@ -258,9 +263,9 @@ export class CaFolder {
       ...founder,
       address: members.find(({ id }) => id === founder.id)?.address ?? founder.address,
     }));
-    // A founder may have moved to the address of a founder that has left. A list must not contain
-    // an address twice, so in that case the old addresses stay, and nodes find each other through
-    // their seed addresses.
+    // A member list must not contain an address twice. That could happen if founder n1 has left,
+    // and founder n2 has moved to n1's address. The old addresses then stay, and nodes find each
+    // other through their seed addresses.
     const hasUniqueAddresses =
       new Set(updatedFounders.map(({ address }) => address)).size === updatedFounders.length;
     const founders = formatMemberList(hasUniqueAddresses ? updatedFounders : previousFounders);

@@ -1,7 +1,13 @@
 // `kvctl cluster prepare-stop` waits until a node can stop safely, and keeps concurrent callers
-// from stopping too many nodes at once. The caller announces an intent (`waiting` or `stopping`) in
-// its node's status, and then checks again, counting every other `stopping` node as down.
-// Announcements expire on their own.
+// from stopping too many nodes at once. Callers coordinate through an *intent* (`waiting` or
+// `stopping`), which each announces in its node's status, and which expires on its own.
+//
+// 1. `findNode` locates the node.
+// 2. `waitForTurn` checks repeatedly whether the node can stop, counting other `stopping` nodes as
+//    down.
+// 3. Once that is safe, it announces `stopping` and checks a second time. If n1 and n2 announce at
+//    the same time, at least one of them sees the other in its second check.
+// 4. `announceToPeers` tells the other members that the node got its turn.
 
 import type { KvError } from '../../../src/core/errors.js';
 import { STOP_INTENT_TTL_MS } from '../../../src/node/stop-announcement.js';
@@ -95,13 +101,13 @@ export async function waitForTurn(
   let clusterStatus: ClusterStatus | undefined;
   let nodeId = '';
   // `isConfirming` marks the second check, which runs right after `stopping` was announced.
-  const checkOnce = async (isConfirming = false): Promise<StopCheck> => {
+  const checkOnce = async ({ isConfirming = false } = {}): Promise<StopCheck> => {
     signal?.throwIfAborted();
     const nodeStatus = await node.status({ brief: true }).catch(failIfNotRunning);
     nodeId = nodeStatus.nodeId;
     if (isOutOfService(nodeStatus)) {
       // Announce anyway, because the node may begin to serve before it stops. Errors are ignored,
-      // because the node refuses the call until it has read the roles.
+      // because a starting node refuses the call until it has loaded the access roles.
       await node.announceStop('stopping').catch(asKvError);
       return safeBecause(`it is ${nodeStatus.state}, so the cluster does not rely on it`);
     }
@@ -111,13 +117,15 @@ export async function waitForTurn(
     // A release that reports no intent cannot take announcements.
     if (!nodeStatus.conditions?.stopIntent) return check;
     const previousIntent = await node.announceStop(intent);
-    // A yes counts only if `stopping` was in place throughout the check: in the status read before
-    // it, and still when it was renewed just now. If two callers both announce first and check
-    // afterwards, at least one sees the other.
+    // A yes counts only if other callers could see `stopping` throughout the check. So the intent
+    // must be in the status from before the check, and must not have expired before the renewal
+    // just now.
     const wasAnnounced =
       nodeStatus.conditions.stopIntent === 'stopping' && previousIntent === 'stopping';
     if (check.answer !== 'yes' || wasAnnounced) return check;
-    return isConfirming ? unsafeBecause('its reservation was lost') : checkOnce(true);
+    return isConfirming
+      ? unsafeBecause('its reservation was lost')
+      : checkOnce({ isConfirming: true });
   };
 
   let result: StopCheck | undefined;

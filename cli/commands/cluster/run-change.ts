@@ -52,17 +52,18 @@ export function createMemberChangeCommand(name: string, description: string): Kv
 }
 
 /**
- * Previews and executes a change. With --dry-run, or for a rescue without --yes, it stops after the
- * preview.
+ * Previews and executes a change. It stops after the preview with --dry-run. It also stops there
+ * for a rescue (a forced change without a majority, which can lose data), unless --yes is given.
  */
 export async function runMemberChange(command: KvCommand, change: MemberChange): Promise<void> {
   const settings = resolveSettings(command);
   const { dryRun, yes } = command.opts<MemberChangeFlags>();
   const client = new ChangeClient(settings);
+  // `client.execute` runs this callback just before it begins the change.
   const view = new ChangeProgressView(() => checkAndPreview(client, change, settings));
   try {
-    // Fetch the current state once. `step` is `none` unless a change is already in progress.
-    const { listVersion, step, members } = await client.fetchProgress(true);
+    // `step` is 'none' unless a change is already in progress.
+    const { listVersion, step, members } = await client.fetchProgress(/* once */ true);
     for (const warning of listWarningsBefore(change, members, settings))
       note(`warning: ${warning}`);
     if (dryRun || (change.kind === 'rescue' && !yes)) {
@@ -94,13 +95,12 @@ async function checkAndPreview(
   change: MemberChange,
   settings: Settings,
 ): Promise<MemberChangeStarted & Partial<ChangePreview>> {
-  // `true` makes this a dry run.
-  const checked = await client.begin(change, true);
+  const checked = await client.begin(change, /* dryRun */ true);
   // An empty description means that there is nothing to change.
   if (checked.change === '') return checked;
   try {
-    // Once data is moving, the sizes of the stores no longer show the state before the change.
-    if (change.kind !== 'rescue' && (await client.fetchProgress(true)).step !== 'none')
+    // A preview needs the store sizes from before the change. Skip it if data is already moving.
+    if (change.kind !== 'rescue' && (await client.fetchProgress(/* once */ true)).step !== 'none')
       return checked;
     const preview = await previewChange(settings, change, checked);
     note(renderPreview(preview));
@@ -176,7 +176,8 @@ function describeChange({ change, endangered, withoutCopy }: MemberChangeStarted
 
 /** Describes a node that the change is waiting for. `silent` means that it is not responding. */
 export function formatWait({ node, reason, silent }: ChangeProgress['waits'][number]): string {
-  return `waiting for ${node}: ${reason}${silent ? `. Start it. Or, if it is down and no client reaches it, repeat the change with --absent ${node}, which may lose the writes at ONE and at the LOCAL levels that reached only ${node}` : ''}`;
+  const advice = `. Start it. Or, if it is down and no client reaches it, repeat the change with --absent ${node}, which may lose the writes at ONE and at the LOCAL levels that reached only ${node}`;
+  return `waiting for ${node}: ${reason}${silent ? advice : ''}`;
 }
 
 export function formatMembers({ members, replication }: ChangeProgress): string {
@@ -198,7 +199,8 @@ function* listWarningsBefore(
   for (const { id, zone } of change.nodes) {
     const member = members.find((one) => one.id === id);
     const advice = `To move it: kvctl cluster zone ${id} ${zone || 'ZONE'}`;
-    // With TLS the node names its zone itself, so only the result can be checked.
+    // With TLS (`identity`), a new node takes its zone from its own identity file. That zone is
+    // unknown here, so `listAdviceAfter` checks it instead.
     if (member === undefined && zone === '' && !identity && !zones.includes('default'))
       yield `without --zone, ${id} gets a new zone "default" beside ${zones.join(', ')}. ${advice}`;
     if (member !== undefined && zone !== '' && zone !== member.zone)
@@ -213,7 +215,8 @@ function* listAdviceAfter(
   { identity }: Settings,
 ): Generator<string> {
   const unzoned = idsOf(end.members.filter(({ zone }) => zone === 'default'));
-  if (identity && change.kind === 'add' && unzoned.length < end.members.length)
+  const clusterUsesZones = unzoned.length < end.members.length;
+  if (identity && change.kind === 'add' && clusterUsesZones)
     for (const id of idsOf(change.nodes).filter((one) => unzoned.includes(one)))
       yield `warning: ${id} is in the zone "default". To move it: kvctl cluster zone ${id} ZONE`;
   // `withoutSeeds` lists members that would know of no other node after losing their data folder.

@@ -11,7 +11,7 @@ import { KvCommand } from '../../options/kv-command.js';
 /** The exit code of each result, and what it means. */
 const RESULTS = {
   applied: [EXIT.ok, 'it took effect'],
-  lost: [EXIT.conflict, 'the condition failed, so nothing was written'],
+  lost: [EXIT.conflict, 'the key did not hold what was expected, so nothing was written'],
   never: [EXIT.notFound, 'it has not taken effect, and never will'],
   forgotten: [EXIT.error, 'too old to know whether it took effect; if it has not, it never will'],
 } as const;

@@ -1,6 +1,11 @@
-// The main loop of `kvctl import`. It reads records, converts them to puts and passes those to an
-// `ImportPump`, which sends them concurrently. It periodically saves the resume point, a checkpoint
-// from which an interrupted import continues.
+// The main loop of `kvctl import`. `runImport` does this:
+//
+// 1. `openRecords` parses the input into records.
+// 2. `pumpRecords` converts each record to a put, following the plan (the options that select the
+//    key, value and expiry). It hands the put to an `ImportPump`, which sends puts concurrently.
+// 3. The pump reports each finished put to `ImportProgress`.
+// 4. A timer saves the resume point: the number of records before the first unfinished record, and
+//    their end offset in the input. An interrupted import continues from there.
 
 import { formatCount } from '../../output/format.js';
 import { UnreadableInputError, REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
@@ -41,8 +46,8 @@ export async function runImport(
   importProgress: ImportProgress,
 ): Promise<void> {
   let progressLine: Progress | undefined;
-  // Prints through the progress line once that exists, so that the two do not garble each other.
-  const notify = (text: string) => (progressLine ?? { note }).note(text);
+  // Print through the progress line once it exists, so that a message does not garble the line.
+  const notify = (text: string) => (progressLine ? progressLine.note(text) : note(text));
   const pump = new ImportPump(target, {
     ...settings,
     onDone: (index, wasSkipped) =>
@@ -62,6 +67,7 @@ export async function runImport(
       input.chunks.destroy();
     },
   });
+  // With 'once', only the first Ctrl-C is caught. A second one terminates the process.
   using stopped = listenForInterrupt('once');
   const { signal } = stopped;
   signal.addEventListener('abort', () => {
@@ -81,8 +87,8 @@ export async function runImport(
     }
   };
   const saveTimer = setInterval(save, SAVE_INTERVAL_MS);
-  const show = () => progressLine?.update(importProgress.byte, importProgress.records);
-  const progressTimer = setInterval(show, PROGRESS_INTERVAL_MS);
+  const showProgress = () => progressLine?.update(importProgress.byte, importProgress.records);
+  const progressTimer = setInterval(showProgress, PROGRESS_INTERVAL_MS);
   try {
     const { batches, hasFileOffsets } = await openRecords(input, settings.source, notify);
     progressLine = new Progress({
@@ -126,9 +132,11 @@ export async function checkExpiryFields(
   plan: ImportPlan,
   source: SourceOptions,
 ): Promise<void> {
-  // Tracks which fields the records have. `stats` is undefined for a pipe.
+  // `UnusedFields` also tracks which expiry fields have appeared in a record.
   const unusedFields = new UnusedFields(plan);
-  if (stats === undefined || unusedFields.hasSeenExpiryFields) return;
+  const isPipe = stats === undefined;
+  if (isPipe || unusedFields.hasSeenExpiryFields) return;
+  // The empty message is for a missing path, which cannot occur here.
   const input = openInput(path, '');
   let hasRecords = false;
   try {
@@ -141,8 +149,8 @@ export async function checkExpiryFields(
   } finally {
     input.chunks.destroy();
   }
-  // Throws if a named expiry field is in no record, or returns warnings that the import itself
-  // prints later.
+  // Throws if a named expiry field is in no record. Warnings are ignored here, because the import
+  // prints them later.
   if (hasRecords) unusedFields.end();
 }
 
@@ -161,6 +169,7 @@ async function pumpRecords(
     for (const record of records) {
       // A valid record has `value` and `json`. An unparsable one has only its `text` and a problem.
       const { line, endByte } = record;
+      // A leased record is a key that had a lease in an etcd dump.
       const isLeased = 'value' in record && record.isLeased === true;
       if (isLeased) importProgress.leasedInAllRuns++;
       if ('value' in record)
@@ -180,18 +189,22 @@ async function pumpRecords(
       if (entry.ok && isSkippedByLeasePlan(plan.leases, isLeased)) {
         importProgress.recordSkipped(index);
       } else if (entry.ok) {
+        // Remember the key, to report keys that occur more than once.
         importProgress.duplicates.add(entry.key, line);
-        // `offer` returns undefined once it has started the put. Until then it returns a promise,
-        // after which the record must be offered again.
+        // If the pump is full, `offer` starts no put and returns a promise. Wait, and offer again.
         const offer = () => pump.offer(index, entry.key, entry.value, entry.expiry);
-        for (let capacityFreed = offer(); capacityFreed !== undefined; capacityFreed = offer())
+        let capacityFreed = offer();
+        while (capacityFreed !== undefined) {
           await capacityFreed;
+          capacityFreed = offer();
+        }
       } else {
         importProgress.recordRejected(index, entry.reason);
       }
       index++;
     }
   }
+  // `end` warns or throws if a named expiry field was in no record.
   if (index > 0) for (const text of unusedFields.end()) warn(text);
 }
 

@@ -1,6 +1,7 @@
 // `kvctl import` stores records from JSON, CSV or a dump of etcd or Consul. This file handles
-// options and reports; import-run.ts does the work. Progress is saved in a checkpoint file, the
-// resume point, so that an interrupted import can continue.
+// options and reports; import-run.ts does the work. The options become a *plan*, which says how to
+// turn a record into a key, a value and an expiry. Progress is saved in a checkpoint file, so that
+// an interrupted import can continue.
 
 import { InvalidArgumentError } from 'commander';
 import { UnreadableInputError, REIMPORT_WARNING } from '../../input/unreadable-input-error.js';
@@ -150,7 +151,8 @@ Examples:
       if (plan.ttlMs !== undefined && isDump(options)) warn(formatTtlWarning(options));
       const startedAtMs = performance.now();
       const { format, encoding, separator, from, giveUp: giveUpMs } = options;
-      // Both options read each key from the cluster, so they run with a lower concurrency.
+      // --dry-run and --only-leased read each key from the cluster, so they get a lower
+      // concurrency.
       const readsKeys = options.dryRun ?? options.onlyLeased;
       const concurrency = Math.min(
         options.concurrency,
@@ -176,9 +178,10 @@ Examples:
       }
       if (preview && progress.expiredThisRun > 0)
         note(`It would skip ${formatItems(progress.expiredThisRun, 'expired record')}.`);
-      await (preview?.end() ??
-        printReport(settings.output, progress, performance.now() - startedAtMs));
-      if (progress.leasedInAllRuns > 0 && plan.leases === undefined && plan.ttlMs === undefined)
+      if (preview) await preview.end();
+      else await printReport(settings.output, progress, performance.now() - startedAtMs);
+      const leasedKeysNeverExpire = plan.leases === undefined && plan.ttlMs === undefined;
+      if (progress.leasedInAllRuns > 0 && leasedKeysNeverExpire)
         note(formatLeaseWarning(progress.leasedInAllRuns, preview !== undefined));
       if (progress.rejectedInAllRuns > 0) process.exitCode = EXIT.error;
     });
@@ -205,12 +208,13 @@ function buildImportPlan(options: ImportOptions): ImportPlan {
 }
 
 /**
- * Returns whether the input looks like the dump of a store, in which a key without an expiry is
- * meant to be permanent. The signs are records in export format (no `--key`), a value in a field
- * named `value`, or an expiry field.
+ * Returns whether the input looks like the dump of a store. In a dump, a key without an expiry is
+ * meant to be permanent, so --ttl deserves a warning.
  */
 function isDump({ key, value, ttlField, expiresField }: ImportOptions): boolean {
-  return key === undefined || value === 'value' || (ttlField ?? expiresField) !== undefined;
+  const isExportFormat = key === undefined;
+  const hasExpiryField = (ttlField ?? expiresField) !== undefined;
+  return isExportFormat || value === 'value' || hasExpiryField;
 }
 
 function formatTtlWarning({ from, leaseTtl }: ImportOptions): string {
@@ -244,9 +248,9 @@ function notePartialProgress(
 }
 
 /**
- * Describes the options that change how the input is read. The text is part of the resume point, so
- * that an import resumes only with the same options. Without any it is empty, as in the resume
- * files of earlier releases.
+ * Describes the options that change how the input is read. The checkpoint stores this text, so that
+ * an import resumes only with the same options. If none of them is set, the text is empty, which
+ * matches the checkpoints of earlier releases.
  */
 function describeInputOptions({ encoding, separator, from }: ImportOptions): string {
   return Object.entries({ encoding, separator, from })
@@ -279,6 +283,7 @@ function printReport(format: Format, progress: ImportProgress, durationMs: numbe
     expired: expiredThisRun,
     skipped: skippedThisRun,
     duplicates: duplicates.count,
+    // Only a limited number of keys is remembered, so there may be uncounted duplicates.
     duplicatesAreMore: duplicates.isFull,
     resumedAfter,
     durationMs: Math.round(durationMs),

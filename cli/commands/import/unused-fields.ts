@@ -11,8 +11,8 @@ import {
 } from './record-expiry.js';
 
 /**
- * These limits bound the terminal output and the memory use if field names are themselves data,
- * such as user ids, so that every record has new ones.
+ * Field names may themselves be data, such as user ids, so that every record has new ones. These
+ * limits bound the terminal output and the memory use in that case.
  */
 const MAX_REPORTED_FIELDS = 100;
 const MAX_KNOWN_FIELDS = 10_000;
@@ -21,8 +21,9 @@ const EXPIRY_WORD = /^(?:p?ttl\w*|p?expir\w*|exp|lifetime|until)$/;
 type Fields = Readonly<Record<string, unknown>>;
 
 /**
- * Warns about the fields of input records that `kvctl import` ignores. It reports each field once,
- * with the option that would use it. It also detects if `--ttl-field` or `--expires-field` names a
+ * Warns about the fields of input records that `kvctl import` ignores. The import calls
+ * {@link inspect} for each record, which reports each such field once, with the option that would
+ * use it. After the last record, {@link end} detects if `--ttl-field` or `--expires-field` names a
  * field that no record has.
  */
 export class UnusedFields {
@@ -34,7 +35,7 @@ export class UnusedFields {
   readonly #parentFields: ReadonlySet<string>;
   /** The expiry fields that options name, but that no record has had so far. */
   readonly #unseenExpiryFields: Set<ExpiryField>;
-  /** Whether the whole record is stored, so that only an expiry can be lost. */
+  /** Whether the whole record is stored as the value, so that no field is lost. */
   readonly #storesWholeRecord: boolean;
   #reportedCount = 0;
   /** Whether some ignored field looks like an expiry. */
@@ -65,8 +66,10 @@ export class UnusedFields {
       if (this.#isAlias(record, name, value) || isExportMetadata(record, name)) continue;
       const isExpiry = looksLikeExpiry(name, value);
       this.#hasUnusedExpiry ||= isExpiry;
+      // The field is stored with the rest of the record. Only an ignored expiry deserves a warning.
       if (!isExpiry && this.#storesWholeRecord) continue;
-      if (++this.#reportedCount > MAX_REPORTED_FIELDS) break;
+      this.#reportedCount++;
+      if (this.#reportedCount > MAX_REPORTED_FIELDS) break;
       // Remember a reported field even beyond `MAX_KNOWN_FIELDS`, so that it is reported only once.
       this.#knownFields.add(name);
       if (isExpiry) warnings.push(formatExpiryWarning(name, value));
@@ -84,15 +87,16 @@ export class UnusedFields {
   }
 
   /**
-   * Returns the warnings that are due after the last record, one for each expiry option whose field
-   * no record has. A misspelled name would make records permanent, so this normally throws
-   * {@link UnreadableInputError} instead. It only warns if both `--ttl-field` and `--expires-field`
-   * were given, one of them found its field, and no unused field looks like an expiry.
+   * Call this after the last record. Throws {@link UnreadableInputError} if an expiry option names
+   * a field that no record has, because a misspelled name would make records permanent. If that is
+   * harmless, returns a warning instead.
    */
   end(): string[] {
     const lines = [...this.#unseenExpiryFields].map(
       (field) => `${formatExpiryOption(field)}: no record has that field`,
     );
+    // A missing field is harmless if the other expiry option found its field, and no ignored field
+    // looks like the intended one.
     const hasSeenSomeExpiryField = lines.length !== this.plan.expiryFields?.length;
     const isHarmless = hasSeenSomeExpiryField && !this.#hasUnusedExpiry;
     if (lines.length === 0 || isHarmless) return lines;
@@ -109,6 +113,7 @@ export class UnusedFields {
     for (const fieldName in record) {
       const [name, value] = [parent + fieldName, (record as Fields)[fieldName]];
       if (this.#knownFields.has(name) || !isFieldPresent(value)) continue;
+      // A `base64` field is used if it says whether the value is encoded.
       if (name === 'base64' && parseBase64Mark(this.plan, record) !== undefined) continue;
       if (this.#parentFields.has(name)) found.push(...this.#findNewFields(value, `${name}.`));
       else found.push(name);

@@ -77,13 +77,18 @@ export interface LiveQuery<N extends CallName> {
 interface RefreshOptions<N extends CallName> {
   /** The delay before the next poll. Without one, only a user action or `fingerprint` refreshes. */
   readonly everyMs?: (data: CallOutput<N>) => number | undefined;
-  /** The query is repeated whenever this value changes. */
+  /** A value that changes whenever the data may have changed. Each change repeats the query. */
   readonly fingerprint?: string | number | undefined;
 }
 
 /**
- * Keeps the result of a call up to date, and retries after failures. At most one call is in flight,
- * and none is sent while the page is hidden.
+ * Keeps the result of a call up to date. The call is sent:
+ *
+ * - at once, on a new input, after a user action, and when the page becomes visible;
+ * - after the cooldown, when a poll is due, the fingerprint changes, or a failed call is retried.
+ *
+ * The *cooldown* is a delay that the server asks for after an expensive call. At most one call is
+ * in flight, and none is sent while the page is hidden.
  */
 export function useLiveQuery<N extends CallName>(
   name: N,
@@ -94,21 +99,19 @@ export function useLiveQuery<N extends CallName>(
   const [last, setLast] = useState<
     Partial<Omit<LiveQuery<N>, 'isLoading'>> & { inputJson?: string }
   >({});
-  // The second effect below owns the polling loop, and restarts it when the input changes. It
-  // stores a function in this ref, so that a new fingerprint can refresh without restarting the
-  // loop.
+  // A new fingerprint must refresh the data without restarting the polling loop. The loop's effect
+  // therefore publishes its refresh function in this ref.
   const requestRefresh = useRef(() => {});
   useEffect(() => requestRefresh.current(), [refresh.fingerprint]);
   useEffect(() => {
     let timer: number | undefined;
-    // After an expensive call, the server asks for a cooldown. Polls and fingerprint changes wait
-    // for it to end. User actions and a page that becomes visible do not.
     let cooldownUntilMs = 0;
     let isInFlight = false;
     let needsAnotherCall = false;
     let isDisposed = false;
     const fetchData = async (): Promise<void> => {
-      // If a call is already in flight, its result may be outdated, so another one follows it.
+      // The call in flight may return outdated data, so ask for another call after it. When a new
+      // call starts, this clears the request.
       needsAnotherCall = isInFlight;
       if (isInFlight || isDisposed || document.hidden) return;
       clearTimeout(timer);
@@ -131,7 +134,7 @@ export function useLiveQuery<N extends CallName>(
       clearTimeout(timer);
       timer = setTimeout(refreshNow, Math.max(cooldownUntilMs - performance.now(), minDelayMs));
     };
-    // While a call is in flight, `refreshNow` only schedules another one to follow it.
+    // While a call is in flight, `refreshNow` sends nothing and only sets `needsAnotherCall`.
     requestRefresh.current = () => (isInFlight ? refreshNow() : refreshAfterCooldown());
     actionListeners.add(refreshNow);
     document.addEventListener('visibilitychange', refreshNow);

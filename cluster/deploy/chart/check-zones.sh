@@ -5,7 +5,7 @@ set -eu
 namespace=${1:?usage: check-zones.sh NAMESPACE [ZONE_LABEL]}
 label=${2:-topology.kubernetes.io/zone}
 
-status=$(kubectl -n "$namespace" exec quorate-0 -- kvctl cluster status -o table)
+status=$(kubectl -n "$namespace" exec quorate-0 -- kvctl cluster status -o raw)
 echo "$status" | awk '$2 ~ /:7101$/ { print $1, $3 }' | while read -r pod zone; do
   machine=$(kubectl -n "$namespace" get pod "$pod" -o 'jsonpath={.spec.nodeName}') || true
   echo "$pod $zone $(kubectl get node "$machine" -o "go-template={{or (index .metadata.labels \"$label\") \"\"}}")"

@@ -35,8 +35,9 @@ const HALF_MAX_SAFE_INTEGER = 2 ** 52;
  * Sends the total of a group of additions in one request, and gives each call its running sum.
  * Calls that do not fit in the request stay queued for the next group.
  *
- * Returns false if the caller must fall back to compare-and-set: the calls are not all additions, a
- * node lacks the feature, or the key does not hold a counter that can accept them.
+ * Returns true if the group is dealt with: each call is either done or left queued. Returns false
+ * if the caller must fall back to compare-and-set: the calls are not all additions, a node lacks
+ * the feature, or the key does not hold a counter that can accept them.
  */
 export async function tryAddOnNode<T extends { readonly addition: Addition | undefined }>(
   group: CallGroup<T, AppliedVersions>,
@@ -52,8 +53,8 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
   const calls = queuedCalls.slice(0, length);
   const added = await group.writeUnlessAbandoned<{ readonly sum: number | undefined }>(
     calls,
-    (plan, outlet) =>
-      new ClientCounterAdd(retry.connection, key, total, { ...plan, ttlMs }, outlet),
+    (plan, result) =>
+      new ClientCounterAdd(retry.connection, key, total, { ...plan, ttlMs }, result),
   );
   // Nothing was sent, because one of the calls timed out or was canceled. The others stay queued.
   if (added === undefined) return true;
@@ -69,6 +70,7 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
     addition.sum = runningSum;
   }
   for (const addition of additions.slice(length)) addition.lastKnownValue = added.sum;
+  // The caller takes its result from `addition.sum`, so no versions are reported.
   for (const call of calls) call.done({ version: undefined, versions: [] });
   return true;
 }
@@ -77,14 +79,15 @@ export async function tryAddOnNode<T extends { readonly addition: Addition | und
  * Combines as many leading additions as one request can carry. Three rules limit their number:
  *
  * - A node rejects a total of 0.
- * - A node checks only the final sum for overflow. That covers the running sums too if all deltas
- *   have the same sign. Signs are mixed only after a response has shown that the counter is far
- *   from overflowing.
- * - A request carries one TTL, which must be right whether or not the counter exists. An existing
- *   counter gets the first TTL (`ttlMs`). Adding 0 does not create a counter, so an absent one gets
- *   the first TTL at or after a nonzero delta (`ttlIfAbsentMs`). The two must be equal.
+ * - A node checks only the final sum for overflow. With the deltas +5 and -5, the sum in between
+ *   could overflow unnoticed. So signs are mixed only if the counter is known to be far from
+ *   overflowing.
+ * - A request carries one TTL, which must be right whether or not the counter exists. Take `add(0)`
+ *   with a TTL of 1 s, then `add(1)` with 5 s. An existing counter gets 1 s. An absent counter gets
+ *   5 s, because adding 0 does not create it. So these two calls cannot share a request.
  */
 function combineAdditions(additions: readonly Addition[]): CombinedAdditions {
+  // A counter whose value is unknown may be about to overflow.
   const counterMagnitude = Math.abs(additions[0]?.lastKnownValue ?? Infinity);
   let request: CombinedAdditions = { length: 0, total: 0, ttlMs: undefined };
   let total = 0;
@@ -98,6 +101,7 @@ function combineAdditions(additions: readonly Addition[]): CombinedAdditions {
     if (absoluteTotal > 0) ttlIfAbsentMs ??= addition.ttlMs;
     const hasOneSign = Math.abs(total) === absoluteTotal && Number.isSafeInteger(total);
     if (!hasOneSign && counterMagnitude + absoluteTotal >= HALF_MAX_SAFE_INTEGER) break;
+    // If these additions cannot form a request, a longer run of them still may.
     if (total !== 0 && ttlMs === ttlIfAbsentMs) request = { length: index + 1, total, ttlMs };
   }
   return request;

@@ -1,6 +1,11 @@
 // Implements `kv.atomic` on a single key, and `counter.add`: a read-modify-write by
-// compare-and-set. A connection queues its calls per key and runs them in groups. The callbacks of
-// a group are applied in order to an in-memory draft, and the result is stored with one write.
+// compare-and-set.
+//
+// 1. `updateAtomically` adds the call to the connection's queue for the key.
+// 2. The queue passes the waiting calls, as one *group*, to `COMPARE_AND_SET_STRATEGY.run`.
+// 3. `run` reads the key. `buildDraft` applies the calls' updates in order to a *draft*, an
+//    in-memory copy of the value. Three increments of 5 see 5, 6 and 7.
+// 4. One compare-and-set stores the final value, 8. After a conflict, `run` builds a new draft.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -41,7 +46,7 @@ interface KeyUpdate extends QueuedUpdate {
 
 /**
  * Queues `update` for the key, and resolves once its result is stored. `update` runs again after a
- * conflict.
+ * conflict. `plan` has the call's validated options, such as its timeout and TTL.
  */
 export async function updateAtomically<V>(
   { connection, codec }: KeyspaceDeps<V>,
@@ -53,18 +58,19 @@ export async function updateAtomically<V>(
 ): Promise<Updated<V>> {
   checkFunction('update', update);
   checkFlag('keepTtl', keepTtl);
+  // With `copyRemovesExpiry`, an update that returns an equal copy of the value still removes its
+  // expiry, as any other new value does.
   const options = { ttlMs: plan.ttlMs, keepTtl, copyRemovesExpiry: true };
   let value: V | undefined;
-  // Runs the caller's `update` on the key's value. The editor decodes the value, and encodes the
-  // result as a write, or as undefined if nothing changed. With `copyRemovesExpiry`, returning an
-  // equal copy of the value removes its expiry, as returning a different value does.
+  // Runs the caller's `update`. The editor decodes the key's value, and encodes the result as a
+  // write. The write is undefined if nothing changed.
   const change = ([current]: KeyValues): (ItemWrite | undefined)[] => {
     const editor = new ValueEditor(connection);
     const original = editor.read(codec, key, current);
     value = checkSynchronous(update(original.value));
     return [editor.write(original, value, options)];
   };
-  // The call waits in one queue for each of its `names`. Here that is only the key, as a string.
+  // The names of the queues in which the call waits. The key's queue is named after the key.
   const names = [toLatin1(key)];
   const task = { key, names, keepTtl, change, addition };
   const retry = new RetryContext(connection, plan);
@@ -74,15 +80,14 @@ export async function updateAtomically<V>(
 }
 
 /**
- * Runs a group of calls: reads the key, applies their updates, and sends a compare-and-set. After a
- * conflict, it retries immediately with the value in the response. The client that won must read
- * before its next update, so the retry gets ahead of it and no client starves.
+ * Runs a group of calls. Calls that are unfinished when `run` returns stay in the key's queue, and
+ * form the next group.
  *
- * Calls that are unfinished when `run` returns stay in the key's queue, and form the next group.
+ * After a conflict, `run` retries immediately, with the value in the response. The winning client
+ * must read the key before its next update, so the retry gets ahead of it and no client starves.
  */
 const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
-  // `createJoinPredicate` returns the test of whether the next queued call may join the group. All updates
-  // of one key can share a write, so every call may.
+  // All updates of one key can share a write, so every queued call may join the group.
   createJoinPredicate: () => () => true,
   async run(group) {
     const { connection } = group.retry;
@@ -94,14 +99,14 @@ const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
       unlessTombstone(await readRecord(connection, key, group.retry.nextPlan())),
     );
     while (group.unfinishedCallCount > 0) {
-      // The updates are application code, so they wait for a later iteration of the event loop if
-      // they have used up their time in this one.
+      // The updates are application code, and must not block the event loop. `runInTimeSlice` waits
+      // for the loop's next iteration if updates have run for too long in this iteration.
       const { found, draft } = await Draft.runInTimeSlice(connection, () =>
         buildDraft(group, current),
       );
       const write = draft.writeOf(name);
-      // No update changed the value. The draft has already resolved or rejected each call that it
-      // ran, because calls before the first change need not wait for a write.
+      // No update changed the value. The draft has already resolved or rejected the calls that it
+      // ran.
       if (write === undefined) return;
       const result = await groupCompareAndSet(
         group,
@@ -118,11 +123,13 @@ const COMPARE_AND_SET_STRATEGY: GroupStrategy<KeyUpdate, AppliedVersions> = {
           return group.recordConflict();
         throw error;
       });
-      // `completeCalls` resolves the calls that the draft ran. `result` is undefined if one of them
-      // ended before the write was sent, or if the write had expired. The loop then builds a new
-      // draft.
-      if (result?.swapped) return draft.completeCalls(result.version);
-      if (result) current = result.found;
+      // Nothing was written, because a call ended before the write was sent, or the write had
+      // expired. Build a new draft from the same value.
+      if (!result) continue;
+      // The write is stored, so resolve the calls that the draft ran.
+      if (result.swapped) return draft.completeCalls(result.version);
+      // Another client wrote first. Build a new draft from its value.
+      current = result.found;
     }
   },
 };
@@ -136,7 +143,8 @@ function buildDraft(
   current: VersionedValue | undefined,
 ) {
   // A value that has expired since it was read has no TTL to keep, so a call with `keepTtl` treats
-  // it as absent. Other calls use the value as it was read. Only the first call runs in this case.
+  // it as absent. A call without `keepTtl` uses the value as it was read. The calls may thus need
+  // different values, so only the first call runs.
   const isExpired = hasExpired(current, group.retry.connection);
   const calls = isExpired ? group.calls.slice(0, 1) : group.calls;
   const found = isExpired && calls[0]?.task.keepTtl ? undefined : current;

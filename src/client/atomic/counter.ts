@@ -25,15 +25,18 @@ export const counterCodec: Codec<number> = {
 };
 
 /**
- * Creates the counter for `key`. Each addition is an `atomic` call, so that it can share a write
- * with concurrent additions, whatever their options. `buildPlan` resolves a call's options against
- * the Kv's defaults.
+ * Creates the counter for `key`. `buildPlan` resolves a call's options against the Kv's defaults.
+ *
+ * Additions go through the same per-key queue as `kv.atomic`, so that concurrent ones share a
+ * write. The queue either asks a node to add `delta`, or runs `add` here and stores the result with
+ * a compare-and-set.
  */
 export function createCounter(
   kv: Kv<number>,
   key: Uint8Array,
   buildPlan: (options: AtomicOptions) => RequestPlan,
 ): Counter {
+  // The Kv's internals: its connection, key prefix and codec.
   const { parts: deps } = transactorOf(kv);
   const { connection, prefix } = deps;
   const fullKey = Buffer.concat([prefix, key]);
@@ -54,8 +57,9 @@ export function createCounter(
       const { value } = await connection.window.trackTask(() =>
         updateAtomically(deps, fullKey, add, { keepTtl: true }, plan, addition),
       );
-      // `sum` is set if a node performed the addition, and `value` if a compare-and-set did.
-      // Neither is set after adding 0 to an absent counter.
+      // If a node performed the addition, `updateAtomically` has set `addition.sum`. If a
+      // compare-and-set did, the result is `value`. Neither is set after adding 0 to an absent
+      // counter.
       return addition.sum ?? value ?? 0;
     },
   };

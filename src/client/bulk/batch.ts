@@ -39,20 +39,23 @@ export interface BatchOutcome<R> {
 }
 
 /**
- * Runs one operation for each item, at most `MAX_IN_FLIGHT` at a time. Each has its own result, and
- * its own deadline that counts from its start. `signal` cancels the operations in flight and starts
- * no more.
+ * Runs one operation for each item. Each operation has its own result, and its own deadline that
+ * counts from its start. `signal` cancels the operations in flight and starts no more.
  *
- * Calls on one key must take effect in order, even if an item is still waiting for its turn. A
- * batch that writes therefore joins the connection's *backlog*, the list of batches with unstarted
- * items. Before a later call uses a key, the backlog calls `startEarly` for the waiting items with
- * that key.
+ * 1. `run` calls `#startMoreOrFinish`, which starts items in order, `MAX_IN_FLIGHT` at a time.
+ * 2. Each operation reports to `onSuccess` or `onFailure`, which call `#startMoreOrFinish` again.
+ * 3. When no operation remains, `#finish` resolves the promise that `run` returned.
+ *
+ * Calls on one key must take effect in order. After `putMany(items); get('z')`, the put of 'z' may
+ * still be waiting for its turn. A batch that writes therefore joins the connection's *backlog*,
+ * the list of batches with unstarted items. Before the get is sent, the backlog calls `startEarly`
+ * for that put.
  */
 export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
   /** The operation of an item while it is in flight, then its result. */
   readonly #results: (ClientOperation | R | KvError | undefined)[];
   #firstFailure: BatchOutcome<R>['firstFailure'];
-  /** The index of the next item to start. Items that were started early are not counted. */
+  /** The index of the next item to start in order. `startEarly` does not advance it. */
   #startedCount = 0;
   /** The indexes of items that were started early because of a later call on the same key. */
   #startedEarly: Set<number> | undefined;
@@ -90,10 +93,15 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
     }
   }
 
+  /** Starts an item ahead of its turn. The backlog calls this. */
   startEarly(index: number): void {
     if (this.#stopped) return;
     (this.#startedEarly ??= new Set()).add(index);
     this.#start(index);
+  }
+
+  #wasStartedEarly(index: number): boolean {
+    return this.#startedEarly?.has(index) === true;
   }
 
   get #hasMore(): boolean {
@@ -112,15 +120,15 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
       const index = this.#startedCount;
       const key = this.strategy.keyOf(this.items[index] as T);
       // First start any earlier items with this key that are waiting in the backlog.
-      if (key !== undefined && this.#startedEarly?.has(index) !== true)
-        backlog.startBefore(key, this, index);
+      if (key !== undefined && !this.#wasStartedEarly(index)) backlog.startBefore(key, this, index);
       // One of those items may have failed or aborted this batch synchronously.
       if (this.#stopped) break;
       this.#startedCount++;
-      if (this.#startedEarly?.has(index) !== true) this.#start(index);
+      if (!this.#wasStartedEarly(index)) this.#start(index);
     }
     this.#isStarting = false;
     if (this.#hasMore) return;
+    // Every item has started, or the batch has stopped.
     if (this.#isBacklogged) backlog.delete(this);
     this.#isBacklogged = false;
     const failedEarly = this.strategy.stopsOnFailure && this.#firstFailure !== undefined;
@@ -163,7 +171,7 @@ export class Batch<T, R> implements ResultSink<R>, BackloggedBatch {
       if (item instanceof ClientOperation) item.abort(cause);
     }
     for (let index = this.#startedCount; index < this.items.length; index++)
-      if (this.#startedEarly?.has(index) !== true) this.#results[index] = error;
+      if (!this.#wasStartedEarly(index)) this.#results[index] = error;
     this.#firstFailure ??= { index: this.#startedCount, error };
     this.#startMore();
   }

@@ -85,8 +85,8 @@ export async function* scanPages(
     else linkToSignal(callerSignal, controller);
   }
   // Requests are routed by the hash of their key, but a scan has no single key. It uses a random
-  // hash instead, which spreads scans over the nodes. Keeping that hash for all pages sends them to
-  // one node while it is healthy. Switching nodes would repeat TCP slow start on idle connections.
+  // hash instead, which spreads scans over the nodes. All pages use the same hash, so they go to
+  // one node while it is healthy. That avoids a TCP slow start on another, idle connection.
   const keyHash = connection.randomHash();
   const requestPage = (size: number, token: Uint8Array): Promise<Page> => {
     const trace = connection.tracing?.begin('scan', plan.level);
@@ -104,15 +104,16 @@ export async function* scanPages(
     let remaining = range.limit;
     let size = Math.min(remaining, range.pageSize ?? DEFAULT_PAGE_SIZE);
     let nextPage = requestPage(size, NO_BYTES);
-    // The random id of the cluster as of the previous page. It is '' before the first page, and
-    // while a new cluster has not chosen its id, so there is then nothing to compare.
+    // The id of the cluster that served the previous page. It is '' before the first page, and
+    // while a new cluster has not chosen its id.
     let clusterIdentity = '';
     while (hasMore) {
       const isClusterKnown = clusterIdentity !== '';
+      // The check is in `finally`, so that it runs even if the page has failed.
       const { records, count, token } = await (isClusterKnown
         ? nextPage.finally(() => checkSameCluster(connection, clusterIdentity))
         : nextPage);
-      ({ identity: clusterIdentity } = connection.map);
+      clusterIdentity = connection.map.identity;
       remaining -= count;
       hasMore = token.length > 0 && remaining > 0;
       if (hasMore) {
@@ -141,13 +142,11 @@ export async function* scanPages(
 }
 
 /**
- * Returns how many entries to request next, after a request for `requested` entries returned
- * `found`. `callerSize` is the caller's `pageSize` option, if any.
+ * Returns how many entries to request next. The last request asked for `requested` entries and
+ * returned `found`. `callerSize` is the caller's `pageSize` option, if any.
  *
- * Nodes count deleted and expired keys toward the page size, so requesting only the `remaining`
- * entries could cost a round trip per such key. After a short page, this therefore requests enough
- * to find twice the remaining entries at the same density. For example, if 100 requested entries
- * yielded 10 and 5 remain, it requests 100.
+ * Nodes count deleted and expired keys toward the page size. Requesting only the `remaining`
+ * entries could therefore cost a round trip per such key.
  */
 function nextPageSize(
   callerSize: number | undefined,
@@ -156,8 +155,11 @@ function nextPageSize(
   found: number,
   remaining: number,
 ): number {
+  // No live keys: double the size, unless the caller has fixed it.
   if (found === 0)
     return callerSize ?? Math.max(Math.min(2 * requested, MAX_GROWN_PAGE_SIZE), defaultSize);
+  // A short page: request enough to find twice the remaining entries at the same density. For
+  // example, if 100 requested entries yielded 10 and 5 remain, request 100.
   const wanted = found < requested ? Math.ceil((2 * remaining * requested) / found) : remaining;
   return Math.min(wanted, callerSize ?? defaultSize);
 }

@@ -1,10 +1,12 @@
 // Acquires a lock or leadership. Both are a lease: one key that names its holder.
 //
-// 1. Wait for a local permit. Only a few callers of one connection compete for a key at a time.
-// 2. Try to write the holder's record with a compare-and-set.
-// 3. If the lease is held, join the queue of waiters that one replica keeps. When the lease is
-//    released, the replica grants the first waiter a turn, which only tells it to try now. Go back
-//    to step 2 on a turn or when the lease expires. Poll if no queue is available.
+// 1. `acquire` waits for a permit from a local semaphore, so that only a few callers of one
+//    connection compete for a key at a time.
+// 2. `#tryAcquire` writes the holder's record with a compare-and-set.
+// 3. If the lease is held, `#waitForTurn` joins the queue of waiters that one replica keeps. When
+//    the lease is released, the replica grants the first waiter a *turn*: a signal to try now.
+// 4. `#retryUntilAcquired` goes back to step 2 on a turn, or when the lease expires. It polls if no
+//    replica offers a queue.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -56,13 +58,14 @@ export function acquireLease(
   config: LeaseConfig,
 ): Promise<Lease> {
   connection.checkOpen();
-  // `trackTask` makes the connection's `close` wait for the task. It limits nothing.
+  // `trackTask` makes the connection's `close` wait for the task.
   return connection.window.trackTask(async () => {
     const cancellation = new CombinedSignal(connection.closingSignal, config.signal);
     const acquirer = new LeaseAcquirer(kv, connection, config, cancellation.signal);
     try {
       return await acquirer.acquire();
     } catch (error) {
+      // Clean up in the background, so that the caller gets the error at once.
       connection.window.trackTask(() => acquirer.releaseIfAcquired()).catch(() => undefined);
       // If the connection is closing, throw that error instead.
       connection.checkOpen();
@@ -82,7 +85,8 @@ class LeaseAcquirer {
   readonly #observer: LeaseObserver;
   readonly #startMs: number;
   /**
-   * The id of the last request that may have acquired the lease without the caller receiving it.
+   * The id of the last compare-and-set that may have acquired the lease, although the caller got no
+   * `Lease` from it. `releaseIfAcquired` undoes that request.
    */
   #unknownRequestId: string | undefined;
   /** The place in the replica's queue. Undefined until this caller has to wait. */
@@ -138,11 +142,12 @@ class LeaseAcquirer {
   async #retryUntilAcquired(): Promise<Lease> {
     const { key, maxStreakMs } = this.config;
     const { leaseTurns } = this.connection;
-    // If this connection has kept reacquiring the lease, first leave it free for other clients.
+    // `leaseTurns` tracks this connection's recent use of each lease. If the connection has kept
+    // reacquiring this lease for `maxStreakMs`, pause, so that other clients get a chance.
     await this.#pause(leaseTurns.reacquireDelayMs(key, maxStreakMs, this.#startMs));
-    // `expect` is the condition of the next compare-and-set, or undefined if the key must be read
-    // first. The lease is probably free, so start without a read. Later tries read first, because
-    // even a failed compare-and-set costs the replicas a write.
+    // `expect` is the condition of the next compare-and-set. Undefined means "read the key first".
+    // The first try assumes that the lease is free. Later tries read first, because even a failed
+    // compare-and-set costs the replicas a write.
     let expect: Expect<LeaseRecord> | undefined = 'absent';
     // Queue before the first try if it could overtake other waiters: this caller had to wait for
     // its permit, or this connection has just released the lease and others may want it.
@@ -152,16 +157,20 @@ class LeaseAcquirer {
     for (;;) {
       let failure: KvError | undefined;
       try {
-        expect ??= this.#chooseExpectation(
-          await this.#observer.read(this.#buildRequestOptions(MIN_READ_TIMEOUT_MS)),
-        );
-        // If `expect` is still undefined after the read, the lease is not available to this caller.
-        const lease = expect === undefined ? undefined : await this.#tryAcquire(expect);
-        if (lease !== undefined) return lease;
+        if (expect === undefined) {
+          const found = await this.#observer.read(this.#buildRequestOptions(MIN_READ_TIMEOUT_MS));
+          expect = this.#chooseExpectation(found);
+        }
+        // If `expect` is still undefined, the lease is not available to this caller.
+        if (expect !== undefined) {
+          const lease = await this.#tryAcquire(expect);
+          if (lease !== undefined) return lease;
+        }
       } catch (error) {
         if (!(error instanceof KvError)) throw error;
-        // An evicted request is one whose outcome the key no longer remembers. It is safe to try
-        // again, because the record shows who holds the lease.
+        // Two errors that are not `retryable` are retried too. One is WRONG_CLUSTER. The other is
+        // an evicted request, whose outcome the key no longer remembers. That retry is safe,
+        // because the record shows who holds the lease.
         if (!error.retryable && !isEvictedRequest(error) && error.code !== 'WRONG_CLUSTER')
           throw error;
         // Try again until the wait is over, as if others held the lease.
@@ -176,11 +185,13 @@ class LeaseAcquirer {
   }
 
   /**
-   * Waits for a turn in the replica's queue, and returns what the key probably holds at that point:
-   * the placeholder that a holder leaves for the next waiter (`HANDOVER_RECORD`), or nothing.
+   * Waits for a turn in the replica's queue. Returns the condition for the next compare-and-set:
    *
-   * Returns undefined if no turn was granted and the caller should read the key. If no replica
-   * offers a queue, that happens after `pollMs`.
+   * - `HANDOVER_RECORD`, if the last holder left that placeholder for the next waiter.
+   * - 'absent', after any other turn.
+   * - Undefined, if no turn was granted. The caller must then read the key.
+   *
+   * If no replica offers a queue, this only pauses for up to `pollMs`.
    */
   async #waitForTurn(pollMs: number): Promise<Expect<LeaseRecord> | undefined> {
     this.#queuePlace ??= new QueuePlace(this.connection, this.kv.storedKey(this.config.key));
@@ -233,20 +244,19 @@ class LeaseAcquirer {
       });
       if (!result.swapped) {
         expect = this.#chooseExpectation(result.found);
-      } else if (
-        this.connection.sleepClock.nowMs() - sentAtSleepClockMs <
-        ttlMs * MAX_RESPONSE_TTL_FRACTION
-      ) {
+        continue;
+      }
+      const responseMs = this.connection.sleepClock.nowMs() - sentAtSleepClockMs;
+      if (responseMs < ttlMs * MAX_RESPONSE_TTL_FRACTION) {
         const { version } = result;
         const acquisition = { sentAtMs, sentAtSleepClockMs, turn: this.#turn };
         return new Lease(this.kv, this.connection, this.config, this.#record, version, acquisition);
-      } else {
-        // The response arrived so late that little of the TTL remains. Write the record again.
-        this.#unknownRequestId = result.requestId;
-        if (wasLate && this.#remainingWaitMs <= 0) throw new KvError('TIMED_OUT', TOO_SLOW_MESSAGE);
-        wasLate = true;
-        expect = { version: result.version };
       }
+      // The response arrived so late that little of the TTL remains. Write the record again.
+      this.#unknownRequestId = result.requestId;
+      if (wasLate && this.#remainingWaitMs <= 0) throw new KvError('TIMED_OUT', TOO_SLOW_MESSAGE);
+      wasLate = true;
+      expect = { version: result.version };
     }
     this.#unknownRequestId = undefined;
     return undefined;
@@ -258,15 +268,15 @@ class LeaseAcquirer {
    */
   #chooseExpectation(found: Entry<LeaseRecord> | undefined): Expect<LeaseRecord> | undefined {
     if (found === undefined) return 'absent';
-    // A handover record means that the lease was released to a queued waiter, so join the queue. A
-    // caller that has no time to queue acquires the lease anyway.
+    // A handover record reserves a released lease for a queued waiter. A caller that has not queued
+    // yet must join the queue, unless it has no time left to wait.
     const canQueue = this.#queuePlace === undefined && this.#remainingWaitMs > MIN_READ_TIMEOUT_MS;
     if (canQueue && found.value.holder === HANDOVER_RECORD.holder) return undefined;
     // If the record is this caller's own, an earlier request succeeded although it appeared to
     // fail. Write it again, so that the start of its TTL is known.
-    return this.#isOwn(found) || this.#observer.observeAndTestExpiry(found)
-      ? { version: found.version }
-      : undefined;
+    if (this.#isOwn(found)) return { version: found.version };
+    const hasExpired = this.#observer.observeAndTestExpiry(found);
+    return hasExpired ? { version: found.version } : undefined;
   }
 
   #isOwn(found: Entry<LeaseRecord>): boolean {
@@ -278,8 +288,9 @@ class LeaseAcquirer {
   }
 
   /**
-   * Returns options that end a request with the wait, but no sooner than `minTimeoutMs`. The
-   * timeout never exceeds the time for which the lease could be relied on.
+   * Returns the options for one request. Its timeout is the remaining wait, but at least
+   * `minTimeoutMs`. The timeout is capped at the part of the TTL for which a holder may rely on the
+   * lease.
    */
   #buildRequestOptions(minTimeoutMs: number): {
     readonly signal: AbortSignal;

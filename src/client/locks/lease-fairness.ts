@@ -20,17 +20,14 @@ export interface LeaseAcquisition {
    */
   readonly sentAtSleepClockMs: number;
   /**
-   * The turn that the node's queue granted, which says whether others were waiting. Undefined if
-   * there was none.
+   * The node's signal that it was this waiter's turn to acquire the lease. It says whether others
+   * were waiting. Undefined if the lease was acquired without queuing.
    */
   readonly turn: LockTurn | undefined;
 }
 
 interface RecentRelease {
-  /**
-   * When this connection began holding the lease, ignoring gaps too short for polling waiters to
-   * notice.
-   */
+  /** When the current streak began. */
   readonly heldSinceMs: number;
   readonly releasedAtMs: number;
   /** When the lease last appeared to be uncontended, or -Infinity if others were waiting. */
@@ -41,16 +38,19 @@ interface RecentRelease {
  * Decides when a connection must yield a lease that it has just released.
  *
  * The holder is the first to know about its own release, so it would always win if it reacquired
- * the lease immediately. It therefore joins the node's queue of waiters. SDKs of earlier releases
- * poll instead of queuing. For their sake, a connection that has held the lease for long enough
- * leaves it free for one poll interval.
+ * the lease immediately. Two rules prevent that:
+ *
+ * - `mustQueue` sends the connection to the back of the node's queue of waiters.
+ * - SDKs of earlier releases poll instead of queuing. For their sake, `reacquireDelayMs` leaves the
+ *   lease free for one poll interval after a long *streak*: a series of holds by this connection,
+ *   with gaps too short for a polling waiter to notice.
  */
 export class LeaseFairness {
   /** The recent releases by key, oldest first. */
   readonly #releases = new Map<string, RecentRelease>();
 
   recordRelease(key: string, { sentAtMs, turn }: LeaseAcquisition, nowMs: number): void {
-    // A streak is a series of holds by this connection with no real gap. Contention ends it.
+    // Contention ends the streak.
     const isContended = turn !== undefined && (turn.hasWaited || turn.hasOtherWaiters);
     const last = isContended ? undefined : this.#findRecentRelease(key, sentAtMs);
     // Forget old releases. Deleting `key` first moves its new entry to the end of the map.
@@ -59,7 +59,8 @@ export class LeaseFairness {
       if (nowMs - releasedAtMs < LEASE_POLL_MS) break;
       this.#releases.delete(other);
     }
-    // Only a turn shows whether others are waiting. Without a turn, keep the streak's earlier time.
+    // Only a turn shows whether others are waiting. An acquisition without a turn gives no news, so
+    // the time from the previous release is kept.
     const uncontendedAtMs = turn === undefined ? (last?.uncontendedAtMs ?? sentAtMs) : sentAtMs;
     this.#releases.set(key, {
       heldSinceMs: last?.heldSinceMs ?? sentAtMs,
@@ -75,16 +76,18 @@ export class LeaseFairness {
   reacquireDelayMs(key: string, maxStreakMs: number, nowMs: number): number {
     const last = this.#findRecentRelease(key, nowMs);
     if (last === undefined) return 0;
-    return nowMs - last.heldSinceMs >= maxStreakMs ? last.releasedAtMs + LEASE_POLL_MS - nowMs : 0;
+    const isStreakTooLong = nowMs - last.heldSinceMs >= maxStreakMs;
+    return isStreakTooLong ? last.releasedAtMs + LEASE_POLL_MS - nowMs : 0;
   }
 
   /**
    * Returns whether the connection must queue, because trying immediately might overtake other
-   * waiters. That is so if it has just released the lease, and has not seen the lease uncontended
-   * within `SKIP_QUEUE_MS`.
+   * waiters.
    */
   mustQueue(key: string, nowMs: number): boolean {
-    return nowMs - (this.#findRecentRelease(key, nowMs)?.uncontendedAtMs ?? nowMs) >= SKIP_QUEUE_MS;
+    const last = this.#findRecentRelease(key, nowMs);
+    if (last === undefined) return false;
+    return nowMs - last.uncontendedAtMs >= SKIP_QUEUE_MS;
   }
 
   #findRecentRelease(key: string, nowMs: number): RecentRelease | undefined {

@@ -7,15 +7,16 @@ import { LEASE_POLL_MS } from './lease-fairness.js';
 
 /**
  * Tracks a lock or leadership (a lease) that another client holds, on behalf of a waiter or an
- * election observer. A lease has expired when its record has not changed for a full `ttlMs`.
+ * election observer. The caller repeats {@link read}, {@link observeAndTestExpiry} and
+ * {@link waitForChange}.
  *
- * Wall clocks differ between machines, so none is used. On the first read, the replicas report how
- * long the record has been unchanged. Nodes of earlier releases do not, and the time then counts
- * from that read.
+ * A lease has expired when its record has not changed for a full `ttlMs`. Wall clocks differ
+ * between machines, so none is used. On the first read, the replicas report how long the record has
+ * been unchanged. Nodes of earlier releases do not, and the time then counts from that read.
  *
- * The holder starts counting before it sends the record, and relies on only 90% of the TTL. As long
- * as the rates of monotonic clocks differ by less than 10%, no client can therefore take over a
- * lease that its holder still relies on.
+ * The holder always gives up its lease before an observer sees it expire. The holder starts
+ * counting before it sends the record, and relies on only 90% of the TTL. This is safe as long as
+ * the rates of monotonic clocks differ by less than 10%.
  */
 export class LeaseObserver {
   /** The version of the last seen record. A renewal changes it, which restarts the TTL. */
@@ -39,7 +40,10 @@ export class LeaseObserver {
     return this.#holder === undefined ? Infinity : this.#expiresAtMs;
   }
 
-  /** Reads the record. Returns undefined if the lease is free. */
+  /**
+   * Reads the record, and forgets the last seen holder. Returns undefined if the lease is free.
+   * Otherwise pass the result to {@link observeAndTestExpiry}.
+   */
   read(
     options: Pick<ReadOptions, 'signal' | 'timeoutMs'>,
   ): Promise<Entry<LeaseRecord> | undefined> {
@@ -59,6 +63,7 @@ export class LeaseObserver {
       this.#expiresAtMs = Infinity;
     }
     // `lockAgeOf` is how long the replicas say the record has been unchanged, or 0 if unknown.
+    // Seeing the same version again must not postpone the expiry, so the earlier estimate is kept.
     this.#expiresAtMs = Math.min(this.#expiresAtMs, nowMs + value.ttlMs - lockAgeOf(found));
     this.#holder = nowMs >= this.#expiresAtMs ? undefined : value.holder;
     return this.#holder === undefined;
@@ -72,7 +77,7 @@ export class LeaseObserver {
     const { connection } = this;
     const feed = (this.#feed ??= new LeaseFeed(this.kv, connection, this.key));
     const pollAtMs = connection.nowMs() + connection.jitterMs(LEASE_POLL_MS);
-    const holder = this.#holder;
+    const previousHolder = this.#holder;
     while (!signal.aborted) {
       // Wait until the lease expires, but no longer than the next poll. While the watch is trusted
       // to report changes, the poll is postponed.
@@ -81,8 +86,10 @@ export class LeaseObserver {
       if (waitMs <= 0) break;
       const state = await feed.next(this.#version, waitMs, signal);
       if (state === 'free') break;
+      // The wait ended without a new record.
       if (state === undefined) continue;
-      if (this.observeAndTestExpiry(state) || this.#holder !== holder) break;
+      const hasExpired = this.observeAndTestExpiry(state);
+      if (hasExpired || this.#holder !== previousHolder) break;
     }
   }
 

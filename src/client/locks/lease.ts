@@ -1,6 +1,9 @@
-// The holder's side of a lock or leadership. Both are a lease: one key that names its holder. Once
-// `acquireLease` has written that key, a `Lease` renews it with compare-and-set until it is
-// released or lost.
+// The holder's side of a lock or leadership. Both are a lease: one key that names its holder.
+//
+// 1. `acquireLease` writes that key, and creates a `Lease`.
+// 2. `#runRenewals` rewrites the key with compare-and-set, after each third of the TTL.
+// 3. It renews early if `#watchKey` sees the key change, or if the machine has slept.
+// 4. The lease ends with `release`, or with `#markLost` if it cannot be renewed in time.
 
 import { KvError, type ErrorCode, type KvErrorDetails } from '../../core/errors.js';
 import { MAX_TIMEOUT_MS } from '../../core/limits.js';
@@ -71,13 +74,15 @@ const MAX_WATCHED_LEASES = 256;
  *
  * - The monotonic clock (`connection.nowMs`) schedules renewals and ends an unrenewed lease. It
  *   stops while the machine sleeps.
- * - The sleep clock adds the time slept, which it infers from jumps of the wall clock. Setting the
- *   clock looks the same, so a jump first triggers a renewal, whose result decides.
+ * - The sleep clock also counts the time slept, which it infers from jumps of the wall clock.
+ *   Someone may merely have set the wall clock, so a jump does not end the lease at once. It
+ *   triggers a renewal, which shows whether the lease is still held.
  */
 export class Lease {
   /** The fencing token. */
   readonly token: string;
   readonly #record: LeaseRecord;
+  /** Aborted to tell the application that the lease is lost: see {@link signal}. */
   readonly #lost = createGuardedController();
   /** Aborted when the lease is released or lost. Stops the renewals, including one in flight. */
   readonly #stopped = new AbortController();
@@ -97,6 +102,7 @@ export class Lease {
     private readonly kv: LeaseKv,
     private readonly connection: Connection,
     private readonly config: LeaseConfig,
+    // The value that `acquireLease` wrote, which names this holder.
     record: LeaseRecord,
     /** The version of this holder's last write, which its next compare-and-set expects. */
     private version: Version,
@@ -106,8 +112,8 @@ export class Lease {
     this.#record = { ...record, token: this.token };
     this.#lastWriteSentAtMs = acquisition.sentAtMs;
     this.#lastWriteSentAtSleepClockMs = acquisition.sentAtSleepClockMs;
-    // After a sleep, the guard calls `renew`. It calls `lose` if the lease has run out by the sleep
-    // clock and no renewal succeeds soon.
+    // After the machine has slept, the sleep clock calls `renew`. It calls `lose` if the lease has
+    // run out by that clock and no renewal succeeds soon.
     this.#stopSleepGuard = connection.sleepClock.guard({
       confirmedAtMs: () => this.#lastWriteSentAtSleepClockMs,
       durationMs: config.ttlMs * HOLD_TTL_FRACTION,
@@ -139,7 +145,7 @@ export class Lease {
     return this.#releaseResult;
   }
 
-  /** Called when the connection begins to close. */
+  /** Releases the lease. `linkToSignal` calls this when the connection begins to close. */
   abort(reason: unknown): void {
     this.release().catch(() => undefined);
     this.#lost.abort(reason);
@@ -156,9 +162,8 @@ export class Lease {
   }
 
   /**
-   * Returns the time until the next renewal. Like the lease itself, it counts from when the last
-   * write was sent. Counting from a slow response would leave the next renewal the least time just
-   * when it needs the most.
+   * Returns the time until the next renewal. It counts from when the last write was sent, as the
+   * TTL does. Counting from the response would start the renewal late when the cluster is slow.
    */
   #renewalDueInMs(): number {
     const dueAtMs = this.#lastWriteSentAtMs + this.config.ttlMs * RENEW_TTL_FRACTION;
@@ -228,8 +233,8 @@ export class Lease {
       return NO_WAIT_MS;
     } catch (error) {
       const isStopped = this.#stopped.signal.aborted;
-      if (isStopped || isEvictedRequest(error) || (error instanceof KvError && error.retryable))
-        return RETRY_MS;
+      const isTransient = isEvictedRequest(error) || (error instanceof KvError && error.retryable);
+      if (isStopped || isTransient) return RETRY_MS;
       this.#markLost('cannot be renewed', { cause: error });
       return NO_WAIT_MS;
     }
@@ -252,7 +257,7 @@ export class Lease {
   }
 
   #stop(): void {
-    // Without a reason, each release would pay for an error with a stack trace.
+    // The reason is a dummy. Without one, each release would pay for an error with a stack trace.
     this.#stopped.abort('left');
     this.#stopSleepGuard();
     this.#cancelWatch();
@@ -266,15 +271,15 @@ export class Lease {
    */
   async #removeRecord(): Promise<boolean> {
     const wasHeld = this.held;
-    // Unlike `held`, this ignores the sleep clock. It is used only if the removal succeeds, which
-    // proves that nobody took the lease over during a sleep.
+    // `held` may be false only because the machine slept. If the removal below succeeds, nobody
+    // took the lease over during that sleep, so this is then the result.
     const wasHeldIgnoringSleep = !this.#stopped.signal.aborted && this.#remainingMs() > 0;
     this.#stop();
     // A renewal in flight would change the version that the removal expects.
     await this.#renewalLoop;
-    // If the replica's queue reported other waiters when this lease was acquired, replace the
-    // record with a placeholder that keeps newcomers from overtaking them. Otherwise delete the
-    // key.
+    // Nodes queue the clients that wait for a lease. If others were waiting when this lease was
+    // acquired, leave a placeholder that keeps newcomers from overtaking them. Otherwise delete the
+    // key, by writing undefined.
     const { turn, sentAtMs } = this.acquisition;
     const hasWaiters =
       turn?.hasOtherWaiters === true && this.connection.nowMs() - sentAtMs < STILL_WAITING_MS;

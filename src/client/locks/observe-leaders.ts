@@ -28,15 +28,18 @@ export async function* observeLeaders(
   let reportedToken: string | undefined;
   try {
     while (!signal.aborted) {
-      // A leader is identified by its fencing token, which is unique to each acquisition.
       const leader = await readLeader(observer, signal);
-      const token = leader === 'unknown' ? reportedToken : (leader?.token ?? '');
-      if (leader !== 'unknown' && token !== reportedToken) {
+      if (leader === 'unknown') {
+        await connection.pause(connection.jitterMs(LEASE_POLL_MS), signal);
+        continue;
+      }
+      // A leader is identified by its fencing token, which is unique to each acquisition.
+      const token = leader?.token ?? '';
+      if (token !== reportedToken) {
         reportedToken = token;
         yield leader;
       }
-      if (leader === 'unknown') await connection.pause(connection.jitterMs(LEASE_POLL_MS), signal);
-      else await observer.waitForChange(signal);
+      await observer.waitForChange(signal);
     }
   } finally {
     observer.close();

@@ -48,27 +48,28 @@ export class QueuePlace {
         return 'no queue';
       }
       const timeoutMs = Math.min(Math.ceil(remainingMs), POLL_TIMEOUT_MS);
-      // `runLongPoll` pings the node while the call is open. If the node lags (responds clearly
-      // slower than others), it asks the callback whether to abandon the call. A waiter always
-      // does.
+      // `runLongPoll` pings the node while the call is open, to notice if the node *lags*: it
+      // responds clearly slower than others.
       const response = await connection.lagging.runLongPoll(
         node,
         this.storedKey,
         signal,
-        () => true,
+        /* mayAbandon, if the node lags: */ () => true,
         (callSignal) =>
           connection.watchLinks.getLink(node).fetchPage(this.#buildRequest(timeoutMs), callSignal),
       );
-      // The call uses the watch protocol, so a response is a page. Its token holds the turn, if
-      // any.
-      //
-      // A timeout that was shortened to fit `maxWaitMs` only means that the wait is over. Any other
-      // failure excludes the node, unless it lags: `#chooseNode` then skips it until it recovers.
+      // The call uses the watch protocol, so a successful response is a page. Its token holds the
+      // turn, if there is one.
       if (response.kind === 'page') {
         const turn = decodeTurn(response.token);
         if (turn !== undefined) return turn;
-      } else if (response.code === 'TIMED_OUT' && timeoutMs < POLL_TIMEOUT_MS) break;
-      else if (!node.lagging) this.#failedNodes.add(node);
+        continue;
+      }
+      // A timeout that was shortened to fit `maxWaitMs` only means that the wait is over.
+      const isWaitOver = response.code === 'TIMED_OUT' && timeoutMs < POLL_TIMEOUT_MS;
+      if (isWaitOver) break;
+      // Try another node. `#chooseNode` already skips a lagging node, but only until it recovers.
+      if (!node.lagging) this.#failedNodes.add(node);
     }
     return undefined;
   }

@@ -40,19 +40,20 @@ const pausedUntilMs = new WeakMap<Connection, number>();
 
 /**
  * Returns the counter's value, and compacts abandoned shards so that their keys do not accumulate.
- * Compaction has three steps. If it is interrupted, the next one finishes it.
+ * A compaction has three steps. If it is interrupted, the next compaction finishes it.
  *
- * 1. A compare-and-set adds the shards to the total and lists their keys in it.
+ * 1. A compare-and-set adds the shards to the total, and lists their keys in the total's `joined`.
  * 2. Once all replicas have that total, the shards are deleted on all replicas.
- * 3. A compare-and-set clears the list.
+ * 3. A compare-and-set clears `joined`.
  *
- * A reader on any replica therefore counts each shard exactly once, provided that the total is the
- * same before and after its scan.
+ * A reader adds the total and every shard that is not in `joined`. It thus counts each shard
+ * exactly once, on any replica, provided that the total did not change during its scan.
  */
 export async function readCounter({ kv, connection, timeoutMs }: PatternContext): Promise<number> {
   const untilMs = connection.nowMs() + timeoutMs;
   const totals = kv.withCodec(json<Total>());
-  for (let after = await totals.getEntry(TOTAL_KEY); ;) {
+  let after = await totals.getEntry(TOTAL_KEY);
+  for (;;) {
     const before = after;
     // The shards that the total already includes must not be counted again.
     const joined = new Set(before?.value.joined);

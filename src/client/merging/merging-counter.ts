@@ -56,7 +56,6 @@ class CounterShard {
   #pendingDelta = 0;
   /** The next write, until it starts. */
   #nextWrite: Promise<void> | undefined;
-  /** Resolves when all writes scheduled so far have ended. */
   #idle: Promise<void> = Promise.resolve();
 
   constructor(
@@ -82,7 +81,12 @@ class CounterShard {
     const idleMs = this.connection.wallMs() - this.#highestVersion.wallMs;
     // Readers compact and delete idle shards, so an idle one must not be written again.
     if (idleMs > ABANDONED_AFTER_MS) this.#switchToNewKey();
-    while (!(await this.#putSum(checkSafeSum(this.#sum + delta)))) this.#switchToNewKey();
+    for (;;) {
+      const isStored = await this.#putSum(checkSafeSum(this.#sum + delta));
+      if (isStored) return;
+      // The old key keeps its earlier sum. The new key starts at 0, so it gets only `delta`.
+      this.#switchToNewKey();
+    }
   }
 
   #switchToNewKey(): void {
@@ -110,8 +114,8 @@ class CounterShard {
   }
 
   /**
-   * Adopts `sum` as the shard's value. Returns false instead if an earlier write has a higher
-   * version.
+   * Adopts `sum` as the shard's value, and returns true. If an earlier write has a higher version,
+   * the store keeps that write, so this changes nothing and returns false.
    */
   #recordWrite(sum: number, version: Version): boolean {
     if (compareVersions(version, this.#highestVersion) < 0) return false;

@@ -9,11 +9,12 @@ export interface BackloggedBatch {
 }
 
 /**
- * Keeps later calls on a key from overtaking the items of an earlier batch.
+ * Keeps later calls on a key from overtaking the items of an earlier batch. There is one Backlog
+ * per connection.
  *
- * A large batch starts its items gradually, but for the per-key ordering guarantee they all count
- * as called when the batch was. So every later call first uses {@link Backlog.startBefore} to start
- * the pending batch items that have its key. There is one Backlog per connection.
+ * A large batch starts its items gradually. After `putMany(items); get('z')`, the get could thus
+ * run before the batch has put 'z'. Every call therefore first calls {@link Backlog.startBefore},
+ * which starts the pending batch items that have its key.
  */
 export class Backlog {
   /**
@@ -46,21 +47,23 @@ export class Backlog {
   }
 
   /**
-   * Starts the pending items that have `key`. If the caller is itself an item, identified by
-   * `batch` and `index`, starts only the items before it.
+   * Starts the pending items that have `key`, in call order. A batch calls this for its own items
+   * too, and passes `batch` and `index`. That item is then removed, and only earlier items are
+   * started.
    */
   startBefore(key: Uint8Array, batch?: BackloggedBatch, index?: number): void {
     const unindexed = this.#unindexed;
-    // A batch starts its own items in order, so no index is needed if it is the only batch.
-    const hasOtherUnindexedBatch =
-      unindexed.size > 1 || (unindexed.size === 1 && !(batch && unindexed.has(batch)));
-    if (hasOtherUnindexedBatch) this.#indexBatches();
+    // Index the batches only if one of them is not the caller's. A batch needs no index to start
+    // its own items in order.
+    const ownBatchCount = batch !== undefined && unindexed.has(batch) ? 1 : 0;
+    if (unindexed.size > ownBatchCount) this.#indexBatches();
     if (this.#items.size === 0) return;
     const hash = hash32(key);
     // Look the list up again each time, because starting an item may end and remove its batch.
     for (let items = this.#items.get(hash); items !== undefined; items = this.#items.get(hash)) {
       const item = items.shift();
       if (items.length === 0) this.#items.delete(hash);
+      // The caller's own item has been reached, and the caller starts it itself.
       if (item?.batch === batch && item?.index === index) return;
       item?.batch.startEarly(item.index);
     }

@@ -1,12 +1,14 @@
 // Write coalescing. Calls such as `atomic` and transactions wait in per-key queues (key-queues.ts),
 // and adjacent compatible calls are executed as a group that shares its reads and one write.
 //
-// - `QueuedCall` tracks one caller's deadline, cancellation and result. Its `retry` holds the
-//   deadline and the abort signal.
-// - `CallGroup` runs the shared requests.
-// - A `GroupStrategy` supplies the logic for each kind of call. It ends a call with `call.done` or
-//   `call.fail`. A call stays in its queues until it ends, so a strategy retries simply by
-//   returning.
+// 1. Each call waits as a `QueuedCall`. Its `retry` holds the caller's deadline and abort signal.
+// 2. The queues form a `CallGroup` and call its `run`. The group waits for earlier writes of its
+//    keys. A transaction group also waits for a *permit*, one of the connection's limited slots for
+//    concurrent commits.
+// 3. The calls' `GroupStrategy` reads the keys, and sends the changes with `writeUnlessAbandoned`.
+// 4. The strategy ends each call with `call.done` or `call.fail`. After a conflict, it calls
+//    `recordConflict` or `backOff` instead, and returns. A call stays in its queues until it ends,
+//    so the next group retries it.
 
 import { AsyncResource } from 'node:async_hooks';
 import { KvError } from '../../core/errors.js';
@@ -34,9 +36,9 @@ export interface GroupStrategy<T, R> {
   /** Whether a group is a transaction commit, which needs a permit from `connection.commits`. */
   readonly isCommit?: boolean;
   /**
-   * Returns the predicate that decides which calls join the group that begins with `first`. It is
-   * called with each following task, and may keep totals, such as the number of keys so far. `() =>
-   * () => true` lets every call join, and `() => () => false` runs each call by itself.
+   * Returns the predicate that decides which calls join the group that begins with `first`. The
+   * predicate is called with each following task in turn. It may keep totals, such as the number of
+   * keys so far.
    */
   createJoinPredicate(first: T): (next: T) => boolean;
   /**
@@ -80,8 +82,8 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
     this.arrivedMs = connection.nowMs();
     this.deadlineMs = retry.deadlineMs;
     this.#cancelTimer = connection.deadlines.after(remainingMs, () => {
-      // If the group's request times out within two timer ticks, wait for its more informative
-      // error.
+      // If the group's request is about to time out too (`SWEEP_MS` is the timers' resolution),
+      // wait for that request's error, which says more.
       if (this.group?.retry.mustStop(2 * SWEEP_MS) !== true) this.stopWaiting();
     });
     if (signal !== undefined) linkToSignal(signal, this);
@@ -103,7 +105,7 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
 
   /** Rejects the caller's promise, and removes the call from its queues. */
   fail(error: unknown): void {
-    if (this.#end()) this.result.onFailure(0, error as KvError, true);
+    if (this.#end()) this.result.onFailure(0, error as KvError, /* isAsync */ true);
   }
 
   /** Rejects the call with OVERLOADED. Called when a queue sheds load. */
@@ -122,8 +124,9 @@ export class QueuedCall<T = unknown, R = unknown> implements Abortable, Waiter {
   /** Fails the call with TIMED_OUT or CANCELLED. A shared write continues for the other calls. */
   stopWaiting(): void {
     const { write, group, retry } = this;
-    // The error reveals the write's request id, and the caller may query its outcome. So the write
-    // must keep its version, and later requests must not evict it from the key's history.
+    // The error reveals the write's request id, so the caller may query its outcome. Pinning keeps
+    // retries from changing the write's version, which identifies the request. A key remembers only
+    // the last such request of each writer id, so later requests must use a new writer id.
     if (write !== undefined && !write.isVersionPinned) {
       write.isVersionPinned = true;
       retry.connection.changeWriter();
@@ -154,7 +157,8 @@ export class CallGroup<T = unknown, R = unknown> {
   readonly #allCalls: readonly QueuedCall<T, R>[];
   readonly #cancelled = new LazyAbort();
   /**
-   * The latest write. It is canceled directly, so a group that only writes needs no AbortSignal.
+   * The latest write. `cancel` aborts it directly, so a group that only writes needs no
+   * AbortSignal.
    */
   #write: ClientOperation | undefined;
   /** The calls whose changes are being written; undefined while the group reads. */
@@ -173,13 +177,14 @@ export class CallGroup<T = unknown, R = unknown> {
       if (call.retry.deadlineMs > latestRetry.deadlineMs) latestRetry = call.retry;
     }
     const { connection, startedWallMs, conflicts } = this.first.retry;
-    // One call's options must not change what the shared requests do. The zone is harmless, because
-    // it only affects which node is chosen.
+    // Start from the default options, so that one call's options cannot affect the other calls.
+    // Taking a call's zone is harmless, because the zone only affects which node is chosen.
     const plan: RequestPlan = {
       ...BASE_PROFILE.write,
       level: 'LINEARIZABLE',
       zone: latestRetry.plan.zone,
       timeoutMs: latestRetry.plan.timeoutMs,
+      // Called when a request seems unable to reach enough replicas.
       onStuck: (hasNoQuorum) => {
         this.#releasePermit();
         if (hasNoQuorum) this.#splitIfReading();
@@ -210,9 +215,9 @@ export class CallGroup<T = unknown, R = unknown> {
    * all the calls that contributed to it have.
    */
   stopIfUnwanted(): void {
+    const interestedCalls = this.#writers ?? this.#allCalls;
     // Search from the end, because the oldest calls end first.
-    if ((this.#writers ?? this.#allCalls).findLast(({ hasEnded }) => !hasEnded) === undefined)
-      this.#stop();
+    if (interestedCalls.findLast(({ hasEnded }) => !hasEnded) === undefined) this.#stop();
   }
 
   /** Ends the group without failing its calls. Unfinished calls stay in their queues. */
@@ -232,6 +237,7 @@ export class CallGroup<T = unknown, R = unknown> {
     } catch (error) {
       if (!this.#isStopped) this.#handleFailure(error);
     }
+    // The remaining calls return to their queues, unless they have timed out or been canceled.
     for (const call of this.calls) {
       call.group = call.write = undefined;
       if (call.retry.mustStop()) call.stopWaiting();
@@ -247,7 +253,7 @@ export class CallGroup<T = unknown, R = unknown> {
     const { order, backlog } = connection;
     if (order.isEmpty && backlog.isEmpty) return undefined;
     const ended = new AbortController();
-    // `ended` is aborted once the writes of all the keys have ended, which cuts the pause short.
+    // Aborting `allWritesEnded` cuts the pause below short.
     let blockedKeyCount = 0;
     const follower = {
       onWritesEnded: () => {
@@ -257,16 +263,22 @@ export class CallGroup<T = unknown, R = unknown> {
     };
     for (const name of new Set(this.#allCalls.flatMap(({ queueNames }) => queueNames))) {
       const key = Buffer.from(name, 'latin1');
-      // Start any pending batch items for the key, because they were called earlier. `follow` then
-      // registers the follower, or returns undefined if the key has no unfinished write.
+      // `backlog` holds the items of batch calls that have not started. Those for this key were
+      // called earlier, so start them first.
       backlog.startBefore(key);
+      // `follow` returns undefined, and ignores the follower, if the key has no unfinished write.
       if (order.follow(key, hash32(key), follower) !== undefined) blockedKeyCount++;
     }
     if (blockedKeyCount === 0) return undefined;
-    // `nextTimeoutMs` is called only to throw if the group has timed out or been canceled.
     return connection
       .pause(this.retry.remainingMs, this.#cancelled.signal, ended.signal)
-      .then(() => void this.retry.nextTimeoutMs());
+      .then(() => this.#throwIfMustStop());
+  }
+
+  /** Throws if the group has timed out or been canceled, or if the connection is closed. */
+  #throwIfMustStop(): void {
+    // Computing the next timeout makes those checks.
+    this.retry.nextTimeoutMs();
   }
 
   /**
@@ -286,15 +298,15 @@ export class CallGroup<T = unknown, R = unknown> {
       await connection.waitForPermit(permit, deadlineMs, this.#cancelled.signal);
     // The state 'outside' (neither waiting nor running) means that overload got the permit refused.
     if (permit.state === 'outside') return this.calls.forEach((call) => call.refuse());
-    // A slow commit frees its permit early, and a group is split after half of its remaining time.
+    // A slow commit frees its permit early, so that it does not hold up commits of other keys.
     const timers = [connection.timers.after(LONG_SILENCE_MS, () => this.#releasePermit())];
+    // If the group is still reading after half of its time, let its calls retry separately.
     if (this.#allCalls.length > 1)
       timers.push(
         connection.timers.after(this.retry.remainingMs / 2, () => this.#splitIfReading()),
       );
     try {
-      // Throws if the group timed out or was canceled while it waited for the permit.
-      this.retry.nextTimeoutMs();
+      this.#throwIfMustStop();
       await work();
     } finally {
       for (const cancel of timers) cancel();
@@ -315,8 +327,8 @@ export class CallGroup<T = unknown, R = unknown> {
     const { calls } = this;
     // Include the calls that have ended, because their keys are still being read.
     const names = new Set(this.#allCalls.flatMap((call) => call.queueNames));
-    if (this.#writers !== undefined || calls.every((call) => call.queueNames.length === names.size))
-      return;
+    if (this.#writers !== undefined) return;
+    if (calls.every((call) => call.queueNames.length === names.size)) return;
     for (const call of calls) call.mustRunAlone = true;
     this.#stop();
   }
@@ -379,12 +391,15 @@ export class CallGroup<T = unknown, R = unknown> {
   #handleFailure(error: unknown): void {
     const affected = this.#writers ?? this.calls;
     const { outcome } = error as Partial<KvError>;
-    // Callers may query this outcome. A later request with the same writer id would evict it from
-    // the key's history (`SERIAL_FLAG` in core/paxos/dedup-table.ts), so switch to a new id.
-    if (outcome === 'unknown') this.retry.connection.changeWriter();
-    // A caller that stopped waiting may have blocked the write by querying its outcome. The other
-    // calls are then retried.
-    else if (affected[0]?.write?.isVersionPinned === true) return;
+    // The callers may query this outcome. A key remembers only the last such request of each writer
+    // id (`SERIAL_FLAG` in core/paxos/dedup-table.ts), so later requests must use a new id.
+    if (outcome === 'unknown') {
+      this.retry.connection.changeWriter();
+    } else if (affected[0]?.write?.isVersionPinned === true) {
+      // A caller has stopped waiting, and may have queried the write's outcome. Such a query keeps
+      // a pending write from ever taking effect. Leave the other calls queued for a retry.
+      return;
+    }
     // A single call may have caused this error, for example with a key that it may not write. Retry
     // each call by itself, so that only that one fails.
     const retryIndividually =

@@ -16,7 +16,10 @@ import type { Connection } from '../connection.js';
 import { CALLBACK_SLICE_MS } from '../tuning.js';
 import type { QueuedCall, CallGroup } from './call-group.js';
 
-/** For each connection, the end of the time slice for callbacks in this event loop turn. */
+/**
+ * Application callbacks get a limited *time slice* in each event loop turn, so that they cannot
+ * block I/O. This holds the end of each connection's current slice.
+ */
 const sliceEndMs = new WeakMap<Connection, number>();
 
 /** The values of an update's keys, in the order of its `names`. Undefined for an absent key. */
@@ -48,7 +51,7 @@ export interface AppliedVersions {
 /** The value and version that a read found. */
 export type VersionedValue = ValueWithExpiry & { readonly version: Version };
 
-/** A write to one key. `writer` is the index in `Draft.writers` of the call that made it. */
+/** A write to one key, and the index in `Draft.writers` of the call that made it. */
 interface DraftWrite {
   readonly write: ItemWrite;
   readonly writerIndex: number;
@@ -88,7 +91,7 @@ export class Draft<T extends QueuedUpdate> {
   }
 
   /**
-   * Applies `calls` in order to the values in `read`. Stops when the time slice ends, or at a call
+   * Applies `calls` in order to `readValues`. Stops when the time slice ends, or at a call
    * that does not fit, for example because the new values would exceed `maxBytes`.
    */
   constructor(
@@ -97,8 +100,8 @@ export class Draft<T extends QueuedUpdate> {
     private readonly readValues: ReadonlyMap<string, VersionedValue | undefined>,
     maxBytes = Infinity,
   ) {
-    // Stop at the end of the time slice, or sooner if a conflict has lowered the first call's
-    // limit.
+    // After a conflict, `maxCallbackMs` is finite. It keeps the next attempt short, which leaves
+    // other clients less time to change the keys again.
     const untilMs = Math.min(
       sliceEndMs.get(connection) ?? Infinity,
       connection.nowMs() + (calls[0]?.maxCallbackMs ?? 0),
@@ -139,19 +142,22 @@ export class Draft<T extends QueuedUpdate> {
     }
     const writerIndex = this.writers.length;
     const changedNames = names.filter((_, index) => writes[index] !== undefined);
-    // The first writer always fits. A later one must not give the keys of a `needsOneVersion` call
-    // different versions, and must not make the write too large.
+    // The first writer always fits. A later writer must pass two checks.
     if (writerIndex > 0 && changedNames.length > 0) {
-      const replacesAll =
+      // Say that one call writes a and b, and a later call overwrites only a. The first call would
+      // then report different versions for a and b, which `needsOneVersion` forbids.
+      const needsOneVersion = this.#needsOneVersion || task.needsOneVersion === true;
+      const changesSameKeys =
         changedNames.length === this.#latestWrites.size &&
         changedNames.every((name) => this.#latestWrites.has(name));
-      if ((this.#needsOneVersion || task.needsOneVersion === true) && !replacesAll) return false;
+      if (needsOneVersion && !changesSameKeys) return false;
       if (this.#bytesWith(names, writes) > maxBytes) return false;
     }
     if (changedNames.length > 0) {
       this.writers.push(call);
       this.#needsOneVersion ||= task.needsOneVersion === true;
     }
+    // Record the writes, and remember each key's latest write as of this call.
     const draftWrites = names.map((name, index) => {
       const write = writes[index];
       if (write !== undefined) this.#latestWrites.set(name, { write, writerIndex });
@@ -173,9 +179,9 @@ export class Draft<T extends QueuedUpdate> {
   }
 
   /**
-   * Returns the version to report for a write. If a later call has overwritten it, it must not get
-   * the stored version, because a compare-and-set that expects that version would undo the later
-   * change. It gets a version just below, which the key never actually has.
+   * Returns the version to report for a write. Say that call A writes 6, call B writes 7, and 7 is
+   * stored. If A got the stored version, its next compare-and-set would succeed and undo B's write.
+   * An overwritten write therefore gets a slightly lower version, which the key never has.
    */
   #reportedVersion(name: string, draftWrite: DraftWrite, storedVersion: Version): Version {
     if (draftWrite === this.#latestWrites.get(name)) return storedVersion;

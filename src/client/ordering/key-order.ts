@@ -2,8 +2,13 @@
 // application does not await them. See "Order of calls" in ../requests/README.md.
 //
 // While a key has unfinished writes, it has a `CallList`: a linked list of its writes and of
-// *followers*, such as gets, that wait for the writes before them. A write is sent once its
-// `WriteKind` allows it. Entries leave from the front, which is when followers are notified.
+// *followers*, such as gets, that wait for the writes before them.
+//
+// 1. A new write calls `KeyOrder.addWrite`. It is sent at once if its `WriteKind` allows that, and
+//    otherwise waits in the list. A get calls `follow` to join the list.
+// 2. A write that has succeeded or failed calls `endWrite`.
+// 3. `CallList.#startWaiting` then sends the waiting writes whose turn has come.
+// 4. `CallList.#removeEnded` removes ended entries from the front, and notifies their followers.
 
 import { HashChains, type Chained } from '../../core/hash-chains.js';
 import { WaitQueue, type Waiter } from '../../core/load/wait-queue.js';
@@ -38,17 +43,18 @@ export interface OrderedWrite extends Waiter {
   orderEntry: CallListEntry | undefined;
   /** Whether the write seems unable to reach enough replicas. */
   readonly isStuck: boolean;
-  /** Whether later writes of the key can rely on `version` not being replaced by a higher one. */
+  /** Whether `version` is final. Until then, a node may reject it, and the write gets a new one. */
   readonly hasFinalStamp: boolean;
   /** Sends a write that had to wait. */
   resume(): void;
-  /** Completes a skipped `linear` write with `version`, after the write `by` has taken effect. */
+  /** Completes a skipped `linear` write with `version`, once a later write has taken effect. */
   completeAsOverwritten?(version: Version, by: Written): void;
 }
 
 /** A write that has taken effect. */
 export interface CompletedWrite {
   readonly write: OrderedWrite;
+  /** The write's result, which includes the version under which it was stored. */
   readonly written: Written;
 }
 
@@ -149,8 +155,8 @@ export class CallListEntry {
     return this.write === undefined && this.follower === undefined;
   }
 
-  // The next three members let the entry wait in a `WaitQueue`, which rejects writes under
-  // overload.
+  // The next three members let the entry wait in a `WaitQueue`. Under overload, that queue calls
+  // `refuse` on the writes that have waited too long.
   get arrivedMs(): number {
     return (this.write as OrderedWrite).arrivedMs;
   }
@@ -212,16 +218,20 @@ class CallList implements Chained<CallList> {
     );
     if (last === undefined) this.#first = entry;
     else last.next = entry;
-    return (this.#last = entry);
+    this.#last = entry;
+    return entry;
   }
 
+  /** Returns true if the write may be sent now. */
   addWrite(write: OrderedWrite): boolean {
-    const entry = (write.orderEntry = this.append(write, undefined));
+    const entry = this.append(write, undefined);
+    write.orderEntry = entry;
     if (this.#waiting === undefined && this.#mayStart(write)) {
       this.#recordStart(entry);
     } else {
       entry.state = 'waiting';
-      (this.#waiting ??= new WaitQueue(write.arrivedMs)).add(entry);
+      this.#waiting ??= new WaitQueue(write.arrivedMs);
+      this.#waiting.add(entry);
     }
     return entry.state === 'running';
   }
@@ -260,8 +270,8 @@ class CallList implements Chained<CallList> {
 
   /**
    * Notifies the follower at `entry` early if all unfinished writes before it are stuck, or if
-   * `force` is set. Thousands of reads may pass one stuck write, so this also unlinks the entries
-   * that they leave behind.
+   * `force` is set. A get that prefers availability calls this, and sets `force` just before its
+   * deadline.
    */
   skipStuckWrites(entry: CallListEntry, force: boolean): void {
     let newest = this.#newest;
@@ -274,6 +284,7 @@ class CallList implements Chained<CallList> {
       const sent = earlier.state === 'waiting' ? this.#lastStarted : earlier.write;
       if (earlier.state !== 'ended' && sent?.isStuck !== true && !force) return;
       newest = pickNewer(newest, earlier);
+      // Thousands of gets may pass one stuck write, so unlink the entries that they left behind.
       while (earlier.next?.isVacant === true) earlier.next = earlier.next.next;
     }
     const { follower } = entry;
@@ -343,8 +354,8 @@ function nextToSend(waiting: WaitQueue<CallListEntry>): CallListEntry {
 }
 
 /**
- * Completes the writes that were skipped in favor of `last`. Each gets its own version just below
- * that of `last`, in call order.
+ * Completes the writes that were skipped in favor of `sent`. Each gets its own version just below
+ * that of `sent`, in call order.
  */
 function completeSkippedWrites(
   waiting: WaitQueue<CallListEntry>,
@@ -352,7 +363,7 @@ function completeSkippedWrites(
   written: Written,
 ): void {
   // Completing a write removes it from `waiting`, which advances this loop.
-  for (let entry; (entry = waiting.first) !== undefined && entry.position < sent.position;)
+  for (let entry = waiting.first; entry && entry.position < sent.position; entry = waiting.first)
     entry.write?.completeAsOverwritten?.(
       versionBelow(written.version, sent.position - entry.position),
       written,

@@ -3,6 +3,11 @@
 // turns, and adjacent compatible calls are executed together as a `CallGroup`.
 //
 // A queue is identified by a *name*, which is usually a key's bytes as a Latin-1 string.
+//
+// 1. `enqueue` adds a call to the queue of each of its names.
+// 2. At the end of the event loop turn, `#beginGroups` checks the queues that have changed.
+// 3. `#takeGroup` collects the calls at the front of a queue that can run together.
+// 4. `#run` executes the group. Its calls leave their queues as they end, and step 2 repeats.
 
 import { WaitQueue } from '../../core/load/wait-queue.js';
 import type { Connection } from '../connection.js';
@@ -129,8 +134,9 @@ class KeyQueues {
   }
 
   /**
-   * Collects the next group, beginning with the first call of `start`, and marks its queues as
-   * busy. A call joins if it is next in all its queues and is compatible with the calls before it.
+   * Collects the next group, beginning with the first call of `startQueue`, and marks the group's
+   * queues as running. A call joins if it is next in all its queues and is compatible with the
+   * calls before it. The group is empty if the first call must still wait in another queue.
    */
   #takeGroup(startQueue: Queue): TakenGroup {
     const calls: QueuedCall[] = [];
@@ -144,7 +150,10 @@ class KeyQueues {
           const queue = this.#queues.get(name) as Queue;
           return cursors.get(queue) ?? new Cursor(queue);
         });
-        if (callCursors.some((other) => other.queue.isRunningGroup || other.call !== call)) break;
+        const mustWait = callCursors.some(
+          (other) => other.queue.isRunningGroup || other.call !== call,
+        );
+        if (mustWait) break;
         if (canJoin === undefined) canJoin = createCallJoinPredicate(call);
         else if (!canJoin(call)) break;
         calls.push(call);
@@ -188,7 +197,7 @@ class Cursor {
   }
 }
 
-/** The calls for one name. A call stays until it ends, and `isRunningGroup` is set while a group runs. */
+/** The calls for one name, both running and waiting. `WaitQueue` adds the overload detection. */
 class Queue extends WaitQueue<QueuedCall> {
   isRunningGroup = false;
 

@@ -8,25 +8,29 @@ export interface KeyWrite {
   readonly keyHash: number;
   readonly version: Version;
   readonly hasEnded: boolean;
+  /** The write's place in its key's window. `enter` sets it. */
   keyPermit: Permit | undefined;
 }
 
 /**
  * Limits a connection's unfinished ("open") LINEARIZABLE writes per key, so that the cluster can
- * still deduplicate their retries.
+ * still deduplicate their retries. `RequestWindow` calls `enter` before it sends such a write, and
+ * `leave` when the write has ended.
  *
- * A key remembers a fixed number of requests per connection, counted from the oldest open one
- * (core/paxos/dedup-overflow.ts). So the limit is a sliding window, as in TCP: a write that has
- * ended keeps its permit until all earlier writes have ended too. With a limit of 3, write 4 waits
- * for write 1, even if writes 2 and 3 have ended.
+ * For each key, the cluster remembers a fixed number of a connection's requests, counted from the
+ * oldest open one. So the limit is a sliding window, as in TCP. Each write needs a *permit*, which
+ * is one place in the window. A write that has ended keeps its permit until all earlier writes have
+ * ended too. With a limit of 3, write 4 waits for write 1, even if writes 2 and 3 have ended.
  */
 export class OpenWrites {
+  /** One window of `KEY_WINDOW` permits for each key hash. */
   readonly #windows = new KeyWindows<number>(KEY_WINDOW);
   /** The writes that hold a permit, by key hash, oldest first. */
   readonly #started = new Map<number, KeyWrite[]>();
 
   /**
-   * Calls `start` when the write may be sent, or `refuse` if it is rejected because of overload.
+   * Queues the write's new `permit`. Calls `start` when the permit is granted, or `refuse` if the
+   * write is rejected because of overload.
    */
   enter(write: KeyWrite, permit: Permit, start: () => void, refuse: () => void): void {
     const { keyHash } = write;
@@ -55,8 +59,9 @@ export class OpenWrites {
   }
 
   /**
-   * Returns how much older than the given write its key's oldest open write is. This is sent with
-   * the request, and tells the node how far back it must remember this connection's requests.
+   * Returns the time from the key's oldest open write to the given write, by their versions. The
+   * result is sent with the request, and tells the node how far back it must remember this
+   * connection's requests.
    */
   openMs({ keyHash, version: { wallMs } }: KeyWrite): number {
     let openMs = 0;

@@ -44,9 +44,16 @@ const TIMEOUT_DETAILS = {
 } as const;
 
 /**
- * One attempt at a job. Claiming a job postpones its due time by the lease duration, like the
- * visibility timeout of SQS. If the worker dies, the job simply becomes due again, so no cleanup is
- * needed.
+ * One attempt at a job:
+ *
+ * 1. The worker calls `claim`, which postpones the job's due time by the lease duration, like the
+ *    visibility timeout of SQS. If the worker dies, the job simply becomes due again.
+ * 2. The worker calls `run`. `#superviseHandler` runs the handler, while `#startRenewals` keeps
+ *    extending the lease.
+ * 3. The job's signal fires on a lost lease, the time limit, the deadline of the worker's `stop`,
+ *    or the connection's `close`. After the time limit or `close`, a handler that does not return
+ *    within `HANDLER_GRACE_MS` is *abandoned*: the attempt goes on without it.
+ * 4. `run` deletes the job, requeues it, or makes it a dead letter.
  */
 export class JobAttempt<T> {
   readonly startedAtMs: number;
@@ -69,8 +76,8 @@ export class JobAttempt<T> {
   #leasedAtMs: number;
   /** The same moment by the sleep clock, which keeps running while the machine is suspended. */
   #leasedAtSleepClockMs: number;
-  #wasRenewed = false;
   /** Whether a renewal was ever sent, whatever its result. */
+  #wasRenewed = false;
 
   constructor(
     private readonly context: WorkerContext<T>,
@@ -92,8 +99,8 @@ export class JobAttempt<T> {
   async claim(): Promise<boolean> {
     const { jobs, connection, leaseMs, retries } = this.context;
     const { key, value, version } = this.found;
-    // A job that has no attempts left is claimed only to make it a dead letter, which is not
-    // counted.
+    // A job that has no attempts left is claimed only to make it a dead letter. Such a claim does
+    // not count as an attempt.
     const attempts = value.attempts + (value.attempts > retries ? 0 : 1);
     const hasWon = await this.#withRetries(async () => {
       // The fields are in the order in which the job codec decodes them, so that a renewal needs no
@@ -107,9 +114,10 @@ export class JobAttempt<T> {
       const result = await jobs.cas(key, { expect: { version } }, next);
       return result.swapped || this.#holds(result.found?.value);
     });
-    // After a slow response, little or none of the lease remains, so renew it first.
-    if (!hasWon || connection.sleepClock.nowMs() - this.#leasedAtSleepClockMs < leaseMs / 2)
-      return hasWon;
+    if (!hasWon) return false;
+    const leaseAgeMs = connection.sleepClock.nowMs() - this.#leasedAtSleepClockMs;
+    if (leaseAgeMs < leaseMs / 2) return true;
+    // After a slow response, little or none of the lease remains, so renew it before the job runs.
     return (await this.#withRetries(() => this.#renew())) !== undefined;
   }
 
@@ -130,11 +138,12 @@ export class JobAttempt<T> {
     // A handler whose signal has fired may have returned in the middle of its work.
     if (thrown === undefined && !this.#wasInterrupted) return this.#finish();
     const reason: unknown = this.#controller.signal.reason;
-    // A job that a shutdown interrupted is requeued if it may run again. With `retries: 0` it must
-    // not run twice, so it is requeued only if the handler threw after the deadline of `stop`,
-    // which shows that the work was not completed. A throw after `close` proves nothing, because
-    // all of the handler's requests fail then.
-    const mayRunAgain = retries > 0 || (thrown !== undefined && reason === aborting.reason);
+    // A job that a shutdown interrupted is requeued if it may run again. With `retries: 0`, it must
+    // not be completed twice. It may then run again only if the handler threw after the deadline of
+    // `stop`, which shows that the work was not completed.
+    // A throw after `close` proves nothing, because all of the handler's requests fail then.
+    const threwAfterStopDeadline = thrown !== undefined && reason === aborting.reason;
+    const mayRunAgain = retries > 0 || threwAfterStopDeadline;
     const isShutdown = this.#wasInterrupted && (aborting.aborted || closingSignal.aborted);
     if (isShutdown && mayRunAgain && !this.#timeoutError) return this.requeueWithoutPenalty(0);
     if (previousAttempts === retries)
@@ -168,11 +177,14 @@ export class JobAttempt<T> {
       const error = new KvError('TIMED_OUT', message, TIMEOUT_DETAILS);
       const isFirst = !signal.aborted;
       interrupt(error);
-      if (isFirst) report((this.#timeoutError = error), job);
+      if (!isFirst) return;
+      this.#timeoutError = error;
+      report(error, job);
     };
     const cancelTimeout =
       timeoutMs === undefined ? undefined : connection.timers.after(timeoutMs, timeOut);
-    // If the signal fired earlier, the handler has already had time to return.
+    // On `close`, interrupt the handler. If its signal fired earlier, it has already had time to
+    // return, so abandon it at once.
     const onClose = {
       abort: (reason: unknown) => (signal.aborted ? abandon(undefined) : interrupt(reason)),
     };
@@ -242,8 +254,8 @@ export class JobAttempt<T> {
       stopGuard();
       unlinkFromSignal(aborting, this.#controller);
     };
-    // Stop renewing when the job's signal fires, unless the handler has been given a grace period.
-    // If the lease expired during that period, it would look like a crash.
+    // Stop renewing when the job's signal fires. During a grace period, keep renewing: otherwise
+    // the lease could expire, and other workers would assume a crash.
     this.#controller.signal.addEventListener('abort', () => {
       if (this.#cancelGrace === undefined) stop();
     });

@@ -26,15 +26,20 @@ type View = ReadonlyMap<string, CandidateJob<unknown>>;
 interface Range {
   readonly jobs: string[];
   /** Whether another worker appears to be working on this range. */
-  readonly isTaken: boolean;
+  readonly isBusy: boolean;
 }
 
 /**
  * Cuts the backlog into ranges of consecutive jobs. The boundaries depend on the hashes of the
- * keys, so all workers agree on them. The worker that claims the first job of a range continues
- * with the others, claiming each one when it has capacity.
+ * keys, so all workers agree on them. The worker calls `next` whenever it has capacity:
  *
- * Nothing is stored or reserved: a range counts as taken if it has changed since the previous scan.
+ * 1. `#planRanges` finds the ranges that no other worker seems to be working on, and picks one.
+ * 2. `next` returns the range's first job, and holds back the others until `onClaimResult`.
+ * 3. If that claim succeeded, `next` returns the other jobs one by one. After a failed claim,
+ *    `onConflict` leaves the rest of the range to the worker that won.
+ * 4. When the range is used up, `next` scans the queue again and returns to step 1.
+ *
+ * Nothing is stored or reserved: a range counts as busy if it has changed since the previous scan.
  * The range of a slow or dead worker therefore soon becomes free again, and a wrong guess only
  * costs failed claims.
  */
@@ -57,7 +62,7 @@ export class JobRanges<T> {
   /** When the job in `#firstClaimJob` was handed out. */
   #firstClaimAtMs = 0;
   /**
-   * Set while all ranges appear to be taken. After this time, the worker steals the second half of
+   * Set while all ranges appear to be busy. After this time, the worker steals the second half of
    * one.
    */
   #idleUntilMs: number | undefined;
@@ -69,6 +74,7 @@ export class JobRanges<T> {
     this.#planRanges(view.jobs);
   }
 
+  /** The last job of this worker's range. The view reads no values beyond it. */
   get lastJobName(): string | undefined {
     return this.#range.at(-1);
   }
@@ -81,6 +87,7 @@ export class JobRanges<T> {
     const { view } = this;
     for (;;) {
       const name = this.#nextName();
+      // A number is the time to wait.
       if (typeof name === 'number') return name;
       if (name === undefined) {
         const before = view.jobs;
@@ -90,11 +97,15 @@ export class JobRanges<T> {
         continue;
       }
       const job = view.jobs.get(name);
+      const isDue = job !== undefined && job.dueAtMs <= view.nowMs();
+      if (!isDue) continue;
       // `take` reads the job's value if necessary, and returns undefined if it is gone or not due.
-      const found = job && job.dueAtMs <= view.nowMs() && (await view.take(job, signal, this));
+      const found = await view.take(job, signal, this);
       if (!found) continue;
-      if (!this.#hasWon)
-        [this.#firstClaimJob, this.#firstClaimAtMs] = [name, this.connection.nowMs()];
+      if (!this.#hasWon) {
+        this.#firstClaimJob = name;
+        this.#firstClaimAtMs = this.connection.nowMs();
+      }
       return found;
     }
   }
@@ -106,17 +117,20 @@ export class JobRanges<T> {
   #planRanges(before: View): void {
     const ranges = splitIntoRanges(before, this.view.jobs, this.view.nowMs());
     const nonEmpty = ranges.filter(({ jobs }) => jobs.length > 0);
-    this.#sawConflict = ranges.some(({ isTaken }) => isTaken);
-    this.#freeRanges = nonEmpty.filter(({ isTaken }) => !isTaken).map(({ jobs }) => jobs);
+    this.#sawConflict = ranges.some(({ isBusy }) => isBusy);
+    this.#freeRanges = nonEmpty.filter(({ isBusy }) => !isBusy).map(({ jobs }) => jobs);
     // This worker won its last range and has no competition, so it takes one large range.
     if (this.#hasWon && !this.#sawConflict)
       this.#freeRanges = [this.#freeRanges.flat().slice(0, MAX_MERGED_JOBS)];
     const nowMs = this.connection.nowMs();
-    // If all ranges are taken, wait once. If they still are at the next scan, steal the second half
-    // of a random one.
-    if (this.#freeRanges.length > 0 || nonEmpty.length === 0) this.#idleUntilMs = undefined;
-    else if (this.#idleUntilMs === undefined) this.#idleUntilMs = nowMs + STEAL_AFTER_MS;
-    else {
+    const areAllBusy = this.#freeRanges.length === 0 && nonEmpty.length > 0;
+    if (!areAllBusy) {
+      this.#idleUntilMs = undefined;
+    } else if (this.#idleUntilMs === undefined) {
+      // Wait once, in case a range becomes free.
+      this.#idleUntilMs = nowMs + STEAL_AFTER_MS;
+    } else {
+      // All ranges are still busy after the wait, so steal the second half of a random one.
       const { jobs } = nonEmpty[this.#randomIndex(nonEmpty.length)] as Range;
       this.#freeRanges = [jobs.slice(jobs.length >> 1)];
     }
@@ -124,8 +138,8 @@ export class JobRanges<T> {
   }
 
   /**
-   * Returns the key of the next job, the milliseconds to wait, or undefined if it is time to
-   * rescan.
+   * Advances within the range. Returns the name of the next job, the milliseconds to wait, or
+   * undefined if it is time to rescan.
    */
   #nextName(): string | number | undefined {
     const nowMs = this.connection.nowMs();
@@ -134,8 +148,11 @@ export class JobRanges<T> {
     // If the worker lost its range without winning a job, try another free range before rescanning.
     if (this.#nextIndex >= this.#range.length && !this.#hasWon && this.#freeRanges.length > 0)
       this.#startRange();
+    const name = this.#range[this.#nextIndex];
+    this.#nextIndex += 1;
+    if (name !== undefined) return name;
     const idleMs = (this.#idleUntilMs ?? 0) - nowMs;
-    return this.#range[this.#nextIndex++] ?? (idleMs > 0 ? idleMs : undefined);
+    return idleMs > 0 ? idleMs : undefined;
   }
 
   onClaimResult(name: string, hasWon: boolean): void {
@@ -173,23 +190,26 @@ export class JobRanges<T> {
 }
 
 /**
- * Splits the due jobs into ranges. A job that was deleted or changed between the two scans starts a
- * range that is taken.
+ * Splits the due jobs into ranges. If a job was deleted or changed between the two scans, another
+ * worker has claimed it, and will probably claim the following jobs too. So it starts a busy range.
  */
 function splitIntoRanges(before: View, now: View, wallMs: number): Range[] {
   const names = [...new Set([...before.keys(), ...now.keys()])].sort();
   const isMark = names.map(
     (name) => ((now.get(name) ?? before.get(name))?.hash ?? 0) % MARK_INTERVAL_JOBS === 0,
   );
-  let range: Range = { jobs: [], isTaken: false };
+  let range: Range = { jobs: [], isBusy: false };
   const ranges = [range];
   for (const [index, name] of names.entries()) {
     const [old, job] = [before.get(name), now.get(name)];
-    const isTaken = !job || (!!old && compareVersions(old.version, job.version) !== 0);
+    const isBusy = !job || (!!old && compareVersions(old.version, job.version) !== 0);
     const startsRange =
       isMark[index] && !isMark.slice(index + 1, index + MARK_INTERVAL_JOBS).includes(true);
-    if (isTaken || startsRange) ranges.push((range = { jobs: [], isTaken }));
-    if (!isTaken && job.dueAtMs <= wallMs) range.jobs.push(name);
+    if (isBusy || startsRange) {
+      range = { jobs: [], isBusy };
+      ranges.push(range);
+    }
+    if (!isBusy && job.dueAtMs <= wallMs) range.jobs.push(name);
   }
   return ranges;
 }

@@ -31,7 +31,9 @@ export class JobSelector<T> {
   #noRangesUntilMs = 0;
 
   constructor(
+    /** The queue's keys in the store, and its connection. */
     private readonly keys: QueueKeys<T>,
+    /** How the watch divides the due jobs among workers. */
     sharding: JobSharding,
   ) {
     this.#view = new JobView(keys);
@@ -39,41 +41,40 @@ export class JobSelector<T> {
   }
 
   /**
-   * Returns a due job, or the milliseconds to wait before calling again. Slow workers never use
-   * ranges, which would keep old jobs waiting and save little.
+   * Returns a due job, or the milliseconds to wait before calling again. Only a fast worker uses
+   * ranges. For a slow worker, ranges would keep old jobs waiting and save little.
    */
   async next(isFast: boolean, signal: AbortSignal): Promise<NextJob<T>> {
     const { connection } = this.keys;
     if (this.#ranges !== undefined && !isFast) {
-      this.#switchTo(undefined);
+      this.#switchToWatch();
       this.#noRangesUntilMs = connection.nowMs() + SWEEP_MS;
       this.#view.reset();
     }
     if (this.#ranges === undefined) {
       await this.#watch.refresh(isFast, signal);
-      if (
-        isFast &&
-        connection.nowMs() >= this.#noRangesUntilMs &&
-        this.#view.hasDue(MIN_JOBS_FOR_RANGES)
-      )
+      const mayUseRanges = isFast && connection.nowMs() >= this.#noRangesUntilMs;
+      if (mayUseRanges && this.#view.hasDue(MIN_JOBS_FOR_RANGES))
         this.#switchTo(new JobRanges(connection, this.#view));
     }
     if (this.#ranges !== undefined) {
       const job = await this.#ranges.next(signal);
       if (job !== undefined) return job;
-      this.#switchTo(undefined);
+      this.#switchToWatch();
     }
     return this.#watch.next(signal);
   }
 
+  /** Records whether this worker won the claim of the job, or lost it to another worker. */
   onClaimResult(name: string, hasWon: boolean): void {
     this.#ranges?.onClaimResult(name, hasWon);
     this.#watch.onClaimResult(hasWon);
   }
 
   /**
-   * Records that the worker has postponed its claim of this job. `onJobEnded` must still be called
-   * later.
+   * Records that the worker has postponed its claim of this job. The ranges stop waiting for that
+   * claim, as if the job had ended. The view still counts the job as taken, so the worker must call
+   * {@link onJobEnded} later.
    */
   onJobDeferred(name: string): void {
     this.#ranges?.onJobEnded(name);
@@ -95,12 +96,18 @@ export class JobSelector<T> {
     try {
       await this.#watch.runWatch(ending.signal, onChange);
     } catch (error) {
+      // A change of strategy aborts the watch on purpose, which is not an error.
       if (!switched.aborted) throw error;
     } finally {
       ending.release();
     }
   }
 
+  #switchToWatch(): void {
+    this.#switchTo(undefined);
+  }
+
+  /** Changes the strategy, and interrupts `runWatch` so that it starts or stops the watch. */
   #switchTo(ranges: JobRanges<T> | undefined): void {
     this.#ranges = ranges;
     this.#watch.onInterrupted();

@@ -1,13 +1,19 @@
-// A queue worker's cache (its view) of the oldest jobs that are due now or soon. The worker picks
-// jobs to claim from it. Scans of the queue fill the view, and a watch, if there is one, keeps it
-// current.
+// A queue worker's cache (its *view*) of the oldest jobs that are due now or soon. job-watch.ts and
+// job-ranges.ts use it like this:
+//
+// 1. `rebuild` scans the queue's keys into the view, and `extend` adds another page. A scan from
+//    the very start of the queue is a *sweep*. Sweeps are costly, so their rate is limited.
+// 2. If the worker has a watch on the queue, `applyChange` keeps the view current.
+// 3. The worker picks one of `jobs`, and calls `take` before it claims the job.
+// 4. `onJobEnded` reports that the attempt is over.
+// 5. `catchUp` sweeps again when a job outside the view is about to become due.
 //
 // A job's key starts with the time at which it was first due, and its `name` is that key as text. A
-// sweep is a scan from the start of the queue. A job is outside the view for one of three reasons:
+// job is outside the view for one of three reasons:
 //
-// - It is delayed: the time in its key is still far off.
-// - It is postponed: the time in its key has come, but a lease or a retry has moved its due time.
-// - The view was full, and is truncated before it.
+// - It is *delayed*: the time in its key is still far off.
+// - It is *postponed*: the time in its key has come, but a lease or a retry has moved its due time.
+// - The view is *truncated*: it was full before the scan reached the job.
 
 import { MAX_SCAN_LIMIT } from '../../core/limits.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
@@ -34,8 +40,8 @@ const MAX_VIEW_BYTES = 8 * 2 ** 20;
 /** The maximum total size of the values that `#readValues` prefetches at once. */
 const MAX_READ_BYTES = 2 * 2 ** 20;
 /**
- * The maximum size of `#postponed`. Further running or postponed jobs are read again after each
- * scan.
+ * The maximum size of `#postponed`. A job that does not fit looks due after each scan, so its value
+ * is read again.
  */
 const MAX_POSTPONED = 50_000;
 /**
@@ -65,8 +71,8 @@ export interface CandidateJob<T> extends FoundJob<JobValue<T> | undefined> {
 }
 
 /**
- * Passed by a worker that claims ranges of consecutive jobs (job-ranges.ts), and therefore has no
- * watch.
+ * Passed by a worker that works through a backlog in *ranges* of consecutive jobs, to stay out of
+ * the way of other workers (job-ranges.ts). Such a worker has no watch.
  */
 interface RangeStrategy {
   /** The last job of the worker's range. Reads stop there. */
@@ -79,9 +85,8 @@ interface RangeStrategy {
  * The oldest jobs of a queue, as one worker last saw them. The view may be stale, which is safe
  * because the compare-and-set of a claim decides who runs a job.
  *
- * Scans eventually find every job, including those whose lease has expired, which causes no write.
- * Because scans are repeated, they fetch only keys and versions. A value is read just before its
- * job is claimed.
+ * Scans fetch only keys and versions, because they are repeated. A value is read just before its
+ * job is claimed. A watch cannot replace scans: when a lease expires, nothing is written.
  *
  * The view also tracks when the first job outside it becomes due. As long as a watch reports all
  * changes, no sweep is needed before then.
@@ -97,8 +102,8 @@ export class JobView<T> {
   /** The first key from which jobs may have been left out because the view was full. */
   #truncatedAt: string | undefined;
   /**
-   * Jobs that the scan in flight must ignore, chiefly those that the watch has reported since it
-   * started. The scan may show an older state.
+   * Jobs that the scan in flight must ignore, because it may show an outdated state. The watch has
+   * reported these jobs since the scan started, or the worker has taken them.
    */
   #superseded: Set<string> | undefined;
   #sweptAtMs = 0;
@@ -112,15 +117,13 @@ export class JobView<T> {
   /** Whether a job may have been missed or dropped since the last sweep began. */
   #isIncomplete = true;
   /**
-   * The key at which the last sweep ended. Cleared once the due time of the first job beyond it is
-   * known.
+   * The key at which the last sweep ended. The jobs from there on are delayed, but it is unknown
+   * for how long. `catchUp` looks up the first of them, and clears this field.
    */
   #unexploredFrom: string | undefined;
   /** No job in `#postponed` is due before this time. */
   #postponedDueAtMs = Infinity;
-  /**
-   * No other job outside the view is due before this time, except those from `#unexploredFrom` on.
-   */
+  /** No other known job outside the view is due before this time. */
   #delayedDueAtMs = Infinity;
 
   constructor(private readonly keys: QueueKeys<T>) {}
@@ -136,7 +139,8 @@ export class JobView<T> {
     if (job === undefined) return false;
     const dueAtMs = dueAtMsOf(job.value);
     const isNext = dueAtMs < Math.min(this.#postponedDueAtMs, this.#delayedDueAtMs);
-    return this.#trackJob(name, job, dueAtMs) || isNext;
+    const isInView = this.#trackJob(name, job, dueAtMs);
+    return isInView || isNext;
   }
 
   /**
@@ -214,11 +218,11 @@ export class JobView<T> {
   }
 
   /**
-   * Rebuilds the view if a job outside it may be due soon. If no sweep is needed yet, it first
-   * looks up the earliest delayed job. That lookup happens only here, so a worker that must sweep
-   * anyway does not pay for it.
+   * Rebuilds the view if a job outside it may be due soon. `count` is the number of jobs wanted.
    */
   async catchUp(count: number, signal: AbortSignal): Promise<void> {
+    // If no known job calls for a sweep, look up when the first job beyond the last sweep is due. A
+    // worker that must sweep anyway is spared this lookup.
     if (this.#unexploredFrom !== undefined && this.#sweepNeededInMs() > 0) {
       const range = { gte: this.#unexploredFrom, lt: AFTER_LAST_KEY, keysOnly: true, limit: 1 };
       for await (const { key } of this.keys.jobs.scan({ ...range, signal }))
@@ -255,17 +259,17 @@ export class JobView<T> {
     const before = this.#clear();
     const isSweep = this.sweepAllowedInMs() <= 0;
     const firstNameInView = [...before.keys()].sort()[0] ?? this.#scanStart;
-    // Only a sweep can make the view complete. It scans the keys that are due within `SWEEP_MS`.
-    //
-    // Other scans start at `#scanStart`. It moves back if the view had an earlier job. A worker
-    // that claims ranges also moves it forward, past the tombstones of finished jobs.
+    // Only a sweep can make the view complete.
     this.#isIncomplete = !isSweep;
     if (isSweep) {
       this.#scanStart = FIRST_KEY;
       this.#unexploredFrom = formatSortable(this.nowMs() + SWEEP_MS);
       this.#delayedDueAtMs = Infinity;
-    } else if (ranges !== undefined || firstNameInView < this.#scanStart)
+    } else if (ranges !== undefined || firstNameInView < this.#scanStart) {
+      // Move the start back if the view had an earlier job. A worker that claims ranges also moves
+      // it forward, past the tombstones of finished jobs.
       this.#scanStart = firstNameInView;
+    }
     await this.#scanKeys(this.#scanStart, Math.max(count, before.size), before, signal, ranges);
     if (!isSweep) return;
     this.#sweptAtMs = this.nowMs();
@@ -276,8 +280,8 @@ export class JobView<T> {
   }
 
   /**
-   * Scans about `wanted` jobs into the view. Jobs that are unchanged since `before` keep their
-   * cached values.
+   * Scans about `wanted` jobs into the view. Jobs that are unchanged since `previousJobs` keep
+   * their cached values.
    */
   async #scanKeys(
     gte: string,
@@ -288,30 +292,34 @@ export class JobView<T> {
   ): Promise<void> {
     this.#truncatedAt = undefined;
     const lt = formatSortable(this.nowMs() + SWEEP_MS);
-    const superseded = (this.#superseded = new Set(this.#taken));
+    const superseded = new Set(this.#taken);
+    this.#superseded = superseded;
     // Allow for the keys that will be skipped, and for one more that shows where the view is
     // truncated. Without a limit, the scan would prefetch another page.
     const limit = wanted + superseded.size + this.#postponed.size + 1;
     const pageSize = limit > DEFAULT_PAGE_SIZE ? Math.min(limit, MAX_SCAN_LIMIT) : undefined;
-    // A worker that claims ranges scans at ONE, except in a sweep. The replicas always differ on
-    // jobs that are being processed, and QUORUM would reread those one by one.
+    // Replicas always differ on jobs that are being processed, and QUORUM would reread those jobs
+    // one by one. A worker that claims ranges therefore scans at ONE, except in a sweep.
     const consistency = ranges && gte !== FIRST_KEY ? 'ONE' : 'QUORUM';
     const range = { gte, lt, keysOnly: true, limit, pageSize, consistency, signal } as const;
-    let [count, scannedCount] = [0, 0];
+    let addedCount = 0;
+    let scannedCount = 0;
     try {
       for await (const { key, version } of this.keys.jobs.scan(range)) {
         const name = jobKeyToText(key);
         scannedCount++;
-        const hasReachedLimit = scannedCount === limit || count === wanted;
+        const hasReachedLimit = scannedCount === limit || addedCount === wanted;
         if (hasReachedLimit && !this.#isPastTruncation(name)) this.#truncatedAt = name;
         // The scan returns no values. If the job's version is unchanged, reuse the cached value and
         // due time. Otherwise assume the due time in its key.
         const cached: Partial<CandidateJob<T>> | undefined =
           before.get(name) ?? this.#postponed.get(name);
-        const { value, dueAtMs = parseOriginalDueAtMs(name) } =
-          cached?.version && compareVersions(cached.version, version) === 0 ? cached : {};
-        if (!superseded.has(name) && this.#trackJob(name, { key, value, version }, dueAtMs))
-          count++;
+        const isUnchanged = cached?.version && compareVersions(cached.version, version) === 0;
+        const { value, dueAtMs = parseOriginalDueAtMs(name) } = isUnchanged ? cached : {};
+        if (!superseded.has(name)) {
+          const isInView = this.#trackJob(name, { key, value, version }, dueAtMs);
+          if (isInView) addedCount++;
+        }
         if (this.#isPastTruncation(name)) return;
       }
     } catch (error) {
@@ -348,7 +356,8 @@ export class JobView<T> {
       last = job;
       unread.set(job.name, job);
     }
-    const superseded = (this.#superseded = new Set());
+    const superseded = new Set<string>();
+    this.#superseded = superseded;
     let found: FoundJob<JobValue<T>> | undefined;
     let bytes = 0;
     const range = { gte: first.key, lt: keyAfter(last.key), signal };
@@ -357,12 +366,15 @@ export class JobView<T> {
         const name = jobKeyToText(job.key);
         const dueAtMs = dueAtMsOf(job.value);
         this.#lastJobBytes = bytesOf(job.value);
-        if (unread.delete(name) && !superseded.has(name)) {
+        const wasUnread = unread.delete(name);
+        if (wasUnread && !superseded.has(name)) {
+          // Another worker holds a lease on the job.
           if (claimOf(job.value) && dueAtMs > this.nowMs()) ranges?.onConflict(name);
           if (name === first.name && dueAtMs <= this.nowMs()) found = job;
           else this.#trackJob(name, job, dueAtMs);
         }
         bytes += this.#lastJobBytes;
+        // Stop at the byte budget, but not before `first` has been read.
         if (bytes > byteBudget && !unread.has(first.name)) return found;
       }
     } finally {
@@ -387,9 +399,10 @@ export class JobView<T> {
   ): boolean {
     const soonMs = this.nowMs() + SWEEP_MS;
     const isNew = !this.jobs.has(name);
-    if (dueAtMs > soonMs || (isNew && this.#isPastTruncation(name))) {
+    const isDueLater = dueAtMs > soonMs;
+    if (isDueLater || (isNew && this.#isPastTruncation(name))) {
       this.#drop(name);
-      const isPostponed = dueAtMs > soonMs && parseOriginalDueAtMs(name) <= soonMs;
+      const isPostponed = isDueLater && parseOriginalDueAtMs(name) <= soonMs;
       if (isPostponed && this.#postponed.size < MAX_POSTPONED) {
         this.#postponed.set(name, { version, dueAtMs });
         this.#postponedDueAtMs = Math.min(this.#postponedDueAtMs, dueAtMs);
@@ -439,8 +452,9 @@ export class JobView<T> {
 }
 
 /**
- * Parses the original due time from a job's key. It reads no more digits than a timestamp has, so
- * that a malformed key never appears later than the jobs that follow it.
+ * Parses the original due time from a job's key. A malformed key with too many digits would appear
+ * to be due later than the jobs that follow it. So only as many digits as a timestamp has are read,
+ * which is the length of `AFTER_LAST_KEY`.
  */
 function parseOriginalDueAtMs(name: string): number {
   return Number.parseInt(name.slice(0, AFTER_LAST_KEY.length), 10) || 0;

@@ -1,7 +1,14 @@
-// The default strategy by which a queue worker selects jobs. A watch of the queue keeps the
-// worker's view (its cache of the oldest jobs) current. A sweep is a scan from the start of the
-// queue that rebuilds the view. A claim is the compare-and-set with which a worker takes a job. A
-// `resolved` event says that the watch has delivered all writes up to a given time.
+// The default strategy by which a queue worker selects jobs. It chooses from the *view*, the
+// worker's cache of the oldest jobs.
+//
+// 1. In the background, `runWatch` watches the queue and applies each change to the view.
+// 2. The worker calls `refresh`. If the watch may have missed changes, `refresh` runs a *sweep*: a
+//    scan from the start of the queue that rebuilds the view.
+// 3. The worker calls `next` to choose a job.
+// 4. The worker tries to *claim* the job with a compare-and-set, and calls `onClaimResult`.
+//
+// A `resolved` event says that the watch has delivered all writes up to a given time. While these
+// events keep arriving, the watch is *trusted*, and no periodic sweeps are needed.
 
 import { KvError } from '../../core/errors.js';
 import { FIRST_KEY, jobKeyToText, type QueueKeys } from './job-record.js';
@@ -17,8 +24,8 @@ import { STEAL_AFTER_MS, type JobSharding } from './job-sharding.js';
 import { getWorkerScheduler } from './worker-scheduler.js';
 
 /**
- * With more jobs than this in the view, the watch pauses between pages. It then needs fewer pages,
- * and several changes to one job arrive as one.
+ * With more jobs than this in the view, the watch pauses between its pages of changes. The pause
+ * saves requests, and several changes to one job arrive as one.
  */
 const BACKLOG_JOBS = 64;
 const BACKLOG_PAUSE_MS = 100;
@@ -37,25 +44,20 @@ const UNSUPPORTED_RETRY_MS = 60_000;
  * sweeps resume.
  */
 const MAX_SILENCE_MS = 5_000;
+const NEVER_STEAL = Infinity;
 
-/**
- * Selects jobs one at a time. The watch reports new jobs, and those that other workers have
- * claimed. Unless the watch is known to report every change, the queue is also swept periodically.
- */
+/** Selects jobs one at a time. The watch reports new jobs, and the claims of other workers. */
 export class JobWatch<T> {
   /** The next job is chosen at random from this many of the oldest. */
   #choiceWidth = 1;
   /**
-   * Tracks a period in which the watch was stopped and missed changes. It is 'open' until the watch
-   * runs again, and then 'ended' until a scan has found what was missed.
+   * Set after the watch was stopped and missed changes. 'watch-stopped' lasts until the watch runs
+   * again. 'needs-sweep' then lasts until a sweep starts.
    */
-  #gap: 'open' | 'ended' | undefined;
+  #gap: 'watch-stopped' | 'needs-sweep' | undefined;
   /** The wall time at which the first `resolved` arrived after the watch started or was reset. */
   #startedAtMs = Infinity;
-  /**
-   * The monotonic time until which the watch replaces periodic sweeps. Undefined until
-   * `#onResolved` confirms the watch.
-   */
+  /** The monotonic time until which the watch is trusted. Undefined until it is first trusted. */
   #trustedUntilMs: number | undefined;
 
   constructor(
@@ -67,7 +69,7 @@ export class JobWatch<T> {
 
   /** Records that the watch was stopped deliberately, and misses changes until it runs again. */
   onInterrupted(): void {
-    this.#gap = 'open';
+    this.#gap = 'watch-stopped';
     this.#markUnconfirmed();
   }
 
@@ -76,7 +78,7 @@ export class JobWatch<T> {
     if (this.#refreshInMs() > 0) return;
     const count = isFast ? MAX_VIEW_JOBS : PAGE_JOBS;
     await getWorkerScheduler(this.keys.connection).runScan(() => {
-      const hasGap = this.#gap === 'ended';
+      const hasGap = this.#gap === 'needs-sweep';
       if (hasGap) this.#gap = undefined;
       // `rebuild` always scans. `catchUp` relies on the watch, and scans only if a job outside the
       // view may be due soon.
@@ -93,13 +95,16 @@ export class JobWatch<T> {
   async next(signal: AbortSignal): Promise<NextJob<T>> {
     this.sharding.forgetIdleWorkers();
     for (;;) {
-      // A number means that no job qualifies yet. First try this worker's own jobs, then scan more
-      // jobs into the view, and only then steal.
-      let job = this.#chooseJob(Infinity);
-      if (typeof job === 'number' && (await this.view.extend(signal))) continue;
-      if (typeof job === 'number') job = this.#chooseJob(STEAL_AFTER_MS);
-      if (typeof job === 'number') return Math.max(Math.min(job, this.#refreshInMs()), 0);
-      const found = await this.view.take(job, signal);
+      // Prefer this worker's own jobs, even if finding one takes a scan for more jobs.
+      let jobOrWaitMs = this.#chooseJob(NEVER_STEAL);
+      if (typeof jobOrWaitMs === 'number') {
+        const hasExtendedView = await this.view.extend(signal);
+        if (hasExtendedView) continue;
+        jobOrWaitMs = this.#chooseJob(STEAL_AFTER_MS);
+      }
+      if (typeof jobOrWaitMs === 'number')
+        return Math.max(Math.min(jobOrWaitMs, this.#refreshInMs()), 0);
+      const found = await this.view.take(jobOrWaitMs, signal);
       if (found !== undefined) return found;
     }
   }
@@ -149,24 +154,31 @@ export class JobWatch<T> {
   }
 
   /**
-   * Handles a `resolved` event, and returns whether a scan has become necessary.
+   * Handles a `resolved` event, and returns whether a sweep has become necessary.
    *
-   * A job that was being written when the watch started can be missed twice. The watch does not
-   * report it if the serving replica already had it, and a scan does not find it until other
-   * replicas have it too. Once `atMs` is later than the start of the watch, they do. The watch is
-   * then trusted, and one more sweep completes the view.
+   * A job that was being written when the watch started can be missed by both the watch and a
+   * sweep:
+   *
+   * - n1 has stored the job before the watch starts on n1, so the watch does not report it.
+   * - n2 and n3 do not have the job yet, so a sweep that reads from them does not find it.
+   *
+   * Once `atMs` is later than the start of the watch, a sweep does find such a job. Only then is
+   * the watch trusted, and one more sweep completes the view.
    */
   #onResolved(atMs: number): boolean {
     const { connection } = this.keys;
-    const hasGap = this.#gap === 'open';
-    if (hasGap) this.#gap = 'ended';
+    const hasResumed = this.#gap === 'watch-stopped';
+    if (hasResumed) this.#gap = 'needs-sweep';
     // Taking the minimum also handles a clock that is set back.
     this.#startedAtMs = Math.min(this.#startedAtMs, connection.wallMs());
-    const wasConfirmed = this.#trustedUntilMs !== undefined;
-    if (!wasConfirmed && atMs <= this.#startedAtMs) return hasGap;
+    const wasTrusted = this.#trustedUntilMs !== undefined;
+    const isTooEarlyToTrust = !wasTrusted && atMs <= this.#startedAtMs;
+    if (isTooEarlyToTrust) return hasResumed;
     this.#trustedUntilMs = connection.nowMs() + MAX_SILENCE_MS;
-    if (!wasConfirmed) this.view.invalidate();
-    return !wasConfirmed;
+    if (wasTrusted) return false;
+    // The watch has just become trusted. Force the final sweep.
+    this.view.invalidate();
+    return true;
   }
 
   #markUnconfirmed(): void {
@@ -180,9 +192,12 @@ export class JobWatch<T> {
 
   /** Returns the time until `refresh` may have to scan, or 0 or less if that is now. */
   #refreshInMs(): number {
-    if (this.#gap === 'ended') return 0;
+    if (this.#gap === 'needs-sweep') return 0;
     const { view } = this;
-    return Math.min(view.catchUpInMs(), Math.max(this.#trustedForMs(), view.sweepAllowedInMs()));
+    const catchUpInMs = view.catchUpInMs();
+    // No sweep is due while the watch is trusted, or too soon after the previous sweep.
+    const sweepInMs = Math.max(this.#trustedForMs(), view.sweepAllowedInMs());
+    return Math.min(catchUpInMs, sweepInMs);
   }
 
   /**
@@ -196,9 +211,14 @@ export class JobWatch<T> {
     for (const job of this.view.jobs.values()) {
       const qualifiesInMs =
         job.dueAtMs - nowMs + (this.sharding.isAssignedToSelf(job.hash) ? 0 : stealAfterMs);
-      if (qualifiesInMs > 0) waitMs = Math.min(waitMs, qualifiesInMs);
-      else if (due.push(job) >= this.#choiceWidth) break;
+      if (qualifiesInMs > 0) {
+        waitMs = Math.min(waitMs, qualifiesInMs);
+        continue;
+      }
+      due.push(job);
+      if (due.length >= this.#choiceWidth) break;
     }
+    // Pick a random due job. If there is none, the lookup gives undefined.
     return due[this.keys.connection.randomHash() % due.length] ?? waitMs;
   }
 }

@@ -49,10 +49,13 @@ const LINEARIZABLE = { consistency: 'LINEARIZABLE' } as const;
  * delayed ones.
  *
  * A job with a caller-supplied id also has an index entry, `id/ID`, which is written in the same
- * transaction. A job that runs out of attempts moves to `dead/` as a dead letter.
+ * transaction. A job that runs out of attempts moves to `dead/` as a dead letter. A value that
+ * is not a valid job is set aside under `unreadable/`. The workers (`startWorker`) do both moves.
  */
 export function createJobQueue<T>(context: PatternContext): Queue<T> {
   const { connection } = context;
+  // A Kv for each of these prefixes. They keep working while the connection closes, so that calls
+  // in flight can finish.
   const keys = createQueueKeys<T>(allowContextWhileClosing(context));
   const { jobs, dead, ids, unreadable } = keys;
   const rawDeadLetters = dead.withCodec(bytesCodec);
@@ -65,6 +68,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
       // Due times use the cluster's clock, which is known only after the first handshake with a
       // node.
       await connection.waitUntilConnected(context.timeoutMs);
+      // Retry with the data as it was encoded, because the caller may have modified it meanwhile.
       return add(jsonCodec.decode(json) as T, { id, delayMs });
     }
     const state = delayMs > 0 ? 'delayed' : 'waiting';
@@ -103,12 +107,15 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     const key = (await ids.get(id)) ?? id;
     // Delete an unreadable value first, because its dead letter is the only pointer to it.
     await unreadable.delete(key);
+    const hasIndexEntry = key !== id;
     try {
-      if (key !== id) {
+      if (hasIndexEntry) {
         // Use a transaction, because a crash between separate deletes would leave the id behind
         // forever.
         const withId = ids.transaction().check(id, { value: key }).delete(id);
-        if ((await withId.in(jobs).delete(key).in(dead).delete(key).commit()).committed) return;
+        const { committed } = await withId.in(jobs).delete(key).in(dead).delete(key).commit();
+        if (committed) return;
+        // The index entry has changed in the meantime, so delete only the job.
       }
       await jobs.delete(key, LINEARIZABLE);
       await dead.delete(key, LINEARIZABLE);
@@ -116,6 +123,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
       throw toPartialFailure(error, 'Make the same call again.');
     }
   };
+  // `extra` catches a surplus argument from an untyped caller, which `reportExtra` reports.
   const queue: Queue<T> = {
     async add(data, options = {}, extra?: unknown) {
       reportExtra(connection, 'queue.add', extra);
@@ -132,6 +140,7 @@ export function createJobQueue<T>(context: PatternContext): Queue<T> {
     },
     async *deadLetters(extra?: unknown) {
       reportExtra(connection, 'queue.deadLetters', extra);
+      // Unlike `rawDeadLetters`, this Kv stops working as soon as the connection starts to close.
       for await (const entry of createQueueKeys(context).dead.withCodec(bytesCodec).scan()) {
         const key = jobKeyToText(entry.key);
         const {
@@ -179,9 +188,11 @@ function checkJob<T>({ connection }: QueueKeys<T>, data: T, options: AddOptions)
   const { id } = options;
   if (id !== undefined && typeof id !== 'string')
     throw invalidArgument('id', 'must be a string. The data comes first: a job has no name.');
-  const idBytes = id === undefined ? 1 : encodeText('id', id).length;
-  if (idBytes < 1 || idBytes > MAX_ID_BYTES)
-    throw invalidArgument('id', `has ${idBytes} bytes, must have 1 to ${MAX_ID_BYTES}`);
+  if (id !== undefined) {
+    const idBytes = encodeText('id', id).length;
+    if (idBytes < 1 || idBytes > MAX_ID_BYTES)
+      throw invalidArgument('id', `has ${idBytes} bytes, must have 1 to ${MAX_ID_BYTES}`);
+  }
   const delayMs = checkInteger('delayMs', options.delayMs ?? 0, 0, MAX_TTL_MS);
   const json = encodeJson(data, connection.strict);
   const limit = connection.limits.maxValueBytes - BOOKKEEPING_BYTES;
@@ -223,13 +234,17 @@ function buildJobInsert<T>(
     // Read the job first, because a dead letter is written before its job is deleted.
     const job = await jobs.get(key, readOptions);
     if (job !== undefined) return stateOf(job, connection.stamp().wallMs);
-    return (await dead.withCodec(bytesCodec).getEntry(key, readOptions)) && 'dead';
+    const deadLetter = await dead.withCodec(bytesCodec).getEntry(key, readOptions);
+    return deadLetter === undefined ? undefined : 'dead';
   };
   const insert: JobInsert = {
     existing: undefined,
     connection,
+    // Inserts with the same id run one at a time.
     conflictsOn: id && `${keys.prefix}id ${id}`,
+    // A failed check is retried instead of being reported to the application.
     isConditional: false,
+    // Called for each commit attempt, with the transaction's `earlier` items.
     async items(earlier, request) {
       if (!connection.hasConnected)
         await connection.waitUntilConnected(request.timeoutMs, request.signal);

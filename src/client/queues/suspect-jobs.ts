@@ -13,16 +13,22 @@ import type { JobValue } from './job-view.js';
 const BLOCK_OWN_WORKER_MS = 60_000;
 const BLOCK_OTHER_WORKERS_MS = 5_000;
 
-/** For each connection, maps the running suspects to the `SuspectJobs` of their workers. */
-const runningByConnection = new WeakMap<
-  object,
-  Map<Pick<JobAttempt<unknown>, 'startedAtMs'>, object>
->();
+/** Maps each running suspect to its owner, the `SuspectJobs` of the worker that runs it. */
+type RunningSuspects = Map<{ readonly startedAtMs: number }, object>;
+
+/** For each connection, the suspects that are running in any of its workers. */
+const runningByConnection = new WeakMap<object, RunningSuspects>();
 
 /**
  * Makes a worker run suspects one at a time. If all jobs of a crashed worker ran together again,
- * one of them could use up the attempts of all. Other jobs still run alongside a suspect. If one is
- * caught in a crash, it loses an attempt and becomes a suspect itself.
+ * the poison job would crash them all again, and each would lose an attempt.
+ *
+ * 1. A worker that finds a suspect checks `mayStart`. If that is false, it calls `defer`.
+ * 2. Once `hasStartableDeferred` is true, the worker gets the job back from `takeDeferred`.
+ * 3. From `onAttemptStarted` to `onAttemptEnded`, the running suspect blocks other suspects.
+ *
+ * Ordinary jobs still run alongside a suspect. An ordinary job that is caught in a crash loses an
+ * attempt and becomes a suspect itself.
  */
 export class SuspectJobs<T> {
   /**
@@ -30,10 +36,12 @@ export class SuspectJobs<T> {
    * them.
    */
   readonly #deferred = new Map<string, Uint8Array>();
-  readonly #running: Map<Pick<JobAttempt<T>, 'startedAtMs'>, object>;
+  readonly #running: RunningSuspects;
 
   constructor(
+    /** The queue's key namespaces, and the connection that they use. */
     private readonly keys: QueueKeys<T>,
+    /** Picks the worker's next job. It is told which jobs are deferred. */
     private readonly selector: JobSelector<T>,
   ) {
     this.#running = runningByConnection.get(keys.connection) ?? new Map();
@@ -53,20 +61,19 @@ export class SuspectJobs<T> {
     return this.#deferred.size > 0;
   }
 
-  /** Whether a deferred suspect may start now. */
   get hasNext(): boolean {
     return this.hasDeferred && this.mayStart;
   }
 
-  /** Sets a suspect aside, unclaimed, until `next` returns it. */
+  /** Sets a suspect aside, unclaimed, until `takeDeferred` returns it. */
   defer(key: Uint8Array): void {
     this.#deferred.set(jobKeyToText(key), key);
     this.selector.onJobDeferred(jobKeyToText(key));
   }
 
   /**
-   * Rereads and returns the oldest deferred job, or undefined if another worker has taken it in the
-   * meantime.
+   * Removes the oldest deferred job, of which there must be one, and rereads it. Returns undefined
+   * if another worker has claimed or finished the job in the meantime.
    */
   async next(signal: AbortSignal): Promise<FoundJob<JobValue<T>> | undefined> {
     const { jobs, connection } = this.keys;

@@ -1,6 +1,12 @@
-// Implements `queue.work`. A worker runs two loops: one watches the queue, and the other picks due
-// jobs and starts an attempt for each, up to its concurrency limit. Suspects, which are jobs whose
-// lease expired and that may have crashed their previous worker, run one at a time.
+// Implements `queue.work`. A worker runs two loops. One watches the queue, and calls `#notify` to
+// wake the other, the main loop. A job passes through these steps:
+//
+// 1. `#startNextJob` gets a due job from the `JobSelector`, if the concurrency limit allows it.
+// 2. `#run` claims the job with a compare-and-set, which another worker may win.
+// 3. `JobAttempt.run` calls the handler, and then stores the result.
+//
+// A *suspect* is a job whose lease expired, so it may have crashed its previous worker. Suspects
+// run one at a time.
 
 import { KvError } from '../../core/errors.js';
 import { callGuarded, formatThrown } from '../callback-errors.js';
@@ -63,15 +69,16 @@ class Worker<T> implements QueueWorker {
   readonly #handler: JobHandler<T>;
   readonly #concurrency: number;
   readonly #selector: JobSelector<T>;
+  /** Spreads the jobs over competing workers, and creates this worker's claim ids. */
   readonly #sharding: JobSharding;
   readonly #suspects: SuspectJobs<T>;
   /** Aborted when the worker stops claiming jobs. */
   readonly #stopping = new AbortController();
   /** Aborted when the timeout of `stop` elapses, which interrupts the running handlers. */
   readonly #aborting = new AbortController();
-  /** The attempts whose results have not been stored yet. */
+  /** All started attempts, until their results are stored. */
   readonly #running = new Set<JobAttempt<T>>();
-  /** The attempts that count against `concurrency`: those whose handlers are still awaited. */
+  /** The subset whose handlers have not ended yet. Only these count against `concurrency`. */
   readonly #handling = new Set<JobAttempt<T>>();
   readonly #tasks: TaskGroup;
   #wake: (() => void) | undefined;
@@ -108,6 +115,7 @@ class Worker<T> implements QueueWorker {
     this.#tasks = new TaskGroup(keys.connection);
     this.#repeat(() => this.#selector.runWatch(signal, () => this.#notify()));
     this.#repeat(() => this.#startNextJob(signal));
+    // The scheduler is shared by the connection's workers. It runs their scans and timers.
     const scheduler = getWorkerScheduler(keys.connection);
     const moveStrayKeys = () => scheduler.runScan(() => this.#moveStrayKeys(signal), signal);
     this.#tasks.start(() => this.#runWithRetries(moveStrayKeys));
@@ -133,7 +141,7 @@ class Worker<T> implements QueueWorker {
 
   /**
    * Enforces the timeout of `stop`: interrupts the handlers, requeues their jobs, and finally
-   * aborts `deadline`.
+   * aborts `stopWaiting`, which lets `stop` return. Each pause ends early if all tasks have ended.
    */
   async #abortAfter(timeoutMs: number, deadline: AbortController): Promise<void> {
     const { connection, report, retries } = this.#context;
@@ -141,7 +149,7 @@ class Worker<T> implements QueueWorker {
     this.#aborting.abort(new KvError('CANCELLED', 'The worker was stopped.'));
     await connection.pause(HANDLER_GRACE_MS, this.#tasks.allEnded);
     // If the leases of running jobs expired, the next worker would mistake this stop for a crash.
-    // Requeue the jobs, unless they must not run twice.
+    // So requeue the jobs. With `retries: 0`, a job must not run twice, and is left alone.
     if (retries > 0)
       for (const attempt of this.#handling)
         this.#tasks.start(() => attempt.requeueWithoutPenalty(REQUEUE_WAIT_MS).catch(report));
@@ -171,8 +179,8 @@ class Worker<T> implements QueueWorker {
         await moving.finally(() => this.#selector.onJobEnded(jobKeyToText(key))),
       );
     }
-    // A due job that still has a claim was never finished by its last worker. If it has no attempts
-    // left, its handler will not run, so it cannot cause another crash.
+    // A due job that still has a claim was never finished by its last worker. It is a suspect only
+    // if it has attempts left, because otherwise its handler will not run again.
     const isSuspect = value.claim !== undefined && value.attempts <= this.#context.retries;
     if (isSuspect && !this.#suspects.mayStart) return this.#suspects.defer(key);
     const attempt = new JobAttempt(
@@ -225,7 +233,7 @@ class Worker<T> implements QueueWorker {
         this.#context.report(await moveUnreadableJob(this.#context, { key, value, version }));
   }
 
-  /** Runs `step` again and again, with a pause after each failure. */
+  /** Starts a task that runs `step` in a loop, with a pause after each failure. */
   #repeat(step: () => Promise<void>): void {
     this.#tasks.start(async () => {
       while (!this.#stopping.signal.aborted)

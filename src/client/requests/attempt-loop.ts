@@ -1,6 +1,14 @@
 // The SDK's retry and hedging state machine. It decides which node a request is sent to, and
 // whether a failure leads to an immediate retry, a backoff or an error. `ClientOperation` extends
-// it for gets, writes and commits, and `PageAttempts` for the pages of scans and watches.
+// it for gets, writes and commits, and `PageAttempts` for the pages of scans and watches. The flow:
+//
+// 1. The subclass calls `begin`, which chooses a node and sends the first attempt with `send`.
+// 2. The subclass's timer calls `wake`. If the node is unusually slow, `#hedge` sends a second
+//    attempt to another node, and leaves the first in flight.
+// 3. The subclass reports each response to `onAttemptSucceeded` or `onAttemptFailed`.
+// 4. After a failure, `#continueAfterError` chooses `retry`, `pause` (back off until the next
+//    `wake`), or `drain` (make no more attempts, and then `giveUp`).
+// 5. The subclass calls `endAttempts` to cancel whatever is still in flight.
 
 import { ERROR_CODES, type ErrorCode } from '../../core/errors.js';
 import type { CallKind, NodeResponse } from '../../io/messages/link.js';
@@ -168,8 +176,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     let node = this.#node as NodeState;
     let sentAtMs = this.#sentAtMs;
     if (!this.isLatest(call)) {
-      // An earlier attempt has won. Record its node's time, and list the other attempts in `tried`,
-      // so that those in flight are canceled later.
+      // A hedged request got its response from an earlier attempt. That attempt's node gets the
+      // latency sample. All other attempts go into `tried`, so that `endAttempts` cancels them.
       const winner = this.tried.find((past) => past.call === call) as PastAttempt;
       ({ node, sentAtMs } = winner);
       this.tried = this.allAttempts().filter((past) => past !== winner);
@@ -201,7 +209,10 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
     if (code === 'NO_QUORUM' && !this.hasEnded) this.onNoQuorum(node, nowMs);
   }
 
-  /** Records the failure of an earlier, hedged attempt, which may prove that it had no effect. */
+  /**
+   * Records the failure of an attempt that a hedge has overtaken. Its `outcome` may show that it
+   * had no effect.
+   */
   #onEarlierAttemptFailed(call: Call, { code, outcome, message, receipt }: AttemptError): void {
     const attempt = this.tried.find((past) => past.call === call);
     if (attempt === undefined) return;
@@ -210,8 +221,8 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   }
 
   /**
-   * Called when `node` could not reach enough replicas. That node may itself be the one that is
-   * partitioned, so the SDK probes it, and avoids it for as long as it is slower than another node.
+   * Called when `node` could not reach enough replicas. The node itself may be cut off from the
+   * cluster. So the SDK sends it test requests, and avoids it while it is slower than another node.
    */
   protected onNoQuorum(node: NodeState, _nowMs: number): void {
     this.connection.lagging.suspect(node, this.key);
@@ -279,9 +290,9 @@ export abstract class AttemptLoop<Call extends object> implements HedgedRequest 
   /**
    * Stops making attempts. Gives up now, unless an earlier attempt is still in flight.
    *
-   * That attempt may succeed although the hedged one was rejected. The hedge may have reached a
-   * node with an older release. It also lacks the `fresh` flag, which promises the node that no
-   * other attempt can take effect, so the node may be stricter with it.
+   * For example, the attempt at n1 is slow, and n2 rejects the hedged attempt. n1 may still
+   * succeed: n2 may run an older release, and nodes are stricter with a write that is not its only
+   * possible attempt (see `NodeCall.fresh`).
    */
   protected drain(): void {
     if (!this.tried.some(isInFlight)) return this.giveUp();

@@ -46,13 +46,12 @@ export function combineOutcomes(attempts: readonly PastAttempt[], wasSentBefore:
 }
 
 /**
- * For a request that timed out, finds the error that used up its time, if any. That is the last
- * error other than a timeout, provided that it is retryable and occurred both before and after
- * `halfTimeMs`, the midpoint of the request's time.
+ * For a request that timed out, finds the error that used up its time, if any. For example,
+ * NO_QUORUM, NO_QUORUM, NO_QUORUM, TIMED_OUT is best reported as NO_QUORUM. Retries continue until
+ * the deadline, so the final attempt often times out simply because it had too little time.
  *
- * Retries continue until the deadline, so the final attempt often times out simply because it had
- * too little time. For example, NO_QUORUM, NO_QUORUM, NO_QUORUM, TIMED_OUT is best reported as
- * NO_QUORUM.
+ * The candidate is the last error other than a timeout. It must be retryable, and must have
+ * occurred both before and after `halfTimeMs`, the midpoint of the request's time.
  */
 export function findPersistentError(
   attempts: readonly PastAttempt[],
@@ -62,7 +61,7 @@ export function findPersistentError(
   if (last?.code === undefined || last.sentAtMs < halfTimeMs) return undefined;
   const { code } = last;
   const firstHalfAttempts = attempts.filter(({ sentAtMs }) => sentAtMs < halfTimeMs);
-  // One node's failure does not explain why another node was silent for so long.
+  // Suppose that n1 never responded, and n2 was UNAVAILABLE. Then it was n1 that used up the time.
   if (NODE_FAILURE_CODES.has(code) && firstHalfAttempts.some(isInFlight)) return undefined;
   const hasPersisted =
     ERROR_CODES[code].retryable && firstHalfAttempts.some((past) => past.code === code);
@@ -70,8 +69,8 @@ export function findPersistentError(
 }
 
 /**
- * Adjusts the error of a write that this call never sent. If the caller supplied a `version`, an
- * earlier call did send the write, so the outcome is unknown.
+ * Adjusts the error of a write that this call never sent. A caller supplies `version` to repeat an
+ * earlier write. That earlier write may have taken effect, so the outcome becomes unknown.
  */
 export function toUnsentError(error: KvError, version: Version | undefined): KvError {
   if (version === undefined) return error;
@@ -94,13 +93,12 @@ export function describeAttempts(
   const lastLong = attempts.findLast(({ message }) => message.length > MAX_RESPONSE_CHARACTERS);
   const nodesByResponse = new Map<string, Set<string>>();
   for (const { node, code, message } of attempts) {
-    const text =
-      message === lastLong?.message && message !== reportedMessage ? message : truncate(message);
+    const isShownInFull = message === lastLong?.message && message !== reportedMessage;
+    const text = isShownInFull ? message : truncate(message);
     const description = code === undefined ? message : `${code}, ${text}`;
-    nodesByResponse.set(
-      description,
-      (nodesByResponse.get(description) ?? new Set<string>()).add(node.name),
-    );
+    const nodeNames = nodesByResponse.get(description) ?? new Set<string>();
+    nodeNames.add(node.name);
+    nodesByResponse.set(description, nodeNames);
   }
   const all = [...nodesByResponse].map(
     ([description, nodes]) => `${[...nodes].join(', ')}: ${description}`,

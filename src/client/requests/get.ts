@@ -20,10 +20,13 @@ import { isWriteLost, buildStaleError } from './stale-reads.js';
  *
  * The base class handles retries. This class adds read-your-writes for the connection:
  *
- * 1. The get is sent immediately, even if earlier writes of its key are in flight.
- * 2. Its response is held until those writes have ended.
- * 3. If the response is older than the connection's latest write of the key, the get returns that
- *    write's record instead, or reads again with `minVersion` if the record cannot be used.
+ * 1. `joinKeyOrder` notes the key's earlier writes. The get is sent at once, even if they are still
+ *    in flight.
+ * 2. The base class calls `finish` with the response. `finish` holds the response until those
+ *    writes have ended (`onWritesEnded`).
+ * 3. `super.finish` then calls `succeed`, which compares the response with the latest write.
+ * 4. If the response is new enough, `#deliver` returns it. Otherwise the get returns the write's
+ *    own record, or `#reread` reads again if that record cannot be used.
  */
 export class ClientGet<R> extends ClientOperation<R | undefined> implements WriteFollower {
   /** This get's entry in its key's call order. Set only while it waits for earlier writes. */
@@ -40,8 +43,10 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   constructor(
     connection: Connection,
     key: Uint8Array,
+    /** The request's validated options. */
     plan: RequestPlan,
     private readonly reader: RecordReader<R>,
+    /** Receives the result or the error, together with `index`, the get's position in a batch. */
     sink: ResultSink<R | undefined>,
     index: number,
   ) {
@@ -59,14 +64,14 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   override joinKeyOrder(): boolean {
     if (!isOrdered(this.plan)) return true;
     const { order, recentWrites } = this.connection;
-    // `recentWrites` gives the version of an acknowledged write that a read at this level could
-    // miss. `follow` has `onWritesEnded` called later if the key has unfinished writes. The get is
-    // sent now in either case.
+    // A read at a weak level can miss a write that was already acknowledged. If the connection made
+    // such a write, the response must be at least as new.
     this.#requiredVersion = recentWrites.findMissableVersion(
       this.keyHash,
       this.plan.level,
       this.connection,
     );
+    // If the key has unfinished writes, this returns an entry, and `onWritesEnded` is called later.
     this.#orderEntry = order.follow(this.key, this.keyHash, this);
     return true;
   }
@@ -78,10 +83,10 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
     if (this.hasEnded) return;
     this.#orderEntry = undefined;
     const version = newest?.written.version;
-    if (
-      version &&
-      (this.#requiredVersion === undefined || compareVersions(version, this.#requiredVersion) >= 0)
-    ) {
+    const meetsRequiredVersion =
+      version !== undefined &&
+      (this.#requiredVersion === undefined || compareVersions(version, this.#requiredVersion) >= 0);
+    if (meetsRequiredVersion) {
       this.#newestWrite = newest;
       this.#requiredVersion = version;
     }
@@ -89,6 +94,9 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       super.finish(this.#heldResponse.response, this.#heldResponse.fields);
   }
 
+  /**
+   * Handles the request's timer. With a held response, the get is only waiting for earlier writes.
+   */
   override wake(nowMs: number): void {
     if (this.#heldResponse === undefined) super.wake(nowMs);
     else if (this.#prefersAvailability) this.#skipStuckWrites(nowMs);
@@ -96,8 +104,8 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   }
 
   /**
-   * STALE means that no responding replica has `minVersion`. It is retried, unless the response
-   * shows that no replica has that write or can still receive it.
+   * STALE means that no responding replica has `minVersion`. A retry may reach one that does. But
+   * if the receipt shows that the write is lost on all replicas, retrying is useless.
    */
   protected override isRetryable(code: ErrorCode): boolean {
     if (code !== 'STALE') return super.isRetryable(code);
@@ -126,23 +134,23 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   }
 
   /**
-   * Stops waiting for the earlier writes if they are all stuck, or if the deadline is less than one
-   * timer tick away. Otherwise checks again at the next tick.
+   * Stops waiting for the earlier writes if they are all stuck (unable to reach their replicas), or
+   * if the deadline is less than one timer tick away. Otherwise checks again at the next tick.
    */
   #skipStuckWrites(nowMs: number): void {
-    this.#orderEntry?.list.skipStuckWrites(this.#orderEntry, nowMs + SWEEP_MS >= this.deadlineMs);
+    const isLastTick = nowMs + SWEEP_MS >= this.deadlineMs;
+    this.#orderEntry?.list.skipStuckWrites(this.#orderEntry, isLastTick);
     // Any time in the near future means the timer's next tick.
     if (!this.hasEnded) this.connection.window.wakeAt(this, nowMs + 1);
   }
 
   protected override succeed(response: NodeResponse, fields: RecordFields | undefined): void {
     const requiredVersion = this.#requiredVersion;
-    // The response is new enough if its value last changed at the required version or later.
-    if (
-      requiredVersion === undefined ||
-      (fields && compareVersions(fields.changed ?? fields.version, requiredVersion) >= 0)
-    )
-      return this.#deliver(response, fields);
+    if (requiredVersion === undefined) return this.#deliver(response, fields);
+    // `changed` is the version of the value's last change, if that differs from the record's.
+    const isNewEnough =
+      fields && compareVersions(fields.changed ?? fields.version, requiredVersion) >= 0;
+    if (isNewEnough) return this.#deliver(response, fields);
     const writtenRecord =
       this.#newestWrite &&
       recordFromOwnWrite(this.#newestWrite, this.plan, this.connection.wallMs());
@@ -152,12 +160,12 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
   }
 
   /**
-   * Reads again with `minVersion`, but with a short timeout, because the replicas that have that
-   * write may be unreachable. If that read fails:
+   * Reads again with `minVersion`. The timeout is short, because the replicas that have the
+   * required write may be unreachable. If the second read fails:
    *
    * - A get that prefers availability returns its first response.
-   * - Any other get reads a third time, without the required version. Its first response is not
-   *   safe to return, because it may also have missed a write that a majority has.
+   * - Any other get reads a third time, without the required version. It cannot return its first
+   *   response, which may have missed not only the required write but also one that a majority has.
    */
   #reread(requiredVersion: Version, returnFirstResponse: () => void): void {
     const { connection, plan } = this;
@@ -169,6 +177,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       (error) => {
         if (error.code === 'CANCELLED' || error.code === 'INVALID_ARGUMENT')
           return this.fail(error);
+        // Later gets of this key should not wait for the same unreachable write.
         connection.recentWrites.forget(this.keyHash);
         if (this.#prefersAvailability) returnFirstResponse();
         else this.#startFollowUpGet(remainingMs(), plan.minVersion, (last) => this.fail(last));
@@ -194,7 +203,7 @@ export class ClientGet<R> extends ClientOperation<R | undefined> implements Writ
       onSuccess: (_, result) => this.done(result),
       onFailure: (_, error) => onFailed(error),
     };
-    connection.start(new ClientGet(connection, key, rereadPlan, reader, sink, 0));
+    connection.start(new ClientGet(connection, key, rereadPlan, reader, sink, /* index */ 0));
   }
 
   /** Decodes the record and passes the result to the caller. */

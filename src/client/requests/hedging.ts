@@ -82,18 +82,20 @@ export class Hedging {
     const lastProgressMs = lastProgressAtMs(node, callClass, sentAtMs);
     const silentAtMs = lastProgressMs + probeAfterMs(node, callClass);
     if (nowMs < silentAtMs) return undefined;
-    // A second coordinator would preempt the first one's Paxos rounds, so for those requests a
-    // brief delay does not count as lagging.
+
+    // Step 1: probe the silent node. A second coordinator would preempt the first one's Paxos
+    // rounds, so for Paxos requests a brief delay does not count as lagging.
     const minLagMs = usesPaxos(callClass) ? SILENCE_MS.linear : MIN_SILENCE_MS;
     // Probe the node. This sets `node.lagging` later if it is slower than another by `minLagMs`.
     this.lagging.suspect(node, request.key, minLagMs, buildProbeOptions(request.options));
+
+    // Step 2: decide whether to hedge.
     const maxWaitMs = MAX_WAIT_FRACTION * (request.deadlineMs - sentAtMs);
     if (callClass === 'commit' && isOnlyBusy(node, silentAtMs, maxWaitMs, nowMs)) return undefined;
-    // The node has responded to a probe that was sent after this attempt, but not to the attempt.
-    const mayBeLost =
-      nowMs - lastProgressMs >= node.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS) &&
-      node.respondedProbeSentAtMs > sentAtMs &&
-      !usesPaxos(callClass);
+    const longSilenceMs = node.responseTimes[callClass].silenceThresholdMs(LONG_SILENCE_MS);
+    const isLongSilent = nowMs - lastProgressMs >= longSilenceMs;
+    const respondedToLaterProbe = node.respondedProbeSentAtMs > sentAtMs;
+    const mayBeLost = isLongSilent && respondedToLaterProbe && !usesPaxos(callClass);
     // The last argument of `route` excludes the silent node.
     const other = node.lagging || mayBeLost ? this.map.route(request, nowMs, node) : undefined;
     if (other === undefined) return undefined;
@@ -118,15 +120,16 @@ function usesPaxos(callClass: CallClass): callClass is 'linear' | 'commit' {
 
 /**
  * Whether the node is merely busy, so that its commits are only queued and a hedge could abort
- * them. That is assumed while its oldest pending probe, sent at `unservedSinceMs`, has waited less
- * than one commit takes, up to `maxMs`.
- *
- * The duration of a commit is estimated as the longer of two times: the node's typical commit time,
- * and how long it went on responding to probes after its commits stalled at `silentAtMs`.
+ * them. The node counts as busy until it has failed to serve probes for as long as one commit
+ * takes, or for `maxMs`.
  */
 function isOnlyBusy(node: NodeState, silentAtMs: number, maxMs: number, nowMs: number): boolean {
+  // `unservedSinceMs` is the send time of the first probe that the node has not served. It is
+  // Infinity if the node has served its last probe, and the result is then true.
   const { unservedSinceMs, responseTimes } = node;
-  const commitMs = Math.max(responseTimes.commit.typicalMs, unservedSinceMs - silentAtMs);
+  // If the node went on serving probes after its commits stalled, a commit takes at least that long.
+  const servedWhileSilentMs = unservedSinceMs - silentAtMs;
+  const commitMs = Math.max(responseTimes.commit.typicalMs, servedWhileSilentMs);
   return nowMs - unservedSinceMs < Math.min(commitMs, maxMs);
 }
 

@@ -61,13 +61,20 @@ export interface ResultSink<R> {
 }
 
 /**
- * The base class of the SDK's gets, puts, commits and outcome queries. {@link AttemptLoop} handles
- * retries and hedging. This class adds:
+ * The base class of the SDK's gets, puts, commits and outcome queries (which ask whether an earlier
+ * write took effect). An operation normally goes through these steps:
  *
- * - A slot in the connection's request window, which limits the requests in flight.
- * - The version ("stamp") of a write. All attempts send the same one, which makes retries
- *   idempotent. A rejected version is replaced only if no attempt can have taken effect.
- * - The final error, whose outcome is `unknown` if any attempt may have taken effect.
+ * 1. It waits in the connection's request window, which limits the requests in flight. The window
+ *    calls {@link start} when a slot is free.
+ * 2. {@link AttemptLoop}, the superclass, chooses a node and calls {@link send}. It does so again
+ *    to retry, or to hedge: to try a second node while the first is silent.
+ * 3. The link to the node calls {@link onResponse}.
+ * 4. On success, the subclass's {@link succeed} passes the result to the `sink`. If no attempt is
+ *    left, {@link giveUp} passes it an error. The error's outcome is `unknown` if any attempt may
+ *    have taken effect.
+ *
+ * A write has a version, also called its stamp. All attempts send the same version, which makes
+ * retries idempotent. A rejected version is replaced only if no attempt can have taken effect.
  *
  * Apart from an error response or cancellation, an operation fails in these cases:
  *
@@ -87,11 +94,13 @@ export abstract class ClientOperation<R = unknown>
   readonly callClass: CallClass;
   /** Whether the request goes to the preferred coordinator of its key's replicas. */
   readonly sharesCoordinator: boolean;
+  /** The options sent to the node. They start as `plan`, the caller's validated options. */
   options: CallOptions;
   /** The encoded record of a write. It may be replaced only while {@link fresh} is true. */
   record: Uint8Array = NO_BYTES;
   /** The version of a write. For an outcome query, the version of the write in question. */
   version: Version;
+  /** The timeout of the first attempt. Until that is sent, it is the whole request's timeout. */
   timeoutMs: number;
   /** An error has revealed this version to a caller, so the write must never get a new one. */
   isVersionPinned = false;
@@ -125,8 +134,8 @@ export abstract class ClientOperation<R = unknown>
     this.callClass = callClassOf(kind, plan.level);
     this.sharesCoordinator = plan.level === 'LINEARIZABLE' && !plan.isLockRequest;
     this.options = plan;
-    // This is not a field initializer, because V8 would then tie the field to the object layout of
-    // versions, which changes with the first stamp. In a program that only writes, V8 would then
+    // A field initializer would be slower. V8 would tie the field to the object layout of versions,
+    // and that layout changes with the first stamp. In a program that only writes, V8 would then
     // repeatedly fail to optimize this constructor.
     this.version = ZERO_VERSION;
     this.timeoutMs = plan.timeoutMs;
@@ -152,9 +161,12 @@ export abstract class ClientOperation<R = unknown>
   }
 
   /**
-   * The size of this write if routing may batch it with others on any node, and otherwise 0. A
-   * LINEARIZABLE write must go to the node that led its key's last Paxos round, which can lead the
-   * next one fastest. A write at ONE must go to its key's first replica, where reads at ONE look.
+   * The size of this write, if routing may send it to any node in order to batch it with others. It
+   * is 0 for all other requests, including these writes:
+   *
+   * - A LINEARIZABLE write must go to the node that led its key's last Paxos round, because that
+   *   node can lead the next round fastest.
+   * - A write at ONE must go to its key's first replica, where reads at ONE look.
    */
   get batchedBytes(): number {
     const { kind } = this;
@@ -176,7 +188,8 @@ export abstract class ClientOperation<R = unknown>
   protected abstract succeed(response: NodeResponse, fields: RecordFields | undefined): void;
 
   /**
-   * Returns whether the request may be sent now. Subclasses wait for earlier calls on their key.
+   * Queues the request behind earlier calls on its key, and returns true if it need not wait for
+   * any. The default never waits. Subclasses that keep their key's order override it.
    */
   joinKeyOrder(): boolean {
     return true;
@@ -199,7 +212,8 @@ export abstract class ClientOperation<R = unknown>
   }
 
   protected fail(error: KvError): void {
-    this.sink.onFailure(this.index, error, true);
+    const isAsync = true;
+    this.sink.onFailure(this.index, error, isAsync);
   }
 
   /** Cancels the operation, because its signal was aborted or the connection is closing. */
@@ -210,9 +224,9 @@ export abstract class ClientOperation<R = unknown>
   /** Called by the window when the request gets a slot. */
   start(nowMs: number): void {
     this.connection.window.markInFlight(this);
-    // A key rejects LINEARIZABLE requests whose version is below a floor. While this write waited,
-    // a write at another level or a node with an older release may have raised that floor. So the
-    // write takes a new version.
+    // Each key has a minimum version for LINEARIZABLE requests. While this write waited, a write at
+    // another level or a node with an older release may have raised that minimum. The write takes a
+    // new version, so that it is not rejected.
     if (this.hasWaited && this.isLinearWrite && !this.keepsStamp) this.restamp();
     const remainingMs = this.deadlineMs - nowMs;
     this.#queuedMs = (this.timeoutMs - remainingMs) | 0;
@@ -226,9 +240,9 @@ export abstract class ClientOperation<R = unknown>
     const message = `not sent after a wait of ${waitedMs} ms: this connection is being given more requests than the cluster or one key can handle`;
     const error = createOverloadedError(message, OVERLOAD_ADVICE);
     this.cleanUp(error.code);
-    this.fail(
-      toUnsentError(error, this.#isResend && this.kind !== 'get' ? this.version : undefined),
-    );
+    // The earlier send of a resent write may have taken effect, so the error reports its version.
+    const resentVersion = this.#isResend && this.kind !== 'get' ? this.version : undefined;
+    this.fail(toUnsentError(error, resentVersion));
   }
 
   /**
@@ -246,7 +260,10 @@ export abstract class ClientOperation<R = unknown>
    * repeat it.
    */
   onClusterReplaced(): void {
-    if (this.kind === 'get' || combineOutcomes(this.allAttempts(), false) === 'none') return;
+    // Only this operation's own attempts count, even if it is a resend.
+    const wasSentBefore = false;
+    if (this.kind === 'get' || combineOutcomes(this.allAttempts(), wasSentBefore) === 'none')
+      return;
     this.#interrupt('WRONG_CLUSTER', 'The cluster was replaced while the request was in flight.', {
       advice:
         'It was not sent to the new cluster. Read the data in the new cluster before you write again.',
@@ -272,8 +289,8 @@ export abstract class ClientOperation<R = unknown>
     const { batchedBytes } = this;
     // Tell routing how many bytes this node has been given, so that it can fill network frames.
     if (batchedBytes > 0) this.connection.map.batching.add(node, batchedBytes);
-    // `openMs` tells the node how far back it must remember this connection's writes of the key, so
-    // that it can deduplicate their retries.
+    // `openMs` is how much older than this write the connection's oldest unfinished write of the
+    // key is. The node must remember requests that far back, to deduplicate their retries.
     const openMs = this.isLinearWrite ? this.connection.window.openWrites.openMs(this) : 0;
     if (openMs !== this.options.openMs) this.options = { ...this.options, openMs };
     if (this.#trace !== undefined) this.options = this.#trace.attempt(node.link, this.options);
@@ -318,14 +335,14 @@ export abstract class ClientOperation<R = unknown>
     nowMs: number,
   ): NodeState | undefined {
     if (this.connection.hedging.isStuckOnReplicas(this.callClass, node, sentAtMs, nowMs))
-      this.#markStuck(nowMs, false);
+      this.#markStuck(nowMs, /* hasNoQuorum */ false);
     return this.deadlineMs - nowMs < MIN_ATTEMPT_MS
       ? undefined
       : super.chooseHedgeNode(node, sentAtMs, nowMs);
   }
 
   protected override onNoQuorum(node: NodeState, nowMs: number): void {
-    this.#markStuck(nowMs, true);
+    this.#markStuck(nowMs, /* hasNoQuorum */ true);
     super.onNoQuorum(node, nowMs);
   }
 
@@ -361,8 +378,8 @@ export abstract class ClientOperation<R = unknown>
 
   /**
    * Whether a LINEARIZABLE write was rejected because its version is too low, and may get a new
-   * one. Either the key has forgotten the requests of that time, or it holds a plain write from a
-   * clock that is ahead of ours.
+   * version. There are two causes. The key's deduplication table may no longer reach back to that
+   * version. Or the key holds a non-LINEARIZABLE write from a clock that is ahead of ours.
    */
   #isStampTooLow(code: ErrorCode): boolean {
     return code === 'REFUSED' && this.options.level === 'LINEARIZABLE' && this.#mayRestamp;
@@ -379,32 +396,33 @@ export abstract class ClientOperation<R = unknown>
 
   /**
    * Before a retry, replaces a version that was rejected or that has grown old during an overload.
-   *
-   * A write with a time to live tells the node to reject a version older than `maxLagMs`, because
-   * the value would expire early. If the write was merely delayed, it keeps its version and lifts
-   * that limit (0 means none).
    */
   #renewStampIfNeeded(nowMs: number): void {
     const { code } = this.lastError;
     const isRefused = code === 'CLOCK_DRIFT' || this.#isStampTooLow(code);
     const hasAged = code === 'OVERLOADED' && this.isLinearWrite;
-    if (isRefused && this.#wasOnlyDelayed(nowMs)) this.options = { ...this.options, maxLagMs: 0 };
-    else if ((isRefused || hasAged) && this.#mayRestamp) this.restamp();
+    if (isRefused && this.#wasOnlyDelayed(nowMs)) {
+      // With a new version, this write would overwrite later writes from the same caller. So it
+      // keeps its version, and lifts the limit on the version's age (0 means none).
+      this.options = { ...this.options, maxLagMs: 0 };
+    } else if ((isRefused || hasAged) && this.#mayRestamp) {
+      this.restamp();
+    }
   }
 
   /**
-   * Whether the version exceeded its age limit, `maxLagMs`, only because the request was delayed,
-   * and not because our clock was wrong. It must then be kept: with a new version, this write would
-   * overwrite later writes from the same caller.
+   * Whether the version is too old only because the request was delayed, rather than because our
+   * clock was wrong. `maxLagMs` is the age at which a node rejects a version. Writes with a time to
+   * live set it, because an old version would make the value expire early.
    */
   #wasOnlyDelayed(nowMs: number): boolean {
     const { maxLagMs } = this.options;
     const ageMs = nowMs - this.arrivedMs;
     // How far the version's timestamp was behind the cluster's time when the request was made.
     const clockErrorMs = this.connection.wallMs() - ageMs - this.version.wallMs;
-    return (
-      maxLagMs > 0 && ageMs > Math.max(maxLagMs, DEFAULT_MAX_DRIFT_MS) && clockErrorMs < ageMs / 2
-    );
+    const hasOutlivedLimit = maxLagMs > 0 && ageMs > Math.max(maxLagMs, DEFAULT_MAX_DRIFT_MS);
+    const isDelayMainCause = clockErrorMs < ageMs / 2;
+    return hasOutlivedLimit && isDelayMainCause;
   }
 
   /**
@@ -437,11 +455,12 @@ export abstract class ClientOperation<R = unknown>
 
   protected override timeOut(): void {
     const { code } = this.lastError;
-    // Report a plain timeout instead of the last error if that error does not explain the delay: an
-    // attempt is in flight, one node failed while another is still silent, or the version was about
-    // to be replaced. Any other error is more informative, so it is kept.
-    const isUnexplained = NODE_FAILURE_CODES.has(code) && this.tried.some(isInFlight);
-    if (this.phase === 'asking' || isUnexplained || this.#isStampTooLow(code))
+    // The last error is usually more informative than TIMED_OUT. It is replaced only in these three
+    // cases, in which it does not explain the delay.
+    const isAttemptInFlight = this.phase === 'asking';
+    const isOtherNodeSilent = NODE_FAILURE_CODES.has(code) && this.tried.some(isInFlight);
+    const wasAboutToRestamp = this.#isStampTooLow(code);
+    if (isAttemptInFlight || isOtherNodeSilent || wasAboutToRestamp)
       this.lastError = { ...this.lastError, code: 'TIMED_OUT' };
     this.giveUp();
   }

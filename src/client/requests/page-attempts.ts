@@ -1,6 +1,13 @@
-// Retries and hedging for the request that fetches one page of a scan, snapshot or watch.
-// `PageAttempts` adapts the SDK's retry state machine, `AttemptLoop`, to pages. Scans and snapshots
-// call `retryPage`, and watches have their own subclass.
+// Retries and hedging for the request that fetches one page of a scan, snapshot or watch. Scans and
+// snapshots call `retryPage`, and watches have their own subclass of `PageAttempts`. The base class
+// `AttemptLoop` is the SDK's retry state machine, and calls the `override` methods here:
+//
+// 1. `run` starts the loop, which picks a node (`route`) and calls `send`.
+// 2. `send` calls the subclass's `attempt`, which requests the page.
+// 3. On success, `attempt` calls `succeed`, which resolves the promise of `run`.
+// 4. On failure, `attempt` calls `onAttemptFailed`. The loop then retries, backs off
+//    (`sleepUntil`), or calls `giveUp`.
+// 5. If a node is slow, the loop hedges: it sends a second attempt to another node.
 
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
@@ -24,7 +31,9 @@ type FetchPage<T> = (
 
 interface PageOptions {
   /**
-   * No retry starts after `timeoutMs`. The first attempt is always made, and none is interrupted.
+   * No retry starts after `timeoutMs`. The first attempt is always made, and no attempt is
+   * interrupted. `isStep` marks a request that continues an earlier call, and so may be sent during
+   * `close`.
    */
   readonly plan: Pick<RequestPlan, 'zone' | 'timeoutMs'> & Partial<Pick<RequestPlan, 'isStep'>>;
   /**
@@ -46,15 +55,17 @@ export interface PageRetryOptions extends PageOptions {
 }
 
 /**
- * The attempts to fetch one page. Pages bypass the connection's request window and its shared
- * timer, so each has its own timer. Any exception from a subclass fails the request.
+ * The attempts to fetch one page. Pages bypass the connection's limit on requests in flight, and
+ * the timer that those requests share. Each page therefore has its own timer. Any exception from a
+ * subclass fails the request.
  */
 export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
+  // Routing and hedging read these fields. A page is routed like a get, joins no batch of writes,
+  // and is compared with the latency of other pages.
   readonly kind = 'get';
   readonly callClass = 'page';
   readonly batchedBytes = 0;
   readonly sharesCoordinator = false;
-  /** The zone and timeout. `isStep` is set if the request may still be sent during `close`. */
   readonly options: PageOptions['plan'];
   readonly key: Uint8Array;
   readonly keyHash: number;
@@ -109,14 +120,18 @@ export abstract class PageAttempts<T> extends AttemptLoop<Cancellation> {
     const delayMs = Math.max(atMs - connection.nowMs(), 1);
     const wake = () => this.#runOrFail(() => this.wake(connection.nowMs()));
     this.#cancelTimer?.();
-    // A backoff uses an ordinary timer. A hedging check uses one that fires late after an event
-    // loop stall, so that the stall is not mistaken for a silent node.
-    if (phase === 'pausing') this.#cancelTimer = connection.timers.after(delayMs, wake);
-    else if (phase === 'asking' && !this.isHeld)
+    if (phase === 'pausing') {
+      // The loop is backing off before a retry.
+      this.#cancelTimer = connection.timers.after(delayMs, wake);
+    } else if (phase === 'asking' && !this.isHeld) {
+      // An attempt is in flight, and `wake` will consider a hedge. A `deadlines` timer fires late
+      // after an event loop stall, so that the stall is not mistaken for a silent node.
       this.#cancelTimer = connection.deadlines.after(Math.ceil(delayMs), wake);
+    }
   }
 
   protected override giveUp(): void {
+    // `tried` lists the attempts that failed or were hedged.
     const { tried, options } = this;
     const responses = describeAttempts(tried, tried.at(-1)?.message);
     const attemptSummary = ` (${formatAttemptCount(tried)} to fetch a page within ${options.timeoutMs} ms: ${responses})`;
@@ -157,7 +172,7 @@ export function retryPage<T extends { readonly token: Uint8Array }>(
 ): Promise<T> {
   const { signal } = retryOptions;
   return connection.window.trackTask(() => {
-    // Every first attempt earns the connection a share of a retry.
+    // The retry budget limits retries to a fraction of all requests. Each request adds to it.
     connection.budget.deposit();
     if (signal?.aborted === true) throw cancelledError(signal.reason);
     const page = new RangePage(connection, retryOptions, fetchPage);
@@ -167,9 +182,7 @@ export function retryPage<T extends { readonly token: Uint8Array }>(
   });
 }
 
-/**
- * The attempts for one page of a scan or snapshot. `token` marks a page, as opposed to a failure.
- */
+/** The attempts for one page of a scan or snapshot. */
 class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T> {
   #routeCount = 0;
 
@@ -188,7 +201,8 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
   protected override route(nowMs: number): NodeState | undefined {
     this.connection.checkOpen(this.retryOptions.plan.isStep);
     // `route` runs once per try, so its second call is the first retry.
-    if (++this.#routeCount === 2) this.retryOptions.onFirstRetry?.(this.buildLastError());
+    this.#routeCount++;
+    if (this.#routeCount === 2) this.retryOptions.onFirstRetry?.(this.buildLastError());
     return this.#applyNodeChoice(super.route(nowMs));
   }
 
@@ -214,8 +228,7 @@ class RangePage<T extends { readonly token: Uint8Array }> extends PageAttempts<T
     const { connection } = this;
     const fetchPage = (signal: CallSignal) => this.fetchPage(node, timeoutMs, signal);
     const hasOtherNode = () => connection.map.hasOtherHealthyNode(node, connection.nowMs());
-    // `runLongPoll` watches the node meanwhile, and abandons the poll if it lags and another is
-    // healthy.
+    // `runLongPoll` abandons the request if `node` starts to lag and another node is healthy.
     const page = await (this.isHeld
       ? connection.lagging.runLongPoll(node, this.key, call, hasOtherNode, fetchPage)
       : fetchPage(call));

@@ -12,9 +12,7 @@ import { OpenWrites, type KeyWrite } from '../ordering/open-writes.js';
 export interface WindowedRequest extends WindowTicket, KeyWrite {
   /** Whether this is a LINEARIZABLE write. */
   readonly isLinearWrite: boolean;
-  /**
-   * False until `RequestWindow.add` returns, so that `start` can tell whether the request waited.
-   */
+  /** False until `RequestWindow.add` returns. A request whose `start` sees true has had to wait. */
   hasWaited: boolean;
   /** When {@link WindowedRequest.wake} is due, on the monotonic clock. */
   wakeAtMs: number;
@@ -25,6 +23,7 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
    * in which case it calls `RequestWindow.admit` itself later.
    */
   joinKeyOrder(): boolean;
+  /** Called when `wakeAtMs` has passed, so that the request can time out, retry or hedge. */
   wake(nowMs: number): void;
   abort(cause: unknown, message: string): void;
   /** Called when the first node has completed the connection's handshake. */
@@ -35,12 +34,20 @@ export interface WindowedRequest extends WindowTicket, KeyWrite {
 
 /**
  * Limits the requests that one connection has in flight, and queues the rest. Without a limit, a
- * loop that starts a million writes would overload the nodes, and most would time out.
+ * loop that starts a million writes would overload the nodes, and most would time out. A request
+ * goes through these steps:
  *
- * It also serves as the timer of all requests: while there are any, a periodic *sweep* wakes those
- * whose deadline, backoff or hedging check is due.
+ * 1. The connection calls {@link add}.
+ * 2. {@link admit} queues the request for a *slot*, one place among the requests in flight. If
+ *    earlier calls on the same key must finish first, this step waits for them.
+ * 3. When a slot is free, the request's `start` runs, and calls {@link markInFlight}.
+ * 4. When the request ends, it calls {@link remove}, which passes its slot on.
+ *
+ * This class also serves as the timer of all requests: while there are any, a periodic *sweep*
+ * wakes those whose deadline, backoff or hedging check is due.
  */
 export class RequestWindow {
+  /** A semaphore with a queue. `enter` calls the request's `start` once a slot is free. */
   readonly #window = new Window(REQUEST_WINDOW);
   /** An additional per-key limit, which LINEARIZABLE writes must pass first. */
   readonly openWrites = new OpenWrites();
@@ -52,8 +59,8 @@ export class RequestWindow {
   /** No request has to be woken before this time. */
   #wakeAtMs = Infinity;
   /**
-   * The earliest wake time of the waiting requests. There may be many, so sweeps skip them until
-   * then.
+   * The earliest wake time of the requests without a slot. There may be a million of them, so
+   * sweeps skip the waiting part of the list until this time.
    */
   #waitingWakeAtMs = Infinity;
   #isSweepScheduled = false;
@@ -81,6 +88,8 @@ export class RequestWindow {
   admit(operation: WindowedRequest, nowMs: number): void {
     if (operation.isLinearWrite) {
       const start = () => this.#window.enter(operation, this.clock.monotonicMs());
+      // The permit is the write's place in the per-key limit. Once the permit is granted, `start`
+      // queues the write for a slot.
       const permit = new Permit(nowMs, operation.deadlineMs);
       this.openWrites.enter(operation, permit, start, () => operation.refuse());
     } else this.#window.enter(operation, nowMs);
@@ -96,7 +105,8 @@ export class RequestWindow {
   }
 
   /**
-   * Frees the slot of a request that is still running. Only the retry budget limits it afterwards.
+   * Frees a request's slot before the request ends, so that a stuck request does not hold up
+   * others. Its further attempts are limited only by the connection's retry budget.
    */
   release(operation: WindowedRequest, nowMs: number): void {
     this.#window.leave(operation, nowMs);
@@ -202,8 +212,8 @@ export class RequestWindow {
   /** Waking a request changes the list, so first collect all that are due. */
   #wakeDue(nowMs: number): void {
     const due: WindowedRequest[] = [];
-    // Unless a waiting request may be due, stop at the first one and scan only those in flight. A
-    // scan of the whole list recomputes `#waitingWakeAtMs`.
+    // If no waiting request is due yet, the scan stops where the waiting requests begin. Otherwise
+    // `stopAt` is undefined: the scan covers the whole list, and recomputes `#waitingWakeAtMs`.
     const stopAt = nowMs < this.#waitingWakeAtMs ? this.#lastInFlight?.next : undefined;
     if (stopAt === undefined) this.#waitingWakeAtMs = Infinity;
     let nextMs = this.#waitingWakeAtMs;
@@ -214,6 +224,7 @@ export class RequestWindow {
     ) {
       if (request.wakeAtMs <= nowMs) due.push(request);
       else if (request.wakeAtMs < nextMs) nextMs = request.wakeAtMs;
+      // 'running' means that the request holds a slot.
       if (request.state !== 'running')
         this.#waitingWakeAtMs = Math.min(this.#waitingWakeAtMs, request.wakeAtMs);
     }

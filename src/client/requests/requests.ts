@@ -1,6 +1,16 @@
 // The single-key write requests (put, delete, compare-and-set and counter addition), and the query
-// behind `kv.outcome`. Each class builds its request and interprets a successful response. The base
-// class, `ClientOperation`, handles queuing, retries and errors.
+// behind `kv.outcome`. Their base class, `ClientOperation`, handles sending, retries and errors. A
+// write goes through these steps:
+//
+// 1. The constructor takes a `plan` (the call's resolved options), assigns the version ("stamp"),
+//    and encodes the record.
+// 2. `joinKeyOrder` enters the write in its key's *call order* (`connection.order`), which makes
+//    one connection's calls on a key take effect in the order in which they were made. If the write
+//    must wait for earlier ones, the call order calls `resume` later.
+// 3. The request window (`connection.window`), which limits the requests in flight, sends it. If a
+//    node rejects the version, `restamp` assigns another before the retry.
+// 4. `succeed` or `fail` passes the result to the `sink`, with the `index` that identifies the
+//    write within a batch. It also unblocks the later calls on the key.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { unpackSum, withoutSum } from '../../core/paxos/addition.js';
@@ -53,8 +63,9 @@ export class PromisedResult<R> implements ResultSink<R> {
   }
 
   onFailure(_index: number, error: KvError, isAsync = false): void {
-    // Capture the stack again so that it shows the caller, except for OVERLOADED errors, which come
-    // in large numbers and must stay cheap.
+    // `isAsync` means that the SDK method has already returned, so the error's stack lacks the
+    // caller. Capture the stack again, except for OVERLOADED errors, which come in large numbers
+    // and must stay cheap.
     if (isAsync && error.code !== 'OVERLOADED')
       Promise.reject(error).catch(rethrowWithCallerStack).then(this.#resolve, this.#reject);
     else this.#reject(error);
@@ -74,13 +85,12 @@ export interface RecordReader<R> {
 }
 
 /**
- * The base class of all single-key writes. It assigns the version ("stamp") and encodes the record,
- * which retries then reuse. It also registers the write in its key's call order, which makes one
- * connection's calls on a key take effect in the order in which they were made.
+ * The base class of all single-key writes. `writeKind` tells the call order which writes of a key
+ * may be in flight together:
  *
- * `writeKind` tells the call order which writes may be in flight together: any number of `stamped`
- * ones (below LINEARIZABLE), any number of `conditional` ones, or one `linear` one (a LINEARIZABLE
- * put or delete).
+ * - Any number of `stamped` writes (below LINEARIZABLE), because their versions order them.
+ * - Any number of `conditional` writes.
+ * - One `linear` write (a LINEARIZABLE put or delete).
  */
 abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrite {
   abstract readonly writeKind: WriteKind;
@@ -116,15 +126,17 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   }
 
   /**
-   * Whether other writes of the key can be ordered relative to this write's version. That excludes
-   * a version that is about to be replaced, a write that failed without any effect, and a version
-   * that is pinned or was supplied by the caller.
+   * Whether `version` is settled, so that `restamp` can place an earlier write of the key just
+   * below it.
    */
   get hasFinalStamp(): boolean {
+    // `keepsStamp`: the caller supplied this version, or has seen it in an error. Such a version
+    // says nothing about the order of the calls.
     if (this.keepsStamp) return false;
-    return this.hasEnded
-      ? this.orderEntry?.written !== undefined || !this.fresh
-      : !this.awaitsNewStamp;
+    // A node may have rejected the version, in which case the retry gets another one.
+    if (!this.hasEnded) return !this.awaitsNewStamp;
+    // An ended write counts only if it has taken effect, or may have (it is no longer `fresh`).
+    return this.orderEntry?.written !== undefined || !this.fresh;
   }
 
   override joinKeyOrder(): boolean {
@@ -134,6 +146,7 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
   /** Called by the call order when the earlier writes that held this one back have ended. */
   resume(): void {
     // The writes that this one waited for may have taken effect at a higher version than its own.
+    // So take a new version, if this write is allowed to change its version.
     if (this.writeKind === 'stamped' && !this.keepsStamp) super.restamp();
     this.connection.window.admit(this, this.connection.nowMs());
   }
@@ -148,12 +161,16 @@ abstract class StampedWrite<R> extends ClientOperation<R> implements OrderedWrit
     // wins.
     const versionBelowLaterWrite =
       this.writeKind === 'stamped' ? this.orderEntry?.stampBeforeLaterWrites() : undefined;
-    // A later write overwrites this one, so the age limit that protects its time to live is moot.
+    // The later write overwrites this one, so an early expiry is harmless. 0 turns off the limit on
+    // the version's age.
     if (versionBelowLaterWrite !== undefined) this.options = { ...this.options, maxLagMs: 0 };
     super.restamp(versionBelowLaterWrite);
   }
 
-  /** Ends the write with `result`. `written` is set if it has taken effect. */
+  /**
+   * Ends the write with `result`. `written` is for the call order, and is undefined if the write
+   * did not take effect at a version that later calls can rely on.
+   */
   protected end(result: R, written: Written | undefined): void {
     if (this.isOrdered && written !== undefined)
       this.connection.recentWrites.add(this.keyHash, written.version, this.options.level);
@@ -218,6 +235,10 @@ export class ClientWrite extends StampedWrite<Written> {
     return this.keepsStamp ? 'conditional' : 'linear';
   }
 
+  /**
+   * Called by the call order for a write that was never sent, because a later write of the key has
+   * superseded it and taken effect. The write reports success at `version`.
+   */
   completeAsOverwritten(version: Version, { requestId }: Written): void {
     this.cleanUp();
     this.#complete({
@@ -228,10 +249,10 @@ export class ClientWrite extends StampedWrite<Written> {
   }
 
   /**
-   * Of several queued LINEARIZABLE writes of a key, only the last is sent, and the others are
-   * skipped. If that write fails with an unknown outcome, the skipped ones must not be sent,
-   * because they could overwrite it. Instead it is resent on their behalf, with the same version,
-   * for as long as any of their callers is waiting.
+   * Of several queued LINEARIZABLE writes of a key, only the last is sent. For example, put A is
+   * skipped in favor of put B, and B then fails with an unknown outcome. B may have taken effect,
+   * so sending A now could overwrite B. Instead, B is resent with the same version for as long as
+   * A's caller is waiting.
    */
   protected override leaveKeyOrder(error: KvError): void {
     const { connection, orderEntry } = this;
@@ -390,8 +411,8 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
   ) {
     const hasTtl = plan.ttlMs !== undefined;
     const add = hasTtl ? 0 : delta;
-    // The delta goes in `add`, or in `addWithTtl` if there is a time to live. `inTurn` promises the
-    // node that this connection has no other such write of the key in flight.
+    // The delta goes in `add`, or in `addWithTtl` if there is a time to live. `inTurn` tells the
+    // node that this connection has no other `inTurn` write of the key in flight.
     const addPlan = {
       ...plan,
       add,
@@ -399,7 +420,8 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
       inTurn: true,
       expect: NEVER_MATCHES,
     };
-    // The record carries the time to live, which a tombstone cannot have.
+    // The record has no use for a value, so it is normally a tombstone. But a tombstone cannot
+    // carry a time to live, so an empty value is sent in that case.
     super(connection, key, hasTtl ? NO_BYTES : undefined, addPlan, sink, 0);
     // Undo the base class's age limit on the version. It is unnecessary here, because the node
     // counts the time to live from its own clock.
@@ -414,6 +436,7 @@ export class ClientCounterAdd extends StampedWrite<{ readonly sum: number | unde
       this.connection.observe(reportedVersion);
       return this.end({ sum: unpackSum(reportedVersion) }, undefined);
     }
+    // Nothing was added. Unless the response is an error, the caller falls back to compare-and-set.
     const error = this.parseLinearizableResult(response);
     if (error instanceof KvError) this.fail(error);
     else this.end({ sum: undefined }, undefined);

@@ -1,5 +1,13 @@
 // The SDK's view of the cluster. It keeps a link (a reconnecting channel) to each member, tracks
 // the member list, and chooses the node for each request.
+//
+// 1. `open` dials the user's endpoints. Each link gets a `NodeState`, so several of those can stand
+//    for the same server until the duplicates are dropped.
+// 2. A link completes its handshake. `#onWelcome` rejects a node of another cluster, and drops
+//    duplicate links.
+// 3. `#adoptMemberList` computes each partition's replicas, and dials the other members.
+// 4. `route` picks a connected node for each request.
+// 5. `onPong` and `checkForMovedMembers` reread the member list when it may have changed.
 
 import { backoffMs } from '../../core/load/backoff.js';
 import { KvError } from '../../core/errors.js';
@@ -161,11 +169,13 @@ export class ClusterMap {
    * Returns the connected node with the lowest routing cost, other than `except`, or undefined if
    * there is none.
    *
+   * - The cost is 0 at best. It rises if a node is slow, in another zone, or was already tried.
    * - A replica of the key is preferred, because any other node would have to forward the request.
    * - Among equally good replicas, the first in the preference list wins, which spreads the load.
-   *   LINEARIZABLE requests use the order from `computeCoordinatorOrder` instead.
-   * - A batchable write prefers the node that receives the other writes of this event loop turn. A
-   *   small write goes there even if that node is not a replica, to save a message.
+   *   LINEARIZABLE requests (`sharesCoordinator`) use `#coordinatorOrder` instead.
+   * - A batchable write (`batchedBytes` > 0) prefers the node that receives the other writes of
+   *   this event loop turn. A small write goes there even if that node is not a replica, to save a
+   *   message.
    */
   route(request: RouteRequest, nowMs: number, except?: NodeState): NodeState | undefined {
     let best: NodeState | undefined;
@@ -278,7 +288,7 @@ export class ClusterMap {
   checkForMovedMembers(nowMs: number): void {
     const isDue = nowMs >= this.#nextDirectDialMs;
     if (isDue) this.#nextDirectDialMs = nowMs + MEMBER_REFRESH_BACKOFF.maxMs;
-    this.#linkMembers(isDue);
+    this.#linkMembers({ includeIndirect: isDue });
     if (nowMs < this.#nextRefreshMs || this.#refreshLink !== undefined) return;
     if (this.#reachesAllMembers) this.#refreshCount = 0;
     else this.refreshMembers(nowMs);
@@ -371,7 +381,7 @@ export class ClusterMap {
           (other.endpoint === endpoint || (other.open && other.nodeId === node.memberId)),
       );
       if (state.fatal || (hasOtherLink && node.isUnreachable)) this.#drop(node);
-      this.#linkMembers(false);
+      this.#linkMembers({ includeIndirect: false });
     }
     if (this.#welcome !== undefined && !this.#nodes.some(({ open }) => open)) {
       // No node is connected, so redial the user's endpoints. One that was dropped as a duplicate
@@ -397,22 +407,25 @@ export class ClusterMap {
   }
 
   /**
-   * Repeats handshakes while the identity of this connection's cluster, or of a rejected node, is
-   * unknown. A new cluster accepts connections before it has chosen its identity.
+   * A new cluster accepts connections before it has chosen its identity. This method repeats
+   * handshakes, with backoff, in the two cases where the identity is still missing:
+   *
+   * - This connection's own cluster has reported none. One connected node is asked again.
+   * - A node was rejected as foreign, and reported none (`isUnidentified`). Its link is reopened.
    */
   #pollIdentity(): void {
     if (this.#cancelIdentityPoll !== undefined || this.#closed) return;
-    const unidentified = () => this.#nodes.filter((node) => node.isUnidentified);
+    const listUnidentified = () => this.#nodes.filter((node) => node.isUnidentified);
     const findNodeToPoll = () =>
       this.#identity === '' ? this.#nodes.find(({ open }) => open) : undefined;
-    if (unidentified().length === 0 && findNodeToPoll() === undefined) return;
+    if (listUnidentified().length === 0 && findNodeToPoll() === undefined) return;
     this.#cancelIdentityPoll = this.timers.after(
       backoffMs(IDENTITY_POLL_BACKOFF, this.#identityPollCount++, NO_JITTER),
       () => {
         this.#cancelIdentityPoll = undefined;
         const connectedNode = findNodeToPoll();
         if (connectedNode !== undefined) this.#fetchWelcome(connectedNode);
-        const unidentifiedNodes = unidentified();
+        const unidentifiedNodes = listUnidentified();
         for (const node of unidentifiedNodes) {
           void node.link.close(0);
           this.#connect(node);
@@ -426,7 +439,8 @@ export class ClusterMap {
   #onWelcome(node: NodeState, welcome: Welcome, roundTripMs: number): void {
     const mismatch = findClusterMismatch(welcome, this.#welcome, this.#identity);
     if (mismatch !== undefined) {
-      if (node.foreignWelcome === undefined) {
+      const isFirstMismatch = node.foreignWelcome === undefined;
+      if (isFirstMismatch) {
         // The cluster may have been replaced. Only connection failures from now on count as
         // evidence that its nodes are gone.
         this.#identityPollCount = 0;
@@ -440,8 +454,9 @@ export class ClusterMap {
     );
     const duplicate = linksToSameNode.find(({ open }) => open);
     // Keep one link per node: the direct one if there is one, and otherwise the older one.
-    if (duplicate !== undefined && (duplicate.isDirect || !node.isAddressOf(welcome)))
-      return this.#drop(node);
+    const keepsOlderLink =
+      duplicate !== undefined && (duplicate.isDirect || !node.isAddressOf(welcome));
+    if (keepsOlderLink) return this.#drop(node);
     node.onOpened(welcome);
     node.recordRoundTrip(roundTripMs);
     // Drop the node's other links, except one that is still dialing a member's address. Let their
@@ -468,14 +483,14 @@ export class ClusterMap {
     this.#placement = createPlacement(members, replicationFactor, placementVersion);
     this.#coordinatorOrder = computeCoordinatorOrder(this.#placement);
     this.#dropStale();
-    this.#linkMembers(true);
+    this.#linkMembers({ includeIndirect: true });
   }
 
   /**
    * Dials the address of each disconnected member. A member that is connected through an indirect
    * link may never be reachable at its own address, so it is dialed only with `includeIndirect`.
    */
-  #linkMembers(includeIndirect: boolean): void {
+  #linkMembers({ includeIndirect }: { includeIndirect: boolean }): void {
     this.#placement?.members.forEach(({ address, id }, index) => {
       const node = this.#byMember[index];
       if (node?.open !== true || (includeIndirect && !node.isDirect)) this.#ensureLink(address, id);

@@ -5,10 +5,11 @@ import { mapShared, PARTITIONS, type Placement } from '../../core/cluster/placem
  * LINEARIZABLE requests (Paxos rounds). Replicas are given as member indexes.
  *
  * Rounds with the same coordinator share messages and disk syncs. Partitions with the same replica
- * set therefore get the same order, with the least loaded replica first. With 3 members and 3
- * replicas, for example, one member coordinates everything. If there are more members than
- * replicas, a member coordinates only its fair share of partitions, and the set's remaining
- * partitions get a new order.
+ * set therefore get the same order, with the least loaded replica first:
+ *
+ * - With 3 members and 3 replicas, there is one replica set, and one member coordinates everything.
+ * - With more members than replicas, each member has a *fair share* of the partitions. Once a
+ *   coordinator has its share, the rest of the set's partitions get a new order.
  *
  * The result depends only on the placement (the members and each partition's replicas). All clients
  * therefore pick the same coordinator for a key, and its rounds do not preempt each other.
@@ -24,8 +25,8 @@ export function computeCoordinatorOrder(placement: Placement): Placement['prefer
     partitionsBySet.set(setKey, [...(partitionsBySet.get(setKey) ?? []), partition]),
   );
 
-  // `assigned` counts the partitions that a member coordinates so far. `expected` is its share of
-  // those that have no coordinator yet.
+  // Per member: `assigned` counts the partitions that it coordinates so far. `expected` estimates
+  // how many more it will get, if each remaining partition is split evenly among its replicas.
   const loads = members.map((_, index) => ({ index, assigned: 0, expected: 0 }));
   type Load = (typeof loads)[number];
   const loadsOf = (partition: number) => (preference[partition] ?? []).map((i) => loads[i] as Load);
@@ -35,19 +36,23 @@ export function computeCoordinatorOrder(placement: Placement): Placement['prefer
   // Assign coordinators greedily, starting with the replica set that has the most partitions.
   const orders = [...preference];
   for (const partitions of [...partitionsBySet.values()].sort((a, b) => b.length - a.length)) {
-    const set = loadsOf(partitions[0] as number);
-    for (const load of set) load.expected -= partitions.length / replicationFactor;
-    const isFull = ({ assigned }: Load): number => Number(assigned >= fairShare);
+    const replicaLoads = loadsOf(partitions[0] as number);
+    // These partitions are about to be assigned, so they no longer count as expected.
+    for (const load of replicaLoads) load.expected -= partitions.length / replicationFactor;
+    const hasFairShare = ({ assigned }: Load): boolean => assigned >= fairShare;
     let order: number[] | undefined;
     for (const partition of partitions) {
-      if (order === undefined || isFull(set[0] as Load)) {
-        // Put members below their fair share first, and order by total load within each class.
-        set.sort(
-          (a, b) => isFull(a) - isFull(b) || a.assigned + a.expected - b.assigned - b.expected,
+      // Keep the current order until its coordinator, the first replica, has its fair share.
+      if (order === undefined || hasFairShare(replicaLoads[0] as Load)) {
+        // Members below their fair share come first. Ties go to the lower `assigned + expected`.
+        replicaLoads.sort(
+          (a, b) =>
+            Number(hasFairShare(a)) - Number(hasFairShare(b)) ||
+            a.assigned + a.expected - b.assigned - b.expected,
         );
-        order = set.map(({ index }) => index);
+        order = replicaLoads.map(({ index }) => index);
       }
-      (set[0] as Load).assigned++;
+      (replicaLoads[0] as Load).assigned++;
       orders[partition] = order;
     }
   }

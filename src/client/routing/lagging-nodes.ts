@@ -1,6 +1,13 @@
-// The SDK's detector for slow or frozen nodes. When a node stops responding, it and some other
-// nodes are sent the same probes: a read and a ping. If the node is clearly slower, it is marked as
-// lagging, and requests avoid it until it recovers.
+// The SDK's detector for slow or frozen nodes.
+//
+// 1. A request or a ping gets no timely response from a node, so its sender calls `suspect`.
+// 2. `#isSlowerThanOthers` sends the same probes, a read and a ping, to that node and to others.
+// 3. If the node is clearly slower, `#probeUntilRecovered` sets `node.lagging`. Requests then avoid
+//    the node, and its long polls may be abandoned.
+// 4. The probes repeat with backoff, until the node keeps up again.
+//
+// Behind a load balancer, the SDK may be connected to only one node. If no connected node serves a
+// read, `#redialUnless` therefore dials the load balancer again, in the hope of reaching another.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation, type CallSignal } from '../../core/cancellation.js';
@@ -113,7 +120,8 @@ export class LaggingNodes {
    * can serve a request.
    */
   dialOtherNode(): void {
-    if (this.#mayRedial) void this.#redialUnless(false);
+    const isServed = false;
+    if (this.#mayRedial) void this.#redialUnless(isServed);
   }
 
   /**
@@ -122,8 +130,11 @@ export class LaggingNodes {
    */
   respondsToPings(node: NodeState, sinceMs: number): boolean {
     if (node.pingedAtMs <= sinceMs) {
-      const nowMs = (node.pingedAtMs = this.connection.nowMs());
-      void ping(node).then((responded) => responded && (node.respondedPingSentAtMs = nowMs));
+      const nowMs = this.connection.nowMs();
+      node.pingedAtMs = nowMs;
+      void ping(node).then((responded) => {
+        if (responded) node.respondedPingSentAtMs = nowMs;
+      });
     }
     return node.respondedPingSentAtMs > sinceMs;
   }
@@ -145,7 +156,8 @@ export class LaggingNodes {
     const abandon = (): void => (mayAbandon() ? cancellation.abort() : undefined);
     let abandoners = this.#longPolls.get(node);
     if (abandoners === undefined) {
-      this.#longPolls.set(node, (abandoners = new Set()));
+      abandoners = new Set();
+      this.#longPolls.set(node, abandoners);
       void this.#pingDuringLongPolls(node, key, abandoners);
     }
     abandoners.add(abandon);
@@ -194,8 +206,7 @@ export class LaggingNodes {
 
   /**
    * Unless `isServed`, dials the indirect endpoints (such as load balancers) again. Then blocks
-   * further redials for a backoff period. Behind a load balancer, there may be no other node to
-   * compare with or fail over to until one is dialed.
+   * further redials for a backoff period.
    */
   async #redialUnless(isServed: boolean | Promise<boolean>): Promise<void> {
     const { connection } = this;
@@ -217,6 +228,7 @@ export class LaggingNodes {
   async #canAnyNodeServe(node: NodeState, readKey: Probe): Promise<boolean> {
     const { connection } = this;
     const reads = connection.map.nodes.filter(({ open }) => open).map(readKey);
+    // The limit follows the node's recent response times for ordinary (`plain`) requests.
     const usualMs = node.responseTimes.plain.silenceThresholdMs(
       SILENCE_MS.linear + 2 * node.minRoundTripMs,
     );
@@ -263,18 +275,21 @@ export class LaggingNodes {
       .slice(0, OTHER_NODES_PROBED);
     if (others.length === 0) return false;
     const nodeProbe = probe(node);
-    void nodeProbe.then((responded) => responded && (node.respondedProbeSentAtMs = sentAtMs));
+    void nodeProbe.then((responded) => {
+      if (responded) node.respondedProbeSentAtMs = sentAtMs;
+    });
     if (!(await anyTrue([nodeProbe, ...others.map(probe)]))) return false;
     // Some node has responded. Give `node` as long again, or `minLagMs` if that is more.
     const nowMs = connection.nowMs();
     if (await this.waitUntil(nowMs + Math.max(nowMs - sentAtMs, minLagMs), nodeProbe)) return false;
-    // The probe of a busy node queues behind other calls, so do not mark a node that is making
-    // progress.
+    if (node.lagging) return true;
+    // The probe of a busy node queues behind other calls. So do not mark a node that has responded
+    // to any kind of request in the meantime, or that is transferring a large message.
     const { plain, page, linear, commit } = node.responseTimes;
     const hasResponded = [plain, page, linear, commit].some(
       ({ lastResponseMs }) => lastResponseMs > sentAtMs,
     );
-    return node.lagging || !(hasResponded || node.link.isTransferring === true);
+    return !hasResponded && node.link.isTransferring !== true;
   }
 }
 

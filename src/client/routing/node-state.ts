@@ -15,33 +15,38 @@ export interface LinkFailure {
 }
 
 /**
- * What an SDK connection knows about one node: the state of its link, its latency and its health.
- * Routing reads this for every request, so it uses plain fields. Times are on the monotonic clock.
+ * What an SDK connection knows about one node: the state of its link (the channel to the node), its
+ * latency and its health. Routing reads this for every request, so it uses plain fields, which
+ * other routing classes update. Times are on the monotonic clock.
+ *
+ * When a node is slow to respond, `LaggingNodes` *probes* it: it sends the same read and ping to
+ * this node and to some others, and compares their response times.
  */
 export class NodeState {
-  /**
-   * The channel to the node. It is set right after construction, before it can report any event.
-   */
+  /** Set right after construction, before the link can report any event. */
   link!: Link;
-  /** The node's id, even while its link is down. Before the first handshake, it is the endpoint. */
+  /** The node's id, or its endpoint until the first handshake. */
   name: string;
   /** The id of the node behind the link. Undefined until the first handshake. */
   nodeId: string | undefined;
   /** Whether the endpoint is the node's own address, as opposed to a load balancer, for example. */
   isDirect = false;
   zone = '';
+  /** Whether the link has completed its handshake, and may be used for requests. */
   open = false;
   /** Whether the node reports that its clock is wrong. It then coordinates no writes. */
   quarantined = false;
-  /** Whether another node responded clearly faster in the last probe. See `LaggingNodes`. */
+  /**
+   * Whether another node responded clearly faster in the last probe. Requests then avoid this node.
+   */
   lagging = false;
   /** When its last probe ended; Infinity while it is being probed. */
   probedAtMs = -Infinity;
   /** The send time of the last probe that the node responded to. */
   respondedProbeSentAtMs = -Infinity;
   /**
-   * The send time of the first probe read since the last successful one, or Infinity if there is
-   * none.
+   * Since when the node has failed to serve probe reads: the send time of the first such read. A
+   * successful probe read resets it to Infinity.
    */
   unservedSinceMs = Infinity;
   /** The send time of the last ping that the node responded to. */
@@ -50,7 +55,10 @@ export class NodeState {
   pingedAtMs = -Infinity;
   /** When its link was last seen transferring a large message. */
   transferredAtMs = -Infinity;
-  /** Recent response times for each category of request. */
+  /**
+   * Recent response times for each category of request: consistency ONE, other non-Paxos levels
+   * (`plain`), scan pages, LINEARIZABLE requests, and transaction commits.
+   */
   readonly responseTimes: Readonly<Record<CallClass, ResponseTimes>> = {
     one: new ResponseTimes(),
     plain: new ResponseTimes(),
@@ -58,15 +66,18 @@ export class NodeState {
     linear: new ResponseTimes(),
     commit: new ResponseTimes(),
   };
-  /** Whether its round trips are much longer than those of the nearest node. */
+  /**
+   * Whether its round trips are much longer than those of the nearest node. Unlike `lagging`, this
+   * reflects distance.
+   */
   slow = false;
   /** The last round trip; undefined until one was measured. */
   roundTripMs: number | undefined;
   /** The shortest of the last few round trips, or 0 until one was measured. */
   minRoundTripMs = 0;
   /**
-   * The next three fields belong to `WriteBatching`, which sends the writes of one event loop turn
-   * to the same node. This one is the number of the last turn in which the node was sent writes.
+   * The number of the last event loop turn in which the node was sent writes. `WriteBatching`,
+   * which sends the writes of one turn to the same node, maintains this field and the next two.
    */
   batchedTurn = 0;
   /** The bytes of the writes in that turn. */
@@ -78,8 +89,8 @@ export class NodeState {
   /** Why the link is not open; undefined until it was tried. */
   failure: LinkFailure | undefined;
   /**
-   * The node's handshake message, while the node is rejected for not belonging to this connection's
-   * cluster.
+   * Set if the handshake showed that the node does not belong to this connection's cluster: the
+   * node's handshake message.
    */
   foreignWelcome: Welcome | undefined;
   /** Whether an attempt to connect has failed. A link that merely broke does not count. */
@@ -131,7 +142,10 @@ export class NodeState {
     this.foreignWelcome = welcome;
   }
 
-  /** Whether the node was rejected, and has not yet reported its cluster's identity. */
+  /**
+   * Whether the node is marked as foreign, and its handshake did not say which cluster it belongs
+   * to.
+   */
   get isUnidentified(): boolean {
     return this.foreignWelcome !== undefined && !this.foreignWelcome.clusterIdentity;
   }

@@ -9,8 +9,9 @@ import { SAGA_HOLD_MS, DEFAULT_SAGA_CONCURRENCY } from '../tuning.js';
 
 export interface RunPermit {
   /**
-   * Calls `wait`, which puts no load on the cluster. If it takes long, the permit is released until
-   * it ends, so that another run can start.
+   * Calls `wait`, which must put no load on the cluster. If `wait` takes longer than
+   * `SAGA_HOLD_MS`, the permit is released so that another run can start. The permit is taken back
+   * when `wait` ends.
    */
   releaseWhile<T>(wait: () => T): Promise<Awaited<T>>;
   release(): void;
@@ -25,12 +26,9 @@ export class RunLimiter {
   readonly #window: Window;
   #lastReleaseAtMs = -Infinity;
 
-  /**
-   * If the application sets `concurrency`, a run keeps its permit until it ends, even during
-   * `releaseWhile`.
-   */
   constructor(
     private readonly connection: Connection,
+    /** The application's own limit, if it has set one. */
     private readonly concurrency: number | undefined,
   ) {
     this.#window = new Window({ calls: concurrency ?? DEFAULT_SAGA_CONCURRENCY, bytes: Infinity });
@@ -53,11 +51,15 @@ export class RunLimiter {
       this.#window.leave(permit, connection.nowMs());
       throw this.#createRejection(signal);
     }
-    // `true` tells the overload detection that the run was served. By default it would count as
-    // timed out once past the permit's deadline, which here applies only to the wait.
-    const release = () =>
-      this.#window.leave(permit, (this.#lastReleaseAtMs = connection.nowMs()), true);
+    const release = (): void => {
+      this.#lastReleaseAtMs = connection.nowMs();
+      // By default, the window counts a permit that leaves after its deadline as timed out, which
+      // suggests overload. Here the deadline limits only the wait, and a run may take longer.
+      const wasServed = true;
+      this.#window.leave(permit, this.#lastReleaseAtMs, wasServed);
+    };
     const releaseWhile = async <T>(wait: () => T): Promise<Awaited<T>> => {
+      // The application's own limit is strict, so a run keeps its permit until it ends.
       if (this.concurrency !== undefined) return await wait();
       const cancel = connection.timers.after(SAGA_HOLD_MS, release);
       try {

@@ -1,6 +1,12 @@
 // Executes a run, which is one execution of a saga: performs its steps in order, or undoes them in
 // reverse order after a permanent failure. A run is stored as two keys: a log of its progress, and
-// a lease that names the process working on it.
+// a lease that names the process working on it. The normal flow is:
+//
+// 1. `begin` creates the log and the lease.
+// 2. `advance` acquires the lease if necessary, and `#runRenewals` renews it in the background.
+// 3. `#executeStep` calls the next step. Once `log.failed` is set, it calls the next undo instead.
+// 4. `#commit` stores the step's writes and the new log in one transaction.
+// 5. Steps 3 and 4 repeat until `log.isOver`. The last commit deletes the lease.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
 import {
@@ -52,7 +58,9 @@ export interface SagaDefinition<I, V> {
   readonly keepMs: number;
   /** Passes an error to the application's `onError`. Never throws. */
   readonly report: (error: unknown) => void;
+  /** Runs transactions on the application's keys. `kv.call` gives them a `retry` context. */
   readonly kv: Transactor<V>;
+  /** Views of the logs and of the leases, both keyed by run id. */
   readonly logs: Kv<Uint8Array>;
   readonly leases: Kv<Uint8Array>;
   readonly connection: Connection;
@@ -71,8 +79,8 @@ export class SagaRun<I, V> {
   /** The encoded value that the lease has while this process holds it. */
   readonly #lease: Uint8Array;
   /**
-   * When `begin` created the run, by the clock that keeps running during system sleep. `advance`
-   * clears it.
+   * Set if `begin` created the run, so that `advance` need not acquire the lease: the time at which
+   * the lease was sent. It is on `sleepClock`, which keeps running during system sleep.
    */
   #createdAtMs: number | undefined;
 
@@ -133,7 +141,7 @@ export class SagaRun<I, V> {
     try {
       let log = await this.readLog();
       // A run that is finished or has no log needs no lease.
-      if (log?.isOver !== false) await this.#replaceLease(undefined);
+      if (log === undefined || log.isOver) await this.#replaceLease(undefined);
       while (log?.isOver === false && !ownership.signal.aborted) {
         log = await this.#executeStep(log, ownership, permit);
         if (log.failures === 0) continue;
@@ -194,9 +202,9 @@ export class SagaRun<I, V> {
   /**
    * Renews the lease until `ownership` is aborted.
    *
-   * A step's commit also writes the lease, so a concurrent renewal would abort it. Renewals and
-   * commits therefore take the same local lock, which is named after the holder. A commit renews
-   * the lease itself, so a renewal that waits for it loses nothing.
+   * A step's commit also writes the lease, so a concurrent renewal would abort the commit. Renewals
+   * and commits therefore take the same local lock, whose name is `#holder`. A renewal can safely
+   * wait for that lock, because the commit renews the lease too.
    */
   async #runRenewals(ownership: AbortController, acquiredAtMs: number): Promise<void> {
     const { kv, connection, leaseMs, report } = this.saga;
@@ -233,13 +241,15 @@ export class SagaRun<I, V> {
   async #executeStep(log: RunLog, ownership: AbortController, permit: RunPermit): Promise<RunLog> {
     const { kv, steps, retries, report } = this.saga;
     const { done, failed } = log;
-    const { name } = (failed ? done.at(-1) : this.#nextStep(log)) ?? {};
+    const isUndoing = Boolean(failed);
+    const { name } = (isUndoing ? done.at(-1) : this.#nextStep(log)) ?? {};
     // The saga's definition may have fewer steps than when the run started.
     if (name === undefined) return this.#commit(log, {}, ownership);
     const tx = new StepChanges(kv);
     const { signal } = ownership;
     const id = `${Buffer.from(kv.parts.prefix).toString()}${this.saga.name}/${this.id}/${name}`;
-    const logCopy = cloneJson(log, false);
+    // The step gets a copy of the input and results, so that it cannot modify the log.
+    const logCopy = cloneJson(log, /* strict */ false);
     const context = {
       input: logCopy.input as I,
       results: collectStepResults(logCopy),
@@ -253,18 +263,19 @@ export class SagaRun<I, V> {
     try {
       if (step === undefined) throw new Error(`the saga no longer has a step "${name}"`);
       const result: unknown = await permit.releaseWhile(() =>
-        failed ? step.undo?.(context) : step.run(context),
+        isUndoing ? step.undo?.(context) : step.run(context),
       );
       // A step that was told to stop may have returned in the middle of its work.
       if (signal.aborted) return log;
-      const doneNow = failed ? done.slice(0, -1) : [...done, this.#buildDoneEntry(name, result)];
+      const doneNow = isUndoing ? done.slice(0, -1) : [...done, this.#buildDoneEntry(name, result)];
       return await this.#commit(log, { done: doneNow }, ownership, tx);
     } catch (thrown) {
       if (signal.aborted) return log;
       if (thrown instanceof UnreadableRunError) throw thrown;
       report(thrown);
-      const error = formatThrown(thrown, MAX_ERROR_CHARACTERS, false);
-      const givesUp = !failed && (thrown instanceof SagaAbort || log.failures >= retries);
+      const error = formatThrown(thrown, MAX_ERROR_CHARACTERS, /* withName */ false);
+      // A step is retried up to `retries` times, but an undo is retried indefinitely.
+      const givesUp = !isUndoing && (thrown instanceof SagaAbort || log.failures >= retries);
       if (!givesUp) return this.#commit(log, { failures: log.failures + 1, error }, ownership);
       const toUndo = step?.undoOnFailure === true ? [...done, { name }] : done;
       return this.#commit(log, { failed: { step: name, error }, done: toUndo }, ownership);
@@ -277,7 +288,7 @@ export class SagaRun<I, V> {
    */
   #buildDoneEntry(name: string, result: unknown): RunLog['done'][number] {
     try {
-      const { length } = encodeJson({ result }, false);
+      const { length } = encodeJson({ result }, /* strict */ false);
       if (length <= MAX_RESULT_BYTES) return { name, result };
       throw new RangeError(`${length} bytes`);
     } catch (cause) {
@@ -306,6 +317,8 @@ export class SagaRun<I, V> {
     const next = { ...log, revision: log.revision + 1, failures: 0, error: undefined, ...change };
     next.isOver = next.failed ? next.done.length === 0 : this.#nextStep(next) === undefined;
     const value = encodeRunRecord(next);
+    // `keys` are the keys that the step changed, and `inserts` are its queue jobs and stream
+    // events.
     const { keys, inserts } = tx.close();
     // The lease is checked by value, without reading it first, because each renewal changes its
     // version.
@@ -314,22 +327,27 @@ export class SagaRun<I, V> {
       expect: encodeExpectation({ kind: 'value', value: this.#lease }),
       write: next.isOver ? { kind: 'delete' } : { kind: 'put', value: this.#lease },
     };
+    // The log as the most recent try read it.
     let storedLog = log;
     if (keys.length > MAX_STEP_KEYS)
       throw invalidArgument('tx', `${keys.length} keys in one step, the limit is ${MAX_STEP_KEYS}`);
     // Set if a commit found that the lease no longer names this process.
     let isLeaseLost = false;
-    // Runs for each try. It writes nothing if the run is lost or deleted, or if the log has moved
-    // on, as it has if an earlier try took effect.
+    // `updateKeys` calls this on each try, with the current values of the log and of the step's
+    // keys.
     const computeWrites = ([stored, ...current]: KeyValues): (ItemWrite | undefined)[] => {
       storedLog = this.#parseLogOrThrow(stored?.value) ?? log;
-      if (isLeaseLost || stored === undefined) ownership.abort();
-      else if (storedLog.revision === log.revision)
-        return [
-          { kind: 'put', value, ttlMs: next.isOver ? keepMs : undefined },
-          ...tx.computeWrites(current),
-        ];
-      return [];
+      const isRunDeleted = stored === undefined;
+      if (isLeaseLost || isRunDeleted) {
+        ownership.abort();
+        return [];
+      }
+      // The log has moved on, for example because an earlier try took effect.
+      if (storedLog.revision !== log.revision) return [];
+      return [
+        { kind: 'put', value, ttlMs: next.isOver ? keepMs : undefined },
+        ...tx.computeWrites(current),
+      ];
     };
     // Makes the commit conditional on the lease, and holds the local lock that renewals take.
     const guard = { item: lease, name: this.#holder, onFailed: () => void (isLeaseLost = true) };

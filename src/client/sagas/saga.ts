@@ -1,6 +1,12 @@
 // Implements `kv.saga` (Garcia-Molina and Salem, 1987): a sequence of steps that are either all
-// completed or all undone. Each execution, called a run, stores a log of its progress and a lease
-// that names the process working on it. `resume` takes over runs whose lease has expired.
+// completed or all undone. Each execution is called a run. A run stores a log of its progress, and
+// a lease that names the process working on it.
+//
+// 1. `run` waits for a permit, which is one of the saga's `concurrency` slots.
+// 2. `runToEnd` creates the run's log and lease (`SagaRun.begin`).
+// 3. `SagaRun.advance` executes the steps for as long as this process holds the lease.
+// 4. If the process dies, its lease expires. `resumeAll`, in any process that has called `resume`,
+//    then takes the run over at step 3.
 
 import { invalidArgument, KvError } from '../../core/errors.js';
 import { MAX_TTL_MS } from '../../core/limits.js';
@@ -27,8 +33,8 @@ import {
 
 const DAY_MS = 86_400_000;
 /**
- * The maximum number of runs that one `resume` works on at once. `RunLimiter` alone does not bound
- * them, because a run gives up its concurrency permit during a long wait.
+ * The maximum number of runs that one `resume` works on at once. Permits alone do not bound that
+ * number, because a run gives up its permit during a long wait.
  */
 const MAX_RESUMED_RUNS = 1_024;
 /** The pauses between the tries of `learnIdentity`. */
@@ -37,8 +43,8 @@ const UNFINISHED_RUN_ADVICE =
   'The run may still be open. Call run again with its id, or leave it to resume().';
 
 /**
- * Validates the definition and creates the saga. `kv` and `plain` cover the same keys: `kv` runs
- * transactions, and `plain` makes ordinary requests.
+ * Validates the definition and creates the saga. `kv` and `plainKv` cover the same keys: `kv` runs
+ * transactions, and `plainKv` makes ordinary requests.
  */
 export function createSaga<I, V>(
   kv: Transactor<V>,
@@ -93,6 +99,7 @@ export function createSaga<I, V>(
       checkId(id);
       return saga.connection.call(async () => {
         const lease = await saga.leases.getEntry(id);
+        // The call has already started, so it may read the log even if the connection is closing.
         const log = await new SagaRun(
           { ...saga, logs: allowWhileClosing(saga.logs) },
           id,
@@ -144,6 +151,7 @@ async function runToEnd<I, V>(
   for (let polls = 0; !signal.aborted; polls++) {
     const pause = () => connection.pause(connection.backoffMs(polls), signal);
     try {
+      // `advance` returns undefined if it did not get the lease. Then only poll the log.
       const log = (await run.advance(signal, permit)) ?? (await run.readLog());
       if (log === undefined)
         throw invalidArgument('id', `the log of the run ${id} has been deleted`);

@@ -35,8 +35,14 @@ const MAX_KEYS = 1_024;
 const KEYS_AFTER_EVICTION = 896;
 
 /**
- * Provides read-your-writes and monotonic reads (Terry et al. 1994). Each read passes the highest
- * version that the session has seen of its key as `minVersion`.
+ * Provides read-your-writes and monotonic reads (Terry et al. 1994).
+ *
+ * 1. Each read and write goes through `#withKey`, which finds the key's `SeenKey`: the highest
+ *    version that the session has seen of that key.
+ * 2. A read passes that version as `minVersion`. Reads and writes both record the version they get.
+ * 3. When too many keys are tracked, `#evictOldest` ensures that a majority has their versions, and
+ *    forgets them. From then on, an untracked key is first read at QUORUM.
+ * 4. `token` exports the seen versions, so that another process can continue the session.
  */
 export class SessionKv<V> implements KvSession<V> {
   readonly #kv: Kv<Uint8Array>;
@@ -112,10 +118,11 @@ export class SessionKv<V> implements KvSession<V> {
 
   async token(): Promise<string> {
     const { connection, profile } = this.#deps;
-    // `trackTask` makes `close` wait for this, but does not reject it once the connection is
-    // closed. A token that needs no request is therefore available after `close` too.
+    // `trackTask` makes `close` wait for this task. It also runs the task after `close`, so a token
+    // that needs no request is still available then.
     return connection.window.trackTask(async () => {
       if (!connection.hasConnected) await connection.waitUntilConnected(profile.read.timeoutMs);
+      // A token has a size limit. The keys that do not fit are treated like evicted keys.
       const { token, omitted } = this.#seenVersions.toToken();
       await this.#ensureOnMajority(omitted);
       return token;
@@ -123,8 +130,8 @@ export class SessionKv<V> implements KvSession<V> {
   }
 
   /**
-   * Runs `request` with the key's entry, as one call that `close` waits for. It first loads the
-   * token, and starts an eviction if the session is full.
+   * Runs `request` with what the session has seen of the key, as one call that `close` waits for.
+   * First loads the token, and starts an eviction if the session is full.
    */
   async #withKey<R>(
     key: Key,
@@ -133,7 +140,8 @@ export class SessionKv<V> implements KvSession<V> {
   ): Promise<R> {
     const { connection, prefix, profile } = this.#deps;
     const unprefixedKey = toStoredKey(prefix, key, connection.limits).subarray(prefix.length);
-    // `toUnsentError` marks the outcome as unknown if the call retries an earlier write.
+    // Rejects a call that has sent nothing. A call with a `version` repeats an earlier write, which
+    // may have taken effect. `toUnsentError` then marks the outcome as unknown.
     const rejectUnsent = (reason: unknown) =>
       Promise.reject(toUnsentError(reason as KvError, options?.version));
     if (connection.closingSignal.aborted) return rejectUnsent(connection.closingSignal.reason);
@@ -144,12 +152,15 @@ export class SessionKv<V> implements KvSession<V> {
         await connection.waitUntilConnected(timeoutMs, signal).catch(rejectUnsent);
       }
       if (this.#seenVersions.size >= MAX_KEYS) {
-        const eviction = (this.#eviction ??= this.#evictOldest());
-        // Evict in the background, because later calls on this key could overtake a call that
-        // waits. If the previous eviction failed, wait anyway, so that the session cannot grow
-        // without bound.
-        if (!this.#didEvictionFail) eviction.catch(() => undefined);
-        else await eviction.catch(rejectUnsent);
+        this.#eviction ??= this.#evictOldest();
+        const eviction = this.#eviction;
+        if (this.#didEvictionFail) {
+          // Wait for this eviction, or the session could grow without bound.
+          await eviction.catch(rejectUnsent);
+        } else {
+          // Do not wait, because later calls on the same key could overtake this call.
+          eviction.catch(() => undefined);
+        }
       }
       const seen = this.#seenVersions.getOrCreate(unprefixedKey);
       seen.inFlight += 1;
@@ -184,16 +195,23 @@ export class SessionKv<V> implements KvSession<V> {
       { ...profile.read, isSessionRead: true },
       { ...options, minVersion: version },
     );
-    // `true` marks this as part of a call that has already started, which may run during `close`.
-    connection.checkOpen(true);
+    // A call that has already started may continue during `close`.
+    const continuesEarlierCall = true;
+    connection.checkOpen(continuesEarlierCall);
     throwIfCancelled(plan.signal);
     const startedAtMs = connection.nowMs();
-    const reader = { read, onRecord: (fields: RecordFields) => void (version = fields.version) };
+    // `read` decodes a live value. `onRecord` is called for a tombstone too.
+    const onRecord = (fields: RecordFields): void => {
+      version = fields.version;
+    };
+    const reader = { read, onRecord };
     const result = new PromisedResult<R | undefined>();
     const key = Buffer.concat([prefix, seen.key]);
-    // If a batch has not yet started its writes to this key, start them now, ahead of this read.
+    // `backlog` holds the writes of batch calls that have not started yet. Any write to this key
+    // must start before this read.
     connection.backlog.startBefore(key);
-    connection.start(new ClientGet(connection, key, plan, reader, result, 0));
+    const indexInBatch = 0;
+    connection.start(new ClientGet(connection, key, plan, reader, result, indexInBatch));
     const found = await result.promise;
     this.#seenVersions.recordVersion(seen, version);
     if (plan.level === 'QUORUM') {

@@ -1,6 +1,11 @@
-// The client side of a cluster-wide snapshot, which `kvctl backup` uses. It asks the replicas to
-// retain their state as of one millisecond (the snapshot's "moment"), scans that state, and
-// releases it. This is unrelated to `kv.snapshot`, which is a read-only transaction.
+// The client side of a cluster-wide snapshot, which `kvctl backup` uses. This is unrelated to
+// `kv.snapshot`, which is a read-only transaction.
+//
+// 1. `holdSnapshot` sends 'hold'. A node chooses a millisecond in the near future (the snapshot's
+//    *moment*), and asks the replicas to retain their state as of that moment.
+// 2. A timer repeats 'hold' as a keepalive.
+// 3. `Snapshot.scan` reads the retained state with 'page' requests.
+// 4. `Snapshot.release` sends 'let-go'.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -86,17 +91,16 @@ export async function holdSnapshot(
   options: SnapshotOptions,
 ): Promise<Snapshot> {
   const send = createSender(connection);
-  // The node responds only after the moment has passed, so extend the timeout. The margin for clock
-  // skew is both how far ahead the moment is set, and how long after it a replica closes the
-  // snapshot.
+  // The response to 'hold' takes about two margins for clock skew: the moment is one margin ahead,
+  // and replicas wait another margin for late writes. Extend the timeout by three, to have one
+  // spare.
   const holdDelayMs = 3 * momentMarginMs(connection.view().maxDriftMs);
   if (holdDelayMs > MAX_TIMEOUT_MS) {
     throw new KvError('NOT_SUPPORTED', 'a snapshot would exceed the time limit for a request', {
       advice: 'Start the nodes with a --max-drift-ms of 6000 or less.',
     });
   }
-  // A 'hold' with `momentMs: 0` asks the node to choose the moment. Repeating it with that moment
-  // keeps the snapshot alive, and 'let-go' releases it.
+  // `momentMs: 0` asks the node to choose the moment.
   const { momentMs = 0, holders = [] } = await send(
     { step: 'hold', momentMs: 0, valuesAfterMs: 0 },
     { ...options, timeoutMs: Math.min(options.timeoutMs + holdDelayMs, MAX_TIMEOUT_MS) },
@@ -128,7 +132,9 @@ export async function holdSnapshot(
         // A node that was downgraded in the meantime sends its current data instead.
         throw new KvError('STALE', 'a node sent a page that does not belong to the snapshot');
       };
-      for (let next = read(NO_BYTES); ;) {
+      // An empty token requests the first page. In a response, it marks the last page.
+      let next = read(NO_BYTES);
+      for (;;) {
         const { entries, token, valuesAfterMs } = await next;
         const readsAhead = token.length > 0 && options.mayReadAhead?.() !== false;
         if (readsAhead) {
@@ -163,6 +169,7 @@ function decodeVerifiedEntry(key: Uint8Array, record: Uint8Array): SnapshotEntry
 }
 
 function supportsSnapshots({ open, link }: NodeState): boolean {
+  // `knows` lists the features that the node announced in its handshake.
   return open && link.welcome?.knows?.includes('backup') === true;
 }
 
@@ -173,13 +180,15 @@ function supportsSnapshots({ open, link }: NodeState): boolean {
 function createSender(connection: Connection) {
   // Requests are routed by key hash, so one random hash selects the same node for all calls.
   const keyHash = connection.randomHash();
-  // Overrides the routing if `best` runs a release without snapshots. Returns undefined while no
-  // connected node supports them but a disconnected one might.
+  // Routing has chosen `best`. Replace it if it runs a release without snapshots.
   const choose = (best: NodeState): NodeState | undefined => {
     if (supportsSnapshots(best)) return best;
     const { nodes } = connection.map;
     const capable = nodes.filter(supportsSnapshots);
-    if (capable.length > 0 || nodes.some(({ open }) => !open))
+    const hasDisconnectedNode = nodes.some(({ open }) => !open);
+    // If no node is capable, the lookup gives undefined. The request then waits, because a
+    // disconnected node may support snapshots.
+    if (capable.length > 0 || hasDisconnectedNode)
       return capable[connection.randomHash() % capable.length];
     throw new KvError('NOT_SUPPORTED', 'the nodes run a release that does not support backups', {
       advice: 'Upgrade them. Until then, kvctl export saves the keys.',
@@ -215,6 +224,7 @@ function createSender(connection: Connection) {
         attemptSignal,
       );
       if (response.kind === 'page' || response.code !== 'STALE') return response;
+      // STALE means that too few replicas hold the snapshot. Throwing prevents a retry.
       throw new KvError(response.code, response.message, { node: name });
     }).finally(() => signal?.throwIfAborted());
   };

@@ -71,9 +71,9 @@ const ALWAYS_FAILS = encodeExpectation({ kind: 'value', value: Uint8Array.of(0) 
  */
 export class EventStream<E, S> implements Stream<E, S> {
   readonly #context: PatternContext;
-  /** Keeps working while the connection closes, so that calls in progress can finish. */
+  /** The commits, for single calls. It keeps working during `close`, so that those can finish. */
   readonly #commits: Kv<Commit<E>>;
-  /** Used for iterations, which `close` ends instead of waiting for. */
+  /** The same commits, for iterations, which `close` ends instead of waiting for. */
   readonly #commitsForReaders: Kv<Commit<E>>;
   readonly #snapshots: Kv<StreamSnapshot<S>>;
 
@@ -139,15 +139,15 @@ export class EventStream<E, S> implements Stream<E, S> {
       items: async (earlierItems, { signal, timeoutMs }) => {
         let { end } = await this.#findLastCommit(undefined, signal, timeoutMs);
         // The same transaction may already append to this stream. Those commits are not stored yet,
-        // so follow them one by one to find the end: if one puts 2 events at 5, continue at 7.
+        // so skip over them. If one puts 2 events at position 5, continue at 7.
         for (;;) {
           const earlierCommit = asPut(findItem(keyAt(end), earlierItems)?.write)?.value;
           if (earlierCommit === undefined) break;
           end += (jsonCodec.decode(earlierCommit) as Commit<E>).events.length;
         }
-        // If the stream does not have the expected length, make the whole transaction fail its
-        // check.
-        const expect = (expected ?? end) === end ? ABSENT : ALWAYS_FAILS;
+        // If the stream does not have the expected length, make the whole transaction fail.
+        const hasExpectedLength = expected === undefined || expected === end;
+        const expect = hasExpectedLength ? ABSENT : ALWAYS_FAILS;
         return [{ key: keyAt(end), expect, write }];
       },
     };
@@ -162,13 +162,19 @@ export class EventStream<E, S> implements Stream<E, S> {
     checkOptions(this.#context.connection, 'stream.read', KNOWN_OPTIONS.streamRead, options);
     const from = checkFromOption(options);
     const { signal } = options;
+    // Start with the commit that contains `from`: the last one that starts at or before `from`.
     const start = from === 0 ? 0 : (await this.#findLastCommit(from + 1, signal)).start;
     for await (const commit of this.#scanCommits(start, signal)) yield* extractEvents(commit, from);
   }
 
   /**
-   * A key watch does not order changes across keys, and may repeat them. It therefore serves only
-   * as a cue to scan for new commits.
+   * Yields the events from `options.from` on, and then new ones. A key watch does not order changes
+   * across keys, and may repeat them, so it serves only as a cue:
+   *
+   * 1. Watch the keys from the last commit that was read.
+   * 2. On a change, check that the stream has not been rolled back.
+   * 3. Scan the new commits in order, and yield their events.
+   * 4. After a retryable error, pause and return to step 1.
    */
   async *watch(options: StreamReadOptions = {}): AsyncGenerator<StreamEvent<E>> {
     const { connection } = this.#context;
@@ -184,6 +190,7 @@ export class EventStream<E, S> implements Stream<E, S> {
         const range = { gte: last?.key ?? formatSortable(from), keysOnly: true, signal };
         for await (const change of this.#commits.watch(range)) {
           if (!requiresRescan(change, last)) continue;
+          // The check resolves with the time at which it ended.
           let rollbackCheckedAtMs = await this.#throwIfRolledBack(last, from, signal);
           // At first, `from` may be inside a commit. The scan must then start with that commit.
           const start = last && from < endOf(last) ? startOf(last) : from;
@@ -283,13 +290,13 @@ export class EventStream<E, S> implements Stream<E, S> {
   };
 
   /**
-   * Finds the last commit that starts before `position`, or the last of all. Returns it with its
-   * start and end positions, which are 0 if there is none.
+   * Finds the last commit that starts before the position `before`, or the last of all. Returns it
+   * with its start and end positions, which are 0 if there is none.
    */
   async #findLastCommit(position?: number, signal?: AbortSignal, timeoutMs?: number) {
     const lt = position === undefined ? undefined : formatSortable(position);
-    const last = { lt, reverse: true, limit: 1, signal, timeoutMs };
-    for await (const entry of this.#commits.scan(last)) {
+    const scanOptions = { lt, reverse: true, limit: 1, signal, timeoutMs };
+    for await (const entry of this.#commits.scan(scanOptions)) {
       return { entry, start: startOf(entry), end: endOf(entry) };
     }
     return { entry: undefined, start: 0, end: 0 };
@@ -325,8 +332,8 @@ export class EventStream<E, S> implements Stream<E, S> {
    * positions, and a watcher would skip them. The length cannot reveal this, because the stream may
    * have grown again.
    *
-   * `last` is the last commit that the watcher read, and `from` is the position of its next event.
-   * Resolves with the current time, from which the caller schedules the next check.
+   * `lastCommit` is the last commit that the watcher read, and `from` is the position of its next
+   * event. Resolves with the current time, from which the caller schedules the next check.
    */
   async #throwIfRolledBack(
     last: Entry<Commit<E>> | undefined,
@@ -376,10 +383,11 @@ function extractEvents<E>(commit: Entry<Commit<E>>, from: number): StreamEvent<E
 }
 
 /**
- * Returns whether a watch event calls for a scan: a reset, a change after `last`, or a deletion or
- * replacement of `last`.
+ * Returns whether a watch event calls for a scan: a reset, a change after `lastCommit`, or a
+ * deletion or replacement of `lastCommit`.
  */
 function requiresRescan(change: Change<unknown>, last: Entry<unknown> | undefined): boolean {
+  // A 'reset' means that the watch may have missed changes. 'resolved' only reports progress.
   if (change.type === 'reset' || change.type === 'resolved') return change.type === 'reset';
   if (last === undefined || startOf(change) > startOf(last)) return true;
   if (startOf(change) < startOf(last)) return false;

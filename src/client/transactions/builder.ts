@@ -26,6 +26,7 @@ import type {
 import type { Transactor } from './transactor.js';
 import { checkOptions, KNOWN_OPTIONS, reportExtra } from '../requests/known-options.js';
 
+/** What `check` expects of a key. An entry stands for its version, and undefined for "absent". */
 type Expected<V> = Version | Expect<V> | Entry<unknown> | undefined;
 
 /** The contents of one transaction, shared by all the builders that `in()` creates for it. */
@@ -40,8 +41,12 @@ interface TransactionContents<Found> {
 }
 
 /**
- * Collects checks and writes, and sends nothing until `commit`. `V` is the value type of the
- * current view, and `Found` is the union of those of all views, which a failed check may return.
+ * Collects checks and writes, and sends nothing until `commit`. A *view* is a Kv with its own
+ * namespace and codec, and `in()` switches to another view. A `Transactor` encodes keys and values
+ * for one view.
+ *
+ * `V` is the value type of the current view. A failed check can return an entry of any view used so
+ * far, so `Found` is the union of their value types.
  */
 export class TransactionBuilder<V extends Found, Found = V> implements Transaction<V, Found> {
   readonly #transactor: Transactor<V>;
@@ -122,6 +127,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     );
     const { requestId } = result;
     if (result.kind === 'committed') return { committed: true, version: result.version, requestId };
+    // A check failed. Report its key and current entry as the view that added the key sees them.
     const stored = result.item.key;
     const kv = items.find((item) => item === result.item)?.kv;
     const key = stripPrefix(kv?.parts.prefix ?? NO_BYTES, stored);
@@ -138,7 +144,7 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
     const { expect = earlier?.expect ?? NO_BYTES, write = earlier?.write } = addition;
     // An empty `expect` means that the key has no check.
     if (earlier?.expect.length && Buffer.compare(earlier.expect, expect) !== 0) {
-      throw invalidArgument('check', 'the transaction already has a check for this key');
+      throw invalidArgument('check', 'the transaction already has a different check for this key');
     }
     this.#contents.items.set(name, { key, expect, write, kv: this.#transactor });
     return this;
@@ -151,11 +157,12 @@ export class TransactionBuilder<V extends Found, Found = V> implements Transacti
  */
 function checkSameKey(stored: Uint8Array, expected: unknown): void {
   const unprefixedKey = (expected as Partial<Entry<unknown>> | undefined)?.key;
-  // The key of an entry is tagged with the namespace prefix that it was read under. Anything else,
-  // such as a bare version, has no tag and passes.
+  // `namespaceOf` returns the prefix under which an entry's key was read. It returns undefined for
+  // anything that is not such a key, and then there is nothing to compare.
   const prefix = namespaceOf(unprefixedKey);
-  const entryStoredKey = prefix && unprefixedKey && Buffer.from(prefixKey(prefix, unprefixedKey));
-  if (entryStoredKey === undefined || entryStoredKey.equals(stored)) return;
+  if (prefix === undefined || unprefixedKey === undefined) return;
+  const entryStoredKey = Buffer.from(prefixKey(prefix, unprefixedKey));
+  if (entryStoredKey.equals(stored)) return;
   throw invalidArgument(
     'check',
     `the entry is for the key "${entryStoredKey.toString()}", not "${Buffer.from(stored).toString()}". ` +
@@ -166,6 +173,7 @@ function checkSameKey(stored: Uint8Array, expected: unknown): void {
 /** Converts any argument that `check` accepts to the form that a compare-and-set uses. */
 function toExpectation<V>(expected: Expected<V> = 'absent'): Expect<V> {
   if (!isObject(expected)) return expected;
+  // Only a version has `wallMs`, and only an entry has `key`.
   if ('wallMs' in expected) return { version: expected };
   return 'key' in expected ? { version: expected.version } : expected;
 }

@@ -1,6 +1,7 @@
-// The request that commits a multi-key transaction, which all the SDK's transaction APIs send in
-// the end. A transaction is a list of *items*, one per key. An item has a check, a write or both;
-// with neither, it reads its key.
+// Sends the request that commits a multi-key transaction. All the SDK's transaction APIs use it.
+//
+// A transaction is a list of *items*, one per key. An item has a check, a write or both. An item
+// with neither reads its key.
 
 import { KvError } from '../../core/errors.js';
 import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
@@ -34,7 +35,8 @@ export interface PatternInsert {
    */
   readonly conflictsOn: string | undefined;
   /**
-   * Whether the application requested its check. If so, a failure is reported instead of retried.
+   * Whether the application asked for the insert's check. If so, a failed check is reported.
+   * Otherwise the insert is retried.
    */
   readonly isConditional: boolean;
   /**
@@ -91,7 +93,11 @@ export async function commitItems(
   }
 }
 
-/** Sends a transaction under one id. As with any write, retries send the same bytes again. */
+/**
+ * Sends a transaction under one id, and passes the outcome to `sink`. The constructor encodes the
+ * request. The base class sends it, resends the same bytes on retries, and finally calls `succeed`
+ * or `fail`.
+ */
 export class ClientCommit extends ClientOperation<CommitOutcome> {
   /** The items in the order of the request, which is also the order of the response. */
   readonly #sentItems: readonly TransactionItem[];
@@ -105,7 +111,8 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
   ) {
     const problem = checkItems(items, startedWallMs, connection.limits);
     if (problem !== undefined) throw problem;
-    // Send written keys first, because `kv.outcome` requires write permission on the first key.
+    // Put the items that write first. To query the outcome later (`kv.outcome`), the caller needs
+    // write permission on the first key.
     const sentItems = items.toSorted((a, b) => Number(!a.write) - Number(!b.write));
     const { key } = sentItems[0] as TransactionItem;
     const id = connection.stamp();
@@ -113,7 +120,8 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
     this.#sentItems = sentItems;
     this.version = id;
     const ttlMs = Math.min(...items.map(({ write }) => asPut(write)?.ttlMs ?? Infinity));
-    // With a time to live, nodes must reject an old id, which would make the values expire early.
+    // Expiry is counted from the id's timestamp, so an old id would make values expire early.
+    // `withLagLimit` tells the nodes to reject such an id.
     this.options = withLagLimit(plan, ttlMs);
     this.record = encodeTransaction(id, { startedWallMs, items: sentItems });
   }
@@ -125,6 +133,7 @@ export class ClientCommit extends ClientOperation<CommitOutcome> {
   protected override fail(error: KvError): void {
     const needsUpgrade =
       error.outcome === 'none' && (error.code === 'NOT_SUPPORTED' || isUnknownCallKind(error));
+    // The 0 is the index within a batch. A commit is always a single request.
     this.sink.onFailure(0, needsUpgrade ? adviseUpgrade(error) : error);
   }
 

@@ -1,6 +1,12 @@
-// Consistent reads (`kv.snapshot`) and read-modify-writes (`kv.atomic`) of several keys. Concurrent
-// updates that share a key are queued and combined into one transaction. In the queues, keys are
-// identified by *names*, which are their bytes as Latin-1 strings.
+// Consistent reads (`kv.snapshot`) and read-modify-writes (`kv.atomic`) of several keys. An update
+// runs in these steps:
+//
+// 1. `updateKeys` queues it under its keys' *names*, which are their bytes as Latin-1 strings.
+// 2. Queued updates that share a key form a group (`createJoinPredicate`).
+// 3. `UPDATE_STRATEGY.run` reads all keys of the group (`readSnapshot`), and runs each update's
+//    callback in memory.
+// 4. `commitWithExtras` commits the writes in one transaction, if the keys still have the versions
+//    that were read. Otherwise the updates stay queued, and start over at step 2.
 //
 // `retry` holds the deadline and abort signal of a call. Its `nextPlan()` returns the options for
 // the next request, and throws once the call has timed out or been canceled.
@@ -64,14 +70,16 @@ export async function readSnapshot(
 interface UpdateExtras extends Pick<QueuedUpdate, 'needsOneVersion'> {
   /** Queue jobs and stream appends to commit as well, if the update writes anything. */
   readonly inserts?: readonly PatternInsert[];
-  /**
-   * An additional check of a key that the update does not read, such as a saga's lease. While the
-   * commit is in flight, it blocks the queue `name`, so that a renewal of that lease cannot
-   * invalidate the check. `onFailed` is called if the check fails.
-   */
+  /** An additional check of a key that the update does not read, such as a saga's lease. */
   readonly guard?: {
+    /** The check to add to the transaction. */
     readonly item: TransactionItem;
+    /**
+     * The name of a local lock that the commit holds while it is in flight. Renewals of the lease
+     * take the same lock. Otherwise a renewal could change the lease, and so fail the check.
+     */
     readonly name: string;
+    /** Called if the check fails. */
     readonly onFailed: () => void;
   };
 }
@@ -91,8 +99,9 @@ export function updateKeys(
   extras: UpdateExtras = {},
 ): Promise<AppliedVersions> {
   const names = keys.map(toLatin1);
-  const streams = extras.inserts?.flatMap(({ conflictsOn }) => conflictsOn ?? []) ?? [];
-  return enqueue(retry, [...names, ...streams], UPDATE_STRATEGY, {
+  // Inserts that would conflict, such as appends to one stream, also share a queue.
+  const insertNames = extras.inserts?.flatMap(({ conflictsOn }) => conflictsOn ?? []) ?? [];
+  return enqueue(retry, [...names, ...insertNames], UPDATE_STRATEGY, {
     keys,
     names,
     change,
@@ -100,30 +109,26 @@ export function updateKeys(
   });
 }
 
-/**
- * Combines updates that share a key into one transaction, as far as its limits allow. The group
- * takes one snapshot, applies its updates in order, and commits if the versions are unchanged.
- * Calls that `run` leaves unfinished stay queued, and are retried in the next group.
- */
+/** Tells the queue how to group updates, and how to run a group as one transaction. */
 const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {
   isCommit: true,
-  // Returns the test of whether one more update may join the group. It keeps a running count of the
-  // keys, which must stay within the limit for one commit.
+  // The returned function counts an update's keys, and returns whether the update may join the
+  // group. The total must stay within the limit for one commit.
   createJoinPredicate(first) {
     const keyNames = new Set<string>();
     let extraKeyCount = 0;
     let anyNeedsOneVersion = false;
     const fits = ({ names, inserts = [], guard, needsOneVersion = false }: KeysUpdate): boolean => {
       anyNeedsOneVersion ||= needsOneVersion;
-      // An update with `needsOneVersion` promises the same version for all its changed keys. Once
-      // the group has such an update, only those that stay within the first update's keys may join.
+      // `needsOneVersion` means that all keys that an update changes must get the same version.
+      // Once the group has such an update, a joining update may use only keys of the first update.
       if (anyNeedsOneVersion && !names.every((name) => first.names.includes(name))) return false;
       for (const name of names) keyNames.add(name);
       // Assume the worst case for inserts: a job with an id takes two keys.
       extraKeyCount += 2 * inserts.length + (guard ? 1 : 0);
       return keyNames.size + extraKeyCount <= MAX_TRANSACTION_KEYS;
     };
-    // The first update always joins. This call only counts its keys.
+    // The first update always joins, so the result is ignored.
     fits(first);
     return fits;
   },
@@ -131,23 +136,23 @@ const UPDATE_STRATEGY: GroupStrategy<KeysUpdate, AppliedVersions> = {
     const keys = new Map<string, Uint8Array>();
     for (const { task } of group.calls) for (const key of task.keys) keys.set(toLatin1(key), key);
     const records = await readSnapshot(group.retry, [...keys.values()]);
-    const read = new Map(
+    const valuesByName = new Map(
       [...keys.keys()].map((name, index) => [
         name,
         toVersionedValue(unlessTombstone(records[index])),
       ]),
     );
-    // The draft runs the callbacks in memory, each on the result of the previous one. It completes
-    // at once the calls that precede the first change, so without writers there is nothing to
-    // commit.
+    // The draft runs the callbacks in memory, each on the result of the previous one. Its `writers`
+    // are the calls that changed something. Calls before the first writer complete at once. So if
+    // there is no writer, all calls are already complete.
     const draft = await Draft.runInTimeSlice(
       group.retry.connection,
-      () => new Draft(group, group.calls, read, MAX_TRANSACTION_BYTES),
+      () => new Draft(group, group.calls, valuesByName, MAX_TRANSACTION_BYTES),
     );
     if (draft.writers.length === 0) return;
     const items = Array.from(draft.names, (name) => ({
       key: keys.get(name) as Uint8Array,
-      expect: expectVersion(read.get(name)?.version),
+      expect: expectVersion(valuesByName.get(name)?.version),
       write: draft.writeOf(name),
     }));
     const outcome = await commitWithExtras(group, draft.writers, items);
@@ -212,8 +217,9 @@ export async function readRecord(
     read: () => undefined,
     onRecord: (fields: RecordFields) => void (found = fields),
   };
+  // Earlier batches may still have unsent operations on this key. Start those first.
   connection.backlog.startBefore(key);
-  connection.start(new ClientGet(connection, key, plan, reader, result, 0));
+  connection.start(new ClientGet(connection, key, plan, reader, result, /* index */ 0));
   await result.promise;
   return found;
 }

@@ -1,5 +1,10 @@
-// Commits a conditional transaction, as built by `kv.transaction().check(…).put(…)`. It first waits
-// in the connection's per-key queues, so that it does not conflict with the connection's own calls.
+// Commits a conditional transaction, as built by `kv.transaction().check(…).put(…)`.
+//
+// 1. `queueCommit` adds the call to the connection's queue for each of its keys, so that it does
+//    not conflict with the connection's own calls.
+// 2. When its turn comes, the queues form a *group* of this call and similar calls behind it.
+// 3. `CONDITIONAL_STRATEGY.run` commits the first call of the group, and resolves it with `done`.
+// 4. A call that `run` leaves unresolved stays queued, and is retried in the next group.
 
 import { decodeExpectation } from '../../core/paxos/expectation.js';
 import { meetsExpectation } from '../../core/paxos/linear-decision.js';
@@ -22,7 +27,10 @@ import { toLatin1 } from '../../core/bytes.js';
 interface BuiltTransaction {
   /** The check and write of each key. */
   readonly items: readonly TransactionItem[];
-  /** The queue jobs and stream appends, which are expanded into more items for each attempt. */
+  /**
+   * Jobs to add to a job queue, and entries to append to a stream. Their keys depend on stored
+   * data, so each attempt computes their items again.
+   */
   readonly inserts: readonly PatternInsert[];
 }
 
@@ -38,6 +46,7 @@ export function queueCommit(
   const problem = mustCheckItems ? checkItems(items, startedWallMs, connection.limits) : undefined;
   if (problem !== undefined) throw problem;
   const names = items.map(({ key }) => toLatin1(key));
+  // Inserts that compete with each other, such as appends to one stream, share a queue too.
   for (const { conflictsOn } of inserts) if (conflictsOn !== undefined) names.push(conflictsOn);
   // Every call needs a queue, so one without keys gets a private one.
   if (names.length === 0) names.push(connection.randomId());
@@ -45,49 +54,53 @@ export function queueCommit(
 }
 
 /**
- * Commits only the first transaction of a group (the adjacent queued calls that are executed
- * together). Each transaction promises a single version for all its keys, so they cannot share a
- * commit. Calls that `run` leaves unfinished stay queued, and are retried in the next group.
+ * Commits only the first transaction of a group. Each transaction promises a single version for all
+ * its keys, so two transactions cannot share a commit.
  *
- * The other calls join only so that they can be failed cheaply. Suppose that ten transactions check
- * version 1 of a key and write it. One commits, and the next fails and finds version 2. That record
- * fails the other eight locally, which saves the key a commit for each.
+ * The other calls join the group only so that they can be failed cheaply. Suppose that ten
+ * transactions check version 1 of a key and write it. The first commits. The second fails, and
+ * finds version 2. `failStaleChecks` then fails the other eight without sending them.
  */
 const CONDITIONAL_STRATEGY: GroupStrategy<BuiltTransaction, FinalOutcome> = {
   isCommit: true,
-  // Returns the test of whether `next` may join the group: it must check a key that `first` both
-  // checks and writes. An empty `expect` means that an item has no check.
+  // `next` may join the group if it checks a key that `first` both checks and writes.
   createJoinPredicate: (first) => (next) =>
     next.items.some((item) => {
-      const firstItem = item.expect.length > 0 ? findItem(item.key, first.items) : undefined;
-      return firstItem?.write !== undefined && firstItem.expect.length > 0;
+      const firstItem = hasCheck(item) ? findItem(item.key, first.items) : undefined;
+      return firstItem?.write !== undefined && hasCheck(firstItem);
     }),
   async run(group) {
     const { first, retry } = group;
     const allItems = [...first.task.items];
-    /**
-     * The items of unconditional inserts. If one fails, another client got there first, so retry.
-     */
+    // The items of inserts whose checks the SDK added by itself, not at the application's request.
     const retryableItems: TransactionItem[] = [];
     for (const insert of first.task.inserts) {
+      // `nextPlan` returns the options for one request, with the call's remaining time.
       const { timeoutMs, signal } = retry.nextPlan();
       const insertItems = await insert.items(allItems, { timeoutMs, signal });
       allItems.push(...insertItems);
       if (!insert.isConditional) retryableItems.push(...insertItems);
     }
+    // `plan` has the request's options, and `sink` receives its result.
     const outcome = await group.writeUnlessAbandoned<CommitOutcome>(
       [first],
       (plan, sink) => new ClientCommit(retry, allItems, plan, sink),
     );
-    // Retry if the commit was aborted by a conflict. The outcome is undefined if nothing was sent,
-    // because the caller has timed out or canceled.
+    // The outcome is undefined if nothing was sent, because the caller has timed out or canceled.
+    // 'aborted' means a conflict with another transaction. Either way, the call is left unresolved.
     if (outcome === undefined || outcome.kind === 'aborted') return group.backOff();
     if (outcome.kind === 'committed') return first.done(outcome);
+    // The check of `outcome.item` failed. If the SDK added that check, another client has inserted
+    // first, so retry.
     if (retryableItems.includes(outcome.item)) return group.backOff();
     first.done(outcome);
     if (outcome.found !== undefined) failStaleChecks(group, outcome.item.key, outcome.found);
   },
 };
+
+function hasCheck({ expect }: TransactionItem): boolean {
+  return expect.length > 0;
+}
 
 /**
  * Fails the following calls whose check of `key` does not match `found`, without sending them.
@@ -101,8 +114,10 @@ function failStaleChecks(
   for (const call of group.calls) {
     const item = findItem(key, call.task.items);
     const expect = item && decodeExpectation(item.expect);
-    if (!expect || meetsExpectation(unlessTombstone(found), found.changed ?? found.version, expect))
-      return;
+    if (!expect) return;
+    // `changed` is set if the value last changed at an earlier version than the record's own.
+    const foundVersion = found.changed ?? found.version;
+    if (meetsExpectation(unlessTombstone(found), foundVersion, expect)) return;
     // Every result has a request id, so make one up. No request is ever sent under it.
     const version = group.retry.connection.stamp();
     const requestId = formatRequestId({ key, version, isCommit: true });

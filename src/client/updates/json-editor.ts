@@ -1,7 +1,14 @@
 // Keeps a read-modify-write of JSON from changing data that its callback did not touch. Decoding
-// can lose information: a schema may drop or convert fields, and `JSON.parse` rounds large
-// integers. So the SDK remembers each value as it was stored and as it was decoded. If those
-// differ, it applies only the callback's changes to the stored text, with a three-way merge.
+// can lose information: a schema may hide (drop) or convert fields, and `JSON.parse` rounds large
+// integers. For each run of a callback, the SDK does this:
+//
+// 1. `JsonEditor.add` remembers each value that is read, both as `stored` and as `read` (decoded).
+// 2. The callback returns a new value, called `next`.
+// 3. If decoding lost anything, `JsonEditor.encode` applies only the difference between `read` and
+//    `next` to `stored`. This is a three-way merge.
+//
+// For example, {"n":1,"vip":true} is read as {"n":1}. The callback returns {"n":2}, and
+// {"n":2,"vip":true} is stored.
 //
 // Values are compared as trees of `JsonNode`s, in which each node has its JSON `text`.
 // `describeValue` builds the tree of a JavaScript value, and keeps a reference to it in `value`. A
@@ -36,8 +43,10 @@ export class JsonSnapshot implements JsonOrigin {
     readonly format: JsonFormat,
   ) {
     const isSameText = tryOrUndefined(() => JSON.stringify(value)) === storedText;
-    // A schema may have turned `{}` into an empty Map, whose JSON would not show later additions.
-    const isLossless = isSameText && (format === true || findLoss(value) === undefined);
+    const hasNoSchema = format === true;
+    // Equal text is not enough if there is a schema. It may have turned `{}` into an empty Map,
+    // whose JSON would not show later additions. `findLoss` finds such values.
+    const isLossless = isSameText && (hasNoSchema || findLoss(value) === undefined);
     this.#lossyRead = isLossless ? undefined : tryOrUndefined(() => describeValue(value));
   }
 
@@ -45,6 +54,7 @@ export class JsonSnapshot implements JsonOrigin {
     return this.#lossyRead === undefined;
   }
 
+  /** The value as the callback received it. */
   get read(): JsonNode {
     return this.#lossyRead ?? this.stored;
   }
@@ -74,9 +84,10 @@ export class JsonEditor {
   }
 
   /**
-   * Returns the text to store for `value`, which replaces the value in `replaced`. Returns
-   * undefined if the codec should encode it as usual: either no read has lost anything, or the
-   * value is a promise or is circular, which the codec will reject.
+   * Returns the text to store for `value`. `oldSnapshot` is the value that it replaces, if any.
+   *
+   * Returns undefined if the codec should encode the value as usual. That is so if no read has lost
+   * anything. It is also so for a promise or a circular value, which the codec will reject.
    */
   encode<V>(
     codec: Codec<V>,
@@ -92,23 +103,27 @@ export class JsonEditor {
     // The callback returned the value that it received, unchanged.
     if (isEqual && oldSnapshot.read.value === value) return oldSnapshot.storedText;
     const context = this.#buildContext(format);
-    // An equal copy also keeps the stored text, unless it is an object that was read from another
-    // key. Such an object may differ in fields that the schema hides.
+    // The callback returned an equal object. If it built that object itself, the stored text stays.
+    // If it read the object elsewhere, the object brings its own hidden fields, and must be merged.
     if (isEqual && !context.index.findByObjectIdentity(next)) return oldSnapshot.storedText;
     const decode = (text: string) => describeValue(decodeValue(codec, Buffer.from(text)));
     const { text, dropped, specialLeaves } = mergeForSchema(next, oldSnapshot, {
       ...context,
       decode,
     });
-    // Warn, or throw if `strict`, about a hidden field that is lost and about values such as a Set.
+    // Warn, or throw if `strict`. `dropped` is a hidden field that the merge could not keep, and
+    // `specialLeaves` are values that JSON may not represent, such as a Set.
     if (dropped) reportDroppedField(dropped, this.strict);
     for (const { path, node } of specialLeaves) reportLoss(node?.value, path, this.strict);
     return text;
   }
 
   /**
-   * Indexes the values that were read with `format`. Those of other schemas are omitted, so that
-   * their hidden fields cannot leak into other records.
+   * Builds the lookup tables for a merge. `index` finds the stored form of an object that the
+   * callback has moved or copied. `digits` maps each rounded integer to its stored digits.
+   *
+   * `index` covers only the values that were read with `format`, so that the hidden fields of
+   * another schema cannot leak into this record.
    */
   #buildContext(format: JsonFormat): Omit<MergeContext, 'decode'> {
     let context = this.#contexts.get(format);
@@ -123,10 +138,12 @@ export class JsonEditor {
 }
 
 /**
- * The three-way merge for a custom codec. It takes the `stored` bytes, and the encodings of the
- * value that the callback `read` and of its result, `next`. Returns undefined if they are not JSON,
- * or if the codec does not decode the merge to `next`, for example because of a checksum or
- * ciphertext.
+ * The three-way merge for a custom codec. `encodings` has the `stored` bytes, and the codec's
+ * encodings of the value that the callback `read` and of its result, `next`. `reencode` decodes
+ * bytes with the codec and encodes them again.
+ *
+ * Returns undefined if the bytes are not JSON, or if the merged bytes do not decode to `next`, for
+ * example because they contain a checksum.
  */
 export function mergeEncoded(
   encodings: Readonly<Record<'stored' | 'read' | 'next', Uint8Array>>,

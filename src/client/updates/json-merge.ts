@@ -80,9 +80,9 @@ export class JsonMerge {
   #merge(next: JsonNode, originAtSamePath: JsonOrigin | undefined, path: JsonPath): string {
     const origin = this.#findOrigin(next, originAtSamePath);
     if (next.text === origin?.read.text) {
-      // The callback left this part unchanged, so its stored text is reused. That is a guess if
-      // there is no stored text, or inside an array (a numeric step in the path): read and stored
-      // items are paired by position, which is wrong if the schema sorts them.
+      // The callback left this part unchanged, so its stored text is reused. Inside an array that
+      // is a guess: read and stored items are paired by position, which is wrong if the schema
+      // sorts them. It is also a guess if there is no stored text.
       if (!origin.stored || path.some((step) => typeof step === 'number'))
         this.guessedParts.push({ path, node: next });
       if (origin.stored) return origin.stored.text;
@@ -110,20 +110,24 @@ export class JsonMerge {
   #mergeObject(next: JsonNode, origin: JsonOrigin | undefined, path: JsonPath): string {
     const fields = next.fields as ReadonlyMap<string, JsonNode>;
     const readFields = origin?.read.fields;
+    // Stored fields can be paired by name only if the part was also read as an object.
     const storedFields = readFields && origin?.stored?.fields;
     const texts = new Map<string, string>();
     for (const [name, field] of fields) {
-      const [read, stored] = [readFields?.get(name), storedFields?.get(name)];
+      const read = readFields?.get(name);
+      const stored = storedFields?.get(name);
       const fieldPath = [...path, name];
       if (storedFields && !stored) {
         // A default that the callback has left alone stays absent.
         if (isSameJson(read, field)) continue;
+        // The callback changed or added a field that is not in the stored object.
         this.unstoredChanges.push({ path: fieldPath, node: read });
       } else if (!origin && this.originIndex?.looksCopiedFromConvertedField(next, name, field))
         // The object has no origin, but this field looks copied from one that the schema converted
         // (say from "5" to 5). Storing the decoded form may make the schema convert it twice.
         this.guessedParts.push({ path: fieldPath, node: field });
       // Merge with the old field only if the new one is an edit of it, rather than a replacement.
+      // `compareItems` guesses that from their `id` fields, or from how much they have in common.
       const isEdit =
         read && (read.value === field.value || compareItems(read, field) !== 'different');
       texts.set(name, this.#merge(field, isEdit ? { read, stored } : undefined, fieldPath));
@@ -152,9 +156,11 @@ export class JsonMerge {
    * Throws if an item that cannot be identified might lose the stored form of a converted value.
    */
   #findItemOrigins(next: JsonNode, origin: JsonOrigin, path: JsonPath): (JsonOrigin | undefined)[] {
-    const [read = [], stored] = [origin.read.items, origin.stored?.items];
-    // Nothing was lost if the texts are equal and no number is long enough to have been rounded.
-    if (origin.read.text === origin.stored?.text && !/\d{16}/.test(origin.read.text)) return [];
+    const read = origin.read.items ?? [];
+    const stored = origin.stored?.items;
+    // Items need no origin if decoding lost nothing. An integer of 16 digits may have been rounded.
+    const isSameText = origin.read.text === origin.stored?.text;
+    if (isSameText && !/\d{16}/.test(origin.read.text)) return [];
     // If the schema added or removed items, they cannot be paired with the stored ones.
     if (stored && stored.length !== read.length) {
       // `findHiddenPath` locates a stored part that the callback never saw, which is now lost.
@@ -170,14 +176,15 @@ export class JsonMerge {
     // lists the ambiguous old items, whose fate it could not determine.
     const matches = matchItems(read, stored ?? read, next.items ?? []);
     // An ambiguous old item was either removed, or changed into one of the unmatched new items.
+    // Collect the field values of those new items, to look for traces of the old item.
+    const hasAmbiguousItems = matches.ambiguousOldIndexes.length > 0;
     const unmatchedNewItems = next.items?.filter(
-      (_, itemIndex) =>
-        matches.ambiguousOldIndexes.length > 0 && matches.oldIndexes[itemIndex] === undefined,
+      (_, itemIndex) => hasAmbiguousItems && matches.oldIndexes[itemIndex] === undefined,
     );
     const newFieldTexts = new Set(unmatchedNewItems?.flatMap((item) => collectFieldTexts(item)));
     for (const itemIndex of matches.ambiguousOldIndexes) {
-      // If a new item contains a converted or rounded value of this old item, it is probably a
-      // copy, and writing it would replace the stored form of that value with the decoded one.
+      // Say the schema converted the old item's "5" to 5, and an unmatched new item contains that
+      // 5. The new item is probably a copy, and writing it would replace the stored "5" with 5.
       const converted = findConvertedPath(originAt(itemIndex), newFieldTexts, [...path, itemIndex]);
       if (converted) {
         const advice = 'Modify the item in place instead of copying it, or give it an id.';

@@ -1,8 +1,12 @@
 // Helpers for the three-way JSON merge (json-merge.ts), which preserves stored data that an
-// update's callback did not touch. They relate each part of the value that the callback *read* to
-// its *stored* form. The two differ if the codec *hides* a stored field from the callback, or
-// *converts* one, for example from a string to a number. A `step` is a field name or an array
-// index.
+// update's callback did not touch.
+//
+// The callback *reads* a value through a codec, so it may not see the *stored* form. For example,
+// `{"age":"5","tag":1}` is stored, and is read as `{"age":5}`. The codec has *converted* `age` and
+// *hidden* `tag`. An *origin* pairs the two forms of a value, or of a part of it.
+//
+// A `JsonNode` has its JSON `text`, and `fields` if it is an object or `items` if it is an array. A
+// `step` is a field name or an array index.
 
 import type { JsonPath } from '../lossy-json.js';
 import { childAt, childrenOf, normalizeText, type JsonNode } from './json-tree.js';
@@ -22,11 +26,11 @@ export type ExactDigits = Map<string, string | undefined>;
 
 /** Adds the integers in `stored` that `JSON.parse` rounds. They all have at least 16 digits. */
 export function collectExactDigits(stored: JsonNode, digits: ExactDigits): void {
-  // Skip any subtree that has no run of 16 digits. Past the recursion, only a leaf that is an
-  // integer outside the safe range is recorded.
+  // Skip any subtree that has no run of 16 digits.
   if (!/\d{16}/.test(stored.text)) return;
   for (const [, child] of childrenOf(stored)) collectExactDigits(child, digits);
-  if (!/^-?\d+$/.test(stored.text) || Number.isSafeInteger(Number(stored.text))) return;
+  const isUnsafeInteger = /^-?\d+$/.test(stored.text) && !Number.isSafeInteger(Number(stored.text));
+  if (!isUnsafeInteger) return;
   const rounded = String(Number(stored.text));
   const isUnique = !digits.has(rounded) || digits.get(rounded) === stored.text;
   digits.set(rounded, isUnique ? stored.text : undefined);
@@ -46,8 +50,8 @@ export class OriginIndex {
     if (stored === undefined || !(read.fields ?? read.items)) return;
     const origin = { read, stored };
     if (read.value) this.#byObject.set(read.value, origin);
-    // Stop if decoding lost nothing here, or if the schema changed the number of array items, so
-    // that they cannot be paired by position.
+    // If the two forms are equal, the descendants have nothing to preserve. If the codec changed
+    // the number of array items, the items cannot be paired by position.
     if (read.text === stored.text || read.items?.length !== stored.items?.length) return;
     const id = read.fields?.get('id')?.text;
     if (id !== undefined) append(this.#byId, id, origin);
@@ -130,6 +134,7 @@ export function findConvertedPath(
 ): JsonPath | undefined {
   const { read, stored } = origin;
   if (stored === undefined || stored.text === read.text) return undefined;
+  // The two forms cannot be compared child by child, so compare them as a whole.
   if (!haveSameShape(origin)) {
     // A decimal with 15 or more fractional digits may have been rounded by parsing.
     const isConvertedOrRounded =
@@ -137,8 +142,9 @@ export function findConvertedPath(
     return isConvertedOrRounded && fieldTexts.has(fieldText(path.at(-1), read)) ? path : undefined;
   }
   for (const [step, child, storedChild] of pairChildren(origin)) {
-    const childOrigin = child && { read: child, stored: storedChild };
-    const found = childOrigin && findConvertedPath(childOrigin, fieldTexts, [...path, step]);
+    if (child === undefined) continue;
+    const childOrigin = { read: child, stored: storedChild };
+    const found = findConvertedPath(childOrigin, fieldTexts, [...path, step]);
     if (found) return found;
   }
   return undefined;
@@ -150,8 +156,8 @@ function haveSameShape({ read, stored }: JsonOrigin): boolean {
 }
 
 /**
- * Yields each stored child with its decoded counterpart, if any. Skips array items that the schema
- * has only reordered.
+ * Yields each stored child with the child that was read in its place, or with undefined if there is
+ * none. Skips array items that the codec has only reordered.
  */
 function* pairChildren(
   origin: JsonOrigin,
@@ -159,13 +165,13 @@ function* pairChildren(
   const { read, stored } = origin;
   if (stored === undefined || !haveSameShape(origin)) return;
   const readItems = new Set(read.items?.map(({ text }) => text));
-  const isAligned = read.items?.length === stored.items?.length;
+  const canPairByStep = read.items?.length === stored.items?.length;
   for (const [step, child] of childrenOf(stored)) {
-    const readChild = isAligned ? childAt(read, step) : undefined;
-    // `text` is undefined for an object's field. An array item has only been reordered if an equal
-    // item was read, but at another position.
-    const text = stored.items && normalizeText(child);
-    if (text === undefined || text === readChild?.text || !readItems.has(text))
-      yield [step, readChild, child];
+    const readChild = canPairByStep ? childAt(read, step) : undefined;
+    // Only an array item can be reordered: an equal item was read, but at another position.
+    const itemText = stored.items && normalizeText(child);
+    const isReordered =
+      itemText !== undefined && itemText !== readChild?.text && readItems.has(itemText);
+    if (!isReordered) yield [step, readChild, child];
   }
 }

@@ -24,16 +24,17 @@ export function parseJsonTree(json: string): JsonNode {
   TOKEN.lastIndex = 0;
   const nextToken = (): string => (TOKEN.exec(json) as RegExpExecArray)[1] as string;
   const parse = (first: string): JsonNode => {
-    // The sticky regex keeps the position. If `first` is a bracket, this is its offset.
+    // `TOKEN.lastIndex` is just past `first`. If `first` is a bracket, `start` is its offset.
     const start = TOKEN.lastIndex - 1;
     if (first === '[') {
       const items: JsonNode[] = [];
-      for (let token; (token = nextToken()) !== ']';) items.push(parse(token));
+      for (let token = nextToken(); token !== ']'; token = nextToken()) items.push(parse(token));
       return { text: json.slice(start, TOKEN.lastIndex), items };
     }
     if (first !== '{') return { text: first };
     const fields = new Map<string, JsonNode>();
-    for (let token; (token = nextToken()) !== '}';)
+    // `token` is a field's quoted name, and the next token begins the field's value.
+    for (let token = nextToken(); token !== '}'; token = nextToken())
       fields.set(JSON.parse(token) as string, parse(nextToken()));
     return { text: json.slice(start, TOKEN.lastIndex), fields };
   };
@@ -42,18 +43,20 @@ export function parseJsonTree(json: string): JsonNode {
 
 /**
  * Returns the tree of a JavaScript value as it is now. A part that JSON cannot represent, such as a
- * Set or a BigInt, becomes a leaf whose text is not JSON, so that changes to it can be detected.
+ * Set or a BigInt, becomes a leaf whose text is not JSON. Changes to such a part can then be
+ * detected.
+ *
+ * `key` is the value's field name or array index, which `JSON.stringify` would pass to `toJSON`.
  */
 export function describeValue(value: unknown, key: string | number = ''): JsonNode {
   if (ArrayBuffer.isView(value)) {
     const bytes = Buffer.from(value.buffer, value.byteOffset, value.byteLength);
     return { text: `<${bytes.toString('hex')}>`, value };
   }
-  // As `JSON.stringify` does, call `toJSON` with the value's field name or array index, `key`.
   const { toJSON } = (typeof value === 'object' && value ? value : {}) as { toJSON?: unknown };
   const json: unknown = typeof toJSON === 'function' ? toJSON.call(value, String(key)) : value;
   if (Array.isArray(json)) {
-    const items = Array.from(json, describeValue);
+    const items = Array.from(json, (item, index) => describeValue(item, index));
     return { text: `[${items.map(({ text }) => text).join()}]`, items, value };
   }
   if (!hasFields(json)) return { text: describeLeaf(json), value };
@@ -74,6 +77,7 @@ export function describeValue(value: unknown, key: string | number = ''): JsonNo
 function hasFields(value: unknown): value is object {
   if (typeof value !== 'object' || value === null) return false;
   if (value.constructor === Object) return true;
+  // `hidesContent` is true for types such as Map and Set. `tagOf` returns the built-in type's name.
   return !hidesContent(value) && !['Number', 'String', 'Boolean'].includes(tagOf(value));
 }
 
@@ -96,7 +100,9 @@ export function childAt(node: JsonNode | undefined, step: string | number): Json
 export function isSameJson(a: JsonNode | undefined, b: JsonNode | undefined): boolean {
   if (a?.text === b?.text) return true;
   const size = a?.fields?.size ?? a?.items?.length;
-  if (!a || !size || size !== (b?.fields?.size ?? b?.items?.length)) return false;
+  // A missing node, a leaf or an empty container is compared only by its text.
+  if (!a || !size) return false;
+  if (size !== (b?.fields?.size ?? b?.items?.length)) return false;
   return [...childrenOf(a)].every(([step, child]) => isSameJson(child, childAt(b, step)));
 }
 

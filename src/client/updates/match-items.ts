@@ -1,6 +1,9 @@
-// Works out which items of an array an update's callback kept, changed, added or removed. The JSON
-// merge (json-merge.ts) needs this so that each item keeps its stored fields that the codec hid
-// from the callback. An item's *origin* is the index of the old item that it came from.
+// Works out which items of an array an update's callback kept, changed, added or removed. A codec
+// may hide some stored fields from the callback. The JSON merge (json-merge.ts) uses these matches
+// to give each item its hidden fields back.
+//
+// An item's *origin* is the index of the old item that it came from. Items are `JsonNode`s: `text`
+// is an item's JSON, and `value` is the JavaScript value itself.
 
 import { childAt, childrenOf, type JsonNode } from './json-tree.js';
 
@@ -14,8 +17,9 @@ export interface ItemMatches {
 }
 
 /**
- * Matches the items of the new array, `next`, to those of the old one. `read` has the old items as
- * the callback received them, and `stored` as they are stored. The rules, in order, are:
+ * Matches the items of the new array to those of the old one. `oldItems` are as the callback
+ * received them, and `storedItems` are the same items with their hidden fields. The rules, in
+ * order, are:
  *
  * 1. The same JavaScript object.
  * 2. An equal value.
@@ -58,12 +62,14 @@ export function compareItems(old: JsonNode, next: JsonNode): 'same' | 'different
     // Only the id differs: this may be a renumbered item or a new one.
     return changed.length > 1 ? 'different' : 'uncertain';
   }
+  // `changed` is in field order, so it begins with the first field if that field has changed.
   const keepsFirstField = changed[0] !== fields[0];
   return keepsFirstField && changed.length <= fields.length / 2 ? 'same' : 'uncertain';
 }
 
 /** Holds the matches so far, and applies one rule per method. `index` refers to a new item. */
 class ItemMatcher {
+  /** The origin of each new item, or undefined while the item is unmatched. */
   readonly origins: (number | undefined)[];
   /** The old items that no new item has been matched to. */
   readonly #unmatchedOld: Set<number>;
@@ -97,15 +103,14 @@ class ItemMatcher {
       for (const [index, { text }] of this.#listUnmatchedNew())
         if (text === read[index]?.text) this.#match(index, index);
     const newItemsByText = groupBy(this.#listUnmatchedNew(), ([, { text }]) => text);
-    for (const [text, old] of groupBy(
-      this.#unmatchedOld,
-      (index) => (read[index] as JsonNode).text,
-    )) {
+    const oldIndexesByText = groupBy(this.#unmatchedOld, (index) => (read[index] as JsonNode).text);
+    for (const [text, old] of oldIndexesByText) {
       const equal = newItemsByText.get(text) ?? [];
-      // Items that decode as equal may be stored differently. If some of them were removed, it is
-      // then unclear which ones remain.
+      // Equal-looking items may differ in their hidden fields. If the callback removed only some of
+      // those items, it is unclear which ones remain.
+      const isNoneRemoved = equal.length >= old.length;
       const isUnambiguous =
-        equal.length >= old.length || new Set(old.map((index) => stored[index]?.text)).size === 1;
+        isNoneRemoved || new Set(old.map((index) => stored[index]?.text)).size === 1;
       if (isUnambiguous) equal.forEach(([index], n) => this.#match(index, old[n]));
       else if (equal.length > 0) for (const origin of old) this.#possibleOrigins.add(origin);
     }
@@ -124,6 +129,7 @@ class ItemMatcher {
       for (const field of fieldTexts(item))
         oldIndexByField.set(field, oldIndexByField.has(field) ? undefined : index);
     const pairs = unmatched.flatMap(([index, item]) => {
+      // Count the unique fields that this new item shares with each old item.
       const shared = groupBy(fieldTexts(item), (field) => oldIndexByField.get(field));
       return Array.from(shared, ([origin, { length }]) => ({ index, origin, count: length }));
     });
@@ -133,7 +139,8 @@ class ItemMatcher {
   }
 
   /**
-   * Whether the matches that moved may be coincidences among items that were all edited in place.
+   * Whether the callback may have edited every item in place, so that an item only seems to have
+   * moved because its new value equals another item's old value.
    */
   mayBeChangedInPlace(): boolean {
     return (
@@ -144,19 +151,25 @@ class ItemMatcher {
   }
 
   /**
-   * Pairs the unmatched old and new items that follow the same matched item (a *gap*), if there are
-   * equally many. Otherwise the gap's old items are ambiguous, unless all its items have ids.
+   * Pairs the remaining items by position. A *gap* is a run of unmatched items after a matched
+   * item. With A and B matched, `[A, x, B]` and `[A, y, B]` each have a gap after A, so x is paired
+   * with y.
    */
   matchPositions(): void {
     const { read, next } = this;
     const oldGaps = findGaps(read, (index) => (this.#unmatchedOld.has(index) ? undefined : index));
-    for (const [previous, gap] of findGaps(next, (index) => this.origins[index])) {
-      const old = oldGaps.get(previous) ?? [];
-      if (old.length === gap.length) gap.forEach((index, n) => this.#matchIfSimilar(index, old[n]));
-      else if (
-        ![...old.map((index) => read[index]), ...gap.map((index) => next[index])].every(hasId)
-      )
-        for (const origin of old) this.#possibleOrigins.add(origin);
+    const newGaps = findGaps(next, (index) => this.origins[index]);
+    for (const [precedingOrigin, newGap] of newGaps) {
+      const oldGap = oldGaps.get(precedingOrigin) ?? [];
+      if (oldGap.length === newGap.length) {
+        newGap.forEach((index, n) => this.#matchIfSimilar(index, oldGap[n]));
+        continue;
+      }
+      // Gaps of different lengths cannot be paired. Their old items are ambiguous, unless ids show
+      // that all items are distinct.
+      const allHaveIds =
+        oldGap.every((index) => hasId(read[index])) && newGap.every((index) => hasId(next[index]));
+      if (!allHaveIds) for (const origin of oldGap) this.#possibleOrigins.add(origin);
     }
   }
 
@@ -176,7 +189,10 @@ class ItemMatcher {
   }
 }
 
-/** Groups the unmatched objects and arrays by the origin of the last matched item before them. */
+/**
+ * Returns the indexes of the unmatched objects and arrays in each gap. A gap's key is the origin of
+ * the matched item before it.
+ */
 function findGaps(
   items: readonly JsonNode[],
   originOf: (index: number) => number | undefined,

@@ -1,10 +1,15 @@
-// Verifies the three-way JSON merge (json-merge.ts) of a read-modify-write against the codec's
-// schema. A schema is an arbitrary function that may sort items or rename fields, so the merge can
-// be wrong.
+// Decides what JSON text a read-modify-write stores when the codec has a schema. A schema is an
+// arbitrary function that may convert, rename, sort or hide fields when a value is read.
 //
-// `next` is the callback's result, and `origin` is the value that it replaces, both as decoded and
-// as stored. The *merge* applies the callback's changes to the stored text. A *plain write* simply
-// encodes `next`, and so loses whatever the schema hides.
+// The update callback receives `origin.read`, which was decoded from `origin.stored`, and returns
+// `next`. There are two candidates for the new text:
+//
+// - The *merge* (json-merge.ts) applies the callback's changes to the stored text. It keeps hidden
+//   fields, but can be wrong if the schema has renamed or reordered something.
+// - A *plain write* simply encodes `next`. It loses the hidden fields.
+//
+// `mergeForSchema` tests the merge by decoding it. If the merge is wrong, `buildFromPlainWrite`
+// starts from the plain write, and rescues as many stored fields as it can.
 
 import type { JsonPath } from '../lossy-json.js';
 import {
@@ -63,9 +68,8 @@ export function mergeForSchema(
   const decodedMerge = tryOrUndefined(() => decode(merge.text));
   if (isSameJson(decodedMerge, next)) return merge;
 
-  // The merge does not decode to `next`. To judge it, find out whether the schema is idempotent,
-  // meaning that it decodes its own output unchanged. If so, decoding a plain write shows what
-  // readers must get.
+  // The merge does not decode to `next`, but it may still be right. The test depends on whether the
+  // schema is idempotent, meaning that it decodes its own output unchanged.
   const isIdempotent = origins.every(({ read }) =>
     isSameJson(
       tryOrUndefined(() => decode(read.text)),
@@ -74,6 +78,7 @@ export function mergeForSchema(
   );
   const encodePlain = () => new JsonMerge(next, undefined, digits);
   if (isIdempotent) {
+    // Decoding a plain write shows what readers must get. The merge must give them the same.
     const plain = encodePlain();
     const expected = decode(plain.text);
     if (matchesExceptDefaults(decodedMerge, expected, next, parseJsonTree(merge.text)))
@@ -90,21 +95,21 @@ export function mergeForSchema(
   const decoded = decodedMerge ?? decode(merge.text);
   const altered = merge.guessedParts.find((part) => !hasPart(decoded, part));
   if (altered) throw cannotPreserveError(altered.path, 'the schema converts it');
-  // Each of these changes holds the field's old value. If that is still decoded, the schema has
-  // ignored the change, for example because it computes the field.
+  // `unstoredChanges` lists the changed fields that have no stored counterpart, with their old
+  // values. If the old value is still decoded, the schema has ignored the change, for example
+  // because it computes the field.
   const ignoredChanges = merge.unstoredChanges.filter((part) => hasPart(decoded, part));
   if (ignoredChanges[0] === undefined) return merge;
 
-  // Ignoring a change is correct only if the schema would ignore it in a plain write too. Otherwise
-  // the change is lost, and a plain write can be used only if it makes all lost changes take
-  // effect.
+  // If the schema would ignore a change in a plain write too, that is its intent. Otherwise the
+  // merge has lost the change.
   const expected = tryOrUndefined(() => decode(encodePlain().text));
   const lostChanges = ignoredChanges.filter((part) => !expected || !hasPart(expected, part));
   if (lostChanges[0] === undefined) return merge;
-  if (
-    !expected ||
-    !lostChanges.every(({ path }) => hasPart(expected, { path, node: nodeAt(next, path) }))
-  )
+  const plainWriteAppliesAll =
+    expected !== undefined &&
+    lostChanges.every(({ path }) => hasPart(expected, { path, node: nodeAt(next, path) }));
+  if (!plainWriteAppliesAll)
     throw invalidValueError(
       lostChanges[0].path,
       'cannot be changed, because the schema reads it from other stored fields',
@@ -134,9 +139,11 @@ interface RewriteInput {
 function buildFromPlainWrite(input: RewriteInput, decode: MergeContext['decode']): MergeResult {
   const { next, origin, merge, plain, expected, mayStoreDecodedForm } = input;
   let dropped = merge.dropped;
-  // Called for a part whose stored form is given up. Throws if that would alter a converted value,
-  // and records any hidden field that is dropped.
+  // Called for a part that will be stored as `replacement` instead of in its old stored form.
+  // Throws if that would alter a converted value: a stored "5" that was read as 5 must not be
+  // written as 5. Also records any hidden field that is dropped.
   const giveUpStoredForm = (path: JsonPath, old: JsonOrigin, replacement: JsonNode | undefined) => {
+    // An untouched field that is rewritten in its decoded form is exempt, if that is allowed.
     const isUpgrade = mayStoreDecodedForm && old.read.text === replacement?.text;
     const fieldTexts = new Set(
       replacement && !isUpgrade ? collectFieldTexts(replacement, path[0]) : [],
@@ -155,26 +162,32 @@ function buildFromPlainWrite(input: RewriteInput, decode: MergeContext['decode']
   let texts = new Map(
     Array.from(childrenOf(parseJsonTree(plain.text)), ([name, { text }]) => [String(name), text]),
   );
-  // Bisect, because most fields can be copied and each attempt decodes the whole value.
+  // Copies the fields into `texts` if the result still decodes to `expected`. Otherwise it bisects
+  // to find the fields that cannot be copied. Testing each field alone would be slow, because every
+  // test decodes the whole value.
   const copyFields = (fields: readonly [string, string][]): void => {
     const candidate = new Map([...texts, ...fields]);
     const result = tryOrUndefined(() => decode(formatObject(candidate)));
-    if (isSameJson(result, expected)) return void (texts = candidate);
+    if (isSameJson(result, expected)) {
+      texts = candidate;
+      return;
+    }
     if (fields.length > 1) {
       copyFields(fields.slice(0, fields.length >> 1));
       return copyFields(fields.slice(fields.length >> 1));
     }
+    // This single field cannot be copied.
     const [name] = fields[0] as [string, string];
     const read = childAt(origin?.read, name);
-    if (read)
-      giveUpStoredForm(
-        [name],
-        { read, stored: childAt(origin?.stored, name) },
-        childAt(next, name),
-      );
-    // If a field changes the decoded result, the schema knows it and the callback has removed it.
-    // Only a field that makes decoding fail counts as dropped.
-    else if (result === undefined) dropped ??= [name];
+    if (read) {
+      const old = { read, stored: childAt(origin?.stored, name) };
+      giveUpStoredForm([name], old, childAt(next, name));
+    } else if (result === undefined) {
+      // The callback never saw the field, and the schema rejects it, so it is reported as dropped.
+      // A field that only changes the decoded result is not reported: the schema knows that field,
+      // and the callback has removed it.
+      dropped ??= [name];
+    }
   };
   copyFields(Array.from(merged, ([name, { text }]) => [name, text]));
   return { text: formatObject(texts), specialLeaves: plain.specialLeaves, dropped };
@@ -204,6 +217,7 @@ function matchesExceptDefaults(
   const hasSameShape = result?.fields ? expected?.fields : result?.items && expected?.items;
   if (!result || !expected || !hasSameShape) return false;
   const steps = new Set([...childrenOf(result), ...childrenOf(expected)].map(([step]) => step));
+  // A `step` is a field name or an array index.
   return [...steps].every(
     (step) =>
       // Skip a field that the callback's result has, but that was not written.

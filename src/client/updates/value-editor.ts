@@ -22,7 +22,7 @@ export interface OriginalValue<V = unknown> {
   readonly stored: ValueWithExpiry | undefined;
   /** The decoded value, which the callback may modify in place. */
   readonly value: V | undefined;
-  /** Set if the codec is a built-in JSON codec. */
+  /** What the JSON editor needs to find the changes later. Set only for a built-in JSON codec. */
   readonly snapshot?: JsonSnapshot | undefined;
 }
 
@@ -58,16 +58,17 @@ export class ValueEditor {
     options: EditOptions,
   ): ItemWrite | undefined {
     const { stored } = original;
-    if (next === undefined) return stored && { kind: 'delete' };
+    if (next === undefined) return stored === undefined ? undefined : { kind: 'delete' };
     const value = this.#encode(original, next);
     const keepsExpiry = options.keepTtl === true && isExpiring(stored);
     const { ttlMs, expiresAtMs } = keepsExpiry ? (stored as Lifetime) : options;
     // If the bytes are unchanged, a write is needed only to set or remove an expiry.
     if (stored !== undefined && Buffer.compare(value, stored.value) === 0) {
-      const isCopy = options.copyRemovesExpiry === true && !Object.is(next, original.value);
       if (keepsExpiry) return undefined;
-      const changesExpiry = isExpiring(options) || (isCopy && isExpiring(stored));
-      if (!changesExpiry) return undefined;
+      const isCopy = !Object.is(next, original.value);
+      const removesExpiry = options.copyRemovesExpiry === true && isCopy && isExpiring(stored);
+      const setsExpiry = isExpiring(options);
+      if (!setsExpiry && !removesExpiry) return undefined;
     }
     const problem = checkValue(value.length, this.connection.limits);
     if (problem !== undefined) throw problem;
@@ -102,9 +103,12 @@ function decodeCopy<V>(codec: Codec<V>, bytes: Uint8Array, key: Uint8Array): V {
 }
 
 /**
- * Encodes `next` with a codec that is not a built-in JSON codec. Such a codec might not reproduce
- * the bytes that it decoded. So the stored value is decoded and encoded again as a baseline, and
- * the callback's changes are the difference from that. If the bytes are JSON, they are merged.
+ * Encodes `next` with a codec that is not a built-in JSON codec. Such a codec may drop data. Say
+ * that `{"a":1,"b":2}` is stored, the codec knows only `a`, and the callback sets `a` to 5:
+ *
+ * 1. Decoding and encoding the stored bytes gives the *baseline*, `{"a":1}`.
+ * 2. Encoding `next` gives `{"a":5}`. If that equaled the baseline, nothing would have changed.
+ * 3. If the bytes are JSON, the difference is merged into the stored bytes: `{"a":5,"b":2}`.
  */
 function encodeWithCustomCodec<V>(
   { codec, key, value }: OriginalValue<V>,
@@ -115,9 +119,12 @@ function encodeWithCustomCodec<V>(
   const encode = (input: V): Buffer => Buffer.from(encodeValue(codec, input));
   // JSON objects and arrays begin with a bracket, perhaps after whitespace.
   const mayBeJson = /^\s*[[{]/.test(Buffer.from(stored.subarray(0, 16)).toString('latin1'));
-  if (next !== value && !mayBeJson) return encode(next);
+  const isSameObject = next === value;
+  // The callback built a new object, and only JSON can be merged.
+  if (!isSameObject && !mayBeJson) return encode(next);
   const storedValue = decodeCopy(codec, stored, key);
-  if (next === value && isEqualData(next, storedValue)) return stored;
+  // The callback returned the object that it received, without modifying it.
+  if (isSameObject && isEqualData(next, storedValue)) return stored;
   let baseline: Buffer;
   try {
     baseline = encode(storedValue);
@@ -135,7 +142,7 @@ function encodeWithCustomCodec<V>(
 
 /**
  * Whether the values are equal and contain no class instance, whose private state could hide a
- * change.
+ * change. `structuredClone` drops an instance's class, so the second comparison fails for one.
  */
 function isEqualData(a: unknown, b: unknown): boolean {
   try {

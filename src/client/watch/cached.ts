@@ -1,8 +1,13 @@
 // Implements `kv.cached`: an in-memory copy of a key range that a watch keeps up to date.
 //
-// The watch sends `reset` before it delivers all keys, and `resolved` whenever it has delivered all
-// writes up to some time. A sweep is a periodic pass over the copy that reports expired values to
-// `onChange`.
+// 1. `openCache` starts the watch, and `runWatch` applies its events.
+// 2. A `reset` event starts a new map, and the watch then delivers all keys into that map.
+// 3. A `resolved` event says that all writes up to some time have been delivered. `#replaceAll`
+//    then switches readers to the new map.
+// 4. Later puts and deletes change that map directly, and are reported to `onChange`.
+//
+// Reads hide a value as soon as its expiry passes on the local clock. `#sweep` runs periodically to
+// report such values to `onChange`.
 
 import { KvError, messageOf } from '../../core/errors.js';
 import { decodeText } from '../codec.js';
@@ -16,17 +21,16 @@ import { checkFlag, checkFunction, checkInteger, isObject } from '../requests/re
 import type { Cached, CachedOptions, PutChange, WatchChange } from './change.js';
 
 /**
- * How often the copy checks for expired values. Reads hide a value as soon as the local clock
- * passes its expiry, and `onChange` must agree with them. A timer set for the exact expiry would
- * miss a clock jump.
+ * How often the copy checks for expired values. It polls, because a timer set for the exact expiry
+ * would miss a jump of the clock.
  */
 const SWEEP_MS = 100;
 const MAX_LOAD_TIMEOUT_MS = 86_400_000;
 
 interface CacheEntry<V> {
   /**
-   * The encoded value to serve. Undefined if the stored value is undecodable and no valid one
-   * preceded it.
+   * The encoded value to serve. If the stored value cannot be decoded and `onError` is set, this is
+   * the last valid value, or undefined if there is none.
    */
   readonly bytes: Uint8Array | undefined;
   /**
@@ -35,8 +39,8 @@ interface CacheEntry<V> {
    */
   readonly expiresAtMs: number | undefined;
   /**
-   * The stored value, if it was reported to `onError`. This avoids a second report when a renewal
-   * or reset delivers it again.
+   * The stored value, if it could not be decoded. It is kept so that `onError` is not called again
+   * when the watch delivers the same bytes again.
    */
   readonly undecodable?: Uint8Array;
   /**
@@ -124,7 +128,8 @@ class Cache<V> implements Cached<V> {
    * first of which completes the initial load.
    */
   async runWatch(onResolved: () => void): Promise<void> {
-    // After a reset, readers keep the old map until the new one is complete.
+    // The map that events are applied to. From a `reset` until the next `resolved`, it is a new
+    // map, while readers still use `#entries`.
     let entries = new Map<string, CacheEntry<V>>();
     const { serveStale, onChange } = this.#settings;
     const stopSweeps =
@@ -138,7 +143,8 @@ class Cache<V> implements Cached<V> {
         } else if (change.type === 'resolved') {
           const isInitialLoad = this.resolved === 0;
           this.resolved = change.atMs;
-          if (entries !== this.#entries) this.#replaceAll(entries, isInitialLoad);
+          const isNewMap = entries !== this.#entries;
+          if (isNewMap) this.#replaceAll(entries, isInitialLoad);
           onResolved();
         } else {
           const key = decodeText(change.key);
@@ -261,6 +267,7 @@ class Cache<V> implements Cached<V> {
     if (entry === undefined) entries.delete(key);
     else entries.set(key, entry);
     if (entry !== undefined) this.#scheduleSweep(entry, this.#deps.connection.wallMs());
+    // Changes to a map that is still loading are reported later, by `#replaceAll`.
     if (entries === this.#entries) this.#notifyIfChanged(key, before);
   }
 
@@ -297,8 +304,9 @@ class Cache<V> implements Cached<V> {
   }
 
   /**
-   * Ensures that a sweep runs when this entry expires. A hidden value is checked by every sweep,
-   * because a clock correction would bring it back.
+   * Ensures that a sweep runs when this entry expires. An entry that has already expired sets
+   * `#sweepAtMs` to 0, so that every sweep checks it: setting the clock back would make it visible
+   * again.
    */
   #scheduleSweep({ expiresAtMs = Infinity }: CacheEntry<V>, nowMs: number): void {
     this.#sweepAtMs = Math.min(this.#sweepAtMs, expiresAtMs > nowMs ? expiresAtMs : 0);

@@ -33,11 +33,14 @@ export class FeederHealth {
     this.#laggingSinceMs = Infinity;
   }
 
-  /** Records that the node is lagging. Returns whether it has also sent no page for too long. */
+  /**
+   * Records that the node is lagging. Returns true if it has now lagged for `MAX_LAG_MS` without
+   * sending a page, so that its watches should fail over.
+   */
   recordLag(): boolean {
     const nowMs = this.connection.nowMs();
-    // Continuous lag is recorded at every heartbeat. A gap means that this is a new episode, or
-    // that this process was blocked.
+    // While the node lags, this method is called at every heartbeat. After a longer gap between
+    // calls, the timing starts again: either the node had recovered, or this process was blocked.
     const isContinued = nowMs - this.#lastLagAtMs < MAX_LAG_MS;
     this.#laggingSinceMs = isContinued ? Math.min(this.#laggingSinceMs, nowMs) : nowMs;
     this.#lastLagAtMs = nowMs;
@@ -45,9 +48,10 @@ export class FeederHealth {
   }
 
   /**
-   * Returns whether another healthy node could resume from this cursor. If none can, a failover
-   * would reset the watch. The cursor has a position for each node that can resume it. A watch
-   * without positions has not started, so any node will do.
+   * Returns whether another healthy node could take over the watch with this cursor. If none can, a
+   * failover would make the watch start from scratch. `positions` has an entry for each node that
+   * can resume the watch, by the hash of the node's id. It is empty if the watch has not started,
+   * and then any node will do.
    */
   hasSuccessor({ positions }: WatchCursor): boolean {
     const nowMs = this.connection.nowMs();

@@ -1,10 +1,13 @@
-// The state that a connection's watches share for one feeder, a replica that serves watches. It
-// limits how many watches start on the node at once. It also holds the watch groups: watches that
-// have caught up, and share one long poll.
+// The state that a connection's watches share for one *feeder*, a replica that serves watches.
 //
-// A part is the subset of a watch's partitions that one feeder serves. Its cursor holds its
-// position in each replica's buffer of recent changes. A replica that has discarded the position
-// responds with STALE.
+// A watch's *plan* is its validated options. A *part* is the subset of its partitions that one
+// feeder serves. The part's *cursor* holds its position in each replica's buffer of recent changes.
+//
+// 1. A starting part fetches its pages through `fetchOrJoin` (called by next-page.ts), which limits
+//    how many such calls the node gets at once.
+// 2. Once the part has caught up, `subscribe` adds it to a *watch group*, whose parts share one
+//    long poll.
+// 3. That `SharedPoll` then notifies each watch of its changes.
 
 import type { CallSignal } from '../../core/cancellation.js';
 import { Window, type WindowTicket } from '../../core/load/window.js';
@@ -19,9 +22,9 @@ import type { NotifyWatch, Subscription } from './subscription.js';
 import { POLL_WAIT_MS, type WatchPart, type WatchPlan } from './watch-part.js';
 
 /**
- * Limits the calls that starting watches have in flight to one node. Here `bytes` counts the keys
- * that they may scan. The limit is a fraction of what a replica will queue, so that other clients
- * can still scan.
+ * Limits the calls that starting watches have in flight to one node. `Window` calls the size of a
+ * call `bytes`, but here the size is the number of keys that the call may scan. The limit is a
+ * fraction of what a replica will queue, so that other clients can still scan.
  */
 const START_WINDOW = { calls: 64, bytes: 4_096 };
 const CANCELLED: NodeFailure = {
@@ -43,11 +46,11 @@ export class FeederState {
   /** A semaphore for the calls of starting watches. */
   readonly #window = new Window(START_WINDOW);
   /**
-   * Caches recent STALE responses by position. After the node restarts, all watches of a group
-   * request the same lost position.
+   * Caches recent STALE responses, which mean that the replica has discarded the requested
+   * position. After the node restarts, all watches of a group request the same lost position, and
+   * one call is enough to find that out.
    */
   readonly #staleResponses = new Map<string, NodeFailure>();
-  /** When `#staleResponses` is next cleared. */
   #staleUntilMs = 0;
 
   constructor(
@@ -75,9 +78,9 @@ export class FeederState {
   }
 
   /**
-   * Sends a call that does not wait for changes, once the window has capacity for it. If the part
-   * can join a watch group by then, returns 'join' without a call, because the group finds what all
-   * its new parts have missed in one pass.
+   * Fetches a part's next page without waiting for changes, once `#window` admits the call. Returns
+   * 'join' instead if the part can join a watch group. The caller should then `subscribe`, because
+   * a group catches up all its new parts in one pass.
    */
   async fetchOrJoin(
     plan: WatchPlan,
@@ -90,27 +93,28 @@ export class FeederState {
     const { cursor } = part;
     // The node scans the existing keys if a scan is unfinished, or if a new watch wants them.
     const willScan = cursor.scan !== undefined || (cursor.positions.size === 0 && !request.fromNow);
-    let start!: () => void;
-    const started = new Promise<void>((resolve) => void (start = resolve));
+    let endWait!: () => void;
+    const waitEnded = new Promise<void>((resolve) => void (endWait = resolve));
     const arrivedMs = connection.nowMs();
-    const bytes = willScan ? request.limit : 0;
-    // `started` resolves when the window admits or refuses the call, or when the signal fires.
+    const keysToScan = willScan ? request.limit : 0;
+    // The ticket is this call's place in the window's queue. It is 'outside' until `enter`. The
+    // wait ends when the window admits or refuses the call, or when the signal fires.
     const ticket: WindowTicket = {
       state: 'outside',
-      bytes,
+      bytes: keysToScan,
       arrivedMs,
       deadlineMs: Infinity,
-      start,
-      refuse: start,
+      start: endWait,
+      refuse: endWait,
     };
-    signal.addEventListener('abort', start);
+    signal.addEventListener('abort', endWait);
     this.#window.enter(ticket, arrivedMs);
     try {
-      await started;
+      await waitEnded;
       if (signal.aborted) return CANCELLED;
       return this.#canJoin(plan, part) ? 'join' : await this.#fetchPage(request, cursor, signal);
     } finally {
-      signal.removeEventListener('abort', start);
+      signal.removeEventListener('abort', endWait);
       this.#window.leave(ticket, connection.nowMs());
     }
   }
@@ -127,16 +131,17 @@ export class FeederState {
   ): Promise<PageResponse> {
     const { connection, node } = this;
     const link = connection.watchLinks.getLink(node);
+    // A new watch has no position yet, so it cannot get STALE.
     if (cursor.positions.size === 0) return link.fetchPage(request, signal);
     if (connection.nowMs() >= this.#staleUntilMs) {
       this.#staleResponses.clear();
       this.#staleUntilMs = connection.nowMs() + POLL_WAIT_MS;
     }
     const nodePosition = cursor.positions.get(hashNodeId(node.name));
-    const name = `${nodePosition?.epoch} ${nodePosition?.position} ${toKeyString(cursor.partitions)}`;
-    const response = this.#staleResponses.get(name) ?? (await link.fetchPage(request, signal));
+    const cacheKey = `${nodePosition?.epoch} ${nodePosition?.position} ${toKeyString(cursor.partitions)}`;
+    const response = this.#staleResponses.get(cacheKey) ?? (await link.fetchPage(request, signal));
     if (response.kind === 'failure' && response.code === 'STALE')
-      this.#staleResponses.set(name, response);
+      this.#staleResponses.set(cacheKey, response);
     return response;
   }
 }

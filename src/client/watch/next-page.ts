@@ -1,10 +1,16 @@
-// Fetches one page for a watch with a call of its own, failing over between replicas as needed. The
-// alternative is a watch group, in which watches that have caught up share one long poll.
+// Fetches the next page for one *part* of a watch: the subset of its partitions that one replica,
+// the *feeder*, serves. The watch (watch-feed.ts) calls `fetchWatchPage` for each part that is not
+// in a watch group, which is a long poll that several watches share.
 //
-// It works on a part: the subset of a watch's partitions that one replica, the feeder, serves. The
-// part's cursor holds a position in the change buffer of each replica that can resume it. A replica
-// that has discarded that position responds with STALE. If none can resume, the watch resets: it
-// delivers all keys again.
+// 1. `route` picks the part's current feeder. After a failure, a `FeederSearch` picks another.
+// 2. `attempt` requests the page. If the chosen node stores only some of the part's partitions, it
+//    returns a 'split' of the part instead.
+// 3. On success, `#chooseNextMode` decides how the part fetches its next page.
+// 4. On failure, `#onNodeFailed` goes back to step 1. If no replica can resume the part, it makes
+//    the watch *reset*, which delivers all keys again.
+//
+// A replica can resume a part if the part's cursor has a position in that replica's buffer of
+// recent changes. A replica that has discarded the position responds with STALE.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { Cancellation } from '../../core/cancellation.js';
@@ -52,7 +58,8 @@ const FATAL_CODES = new Set<string>(['INVALID_ARGUMENT', 'FORBIDDEN', 'UNAUTHENT
 
 /**
  * Tries one node after another until it gets the part's next page, or finds that the part must be
- * split or the watch reset. Rejects when `signal` fires.
+ * split or the watch reset. `plan` is the watch's key range and read settings. Rejects when
+ * `signal` fires.
  */
 export function fetchWatchPage(
   connection: Connection,
@@ -70,12 +77,11 @@ export function fetchWatchPage(
 const NO_DEADLINE = { zone: '', timeoutMs: Infinity };
 
 /**
- * The retry loop for one page. The base class calls `route` to choose a node, and `attempt` to call
- * it. `retry` starts over at once and `pause` after a backoff, which `backoffCount` counts. `done` and
- * `fail` end the loop.
+ * The retry loop for one page. The base class calls `route` and then `attempt`, and provides:
  *
- * Only some nodes can resume a watch, so a {@link FeederSearch} chooses the nodes and tracks their
- * failures.
+ * - `retry`, which starts over at once
+ * - `pause`, which starts over after a backoff, and increments `backoffCount`
+ * - `done` and `fail`, which end the loop
  */
 class WatchPage extends PageAttempts<WatchStep> {
   /** Undefined as long as the current feeder responds. */
@@ -134,10 +140,11 @@ class WatchPage extends PageAttempts<WatchStep> {
     const split = this.#search?.findSplit(feeder);
     if (split !== undefined) return this.done(split);
     const feederState = getWatchRegistry(connection).getFeederState(feeder);
-    // Asked while the feeder lags. Abandon the call only if the feeder has also stopped sending
-    // pages, and another node could take over.
-    const mayLeave = () =>
-      feederState.health.recordLag() && feederState.health.hasSuccessor(part.cursor);
+    // `runLongPoll` calls this while the feeder is slow to respond to pings.
+    const mayLeave = () => {
+      const hasStoppedSendingPages = feederState.health.recordLag();
+      return hasStoppedSendingPages && feederState.health.hasSuccessor(part.cursor);
+    };
     const request = this.#buildRequest();
     const response = await connection.lagging.runLongPoll(
       feeder,
@@ -150,7 +157,8 @@ class WatchPage extends PageAttempts<WatchStep> {
           : feederState.fetchOrJoin(plan, part, request, callSignal),
     );
     if (this.hasEnded) return;
-    // No call was sent, because the part can join a watch group. An empty page switches its mode.
+    // `fetchOrJoin` sent no call, because the part can join a watch group instead. Return an empty
+    // page, which only switches the part's mode.
     if (response === 'join') {
       const { cursor, resolvedMs } = part;
       this.done({
@@ -177,12 +185,17 @@ class WatchPage extends PageAttempts<WatchStep> {
   }
 
   /**
-   * Chooses how the part fetches its next page. A part that has left its watch group keeps polling
-   * alone until a poll finds no changes.
+   * Chooses how the part fetches its next page:
+   *
+   * - 'starting' while the initial scan of the existing keys continues
+   * - 'alone', with a long poll of its own, if it has many changes or the feeder has no watch
+   *   groups
+   * - 'grouped' otherwise
    */
   #chooseNextMode(feeder: NodeState, cursor: WatchCursor, recordCount: number): WatchPart['mode'] {
     if (cursor.scan !== undefined) return 'starting';
-    const isBusy = recordCount >= (this.part.mode === 'alone' ? 1 : WATCH_PAGE_SIZE);
+    // A full page makes a part poll alone. It then keeps doing so until a poll finds no changes.
+    const isBusy = this.part.mode === 'alone' ? recordCount > 0 : recordCount >= WATCH_PAGE_SIZE;
     return isBusy || !hasWatchGroups(feeder) ? 'alone' : 'grouped';
   }
 
@@ -193,8 +206,8 @@ class WatchPage extends PageAttempts<WatchStep> {
     // candidate fewer.
     const isProgress = code === 'STALE' && !this.#search.wasRefusedBy(node);
     if (isProgress) getWatchRegistry(connection).retries.recordSuccess();
-    // 'forgotten' tells the watch to reset.
-    if (this.#search.recordFailure(node, code)) return this.done({ kind: 'forgotten' });
+    const mustReset = this.#search.recordFailure(node, code);
+    if (mustReset) return this.done({ kind: 'forgotten' });
     const wasFirstTry = this.#isFirstTry;
     this.#hasFailed = true;
     if (wasFirstTry || isProgress) this.retry(connection.nowMs());
@@ -204,6 +217,10 @@ class WatchPage extends PageAttempts<WatchStep> {
   #buildRequest(): NodeWatch {
     const { gte, lt, level, keysOnly, timeoutMs } = this.plan;
     const { cursor, mode } = this.part;
+    // A scan or a retry may take longer than a routine poll, so it may use the watch's own timeout.
+    const isRoutinePoll = this.#isFirstTry && cursor.scan === undefined;
+    const waitsForChanges = mode === 'alone' && this.#search === undefined;
+    const isFirstPage = cursor.positions.size === 0;
     return {
       kind: 'watch',
       gte,
@@ -211,14 +228,11 @@ class WatchPage extends PageAttempts<WatchStep> {
       level,
       keysOnly,
       token: encodeResumeToken(this.plan, cursor),
-      timeoutMs:
-        this.#isFirstTry && cursor.scan === undefined
-          ? POLL_TIMEOUT_MS
-          : Math.max(timeoutMs, POLL_TIMEOUT_MS),
+      timeoutMs: isRoutinePoll ? POLL_TIMEOUT_MS : Math.max(timeoutMs, POLL_TIMEOUT_MS),
       fromNow: this.fromNow,
-      waitMs: mode === 'alone' && this.#search === undefined ? POLL_WAIT_MS : 0,
+      waitMs: waitsForChanges ? POLL_WAIT_MS : 0,
       partitions: cursor.partitions,
-      limit: cursor.positions.size === 0 ? FIRST_PAGE_SIZE : WATCH_PAGE_SIZE,
+      limit: isFirstPage ? FIRST_PAGE_SIZE : WATCH_PAGE_SIZE,
       reverse: false,
       zone: '',
       traceparent: NO_BYTES,
@@ -228,7 +242,7 @@ class WatchPage extends PageAttempts<WatchStep> {
 
 /** Chooses a feeder for a part, and decides when no node can resume it. */
 class FeederSearch {
-  /** Ranks the nodes that have failed. The most recent failure has the highest number. */
+  /** By node id: the sequence number of the node's latest failure, starting at 1. */
   readonly #failures: Map<string, number>;
   /** The handshake message whose member list is used to choose nodes. */
   readonly welcome: Welcome;
@@ -289,10 +303,8 @@ class FeederSearch {
   }
 
   /**
-   * Returns the best connected replica. It prefers, in this order: a node that has not failed or
-   * failed longest ago, one that is healthy and can resume the part, one that stores more of the
-   * partitions, and one that is not slow. Ties are broken at random: per connection if the node
-   * supports watch groups, and otherwise per watch.
+   * Returns the best connected replica. Among equals, it chooses at random. If the nodes support
+   * watch groups, all watches of a connection make the same choice, so that they can share a poll.
    */
   chooseFeeder(): NodeState | undefined {
     const nowMs = this.connection.nowMs();
@@ -300,19 +312,21 @@ class FeederSearch {
       .filter((node) => node.open && this.#replicas.has(node.name))
       .map((node) => ({
         node,
-        failures: this.#failures.get(node.name) ?? 0,
+        // A node that has not failed comes first, and then the node that failed longest ago.
+        lastFailure: this.#failures.get(node.name) ?? 0,
+        // One point if the node is unhealthy, and one if it cannot resume the part.
         penalty:
           Number(node.isAvoided(nowMs) || node.quarantined) + Number(!this.#hasPosition(node.name)),
-        held: countPartitions(this.#partitionsOf(node)),
+        partitionCount: countPartitions(this.#partitionsOf(node)),
         tieBreaker: hasWatchGroups(node)
           ? getWatchRegistry(this.connection).getFeederState(node).rank
           : this.connection.randomHash(),
       }))
       .sort(
         (a, b) =>
-          a.failures - b.failures ||
+          a.lastFailure - b.lastFailure ||
           a.penalty - b.penalty ||
-          b.held - a.held ||
+          b.partitionCount - a.partitionCount ||
           Number(a.node.slow) - Number(b.node.slow) ||
           a.tieBreaker - b.tieBreaker,
       );
@@ -334,13 +348,10 @@ class FeederSearch {
     const replicas = [...this.#replicas.keys()];
     const hasBegun = this.part.cursor.positions.size > 0;
     if (code === 'STALE') {
-      // Reset once every node with a position has refused, or the time to wait for them has
-      // elapsed.
-      return (
-        hasBegun &&
-        (hasDelayElapsed ||
-          replicas.every((id) => this.#refusals.has(id) || !this.#hasPosition(id)))
-      );
+      // A watch that has not begun has nothing to reset.
+      if (!hasBegun) return false;
+      const canStillResume = (id: string) => !this.#refusals.has(id) && this.#hasPosition(id);
+      return hasDelayElapsed || !replicas.some(canStillResume);
     }
     // NOT_SUPPORTED is final if all replicas report it. After the delay, a watch that has not
     // started counts only the nodes that it has tried.

@@ -1,10 +1,18 @@
-// The client side of a watch group: the watches of one connection that have caught up on the same
-// replica (their feeder) and share one long poll. Each subscribes with a part, the subset of its
-// partitions that this feeder serves. The feeder remembers the group's key ranges, so a poll lists
-// only those that were added or removed.
+// Lets many watches of one connection share one long poll to a replica, their *feeder*. Together
+// they form a watch group. A watch subscribes with a *part*: those of its partitions that this
+// feeder serves.
 //
-// A position is an offset in the feeder's list of recently changed keys, and an epoch identifies
-// one uninterrupted period of that list. A cursor holds the positions from which a part can resume.
+// 1. A watch that has caught up on the feeder joins through `add`, which cuts the current poll
+//    short.
+// 2. `#run` sends the next poll. The feeder remembers the group's key ranges, so the poll lists
+//    only the ranges that were added or removed.
+// 3. The feeder responds with a page of changed records, or with an empty page when time is up.
+// 4. `#handlePage` gives each record to the subscriptions that cover its key, and notifies their
+//    watches. Step 2 follows.
+//
+// A *position* is an offset in the feeder's list of recently changed keys. An *epoch* identifies
+// one uninterrupted period of that list. A *cursor* holds the positions from which a part can
+// resume.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { Cancellation } from '../../core/cancellation.js';
@@ -61,7 +69,7 @@ const POLL_ALONE: GroupExit = { mode: 'alone' };
 /**
  * A part that leaves this way catches up with calls of its own, and may then join a group again.
  */
-const START_AGAIN: GroupExit = { mode: 'starting' };
+const CATCH_UP_ALONE: GroupExit = { mode: 'starting' };
 
 /**
  * Sends one poll after another, and distributes the returned records to the subscriptions. It
@@ -101,7 +109,10 @@ export class SharedPoll {
   /** When idle watches are next notified of progress. */
   #notifyAtMs: number;
 
-  /** All subscriptions have the cluster, level and `keysOnly` of `plan`. */
+  /**
+   * `plan` holds the options of one watch. All subscriptions share its cluster, level and
+   * `keysOnly`. `health` tracks for how long the feeder has lagged without sending a page.
+   */
   constructor(
     private readonly connection: Connection,
     private readonly feeder: NodeState,
@@ -141,7 +152,8 @@ export class SharedPoll {
 
   remove(subscription: Subscription): void {
     if (!this.#subscriptions.delete(subscription)) return;
-    if (!this.#toAdd.delete(subscription)) {
+    const wasUnsent = this.#toAdd.delete(subscription);
+    if (!wasUnsent) {
       this.#table.delete(subscription);
       this.#toRemove.push(subscription.id);
     }
@@ -205,13 +217,16 @@ export class SharedPoll {
   async #poll(update: GroupUpdate): Promise<PageResponse> {
     const { connection, feeder, health } = this;
     const giveUpAtMs = connection.nowMs() + POLL_TIMEOUT_MS;
-    // Asked while the feeder lags. Abandon the poll only if the feeder has also stopped sending
-    // pages, and another node could take over a subscription.
-    const mayLeave = (): boolean =>
-      health.recordLag() &&
-      [...this.#subscriptions].some(({ part }) => health.hasSuccessor(part.cursor));
+    // `runLongPoll` calls this while the feeder lags, and abandons the poll if it returns true.
+    const recordLagAndMayAbandon = (): boolean => {
+      const hasStoppedSendingPages = health.recordLag();
+      if (!hasStoppedSendingPages) return false;
+      // Abandoning helps only if another node could take over a subscription.
+      return [...this.#subscriptions].some(({ part }) => health.hasSuccessor(part.cursor));
+    };
     for (let retries = 0; ; retries++) {
-      // The first poll creates the group. Until then an interrupt would be lost.
+      // The first poll must not wait. It creates the group on the feeder, so an interrupt that
+      // arrived before it would be lost.
       const isFirst = update.sequence === 1;
       const mayWait = !isFirst && this.#toAdd.size === 0;
       // The feeder holds the poll until idle watches are next due to be notified.
@@ -221,7 +236,7 @@ export class SharedPoll {
         feeder,
         this.plan.gte,
         this.#ended,
-        mayLeave,
+        recordLagAndMayAbandon,
         (signal) =>
           connection.watchLinks
             .getLink(feeder)
@@ -258,6 +273,7 @@ export class SharedPoll {
       token,
     );
     const reachedPosition = cursor?.positions.get(this.#feederHash)?.position;
+    // A valid page has intact records, a cursor for this feeder, and one position per record.
     if (
       !('records' in page) ||
       !cursor ||
@@ -272,10 +288,11 @@ export class SharedPoll {
     this.progress = {
       sequence,
       positions: cursor.positions,
-      // Cap the timestamp, because one from a clock that is ahead would cover writes that have not
-      // happened yet.
+      // All acknowledged writes before this time have been delivered. Cap it at the local time: if
+      // the feeder's clock is ahead, it would cover writes that have not happened yet.
       resolvedMs: Math.min(resolvedMs, Math.floor(this.connection.wallMs())),
       replicas: this.#listReplicas(),
+      // A cache that the subscriptions fill.
       parts: new Map(),
     };
 
@@ -290,14 +307,16 @@ export class SharedPoll {
     for (const member of added) {
       // The feeder serves changes from before the group's position only in the poll that adds a
       // range. A range that needed more than that page must leave and catch up by itself.
-      if (this.#isCatchingUp && member.start.position < this.#position) member.leave(START_AGAIN);
+      if (this.#isCatchingUp && member.start.position < this.#position)
+        member.leave(CATCH_UP_ALONE);
+      // A new watch is still waiting for its first `resolvedMs`, so wake it even without records.
       else if (!member.hasResolved) member.notify('changed');
     }
   }
 
   /**
-   * Lists the replicas whose positions are kept. The feeder is always included, even if this
-   * connection's member list is out of date.
+   * Lists the replicas for which a part's cursor keeps a position. The feeder is always included,
+   * even if this connection's member list is out of date.
    */
   #listReplicas(): GroupProgress['replicas'] {
     const hash = this.#feederHash;
@@ -343,10 +362,11 @@ export class SharedPoll {
 
   /** Makes all subscriptions leave after a failed poll. */
   #dissolve(code: string): void {
-    // STALE means that the feeder is healthy and has only lost the group.
+    // STALE means that the feeder is healthy and has only lost the group. After any other error,
+    // each part counts one failure against the feeder, and chooses its feeder again.
     const exit: GroupExit =
       code === 'STALE'
-        ? START_AGAIN
+        ? CATCH_UP_ALONE
         : { mode: 'starting', feeder: undefined, failures: new Map([[this.feeder.name, 1]]) };
     // The ranges that this poll added may have made it fail, and would do so again in the next group.
     const failedSequence = this.progress.sequence + 1;

@@ -1,7 +1,12 @@
-// The membership of a watch in a watch group: the watches of one connection that share a long poll
-// on the same replica, their feeder. A watch subscribes once for each part, the subset of its
-// partitions that one feeder serves. A part's cursor holds its position in each replica's buffer of
-// recent changes, from which it can resume.
+// A watch's membership in a watch group. A group is the watches of one connection that share a long
+// poll on the same replica, their feeder. A watch subscribes once for each part, which is the
+// subset of its partitions that one feeder serves.
+//
+// 1. The group (shared-poll.ts) creates the subscription, and adds its key range to the next poll.
+// 2. After each poll, the group appends the matching changes to `records`, and calls `notify`.
+// 3. The watch calls `take`. It gets the records and the part's new cursor, from which it could
+//    resume. A cursor holds a position in each replica's buffer of recent changes.
+// 4. If the watch falls behind or a poll fails, the group calls `leave`.
 
 import { intersects } from '../../core/cluster/partition-set.js';
 import { toKeyString, type KeyStringRange } from '../../core/watch/range-table.js';
@@ -43,8 +48,8 @@ interface Group {
 }
 
 /**
- * Buffers a part's records until its consumer takes them. It reads the group's progress only at
- * that point, so a poll costs nothing for watches that it has no changes for.
+ * Buffers a part's records until the watch takes them. The group's progress is read only then, so a
+ * poll costs nothing for a watch that has no changes.
  */
 export class Subscription implements KeyStringRange {
   readonly gte: string;
@@ -56,7 +61,9 @@ export class Subscription implements KeyStringRange {
   addedInPoll = Infinity;
   /** The records that the consumer has not taken yet. They all come from one poll. */
   records: ScannedRecord[] = [];
+  /** The part's partitions, as a key of `GroupProgress.parts`. */
   readonly #partitionsName: string;
+  /** The part's state as of subscribing, the last `take`, or `leave`. */
   #part: WatchPart;
   #hasLeft = false;
 
@@ -65,7 +72,7 @@ export class Subscription implements KeyStringRange {
     readonly id: number,
     readonly plan: WatchPlan,
     part: WatchPart,
-    /** The position of the part on the feeder when it subscribed. */
+    /** The part's position on the feeder when it subscribed. Earlier changes are not delivered. */
     readonly start: BufferPosition,
     readonly notify: NotifyWatch,
   ) {
@@ -79,7 +86,7 @@ export class Subscription implements KeyStringRange {
     return this.#part.cursor.partitions;
   }
 
-  /** Whether the consumer has taken a resolved timestamp for this part. */
+  /** Whether the watch has received a `resolvedMs` for this part yet. */
   get hasResolved(): boolean {
     return this.#part.resolvedMs > 0;
   }
@@ -88,8 +95,9 @@ export class Subscription implements KeyStringRange {
   get part(): WatchPart {
     const { progress } = this.group;
     if (this.#hasLeft || progress.sequence < this.addedInPoll) return this.#part;
-    // Parts with the same partitions can use one object, built from the group's progress alone. A
-    // part needs its own only if it knows something that the shared one lacks.
+    // To save memory, parts with the same partitions share one object, built from the group's
+    // progress alone. A part needs its own object only if the shared one lacks a resolved time, or
+    // is behind the part on some replica.
     let shared = progress.parts.get(this.#partitionsName);
     if (shared === undefined) {
       shared = this.#mergeProgress(progress, new Map(), 0);
@@ -147,15 +155,14 @@ export class Subscription implements KeyStringRange {
     this.notify('changed');
   }
 
+  /** Leaves the group without waking the watch. */
   abort(): void {
     this.#hasLeft = true;
     this.group.remove(this);
   }
 }
 
-/**
- * Returns whether `next` is at least as far as `last` on every node that `last` has a position for.
- */
+/** Returns whether `next` has reached `last` on every node for which `last` has a position. */
 function supersedes(next: WatchCursor, last: WatchCursor): boolean {
   for (const [node, lastPosition] of last.positions) {
     const nextPosition = next.positions.get(node);
@@ -164,7 +171,9 @@ function supersedes(next: WatchCursor, last: WatchCursor): boolean {
   return true;
 }
 
-/** Overlapping watches receive the same record, and a consumer may modify the bytes that it gets. */
+/**
+ * Overlapping watches receive the same record, and a consumer may modify the bytes that it gets.
+ */
 function copyRecord({ key, record, fields }: ScannedRecord): ScannedRecord {
   const copy = Buffer.from(record);
   return { key: Buffer.from(key), record: copy, fields: fields && decodeRecord(copy) };

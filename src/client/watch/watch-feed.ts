@@ -1,7 +1,15 @@
-// Fetches the pages of one watch and merges them into one sequence. The watch's partitions are
-// divided into parts, and each part is served by one replica, its feeder. A part's cursor holds the
-// positions from which replicas can resume it. The watch's resume token is the encoded cursors of
-// all parts, joined with dots.
+// Fetches the pages of one watch and merges them into one sequence, for watch.ts. The watch's
+// partitions are divided into *parts*. Each part is served by one replica, its *feeder*.
+//
+// 1. `#requestPage` gives each part a *source* for its next page: its own call, or a subscription
+//    to a poll that several watches share (the part's mode is then 'grouped').
+// 2. A source that has a result calls `#markReady`.
+// 3. `next` passes that source to `#consume`, which returns the page and requests the next one.
+// 4. Instead of a page, the result may say that the part must be split, or that the watch must
+//    start over.
+//
+// A part's *cursor* holds the positions from which replicas can resume the part. The watch's resume
+// token is the encoded cursors of all parts, joined with dots.
 
 import { Cancellation } from '../../core/cancellation.js';
 import {
@@ -25,8 +33,8 @@ export interface FeedPage {
   readonly reset: boolean;
   readonly records: readonly ScannedRecord[];
   /**
-   * Return the resume token of the whole watch before and after this page. Tokens are encoded
-   * lazily.
+   * These return the resume token of the whole watch before and after this page. They are
+   * functions, so that a token is encoded only if it is used.
    */
   readonly tokenBefore: () => string;
   readonly tokenAfter: () => string;
@@ -65,6 +73,7 @@ export class WatchFeed {
   #onReady: (() => void) | undefined;
   /** The current state of each part, by the source of its next page. */
   readonly #parts = new Map<Source, WatchPart>();
+  /** Whether the watch skips the existing keys, and delivers only later changes. */
   #fromNow: boolean;
   /**
    * A `reset` is delayed until the first page arrives, so that no cache is emptied while the
@@ -79,13 +88,15 @@ export class WatchFeed {
    */
   constructor(
     private readonly connection: Connection,
+    /** What to watch: the key range, its partitions and the cluster. */
     private plan: WatchPlan,
     from: string,
   ) {
     this.#fromNow = from === 'now';
     const parts = from === 'now' || from === 'everything' ? undefined : this.#parseToken(from);
-    // A token without positions may come from the middle of the first page. A new scan would not
-    // report keys deleted since then, so start over with a reset.
+    // A token without positions may have been saved in the middle of the first page. The consumer
+    // may then hold keys that have since been deleted, which a new scan would not report. Such a
+    // token therefore starts over with a reset.
     if (parts?.every(({ cursor }) => cursor.positions.size > 0) === true) {
       for (const part of parts) this.#requestPage(part);
     } else this.#startFromScratch();
@@ -144,12 +155,12 @@ export class WatchFeed {
     if (part === undefined) return undefined;
     const step = source.take();
     if (step.kind === 'page') {
-      // Cap the timestamp, because one from a clock that is ahead would cover writes that have not
-      // happened yet.
+      // Cap the resolved time at the local clock. A node whose clock is ahead would otherwise vouch
+      // for writes that have not happened yet.
       const atMs = Math.min(step.next.resolvedMs, Math.floor(this.connection.wallMs()));
       const next = atMs === step.next.resolvedMs ? step.next : { ...step.next, resolvedMs: atMs };
-      // A part that stays in the shared poll ('grouped') keeps its subscription. Any other part
-      // needs a new source.
+      // A part that stays in the shared poll keeps its subscription. Any other part needs a new
+      // source.
       if (part.mode === 'grouped' && next.mode === 'grouped') this.#parts.set(source, next);
       else {
         this.#parts.delete(source);
@@ -164,8 +175,7 @@ export class WatchFeed {
       for (const other of this.#parts.values()) resolvedMs = Math.min(resolvedMs, other.resolvedMs);
       return { reset, records: step.records, tokenBefore, tokenAfter: this.#token, resolvedMs };
     }
-    // 'split' means that the chosen feeder stores only some of the part's partitions. The only
-    // other result is that no replica can resume the part, so the watch starts over.
+    // The chosen feeder stores only `step.partitions`. Those become one part, and the rest another.
     if (step.kind === 'split') {
       const { partitions, feeder, failures } = step;
       this.#parts.delete(source);
@@ -174,7 +184,10 @@ export class WatchFeed {
         ...this.#narrowPart(part, difference(part.cursor.partitions, partitions)),
         failures,
       });
-    } else this.#reset();
+    } else {
+      // No replica can resume the part, so the watch starts over.
+      this.#reset();
+    }
     return undefined;
   }
 
@@ -205,13 +218,18 @@ export class WatchFeed {
     const source: Source | undefined = getWatchRegistry(this.connection)
       .getFeederState(feeder)
       .subscribe(this.plan, part, (reason) => {
-        // Every page collects the progress of all parts, so only the first part needs to wake the
-        // watch for mere progress.
-        if (reason === 'changed' || source === this.#parts.keys().next().value)
-          this.#markReady(source as Source);
+        // `reason` is 'changed' if there are changes to deliver. Otherwise the poll has only
+        // advanced. One wakeup is enough for that, because `#collectProgress` advances all parts.
+        // So only the first part reports it.
+        if (reason === 'changed' || this.#isFirstPart(source)) this.#markReady(source as Source);
       });
+    // There is no subscription if the part has no position on this feeder.
     if (source === undefined) this.#startOwnCall({ ...part, mode: 'starting' });
     else this.#parts.set(source, part);
+  }
+
+  #isFirstPart(source: Source | undefined): boolean {
+    return source === this.#parts.keys().next().value;
   }
 
   #startOwnCall(part: WatchPart): void {

@@ -24,9 +24,13 @@ import { checkOptions, KNOWN_OPTIONS } from '../requests/known-options.js';
 type Plan = Omit<WatchPlan, 'clusterId'>;
 
 /**
- * The async iterator that `kv.watch` returns. It gets pages of records from a `WatchFeed`, and
- * converts them to events with a `ChangeDecoder`. It validates its options and starts at the first
- * call to `next`.
+ * The async iterator that `kv.watch` returns. Nothing happens until the first call to `next`:
+ *
+ * 1. `#start` validates the options.
+ * 2. `#waitForHandshake` waits until the connection has reached a node.
+ * 3. `#fetch` gets a page of records from a `WatchFeed`, and a `ChangeDecoder` converts it to
+ *    events.
+ * 4. `next` returns those events one by one, and then fetches again.
  *
  * It is not a generator, because a generator's `return` waits for a pending `next`.
  */
@@ -36,6 +40,7 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   #feed: WatchFeed | undefined;
   /** Cancels the wait for the connection's first handshake. */
   readonly #ending = new AbortController();
+  /** The signals that end the watch: the connection's, and the caller's if there is one. */
   #signals: readonly AbortSignal[] = [];
   #page: readonly WatchChange<V>[] = [];
   #nextIndex = 0;
@@ -66,7 +71,9 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
         this.#feed ??= this.#createFeed(this.#plan);
         if (this.#nextIndex < this.#page.length)
           return { done: false, value: this.#page[this.#nextIndex++] as WatchChange<V> };
-        await (this.#fetching ??= this.#fetch(this.#feed));
+        // Concurrent calls of `next` share one fetch.
+        this.#fetching ??= this.#fetch(this.#feed);
+        await this.#fetching;
       }
     } catch (error) {
       await this.return();
@@ -82,7 +89,8 @@ export class Watch<V> implements AsyncIterableIterator<WatchChange<V>> {
   }
 
   /**
-   * Releases all resources. Also called when the caller's signal fires or the connection closes.
+   * Releases all resources. `linkToSignal` calls this when one of `#signals` fires. Unlike
+   * `return`, it leaves `#isDone` false, so that `next` throws the reason.
    */
   abort(): void {
     this.#page = [];

@@ -15,20 +15,25 @@ import type { CoordinatorContext } from '../context.js';
 import type { Backoff } from '../../core/load/backoff.js';
 import { ROUND_BACKOFF, SILENCE_FACTOR } from '../../core/load/tuning.js';
 
-/** The version that the next ballot of a request must exceed. It never decreases. */
+/**
+ * The version that the next ballot of a request must exceed. It starts at the request's id, which
+ * is a version too, or at `preemptedBy` if that is higher. It never decreases.
+ */
 export class BallotBound {
   version: Version;
 
   constructor(
     requestId: Version,
     /**
-     * The highest version that has preempted the request, encoded. Empty if none has. Prepares cite
-     * it, so that replicas allow a ballot just above it even if a faulty clock put it in the
-     * future.
+     * The highest version that has preempted the request, encoded. Empty if none has. Replicas
+     * normally reject a ballot that is far ahead of their clocks, but a faulty clock may have put
+     * this version there. Each prepare therefore includes it, and replicas allow a ballot just
+     * above it.
      */
     public preemptedBy: Uint8Array,
   ) {
-    // The "horizon" helpers work on any encoded version, and treat no bytes as the lowest one.
+    // `horizonVersion` decodes any version, and `compareHorizons` compares any two. Both treat
+    // empty bytes as the lowest version.
     this.version = higherVersion(requestId, horizonVersion(preemptedBy));
   }
 
@@ -65,16 +70,18 @@ export function chooseBallot(
 }
 
 /**
- * Chooses the backoff for a preempted request. It starts at about the duration of a round, and then
- * grows. If the request competes with transactions, it is capped at a few round trips, because new
- * transactions keep arriving from all nodes and would starve a request whose pauses keep growing.
+ * Chooses the backoff for a preempted request. The pause starts at about the duration of a Paxos
+ * round (two round trips), and then grows.
+ *
+ * New transactions keep arriving from all nodes, and would starve a request whose pauses keep
+ * growing. If the request competes with transactions, its pause is therefore capped at a few
+ * rounds.
  */
 export function chooseBackoff(competesWithTransactions: boolean, roundTripMs: number): Backoff {
   const baseMs = Math.max(ROUND_BACKOFF.baseMs, 2 * roundTripMs);
-  const maxMs = Math.min(
-    competesWithTransactions ? SILENCE_FACTOR * baseMs : Infinity,
-    ROUND_BACKOFF.maxMs,
-  );
+  const transactionCapMs = competesWithTransactions ? SILENCE_FACTOR * baseMs : Infinity;
+  const maxMs = Math.min(transactionCapMs, ROUND_BACKOFF.maxMs);
+  // Even on a slow network, the pause must be able to double once.
   return { baseMs, maxMs: Math.max(maxMs, 2 * baseMs) };
 }
 

@@ -2,12 +2,16 @@ import { invariant } from '../../core/invariant.js';
 import { compareVersions, type Version } from '../../core/records/version.js';
 
 /**
- * Assigns versions to the requests that are batched into one CASPaxos round. A round stores a
- * single record, whose version is the ballot, but each write must return a version of its own. The
- * coordinator therefore takes one stamp (a version from its clock) per write, just before the
- * ballot. The record stores the last version that was used as the version of its last change.
+ * Assigns versions to the requests on one key that are batched into one CASPaxos round.
  *
- * An example with the stamps 5 and 6, and the ballot 7, where `add` increments a counter:
+ * A round stores a single record, whose version is the ballot. But each write must return a version
+ * of its own. Just before it picks the ballot, the coordinator therefore takes one stamp (a version
+ * from its clock) per write. Besides the ballot, the record stores the version of the batch's last
+ * change.
+ *
+ * For each request, the round calls {@link peekNext} if it is a write, {@link markUsed} if it
+ * changes the value, and {@link markExposed} if its response shows a version. Here is an example
+ * with the stamps 5 and 6, and the ballot 7. `add` increments a counter, and takes no stamp.
  *
  *   request  its version  its response
  *   put      5            version 5
@@ -18,7 +22,7 @@ import { compareVersions, type Version } from '../../core/records/version.js';
  *   add                   nothing yet: it waits for the next round
  *
  * If the last addition had joined the round, two values would have version 7. A compare-and-set
- * that expects the version that the get returned would then silently overwrite that addition.
+ * that expects version 7 would then silently overwrite that addition.
  */
 export class BatchVersions {
   /** The unused stamps, in ascending order. */
@@ -32,9 +36,9 @@ export class BatchVersions {
   mayChange = true;
 
   /**
-   * Stamps from an earlier millisecond than the ballot are dropped. A snapshot's time could fall
-   * between such a stamp and the ballot, and no replica would have the record as of that time
-   * (replica/snapshots/known-changes.ts).
+   * Drops stamps from an earlier millisecond than the ballot. Suppose that a write got a stamp at
+   * 10 ms, and the ballot is at 12 ms. A snapshot at 11 ms must contain that write, but replicas
+   * store only the record at 12 ms (replica/snapshots/known-changes.ts).
    */
   constructor(stamps: readonly Version[], ballot: Version) {
     this.#unusedStamps = stamps
@@ -43,8 +47,8 @@ export class BatchVersions {
   }
 
   /**
-   * Returns the next unused stamp if it exceeds `lowerBound`. Otherwise returns undefined, and the
-   * write uses the ballot.
+   * Returns the next unused stamp if it exceeds `lowerBound`, the version that the write must be
+   * newer than. Otherwise returns undefined, and the write uses the ballot.
    */
   peekNext(lowerBound: Version): Version | undefined {
     const version = this.#unusedStamps[0];

@@ -1,13 +1,15 @@
-// The coordinator's side of guarded accepts, which save a Paxos round trip
-// (core/paxos/accept-guard.ts).
+// The coordinator's side of guarded accepts, which save a Paxos round trip by sending the accept
+// while one vote of a majority is still missing. The round (round.ts) drives these steps, shown
+// here for the coordinator n1 and the replicas n1, n2 and n3:
 //
-// The coordinator first collects one vote less than a majority from its "near" replicas: its own,
-// and others in its zone. It then sends the accept to the remaining replicas with a "guard", a
-// condition under which the receiver casts the missing vote itself. The guard "holds" if the
-// receiver does so and stores the record.
-//
-// With replicas A (local), B and C: A promises the ballot. B and C get guarded accepts. B's guard
-// holds, so A and B form a majority of promises, and A is now sent an ordinary accept.
+// 1. `chooseNearReplicas` picks one replica less than a majority, all in the coordinator's zone.
+//    Here that is only n1. The round collects the votes (usually promises) of these "near"
+//    replicas.
+// 2. `start` sends the record to n2 and n3 with a "guard", which says what the near replicas voted
+//    for.
+// 3. If n2 can cast the same vote, it does so and stores the record: its guard "holds". The votes
+//    of n1 and n2 now form a majority. The receiver's check is in core/paxos/accept-guard.ts.
+// 4. `onApplied` gets n2's response, and `#sendOrSkipWithheld` sends n1 an ordinary accept.
 //
 // A "slot" is an index into the key's replica list, and `Slots` is a bit set of them.
 
@@ -23,11 +25,8 @@ import type { TrailingAccept } from '../trailing-accepts.js';
 
 /**
  * Chooses the near replicas for a guarded accept. Returns no slots if a guard would not save time.
- *
- * A guard trades a round trip for a disk sync, because the near replicas store the record last.
- * That is worthwhile if the round trip would leave the zone. Within one zone, it is worthwhile if
- * the other replicas form a majority by themselves, so that the request does not wait for that
- * sync.
+ * A guard saves a round trip, but adds a disk sync, because the near replicas store the record only
+ * after another replica has.
  */
 export function chooseNearReplicas(
   context: CoordinatorContext,
@@ -58,15 +57,18 @@ export function chooseNearReplicas(
       return NO_SLOTS;
     }
   }
+  // A round trip to another zone takes longer than the extra disk sync.
   const majorityNeedsOtherZone = healthyInZone < quorum;
+  // With three replicas in this zone, the other two form a majority by themselves. The request then
+  // does not wait for the extra sync.
   const othersInZoneAreMajority = quorum === 2 && healthyInZone === 3;
   return majorityNeedsOtherZone || othersInZoneAreMajority ? near : NO_SLOTS;
 }
 
 /**
- * Whether a replica can be sent a guarded accept. Its release must support them, and it must have
- * reported its count of disk commits (`seenCommit`) on this connection, because a guard includes
- * that count.
+ * Whether a replica can be sent a guarded accept. `knownBy` must list the feature for its release.
+ * The replica must also have reported its count of disk commits (`seenCommit`) on this connection.
+ * A guard includes that count, so that the replica can tell how old the guard is.
  */
 function supportsGuards({ knownBy }: CoordinatorContext, { nodeId, peer }: PeerState): boolean {
   return peer.seenCommit !== undefined && knownBy?.(nodeId)?.includes(GUARDED_ACCEPTS) === true;
@@ -92,7 +94,10 @@ export class GuardedAccepts {
   withheld: Slots = NO_SLOTS;
   /** The slots that have not yet responded to their guarded accept. */
   #awaitingGuardResult: Slots = NO_SLOTS;
-  /** The slots whose guard has failed. They still need the record, although they no longer count. */
+  /**
+   * The slots whose guard has failed. Their responses no longer count toward the quorum, but they
+   * still get the record once another guard has held.
+   */
   #guardFailed: Slots = NO_SLOTS;
   #hasGuardHeld = false;
 
@@ -103,9 +108,13 @@ export class GuardedAccepts {
   ) {}
 
   /**
-   * Sends the guarded accepts. The guard names what the near replicas voted on: `base` is the
-   * header of the record that the proposal builds on, or of the transaction decision stored under
-   * `decisionKey`. `horizon` is their tombstone GC horizon.
+   * Sends the guarded accepts, and withholds the accepts of the near replicas. The second argument
+   * says what the near replicas voted for:
+   *
+   * - If they promised the ballot, `base` is the header of the record that the proposal builds on.
+   *   `horizon` is the version up to which they may have dropped tombstones.
+   * - If they accepted a transaction's commit decision, `base` is the header of that decision, and
+   *   `decisionKey` is its key.
    */
   start(near: Slots, { decisionKey, base, horizon }: Omit<AcceptGuard, 'seenCommit'>): void {
     const { context, peers, round } = this;
@@ -123,6 +132,7 @@ export class GuardedAccepts {
     this.#proceed();
   }
 
+  /** Handles a replica's response to an accept, whether guarded or ordinary. */
   onApplied(call: AcceptCall, slot: number, response: ApplyResponse): void {
     const { round } = this;
     const peer = this.peers[slot] as PeerState;
@@ -143,29 +153,30 @@ export class GuardedAccepts {
 
   /** Sends the ordinary accepts if a guard has held, or skips them if all guards have failed. */
   #proceed(): void {
-    if (!this.#hasGuardHeld && this.#awaitingGuardResult !== NO_SLOTS) return;
+    const isUndecided = !this.#hasGuardHeld && this.#awaitingGuardResult !== NO_SLOTS;
+    if (isUndecided) return;
     const { withheld } = this;
     const slotsToSend = withheld | this.#guardFailed;
-    this.withheld = this.#guardFailed = NO_SLOTS;
+    this.withheld = NO_SLOTS;
+    this.#guardFailed = NO_SLOTS;
     if (!this.#hasGuardHeld) return this.round.skip(withheld);
     for (let slot = 0; slot < this.peers.length; slot++)
-      if (hasSlot(slotsToSend, slot)) this.#send(slot, undefined);
+      if (hasSlot(slotsToSend, slot)) this.#send(slot, /* guard */ undefined);
   }
 
   #send(slot: number, guard: AcceptGuard | undefined): void {
     const { round } = this;
     const peer = this.peers[slot] as PeerState;
     const nowMs = this.context.clock.monotonicMs();
+    // An ordinary accept is sent late, so the client may get its response first. Until this
+    // "trailing" accept completes, reads of the key on that replica wait for it.
     const trailing = guard === undefined ? peer.trailingAccepts.add(round.keyHash) : undefined;
     peer.recordCallSent(peer.writes, nowMs, round.key.length + round.record.length);
     peer.peer.apply(new AcceptCall(this, round, guard, trailing, nowMs), slot);
   }
 }
 
-/**
- * The accept call to one replica. It has either a guard, or a `trailing` entry, which makes reads
- * of the key on that replica wait for it.
- */
+/** The accept call to one replica. A guarded accept has `guard`, and an ordinary one `trailing`. */
 class AcceptCall implements ApplyCall {
   readonly source = 'accept';
   readonly horizon = NO_HORIZON;

@@ -10,8 +10,12 @@ import type { StepOptions } from './linear-task.js';
 
 /**
  * Tracks the intents that block one Paxos request. An intent is a transaction's provisional write,
- * which locks a key until the transaction commits or aborts. This class knows how long the request
- * has waited, and the outcomes of the transactions that it has waited for.
+ * which locks a key until the transaction commits or aborts. The request uses this class as
+ * follows:
+ *
+ * 1. It finds an intent, with {@link findRecentIntent} or in the responses to its prepare.
+ * 2. It calls {@link beginWait}, and waits until the intent's transaction commits or aborts.
+ * 3. It calls {@link recordOutcome}, and tries again. That intent no longer blocks it.
  */
 export class IntentConflicts {
   /**
@@ -29,7 +33,8 @@ export class IntentConflicts {
   }
 
   /**
-   * Whether the request is a transaction step with known outcomes, or has waited for a transaction.
+   * Whether the request knows the outcome of any transaction, and so is likely to meet more. Its
+   * backoff is then capped, so that new transactions cannot starve it.
    */
   get competesWithTransactions(): boolean {
     return this.resolved !== undefined;
@@ -53,16 +58,20 @@ export class IntentConflicts {
   }
 
   /**
-   * Records that the request is blocked, and decides how it waits. It normally releases the key's
-   * latch (a node-local lock), which the blocking transaction may need. A stream of transactions
-   * could then starve a request that is not a transaction, so such a request keeps the latch once
-   * it has waited for INTENT_WAIT_MS.
+   * Records that the request is blocked, and decides how it waits. `waiter` determines when the
+   * request may abort the blocking transaction.
+   *
+   * A waiting request normally releases the key's latch (a node-local lock), because the blocking
+   * transaction may need the latch. But a stream of transactions could then starve a plain request.
+   * A request that places no intent therefore keeps the latch once it has waited for
+   * INTENT_WAIT_MS.
    */
   beginWait(nowMs: number, roundTripMs: number): { waiter: IntentWaiter; keepsLatch: boolean } {
-    const blockedAtMs = (this.#blockedAtMs ??= nowMs);
+    this.#blockedAtMs ??= nowMs;
+    const blockedAtMs = this.#blockedAtMs;
     const ownIntent = this.#ownIntent;
     return {
-      // A transaction needs two round trips from its prepare to its decision.
+      // `commitMs` estimates how long the blocking transaction takes to commit: two round trips.
       waiter: { blockedAtMs, ownIntent, commitMs: 2 * roundTripMs },
       keepsLatch: ownIntent === undefined && nowMs >= blockedAtMs + INTENT_WAIT_MS,
     };

@@ -4,11 +4,9 @@ import type { Clock } from '../../io/ports/clock.js';
 
 /** A request that waits for the latch of its key. */
 export interface LatchWaiter extends Waiter {
-  /**
-   * `keyHash` selects the hash chain, and `keyName`, the key as a string, identifies the key within
-   * it.
-   */
+  /** The hash of the key, for the table of latches. */
   readonly keyHash: number;
+  /** The key as a string. */
   readonly keyName: string;
   /** Called when the request gets the latch, which it holds until it releases it. */
   onAcquired(): void;
@@ -50,16 +48,18 @@ export class KeyLatches<T extends LatchWaiter> {
     const queue = this.#findQueue(request);
     if (queue === undefined) return;
     const { holder, waiting } = queue;
-    // `delete` removes a queued request, and returns whether it was in the queue.
-    if (waiting !== undefined && (request === holder || waiting.delete(request))) {
-      // The queue detects overload by comparing arrivals with requests that end before their
-      // deadline. If it is overloaded, `shedOverdue` rejects the requests that have waited too
-      // long.
+    const isHolder = request === holder;
+    const wasQueued = !isHolder && waiting?.delete(request) === true;
+    if (waiting !== undefined && (isHolder || wasQueued)) {
+      // The queue detects overload by comparing its arrivals with the requests that end before
+      // their deadline. So it must be told about each request that ends.
       const nowMs = this.clock.monotonicMs();
-      waiting.countEnd(nowMs < request.deadlineMs, nowMs);
-      if (request === holder) waiting.shedOverdue(nowMs);
+      const endedInTime = nowMs < request.deadlineMs;
+      waiting.countEnd(endedInTime, nowMs);
+      // Under overload, reject the requests that have waited too long before choosing the next one.
+      if (isHolder) waiting.shedOverdue(nowMs);
     }
-    if (request !== holder) return;
+    if (!isHolder) return;
     const next = queue.waiting?.first;
     if (next === undefined) return this.#queues.delete(queue);
     queue.waiting?.delete(next);
@@ -74,9 +74,10 @@ export class KeyLatches<T extends LatchWaiter> {
   /** Returns up to `maxCount` requests that are queued behind `request`, which holds the latch. */
   listWaiters(request: T, maxCount: number): readonly T[] {
     const waiters: T[] = [];
-    for (const other of this.#findQueue(request)?.waiting?.values() ?? [])
-      // `push` returns the new length.
-      if (waiters.push(other) === maxCount) break;
+    for (const other of this.#findQueue(request)?.waiting?.values() ?? []) {
+      waiters.push(other);
+      if (waiters.length === maxCount) break;
+    }
     return waiters;
   }
 

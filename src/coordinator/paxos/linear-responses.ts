@@ -1,6 +1,6 @@
 // Converts the result of a successful CASPaxos round into the response for the client.
 
-import { RESULT_CODES } from '../../core/paxos/dedup-table.js';
+import { RESULT_CODES, UNKNOWN_RESULT } from '../../core/paxos/dedup-table.js';
 import type { LinearChange, LinearResult } from '../../core/paxos/linear-decision.js';
 import { headerOf, isTombstone, VERSION_OFFSET } from '../../core/records/record.js';
 import {
@@ -22,9 +22,11 @@ const NEVER_APPLIED_MESSAGE =
   'the write has not taken effect and never will: a query for its outcome arrived first';
 
 /**
- * Builds the response to request `id`, once a majority has accepted `record`. The result's `code`
- * says what became of the request: it was `applied`, it `lost` (to a failed condition or a newer
- * change), or it was ruled out and will `never` apply.
+ * Builds the response to request `id`, once a majority has accepted `record`.
+ *
+ * `code` says what became of the request: it was `applied`, it `lost` (to a failed condition or a
+ * newer change), or it was ruled out and will `never` apply. `version` is that of the change that
+ * took effect or was found. It is undefined if the key was never written.
  */
 export function buildChosenResponse(
   kind: LinearChange['kind'],
@@ -35,24 +37,26 @@ export function buildChosenResponse(
   switch (kind) {
     case 'read':
       return version === undefined ? SUCCESS_RESPONSE : { ...SUCCESS_RESPONSE, record };
-    // A write below LINEARIZABLE that had to fall back to a round. If a newer change superseded it,
-    // the response carries that change's header (its version and flags) as `shadow`.
+    // A write at a level below LINEARIZABLE that had to fall back to a Paxos round.
     case 'plain':
       if (code === RESULT_CODES.never)
         return buildFailureResponse('REFUSED', 'none', NEVER_APPLIED_MESSAGE);
       if (code !== RESULT_CODES.applied) {
+        // A newer change superseded the write. `shadow` reports that change's version and flags.
         return { ...SUCCESS_RESPONSE, shadow: buildShadowHeader(record, version as Version) };
       }
-      // Such a write's id is also its version. Return a version only if the round assigned another.
+      // A plain write normally has its id as its version. Report the version only if it differs.
       return compareVersions(version as Version, id) === 0
         ? SUCCESS_RESPONSE
         : { ...SUCCESS_RESPONSE, version: encodeVersion(version as Version) };
+    // A LINEARIZABLE write, a counter addition, or a query for an earlier request's outcome.
     case 'write':
     case 'add':
     case 'outcome':
-      // Code 0 means that the key's deduplication table, which lists the results of its recent
-      // requests, no longer has this request.
-      if (code === 0) return buildFailureResponse('REFUSED', 'none', FORGOTTEN_MESSAGE);
+      // The key's deduplication table, which lists the results of its recent requests, no longer
+      // has this request.
+      if (code === UNKNOWN_RESULT)
+        return buildFailureResponse('REFUSED', 'none', FORGOTTEN_MESSAGE);
       return {
         ...SUCCESS_RESPONSE,
         // A failed compare-and-set returns the record that it found.

@@ -14,8 +14,12 @@ import type { LinearTask, StepOptions } from './linear-task.js';
 import type { Operation } from '../request.js';
 
 /**
- * The coordinator's entry point for requests that need CASPaxos rounds. Each method describes its
- * request as a task, and starts a {@link LinearOperation}, which responds to the caller.
+ * The coordinator's entry point for requests that need CASPaxos rounds. Each method starts a
+ * {@link LinearOperation}, which runs the rounds and responds to the caller. A `target` is the
+ * request together with its key's replicas.
+ *
+ * A request that was first tried without Paxos falls back to `read` or `write`. That happens, for
+ * example, if replicas refuse a write because they have promised a ballot.
  */
 export class LinearRounds implements PaxosFallback {
   readonly #shared: SharedRoundState;
@@ -31,9 +35,10 @@ export class LinearRounds implements PaxosFallback {
   }
 
   /**
-   * Starts a round that returns the key's record. Without `step`, it is a read. With `step`, the
-   * round also writes: it performs that step of a transaction, such as locking the key, and returns
-   * the resulting record.
+   * Starts a round that returns the key's record.
+   *
+   * Transactions use this method to write, too. Given a `step`, such as locking the key, the round
+   * applies the step and returns the new record. `scope` is the transaction's deadline and trace.
    */
   read(target: RequestTarget, step?: StepOptions, scope?: RequestScope): void {
     const ballotMustExceed = step && encodeVersion(step.ballotMustExceed);
@@ -43,17 +48,22 @@ export class LinearRounds implements PaxosFallback {
   }
 
   /**
-   * Continues a write below LINEARIZABLE that could not complete without Paxos. `outcome` says
-   * whether that attempt may have taken effect, and `ballotMustExceed` is an encoded version from a
-   * faulty clock that it found on a replica.
+   * Finishes a write at a level such as QUORUM, after its attempt without Paxos could not complete.
+   *
+   * `outcome` says whether that attempt may have taken effect. The attempt may have found a record
+   * that a faulty clock dated in the future. `ballotMustExceed` is then that record's encoded
+   * version.
    */
   write(target: RequestTarget, outcome: Outcome, ballotMustExceed?: Uint8Array): void {
     const { record } = target.operation;
+    // A 'plain' write has no condition. The record's version serves as its request id.
     const change = { kind: 'plain', next: decodeNextValue(record) } as const;
     this.#start({ target, id: versionOf(record), change, outcome, ballotMustExceed });
   }
 
-  /** Starts a LINEARIZABLE put, delete, compare-and-set or counter increment. */
+  /**
+   * Starts a LINEARIZABLE put, delete, compare-and-set or counter increment. Retries reuse `id`.
+   */
   put(target: RequestTarget, id: Version): void {
     this.#start({ target, id, change: decodeChange(target.operation) });
   }
@@ -69,7 +79,7 @@ export class LinearRounds implements PaxosFallback {
 }
 
 function decodeChange({ record, options }: Operation): LinearChange {
-  // `add` and `addWithTtl` are counter increments. At most one is set, and 0 means unset.
+  // `add` and `addWithTtl` are the amounts of counter increments. At most one is not 0.
   const { add, addWithTtl, expect: expected } = options;
   if (add !== 0) return { kind: 'add', delta: add };
   if (addWithTtl !== 0) return { kind: 'add', delta: addWithTtl, ttlMs: ttlOf(record) };

@@ -14,8 +14,8 @@ import type { RequestTarget } from '../validation.js';
  */
 export interface LinearTask {
   /**
-   * The operation and its replicas. A request below LINEARIZABLE must meet its own consistency
-   * level as well as reach a majority.
+   * The operation and its replicas. Some requests at other consistency levels also need a round.
+   * They must meet their own level as well as reach a majority.
    */
   readonly target: RequestTarget;
   /** The request id, by which retries are deduplicated. Reads use the zero version. */
@@ -34,47 +34,54 @@ export interface LinearTask {
 }
 
 /**
- * Turns a read task into one step of a transaction. A transaction first locks each key with an
- * intent (a provisional write), then writes its decision (commit or abort) to a record of its own,
- * and finally resolves each intent into its final value. Each of these steps is a Paxos write to
- * one key.
+ * Describes one step of a transaction. Each step is a Paxos write to one key. The task's `change`
+ * is then a plain read, and `step` says what to write instead. A transaction does this:
+ *
+ * 1. It locks each key with an *intent*, a provisional write.
+ * 2. It writes its *decision*, commit or abort, to a separate record.
+ * 3. It *resolves* each intent, replacing it with the key's final value.
  */
 export interface StepOptions {
   /** What the round does to the key. */
   readonly step: TransactionStep;
   /** The version that all ballots must exceed. */
   readonly ballotMustExceed: Version;
-  /** The known outcomes of transaction attempts, with which the round may resolve their intents. */
+  /** The transactions known to have committed or aborted. The round may resolve their intents. */
   readonly resolved?: ResolvedAttempts | undefined;
   /**
-   * The first round uses this ballot and skips its prepare. That is safe only if no lower ballot
-   * can have chosen a different value.
+   * If set, the first round uses this ballot and skips its prepare phase. That is safe only if no
+   * lower ballot can have chosen a different value. For example, no ballot for a decision is lower
+   * than the transaction's id.
    */
   readonly firstBallot?: Version | undefined;
-  /** The chosen record on which `firstBallot` builds. Default: none. */
+  /**
+   * With `firstBallot`: the key's current record, which a prepare phase would have fetched. It must
+   * already be chosen. Default: the key has no record.
+   */
   readonly base?: Uint8Array | undefined;
   /**
-   * For a step that writes the decision at `firstBallot`: called when the decision lacks one accept
-   * of a majority (see {@link AlmostChosen}).
+   * For a step that writes the decision at `firstBallot`: called when the decision is one accept
+   * short of a majority. The transaction can then start to resolve its intents early.
    */
   readonly onAlmostChosen?: ((decision: AlmostChosen) => void) | undefined;
   /**
-   * For a step that resolves an intent at `firstBallot`: the decision, which may not be chosen yet.
-   * A replica then stores the value only if it has accepted that decision, and the step fails
-   * instead of trying another ballot.
+   * For a step that resolves an intent early, at `firstBallot`: the decision that `onAlmostChosen`
+   * reported. A replica stores the value only if it has accepted that decision too, which completes
+   * the majority. If this ballot fails, the step fails without trying another.
    */
   readonly almostChosen?: AlmostChosen | undefined;
 }
 
 /**
- * A transaction's decision that lacks one accept of a majority, so that any further replica makes
- * it final by accepting it (core/paxos/accept-guard.ts).
+ * A transaction's decision that is one accept short of a majority. With three replicas, only n1 has
+ * accepted it. It becomes final as soon as n2 or n3 accepts it (core/paxos/accept-guard.ts).
  */
 export interface AlmostChosen {
   /** The key of the decision record. */
   readonly key: Uint8Array;
   /** The header of that record, by which a replica checks that it has accepted the same one. */
   readonly header: Uint8Array;
+  /** The replicas of the decision record. */
   readonly route: Route;
   /**
    * The replicas that have accepted it: this node and others in its zone, one less than a majority.

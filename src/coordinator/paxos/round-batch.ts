@@ -20,18 +20,25 @@ export interface BatchMember extends LatchWaiter {
   /** Holds the version that the request's ballot, and any version that it writes, must exceed. */
   readonly ballotBound: BallotBound;
   /**
-   * Joins the round and returns the request's proposal, or undefined if it cannot join. If
-   * `mayChange` is false, it may join only if it leaves the value as it is.
+   * Applies the request to the record in `prepared`. Returns the resulting proposal, or undefined
+   * if the request must wait for a later round. If `mayChange` is false, a request that would
+   * change the value must wait.
    */
   tryJoin(round: Round, prepared: PreparedState, mayChange: boolean): Proposal | undefined;
 }
 
 /**
  * Batches requests for the same key into one CASPaxos round, because a round costs each replica one
- * disk sync however many requests it decides. The batch consists of the request that holds the
- * key's node-local latch (the leader) and those queued behind it (the followers). Each request is
- * applied to the result of the previous one, and each write gets its own version
- * ({@link BatchVersions}).
+ * disk sync however many requests it decides.
+ *
+ * On each node, the requests for a key queue for a lock, the key's *latch*. The request that holds
+ * the latch is the *leader*, and the requests that join its round are *followers*. The leader (a
+ * `LinearOperation`) drives the round:
+ *
+ * 1. `takeStamps` reserves a version for each queued write, and one for the ballot.
+ * 2. The leader runs the prepare phase, which finds the key's current record.
+ * 3. `combine` applies each request to the result of the previous request.
+ * 4. The leader proposes the final record in the accept phase.
  */
 export class RoundBatch<Member extends BatchMember> {
   /** The other requests that the leader's current round decides. */
@@ -46,7 +53,7 @@ export class RoundBatch<Member extends BatchMember> {
 
   /**
    * Takes a stamp (a new version from the node's clock) for each queued write, and one for the
-   * leader. Returns the last, which becomes the ballot.
+   * leader. Returns the last stamp, from which the leader chooses its ballot.
    */
   takeStamps(context: CoordinatorContext): Promise<Version> {
     const writes = this.#listQueued().filter(({ task }) => task.change.kind === 'write');
@@ -66,11 +73,13 @@ export class RoundBatch<Member extends BatchMember> {
     const { leader } = this;
     const { ballot } = prepared;
     // A request that cannot share its round needs no separate version: it writes at the ballot.
-    if (!canBatch(leader.task)) return leader.tryJoin(round, prepared, true)?.record;
+    if (!canBatch(leader.task))
+      return leader.tryJoin(round, prepared, /* mayChange */ true)?.record;
     const stamps = this.#stamps.filter(
       (stamp) => compareVersions(stamp, leader.ballotBound.version) > 0,
     );
     this.#stamps = [];
+    // Hands out the stamps in order. When none is left, a change gets the ballot as its version.
     const versions = new BatchVersions(stamps, ballot);
     const followers: Member[] = [];
     let record: Uint8Array | undefined;
@@ -85,9 +94,10 @@ export class RoundBatch<Member extends BatchMember> {
       if (member !== leader) followers.push(member);
       record = proposal.record;
       if (proposal.isChange) versions.markUsed(writeAt);
-      // Every response except that of a counter increment shows its client a version. No later
-      // change in the batch may then reuse that version.
-      if (isWrite || !proposal.isChange) versions.markExposed();
+      // Once a client sees a version, no later change in the batch may reuse that version. Only the
+      // response to a successful counter increment has no version.
+      const responseShowsVersion = isWrite || !proposal.isChange;
+      if (responseShowsVersion) versions.markExposed();
     }
     this.followers = followers;
     return record;
@@ -108,7 +118,10 @@ function canBatch({ target, transaction }: LinearTask): boolean {
   return target.operation.options.level === 'LINEARIZABLE' && transaction === undefined;
 }
 
-/** Whether a request may use the leader's round: it needs the same replicas, and a ballot above its id. */
+/**
+ * Whether a request may use the leader's round. It must need the same replicas as the leader. Its
+ * request id, which is a version, must be below the ballot.
+ */
 function canFollow(task: LinearTask, leader: LinearTask, ballot: Version): boolean {
   return (
     canBatch(task) &&

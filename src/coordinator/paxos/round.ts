@@ -1,6 +1,14 @@
 // One CASPaxos round on one key: the prepare and accept phases of a single ballot.
-// `LinearOperation` creates a round for each attempt, and computes the record to propose. A "slot"
-// is an index into the key's replica list, and `Slots` is a bit set of them.
+// `LinearOperation` creates a round for each attempt, and drives it:
+//
+// 1. `prepare` asks the nearest majority for promises. They arrive at `onPrepared`.
+// 2. `#advancePreparePhase` reports `onPromised` once there are enough.
+// 3. The operation computes the new record, and `propose` sends it to all replicas. (An operation
+//    that may skip the prepare phase starts here.)
+// 4. The responses arrive at `onApplied`. `#advanceAcceptPhase` reports `onChosen` at a majority.
+//
+// Either phase may end in `onQuorumMissed` instead, for example if a higher ballot *preempts* this
+// one. A *slot* is an index into the key's replica list, and `Slots` is a bit set of them.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { NO_HORIZON } from '../../core/records/horizon.js';
@@ -59,10 +67,13 @@ export interface RoundEvents {
  * Responses that arrive after the request has left the round still count for peer health, and for
  * hinted handoff.
  *
- * A *guarded* round saves a round trip. It collects one vote less than a majority, from the *near*
- * replicas (this node and others in its zone). Its accepts then carry a *guard*, a condition under
- * which the receiver casts the missing vote (core/paxos/accept-guard.ts). {@link GuardedAccepts}
- * sends them.
+ * A *guarded* round saves a round trip. It collects one promise less than a majority, from the
+ * *near* replicas (this node and others in its zone). For example, with n1 as the coordinator:
+ *
+ * 1. Only n1 promises the ballot.
+ * 2. {@link GuardedAccepts} sends the accept to n2 and n3 with a *guard*: "store this only if you
+ *    can promise too, and your record would not have changed the proposal".
+ * 3. n1's own accept is *withheld* until a guard has held on n2 or n3.
  */
 export class Round implements PrepareCall, GuardedRound {
   /** Tells replicas that the record is a Paxos accept, and not a plain write or a repair. */
@@ -93,7 +104,8 @@ export class Round implements PrepareCall, GuardedRound {
   /** The responses in the current phase, by slot. */
   readonly responses: SlotResponse[];
   /**
-   * In 'left', no events are reported: the round is between its phases, or the request has left it.
+   * The phase whose result the request is waiting for. 'left' means none, so no events are
+   * reported: the round is between its phases, or the request has left it.
    */
   #phase: 'prepare' | 'accept' | 'left' = 'prepare';
   /** The slots that the prepare phase has tried. */
@@ -112,7 +124,10 @@ export class Round implements PrepareCall, GuardedRound {
   #prepareSentAtMs = 0;
   #acceptSentAtMs = 0;
   readonly #route: Route;
-  /** The count of known replica data losses when the round began. */
+  /**
+   * The number of replica data losses that this node knew of when the round began. A replica that
+   * loses data gets a new *incarnation* id, and its earlier votes no longer count.
+   */
   readonly #incarnationsVersion: number;
 
   constructor(
@@ -178,34 +193,41 @@ export class Round implements PrepareCall, GuardedRound {
   prepare(mayGuard: boolean): void {
     const { context } = this;
     this.#prepareSentAtMs = context.clock.monotonicMs();
+    // Each first attempt adds to the budget that limits how many hedged calls this node sends.
     context.hedging.budget.deposit();
     if (mayGuard) this.#near = chooseNearReplicas(context, this.#route, this.#prepareSentAtMs);
     // A guarded round needs one promise less than a majority.
-    const count = this.prepared.needed - Number(this.isGuarded);
+    const count = this.isGuarded ? this.prepared.needed - 1 : this.prepared.needed;
     for (let i = 0; i < count; i++) this.#prepareNextReplica();
     // If too few replicas can be called, no response will arrive to trigger this check.
     this.#advancePreparePhase();
   }
 
   /**
-   * Hedges the prepare if a promise is overdue, and abandons a preempted round that has stalled.
+   * Called periodically by the request. If a promise is overdue, it *hedges*: it sends the prepare
+   * to one more replica. It also abandons a preempted round that has stalled.
    */
   onTick(nowMs: number): void {
+    if (this.#phase === 'left') return;
     const isPreparing = this.#phase === 'prepare';
     // An accept goes to all replicas, so it cannot be hedged. Overdue accepts matter only if the
     // round was preempted, because it can then be retried.
-    if (!isPreparing && (this.#phase === 'left' || this.accepted.preemptedBy === undefined)) return;
+    if (!isPreparing && this.accepted.preemptedBy === undefined) return;
     const { hedging, counters } = this.context;
     const sinceMs = this.#lastCallMs;
     const { peers } = this.#route;
     for (let slot = 0; slot < peers.length; slot++) {
       if (this.responses[slot] !== 'pending' || hasSlot(this.#notAwaited, slot)) continue;
       const peer = peers[slot] as PeerState;
+      // `peer.writes` tracks the replica's response times for prepares and accepts. `isOverdue`
+      // also takes one hedge from the budget when it returns true.
       if (!hedging.isOverdue(peer, peer.writes, sinceMs, nowMs)) continue;
       this.#overdue |= slotBit(slot);
-      if (isPreparing && this.isGuarded) this.#fallBackToUnguarded();
+      if (!isPreparing) continue;
+      if (this.isGuarded) this.#fallBackToUnguarded();
+      const wasSent = this.#prepareNextReplica();
+      if (!wasSent) continue;
       // Hedge with at most one more replica per tick.
-      if (!isPreparing || !this.#prepareNextReplica()) continue;
       counters.hedges++;
       break;
     }
@@ -213,8 +235,9 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * Sends the accept to all replicas. If the record depends on a transaction's `decision` that is
-   * not chosen yet, that decision guards the accepts.
+   * Sends the accept to all replicas. `decision` is set if the record holds a value of a
+   * transaction whose commit decision is still one accept short of a majority. A replica then
+   * stores the record only if it has accepted that decision too.
    */
   propose(record: Uint8Array, decision?: AlmostChosen): void {
     // Replicas have promised exactly this ballot. A record with another version could hide what a
@@ -245,8 +268,8 @@ export class Round implements PrepareCall, GuardedRound {
   }
 
   /**
-   * For a round that proposes a transaction's decision: describes it, if exactly the near replicas
-   * have accepted it.
+   * For a round that proposes a transaction's decision. If the near replicas and no others have
+   * accepted the decision, returns what other rounds need in order to pass it to `propose`.
    */
   describeAlmostChosen(): AlmostChosen | undefined {
     const { context, key, responses } = this;
@@ -269,6 +292,7 @@ export class Round implements PrepareCall, GuardedRound {
   onPrepared(slot: number, received: PrepareResponse): void {
     const peer = this.#route.peers[slot] as PeerState;
     peer.recordResponse(peer.writes, received, this.key.length, this.#prepareSentAtMs);
+    // `onRecord` may make the request leave the round, so the phase is checked again afterwards.
     if (this.#phase === 'prepare' && received.kind === 'promised')
       this.events.onRecord(received.record?.length ?? 0);
     if (this.#phase !== 'prepare') return;
@@ -295,7 +319,10 @@ export class Round implements PrepareCall, GuardedRound {
     this.count(slot, response);
   }
 
-  /** Counts a replica's response to the accept, and reports the round's result if there is one. */
+  /**
+   * Counts a replica's response to the accept, and reports the round's result if there is one.
+   * `GuardedAccepts` calls this directly for the accepts that it sends.
+   */
   count(slot: number, response: ApplyResponse): void {
     invariant(this.responses[slot] === 'pending', 'a replica answered an accept twice, or unasked');
     this.responses[slot] = response;
@@ -314,6 +341,7 @@ export class Round implements PrepareCall, GuardedRound {
             response.header.subarray(VERSION_OFFSET, VERSION_OFFSET + VERSION_BYTES),
           );
         break;
+      // The replica may have stored the record. After 'refused' or 'unreachable', it has not.
       case 'failed':
         tally.recordFailed(slot);
         break;
@@ -327,12 +355,13 @@ export class Round implements PrepareCall, GuardedRound {
     }
     this.#discardEarlierIncarnations();
     this.#advanceAcceptPhase();
+    // All replicas have responded. Store hints for those that missed the chosen record.
     if (tally.isComplete && this.#wasChosen) {
       keepHints(this.context, this.key, this.#route.peers, this.responses);
     }
   }
 
-  /** Records that the pending replicas among `slots` will not be sent the accept. */
+  /** Marks the pending replicas among `slots` as not asked, and counts them as refusals. */
   skip(slots: Slots): void {
     for (let slot = 0; slot < this.responses.length; slot++) {
       if (!hasSlot(slots, slot) || this.responses[slot] !== 'pending') continue;
@@ -363,16 +392,17 @@ export class Round implements PrepareCall, GuardedRound {
     }
   }
 
-  /** Sends accepts whose missing vote is a promise for this ballot. */
+  /** Sends guarded accepts that a receiver stores only if it can also promise this ballot. */
   #guardByPromises(): void {
     const { record, horizon } = this.prepared;
     // For the key of a distributed lock, take the lock's age from the local replica. Only that
     // replica has read the lock, so after a restart only it knows the age.
     this.lockAgeMs = this.context.lockAges?.peek(this.key, this.record) ?? 0;
-    this.#sendGuarded(undefined, record === undefined ? NO_BYTES : headerOf(record), horizon);
+    const base = record === undefined ? NO_BYTES : headerOf(record);
+    this.#sendGuarded(/* decisionKey */ undefined, base, horizon);
   }
 
-  /** Sends accepts whose missing vote is the accept of a transaction's decision. */
+  /** Sends guarded accepts that a receiver stores only if it has accepted the decision. */
   #guardByDecision({ key, header, near, incarnationsVersion }: AlmostChosen): void {
     const { incarnations, clock } = this.context;
     const { peers } = this.#route;
@@ -405,7 +435,8 @@ export class Round implements PrepareCall, GuardedRound {
     if (this.#phase !== 'prepare') return;
     if (this.isGuarded) {
       const { needed, responseCount, pending } = this.prepared;
-      if (responseCount + pending < needed - 1) this.#fallBackToUnguarded();
+      const hasNearReplicaFailed = responseCount + pending < needed - 1;
+      if (hasNearReplicaFailed) this.#fallBackToUnguarded();
       else {
         if (pending > 0) return;
         this.#phase = 'left';
@@ -413,7 +444,10 @@ export class Round implements PrepareCall, GuardedRound {
       }
     }
     // While the replicas called so far cannot form a majority, call one more.
-    while (this.prepared.verdict === 'missed' && this.#prepareNextReplica());
+    while (this.prepared.verdict === 'missed') {
+      const wasSent = this.#prepareNextReplica();
+      if (!wasSent) break;
+    }
     if (this.prepared.verdict === 'pending') return this.#giveUpIfStalled();
     const isPromised = this.prepared.verdict === 'promised';
     this.#phase = 'left';
@@ -477,6 +511,7 @@ export class Round implements PrepareCall, GuardedRound {
     return false;
   }
 
+  /** Calls `discard` for each replica that has lost data since the round began. */
   #discardEarlierIncarnations(): void {
     const { context, responses } = this;
     discardEarlierIncarnations(
@@ -488,7 +523,7 @@ export class Round implements PrepareCall, GuardedRound {
     );
   }
 
-  /** Removes the vote of a replica that has lost data since the round began. */
+  /** Removes the vote of a replica that has lost data, and so may have forgotten that vote. */
   discard(slot: number): void {
     if (this.#phase === 'prepare') this.prepared.recordFailed(slot);
     this.accepted.discard(slot);

@@ -58,10 +58,10 @@ export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage
   const scope = { clusterId: call.context.clusterId, gte, lt, reverse };
   const from = token.length === 0 ? gte : keyAfter(decodeResumeKey(scope, token));
   const failures: Failures = new Map();
-  // The second read, with full records from all replicas, runs only if the first lacks a value.
   const found =
-    selectLiveEntries(call, await gather(call, from, 'fullRecordPartitions', failures)) ??
-    selectLiveEntries(call, await gather(call, from, 'partitions', failures));
+    selectLiveEntries(call, await readCover(call, from, 'one-replica', failures)) ??
+    // The first read lacked a value or had a damaged record.
+    selectLiveEntries(call, await readCover(call, from, 'all-replicas', failures));
   if (found === undefined) throw new KvError('RECORD_CORRUPT', 'a replica sent a damaged record');
   const { entries, scannedTo } = found;
   const next = scannedTo === undefined ? NO_BYTES : encodeScanToken(scope, scannedTo);
@@ -70,19 +70,21 @@ export async function readSnapshotPage(call: SnapshotPageCall): Promise<NodePage
 
 /**
  * Reads and merges the pages of a cover, retrying without failed nodes until one cover succeeds or
- * none is left. `fullRecordsField` selects which partitions each node sends in full: those that the
- * plan assigns to it for that ('fullRecordPartitions'), or all that it serves ('partitions').
+ * none is left. `fullRecordsFrom` says which replicas of each partition send full records.
  */
-function gather(
+function readCover(
   call: SnapshotPageCall,
   gte: Uint8Array,
-  fullRecordsField: 'fullRecordPartitions' | 'partitions',
+  fullRecordsFrom: 'one-replica' | 'all-replicas',
   failures: Failures,
 ): Promise<MergedRange> {
   const { clock, timers } = call.context;
-  // If some nodes are overdue, the race runs this function again in parallel, without them.
+  // `PageRace` hedges the read. If it waits only for nodes that are much slower than usual, it runs
+  // this callback again in parallel, and passes those nodes as `overdue`. The first result wins.
   const pageRace = new PageRace<MergedRange>(call.context, async (race, overdue) => {
     for (;;) {
+      // Each part is a node and the partitions to read from it. `assigned` maps each partition to
+      // its parts.
       const { parts, assigned } = planCover(call, failures, overdue);
       const pages = await Promise.all(
         parts.map((part) =>
@@ -90,13 +92,15 @@ function gather(
             race,
             call,
             gte,
-            { ...part, fullRecordPartitions: part[fullRecordsField] },
+            fullRecordsFrom === 'all-replicas'
+              ? { ...part, fullRecordPartitions: part.partitions }
+              : part,
             failures,
           ),
         ),
       );
       if (pages.every((page) => page !== undefined))
-        return mergePages(pages, assigned, false, true);
+        return mergePages(pages, assigned, /* reverse */ false, /* hasFullRecords */ true);
     }
   });
   const stopTicks = timers.every(TICK_MS, () => pageRace.onTick(clock.monotonicMs()));
@@ -113,10 +117,12 @@ function planCover(
     const excluded = new Map(
       [...failures.keys(), ...overdue].map((peer) => [peer, 'UNAVAILABLE'] as const),
     );
-    return getScanPlans(table).getCover('QUORUM', '', excluded, context.clock.monotonicMs());
+    const anyZone = '';
+    return getScanPlans(table).getCover('QUORUM', anyZone, excluded, context.clock.monotonicMs());
   } catch (error) {
     if (failures.size === 0) throw error;
     const descriptions = [...failures].map(([{ nodeId }, { message }]) => `${nodeId}: ${message}`);
+    // STALE means that a replica can never serve this snapshot, so the backup needs a new one.
     const isLost = [...failures.values()].some(({ code }) => code === 'STALE');
     throw new KvError(
       isLost ? 'STALE' : 'NO_QUORUM',
@@ -137,6 +143,7 @@ async function requestPage(
 ): Promise<MergePage | undefined> {
   const { momentMs } = request;
   const node = table.members[member] as PeerState;
+  // The node gets a share of the page's limits, in proportion to the partitions that it reads.
   const share = countPartitions(partitions) / PARTITIONS;
   const page = await race.scanReplica(
     node,
@@ -157,6 +164,7 @@ async function requestPage(
   if (page.kind !== 'page') failures.set(node, page);
   // An earlier release ignores the moment, and sends its current data.
   else if (page.momentMs !== momentMs) failures.set(node, SNAPSHOTS_UNSUPPORTED);
+  // Reserved keys are internal and are left out of the snapshot, so their damage does not matter.
   else if (!page.corrupt.every((key) => isReserved(key))) failures.set(node, DAMAGED);
   // `checked` lets the merge skip the checksums of records that did not cross the network.
   else return { ...page, checked: node.local };

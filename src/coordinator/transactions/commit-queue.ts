@@ -17,17 +17,19 @@ import type { MultiStepRequest } from './multi-step-request.js';
 
 /**
  * Limits which transaction commits of one coordinator run concurrently. Safety does not depend on
- * it.
+ * it. {@link run} takes a commit through these steps:
  *
- * A commit first waits for its keys. Commits that share a key abort each other, so queueing them
- * leaves at most one competitor per node. A commit enters the queues of all its keys at once, so no
- * later commit overtakes it, and commits never deadlock.
+ * 1. The commit waits for a permit for each of its keys. Commits that share a key abort each other,
+ *    and this leaves at most one competitor per node. A commit joins the queues of all its keys at
+ *    once, so no later commit overtakes it, and commits never deadlock.
+ * 2. It waits for a run permit. These go to the commit that arrived first.
+ * 3. It runs. If it is still waiting for unresponsive replicas after `STUCK_CALL_MS`, it uses no
+ *    CPU, so it returns its run permit early.
+ * 4. It returns all permits when it ends, or after `LONG_SILENCE_MS` (one second) at the latest.
  *
- * It then waits for a permit to run, which goes to the commit that arrived first. A commit that
- * takes over a second can be aborted by the next one on its keys, so a slow node that ran too many
- * at once would finish few of them. The limit therefore starts small, grows with each commit that
- * finishes in time, and halves when one does not. A commit that waits for unresponsive replicas
- * uses no CPU, so it returns its permit early.
+ * A commit that takes over a second can be aborted by the next commit on its keys. A slow node that
+ * ran too many commits at once would thus finish few of them. The number of run permits therefore
+ * starts small, grows with each commit that finishes in time, and halves when one does not.
  */
 export class CommitQueue {
   /**
@@ -38,8 +40,8 @@ export class CommitQueue {
   /** Computes how many commits may run at once: additive increase, multiplicative decrease. */
   readonly #limit = new AimdWindow(INITIAL_COMMIT_WINDOW, COMMIT_WINDOW.calls);
   /**
-   * The capacity of `#runWindow`, which reads this object. It is updated from `#limit` whenever a
-   * run permit is released.
+   * The capacity of `#runWindow`, which keeps a reference to this object. Each release of a run
+   * permit copies the current `#limit` into it.
    */
   readonly #runWindowSize = { ...COMMIT_WINDOW, calls: INITIAL_COMMIT_WINDOW };
   /** The semaphore that grants run permits. */
@@ -86,8 +88,8 @@ export class CommitQueue {
         if (runPermit.state === 'running') this.#limit.shrink(startedAtMs, clock.monotonicMs());
         releaseRunPermit();
       };
-      // If the request responds before the commit is done, free its run permit. If it has timed
-      // out, also lower the limit.
+      // `onEnd` is called when the request responds, which may be before the commit is done. The
+      // run permit is then freed. If the request has timed out, the limit is also lowered.
       request.onEnd = () =>
         clock.monotonicMs() < request.deadlineMs ? releaseRunPermit() : reduceLimitAndRelease();
       cancelTimer = timers.after(STUCK_CALL_MS, () => {
@@ -109,8 +111,8 @@ export class CommitQueue {
   }
 
   /**
-   * Whether any of the permits is still waiting. Throws if one was refused (its state is
-   * 'outside'), or if the request has ended.
+   * Whether any of the permits is still waiting. Throws OVERLOADED if a queue has shed one of them,
+   * or if the request has ended.
    */
   #mustWait(request: MultiStepRequest, permits: readonly Permit[]): boolean {
     if (!request.isInFlight || permits.some(({ state }) => state === 'outside'))
@@ -118,20 +120,16 @@ export class CommitQueue {
     return permits.some(({ state }) => state === 'waiting');
   }
 
-  /**
-   * Whether some key has no responsive majority. Returns false if all peers are unresponsive,
-   * because the cause may then be this node, and no other commit would do better.
-   */
+  /** Whether some key has no responsive majority. A peer "is avoided" while it is unresponsive. */
   #lacksMajority(items: readonly TransactionItem[]): boolean {
     const nowMs = this.context.clock.monotonicMs();
     const table = this.context.routes();
+    // If all peers seem unresponsive, the cause may be this node. No other commit would do better.
     if (table.members.every((peer) => peer.local || peer.isAvoided(nowMs))) return false;
     return items.some(({ key }) => {
       const { peers } = routeOf(table, hash32(key));
-      // True if at least half of the key's replicas are unresponsive.
-      return (
-        2 * peers.filter((peer) => !peer.local && peer.isAvoided(nowMs)).length >= peers.length
-      );
+      const unresponsive = peers.filter((peer) => !peer.local && peer.isAvoided(nowMs));
+      return 2 * unresponsive.length >= peers.length;
     });
   }
 

@@ -69,10 +69,7 @@ interface Attempt extends Pick<Intent, 'decisionKey' | 'startedWallMs'> {
   readonly id: string;
   readonly items: readonly TransactionItem[];
   readonly request: MultiStepRequest;
-  /**
-   * Set if faulty clocks had moved tombstone GC past this transaction's id before it began. See
-   * `#findEarlierHorizon`.
-   */
+  /** Normally undefined. It is set only after a clock fault: see `#findEarlierHorizon`. */
   readonly earlierHorizon: Version | undefined;
 }
 
@@ -84,15 +81,18 @@ type IntentResult =
   | { readonly kind: 'error'; readonly error: KvError };
 
 /**
- * Commits transactions in four steps, each made of Paxos rounds:
+ * Commits transactions in four steps, each made of Paxos rounds. `commit` is the entry point.
  *
- * 1. Place an *intent* on every key. It locks the key and holds the new value.
- * 2. Write the *decision* (commit or abort) to a record of its own. This is the commit point.
- * 3. Resolve the intents into values, then respond to the client.
- * 4. Delete the decision in the background.
+ * 1. `placeIntent` places an *intent* on every key. It locks the key and holds the new value.
+ * 2. `#commitAt` or `#abort` writes the *decision* to a record of its own. This is the commit
+ *    point.
+ * 3. `resolveIntents` turns the intents into values. Then the client gets its response.
+ * 4. `deleteDecision` deletes the decision in the background.
  *
- * If the coordinator dies, any node can finish from step 2 on, aborting if there is no decision
- * yet.
+ * If the coordinator dies, any node can continue from step 2 with `finishOrAbort`.
+ *
+ * A Paxos round has two phases, prepare and accept. A round that is given a `firstBallot` tries
+ * that ballot without a prepare, which saves a round trip. Each such use says why it is safe.
  */
 export class Commits {
   /** The attempts that this node has coordinated, by result. `lost` means that a check failed. */
@@ -142,9 +142,9 @@ export class Commits {
       return this.#abort(attempt, results);
 
     // The commit version becomes a ballot on every key, so it must exceed the ballots of all intents.
-    const placed = results.map((result) => result.record);
-    const highest = placed.map(versionOf).reduce(higherVersion);
-    return this.#commitAt(createVersionAbove(highest, wallMs, writerId), attempt, placed);
+    const intentRecords = results.map((result) => result.record);
+    const highest = intentRecords.map(versionOf).reduce(higherVersion);
+    return this.#commitAt(createVersionAbove(highest, wallMs, writerId), attempt, intentRecords);
   }
 
   /** Step 1: evaluates the check of one key and, if it passes, adds the intent to the key's record. */
@@ -152,8 +152,9 @@ export class Commits {
     const { id, decisionKey: key, startedWallMs, request } = attempt;
     const intent = { decisionKey: key, attempt: id, startedWallMs, write: item.write };
     const step = { kind: 'place', intent, expect: decodeExpectation(item.expect) } as const;
-    // A preempted ballot may have left this same intent on some replicas. Treating that copy as
-    // aborted lets the next ballot replace it instead of waiting for it.
+    // If this round is preempted and retries, it may find its own intent on some replicas, and
+    // would wait for that intent. `resolved` lists attempts whose outcome is known. Listing
+    // this attempt as aborted makes the retry replace the intent.
     const resolved = new Map<string, AttemptOutcome>([[id, { kind: 'aborted' }]]);
     const options = { step, resolved, ballotMustExceed: readTransactionId(key) };
     const record = (await this.calls.round(item.key, options, request)) as Uint8Array;
@@ -164,66 +165,81 @@ export class Commits {
   async #commitAt(
     version: Version,
     attempt: Attempt,
-    placed: readonly Uint8Array[],
+    intentRecords: readonly Uint8Array[],
   ): Promise<NodeResponse> {
     const { request, items, decisionKey: key, earlierHorizon } = attempt;
     invariant(request.isInFlight, 'a transaction would commit after its failure was reported');
-    invariant(placed.every(hasIntent), 'a transaction would commit without locking all its keys');
     invariant(
-      placed.every((record) => compareVersions(version, versionOf(record)) > 0),
+      intentRecords.every(hasIntent),
+      'a transaction would commit without locking all its keys',
+    );
+    invariant(
+      intentRecords.every((record) => compareVersions(version, versionOf(record)) > 0),
       'a transaction would commit below the ballot of one of its intents',
     );
     const proposed = { kind: 'applied', version, keys: items.map((item) => item.key) } as const;
-    // The transaction id is the lowest ballot that may decide, so it needs no prepare. A ballot
-    // must never carry two proposals, so only a fresh request (one with no earlier attempt that can
-    // take effect) may use it. From here on the outcome is unknown, so the client marks no retry as
-    // fresh.
+    // The transaction id is the lowest ballot that may decide, so it needs no prepare. But a ballot
+    // must never carry two proposals, so only one attempt may use it. That is the attempt of a
+    // *fresh* request, for which the client knows that no earlier attempt can take effect.
     const firstBallot = request.operation.fresh ? readTransactionId(key) : undefined;
+    // From here on the commit may take effect, so the client will mark no retry as fresh.
     request.outcome = 'unknown';
-    // If step 3 starts early, this resolves to whether it succeeded.
+    // Step 3 may start when the decision is *almost chosen*: one accept short of a majority. If
+    // step 3 does start early, this resolves to whether it succeeded.
     let earlyResolution: Promise<boolean> | undefined;
     const resolveEarly = (decision: AlmostChosen): void => {
-      earlyResolution ??= this.#resolveEarly(decision, proposed, placed, request);
+      earlyResolution ??= this.#resolveEarly(decision, proposed, intentRecords, request);
     };
-    const onAlmostChosen = firstBallot && resolveEarly;
+    const onAlmostChosen = firstBallot ? resolveEarly : undefined;
     const options = { proposed, firstBallot, earlierHorizon, onAlmostChosen };
     const decision = await this.decisions.decide(key, options, request);
 
+    // The chosen decision may be an abort, or the commit of another attempt. Either way, this
+    // attempt's intents are void.
     if (deriveOutcome(attempt.id, decision).kind === 'aborted') {
       this.counts.aborted++;
       this.#removeIntents(attempt, items);
-      // If a check failed in another attempt, this attempt has no record to return for it, so
-      // report an abort without that cause.
+      // Another attempt may have aborted because a check failed. This attempt cannot return the
+      // record that failed the check, so it reports a plain abort.
       return this.finish(key, decision.kind === 'aborted' ? ABORTED : decision, request);
     }
     this.counts.committed++;
     const reads = items.map((item, index) =>
-      isRead(item) ? withoutIntent(item.key, placed[index] as Uint8Array) : undefined,
+      isRead(item) ? withoutIntent(item.key, intentRecords[index] as Uint8Array) : undefined,
     );
-    // Passing `placed` lets step 3 skip the prepare. An early resolution that failed has already
-    // used the one ballot for which that is safe.
-    const response = (await earlyResolution)
+    const hasResolvedEarly = await earlyResolution;
+    // Step 3 may skip the prepare with one ballot only. A failed early start has used that ballot.
+    const maySkipPrepare = earlyResolution === undefined;
+    const response = hasResolvedEarly
       ? this.#complete(key, decision as Applied)
-      : await this.finish(key, decision, request, earlyResolution ? undefined : placed);
+      : await this.finish(key, decision, request, maySkipPrepare ? intentRecords : undefined);
     return attachRecords(response, attempt, reads);
   }
 
   /**
-   * Starts step 3 while step 2 is in flight, if all keys have the same replicas as the decision.
-   * Each replica then stores the values only if it has accepted the decision (core/paxos/accept-guard.ts).
-   * Resolves to whether all keys have their values. Returns undefined if the replicas differ.
+   * Starts step 3 while step 2 still lacks one accept. A replica then stores the values only if it
+   * has accepted the decision, which makes the decision final (core/paxos/accept-guard.ts). This
+   * works only if all keys have the same replicas as the decision. If they do not, returns
+   * undefined. Otherwise resolves to whether all keys have their values.
    */
   #resolveEarly(
     decision: AlmostChosen,
     { keys, version }: Applied,
-    placed: readonly Uint8Array[],
+    intentRecords: readonly Uint8Array[],
     scope: RequestScope,
   ): Promise<boolean> | undefined {
     const table = this.context.routes();
     if (!keys.every((key) => routeOf(table, hash32(key)).isEquivalentTo(decision.route)))
       return undefined;
     const outcome = { kind: 'committed', version } as const;
-    return this.resolveIntents(keys, attemptOf(version), outcome, scope, placed, decision).then(
+    return this.resolveIntents(
+      keys,
+      attemptOf(version),
+      outcome,
+      scope,
+      intentRecords,
+      decision,
+    ).then(
       () => true,
       (error: unknown) => {
         // This rethrows anything but a KvError.
@@ -274,24 +290,25 @@ export class Commits {
   /**
    * Carries out a chosen decision, and returns the response for the client. All keys get their
    * values before the response, because reads below LINEARIZABLE do not look up decisions. A
-   * decision is 'forgotten' if tombstone GC may have dropped it. For `placed`, see
-   * {@link resolveIntents}.
+   * decision is 'forgotten' if tombstone GC may have dropped it. Passing `intentRecords`, the
+   * records from step 1, lets step 3 skip the prepare.
    */
   async finish(
     key: Uint8Array,
     decision: Decision,
     scope: RequestScope,
-    placed?: readonly Uint8Array[],
+    intentRecords?: readonly Uint8Array[],
   ): Promise<NodeResponse> {
     if (decision.kind === 'forgotten') throw new KvError('REFUSED', FORGOTTEN_MESSAGE);
     if (decision.kind === 'aborted')
       return {
         ...SUCCESS_RESPONSE,
+        // `lost`: a check failed. `never`: the transaction was aborted for another reason.
         result: decision.isLost ? RESULT_CODES.lost : RESULT_CODES.never,
       };
     const { keys, version } = decision;
     const outcome = { kind: 'committed', version } as const;
-    await this.resolveIntents(keys, attemptOf(version), outcome, scope, placed);
+    await this.resolveIntents(keys, attemptOf(version), outcome, scope, intentRecords);
     return this.#complete(key, decision);
   }
 
@@ -306,24 +323,29 @@ export class Commits {
   /**
    * Step 3: applies or drops the intents of an attempt on a majority of each key's replicas.
    *
-   * Only the attempt that committed passes `placed`, its records from step 1. It then uses the
-   * commit version as its ballot and skips the prepare. That is safe because no lower ballot may
-   * apply an intent, so lower ballots can only have repeated those records. `almostChosen` is set
-   * if the decision still lacks one accept.
+   * Only the attempt that committed passes `intentRecords`, its records from step 1. The rounds
+   * then use the commit version as their ballot, and skip the prepare. A prepare would find nothing
+   * new: no lower ballot may apply an intent, so lower ballots can only have stored the same
+   * records again.
+   *
+   * `almostChosen` is set if the decision still lacks one accept.
    */
   async resolveIntents(
     keys: readonly Uint8Array[],
     attemptId: string,
     outcome: AttemptOutcome,
     scope: RequestScope,
-    placed?: readonly Uint8Array[],
+    intentRecords?: readonly Uint8Array[],
     almostChosen?: AlmostChosen,
   ): Promise<void> {
-    invariant(!placed || outcome.kind === 'committed', 'an aborted attempt would skip a prepare');
+    invariant(
+      !intentRecords || outcome.kind === 'committed',
+      'an aborted attempt would skip a prepare',
+    );
     const step = { kind: 'resolve' } as const;
     const resolved = new Map([[attemptId, outcome]]);
     const ballotMustExceed = outcome.kind === 'committed' ? outcome.version : ZERO_VERSION;
-    const firstBallot = placed && ballotMustExceed;
+    const firstBallot = intentRecords ? ballotMustExceed : undefined;
     await Promise.all(
       keys.map((key, index) => {
         const options = {
@@ -331,7 +353,7 @@ export class Commits {
           resolved,
           ballotMustExceed,
           firstBallot,
-          base: placed?.[index],
+          base: intentRecords?.[index],
           almostChosen,
         };
         return this.calls.round(key, options, scope);
@@ -363,10 +385,13 @@ export class Commits {
   }
 
   /**
-   * Returns the tombstone GC horizon (the version up to which tombstones may be dropped) if faulty
-   * clocks moved it into the future before the transaction began. A horizon above the transaction
-   * id normally means that the decision may have been dropped. This one cannot have dropped it: the
-   * request is fresh, so no earlier attempt has committed.
+   * Handles a clock fault. Tombstone GC may drop tombstones up to a version called the *horizon*.
+   * If the horizon is above a transaction's id, the decision may have been dropped, so the
+   * transaction is normally refused. Faulty clocks can move the horizon into the future, and new
+   * transactions would then be refused too.
+   *
+   * Returns the horizon if it is implausibly far ahead and the request is fresh. No earlier attempt
+   * has committed then, so this horizon cannot have dropped a decision, and may be ignored.
    */
   #findEarlierHorizon({ operation }: MultiStepRequest): Version | undefined {
     const { clock, maxDriftMs, horizonOf } = this.context;

@@ -17,7 +17,12 @@ import type { KeyCalls } from './key-calls.js';
 const NO_JITTER = 1;
 const MIN_PAUSE_MS = 1;
 
-/** The decision to propose, and the options of the Paxos round that proposes it. */
+/**
+ * The decision to propose (`proposed`), and the options of the Paxos round that proposes it.
+ *
+ * - `firstBallot`: a ballot with which the round may skip its prepare phase.
+ * - `onAlmostChosen`: called when the decision lacks only one accept of a majority.
+ */
 interface DecideOptions
   extends Omit<DecideStep, 'kind'>, Pick<StepOptions, 'firstBallot' | 'onAlmostChosen'> {
   /** A version that the round's ballot must exceed, in addition to the transaction id. */
@@ -26,8 +31,10 @@ interface DecideOptions
 
 /**
  * Reads and writes decisions. A decision is the record that states whether a transaction committed
- * or aborted. It is stored under a reserved key (`key` below), and only Paxos rounds write it. All
- * methods reject with a KvError.
+ * or aborted. It is stored under a reserved key (`key` below), and only Paxos rounds write it.
+ *
+ * The transaction's coordinator calls `decide`. A request that finds a key locked by the
+ * transaction calls `waitFor`, through `context.intents`. All methods reject with a KvError.
  */
 export class Decisions {
   constructor(
@@ -36,8 +43,8 @@ export class Decisions {
   ) {}
 
   /**
-   * Reads the chosen decision, if one exists and has not been dropped. It sends no prepare,
-   * which would preempt the transaction's first ballot.
+   * Reads the decision. Returns undefined if none is chosen yet, or if it has been cleaned up. The
+   * read avoids a Paxos prepare, which would make the coordinator's own proposal fail.
    */
   async read(key: Uint8Array, scope: RequestScope): Promise<Decision | undefined> {
     return decodeDecision(key, (await this.calls.read(key, scope)).record);
@@ -46,13 +53,13 @@ export class Decisions {
   /** Proposes a decision and returns the chosen one, which differs if another came first. */
   async decide(
     key: Uint8Array,
-    { ballotMustExceed, firstBallot, onAlmostChosen, ...decide }: DecideOptions,
+    { ballotMustExceed, firstBallot, onAlmostChosen, ...proposal }: DecideOptions,
     scope: RequestScope,
   ): Promise<Decision> {
     const id = readTransactionId(key);
-    const step = { kind: 'decide', ...decide } as const;
-    // The transaction's first attempt uses the id itself as its ballot and skips the prepare. That
-    // is safe only if no lower ballot ever decides.
+    const step = { kind: 'decide', ...proposal } as const;
+    // The transaction's first attempt skips the prepare, and uses the transaction id as its ballot.
+    // Skipping is safe only for the lowest ballot, so every other ballot must exceed the id.
     const options = {
       step,
       ballotMustExceed: higherVersion(id, ballotMustExceed ?? id),
@@ -63,9 +70,11 @@ export class Decisions {
   }
 
   /**
-   * Polls for the decision until `abortAtMs` on the monotonic clock, and then aborts the
-   * transaction. If a member is unresponsive, it may be the transaction's coordinator, so the wait
-   * can end as early as `earliestAbortMs`.
+   * Polls for the decision until `abortAtMs` on the monotonic clock, and then proposes to abort the
+   * transaction. Returns whichever decision is chosen.
+   *
+   * An unresponsive member may be the transaction's coordinator, which would then never decide. So
+   * if there is such a member, the polling stops as early as `earliestAbortMs`.
    */
   async waitFor(
     key: Uint8Array,
@@ -77,13 +86,10 @@ export class Decisions {
     for (let polls = 0; clock.monotonicMs() < abortAtMs; polls++) {
       const decision = await this.read(key, scope);
       if (decision !== undefined) return decision;
-      // A decision usually comes within the first few polls, so only then probe the members.
-      if (
-        polls >= MAX_REREADS &&
-        this.#isAnyMemberUnresponsive() &&
-        clock.monotonicMs() >= earliestAbortMs
-      )
-        break;
+      // A decision usually comes within the first few polls, so probing starts only after those.
+      const isLate = polls >= MAX_REREADS;
+      const mayCoordinatorBeDown = isLate && this.#isAnyMemberUnresponsive();
+      if (mayCoordinatorBeDown && clock.monotonicMs() >= earliestAbortMs) break;
       const remainingMs = Math.max(abortAtMs - clock.monotonicMs(), MIN_PAUSE_MS);
       await sleep(timers, Math.min(backoffMs(POLL_BACKOFF, polls, NO_JITTER), remainingMs));
     }
@@ -91,8 +97,8 @@ export class Decisions {
   }
 
   /**
-   * Whether any member is unresponsive. It also probes the members, so that the next call has
-   * current information.
+   * Probes all members in the background, and returns whether any is already known to be
+   * unresponsive. The results of these probes show in the next call.
    */
   #isAnyMemberUnresponsive(): boolean {
     const nowMs = this.context.clock.monotonicMs();

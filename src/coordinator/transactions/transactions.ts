@@ -37,11 +37,14 @@ import { RunningCommits } from './running-commits.js';
 import { asKvError, MultiStepRequest } from './multi-step-request.js';
 
 /**
- * The coordinator's entry point for transactions. It validates and starts commits, which
- * {@link Commits} carries out, and handles other requests that find an intent on their key.
+ * The coordinator's entry point for transactions. A transaction commits in three steps:
  *
- * An *intent* is a transaction's provisional write, which locks a key. The *decision* is a separate
- * record that states whether the transaction committed or aborted.
+ * 1. It writes an *intent* to each key: a provisional write, which locks the key.
+ * 2. It writes its *decision*: a separate record that says whether it committed or aborted.
+ * 3. It *resolves* the intents, replacing each with the new or the old value.
+ *
+ * `begin` validates a commit, and hands it to {@link Commits} for those steps. Other requests that
+ * find an intent on their key continue in `completeRead` or `waitFor`.
  */
 export class Transactions implements IntentHandler {
   readonly decisions: Decisions;
@@ -64,8 +67,7 @@ export class Transactions implements IntentHandler {
   /** Starts a commit or a query for its outcome. Returns an error if the request is rejected. */
   begin(operation: Operation): KvError | undefined {
     const { features } = this.context;
-    // `own.final` lists the features that this node has finalized (enabled), which happens once all
-    // nodes run a release that supports them.
+    // A feature is finalized (enabled) once all nodes run a release that supports it.
     if (features?.report.final.includes('transactions') !== true) {
       // A new cluster finalizes by itself once all members have met, so on a new node the error is
       // temporary.
@@ -84,8 +86,9 @@ export class Transactions implements IntentHandler {
     const invalid = checkOutcome(operation, limits);
     if (invalid !== undefined) return invalid;
     const id = readVersion(operation.options.requestId, 0);
-    // An id may be of any age, but one from the future would leave a ballot ahead of all clocks.
-    // Comparing an old id with its own time makes the check reject only future ids.
+    // An id from the future would leave a Paxos ballot ahead of all clocks, so it is rejected. An
+    // old id is fine, but `checkStamp` would reject that too. So an old id is checked against its
+    // own time.
     const driftError = checkStamp(id, Math.min(id.wallMs, clock.wallMs()), maxDriftMs);
     if (driftError !== undefined) return driftError;
     const key = decisionKey(operation.key, id);
@@ -101,10 +104,12 @@ export class Transactions implements IntentHandler {
     const error =
       checkItems(transaction.items, id.wallMs, limits) ??
       checkStamp(id, clock.wallMs(), maxDriftMs) ??
+      // Rejects a request so old that its values would lose much of their time to live.
       checkLag(operation, clock.wallMs() - id.wallMs, maxDriftMs) ??
       this.#checkDiskSpace(operation, transaction.items);
     if (error !== undefined) return error;
     counters.writes++;
+    // Wait for a turn in the commit queue, then commit, and list the commit as running meanwhile.
     return this.#run(operation, (request) =>
       this.#queue.run(request, transaction.items, () =>
         this.running.track(request, transaction.items, this.commits.commit(request, transaction)),
@@ -132,30 +137,34 @@ export class Transactions implements IntentHandler {
     const { key, options, keepsIntent = false } = operation;
     const record = response.record as Uint8Array;
     const intent = decodeIntent(record) as Intent;
-    // The value from before the transaction is not enough at LINEARIZABLE, or if its version is
-    // below `minVersion` (which `horizonVersion` decodes, with no bytes as the zero version).
+    // The value from before the transaction is not enough at LINEARIZABLE, or if it is older than
+    // the client's `minVersion`. `horizonVersion` only decodes that, with no bytes as version zero.
     const mustBeNewest =
       options.level === 'LINEARIZABLE' ||
       compareVersions(changedVersionOf(record), horizonVersion(options.minVersion)) < 0;
-    // An intent without a `write` only checks or reads the key, so it cannot change the value.
-    if (keepsIntent) operation.onResponse(response);
-    else if (!mustBeNewest || intent.write === undefined)
+    if (keepsIntent) {
+      // An internal read of the transaction code, which wants to see the intent.
+      operation.onResponse(response);
+    } else if (!mustBeNewest || intent.write === undefined) {
+      // The old value will do. An intent without a `write` only locks the key, and changes nothing.
       operation.onResponse(stripIntent(key, response));
-    else
+    } else {
       this.#run(operation, async (request) =>
         stripIntent(key, await this.readPastIntent(intent, request)),
       );
+    }
   }
 
   /**
-   * Continues a LINEARIZABLE read that has found an intent. It neither waits nor aborts. It looks
-   * up the decision, applies the intent if it has committed, and reads the key again.
+   * Continues a read that needs the latest value and has found an intent. It looks up the decision,
+   * resolves the intent if the transaction has committed, and reads the key again. It neither waits
+   * for the transaction nor aborts it.
    *
-   * The second read is needed even if there is no decision, because decisions are deleted once
-   * their intents are resolved:
+   * A missing decision is ambiguous: the transaction is undecided, or it has finished and its
+   * decision has been deleted. The second read covers both cases:
    *
-   * - If the intent is still there, the transaction had not committed when the decision was read,
-   *   so the old value was current then.
+   * - If the intent is still there, the transaction had not committed when the decision was read.
+   *   So the old value was current then.
    * - Any other record was chosen during this read, and was current at that moment.
    */
   async readPastIntent(
@@ -185,9 +194,10 @@ export class Transactions implements IntentHandler {
     const waitMs = Math.max(INTENT_WAIT_MS, commitMs);
     let abortAtMs = blockedAtMs + waitMs;
     if (ownIntent !== undefined) abortAtMs = isOlder(ownIntent, intent) ? nowMs : nowMs + waitMs;
-    // If the intent's coordinator may be down, the wait can end after only `commitMs`.
+    // If a member is unresponsive, it may be the intent's coordinator. The wait then ends sooner.
+    const earliestAbortMs = nowMs + commitMs;
     return this.decisions
-      .waitFor(intent.decisionKey, abortAtMs, nowMs + commitMs, scope)
+      .waitFor(intent.decisionKey, abortAtMs, earliestAbortMs, scope)
       .catch(this.#rethrowDecisionError);
   }
 
@@ -215,8 +225,8 @@ export class Transactions implements IntentHandler {
   }
 
   /**
-   * Finishes an abandoned Paxos round, intent or decision on a key, using a ballot above
-   * `ballotMustExceed`.
+   * Finishes whatever a coordinator has abandoned on a key: a Paxos round, an intent or a decision.
+   * Background maintenance requests this. The Paxos ballot will be above `ballotMustExceed`.
    */
   async settle(
     key: Uint8Array,

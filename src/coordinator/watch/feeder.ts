@@ -1,14 +1,17 @@
 // Serves watches from this node, which is then called their "feeder". Clients long-poll for pages
-// of changes. The feeder finds the changed keys in the local replica's in-memory change buffer,
-// reads their newest records, and returns them with a resume token.
+// of changes, and the coordinator passes each poll to `Feeder.page`:
 //
-// - A "position" is an index into a change buffer. It is valid within one "epoch", which ends on a
-//   restart, a failed sync or data loss. `epoch.position` is the current end of the buffer.
-// - The "resolved timestamp" is a time before which all writes acknowledged at QUORUM have been
-//   delivered. Anti-entropy comparisons with other replicas prove it, and also yield the positions
-//   at which those replicas can take over the watch. In a page, 0 means that none is known.
-// - A "watch group" is a set of watches of one client connection that share a single poll.
-// - A "replica group" is a set of this node's partitions that have the same other replicas.
+// 1. `#admit` checks that this node serves the partitions and can reach a majority.
+// 2. The client's resume token gives its "position", an index into the local replica's in-memory
+//    buffer of changed keys. A position is valid for one "epoch" of the buffer, which ends on a
+//    restart, a failed sync or data loss. `epoch.position` is the buffer's current end.
+// 3. A new watch scans the existing keys. Later polls wait for a change (`#wait`).
+// 4. `#fillPage` reads the newest records of the changed keys. It also computes the "resolved
+//    timestamp": all writes that were acknowledged at QUORUM before that time have been delivered.
+// 5. `#computeResumePositions` provides the next token, with which other replicas can take over.
+//
+// Steps 4 and 5 rely on anti-entropy comparisons, which show how far this replica has caught up
+// with the others. A "watch group" is a set of watches of one connection that share a single poll.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
@@ -68,7 +71,7 @@ interface FeederTopology {
   readonly table: RouteTable;
   /** The partitions that this node stores. */
   readonly localPartitions: PartitionSet;
-  /** Those partitions, grouped by the other replicas that store them. */
+  /** The local partitions, grouped so that a group's partitions have the same other replicas. */
   readonly replicaGroups: readonly ReplicaGroup[];
   /** The hash of each node id, by which resume tokens identify nodes. */
   readonly nodeHashes: ReadonlyMap<string, number>;
@@ -206,10 +209,11 @@ export class Feeder {
       throw this.#createStaleTokenError();
     this.#checkPosition(epoch, localPosition.position);
 
-    // `reset` tells the client to discard its state, because all keys will be sent. `scan` is the
-    // progress of that initial scan, and is undefined if none is in progress.
+    // `reset` tells the client to discard its state, because all keys will be sent.
     const reset = isNewWatch && !request.fromNow;
+    // The progress of the initial scan, or undefined if no scan is in progress.
     let scan = reset ? { resolvedMs: clock.wallMs(), token: NO_BYTES } : cursor.scan;
+    // The resolved timestamp that follows from when the watch began. 0 means that none is known.
     let resolvedAtStartMs = isNewWatch ? clock.wallMs() : 0;
     let wakeup: WatchWakeup | undefined;
     if (scan !== undefined) {
@@ -218,7 +222,9 @@ export class Feeder {
       resolvedAtStartMs = request.level === 'QUORUM' ? scan.resolvedMs : 0;
       const token = await this.#scans.addPage(call, { ...request, token: scan.token });
       scan = token.length === 0 ? undefined : { resolvedMs: resolvedAtStartMs, token };
-    } else if (!isNewWatch) wakeup = await this.#wait(call, localPosition.position, request.waitMs);
+    } else if (!isNewWatch) {
+      wakeup = await this.#wait(call, localPosition.position, request.waitMs);
+    }
 
     // Changed keys are read after the scan. Otherwise an older version could follow a newer one.
     const from = wakeup?.from ?? localPosition.position;
@@ -228,6 +234,7 @@ export class Feeder {
     const { entries, reached, resolvedByComparisonMs } = await this.#fillPage(call, table, () =>
       this.#pages.fill(call, from, wakeup?.shared),
     );
+    // A page has no resolved timestamp until the initial scan is complete.
     const resolvedMs = scan === undefined ? Math.max(resolvedAtStartMs, resolvedByComparisonMs) : 0;
     const positions = this.#computeResumePositions(call, reached, cursor);
     const token = encodeResumeToken(scope, { partitions, positions, scan });
@@ -275,16 +282,14 @@ export class Feeder {
     const { table } = this.#topology;
     const { epoch } = group;
     if (!this.#canContinue(epoch, group)) throw this.#createStaleTokenError();
+    // The ids of the ranges that cannot join. It starts with those that the client may not read.
     const refused = [...(request.forbidden ?? [])];
     // Start the page early enough for every new range that is behind the group.
     let from = group.position;
     for (const range of request.group.added) {
-      if (
-        range.epoch === epoch.id &&
-        this.#canContinue(epoch, range) &&
-        this.#watchGroups.add(group, range)
-      )
-        from = Math.min(from, range.position);
+      const canContinue = range.epoch === epoch.id && this.#canContinue(epoch, range);
+      const wasAdded = canContinue && this.#watchGroups.add(group, range);
+      if (wasAdded) from = Math.min(from, range.position);
       else refused.push(range.id);
     }
     const call = { ...this.#admit(request, group.partitions, deadlineMs, signal), group };
@@ -341,17 +346,14 @@ export class Feeder {
 
     if (table !== this.#topology.table)
       throw new KvError('UNAVAILABLE', 'the member list has changed');
+    // A time at which the buffer had no entry beyond `reached`, or -Infinity if none is known.
+    const caughtUpAtMs = reached === bufferEnd ? bufferEndAtMs : -Infinity;
     // While a membership change copies data, an acknowledged write may be on a minority of the new
-    // replicas, so comparisons prove nothing. Otherwise the last argument is a time at which the
-    // buffer had no entry beyond `reached`, if one is known.
+    // replicas, so comparisons prove nothing.
     const resolvedMonotonicMs =
       table.placement.isSwitching === true
         ? -Infinity
-        : epoch.comparisons.resolvedMs(
-            call.replicaGroups,
-            reached,
-            reached === bufferEnd ? bufferEndAtMs : -Infinity,
-          );
+        : epoch.comparisons.resolvedMs(call.replicaGroups, reached, caughtUpAtMs);
     // Convert from the monotonic clock to wall time.
     return {
       ...page,
@@ -372,8 +374,9 @@ export class Feeder {
   }
 
   /**
-   * Checks that this node can serve the partitions. It runs before the token's position is checked,
-   * so that STALE tells the client that a new watch can begin here.
+   * Checks that this node can serve the partitions, and builds the call's state. A single watch is
+   * admitted before its position is checked. A client that gets STALE therefore knows that this
+   * node is healthy, and that a new watch can begin here.
    */
   #admit(
     request: NodeWatch | NodeGroupPoll,
@@ -459,19 +462,19 @@ export class Feeder {
       );
       this.#checkHealth(call.replicaGroups);
       this.#checkPosition(epoch, wakeup.from);
-      // That was the last slice of the wait.
-      if (remainingMs <= HEALTH_CHECK_INTERVAL_MS) return wakeup;
-      // Skip the entries of other keys (a limit of 0 keys does only that), and stop waiting if any
-      // entry remains.
-      from = findChangedKeys(epoch, wakeup.from, call, 0).end;
+      const wasLastInterval = remainingMs <= HEALTH_CHECK_INTERVAL_MS;
+      if (wasLastInterval) return wakeup;
+      // Skip the buffer entries of unwatched keys, which is all that a limit of 0 does. Any entry
+      // that remains is a change of a watched key, and ends the wait.
+      from = findChangedKeys(epoch, wakeup.from, call, /* limit */ 0).end;
       if (from < epoch.position) return wakeup;
     }
   }
 
   /**
-   * Returns, for each replica, the position in its own buffer from which it can continue a watch
-   * that has `reached` a position here. A position in the previous token stays valid, so the later
-   * of the two is used.
+   * Returns a position for each replica, in that replica's own buffer, from which it can continue
+   * the watch. `reached` is how far the watch has got in the local buffer. A position in the
+   * previous token stays valid, so it is kept if it is later than the new one.
    */
   #computeResumePositions(
     { epoch, replicaGroups }: WatchCall,

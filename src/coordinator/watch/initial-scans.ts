@@ -10,11 +10,11 @@ import type { KeyReads } from './key-reads.js';
 import type { WatchCall } from './page-reads.js';
 
 /**
- * Limits concurrent initial scans. After a restart, the watches of all clients scan at once. They
- * may fill about a third of a replica's queue, so that other scans are still admitted. The limiter
- * calls its size limit `bytes`, but here it bounds the total number of keys that the scans request.
+ * After a restart, the watches of all clients scan at once, and could crowd out other scans. These
+ * limits let them fill about a third of a replica's queue.
  */
-const SCAN_WINDOW = { calls: 96, bytes: 10_000 };
+const MAX_CONCURRENT_SCANS = 96;
+const MAX_REQUESTED_KEYS = 10_000;
 /**
  * The size of the plan cache: enough for each single partition, and for the partition sets into
  * which clients split a range.
@@ -26,8 +26,11 @@ const MAX_CACHED_PLANS = 1_024;
  * concurrency. The node that serves the watch calls it once per page.
  */
 export class InitialScans {
-  /** A semaphore with a queue, which rejects waiting scans under overload. */
-  readonly #limiter = new Window(SCAN_WINDOW);
+  /**
+   * A semaphore with a queue, which rejects waiting scans under overload. It calls the weight of a
+   * call `bytes`. Here the weight is the number of keys that a scan requests.
+   */
+  readonly #limiter = new Window({ calls: MAX_CONCURRENT_SCANS, bytes: MAX_REQUESTED_KEYS });
   /**
    * Caches the choice of nodes to scan, by partition set, because computing it costs more than a
    * short scan.
@@ -47,8 +50,7 @@ export class InitialScans {
     const { clock, nodeId } = this.context;
     const { deadlineMs } = call;
     const arrivedMs = clock.monotonicMs();
-    // Wait until `#limiter` calls `start` or `refuse` on the ticket. The ticket's state is
-    // 'outside' until it enters, and 'running' once it is admitted.
+    // The limiter calls either `start` or `refuse`, at once or after a wait in its queue.
     let onAdmittedOrRefused!: () => void;
     const admittedOrRefused = new Promise<void>((resolve) => void (onAdmittedOrRefused = resolve));
     const ticket: WindowTicket = {
@@ -62,11 +64,12 @@ export class InitialScans {
     this.#limiter.enter(ticket, arrivedMs);
     try {
       await admittedOrRefused;
-      if (ticket.state !== 'running' || clock.monotonicMs() >= deadlineMs)
+      const wasRefused = ticket.state !== 'running';
+      if (wasRefused || clock.monotonicMs() >= deadlineMs)
         throw new KvError('OVERLOADED', `too many watches are starting on ${nodeId}`);
       const plans = this.#getPlans(call.partitions);
-      // The callback fails the scan if rereading a key might skip a version that only the local
-      // replica holds.
+      // A scan may have to read a key again. `rejectUnsafeStale` fails the scan if that read could
+      // miss a version that only the local replica holds.
       const scan = new ScanOperation(this.context, plans, request, deadlineMs, (response) =>
         this.reads.rejectUnsafeStale(response),
       );

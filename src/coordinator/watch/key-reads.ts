@@ -1,5 +1,6 @@
-// Reads the current records of changed keys for the pages that watches receive. The local change
-// buffer lists only keys and versions, so each key is read from the replicas at the watch's
+// Reads the current records of changed keys, for the pages of changes that watches receive. The
+// replica's change buffer is a log of recent writes, in which each entry has a position. An entry
+// has only a key and a version, so the record must be read from the replicas, at the watch's
 // consistency level. Watches that wake up together share these reads.
 
 import { NO_BYTES } from '../../core/bytes.js';
@@ -56,8 +57,7 @@ export class KeyReads {
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
     const responses = request.level === 'ONE' ? shared.responsesAtOne : shared.responsesAboveOne;
-    // `changed.last`, the position of the key's last change, identifies both the key and that
-    // change.
+    // `changed.last` is the position of the key's last change, so it also identifies the key.
     let response = responses.get(changed.last);
     if (response === undefined) {
       response = this.#read(request, changed, shared);
@@ -69,10 +69,10 @@ export class KeyReads {
   /**
    * Turns a STALE response into UNAVAILABLE, unless the local replica was read successfully.
    *
-   * STALE means that no replica that responded has the required version (`minVersion`). Callers
-   * then read the key again without that requirement, and move past the change. That is unsafe if
-   * the local replica did not respond, because it may hold the version. The change buffer lists
-   * that version only once, so the watch would never deliver it.
+   * STALE means that none of the responding replicas has the required version. The caller would
+   * then accept an older record, and move past the change. That can lose the change: n1's buffer
+   * lists version 5, n1's own read fails, and n2 returns version 4. The buffer lists version 5 only
+   * once, so the watch would never deliver it.
    */
   rejectUnsafeStale(response: NodeResponse): NodeResponse {
     if (response.code !== 'STALE') return response;
@@ -92,7 +92,7 @@ export class KeyReads {
     changed: ChangedKey,
     shared: SharedReads,
   ): Promise<KeyRecord | KvError> {
-    // Take a permit, or wait until a finished read hands over its own.
+    // Take one of the `MAX_CONCURRENT_READS` permits, or wait for `#releasePermit` to pass one on.
     if (this.#inFlight < MAX_CONCURRENT_READS) this.#inFlight++;
     else await new Promise<void>((resolve) => void this.#permitWaiters.add(resolve));
     const key = Buffer.from(changed.name, 'latin1');
@@ -100,9 +100,11 @@ export class KeyReads {
     const deadlineMs = this.context.clock.monotonicMs() + READ_TIMEOUT_MS;
     let response: NodeResponse;
     try {
+      // Require at least the version that the change buffer lists.
       response = this.rejectUnsafeStale(
         await readKey(this.context, request, deadlineMs, key, changed.version),
       );
+      // No responding replica has that version, so accept any version (`NO_BYTES`).
       if (response.code === 'STALE')
         response = await readKey(this.context, request, deadlineMs, key, NO_BYTES);
     } finally {

@@ -1,6 +1,10 @@
 // Queues the clients that wait for a distributed lock, so that they try to acquire it one at a
-// time, in order. Each waiter has a "ticket", which sorts by when it began to wait. A "turn" tells
-// one waiter to try its compare-and-set on the lock's key now.
+// time, in order.
+//
+// 1. A client's request calls `wait` with a *ticket*, which sorts by when the client began to wait.
+// 2. `onRecordStored` sees each write to the lock's key, and works out when the lock will be free.
+// 3. At that time, `#advance` gives the oldest ticket a *turn*, which ends its `wait`.
+// 4. The client tries its compare-and-set on the lock's key. If it fails, the client waits again.
 
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
@@ -34,7 +38,10 @@ interface Waiter {
   readonly ticket: Uint8Array;
   /** False if the waiter gets its turn immediately on arrival. */
   hasWaited: boolean;
-  /** Ends the wait with a turn, an error, or undefined if the waiter timed out or was canceled. */
+  /**
+   * Removes the waiter from the queue, and ends its wait. The result is a turn, an error, or
+   * undefined if the waiter timed out or was canceled.
+   */
   readonly end: (result: LockTurn | KvError | undefined) => void;
 }
 
@@ -108,7 +115,7 @@ class LockQueue {
   readonly #waiters: Waiter[] = [];
   /** The version of the lock's last known change. */
   #lastChangeVersion = ZERO_VERSION;
-  /** Whether the lock's key currently exists, that is, is not deleted. */
+  /** False if the lock's key is absent or deleted. */
   #hasRecord = false;
   #nextTurnAtMs = -Infinity;
   #turnMs = TURN_MS;
@@ -125,6 +132,7 @@ class LockQueue {
   ) {}
 
   wait(ticket: Uint8Array, waitMs: number, signal?: CallSignal): Promise<LockTurn | undefined> {
+    // A waiter that missed its turn is back, so it was slow rather than dead. Allow more time.
     if (this.#missedTicket !== undefined && Buffer.compare(ticket, this.#missedTicket) === 0)
       this.#turnMs = Math.min(2 * this.#turnMs, MAX_TURN_MS);
     return new Promise((resolve, reject) => {
@@ -193,8 +201,8 @@ class LockQueue {
       this.#missedTicket = this.#currentTicket;
       this.#currentTicket = first.ticket;
       const hasOtherWaiters = this.#waiters.length > 1;
-      // If the key still exists, its holder has probably handed the lock over instead of deleting
-      // it.
+      // A turn that is due while the key exists probably means a handover: the holder has passed
+      // the lock on without deleting the key.
       first.end({ isHandedOver: this.#hasRecord, hasWaited: first.hasWaited, hasOtherWaiters });
     }
     this.#cancelTimer?.();

@@ -1,6 +1,10 @@
-// Builds the pages of changes that watches receive, within limits on size and time. It takes the
-// changed keys from the local replica's change buffer, starting at a position (an index into that
-// buffer), and reads their newest records.
+// Builds the pages of changes that watches receive, within limits on size and time. The local
+// replica keeps a *change buffer*: a list of recently changed keys. A *position* is an index into
+// it.
+//
+// 1. feeder.ts calls `fill` or `fillForGroup` with the position that the watch has reached.
+// 2. `findChangedKeys` lists the watched keys that have changed since that position.
+// 3. `#read` reads their newest records in batches, until the page is full or time runs out.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import type { CallSignal } from '../../core/cancellation.js';
@@ -53,9 +57,11 @@ export class PageReads {
   ) {}
 
   /**
-   * Fills the page of a single watch. Calls that were woken together get the same `shared` cache,
-   * and share one page if their parameters are equal. That is safe because such a page holds only
-   * changes: a call that is still scanning existing keys never waits, so it gets a cache of its
+   * Fills the page of a single watch.
+   *
+   * Calls that were woken together pass the same `shared` cache, and share one page if their
+   * parameters are equal. A page that already holds entries from the scan of existing keys must not
+   * be shared. It never is: a scanning call does not wait to be woken, so it gets a cache of its
    * own.
    */
   fill(call: WatchCall, from: number, shared = new SharedReads()): Promise<FilledPage> {
@@ -74,7 +80,7 @@ export class PageReads {
 
   /**
    * Fills the page of a watch group (several watches that share a poll). A key that cannot be read
-   * ends the page instead of failing it, even if it is the first.
+   * ends the page, and causes no error even if the page is then empty.
    */
   async fillForGroup(
     call: WatchCall,
@@ -86,8 +92,9 @@ export class PageReads {
       entries,
       request: { limit },
     } = call;
-    // Find one key more than fits, to report where the page stopped. `first` and `last` are the
-    // positions of a key's first and last change.
+    // Find one key more than fits, to report the key at which the page stopped. Each key comes with
+    // the positions of its `first` and `last` change, and its `name` is the key as a Latin-1
+    // string.
     const { keys, end } = findChangedKeys(epoch, from, call, limit + 1);
     const fitting = { keys: keys.slice(0, limit), end: keys[limit]?.first ?? end };
     const reached = await this.#read(call, fitting, shared);
@@ -102,9 +109,11 @@ export class PageReads {
   }
 
   /**
-   * Adds the newest records of the keys to `call.entries`, and returns the position that the page
-   * has reached. The page ends before a key that does not fit or cannot be read. The result is then
-   * the position of that key's first change, so that the next page starts with it.
+   * Adds the newest records of the keys to `call.entries`, and returns the position from which the
+   * next page must start. That is `end` if all keys were added.
+   *
+   * The page stops early at a key that does not fit, cannot be read, or comes too close to the
+   * deadline. The result is then the position of that key's first change.
    */
   async #read(call: WatchCall, { keys, end }: ChangedKeys, shared: SharedReads): Promise<number> {
     const { request, entries } = call;

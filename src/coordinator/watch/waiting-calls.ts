@@ -1,6 +1,9 @@
 // Parks the long polls of watches until a watched key changes, and then wakes them in rate-limited
-// batches. Changes come from the local replica's change buffer. A "position" is an index into that
-// buffer, valid within one "epoch". A watch group is a set of watches that share one poll.
+// batches. A woken call builds a "page", its response with the changes.
+//
+// Changes come from the local replica's change buffer. An "epoch" is one uninterrupted recording of
+// that buffer, and a "position" is an index into it. A watch group is a set of watches that share
+// one poll.
 
 import type { CallSignal } from '../../core/cancellation.js';
 import { KvError } from '../../core/errors.js';
@@ -36,16 +39,22 @@ interface WaitingCall extends WatchedRange {
 }
 
 /**
- * The calls that wait for a change in one epoch. A call is "idle" until one of its keys changes or
- * its wait is over, and then "due" until the next batch is woken. Each new entry is examined once
- * for all calls.
+ * The calls that wait for a change in one epoch.
+ *
+ * 1. The feeder (feeder.ts) calls {@link wait}. If there is nothing to deliver yet, the call is
+ *    "idle".
+ * 2. {@link onNewEntries} schedules `#wake`.
+ * 3. `#wake` runs `#scanNewEntries`, which examines each new entry once for all calls. A call
+ *    becomes "due" if one of its keys has changed. It also becomes due when its `waitMs` is over.
+ * 4. `#wake` resolves all due calls, and sets the pause before the next batch.
  */
 export class WaitingCalls {
   readonly #calls = new Set<WaitingCall>();
-  /** The calls for which no entry before `#scannedTo` has a watched key, indexed by range. */
+  /** The idle calls of single watches, indexed by their key range. */
   readonly #idle = new RangeTable<WaitingCall>();
   /**
-   * The idle polls of watch groups. Their ranges stay in `groupRanges` from one poll to the next.
+   * The idle calls of watch groups. They are found through `groupRanges`, where a group's ranges
+   * stay from one poll to the next.
    */
   readonly #idlePolls = new Map<WatchGroup, WaitingCall>();
   /**
@@ -87,8 +96,8 @@ export class WaitingCalls {
       };
       const onAbort = (): void => end(new KvError('CANCELLED', 'the caller ended the watch'));
       const call: WaitingCall = { gte, lt, partitions, group, from, end };
-      // With a limit of 0 keys, this only skips the entries of other keys. If it reaches
-      // `epoch.position`, the end of the buffer, there is nothing to deliver yet.
+      // With a limit of 0 keys, `findChangedKeys` stops at the first entry of a watched key. If it
+      // reaches `epoch.position`, the end of the buffer, there is nothing to deliver yet.
       const firstRelevantPosition = findChangedKeys(this.epoch, from, watched, 0).end;
       const isIdle = firstRelevantPosition === this.epoch.position && waitMs > 0;
       const cancelTimer = isIdle
@@ -120,8 +129,8 @@ export class WaitingCalls {
 
   #scanNewEntries(): void {
     const { epoch } = this;
-    // If unexamined entries were evicted from the buffer, wake all calls, since any may have missed
-    // one.
+    // If the buffer has evicted entries that were never examined, any call may have missed a
+    // change. So wake them all.
     if (!epoch.hasEntriesFrom(this.#scannedTo))
       for (const call of this.#calls) this.#makeDue(call, this.#scannedTo);
     // The loop stops early once no call is idle.
@@ -143,6 +152,7 @@ export class WaitingCalls {
     this.#scannedTo = epoch.position;
   }
 
+  /** Queues the call for the next wakeup. Its page will start at the position `from`. */
   #makeDue(call: WaitingCall, from: number): void {
     if (this.#due.has(call)) return;
     call.from = from;

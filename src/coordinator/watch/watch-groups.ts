@@ -1,7 +1,14 @@
 // The node's state for watch groups. A watch group is a set of watches of one client connection
 // that share a single long poll. Each poll carries only the ranges that were added or removed, so
-// the node remembers the rest. A "position" is an index into the node's change buffer, valid within
-// one "epoch".
+// the node remembers the rest. feeder.ts takes each poll through these steps:
+//
+// 1. `beginPoll` finds or creates the group, and removes the ranges that the client has dropped.
+// 2. `add` registers each new range.
+// 3. `WatchGroup.needsChange` selects the changes to send.
+// 4. `endPoll` keeps the group for the next poll. After an error, `drop` forgets the group.
+//
+// A "position" is an index into the node's change buffer, which lists the recently changed keys. It
+// is valid within one "epoch", a period in which the buffer has recorded every change.
 
 import { emptyPartitionSet, hasPartition, union } from '../../core/cluster/partition-set.js';
 import type { PartitionSet } from '../../core/cluster/partition-set.js';
@@ -52,26 +59,25 @@ export class WatchGroup {
   constructor(
     readonly id: string,
     readonly epoch: Epoch,
-    /** The access role of the client that created the group. */
+    /** The access role of the client that created the group. Roles are compared by identity. */
     readonly role: object | undefined,
   ) {}
 
-  /**
-   * Whether any range needs the change to key `name` at `position`. A change before the group's
-   * position has already been delivered, except to the ranges that the latest poll added.
-   */
+  /** Whether any range needs the change to key `name` at `position`. */
   needs(name: string, partition: number, position: number): boolean {
-    return this.table.some(
-      name,
-      (range) =>
-        position >= range.position &&
-        (position >= this.position || range.addedAtSequence === this.sequence) &&
-        hasPartition(range.partitions, partition),
-    );
+    return this.table.some(name, (range) => {
+      if (position < range.position) return false;
+      // Earlier polls have delivered the changes before the group's position, but not to the ranges
+      // that the latest poll added.
+      const isNewRange = range.addedAtSequence === this.sequence;
+      return (position >= this.position || isNewRange) && hasPartition(range.partitions, partition);
+    });
   }
 }
 
-/** The watch groups of a node. Losing one is safe: every watch keeps its own cursor in the client. */
+/**
+ * The watch groups of a node. Losing a group is safe, because the client has each watch's cursor.
+ */
 export class WatchGroups {
   /** The ranges of all groups, so that one lookup finds the groups that a change wakes. */
   readonly ranges = new RangeTable<RegisteredRange>();
@@ -106,8 +112,8 @@ export class WatchGroups {
       this.#groups.set(id, new WatchGroup(id, epoch, request.role));
     }
     const group = this.find(request);
-    // The sequence number advances by 0 for a repeated poll, and by 1 for the next.
-    if (group?.epoch !== epoch || group.isPolled || ![0, 1].includes(sequence - group.sequence))
+    const isRepeatOrNext = group?.sequence === sequence || group?.sequence === sequence - 1;
+    if (group?.epoch !== epoch || group.isPolled || !isRepeatOrNext)
       throw new KvError('STALE', 'the node cannot continue this watch group; begin a new one');
     group.cancelExpiry?.();
     group.isPolled = true;
@@ -140,8 +146,8 @@ export class WatchGroups {
 
   endPoll(group: WatchGroup): void {
     group.isPolled = false;
-    // The timer fires only once, because `drop` cancels it. Unlike `after`, `every` does not keep
-    // the process of a stopped node alive.
+    // This uses `every`, because a timer from `after` would keep a stopped node's process alive.
+    // The timer still fires only once, because `drop` cancels it.
     group.cancelExpiry = this.timers.every(IDLE_GROUP_TTL_MS, () => this.drop(group));
   }
 

@@ -7,15 +7,19 @@ import type { Placement } from './placement.js';
 
 /**
  * Features that change what is stored. An earlier release would misread such data, so no node uses
- * them until the upgrade is finalized. The `finalize` feature is this mechanism itself (data folder
- * format 5): a release that supports it rejects folders and clusters that need unknown features.
+ * them until the upgrade is finalized.
+ *
+ * The feature named `finalize` is the support for finalization itself (data folder format 5). A
+ * release with that support rejects any folder or cluster that needs a feature unknown to it.
  */
 const FORMAT_FEATURES: ReadonlySet<string> = new Set(['finalize', 'member-list', 'transactions']);
 
 /**
- * The features that a replication factor needs. Releases before 0.6.0 reject a member list with a
- * factor above 5. This feature is finalized on first use and not by `kvctl cluster finalize`, so
- * clusters that never use it can still go back to those releases.
+ * Returns the features that a replication factor needs.
+ *
+ * Releases before 0.6.0 reject a factor above 5, so such a factor needs `nine-replicas`. `kvctl
+ * cluster finalize` leaves that feature alone: it is finalized on first use. A cluster that never
+ * uses it can therefore still go back to those releases.
  */
 export function featuresForReplication(replication: number): string[] {
   return replication > 5 ? ['nine-replicas'] : [];
@@ -82,19 +86,18 @@ export function explainTooOld(
 }
 
 /**
- * Whether the other members may finalize without the `dead` ones.
+ * Whether the live members may finalize without the `dead` members.
  *
- * The dead members may come back with the earlier release. The others then reject them, but they
- * would still work with each other. So they must not be a majority of any partition's replicas, and
- * the others must be a majority of the members.
+ * Dead members may come back with the earlier release. The live members would reject them, but the
+ * returning members would still work with each other. They must never be able to form a quorum.
  */
 export function mayFinalizeWithout(placement: Placement, dead: readonly string[]): boolean {
   const isDead = placement.members.map(({ id }) => dead.includes(id));
-  return (
-    isDead.filter((is) => !is).length >= majority(isDead.length) &&
-    // `preference` has one list for each partition: its replicas, as indexes into `members`.
-    placement.preference.every(
-      (replicas) => replicas.filter((index) => isDead[index]).length < majority(replicas.length),
-    )
-  );
+  const liveCount = isDead.filter((isMemberDead) => !isMemberDead).length;
+  if (liveCount < majority(placement.members.length)) return false;
+  // `preference` has one list for each partition: its replicas, as indexes into `members`.
+  return placement.preference.every((replicas) => {
+    const deadCount = replicas.filter((index) => isDead[index]).length;
+    return deadCount < majority(replicas.length);
+  });
 }

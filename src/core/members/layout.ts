@@ -52,10 +52,9 @@ export class Layout {
     const nodes = [...members];
     // Add the joining or leaving members, and the stand-ins: earlier replicas that still hold a
     // partition whose former replicas were all lost.
-    for (const node of [
-      (next ?? before)?.members ?? [],
-      ...Object.values(before?.standIns ?? {}),
-    ].flat()) {
+    const otherRosterMembers = (next ?? before)?.members ?? [];
+    const standIns = Object.values(before?.standIns ?? {}).flat();
+    for (const node of [...otherRosterMembers, ...standIns]) {
       if (nodes.every(({ id }) => id !== node.id)) nodes.push(node);
     }
     this.nodes = nodes;
@@ -109,20 +108,20 @@ export class Layout {
   }
 
   /**
-   * Returns a majority, except during a rescue that removes several replicas at once. If three of
-   * six are left, an acknowledged write may be on only one of them. So until they have compared
-   * their records, a quorum must be large enough to overlap every former majority.
+   * Returns the partition's quorum size, which is normally a majority.
+   *
+   * A rescue can remove several replicas at once. Example: three of six replicas are left, and an
+   * acknowledged write (on four of the six) is on only one of them. A majority of two could miss
+   * it. So while the partition is moving, the quorum overlaps every former majority, as far as
+   * enough replicas survive.
    */
   #computeQuorum(partition: number): number {
     const replicas = this.replicasOf(partition);
     const majoritySize = majority(replicas.length);
     if (!this.isMoving(partition)) return majoritySize;
     const surviving = replicas.filter(({ id }) => !this.list.lost.includes(id)).length;
-    // `blockingCount(n)` is the fewest of n replicas that overlap every majority: 3 of 6.
-    return Math.max(
-      majoritySize,
-      Math.min(blockingCount(this.formerReplicasOf(partition).length), surviving),
-    );
+    const overlapsFormerMajorities = blockingCount(this.formerReplicasOf(partition).length);
+    return Math.max(majoritySize, Math.min(overlapsFormerMajorities, surviving));
   }
 
   /**

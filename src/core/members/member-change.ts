@@ -42,8 +42,8 @@ export type MemberChange = { readonly absent: readonly string[] } & (
 const RESCUE_VERSION_STEP = 1_000;
 
 /**
- * Whether the change is already reflected in the list, or in the change that is in progress. It is
- * if applying it again would make no difference.
+ * Whether the change is already part of the list, or of the change that is in progress. The test is
+ * that applying the change again makes no difference.
  */
 export function includesChange(list: MemberList, change: MemberChange): boolean {
   if (change.kind === 'abort') return (list.next ?? list.before) === undefined;
@@ -95,8 +95,9 @@ export function planMemberChange(
     );
     return requireCompletable({ ...list, version, next, absent });
   }
-  // A dead node cannot be removed until the change in progress ends, and that change is waiting for
-  // it. So a request that declares it dead is allowed, and only adds it to `absent`.
+  // Another change is in progress. Example: adding n4 waits for n2, which has died, and n2 cannot
+  // be removed until n4 is added. To break this deadlock, `remove n2 --dead` is accepted, but only
+  // adds n2 to `absent`.
   const declaresNodeDead = 'id' in change && change.absent.includes(change.id);
   if (!declaresNodeDead && !includesChange(list, change)) {
     throw createRefusedChangeError(
@@ -173,9 +174,10 @@ export function applyChange(
   if (change.kind === 'add') {
     for (const { id, address, zone } of change.nodes) {
       // A member's *seat* is the name that placement hashes to assign it partitions. It defaults to
-      // the id, but a replacement node inherits the seat of the node that it replaces. If this id
-      // is taken as a seat, the new node needs another, or both would hash alike.
-      const seat = members.some((member) => member.seat === id) && { seat: `${id}#${version}` };
+      // the id, but a replacement inherits it. Example: n4 has replaced n1, and has the seat "n1".
+      // A new node n1 would hash like n4, so it gets another seat.
+      const isSeatTaken = members.some((member) => member.seat === id);
+      const seat = isSeatTaken ? { seat: `${id}#${version}` } : {};
       if (!byId.has(id)) byId.set(id, { id, address, zone: zone || 'default', ...seat });
     }
   }
@@ -188,6 +190,7 @@ export function applyChange(
       byId.set(id, { id, address, zone: old.zone, seat: old.seat ?? old.id });
     }
     if (change.kind === 'zone') byId.set(old.id, { ...old, zone: change.zone });
+    // For `remove` and `replace`, the old member leaves.
     else byId.delete(old.id);
   }
   return {
@@ -263,7 +266,8 @@ function planRescue(
       'Start one under its old name, with an empty folder and --seeds.',
     );
   }
-  // A rescue is needed whenever `remove --dead` would be refused, now or for the change in progress.
+  // A rescue is allowed only if `remove --dead` would be refused. That happens if a majority is
+  // missing in the current roster, in the planned one, or after the removal of any one lost node.
   const rostersAfterRemoval = lost.map((nodeId) =>
     applyChange(list, { kind: 'remove', id: nodeId, absent: [] }, 0),
   );

@@ -53,8 +53,8 @@ export interface MemberList extends Roster {
 interface PreviousRoster extends Roster {
   readonly moved: readonly number[];
   /**
-   * For each partition whose former replicas are all lost, the earlier replicas to copy from
-   * instead.
+   * The *stand-ins*, by partition: earlier replicas to copy from, because all the partition's
+   * replicas in this roster are lost.
    */
   readonly standIns?: Readonly<Record<number, readonly Member[]>>;
 }
@@ -133,9 +133,9 @@ export function advanceChange(list: MemberList): MemberList {
     if (!hasLostMembers) return { ...final, absent: [], lost: [] };
     const standIns = findStandIns(list);
     if (Object.keys(standIns).length === 0) return planLostRemoval(final);
-    // Some partitions now survive only on former replicas, the stand-ins. Those would delete their
-    // copies under a list without `before`. So skip the final list, and switch to the removal of
-    // the lost members immediately.
+    // Example: a partition was moving from n1 to n2 when n2 was lost. Only n1, the stand-in, still
+    // has the data. Under a final list, n1 would delete its copy. So skip the final list: plan the
+    // removal of the lost members, and switch to it in the same step.
     const switched = advanceChange(planLostRemoval(list));
     return { ...switched, before: { members, replication, moved, standIns } };
   }

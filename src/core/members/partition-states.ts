@@ -44,25 +44,27 @@ export function advancePartitionStates(
   const includesNode = (members: readonly Member[]): boolean => idsOf(members).includes(nodeId);
   return states.map((state, partition) => {
     // `moved[partition]` is the version of the list that last switched the partition's replicas.
-    // `isMoving` means that such a switch has happened, and its change has not ended yet.
     const lastSwitchVersion = from.moved[partition];
+    // A partition is moving from its switch until the end of that membership change.
     const isMoving = to.isMoving(partition);
-    // The partition has not been switched between the two lists.
-    if (lastSwitchVersion === to.list.moved[partition]) {
+    const wasSwitched = lastSwitchVersion !== to.list.moved[partition];
+    if (!wasSwitched) {
       if (state === 'ahead') return includesNode(to.plannedReplicasOf(partition)) ? state : 'none';
       if (state === 'left' && !isMoving) return 'none';
-      // A node that is still copying when the change ends has missed it.
+      // The change has ended before this node finished copying, so the node has missed it.
       return state === 'arriving' && !isMoving ? 'lacking' : state;
     }
-    // The partition has been switched. The node's data is still complete only if it has missed no
-    // switch before the latest one, and it either held the partition or is a stand-in: a node that
-    // had left, but is still listed as a source because its successors were lost.
+    // The partition has been switched. Until that change ends, `to.list.before` describes the time
+    // before the switch. If its last switch is not the one that this node knows, the node has
+    // missed one, and with it some writes.
+    const missedNoSwitch = lastSwitchVersion === to.list.before?.moved[partition];
+    // A stand-in had left, but is still listed as a source because its successors were lost.
     const isStandIn = state === 'left' && includesNode(to.formerReplicasOf(partition));
-    const hasData =
-      (state === 'held' || isStandIn) && lastSwitchVersion === to.list.before?.moved[partition];
+    const hasData = (state === 'held' || isStandIn) && missedNoSwitch;
     if (!includesNode(to.replicasOf(partition))) return hasData ? 'left' : 'none';
     if (hasData) return 'held';
-    return isMoving && !includesNode(to.formerReplicasOf(partition)) ? 'arriving' : 'lacking';
+    const isNewReplica = isMoving && !includesNode(to.formerReplicasOf(partition));
+    return isNewReplica ? 'arriving' : 'lacking';
   });
 }
 

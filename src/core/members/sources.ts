@@ -1,6 +1,9 @@
 // Decides when a replica has copied a partition from enough other nodes (its sources) to be sure of
-// having every acknowledged write. This determines when the replica may serve the partition, and
-// when a membership change may end. "Former" replicas are those from before the change.
+// having every acknowledged write. A replica copies when a membership change assigns it a
+// partition, or after it has lost its data. "Former" replicas are those from before the change.
+//
+// - `isFilled` decides when the replica may serve the partition.
+// - `isSynced` decides when the membership change may end.
 
 import type { Member } from '../cluster/placement.js';
 import { invariant } from '../invariant.js';
@@ -10,9 +13,10 @@ import type { PartitionState } from './partition-states.js';
 
 /** A replica's progress in copying one partition from the other replicas. */
 export interface SourceProgress {
+  /** The current member list, and the replicas that it assigns to each partition. */
   readonly layout: Layout;
-  /** The replica that is copying. */
   readonly partition: number;
+  /** The replica that is copying. */
   readonly nodeId: string;
   /**
    * Whether this replica has copied the given node's data, after that node had stored the current
@@ -39,11 +43,11 @@ export function listSources(layout: Layout, partition: number, nodeId: string): 
 /** Whether the replica has copied everything that it needs to serve the partition. */
 export function isFilled(progress: SourceProgress): boolean {
   const state = progress.stateOf(progress.nodeId);
-  // In these two states, the replica has never served the partition under the current list.
-  return (
-    hasWritesFromBeforeChange(progress) &&
-    (state === 'arriving' || state === 'left' || hasWritesUnderCurrentList(progress))
-  );
+  if (!hasWritesFromBeforeChange(progress)) return false;
+  // In these two states, the replica has never served the partition under the current list, so it
+  // has acknowledged no writes under that list.
+  if (state === 'arriving' || state === 'left') return true;
+  return hasWritesUnderCurrentList(progress);
 }
 
 /** Whether the replica has everything that any former replica had, so that the change may end. */
@@ -78,15 +82,16 @@ function hasWritesFromBeforeChange(progress: SourceProgress): boolean {
 }
 
 /**
- * Whether the replica has all writes that it may have acknowledged under the current list, before
- * it lost its data. Another replica that is still `arriving` has never served the partition, so it
- * has none of them and counts as copied. Otherwise, two replicas could wait for each other.
+ * Whether a replica that lost its data has regained all writes that it may have acknowledged under
+ * the current list.
  */
 function hasWritesUnderCurrentList(progress: SourceProgress): boolean {
   const { layout, partition, hasCopiedFrom, stateOf } = progress;
   return hasCopiedEnoughReplicas(
     progress,
     layout.replicasOf(partition),
+    // An `arriving` replica has never served the partition, so it has no such writes and counts as
+    // copied. Otherwise, two replicas could wait for each other.
     (id) => hasCopiedFrom(id) || stateOf(id) === 'arriving',
   );
 }
@@ -110,8 +115,8 @@ function hasCopiedEnoughReplicas(
 }
 
 /**
- * Whether the copied nodes overlap every majority of `ids` (it takes 2 of 3, or 3 of 5), or else
- * include all that are available.
+ * Whether the copied nodes overlap every majority of `ids`, which takes 2 of 3, or 3 of 5. If too
+ * few nodes are available for that, copying all the available nodes is enough.
  */
 function overlapsMajorities(
   ids: readonly string[],
@@ -125,8 +130,9 @@ function overlapsMajorities(
 }
 
 /**
- * Whether the replica must wait until it has copied from this source. It need not if the source was
- * declared dead, or reports `none`, as a leaving replica does that has lost its data.
+ * Whether the replica must wait until it has copied from this source. Two kinds of sources are
+ * exempt: a node that was declared dead, and a node that reports `none`. A leaving replica reports
+ * `none` after it has lost its data.
  */
 function mustCopyFrom({ layout, stateOf }: SourceProgress, id: string): boolean {
   return layout.mustWaitFor(id) && stateOf(id) !== 'none';

@@ -10,32 +10,35 @@ import { compareRecords, hasIntent } from '../records/record.js';
  */
 export const GUARDED_ACCEPTS = 'guarded-accepts';
 
-// A guarded accept saves a round trip. The coordinator collects one vote less than a majority from
-// its *near* replicas, which usually means just its own. It then sends its record to the other
-// replicas together with a *guard*, which says what the missing vote must be. Each receiver casts
-// that vote itself, and stores the record only if the vote completes the majority.
+// A guarded accept saves a round trip. With three replicas, and n1 as the coordinator:
+//
+// 1. n1 collects one vote less than a majority from its *near* (closest) replicas. Here that is
+//    only its own vote.
+// 2. n1 sends its record to n2 and n3, with a *guard* that says what the missing vote must be.
+// 3. Each receiver casts that vote itself, and stores the record only if the guard holds.
+// 4. Once one guard has held, the near replicas get an ordinary accept.
 //
 // The vote is one of two kinds:
 //
-// - A promise. The near replicas have promised the ballot, and the record builds on their newest
-//   one. The guard holds if the receiver could promise too, and if its response would not have
+// - A promise. The near replicas have promised the ballot, and the proposal builds on their newest
+//   record. The guard holds if the receiver can promise too, and its own record would not have
 //   changed the proposal. A majority has then promised, as Paxos requires before an accept.
 // - The accept of a transaction's commit decision. The near replicas have accepted the decision,
 //   and the record has the new value of one key. The guard holds if the receiver has accepted the
 //   decision too. The decision is then chosen, so the value is committed.
 //
 // Either way, a replica stores only records that an ordinary round could have sent it. No record is
-// tentative, so reads, repair and backups need not know about guards. The near replicas get an
-// ordinary accept once one guard has held.
+// tentative, so reads, repair and backups need not know about guards.
 //
-// One hazard remains. The receiver counts the votes of the near replicas without seeing them, and a
-// near replica may lose its disk, and so its vote, while the accept is in transit. Before such a
-// replica votes again, it fetches the promises of enough others to overlap every majority
-// (core/cluster/replica-groups.ts). So it asks at least one of the following:
+// One hazard remains. n1 votes, sends the accept, and then loses its disk and so its vote. If the
+// accept reaches n2 afterward, n2 counts a vote that no longer exists.
+//
+// To prevent this, a replica that has lost data fetches the promises of other replicas before it
+// votes again. It asks enough of them to overlap every majority (core/cluster/replica-groups.ts),
+// so it asks at least one of these:
 //
 // - Another near replica, which gives it the lost vote back.
-// - The receiver. Once a replica has handed out its promises, it rejects all guards that were sent
-//   earlier (see `seenCommit`).
+// - The receiver, which from then on rejects all guards that were sent earlier (see `seenCommit`).
 //
 // Repairing a corrupt record and transferring a partition fetch promises in the same way.
 //
@@ -61,9 +64,10 @@ export interface AcceptGuard {
    */
   readonly horizon: Uint8Array;
   /**
-   * Dates the guard. It is the receiver's count of disk commits, as the coordinator last saw it
-   * while the votes of the near replicas were still valid. The receiver rejects the guard if it has
-   * handed out its promises since it had that count.
+   * Tells the receiver how old the guard is. Each replica counts its disk commits. This is the
+   * receiver's count as the coordinator last saw it, while the near replicas' votes were still
+   * valid. If a recovering replica has fetched the receiver's promises since that count, the
+   * receiver rejects the guard.
    */
   readonly seenCommit: number;
 }
@@ -78,10 +82,11 @@ export function isProposalUnchanged(
   stored: Uint8Array | undefined,
   receiverHorizon: Uint8Array,
 ): boolean {
+  // The proposal did not take the receiver's higher horizon into account.
   if (compareHorizons(receiverHorizon, horizon) > 0) return false;
   if (stored === undefined) return true;
-  // The near replicas had no record. The receiver's record is irrelevant only if their horizon
-  // hides it, as a tombstone or expired value that counts as dropped.
+  // The near replicas had no record. The receiver's record makes no difference only if it is a
+  // tombstone or expired value below their horizon, and so counts as absent.
   if (base.length === 0) return isHidden(stored, horizon);
   const order = compareRecords(stored, base);
   // An older record still matters if it has an intent (a transaction's provisional operation),

@@ -3,9 +3,10 @@
 // functions to reject other coordinators' ballots in that range.
 //
 // A ballot is a *version*: a wall-clock timestamp, a counter, and the id of the *writer* (the
-// process that issued it). Ballots sort by timestamp first, so a range of ballots is expressed in
-// milliseconds. For example, a leased record whose ballot has timestamp 1000 reserves all higher
-// ballots with timestamps below 1024, the next multiple of LEASE_MS.
+// process that issued it). A coordinator takes a lease by setting the `leased` flag on a record
+// that it proposes. The lease runs from that record's ballot to the next multiple of LEASE_MS. For
+// example, n1 gets a leased record accepted with ballot timestamp 1000. n1 may then skip the
+// prepare phase for ballots below 1024, and replicas reject n2's ballot at 1010.
 //
 // A replica compares only these timestamps, and never consults its clock. So a lease is safe with
 // any clocks, and nobody waits for it to expire: another coordinator can immediately prepare a
@@ -28,34 +29,36 @@ const WRITER_BYTES = VERSION_BYTES - WRITER_OFFSET;
 // writer of b. Once a majority has accepted b, that writer may send an accept at a reserved ballot
 // b2. This is as safe as if the majority had promised b2 and reported the record of b:
 //
-// - No other writer can get a record chosen between b and b2. It would need a replica of that
-//   majority. Each of them holds b, or a later record of the same writer with the same lease, and
-//   rejects the ballots of others.
+// - No other writer can get a record chosen between b and b2, because it would need a vote from
+//   that majority. Every replica of the majority holds the lease, and rejects other writers.
 // - The writer cannot overlook a record of its own between b and b2. It runs one round per key at a
 //   time, and builds on what a majority accepted last. If it does not know whether a ballot was
 //   accepted, it prepares again.
-// - No ballot is used twice: each process generates a new writer id when it starts, and its clock
-//   never repeats a version. That clock also issues versions for *plain* (non-Paxos) writes, which
-//   therefore have the same writer id. So replicas reject all plain writes in the range as well.
-// - A replica that forgets a lease, or loses it with a corrupt record, fetches it from the other
-//   replicas before it votes again, like any other promise (maintenance/bootstrap/rebuild.ts,
-//   maintenance/record-repair.ts).
+// - No ballot is used twice. Each process generates a new writer id when it starts, and its clock
+//   never repeats a version.
+// - No *plain* (non-Paxos) write can land between b and b2. The lease holder's own plain writes
+//   have its writer id too, so replicas reject all plain writes in the range, from any writer.
+// - A replica may lose a lease with its data or with a corrupt record. It then fetches the lease
+//   from the other replicas before it votes again, like any other promise
+//   (maintenance/bootstrap/rebuild.ts, maintenance/record-repair.ts).
 //
-// When a coordinator marks a record as leased (linear-decision.ts):
+// A coordinator sets the `leased` flag only if all of these hold (linear-decision.ts):
 //
-// - It must also have proposed the previous record, and its ballot must not be ahead of its clock.
-//   Preempting a lease makes ballots jump ahead, and they must not run away from real time.
-// - The record must not be a delete, or expire within the reserved range. Garbage collection drops
-//   such records, and would drop the lease with them. A record that expires later is safe. It is
-//   dropped only once the *GC horizon*, the version up to which replicas have agreed to collect
-//   garbage, has passed its expiry. Replicas reject all ballots up to that horizon, which by then
-//   includes the whole range. This does not depend on any clock either.
+// - The same coordinator proposed the previous record.
+// - The ballot is not ahead of the coordinator's clock. Each preemption makes ballots jump ahead,
+//   so without this rule they could run away from real time.
+// - The record is not a delete, and does not expire within the reserved range. Garbage collection
+//   would drop such a record, and the lease with it.
+//
+// A record that expires after the range is safe, whatever the clocks say. Garbage collection drops
+// it only once the *GC horizon*, the version up to which replicas have agreed to collect garbage,
+// has passed the expiry. The horizon is then above the whole range, and replicas reject all ballots
+// up to the horizon.
 //
 // "Paxos Made Simple" (Lamport 2001) calls the lease holder a distinguished proposer. CASPaxos
 // (Rystsov, arXiv 1802.07000, 2.2.1) instead piggybacks the next prepare on an accept, which
-// requires choosing the next ballot in advance. That is impossible here: each request has an id
-// that is itself a version, and its ballot must be above that id, which is unknown until it
-// arrives.
+// requires choosing the next ballot in advance. That is impossible here. A ballot must be above its
+// request's id, which is also a version, and the next request's id is not known yet.
 
 /**
  * Whether a replica must reject the incoming `record`, because its version is in the range that the

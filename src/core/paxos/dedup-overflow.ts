@@ -1,7 +1,10 @@
-// The overflow area of a key's deduplication table. That table lists recent LINEARIZABLE requests,
-// so that a retry gets its original result. A request id is a `Version`: a timestamp plus the id of
-// the *writer*, the client that issued it. A table's *floor* is the highest id that it has evicted.
-// An unlisted request at or below the floor is rejected, because it may already have taken effect.
+// A key's deduplication table (the *main table*) lists the key's recent LINEARIZABLE
+// requests so that a retry gets its original result. This file stores the requests that no longer
+// fit in the main table.
+//
+// A request id is a `Version`: a timestamp plus the id of the *writer*, the client that issued it.
+// A table's *floor* is the highest id that it has evicted. An unlisted request at or below the
+// floor is rejected, because it may already have taken effect.
 
 import { NO_BYTES } from '../bytes.js';
 import {
@@ -32,25 +35,28 @@ const MAX_OVERFLOW_BYTES = 16 * 1024;
 const LENGTH_BYTES = 2;
 
 /**
- * The requests that a deduplication table has evicted for lack of space, grouped by writer.
+ * The requests that the main table has evicted for lack of space, grouped by writer.
  *
- * A hot key fills its table within milliseconds. With one floor for all writers, fast writers would
- * lock out one that is far away, or whose coordinator has frozen. So an evicted request moves to a
- * table for its writer, which has its own floor. It stays there until a later request from that
- * writer says that it has ended (RIFL: Lee et al. 2015). An SDK never has more writes in flight for
- * a key than such a table holds.
+ * A hot key fills its main table within milliseconds, so that table's floor rises quickly. If a
+ * writer is far away or its coordinator has frozen, its requests would arrive below the floor and
+ * be rejected. So an evicted request moves to a table for its writer, which has its own floor.
+ * The request stays there until the writer reports that it has ended (RIFL: Lee et al. 2015). An
+ * SDK never has more writes in flight for a key than such a table holds.
  *
- * Invariant: a request that was evicted from the main table is listed in its writer's table, or is
- * at or below that table's floor, or is at or below {@link DedupOverflow.floor}.
+ * Invariant: for every request that the main table has evicted, one of these holds:
  *
- * The encoding is that floor (16 bytes), followed by each writer's table with a 2-byte length
- * prefix. The least recently changed table comes first.
+ * - It is listed in its writer's table.
+ * - It is at or below the floor of its writer's table.
+ * - It is at or below {@link DedupOverflow.floor}.
  *
- * The floor of the main table is above all of these requests. So it is always safe to ignore or
- * drop the overflow, which is what earlier releases do.
+ * The encoding is {@link DedupOverflow.floor} (16 bytes), followed by each writer's table with a
+ * 2-byte length prefix. The least recently changed table comes first.
+ *
+ * Earlier releases ignore or drop the overflow. That is safe, because the main table's floor then
+ * rejects all of these requests.
  */
 export class DedupOverflow {
-  /** Covers the evicted requests that no writer's table accounts for: see the invariant above. */
+  /** The floor that all writers share. It covers evicted requests that no writer's table covers. */
   floor: Version;
   /** One table per writer. The writer id in a table's floor identifies its writer. */
   readonly tables: Uint8Array[] = [];
@@ -89,18 +95,26 @@ export class DedupOverflow {
     else if (added === undefined) return;
     // A new table is empty, and its floor is the lowest id that this writer can have.
     const table = existingTable ?? encodeDedupTable({ ...requestId, wallMs: 0, logical: 0 });
+    // The reader is a cursor: `next` loads the next request, and `remaining` counts the requests
+    // after it.
     const reader = new DedupTableReader(table);
     let floor = floorOf(table);
     let hasRequest = reader.next();
+    // Whether the current request and all later ones would leave no space for `added`.
     const isFull = (): boolean => added !== undefined && reader.remaining + 1 === MAX_DEDUP_ENTRIES;
     // Evict the oldest requests, by raising the floor over them.
-    for (; hasRequest && (reader.id.wallMs < keepFromMs || isFull()); hasRequest = reader.next())
+    while (hasRequest && (reader.id.wallMs < keepFromMs || isFull())) {
+      // The id is copied, because `next` overwrites it.
       floor = higherVersion(floor, { ...reader.id });
+      hasRequest = reader.next();
+    }
     // Copy the remaining requests, with `added` at its place in id order.
     const builder = new DedupTableBuilder(floor);
     if (added !== undefined) {
-      for (; hasRequest && compareVersions(reader.id, added.id) < 0; hasRequest = reader.next())
+      while (hasRequest && compareVersions(reader.id, added.id) < 0) {
         builder.add(reader);
+        hasRequest = reader.next();
+      }
       builder.add(added);
     }
     for (; hasRequest; hasRequest = reader.next()) builder.add(reader);

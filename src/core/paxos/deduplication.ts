@@ -31,11 +31,14 @@ import { compareVersions, higherVersion, type Version } from '../records/version
 //   b4 completes                 a1     b2 b3 b4      a1        found in the overflow
 //   a5 says that a1 has ended    b2     b3 b4 a5      b2        forgotten
 //
-// A node with a wrong clock can push the floor into the future. Every request from a correct clock
-// (a *current* request) is then below the floor, so the lookup has to ignore the floor. A *floor
-// mark* substitutes for it: a dummy entry, with an unknown result, just above the highest current
-// request that was evicted. For example, if the time is 10, the floor is 99 and a7 is evicted, a
-// mark at 7 makes a retry of a7 count as forgotten, while a8 still counts as new.
+// Wrong clocks need extra care. A node whose clock is ahead can push the floor into the future.
+// Every request from a correct clock (a *current* request) is then below the floor, and would count
+// as forgotten. So the lookup ignores a future floor.
+//
+// Evicted current requests must still count as forgotten. A *floor mark* takes over that job: a
+// dummy entry with an unknown result, just above the highest evicted current request. For example,
+// the time is 10, the floor is 99, and a7 is evicted. The mark at 7 makes a retry of a7 count as
+// forgotten, while a8 still counts as new.
 
 /** The result of looking up a request. The kind `answered` means that its result is recorded. */
 export type DedupLookup =
@@ -85,8 +88,13 @@ export function findFutureFloor(
 }
 
 /**
- * Looks up a request. `isSerial` means that its client has no other serial request in flight for
- * the key. Pass `futureFloor` if the floor is in the future, and so says nothing about the request.
+ * Looks up a request: first among the listed requests, then against the floor, and last in the
+ * overflow.
+ *
+ * A client may mark one request at a time per key as *serial* (`isSerial`). Its next serial request
+ * proves that the previous one has ended, and replaces it in the table.
+ *
+ * Pass `futureFloor` if the floor is in the future. The floor is then ignored.
  */
 export function lookUpRequest(
   dedupTable: Uint8Array,
@@ -106,9 +114,10 @@ export function lookUpRequest(
       };
     }
     if (order < 0) continue;
-    // This entry is newer than `id`. The request counts as forgotten if the entry is a later serial
-    // request of the same client, which would have replaced it, or is a floor mark.
+    // This entry is newer than `id`. A later serial request of the same client would have replaced
+    // the entry for `id`.
     if (isSerial && isSerialOfWriter(reader, id)) isForgotten = true;
+    // A floor mark covers all requests below it.
     const isCurrent = futureFloor !== undefined && reader.id.wallMs <= futureFloor.thresholdMs;
     if (isCurrent && reader.result === UNKNOWN_RESULT) isForgotten = true;
   }
@@ -145,9 +154,11 @@ function isSerialOfWriter(
 /**
  * Adds a request that the table does not list yet, and returns the new table.
  *
- * `maxDriftMs` is how far a healthy clock may be from the median. `openMs` is how much older than
- * this request its client's oldest request in flight for the key is. That client's requests from
- * before then have ended, so the overflow can drop them.
+ * `maxDriftMs` is how far a healthy clock may be from the median.
+ *
+ * `openMs` tells which of the client's requests have ended, so that the overflow can drop them. If
+ * this request has time 10, and the client's oldest request in flight for the key has time 7,
+ * `openMs` is 3.
  */
 export function recordRequest(
   dedupTable: Uint8Array,
@@ -158,7 +169,8 @@ export function recordRequest(
 ): Uint8Array {
   const update = new TableUpdate(dedupTable, nowMs, maxDriftMs);
   update.evictOldest();
-  return update.moveEvictedToOverflow(update.insert(completed), completed.id, openMs);
+  const newTable = update.insert(completed);
+  return update.moveEvictedToOverflow(newTable, completed.id, openMs);
 }
 
 /**
@@ -205,14 +217,14 @@ class TableUpdate {
     const reader = this.#reader;
     for (; this.#hasRequest; this.#advance()) {
       // The new table needs space for the completed request, and for the floor mark if there is
-      // one. Future requests need none, because they are dropped.
+      // one. Future requests need no space, because `#advance` drops them.
       const newEntryCount = this.#floorMarkId === undefined ? 1 : 2;
-      const hasCapacity =
-        reader.remaining - (this.#futureFloor?.listedCount ?? 0) + newEntryCount <
-        MAX_DEDUP_ENTRIES;
+      const futureCount = this.#futureFloor?.listedCount ?? 0;
+      const hasCapacity = reader.remaining - futureCount + newEntryCount < MAX_DEDUP_ENTRIES;
       if (hasCapacity && reader.id.wallMs >= this.#oldestRetryableMs) return;
       const { result } = reader;
       const id = { ...reader.id };
+      // An old floor mark is not a request, so it does not move to the overflow.
       if (result !== UNKNOWN_RESULT)
         this.#evicted.push({ id, result, version: { ...reader.version } });
       this.#raiseFloor(id);
@@ -220,15 +232,15 @@ class TableUpdate {
   }
 
   /**
-   * Raises the floor to an evicted id, if that is higher. The lower of the id and the old floor
-   * gets the floor mark, if it is a current request and the new floor may be in the future.
+   * Makes the floor cover an evicted id. Of the id and the old floor, the higher becomes the floor.
+   * If lookups may ignore that floor as being in the future, the lower one needs the floor mark.
    */
   #raiseFloor(id: Version): void {
     const isHigher = compareVersions(id, this.#floor) > 0;
     const lower = isHigher ? this.#floor : id;
     if (isHigher) this.#floor = id;
-    // Another node's clock may be up to 2 * maxDriftMs behind this one. That node may consider the
-    // floor to be in the future when this one does not, and then it needs the floor mark.
+    // Clocks can differ by 2 * maxDriftMs. A floor that is in the past for n1 may thus be in the
+    // future for n2. n2 then needs the floor mark, so n1 must write it.
     const mayBeInFuture = this.#floor.wallMs > this.nowMs - 2 * this.maxDriftMs;
     const isCurrent =
       lower.wallMs >= this.#oldestRetryableMs && lower.wallMs <= this.#futureThresholdMs;
@@ -256,12 +268,14 @@ class TableUpdate {
   }
 
   /**
-   * Moves evicted requests that may still be retried to the overflow. Also removes those that the
-   * writer of `id` no longer has in flight.
+   * Moves evicted requests that may still be retried to the overflow, and returns `table` with that
+   * overflow. `id` is the completed request. Its client's requests that are more than `openMs`
+   * older have ended, and leave the overflow.
    */
   moveEvictedToOverflow(table: Uint8Array, id: Version, openMs: number): Uint8Array {
     const stored = this.#reader.overflow;
-    // Future requests were evicted without being tracked, so an overflow would be incomplete.
+    // Future requests were dropped without being added to `#evicted`. An overflow would lack them,
+    // and their retries would look new. So write none.
     if (this.#futureFloor !== undefined) return table;
     if (this.#evicted.length === 0 && stored.length === 0) return table;
     const oldestMs = this.#oldestRetryableMs;
@@ -271,6 +285,7 @@ class TableUpdate {
       if (request.id.wallMs >= oldestMs) overflow.update(request.id, oldestMs, request);
       else overflow.floor = higherVersion(overflow.floor, request.id);
     }
+    // With no request to add, `update` only evicts this client's requests from before that time.
     overflow.update(id, id.wallMs - openMs);
     return withOverflow(table, overflow.encode(oldestMs));
   }
@@ -282,8 +297,9 @@ class TableUpdate {
 }
 
 /**
- * Creates a floor mark: an entry that reports {@link UNKNOWN_RESULT} for all requests up to this
- * one. Its id belongs to no request, because no writer has this writer id.
+ * Creates a floor mark, which makes all unlisted requests up to `forgotten` count as forgotten. The
+ * mark has the highest possible writer id, which no client uses, so it sorts just above
+ * `forgotten`.
  */
 function createFloorMark(forgotten: Version): DedupEntry {
   const id = { ...forgotten, writerHi: 0xffffffff, writerLo: 0xffffffff };

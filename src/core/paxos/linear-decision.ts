@@ -1,13 +1,22 @@
 // Computes the record that a coordinator proposes in a CASPaxos round for a LINEARIZABLE request,
-// given what the prepare phase found. Start at `decide`.
+// given what the prepare phase found. `decide` works in three steps:
+//
+// 1. It wraps the key's newest record in a `Register`.
+// 2. It looks the request up in the record's *deduplication table* of recent results. The lookup is
+//    'answered' (a retry, which gets its original result), 'new', or 'forgotten'. The table's
+//    *floor* is the highest request id that it has evicted. An unlisted id up to the floor is
+//    'forgotten', because that request may already have taken effect.
+// 3. For a new request, it proposes a record with the new value and the request's result.
 //
 // Terms:
 //
-// - Ballots, request ids and record versions are all `Version`s, so they can be compared.
-// - Each record carries a *deduplication table* of recent request results, so that a retry gets its
-//   original result. The table's *floor* is the highest request id that it has evicted.
+// - Ballots, request ids and record versions are all `Version`s (timestamps), so they can be
+//   compared.
+// - A request is *lost* if its condition failed, or a newer write superseded it.
 // - A *plain* write is one at any other consistency level, which normally bypasses Paxos.
 // - The *tombstone GC horizon* is the version up to which tombstones may have been dropped.
+// - A *future floor* is a floor that a node with a wrong clock has pushed into the future. See
+//   `admitBelowFloor`.
 
 import { NO_BYTES } from '../bytes.js';
 import { decodeCount, encodeCount, withoutSum, withSum } from './addition.js';
@@ -75,13 +84,18 @@ export interface LinearRequest {
    * then replaces the client's previous serial request in the deduplication table.
    */
   readonly isSerial?: boolean;
-  /** How much older than `id` the client's oldest request in flight for this key is. Default: 0. */
+  /**
+   * The age, relative to `id`, of the client's oldest request in flight for this key. The
+   * deduplication table uses it to tell which requests may still be retried. Default: 0.
+   */
   readonly openMs?: number;
-  /** Whether no earlier attempt of this request has taken effect, or still can. Default: false. */
+  /**
+   * True if it is certain that no earlier attempt has taken effect or still can. Default: false.
+   */
   readonly isFresh?: boolean;
   /** For a plain write: replicas may hold it already, and clients may have read it. */
   readonly mayBeStored?: boolean;
-  /** The {@link Proposal.futureFloor} of an earlier, preempted ballot of this request. */
+  /** The {@link Proposal.futureFloor} of this request's previous ballot, if that was preempted. */
   readonly previousFloor?: Version | undefined;
 }
 
@@ -123,8 +137,8 @@ export interface Proposal {
   /** Whether the value or its expiry changes. */
   readonly isChange: boolean;
   /**
-   * Set if the request was admitted although it is below the floor, because a wrong clock had
-   * pushed that floor into the future. This is {@link FutureFloor.highest}.
+   * Set if `admitBelowFloor` admitted the request: the highest future request id that the
+   * deduplication table has seen. A retry passes it back as `previousFloor`.
    */
   readonly futureFloor: Version | undefined;
 }
@@ -162,7 +176,8 @@ export function decide(
     'the ballot of a round must be above the id of its request',
   );
   const register = new Register(request, prepared, stored);
-  if (change.kind === 'read') return register.proposeUnchanged(0, lastChangeOf(stored));
+  if (change.kind === 'read')
+    return register.proposeUnchanged(UNKNOWN_RESULT, lastChangeOf(stored));
   const lookup = register.lookUpRequest();
   if (change.kind === 'outcome') return decideOutcome(register, lookup);
   if (change.kind === 'plain') return decidePlainWrite(register, lookup, change.next);
@@ -176,7 +191,7 @@ export function decide(
     'a write would get a version above that of its record',
   );
   return isExpectationMet
-    ? register.proposeWrite(change.next, RESULT_CODES.applied, writeAt, writeAt)
+    ? register.proposeWrite(change.next, RESULT_CODES.applied, writeAt, /* changedAt */ writeAt)
     : register.proposeLost();
 }
 
@@ -203,17 +218,20 @@ function decideAddition(register: Register, delta: number, ttlMs: number | undef
   const expiresAtMs =
     current?.expiresAtMs ?? (ttlMs === undefined ? undefined : prepared.nowMs + ttlMs);
   const next = { value: encodeCount(sum), expiresAtMs };
+  // A table entry can hold only a version, so `withSum` packs the sum into one for retries.
   return register.proposeWrite(next, RESULT_CODES.added, withSum(prepared.ballot, sum));
 }
 
 /**
- * Reports a request's outcome. If the request has no result yet, records one so that it cannot take
- * effect later.
+ * Reports a request's outcome. If the table has no result for the request, records one, so that the
+ * request cannot take effect later.
  */
 function decideOutcome(register: Register, lookup: DedupLookup): Proposal {
   const { changed, prepared } = register;
   switch (lookup.kind) {
     case 'answered':
+      // An addition is reported as an ordinary write, without the sum that is packed in its
+      // version.
       return lookup.result === RESULT_CODES.added
         ? register.proposeUnchanged(RESULT_CODES.applied, withoutSum(lookup.version))
         : register.proposeUnchanged(lookup.result as DedupResultCode, lookup.version);
@@ -240,31 +258,29 @@ function decidePlainWrite(
 ): Proposal | ForgottenRequest {
   const { request, prepared, stored, changed } = register;
   if (lookup.kind === 'answered') {
-    // If a newer change has replaced the write, it is reported as lost, even if it took effect.
     const { result, version } = lookup;
-    return result === UNKNOWN_RESULT ||
-      (result === RESULT_CODES.applied && !isSameVersion(version, changed))
+    // If a newer change has replaced the write, it is reported as lost, even if it took effect.
+    const wasReplaced = result === RESULT_CODES.applied && !isSameVersion(version, changed);
+    return result === UNKNOWN_RESULT || wasReplaced
       ? register.proposeUnchanged(RESULT_CODES.lost, changed)
       : register.proposeUnchanged(result as DedupResultCode, version);
   }
   // Compare with the last change, not with the record: a round gives an old value a new version.
   const { id } = request;
   if (compareVersions(id, changed) > 0)
-    return register.proposeWrite(next, RESULT_CODES.applied, id, id);
+    return register.proposeWrite(next, RESULT_CODES.applied, id, /* changedAt */ id);
   // The last change has a higher version, so the write normally loses. But if that version is in
-  // the future, a wrong clock issued it, and the change may really be the older one. A write that
-  // has not taken effect yet is then applied at the ballot, which is above that version.
+  // the future, a wrong clock issued it, and this write may really be the newer one.
   const isLastChangeInFuture = changed.wallMs > prepared.maxAcceptedWallMs;
+  // A new write is therefore applied at the ballot, which is above the future version.
   if (isLastChangeInFuture && lookup.kind === 'new') return register.proposeWrite(next);
-  // A retry cannot tell whether its first attempt has taken effect, so it records nothing. If it
-  // recorded a loss, the first attempt would find that result, and the older value would hide an
-  // acknowledged write.
-  if (
-    isLastChangeInFuture &&
-    request.isFresh !== true &&
-    !hasChangedAfter(register.table, id, prepared.maxAcceptedWallMs)
-  )
-    return { kind: 'forgotten', floor: floorOf(register.table) };
+  // This may be a retry whose first attempt is still in flight. If it recorded a loss, the first
+  // attempt would find that result, and the older value would hide an acknowledged write. So it
+  // records nothing, unless a later request from a correct clock has superseded the write anyway.
+  if (isLastChangeInFuture && request.isFresh !== true) {
+    const isSuperseded = hasChangedAfter(register.table, id, prepared.maxAcceptedWallMs);
+    if (!isSuperseded) return { kind: 'forgotten', floor: floorOf(register.table) };
+  }
   // Without a record, the write is at or below the GC horizon: it may have taken effect, and then
   // been deleted and garbage collected.
   return stored === undefined
@@ -352,40 +368,42 @@ class Register {
   ): Proposal {
     const { stored } = this;
     const { ballot, nowMs } = this.prepared;
+    // A lease lets this coordinator skip its next prepare (ballot-lease.ts). The record must
+    // outlive the lease, or tombstone GC could drop the lease with the record.
+    const outlivesLease =
+      value !== undefined && (expiresAtMs === undefined || expiresAtMs >= ballot.wallMs + LEASE_MS);
+    // This coordinator must also have proposed the previous record. If `stored` has this very
+    // ballot, it comes from an earlier request in the same batch, whose choice is kept.
+    const isRepeatProposer = isSameVersion(ballot, stored?.version)
+      ? stored?.leased === true
+      : isSameCoordinator(stored, ballot);
     const record = encodeRecord(this.request.key, {
       version: ballot,
       tombstone: value === undefined,
       expiresAtMs,
       changed: changedAt === undefined || isSameVersion(ballot, changedAt) ? undefined : changedAt,
       dedupTable,
-      // A lease lets this coordinator skip its next prepare (ballot-lease.ts). It requires that:
-      // - The record is not a delete and outlives the lease. Otherwise tombstone GC could drop the
-      //   lease with the record.
-      // - This coordinator also proposed the previous record. If `stored` has this very ballot, it
-      //   comes from an earlier request in the same batch, and its choice is kept.
-      // - The ballot is not ahead of the clock.
-      leased:
-        value !== undefined &&
-        (expiresAtMs === undefined || expiresAtMs >= ballot.wallMs + LEASE_MS) &&
-        (isSameVersion(ballot, stored?.version)
-          ? stored?.leased === true
-          : isSameCoordinator(stored, ballot)) &&
-        ballot.wallMs <= nowMs,
+      // A ballot that is ahead of the clock gets no lease.
+      leased: outlivesLease && isRepeatProposer && ballot.wallMs <= nowMs,
       value: value ?? NO_BYTES,
     });
+    // A change happens at the ballot, or at `writeAt` in a batch.
     const isChange = changedAt === undefined || changedAt === this.prepared.writeAt;
     return { kind: 'propose', record, result, isChange, futureFloor: this.#futureFloor?.highest };
   }
 }
 
 /**
- * Decides whether to admit a request that is below the floor because a wrong clock has pushed that
- * floor into the future. Otherwise the key would reject every request until real time reaches the
- * floor. Returns the future floor if the request is admitted.
+ * Decides whether to admit a request although it is below a future floor. Returns that floor if the
+ * request is admitted.
  *
- * Only a fresh request (see `isFresh`) is admitted. If its ballot is preempted, its next ballot is
- * admitted too, unless the floor has risen meanwhile. A risen floor means that a wrong clock has
- * written the key again, and this request's result may have been evicted.
+ * Suppose that n1's clock is an hour ahead, and n1 writes the key until one of its requests is
+ * evicted. The floor is now an hour ahead, and all requests from correct clocks would count as
+ * forgotten for that hour. A request that certainly has not taken effect (`isFresh`) is therefore
+ * admitted anyway.
+ *
+ * If the request's ballot is preempted, its next ballot is admitted only if the floor is unchanged.
+ * A higher floor means that n1 has written again, and may have evicted this request's result.
  */
 function admitBelowFloor(
   { id, isFresh = false, mayBeStored = false, previousFloor }: LinearRequest,
@@ -410,9 +428,12 @@ function isSameVersion(version: Version, other: Version | undefined): boolean {
 }
 
 /**
- * Returns the deduplication table with which a round starts. If the round finds a plain write or
- * nothing, the floor is the version of that write, or the horizon. The plain write is listed too:
- * it may have a round of its own in flight, which must not apply it again after later changes.
+ * Returns the deduplication table with which a round starts. If the key has no record, that is an
+ * empty table whose floor is the horizon.
+ *
+ * A plain write has no table, so it gets one whose floor is its version. The new table lists the
+ * plain write as applied. Otherwise a round that is still in flight for that write could apply it
+ * again after later changes.
  */
 export function buildInitialDedupTable(
   stored: RecordFields | undefined,

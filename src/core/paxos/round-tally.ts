@@ -28,11 +28,12 @@ import { compareBytesAt, VERSION_BYTES } from '../records/version.js';
 // does not and a newer record replaces it.
 //
 // A replica can lose its promises with its disk. It could then accept a lower ballot that it had
-// promised to reject. So a rebuild copies promises along with records. It copies from enough
-// replicas that at least one of them was counted together with the lost promise
-// (core/cluster/replica-groups.ts shows why). If the rebuilt replica holds only a copy of a record
-// below such a promise, it has not accepted that record, and does not vote with it
-// (replica/paxos/promised-ballots.ts).
+// promised to reject. So a rebuild copies promises along with records. Suppose that n1 and n2
+// promised a ballot, and n1 lost its disk. n1 copies from enough replicas to include n2, and so
+// gets the promise back (core/cluster/replica-groups.ts shows how many are enough).
+//
+// The rebuild may also copy a record whose version is below that promise. n1 never accepted that
+// record in a round, so n1 does not count as holding it (replica/paxos/promised-ballots.ts).
 
 /** Counts the responses to a prepare. It does no I/O. Each slot responds at most once. */
 export class PrepareTally {
@@ -63,8 +64,8 @@ export class PrepareTally {
   }
 
   /**
-   * Records that the replica has promised or stored the higher version `higherVersion`. The next ballot must
-   * be above it.
+   * Records that the replica rejected the ballot, because it has promised or stored
+   * `higherVersion`. The next ballot must be above that version.
    */
   recordPreempted(slot: number, higherVersion: Uint8Array): void {
     this.recordFailed(slot);
@@ -89,6 +90,7 @@ export class PrepareTally {
     return countSlots(this.#promised | this.#inFlight) < this.needed ? 'missed' : 'pending';
   }
 
+  /** The number of promises. Rejections and failures are not counted. */
   get responseCount(): number {
     return countSlots(this.#promised);
   }
@@ -112,9 +114,11 @@ export class PrepareTally {
   }
 
   /**
-   * The newest record among the replicas that have promised. A record at or below the highest
-   * horizon is ignored if its replica has a lower horizon: that replica is behind in garbage
-   * collection, and may still hold what the others have dropped.
+   * The newest record among the replicas that have promised, ignoring garbage.
+   *
+   * Suppose that n1 has dropped a key's tombstone, while n2 is behind in garbage collection and
+   * still holds an old record of the key. n2's record must be ignored. Such a record is at or below
+   * the highest horizon, and comes from a replica with a lower horizon.
    */
   get record(): Uint8Array | undefined {
     const { horizon } = this;
@@ -150,8 +154,8 @@ export class AcceptTally extends WriteTally {
   preemptedBy: Uint8Array | undefined;
 
   /**
-   * Records that the replica has promised or stored the higher version `higherVersion`, so it will never store
-   * the record.
+   * Records that the replica will never store the record, because it has promised or stored
+   * `higherVersion`.
    */
   recordPreempted(slot: number, higherVersion: Uint8Array): void {
     this.recordRefused(slot);

@@ -1,7 +1,15 @@
-// The state machine of a quorum read, including read repair, which the coordinator drives for each
-// read. One replica is asked for the full record, and the others only for its header (digest, flags
-// and version). A `slot` is a replica's index in the key's preference list, and `Slots` is a bit
-// set of them.
+// The state machine of a quorum read, including read repair. The coordinator (read-operation.ts)
+// drives it, and calls `next` after each event to learn what to do.
+//
+// 1. `start` picks the replicas. One is asked for the full record, and the others only for its
+//    header (digest, flags and version).
+// 2. `onFound`, `onAbsent`, `onFailed` and `onOverdue` report what each replica did.
+// 3. Once enough replicas have responded, `next` asks for the newest record if only its header has
+//    arrived. That record becomes the result.
+// 4. `next` asks for repairs of the replicas that lack the result, and `onRepairStored` reports
+//    each one. Once enough replicas have the result, `next` says to respond.
+//
+// A `slot` is a replica's index in the key's preference list, and `Slots` is a bit set of them.
 
 import { invariant } from '../invariant.js';
 import { compareHorizons, isAtOrBelow, NO_HORIZON } from '../records/horizon.js';
@@ -167,19 +175,20 @@ export class ReadTally {
     if (this.#isChosen) return;
     this.#saveResponse(slot, record ?? header, horizon);
     if (record === undefined) return;
-    const order = this.#record === undefined ? 1 : compareRecords(record, this.#record);
-    // A horizon may since have ruled out the record kept so far. Then any record that counts
-    // replaces it, even an older one.
+    const comparison = this.#record === undefined ? 1 : compareRecords(record, this.#record);
+    // If a higher horizon has ruled out `#record` since it arrived, even an older record replaces
+    // it.
     const isRuledOut =
-      order < 0 && !this.#isEligible(this.#record as Uint8Array, this.#recordHorizon);
-    if (order > 0 || isRuledOut) {
+      comparison < 0 && !this.#isEligible(this.#record as Uint8Array, this.#recordHorizon);
+    if (comparison > 0 || isRuledOut) {
       this.#record = record;
       this.#recordHorizon = horizon ?? NO_HORIZON;
     } else if (
-      order === 0 &&
+      comparison === 0 &&
       horizon !== undefined &&
       compareHorizons(horizon, this.#recordHorizon) > 0
     ) {
+      // Another replica holds the same record under a higher horizon.
       this.#recordHorizon = horizon;
     }
   }
@@ -232,7 +241,8 @@ export class ReadTally {
   onOverdue(slot: number): void {
     this.#overdue |= slotBit(slot);
     if (this.#isChosen || slot !== this.#fetching) return;
-    // The replica counts again when its record comes. Until then, enough others may decide the read.
+    // The newest record is overdue. Forget this replica's header, so that other replicas can decide
+    // the read. The replica counts again if its record arrives.
     this.#fetching = -1;
     this.#responded &= ~slotBit(slot);
     this.#updateHorizon();
@@ -247,6 +257,7 @@ export class ReadTally {
     const responseCount = countSlots(this.#responded);
     const inFlight = this.#inFlight;
     const expected = inFlight & ~this.#overdue;
+    // If no full record has arrived or is awaited, the next replica must be asked for one.
     const needsRecord = this.#record === undefined && (expected & this.#queriedForRecord) === 0;
     // Too few responses so far: wait, or replace a replica that has failed or is overdue.
     if (responseCount < this.needed) {
@@ -258,9 +269,11 @@ export class ReadTally {
     const holder = this.#newestSlot();
     const newest = holder === -1 ? undefined : this.#headers[holder];
     if (this.#isStale(newest)) {
+      // Another replica may have reached `minVersion`. Fail only when all have been tried.
       return this.#queryAnother(needsRecord) ?? (inFlight === 0 ? STALE : WAIT);
     }
     if (newest === undefined) {
+      // The key is absent. Any record that has arrived no longer counts.
       this.#record = undefined;
     } else if (!this.#hasFullRecord(newest)) {
       if (this.#fetching !== -1) return WAIT;
@@ -301,8 +314,9 @@ export class ReadTally {
   }
 
   /**
-   * Recomputes the highest horizon from the responses that still count. A horizon means nothing
-   * without the record that its replica holds.
+   * Recomputes the highest horizon from the responses that still count. A discarded response must
+   * not contribute its horizon, which would rule out other replicas' records with nothing to
+   * replace them.
    */
   #updateHorizon(): void {
     if (this.#horizons === undefined) return;
@@ -315,7 +329,11 @@ export class ReadTally {
     }
   }
 
-  /** Whether a record held under this horizon may be the newest: see the third rule above. */
+  /**
+   * Whether a record may be the newest. It must be above the highest horizon, or come from a
+   * replica that has committed that horizon. `horizon` is the committed horizon of the record's
+   * replica.
+   */
   #isEligible(header: Uint8Array, horizon: Uint8Array): boolean {
     return !isAtOrBelow(header, this.#horizon) || compareHorizons(horizon, this.#horizon) >= 0;
   }
@@ -366,6 +384,7 @@ export class ReadTally {
     const upToDateCount = countSlots(this.#upToDate);
     if (upToDateCount >= this.needed) return RESPOND;
     if (upToDateCount + countSlots(this.expected) >= this.needed) return WAIT;
+    // Repairs have failed or are overdue. Try a replica that has not responded to the read.
     const another = this.#findPreferred(~handled);
     if (another !== -1) return this.#repair(another);
     return upToDateCount + countSlots(this.#repairing) >= this.needed ? WAIT : MISSED;
@@ -408,9 +427,11 @@ export class ReadTally {
 }
 
 /**
- * Whether a replica's header matches the record that would be returned. A tombstone at or below the
- * horizon equals absence. An expired record there does not: a coordinator with a slow clock may
- * still see it as live on replicas that have not committed the horizon.
+ * Whether a replica's header matches the record that would be returned.
+ *
+ * If the result is "absent", a replica can only hold a record that the horizon has ruled out. A
+ * tombstone then matches. An expired record does not match, because a coordinator with a slow clock
+ * may still read it as live.
  */
 function matchesResult(header: Uint8Array | undefined, record: Uint8Array | undefined): boolean {
   if (record === undefined) return header === undefined || isTombstone(header);

@@ -1,6 +1,5 @@
-// The state transitions of tombstone garbage collection on one replica of a partition.
-// maintenance/tombstones runs the protocol. A record's *header* is its digest, flags and version,
-// and its *head* also includes its expiry time.
+// The state transitions of tombstone garbage collection on one replica of a partition. One node
+// leads the protocol, and that side is in maintenance/tombstones.
 
 import { NO_BYTES } from '../bytes.js';
 import { expiryOf, hasExpiry, hasIntent, isHead, isTombstone, VERSION_OFFSET } from './record.js';
@@ -14,30 +13,31 @@ import {
 } from './version.js';
 
 /**
- * Tombstones must eventually be dropped, or they would fill the disk. But if one replica drops a
- * tombstone while another still holds the deleted record, anti-entropy copies the record back, and
- * the delete is undone. So the replicas of each partition agree on a *horizon*: a version up to
- * which they drop tombstones together. There are three steps. Each must be on the disk of every
- * replica before the next begins.
+ * Tombstones must eventually be dropped, or they would fill the disk. But suppose that n1 drops a
+ * tombstone while n2 still holds the deleted record. Anti-entropy copies the record back to n1, and
+ * the delete is undone.
+ *
+ * So the replicas of each partition agree on a *horizon*: a version up to which they drop
+ * tombstones together. There are three steps. Each must be on the disk of every replica before the
+ * next begins.
  *
  * 1. *Promised*: replicas reject new writes at or below the horizon. They still accept *copies*
- *    (existing records that another replica sends), so anti-entropy can make them equal. Each
- *    replica responds with its *mark*, a counter that changes with every such copy.
+ *    (existing records that another replica sends), so anti-entropy can make the replicas equal.
  * 2. *Sealed*, after a comparison has found no difference below the horizon: replicas reject copies
- *    as well. Each checks that its mark has not changed since the promise. From now on, all
- *    replicas hold the same records at or below the horizon, or newer ones.
- * 3. *Committed*, once all have sealed it: the horizon *hides* tombstones, and records that expired
- *    before it: they count as absent, and are dropped. A key without a record counts as deleted at
- *    the horizon. Copies below it are accepted again, but only from replicas that have committed it
+ *    as well. A replica seals only if it has accepted no such copy since its promise. From now on,
+ *    all replicas hold the same records at or below the horizon, or newer ones.
+ * 3. *Committed*, once all have sealed: the horizon *hides* tombstones, and records that expired
+ *    before it. Hidden records count as absent, and are dropped. A key without a record counts as
+ *    deleted at the horizon. Copies are accepted again, but only from replicas that have committed
  *    too.
  *
- * Without the seal, a copy could reach one replica after the comparison and before the commit. A
- * client could read it there, and later find it missing on the others.
+ * Without the seal, a copy could reach n1 after the comparison and before the commit. A client
+ * could read the record on n1, and later find it missing on n2.
  *
- * As in any two-phase commit (Gray 1978), a sealed horizon stays undecided while the node that
- * leads the protocol is down. The next leader first has all replicas promise a higher horizon,
- * after which none can commit the old one. If any replica has committed it by then, all commit it.
- * Otherwise all release it.
+ * As in any two-phase commit (Gray 1978), a sealed horizon stays undecided while the leader is
+ * down. The next leader first has all replicas promise a higher horizon, so that the old leader can
+ * no longer commit. If any replica has committed the old horizon by then, all commit it. Otherwise
+ * all *release* it: they undo the seal.
  */
 export interface HorizonState {
   /** At or above `sealed`. Each of these fields is empty if there is no such horizon. */
@@ -73,8 +73,8 @@ export function compareHorizons(a: Uint8Array, b: Uint8Array): number {
 }
 
 /**
- * Whether the version of a record or header is at or below the horizon. False if there is no
- * horizon.
+ * Whether a record's version is at or below the horizon. False if there is no horizon. Takes a
+ * record, or just its header (digest, flags and version).
  */
 export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
   return (
@@ -83,17 +83,21 @@ export function isAtOrBelow(header: Uint8Array, horizon: Uint8Array): boolean {
 }
 
 /**
- * Whether a committed horizon hides this record. It hides tombstones at or below it, and records
- * there that expired before it. Takes a record or its head. A header lacks the expiry time, so its
- * record counts as not expired. A record with a transaction's intent is never hidden.
+ * Whether a committed horizon hides this record. Takes a record, or just its *head*: the header and
+ * the metadata after it, which includes the expiry time.
  *
  * An expiry tombstone, which replaces an expired value, is hidden at the same horizon as that
- * value. If it were dropped earlier, a replica that still has the value would copy it back.
+ * value. If the tombstone were dropped earlier, a replica that still has the value would copy the
+ * value back.
  */
 export function isHidden(head: Uint8Array, horizon: Uint8Array): boolean {
-  if (!isAtOrBelow(head, horizon) || hasIntent(head)) return false;
+  if (!isAtOrBelow(head, horizon)) return false;
+  // A record that carries a transaction's provisional write (an intent) must stay.
+  if (hasIntent(head)) return false;
   if (!hasExpiry(head)) return isTombstone(head);
-  return isHead(head) && (expiryOf(head) as number) <= readWallMs(horizon, 0);
+  // A bare header lacks the expiry time, so its record counts as not expired.
+  if (!isHead(head)) return false;
+  return (expiryOf(head) as number) <= readWallMs(horizon, 0);
 }
 
 /**
@@ -131,8 +135,8 @@ export function sealHorizon(state: HorizonState, horizon: Uint8Array): HorizonSt
 
 /**
  * Returns the state after the commit: the same object if the horizon was already committed, and
- * undefined if that is not allowed. `promised` is the horizon that the calling leader had the
- * replicas promise. If a later leader has raised the promise, the call is not allowed.
+ * undefined if the commit is not allowed. `promised` is the horizon that the calling leader had the
+ * replicas promise. A higher promise in `state` means that a later leader has taken over.
  */
 export function commitHorizon(
   state: HorizonState,
@@ -147,8 +151,9 @@ export function commitHorizon(
 }
 
 /**
- * The state after a seal is released. Returns the same object if it was not sealed, and undefined
- * if that is not allowed.
+ * Returns the state after a seal is undone: the same object if `horizon` is not the undecided
+ * horizon, and undefined if a later leader has taken over. `promised` is as in
+ * {@link commitHorizon}.
  */
 export function releaseHorizon(
   state: HorizonState,

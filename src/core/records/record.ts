@@ -20,31 +20,29 @@ import {
 } from './version.js';
 
 /**
- * A record, as it is stored and sent. Whoever stamps it encodes it once, and these bytes never
- * change afterwards.
+ * A record, as it is stored and sent. The client or node that assigns its version encodes it once,
+ * and these bytes never change afterwards.
  *
  * ```
  * offset  bytes
  *  0       8     digest: xxHash64 of everything after it, seeded with hash32 of the key
  *  8       1     flags: tombstone, expiry, changed, deduplication table, leased, intent
  *  9      16     version
+ * --------------- end of the HEADER, which is enough to compare two records
  * 25       6     expiry in wall ms, only if flagged
  *         16     changed: version of the last real change, only if flagged
+ * --------------- end of the HEAD, which adds the expiry and the version that users see
  *          2+n   length and bytes of the deduplication table, only if flagged
  *          4+n   length and bytes of the intent, only if flagged
  *                value: all that follows
  * ```
  *
- * A record with an unknown flag is refused.
- *
- * The first 25 bytes are the *header*. It is enough to compare two records, so replicas exchange
- * headers where they do not need the value. The *head* is the header with expiry and last change,
- * if the record has them. It also tells whether there is a value, and the version that users see.
+ * Replicas exchange headers or heads where they do not need the value. A function that takes a
+ * `header` or a `head` also accepts a whole record. A record with an unknown flag is refused.
  *
  * The seed ties the digest to the key. So the check also fails if a disk or a network delivers the
- * record under another key. The digest is one 64-bit hash. Two xxHash32 with different seeds would
- * be weaker: some differences cancel out under half of all seeds, so both would often miss them
- * together.
+ * record under another key. The digest is one 64-bit hash, because two xxHash32 with different
+ * seeds would often miss the same corruption.
  */
 export interface RecordFields {
   readonly version: Version;
@@ -60,9 +58,9 @@ export interface RecordFields {
    */
   readonly changed?: Version | undefined;
   /**
-   * The results of the latest LINEARIZABLE requests on this key, for deduplicating retries, encoded
-   * as in core/paxos/dedup-table.ts. A plain write has none, and counts as having evicted all
-   * requests up to its own version.
+   * The results of the latest LINEARIZABLE requests on this key, for deduplicating retries
+   * (core/paxos/dedup-table.ts). A plain write has no table. After a plain write, the results of
+   * all older requests therefore count as forgotten.
    */
   readonly dedupTable?: Uint8Array | undefined;
   /**
@@ -320,9 +318,9 @@ function changedOffset(header: Uint8Array): number {
  * The conflict resolution rule: returns a positive number if `a` wins. Takes records or headers.
  *
  * The higher version wins. Two different records have the same version only if a tombstone has
- * replaced a value that is gone, a process was cloned, or an intent was attached to a plain write.
- * Such a tie goes to a tombstone, then to the record with an intent, and then to the greater
- * digest.
+ * replaced a value (for example an expired one), a process was cloned, or an intent was attached to
+ * a plain write. Such a tie goes to a tombstone, then to the record with an intent, and then to the
+ * greater digest.
  *
  * The rule is commutative, associative and idempotent. So replicas that have received the same
  * records hold the same one, in whatever order they arrived.
@@ -337,12 +335,13 @@ export function compareRecords(a: Uint8Array, b: Uint8Array): number {
 }
 
 /**
- * Whether a replica that was sent `record`, but kept its equal or newer `stored` record, counts as
- * holding `record`.
+ * Whether a replica counts as holding `record`. The replica was sent `record`, but kept its own
+ * `stored` record, which is equal or newer.
  *
- * A newer plain write counts, because no later read finds anything older there. A newer record from
- * a Paxos round does not count, because the round may have repeated an older value that it found on
- * another replica.
+ * If both are plain writes, the replica counts: no later read finds an older value there.
+ *
+ * If `stored` comes from a Paxos round, a higher version does not prove a newer value. A round may
+ * read an old value from another replica, and write that value again with a higher version.
  */
 export function countsAsStored(stored: Uint8Array, record: Uint8Array): boolean {
   return (

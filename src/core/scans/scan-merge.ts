@@ -43,11 +43,12 @@ export interface MergedRange {
 /**
  * Merges the pages of a scan.
  *
- * Some nodes get further through the range than others. Beyond the point that the slowest node has
- * reached, a key that it did not return may still exist there. So the result ends at that point.
+ * The result ends where the shortest page ends. If n1 has scanned to "m" and n2 to "t", it is
+ * unknown whether n1 holds "p", so only the keys up to "m" are merged.
  *
- * `assigned[p]` lists the indexes of the pages that cover partition p. The first of them has full
- * records, unless `hasFullRecords` is false, in which case all pages have only headers.
+ * `assigned[p]` lists the indexes of the pages that cover partition p. The first of those pages has
+ * full records, and the others only headers. If `hasFullRecords` is false, all pages have only
+ * headers.
  */
 export function mergePages(
   pages: readonly MergePage[],
@@ -63,12 +64,13 @@ export function mergePages(
   const keys: MergedKey[] = [];
   let previousKey: Uint8Array | undefined;
 
-  // Each round merges one key. `findNextKey` marks the cursors that are at that key with the round.
+  // Each round merges one key. `findAndMarkNextKey` sets `markedRound` to `round` on the cursors
+  // that are at that key.
   for (let round = 1; ; round++) {
     const key = findNextKey(cursors, order, round);
     if (key === undefined || (scannedTo !== undefined && order(key, scannedTo) > 0)) break;
-    // The next page begins after the last key of this one, so a key out of order would hide
-    // others.
+    // The next page begins after the last key of this page, so a key out of order would make the
+    // scan skip keys.
     invariant(
       previousKey === undefined || order(key, previousKey) > 0,
       'a node returned the keys of a scan out of order',
@@ -99,12 +101,14 @@ export function mergePages(
         holders = 1;
       } else if (comparison === 0) {
         holders++;
+        // Of two equal versions, keep the one that has the value.
         if (isFullCopy) {
           newest = record;
           isFullRecord = true;
         }
       }
     }
+    // Only nodes that are not assigned to the key's partition returned it.
     if (newest === undefined && !corrupt) continue;
     const agreed = holders === assignedPages.length && !corrupt;
     keys.push({ key, newest, isFullRecord, agreed, corrupt });
@@ -121,10 +125,7 @@ interface Cursor {
     readonly record: Uint8Array | undefined;
   }[];
   index: number;
-  /**
-   * The last round of the merge in which this cursor was at the next key. Each round merges one
-   * key.
-   */
+  /** Equals the current round of the merge if this cursor is at that round's key. */
   markedRound: number;
 }
 
@@ -157,8 +158,7 @@ function findNextKey(
     if (comparison > 0) continue;
     if (comparison < 0) {
       first = key;
-      // This key comes before the one found so far, so unmark the cursors that were marked for
-      // that.
+      // The cursors marked so far are at a later key, so unmark them.
       for (let earlier = 0; earlier < i; earlier++) (cursors[earlier] as Cursor).markedRound = 0;
     }
     cursor.markedRound = round;

@@ -1,6 +1,15 @@
 // A transaction's *decision* is the record that states whether it committed or aborted, like
-// CockroachDB's transaction record. It is stored under a reserved key and chosen by Paxos. This
-// file derives that key, and encodes and decodes the record.
+// CockroachDB's transaction record. This file derives its reserved key, and encodes and decodes it.
+//
+// 1. The coordinator proposes a decision in a Paxos round on that key (`proposeDecision`).
+// 2. A commit's record lists the transaction's keys, until all of them have their new values.
+// 3. The record is then deleted. Its tombstone still tells the outcome (`decodeDecision`). An abort
+//    is stored as a tombstone from the start.
+// 4. Tombstone GC drops the tombstone once the *horizon* (the version up to which tombstones are
+//    dropped) has passed it. The outcome is then forgotten.
+//
+// The outcome is stored in the record's *deduplication table*: the list of request results that
+// Paxos keeps for each key. Unlike the value, that table survives in a tombstone.
 
 import { partitionOf } from '../cluster/placement.js';
 import { lookUpRequest } from '../paxos/deduplication.js';
@@ -31,9 +40,8 @@ export type Decision =
   /** `isLost` means that the transaction aborted because one of its conditions failed. */
   | { readonly kind: 'aborted'; readonly isLost?: boolean }
   /**
-   * The decision may have been garbage collected: the tombstone GC horizon (the version up to which
-   * tombstones are dropped) has passed the transaction's id, which is also a version. Either the
-   * transaction was applied to all its keys before that, or it never takes effect.
+   * The horizon has passed the transaction's id (which is a version), so a decision may have been
+   * dropped. Either the transaction was already applied to all its keys, or it never takes effect.
    */
   | { readonly kind: 'forgotten'; readonly horizon: Version };
 
@@ -51,8 +59,9 @@ export interface DecideStep {
   readonly kind: 'decide';
   readonly proposed: Decision;
   /**
-   * Set if wrong clocks had pushed the GC horizon into the future before the transaction began.
-   * That horizon is above the id, but cannot have dropped this decision. Only a higher one can.
+   * The horizon when the transaction began. It is set only if wrong clocks had already pushed the
+   * horizon above the transaction's id. The decision did not exist yet, so only a still higher
+   * horizon can have dropped it.
    */
   readonly earlierHorizon?: Version | undefined;
 }
@@ -75,11 +84,8 @@ export function decisionKey(firstKey: Uint8Array, id: Version): Uint8Array {
   // The search takes 256 tries on average. `hashStripes` hashes the 32 bytes before the counter
   // only once, and `hash32` continues from there.
   const stripes = hashStripes(key);
-  for (
-    let counter = 1;
-    partitionOf(hash32(key, 0, stripes)) !== partitionOf(firstHash);
-    counter++
-  ) {
+  const partition = partitionOf(firstHash);
+  for (let counter = 1; partitionOf(hash32(key, 0, stripes)) !== partition; counter++) {
     writeU32(key, COUNTER_OFFSET, counter);
   }
   return key;
@@ -97,10 +103,9 @@ export function readTransactionId(key: Uint8Array): Version {
 }
 
 /**
- * Decodes a decision. It is stored in the record's deduplication table (the list of request results
- * that Paxos keeps for each key), as the result for the transaction's id. Unlike the value, which
- * lists the keys, that table survives in a tombstone. Returns undefined if there is no decision, as
- * in a record that only a read has stored.
+ * Decodes a decision from the deduplication table's result for the transaction's id. Returns
+ * undefined if the record holds no decision. For example, a Paxos read of the key stores a record
+ * without one.
  */
 export function decodeDecision(
   key: Uint8Array,
@@ -131,17 +136,23 @@ export function proposeDecision(
   const { proposed, earlierHorizon } = step;
   const id = readTransactionId(key);
   const stored = record && decodeRecord(record);
-  // The version up to which a decision may have been dropped. Once a round has written this key,
-  // that version is kept as the floor of the record's deduplication table.
+  // The version up to which a decision may have been dropped. The first of these that exists is
+  // used:
+  // - The floor of the stored deduplication table. An earlier round saved its horizon there (see
+  //   below).
+  // - The version of a stored record that has no such table.
+  // - The horizon that the replicas reported in the prepare phase.
   const horizon = stored?.dedupTable
     ? floorOf(stored.dedupTable)
     : (stored?.version ?? prepared.horizon);
   const mayBeDropped = compareVersions(horizon, earlierHorizon ?? id) > 0;
+  // A deletion replaces the stored decision. Any other proposal applies only if none is stored.
   let decision = isDeletedCommit(proposed) ? proposed : decodeDecision(key, record);
   decision ??= mayBeDropped ? { kind: 'forgotten', horizon } : proposed;
-  // Another node stored `forgotten`, unaware that the horizon predates the transaction. This node
-  // knows that no commit was dropped, so the transaction counts as aborted.
+  // n1 began the transaction and knows `earlierHorizon`. n2 did not know it, saw a horizon above
+  // the id, and stored `forgotten`. n1 can tell that no commit was dropped, so it stores an abort.
   if (decision.kind === 'forgotten' && !mayBeDropped) decision = ABORTED;
+  // Only a commit has a version and keys of its own.
   const { version = id, keys = [] } = decision.kind === 'applied' ? decision : {};
   return encodeRecord(key, {
     version: ballot,

@@ -13,9 +13,11 @@ import type { BufferPosition } from './resume-token.js';
 const MAX_COMPARISONS_PER_PEER = 64;
 
 /**
- * An anti-entropy pass that covered all shared partitions and left no difference. It proves that at
- * `ownPosition` in its change buffer, this replica had everything that the other one had at time
- * `startedAtMs` and at `peerPosition`.
+ * An anti-entropy pass with a peer that covered all shared partitions and left no difference.
+ *
+ * It proves that this replica has every write that the peer had at `startedAtMs`. A watch that has
+ * read this replica's buffer up to `ownPosition` has therefore seen those writes, and can resume on
+ * the peer at `peerPosition`.
  */
 export interface Comparison {
   /** On the monotonic clock. */
@@ -53,17 +55,18 @@ export class Comparisons {
   }
 
   /**
-   * Computes the watch's resolved timestamp: every write that a majority had before that time, or a
-   * newer write to the same key, has a buffer entry before `watchPosition`. Each of `groups` is a
-   * set of partitions that have the same other replicas.
+   * Computes the watch's resolved timestamp: the time before which the watch has seen every write
+   * that reached a majority, or a newer write to the same key.
    *
-   * With N replicas and a majority of M, this replica and N - M others overlap every majority. So a
-   * group's time is that of the (N - M)th most recently compared peer. For example, with five
-   * replicas and peers compared at 40, 30, 20 and 10, it is 30. The result is the earliest time of
-   * any group, and is -Infinity if too few peers were compared.
+   * Such a write may have missed this replica. But with N replicas and a majority of M, it has
+   * reached this replica or one of any N - M peers. So the watch is complete up to the time since
+   * which N - M peers have been compared. For example, five replicas need two peers. If the peers
+   * were last compared at 40, 30, 20 and 10, the result is 30. It is -Infinity if too few peers
+   * were compared.
    *
-   * With one or two replicas, this one is in every majority, so the result may be `caughtUpAtMs`: a
-   * time at which the buffer had no entry beyond `watchPosition`.
+   * Each of `groups` is a set of partitions that have the same peers (`others`). The result is the
+   * earliest time of any group. `caughtUpAtMs` is a time at which the watch had read the entire
+   * buffer.
    */
   resolvedMs(groups: readonly ReplicaGroup[], watchPosition: number, caughtUpAtMs: number): number {
     let resolvedMs = Infinity;
@@ -73,13 +76,13 @@ export class Comparisons {
         (id) => this.#findLatest(id, watchPosition)?.startedAtMs ?? -Infinity,
       );
       times.sort((a, b) => b - a);
-      // The fallback applies when `needed` is 0, with one or two replicas.
+      // With one or two replicas, no peer is needed, because this replica is in every majority.
       resolvedMs = Math.min(resolvedMs, times[needed - 1] ?? Math.max(caughtUpAtMs, ...times));
     }
     return resolvedMs;
   }
 
-  /** Returns the latest comparison with the node whose entries the watch has all read. */
+  /** Returns the latest comparison with the node whose `ownPosition` the watch has reached. */
   #findLatest(nodeId: string, watchPosition: number): Comparison | undefined {
     return this.#byNode.get(nodeId)?.findLast(({ ownPosition }) => ownPosition <= watchPosition);
   }

@@ -1,5 +1,6 @@
 // CRC32C, the checksum in LevelDB's tables, write-ahead logs and manifests. The store uses it to
-// verify those files itself, and to locate single-byte errors in them.
+// verify those files itself, and to locate single-byte errors in them. A CRC is the remainder of
+// dividing the data's bits by a fixed polynomial.
 
 /** Castagnoli's polynomial with its bits reversed, as in iSCSI (RFC 3720) and LevelDB. */
 const POLYNOMIAL = 0x82f63b78;
@@ -51,6 +52,11 @@ export function maskCrc(crc: number): number {
   return (((crc >>> 15) | (crc << 17)) + MASK_DELTA) >>> 0;
 }
 
+function unmaskCrc(masked: number): number {
+  const rotated = (masked - MASK_DELTA) >>> 0;
+  return (rotated >>> 17) | (rotated << 15);
+}
+
 /**
  * Finds every single-byte error that would explain why `data` does not match the `stored` (masked)
  * CRC. Returns the offset of each such byte, and a mask of its wrong bits. The four bytes of the
@@ -66,19 +72,20 @@ export function findSingleByteErrors(
   const found: [number, number][] = [];
   const crc = crc32c(data);
   // The wrong byte may be in the stored CRC itself. The two CRCs then differ only in byte `i`.
-  for (let i = 0, difference = maskCrc(crc) ^ stored; i < 4; i++)
-    if ((difference & ~(0xff << (8 * i))) === 0)
-      found.push([data.length + i, difference >>> (8 * i)]);
-  // Undo `maskCrc`: subtract the constant here, and rotate back below.
-  const rotated = (stored - MASK_DELTA) >>> 0;
-  // A CRC is linear: the XOR of the actual and the stored CRC is the CRC remainder of the wrong
-  // bits alone, followed by the zero bytes up to the end of the data. Each iteration undoes one of
-  // those bytes. If the remainder then fits in one byte, flipping those bits at `offset` would
-  // explain the mismatch.
-  let remainder = crc ^ ((rotated >>> 17) | (rotated << 15));
+  const difference = maskCrc(crc) ^ stored;
+  for (let i = 0; i < 4; i++) {
+    const areOtherBytesEqual = (difference & ~(0xff << (8 * i))) === 0;
+    if (areOtherBytesEqual) found.push([data.length + i, difference >>> (8 * i)]);
+  }
+  // A CRC is linear. The XOR of the actual and the stored CRC is therefore the remainder of the
+  // error alone: the wrong bits, followed by zero bytes up to the end of the data.
+  let remainder = crc ^ unmaskCrc(stored);
   for (let offset = data.length - 1; offset >= 0 && remainder !== 0; offset--) {
+    // Run the CRC backward by one byte. A negative remainder has its top bit set, which shows that
+    // the forward step applied the polynomial.
     for (let bit = 0; bit < 8; bit++)
       remainder = remainder < 0 ? ((remainder ^ POLYNOMIAL) << 1) | 1 : remainder << 1;
+    // If only one byte is left, flipping its bits at `offset` explains the mismatch.
     if (remainder >>> 8 === 0) found.push([offset, remainder]);
   }
   return found;

@@ -16,8 +16,8 @@ import { readLiveFiles } from './level-manifest.js';
 
 const MIB = 1024 * 1024;
 /**
- * The size of the largest compaction, in write buffers (the size of LevelDB's memtable). It
- * rewrites the twelve tables of level 0, level 1, and two memtables.
+ * The size of the largest compaction, in write buffers (the size of LevelDB's memtable). That
+ * compaction rewrites twelve level-0 tables, all of level 1, and two memtables.
  */
 const MAX_COMPACTION_BUFFERS = 15;
 /**
@@ -60,8 +60,11 @@ export interface DiskSpaceOptions {
  * - the *headroom*, which only deletes and repairs may use, and
  * - the *capacity* for new data, which is whatever remains.
  *
- * Measuring the disk is slow, so between measurements the capacity is estimated from the bytes that
- * `admit` has allowed.
+ * Measuring the disk is slow, so the capacity is estimated between measurements:
+ *
+ * 1. The replica calls `admit` before each write, which lowers the estimate.
+ * 2. The store calls `recordWritten` after writing, which measures again if the estimate is stale.
+ * 3. The store also calls `measure` periodically.
  */
 export class DiskSpace implements StoreSpace {
   reservedBytes = 0;
@@ -71,12 +74,11 @@ export class DiskSpace implements StoreSpace {
   #capacityBytes = Infinity;
   #headroomBytes = MIN_HEADROOM_BYTES;
   #wasFull = false;
-  /**
-   * Running totals of the bytes that `admit` has allowed, of those that have been written since,
-   * and of those that had been written when the last measurement began.
-   */
+  /** The running total of the bytes that `admit` has allowed. */
   #admittedBytes = 0;
+  /** How many of the admitted bytes have been written. */
   #writtenBytes = 0;
+  /** How many had been written when the last measurement began. */
   #measuredBytes = 0;
   #measuring: Promise<void> | undefined;
   #isStopped = false;
@@ -88,9 +90,9 @@ export class DiskSpace implements StoreSpace {
   }
 
   admit(bytes: number, kind: 'new' | 'repair' | 'delete'): boolean {
-    // New data must leave the headroom free, repairs may use it, and deletes are always admitted.
-    const limit = kind === 'new' ? 0 : kind === 'repair' ? -this.#headroomBytes : -Infinity;
-    if (this.#remainingBytes <= limit) return false;
+    if (kind === 'new' && this.isFull) return false;
+    // Repairs may use the headroom, and deletes are always admitted.
+    if (kind === 'repair' && this.#remainingBytes <= -this.#headroomBytes) return false;
     this.#admittedBytes += bytes;
     this.#notifyIfChanged();
     return true;
@@ -114,11 +116,13 @@ export class DiskSpace implements StoreSpace {
    */
   measure({ trim = false } = {}): Promise<void> {
     if (this.#isStopped) return Promise.resolve();
+    // The running measurement may not trim, so wait for it and start another.
     if (trim && this.#measuring) return this.#measuring.then(() => this.measure({ trim }));
-    return (this.#measuring ??= this.#measure(trim)
+    this.#measuring ??= this.#measure(trim)
       // If the disk is failing, the next write reports the error.
       .catch(() => {})
-      .finally(() => (this.#measuring = undefined)));
+      .finally(() => (this.#measuring = undefined));
+    return this.#measuring;
   }
 
   /** Shrinks the ballast before a compaction, if another program has used up the reserve. */
@@ -160,18 +164,20 @@ export class DiskSpace implements StoreSpace {
     // counts twice: once as free space, and once as the minimum ballast.
     const capacity =
       free + ballast - Math.max(compaction - compactionOutputBytes, 0) - 2 * headroom;
-    [this.#capacityBytes, this.#headroomBytes, this.#measuredBytes] = [capacity, headroom, written];
+    this.#capacityBytes = capacity;
+    this.#headroomBytes = headroom;
+    this.#measuredBytes = written;
     this.reservedBytes = compaction + headroom;
     this.#notifyIfChanged();
     // The ballast should be the headroom plus the size of the write-ahead logs, because opening the
-    // store rewrites those as tables. As capacity runs out, it shrinks to just the headroom. It
-    // grows only while some headroom is left.
+    // store rewrites those as tables. As capacity runs out, the ballast shrinks to just the
+    // headroom.
     const maxBallast = headroom + Math.max(capacity, 0);
     const targetBallast = Math.min(headroom + logBytes, maxBallast);
-    if (ballast > (trim ? targetBallast : maxBallast))
-      await truncate(join(folder, BALLAST_NAME), targetBallast);
-    else if (capacity > -headroom)
-      await growFile(join(folder, BALLAST_NAME), targetBallast - ballast);
+    const isBallastTooLarge = ballast > (trim ? targetBallast : maxBallast);
+    const hasHeadroomLeft = capacity > -headroom;
+    if (isBallastTooLarge) await truncate(join(folder, BALLAST_NAME), targetBallast);
+    else if (hasHeadroomLeft) await growFile(join(folder, BALLAST_NAME), targetBallast - ballast);
   }
 
   #notifyIfChanged(): void {

@@ -1,6 +1,8 @@
 // Point reads through iterators, which the store uses instead of LevelDB's `get` once it is large.
-// Each `get` that searches a table in vain counts toward compacting that table, so a heavy read
-// load would keep rewriting the store. Iterators mostly avoid this.
+//
+// LevelDB counts how often `get` searches a table file without finding the key, and compacts the
+// file when the count is high. A heavy read load would therefore keep rewriting the store.
+// Iterators mostly avoid this.
 
 import { withSnapshot } from './level-cursor.js';
 import type { Database } from './level-database.js';
@@ -45,8 +47,9 @@ export async function readByIterators(
         lte: key,
         keys: false,
         keyEncoding: BOUNDS_ONLY_ENCODING as never,
-        // A seek reads the next block of every level. In a level without keys nearby, that is the
-        // same block for many keys, and it may hold a large compressed value.
+        // A seek reads the next block of every level. In a level without keys nearby, many seeks
+        // land on the same block, which may hold a large value. Cache it, so that it is
+        // decompressed only once.
         fillCache: true,
         snapshot,
       }),
@@ -57,9 +60,9 @@ export async function readByIterators(
     while (values.length < keys.length) {
       const chunk = iterators.slice(values.length, values.length + MAX_CONCURRENT_KEYS);
       for (const [entry] of await Promise.all(chunk.map((iterator) => iterator.nextv(1)))) {
-        // `values.length` is the index of the key that this entry belongs to.
-        void iterators[values.length]?.close();
-        const keyBytes = (keys[values.length] as Uint8Array).length;
+        const keyIndex = values.length;
+        void iterators[keyIndex]?.close();
+        const keyBytes = (keys[keyIndex] as Uint8Array).length;
         // The binding frees a closed iterator's memory only in a full garbage collection. This call
         // triggers one when enough has accumulated.
         recordNativeGarbage(ITERATOR_BYTES + 2 * keyBytes + (entry?.[1].length ?? 0));

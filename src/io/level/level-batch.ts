@@ -49,15 +49,17 @@ export class LevelBatches {
     return new LevelBatch(native, this);
   }
 
+  /** Writes a batch, and then releases it. `LevelBatch.commit` calls this. */
   async write(native: NativeBatch, bytes: number, entries: number, sync: boolean): Promise<void> {
     try {
-      // The gate runs one write at a time, after the point reads that a flush could otherwise make
-      // stale.
+      // A LevelDB bug can return stale values if a write starts a memtable flush while an older
+      // read is still running. So the gate runs one write at a time, and first waits for such
+      // reads.
       await this.gate.write(async () => {
         this.#checkOpen();
         await native._write({ sync });
-        // If the write went to a new write-ahead log, this syncs the folder so that the file is
-        // durable.
+        // LevelDB may have started a new write-ahead log file for this write. If so, `afterWrite`
+        // syncs the folder, so that the new file survives a crash.
         return entries > 0 ? this.walMonitor.afterWrite() : undefined;
       });
     } catch (error) {

@@ -38,11 +38,15 @@ type RawEntry = [key: Uint8Array | string, value: Uint8Array | string | undefine
 /**
  * Iterates over the database as it was when the cursor was created.
  *
- * Reading keys as bytes is slow: the binding allocates a buffer for each, which takes as long as
- * reading the rest of the entry. Keys are therefore read as text (encoding 'utf8') and converted to
- * bytes here. A key that is not valid UTF-8 comes back with a replacement character, and from the
- * first such key on, the cursor uses a second iterator that reads bytes (encoding 'view'). If both
- * iterators must see the same snapshot, the second one is opened in advance.
+ * Reading keys as bytes is slow: the binding allocates a buffer for each key, which takes as long
+ * as reading the rest of the entry. The cursor avoids that where it can:
+ *
+ * 1. `next` reads keys as text (encoding 'utf8'), and `convertEntries` turns them into bytes.
+ * 2. A key that is not valid UTF-8 comes back with a replacement character, so its bytes are lost.
+ * 3. `#continueAsBytes` then switches to a second iterator (encoding 'view'), from that key on.
+ *
+ * The second iterator must see the same data as the first, so the constructor opens both. Only with
+ * `range.snapshot: false` is it opened on demand.
  */
 export class LevelCursor implements StoreCursor {
   readonly #range: StoreRange;
@@ -53,15 +57,13 @@ export class LevelCursor implements StoreCursor {
   /** The last key that was returned. */
   #lastKey: Uint8Array | undefined;
   /**
-   * False if LevelDB may have skipped an unreadable block without reporting it yet. It reports such
-   * errors only when an iterator reaches the end of its range.
+   * Whether all read errors so far have been reported. LevelDB silently skips an unreadable block,
+   * and reports the error only when the iterator reaches the end of its range.
    */
   #areErrorsChecked = true;
-  /**
-   * The size of the largest read so far, in entries, and of the last read, in bytes. The binding
-   * retains memory for both.
-   */
+  /** The most entries that one read has requested. The binding retains a slot for each. */
   #maxReadEntries = 0;
+  /** The size of the last read, whose data the binding retains. */
   #lastReadBytes = 0;
 
   constructor(database: Database, range: StoreRange) {
@@ -86,9 +88,10 @@ export class LevelCursor implements StoreCursor {
     try {
       const requested = Math.min(count, Math.max(2 * this.#maxReadEntries, FIRST_READ_ENTRIES));
       const entries: RawEntry[] = await this.#iterator.nextv(requested);
+      // An empty result is the end of the range, where LevelDB would have thrown any error.
       this.#areErrorsChecked = entries.length === 0;
-      // Past the end of the range, the binding is not called, so it still retains the previous
-      // read.
+      // Track the memory that the binding retains. An empty read after the first does not reach the
+      // binding, so the numbers of the previous read still apply.
       if (entries.length > 0 || this.#maxReadEntries === 0) {
         this.#maxReadEntries = Math.max(this.#maxReadEntries, requested);
         this.#lastReadBytes = sumEntryBytes(entries);
@@ -110,16 +113,18 @@ export class LevelCursor implements StoreCursor {
   }
 
   async close(): Promise<void> {
-    // The extra read that checks for errors also frees the data of the previous read.
+    // One extra read serves two purposes: it reveals pending errors, and it makes the binding free
+    // the data of the previous read.
     const readsAgain = !this.#areErrorsChecked || this.#lastReadBytes > MAX_RETAINED_BYTES;
     try {
       if (readsAgain) await checkReadErrors(this.#iterator, this.#range.lt);
     } catch (error) {
-      // After a range was read to its end, an error can only concern keys outside of it.
+      // If the range was already checked, the extra read only freed memory. Its error concerns keys
+      // outside of the range, and is ignored.
       if (!this.#areErrorsChecked) throw toStoreError(error, 'a scan failed');
     } finally {
-      // Count the memory that only a full garbage collection frees, so that one is triggered in
-      // time.
+      // Only a full garbage collection frees the binding's memory. Report the amount, so that a
+      // collection is triggered in time.
       recordNativeGarbage(
         this.#maxReadEntries * SLOT_BYTES + (readsAgain ? 0 : this.#lastReadBytes),
       );
@@ -279,7 +284,11 @@ function encodeKey(text: string): Uint8Array | undefined {
     let bits = 0;
     // Copy each character, and OR them all together: the result is below 0x80 only if all are
     // ASCII.
-    for (let i = 0; i < text.length; i++) bits |= key[i] = text.charCodeAt(i);
+    for (let i = 0; i < text.length; i++) {
+      const code = text.charCodeAt(i);
+      key[i] = code;
+      bits |= code;
+    }
     if (bits < 0x80) return key;
   }
   return text.includes(REPLACEMENT_CHARACTER) ? undefined : Buffer.from(text);

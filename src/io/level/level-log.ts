@@ -104,28 +104,33 @@ function hasValidChecksum(log: Uint8Array, offset: number, end: number): boolean
 
 /**
  * Whether the bad record at `offset` was never fully written, so that no acknowledged write is
- * lost. Each batch is synced before the next begins, so only the last batch can be torn.
+ * lost. Otherwise the record was written and then damaged.
  *
  * Bytes that did not reach the disk are missing from the file, or read as zeros up to the end of a
- * sector. However, a complete record may contain such zeros too, and no checksum covers its length.
- * The record therefore counts as damaged, not torn, if changing one bit or its length would make it
- * valid.
+ * sector.
  */
 function isTornRecord(log: Uint8Array, offset: number): boolean {
+  // The file ends inside the header.
   if (offset + HEADER_BYTES > log.length) return true;
-  if (hasBatchAfter(log, offset) || hasValidChecksum(log, offset, log.length)) return false;
-  // No record is written across the end of a block, but the file may end partway through one.
+  // Each batch is synced before the next begins, so only the last batch can be torn.
+  if (hasBatchAfter(log, offset)) return false;
+  // The record is complete up to the end of the file. Only its length, which no checksum covers,
+  // is wrong.
+  if (hasValidChecksum(log, offset, log.length)) return false;
   const end = offset + HEADER_BYTES + lengthAt(log, offset);
+  // No record is written across the end of a block, so this length is damaged.
   if (end > endOfBlock(offset)) return false;
+  // The file ends inside the data.
   if (end > log.length) return true;
   const byteErrors = findSingleByteErrors(
     log.subarray(offset + TYPE_OFFSET, end),
     checksumAt(log, offset),
   );
-  // `bits & (bits - 1)` is zero if only one bit is wrong.
-  return (
-    hasUnwrittenPart(log, offset, end) && !byteErrors.some(([, bits]) => (bits & (bits - 1)) === 0)
-  );
+  // A complete record may contain zeros too. If one flipped bit explains the wrong checksum, assume
+  // damage. Each of the `byteErrors` is a change to one byte that would make the checksum match.
+  // `bits & (bits - 1)` is zero if that change is a single bit.
+  const hasFlippedBit = byteErrors.some(([, bits]) => (bits & (bits - 1)) === 0);
+  return hasUnwrittenPart(log, offset, end) && !hasFlippedBit;
 }
 
 /** Whether an intact record that starts a batch (FULL or FIRST) follows `offset`. */

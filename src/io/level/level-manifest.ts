@@ -32,6 +32,9 @@ const FIELDS_BY_TAG: Readonly<Record<number, string>> = {
   9: 'n',
 };
 
+/** Stands for the first log until an edit has named one. */
+const NO_LOG_NAMED = -1;
+
 type KeyRange = [first: Buffer, last: Buffer];
 
 interface Edit {
@@ -91,7 +94,7 @@ export async function finishManifestSwitch(folder: string): Promise<void> {
 
 async function isManifestUsable(folder: string, manifest: string): Promise<boolean> {
   try {
-    await readManifestFiles(folder, manifest, false);
+    await readManifestFiles(folder, manifest, { truncate: false });
     return true;
   } catch (error) {
     if (error instanceof StoreError) return false;
@@ -100,27 +103,25 @@ async function isManifestUsable(folder: string, manifest: string): Promise<boole
 }
 
 /**
- * Returns the store's files according to its manifest. With the option `cut`, it also truncates the
- * manifest to remove the edits that never took effect, and the store must be closed. Rejects with a
- * `corrupt` StoreError if data is missing.
+ * Returns the store's files according to its manifest. Rejects with a `corrupt` StoreError if data
+ * is missing.
  *
- * A failed write leaves half an edit, followed by more edits. A power failure leaves zeros, or an
- * edit that names a missing file. LevelDB refuses to open any of these. However, it deletes files
- * only after the edit that replaces them is synced. The manifest can therefore be truncated after
- * any edit without losing data, provided that the tables and the first log as of that edit still
- * exist.
+ * A manifest can end in edits that never took effect. A failed write leaves half an edit, followed
+ * by more edits. A power failure leaves zeros, or an edit that names a missing file. This function
+ * ignores such an end. LevelDB would refuse to open the store, so `truncate` also removes that end
+ * from the file. The store must then be closed.
+ *
+ * Truncating loses no data as long as the tables and the first log of the remaining edits exist.
+ * LevelDB deletes those files only after it has synced the edit that replaces them.
  */
-export async function readLiveFiles(
-  folder: string,
-  { cut: truncate = false } = {},
-): Promise<LiveFiles> {
-  return readManifestFiles(folder, await readCurrentManifestName(folder), truncate);
+export async function readLiveFiles(folder: string, { truncate = false } = {}): Promise<LiveFiles> {
+  return readManifestFiles(folder, await readCurrentManifestName(folder), { truncate });
 }
 
 async function readManifestFiles(
   folder: string,
   name: string,
-  truncate: boolean,
+  { truncate }: { truncate: boolean },
 ): Promise<LiveFiles> {
   const names = await readdir(folder);
   if (!name.startsWith('MANIFEST-') || !names.includes(name))
@@ -130,21 +131,23 @@ async function readManifestFiles(
   const present = new Set(
     [...filterLogs(names), ...filterTables(names)].map(({ number }) => number),
   );
-  // After LevelDB's repair, the first log is 0. The loss of all logs is tolerated here, because it
-  // has already been recorded as damage.
-  const isLogPresent = (log: number) =>
-    log === 0 || present.has(log) || (log > 0 && hasLostLog(names));
+  const isLogAccountedFor = (logNumber: number): boolean => {
+    if (logNumber === NO_LOG_NAMED) return false;
+    // After LevelDB's own repair, the first log is 0, which names no file.
+    if (logNumber === 0) return true;
+    // The loss of all logs is tolerated here, because it has already been recorded as damage.
+    return present.has(logNumber) || hasLostLog(names);
+  };
   const missing = new Set<number>();
   // Find the longest prefix of edits after which all of the store's files exist.
   let usableEdits = 0;
-  // The first log as of the current edit. It is -1 until an edit names one, and -1 is never
-  // present.
-  let log = -1;
+  // The number of the oldest log that the store needs as of the current edit.
+  let log = NO_LOG_NAMED;
   for (const [index, { firstLog, removed, added }] of edits.entries()) {
     for (const number of removed) missing.delete(number);
     for (const { number } of added) if (!present.has(number)) missing.add(number);
     log = firstLog ?? log;
-    if (missing.size === 0 && isLogPresent(log)) usableEdits = index + 1;
+    if (missing.size === 0 && isLogAccountedFor(log)) usableEdits = index + 1;
   }
   const last = edits[usableEdits - 1];
   if (last === undefined) {

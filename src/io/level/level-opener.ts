@@ -1,7 +1,14 @@
-// Opens a node's LevelDB store, and implements the verification and recovery steps of
-// `StoreOpener`. Opening locks the folder, checks the manifest and tables, lets LevelDB replay its
-// write-ahead logs, and completes any pending repair. ../README.md lists the LevelDB behaviors that
-// make these steps necessary.
+// Opens a node's LevelDB store, and implements the recovery steps that `StoreOpener` offers for a
+// closed store. `openLevelStore` works in this order:
+//
+// 1. It locks the folder, and `prepareFolder` checks the manifest and the tables.
+// 2. `openDatabase` lets LevelDB replay its write-ahead logs, and verifies that none was skipped.
+// 3. `applyRepairPlan` completes a pending repair of bad blocks.
+// 4. `orderVersions` compacts the store, unless it is marked as *ordered*.
+//
+// In an ordered store, newer versions of a key are in shallower levels than older versions, which
+// LevelDB's `get` relies on. Marker files in the folder record that a store is ordered, or damaged.
+// ../README.md lists the LevelDB behaviors that make these steps necessary.
 
 import { readdir } from 'node:fs/promises';
 import { join } from 'node:path';
@@ -60,9 +67,10 @@ export interface LevelStoreOptions {
  */
 const FILE_SIZE_FRACTION = 1 / 2;
 /**
- * The store size, in write buffers, above which point reads use iterators. Under a load of `get`
- * calls, LevelDB rewrites the whole store for each write buffer (../README.md). Up to this size,
- * that is only about twice what it writes anyway, and `get` is cheaper than an iterator.
+ * The store size, in write buffers, above which point reads use iterators. `get` is cheaper than an
+ * iterator, but it triggers compactions: under many `get` calls, LevelDB rewrites the whole store
+ * each time a write buffer fills (../README.md). Up to this size, that only about doubles what
+ * LevelDB writes.
  */
 const LARGE_STORE_BUFFERS = 8;
 
@@ -86,6 +94,7 @@ export function createLevelStoreOpener(
       }),
     acceptDamage: () =>
       withStoreErrors(`cannot remove the damage mark from ${folder}`, () => unmarkDamaged(folder)),
+    // Moves the damaged store out of the way, so that the next open creates an empty one.
     setAside: (reason) =>
       withStoreErrors(`cannot set aside the damaged store in ${folder}`, async () => {
         const [free, bytes] = await Promise.all([readFreeBytes(folder), measureStoreBytes(folder)]);
@@ -95,6 +104,7 @@ export function createLevelStoreOpener(
         }
         return setStoreAside(folder, reason);
       }),
+    // Fixes the table blocks that have a single wrong byte.
     correctBlocks: (isPlausible) =>
       withStoreErrors(`cannot correct the tables in ${folder}`, async () => {
         await options.lock?.check();
@@ -103,6 +113,7 @@ export function createLevelStoreOpener(
           if (await correctTable(join(folder, name), isPlausible)) corrected.push(name);
         return corrected;
       }),
+    // Drops the bad table blocks, and writes the entries that `replace` returns in their place.
     repairBlocks: (replace) =>
       withStoreErrors(`cannot repair ${folder}`, async () => {
         await options.lock?.check();
@@ -119,6 +130,7 @@ export function createLevelStoreOpener(
       withStoreErrors(`cannot move back the damaged store in ${folder}`, () =>
         restoreSetAsideStore(folder),
       ),
+    // Rebuilds the store from whatever is readable. The result may not be ordered.
     salvage: () =>
       withStoreErrors(`cannot repair ${folder}`, async () => {
         await unmarkOrdered(folder);
@@ -154,14 +166,14 @@ export async function openLevelStore(
       database = await openDatabase(folder, options, isOrdered);
       // If a repair of bad blocks has saved replacements for the lost entries, write them now.
       await applyRepairPlan(folder, database);
-      // Unless the store is marked as ordered, `get` may return old versions of a key until this
-      // one-time compaction has run.
       if (!isOrdered) {
         await orderVersions(folder, database, log);
         await markOrdered(folder);
       }
       const events = { onDamage, onFull, onClosed };
       const store = new LevelStore({ folder, database, log, ...sizes, ...events });
+      // Measures the free space, and shrinks the ballast file (reserved disk space) to what is
+      // needed.
       await store.space.measure({ trim: true });
       if (!isChecked) await store.checkInBackground();
       return store;
@@ -175,12 +187,8 @@ export async function openLevelStore(
 
 /**
  * Detects damage that LevelDB would miss, and repairs harmless problems that it would reject.
- * Returns two facts about the store:
- *
- * - `isOrdered`: a marker file confirms that newer versions of a key are in shallower levels than
- *   older ones, which LevelDB's `get` relies on.
- * - `isChecked`: the checksums of its tables have been verified. For a large store, that is usually
- *   left to a background check.
+ * `isChecked` says whether the checksums of the tables have been verified. For a large store, that
+ * is usually left to a background check.
  */
 async function prepareFolder(
   folder: string,
@@ -208,7 +216,7 @@ async function hasStore(folder: string): Promise<boolean> {
 /** Repairs the manifest of a closed store if necessary, and returns the tables that it lists. */
 async function loadLiveTables(folder: string): Promise<LiveTable[]> {
   await finishManifestSwitch(folder);
-  const { tables } = await readLiveFiles(folder, { cut: true });
+  const { tables } = await readLiveFiles(folder, { truncate: true });
   return filterTables(await readdir(folder)).flatMap((table) => {
     const range = tables.get(table.number);
     return range ? [{ ...table, range }] : [];
@@ -233,7 +241,8 @@ async function tryOpenDatabase(
   isOrdered: boolean,
 ): Promise<Database | undefined> {
   const isNew = (await readFileSize(join(folder, 'CURRENT'))) === undefined;
-  // LevelDB deletes a log even if it could not read it, so keep a backup hard link to each log.
+  // LevelDB deletes a log even if it could not read it. So keep a hard link to each log as a
+  // backup, and restore any log that an earlier attempt lost.
   const pending = isNew ? { logs: [], areLinked: true } : await linkOrRestoreLogs(folder);
   const { writeBufferBytes = SMALL_BUFFER_BYTES } = options;
   // The encoding 'view' passes bytes through unchanged. 'buffer' would wrap every Uint8Array that
@@ -247,7 +256,7 @@ async function tryOpenDatabase(
   });
   await database.open();
   try {
-    // The marker names the manifest, and every open starts a new one, so renew the marker.
+    // The "ordered" marker is valid for one manifest, and every open starts a new manifest.
     if (isOrdered) await markOrdered(folder);
     // LevelDB has renamed a file to CURRENT, but does not sync the folder.
     await syncFolder(folder);
@@ -265,7 +274,8 @@ async function tryOpenDatabase(
     throw error;
   }
   await database.close();
-  // Restore the logs now, because the store may next be opened by an earlier release that cannot.
+  // A log may have been skipped. Restore it from its link now, because an earlier release, which
+  // knows nothing of the links, may be the next to open the store.
   await linkOrRestoreLogs(folder);
   await syncFolder(folder);
   return undefined;

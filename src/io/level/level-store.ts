@@ -30,9 +30,9 @@ import { TableMerger } from './table-merger.js';
 import { countStoreBytes } from './young-buffers.js';
 
 /**
- * A larger write buffer means that compactions rewrite a large store less often, but a small store
- * gains nothing from it. The buffer is therefore flushed early, at this size or at
- * `BUFFER_FRACTION` of the store, whichever is larger.
+ * The write buffer (memtable) is flushed early, at this size or at `BUFFER_FRACTION` of the store,
+ * whichever is larger. A large buffer saves compactions in a large store, but a small store gains
+ * nothing from it.
  */
 export const SMALL_BUFFER_BYTES = 16 * 1024 * 1024;
 const BUFFER_FRACTION = 1 / 4;
@@ -65,9 +65,13 @@ export interface LevelStoreDeps {
  * disk.
  */
 export class LevelStore implements Store {
+  /** Tracks free disk space. It keeps a *ballast* file, which reserves space for compactions. */
   readonly space: DiskSpace;
   readonly #database: Database;
-  /** Makes each write wait for earlier point reads, which avoids a stale-read bug in LevelDB. */
+  /**
+   * Works around a stale-read bug in LevelDB: an action passed to `gate.write` waits for the
+   * earlier point reads that were passed to `gate.read`.
+   */
   readonly #gate = new SnapshotGate();
   readonly #batches: LevelBatches;
   readonly #merger: TableMerger;
@@ -218,13 +222,17 @@ export class LevelStore implements Store {
     );
   }
 
+  /**
+   * Runs one step of a full compaction. Omit `from` for the first step. Returns the `from` of the
+   * next step, or undefined after the last.
+   */
   compact(from?: Uint8Array): Promise<Uint8Array | undefined> {
     return withStoreErrors('a compaction failed', async () => {
       if (from === undefined) {
         await this.space.shrinkBallastIfNeeded();
         await this.#flush();
       }
-      // Merges one table with those that it overlaps, and returns the key at which to continue.
+      // Merges one table with the tables that it overlaps.
       const next = await this.#merger.step(from ?? FIRST_KEY);
       if (next === undefined) await this.space.measure({ trim: true });
       return next;
@@ -234,14 +242,16 @@ export class LevelStore implements Store {
   checkFiles(slice = 0, sliceCount = 1): Promise<void> {
     if (sliceCount > 1) return this.#checkTables(slice, sliceCount);
     // Many reads may hit the same damage, so they share one full check.
-    return (this.#fullCheck ??= this.#checkTables(0, 1).finally(
-      () => (this.#fullCheck = undefined),
-    ));
+    this.#fullCheck ??= this.#checkTables(0, 1).finally(() => {
+      this.#fullCheck = undefined;
+    });
+    return this.#fullCheck;
   }
 
   /** Starts a background check for damaged tables, and returns the error to give to the reader. */
   #onReadFailed(cause: unknown): StoreError {
     const error = toStoreError(cause, 'a read failed');
+    // Running out of file handles is no sign of damage.
     if (error.reason !== 'handles') this.checkFiles().catch(() => {});
     return error;
   }
@@ -259,7 +269,7 @@ export class LevelStore implements Store {
         if (damage === undefined) continue;
         this.#isDamaged = true;
         // Leave a marker file that makes the next start check all tables before it opens the store.
-        await markSuspect(this.deps.folder, true);
+        await markSuspect(this.deps.folder, this.#isDamaged);
         this.deps.onDamage(damage);
         throw new StoreError('corrupt', damage);
       }
@@ -267,8 +277,8 @@ export class LevelStore implements Store {
   }
 
   /**
-   * Starts checking all tables. If the process dies meanwhile, the next start checks them before
-   * opening.
+   * Starts checking all tables. The store is marked as suspect until the check ends, so if the
+   * process dies meanwhile, the next start checks the tables before opening.
    */
   async checkInBackground(): Promise<void> {
     await markSuspect(this.deps.folder, true);
@@ -286,13 +296,15 @@ export class LevelStore implements Store {
 
   /**
    * Starts a flush, and resolves once LevelDB has switched to a new memtable. Writes must wait for
-   * that step, but not for the rest of the flush (`done`). The only sign of the switch is a new log
-   * file, so this polls for one.
+   * the switch, but not for the rest of the flush. The promise for the rest, `done`, is wrapped in
+   * an object so that `await` does not wait for it too.
    */
   async #beginFlush(): Promise<{ done: Promise<void> }> {
     const log = await findNewestLog(this.deps.folder);
     const done = this.#database.compactRange(BEYOND_ALL_KEYS, BEYOND_ALL_KEYS);
     const ended = done.then(() => true);
+    // The only sign of the switch is a new log file. Poll every millisecond until there is one, or
+    // the whole flush has ended.
     do {
       if (await Promise.race([ended, sleep(systemTimers, 1)])) break;
     } while ((await findNewestLog(this.deps.folder).catch(() => log)) <= log);

@@ -13,8 +13,13 @@ import { FIRST_KEY, LAST_KEY } from './table-listing.js';
 // This file verifies the CRCs, and uses ordinary reads.
 //
 // A table is a sequence of blocks, each followed by a trailer with its compression type and CRC
-// (see LevelDB's doc/table_format.md). The footer points to two index blocks: the metaindex, which
-// locates the Bloom filter, and the index of the data blocks.
+// (see LevelDB's doc/table_format.md). `readTableBlocks` reads it from the end:
+//
+// 1. `parseFooter` locates two index blocks. The metaindex lists the Bloom filter, and the index
+//    lists the data blocks.
+// 2. `parseIndexBlock` returns the blocks that each of them lists.
+// 3. `verifyBlocks` reads those blocks, and checks their CRCs.
+// 4. A caller that needs the keys passes an intact block to `parseBlock`.
 
 const FOOTER_BYTES = 48;
 const MAGIC = Buffer.from('57fb808b247547db', 'hex');
@@ -150,8 +155,8 @@ function computeChecksum(block: Buffer): number {
 type VerifiedBlock = [block: TableBlock, bytes?: Buffer];
 
 /**
- * Verifies and yields the wanted blocks. A damaged index or footer is yielded instead of its
- * blocks.
+ * Verifies and yields the wanted blocks. If the footer or an index block is damaged, the blocks
+ * that it lists cannot be found. The damaged footer or index block is then yielded instead.
  */
 async function* readTableBlocks(
   file: FileHandle,
@@ -192,6 +197,7 @@ export async function* verifyBlocks(
   const end = last === undefined ? 0 : last.offset + last.length;
   let buffer = Buffer.alloc(0);
   let buffered: Extent = { offset: 0, length: 0 };
+  // The bytes of `chunkExtent`, as a view of `reusedBuffer`. Undefined if the read failed.
   let chunk: Buffer | undefined;
   for (const block of blocks) {
     const { offset, length } = block;
@@ -240,6 +246,7 @@ function readExtent(reader: FieldReader): Extent {
  * entry and the first entry of the next block, so consecutive index keys give its bounds.
  */
 export function parseIndexBlock(indexKind: TableBlock['kind'], bytes: Buffer): TableBlock[] {
+  // `replaceBadBlocks` gives a damaged metaindex the invalid type. It then lists nothing.
   if (bytes[bytes.length - TRAILER_BYTES] === INVALID_TYPE) return [];
   let previousIndexKey: Uint8Array = NO_BYTES;
   return parseBlock(bytes).map(([key, value]) => {
@@ -259,9 +266,9 @@ export function parseIndexBlock(indexKind: TableBlock['kind'], bytes: Buffer): T
 export function parseBlock(block: Buffer): [key: Buffer, value: Buffer][] {
   const type = block[block.length - TRAILER_BYTES];
   const stored = block.subarray(0, -TRAILER_BYTES);
-  const { plain, isWhole: isComplete } =
+  const { plain, isWhole } =
     type === SNAPPY ? uncompress(stored) : { plain: stored, isWhole: type === UNCOMPRESSED };
-  if (!isComplete) throw new RangeError('a block cannot be uncompressed');
+  if (!isWhole) throw new RangeError('a block cannot be uncompressed');
   const restarts = plain.readUInt32LE(plain.length - 4);
   // A block that `replaceBadBlocks` has emptied is all zeros.
   if (restarts === 0 && plain.every((byte) => byte === 0)) return [];

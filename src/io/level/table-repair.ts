@@ -44,8 +44,9 @@ const BATCH_BYTES = 4 * 1024 * 1024;
 type RepairPlan = [key: string, value?: string, mode?: 'prepend' | 'put'][];
 
 /**
- * Repairs a closed store, and returns false if it has no bad blocks. `replace` is step 2 above.
- * Rejects with a `corrupt` StoreError if a table's index or footer is damaged.
+ * Repairs a closed store, and returns false if it has no bad blocks. `planReplacements` is the
+ * replica's part, step 2 above. Rejects with a `corrupt` StoreError if a table's index or footer is
+ * damaged.
  */
 export async function repairTables(
   folder: string,
@@ -54,7 +55,7 @@ export async function repairTables(
   replace: ReplaceLostEntries,
 ): Promise<boolean> {
   const damaged: { path: string; bad: TableBlock[] }[] = [];
-  const blocks: LostBlock[] = [];
+  const lostBlocks: LostBlock[] = [];
   for (const { name, range } of tables) {
     const path = join(folder, name);
     const bad = await findBadBlocks(path);
@@ -65,34 +66,35 @@ export async function repairTables(
     // Only data blocks have key bounds. A bad Bloom filter loses no entries.
     for (const block of bad)
       if (block.bounds)
-        blocks.push({
+        lostBlocks.push({
           ...intersectRanges(block.bounds, range),
+          // Whatever can still be parsed from the block. Any of these entries may be garbage.
           runs: await readEntryRuns(path, block),
         });
   }
   if (damaged.length === 0) return false;
 
+  // Step 1.
   for (const { path, bad } of damaged) await replaceBadBlocks(path, bad, 'unreadable');
+  // Step 2.
   const plan: RepairPlan = [];
   const database = await open();
   try {
-    for (const [key, value, mode] of await replace({
-      blocks,
-      ...createDamageReader(folder, database),
-    }))
+    const damage = { blocks: lostBlocks, ...createDamageReader(folder, database) };
+    for (const [key, value, mode] of await replace(damage))
       plan.push(value ? [toHex(key), toHex(value), mode ?? 'put'] : [toHex(key)]);
   } finally {
     await database.close();
   }
   const path = join(folder, PLAN_FILE_NAME);
-  // The plan of an interrupted repair comes last and wins, because some of its blocks may already
-  // have been emptied.
+  // An interrupted repair may have left a plan, and emptied some of its blocks already. The new
+  // plan cannot see an emptied block, so the old plan comes last and wins.
   const combinedPlan = plan.concat(await readPlan(folder));
   await writeFile(`${path}.new`, JSON.stringify(combinedPlan), { flush: true });
   await rename(`${path}.new`, path);
   await syncFolder(folder);
-  // The damaged tables still exist, except that LevelDB may have compacted those with only a bad
-  // filter.
+  // Step 3. While the store was open, LevelDB may have compacted away a table whose only bad block
+  // was a Bloom filter. All other damaged tables still exist.
   for (const { path: table, bad } of damaged)
     if ((await readFileSize(table)) !== undefined) await replaceBadBlocks(table, bad, 'empty');
   return true;
@@ -107,16 +109,17 @@ export async function applyRepairPlan(folder: string, database: Database): Promi
   if (plan.length === 0) return;
   let batch = database.batch();
   let bytes = 0;
-  // The map keeps only the last entry for each key.
-  for (const [hexKey, hexValue, mode] of new Map(plan.map((line) => [line[0], line])).values()) {
+  const lastEntryByKey = new Map(plan.map((entry) => [entry[0], entry]));
+  for (const [hexKey, hexValue, mode] of lastEntryByKey.values()) {
     const key = Buffer.from(hexKey, 'hex');
-    const existing = (mode === 'prepend' && (await database.get(key))) || NO_BYTES;
+    const existing = mode === 'prepend' ? ((await database.get(key)) ?? NO_BYTES) : NO_BYTES;
     if (hexValue === undefined) batch.del(key);
     else batch.put(key, Buffer.concat([Buffer.from(hexValue, 'hex'), existing]));
     bytes += existing.length;
     if (bytes < BATCH_BYTES) continue;
     await batch.write({ sync: true });
-    [batch, bytes] = [database.batch(), 0];
+    batch = database.batch();
+    bytes = 0;
   }
   await batch.write({ sync: true });
   // LevelDB may have started a new log, and does not sync the folder.
@@ -161,6 +164,7 @@ function createDamageReader(folder: string, database: Database): Omit<StoreDamag
   };
 }
 
+/** Intersects ranges that are given as `[first key, last key]`, both inclusive. */
 function intersectRanges(...ranges: KeyBounds[]): StoreRange {
   const firsts = ranges.map(([first]) => first).sort(compareKeys);
   const lasts = ranges.map(([, last]) => last).sort(compareKeys);

@@ -11,16 +11,18 @@ import { measureStoreBytes } from './set-aside.js';
 // A one-time compaction that makes LevelDB's `get` reliable. It runs when a store is opened without
 // a valid marker file.
 //
-// `get` stops at the first level that has the key, so it is correct only if the store is *ordered*:
-// newer versions of a key are in shallower levels than older ones. Two things can break that order.
-// One is a LevelDB bug, if the store was used by a program without our workaround
-// (snapshot-gate.ts). The other is a salvage, because LevelDB's repair puts all tables into one
-// level regardless of their age. Iterators compare sequence numbers, so they are always correct.
+// `get` stops at the first level that has the key. It is therefore correct only if the store is
+// *ordered*: newer versions of a key are in shallower levels than older versions. (Iterators
+// compare sequence numbers, so they are always correct.) Two things can break that order:
+//
+// - A LevelDB bug, if a program without our workaround (snapshot-gate.ts) has used the store.
+// - A salvage of a damaged store. LevelDB's repair puts all tables into one level, regardless of
+//   age.
 
 /**
- * The marker file. It holds the name of the manifest from the last time that the store was open and
- * ordered. Any other program that opens the store starts a new manifest, which invalidates the
- * marker.
+ * The marker file says that the store is ordered. It holds the name of LevelDB's current manifest
+ * file. LevelDB starts a new manifest at every open, so the name no longer matches once another
+ * program has opened the store.
  */
 const MARKER_NAME = 'versions-ordered';
 const STEPS_PER_LOG_LINE = 16;
@@ -60,6 +62,7 @@ export function unmarkOrdered(folder: string): Promise<void> {
  * is safe to interrupt, and the next run passes quickly over the key ranges that were finished.
  */
 export async function orderVersions(folder: string, database: Database, log: Log): Promise<void> {
+  // The list of table files in each level. It changes whenever a compaction does any work.
   const readListing = (): string => database.getProperty('leveldb.sstables');
   const bytes = await measureStoreBytes(folder);
   log.info(
@@ -74,12 +77,12 @@ export async function orderVersions(folder: string, database: Database, log: Log
   for (let step = 1; from !== undefined; step++) {
     // The end of this step's key range, or undefined for the last step.
     const next: Uint8Array | undefined = findCompactionStepEnd(readListing(), from);
-    for (let before = ''; before !== readListing();) {
-      before = readListing();
+    let previousListing = '';
+    while (previousListing !== readListing()) {
+      previousListing = readListing();
       await database.compactRange(from, next ?? LAST_KEY);
     }
-    // `compactRange` reports no errors, but the next write fails with them. This delete is that
-    // write.
+    // `compactRange` reports no errors, but the next write fails with them. So make a write.
     await database.del(LAST_KEY, SYNC);
     from = next;
     if (step % STEPS_PER_LOG_LINE === 0) {
@@ -91,11 +94,11 @@ export async function orderVersions(folder: string, database: Database, log: Log
 }
 
 /**
- * Fixes two cases that compaction does not:
+ * Fixes two cases that compaction does not. Both arise when the versions of one key were split
+ * across two tables, and both concern the first key of a table.
  *
- * - A key that ends one table and begins the next may stay split across them.
- * - A deletion marker that was split from its value may be dropped without that value, which begins
- *   a table.
+ * - The key ends one table and begins the next. Its versions may stay split.
+ * - The key's deletion marker was dropped, but its old value still begins a table.
  *
  * Writing or deleting such a key again puts its current state above all its older versions.
  */
@@ -104,8 +107,7 @@ async function rewriteSplitKeys(folder: string, database: Database): Promise<voi
   try {
     const ranges = await readTableRanges(folder);
     const lastKeys = new Set(ranges.map(([, last]) => last.toString('hex')));
-    // Both cases concern the first key of a table. The view reads with an iterator, so it finds the
-    // key's true state.
+    // The view reads with an iterator, so it finds the key's true state.
     for (const [key] of ranges) {
       const [entry] = await view.cursor({ gte: key, lt: keyAfter(key) }).next(1);
       if (entry === undefined) await database.del(key, SYNC);

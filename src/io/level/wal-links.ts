@@ -13,10 +13,15 @@ import { readLiveFiles } from './level-manifest.js';
 // Protects LevelDB's write-ahead logs while a store is being opened. If LevelDB cannot open or read
 // a log, it skips the log, deletes it, and reports success.
 //
-// To prevent that data loss, each log gets a backup hard link (a `.kept` file), which stays until
-// the log is known to have been replayed. If it was not replayed, the logs are restored from their
-// links before the next open. Replaying a log twice is harmless, as long as all later logs are
-// replayed after it and nothing was written in between.
+// To prevent that data loss, level-opener.ts takes these steps:
+//
+// 1. `linkOrRestoreLogs` gives each log a backup hard link (a `.kept` file).
+// 2. LevelDB opens the store, and `wereReplayed` checks that it read every log.
+// 3. If it did, `removeLogLinks` removes the links.
+// 4. If not, the store is closed, and `linkOrRestoreLogs` restores the logs from their links.
+//
+// Replaying a log twice is harmless, as long as all later logs are replayed after it and nothing
+// was written in between.
 
 /**
  * Matches `LOG-SEQUENCE.kept`: the log's number, and the manifest's last sequence number when the
@@ -41,6 +46,7 @@ export interface PendingLogs {
  * it deletes a log.
  */
 export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
+  // From LevelDB's manifest: the oldest log that is still needed, and the last sequence number.
   const { firstLog, lastSequence } = await readLiveFiles(folder);
   const names = await readdir(folder);
   const links = await readInodes(folder, filterNumberedFiles(names, LINK_NAME));
@@ -51,8 +57,9 @@ export async function linkOrRestoreLogs(folder: string): Promise<PendingLogs> {
   const areAllLinked = logs.every((log) => links.some(({ inode }) => inode === log.inode));
   // The links are already up to date.
   if (areAllLinked && logs.length === links.length) return { logs, areLinked: true };
-  // If links outnumber logs, LevelDB has deleted a log. Restore the logs, unless another program
-  // has since written to the store, either to a log of its own or to a table.
+  // If every log has a link but some links have no log, LevelDB has deleted a log. Restoring is
+  // unsafe if another program has written to the store since. Such a write shows as a log without a
+  // link, or as a manifest whose sequence number is beyond that of the links.
   if (areAllLinked && lastSequence <= (await readLastSequence(folder, links))) {
     // Remove the existing logs first, because an earlier restore may have been interrupted.
     for (const { name } of logs) await unlink(join(folder, name));
@@ -105,8 +112,9 @@ export async function removeLogLinks(folder: string): Promise<void> {
 }
 
 /**
- * Returns the store's highest sequence number at the time when these links were made. A failed
- * write also consumes sequence numbers, so the manifest may have been ahead of the logs.
+ * Returns the store's highest sequence number at the time when these links were made. That is the
+ * highest number in the linked logs, or the manifest's number in the link names. The manifest can
+ * be ahead of the logs, because a failed write also consumes sequence numbers.
  */
 async function readLastSequence(folder: string, logs: readonly NumberedFile[]): Promise<number> {
   let last = 0;

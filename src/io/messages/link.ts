@@ -164,24 +164,25 @@ const RARE_DEFAULTS = {
   addWithTtl: 0,
   /**
    * For a LINEARIZABLE put: true if the client sends its puts for this key one at a time ("in
-   * turn"), each after the response to the previous one. This put then proves that the previous one
-   * will not be retried, so the key need remember only one result for this client. Puts without the
-   * flag are not part of that sequence.
+   * turn"), each after the response to the previous one. The previous put will then never be
+   * retried, so the key needs to remember only one result for this client. Puts without the flag
+   * are not part of that sequence.
    */
   inTurn: false,
   /** For a LINEARIZABLE get: whether to return {@link NodeResponse.lockAgeMs}. */
   lockAge: false,
   /**
-   * For a write with a TTL, which counts from the write's stamp: the node rejects a `fresh` write
-   * whose stamp is further behind its clock than both this and its `maxDriftMs`, because the value
-   * would expire too early. 0 means no limit.
+   * For a write with a TTL: how old its stamp may be when it reaches the node, or 0 for no limit.
+   * The TTL counts from the stamp, so a value with an old stamp would expire too early. The node
+   * always allows at least its `maxDriftMs`. It rejects only a {@link NodeCall.fresh} write,
+   * because only such a write can safely get a new stamp.
    */
   maxLagMs: 0,
   /**
-   * For a LINEARIZABLE put: how far back the client's open (unfinished) requests for this key
-   * reach, measured from this put's stamp. For example, a put stamped at 1,500 ms sends 300 if one
-   * stamped at 1,200 ms is still open. The key then keeps the results from 1,200 ms on, because
-   * those requests may be retried. 0 means that no older request is open.
+   * For a LINEARIZABLE put: how much older than this put the client's oldest open (unfinished)
+   * request for the key is, or 0 if there is none. For example, a put stamped at 1,500 ms sends 300
+   * if one stamped at 1,200 ms is still open. The key then keeps the results from 1,200 ms on,
+   * because those requests may be retried.
    */
   openMs: 0,
   /**
@@ -242,12 +243,12 @@ export interface NodeCall {
   readonly record: Uint8Array;
   readonly options: CallOptions;
   /**
-   * For a put: true if this is the first attempt, or if every earlier attempt has definitely
-   * failed. It is false after a timeout, for example, because that attempt may still take effect.
+   * For a put: true if no earlier attempt can take effect, because this is the first attempt or all
+   * earlier ones have definitely failed. It is false after a timeout, for example.
    *
-   * If a faulty clock has given the stored record a version in the future, the coordinator may
-   * raise a fresh write's version above it. Doing that to any other write could apply it twice,
-   * under two versions.
+   * A faulty clock may have given the stored record a version in the future, which would hide this
+   * write. The coordinator may then raise the write's version above the record's. It does so only
+   * for a fresh write. Otherwise two attempts could both be applied, under different versions.
    */
   readonly fresh: boolean;
   readonly timeoutMs: number;
@@ -405,8 +406,8 @@ export interface NodeGroupPoll extends EntriesCall {
   readonly group: GroupUpdate;
   readonly waitMs: number;
   /**
-   * The role that may read the added ranges. The node's access check sets this, and it is never
-   * sent.
+   * The caller's role, which may read the added ranges. It is not sent over the network: the node's
+   * access check fills it in.
    */
   readonly role?: object;
   /** The ids of the ranges that the same access check has removed from `group.added`. */

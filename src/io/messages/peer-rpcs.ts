@@ -31,8 +31,8 @@ export interface Rpcs extends MemberRpcs {
   readonly introduce: { readonly request: Introduction; readonly response: IntroductionResponse };
   /**
    * Durably records that `nodeId` now has this incarnation. Refused if a later incarnation is
-   * known. From then on, every response of this replica reports that incarnation, and only then may
-   * the replica help to rebuild that node.
+   * known. From then on, every response of this replica reports the new incarnation. A replica must
+   * have recorded the incarnation before it may help to rebuild that node.
    */
   readonly 'record-incarnation': {
     readonly request: { readonly nodeId: string; readonly incarnation: Uint8Array };
@@ -61,17 +61,18 @@ export interface Rpcs extends MemberRpcs {
    * committed it. The seal is on disk before the response. Once all replicas have sealed the
    * horizon, it may be committed.
    *
-   * Refused if a higher horizon is promised. `mark` is the {@link HorizonPromise.mark} that this
-   * replica returned with its promise. The seal is also refused if the replica's mark has changed
-   * since, because a copy may then have arrived after the replicas were compared.
+   * Refused if a higher horizon is promised. Also refused if a copy may have arrived after the
+   * replicas were compared. To detect that, the sender passes back the {@link HorizonPromise.mark}
+   * from this replica's promise, and the replica checks that its mark is unchanged.
    */
   readonly 'seal-horizon': {
     readonly request: HorizonRequest & { readonly mark: number };
     readonly response: Done;
   };
   /**
-   * Commits a horizon that all replicas have sealed, so that the replica drops the records that it
-   * hides. Refused if it is not sealed here, or if `promised` is not the latest promised horizon.
+   * Commits a horizon that all replicas have sealed, so that the replica drops the tombstones and
+   * expired records at or below it. Refused if the horizon is not sealed here, or if `promised` is
+   * not the latest promised horizon.
    */
   readonly 'commit-horizon': { readonly request: HorizonOutcome; readonly response: Done };
   /**
@@ -104,11 +105,14 @@ export interface Rpcs extends MemberRpcs {
       /** The sender's combined digest of all these partitions, 8 bytes (core/hash-tree.ts). */
       readonly combined: Uint8Array;
       /**
-       * Whether the sender only pulls newer records, and pushes none. If so, it need not wait for
-       * the receiver to finish another comparison.
+       * True if the sender only pulls newer records, and pushes none. The receiver then responds
+       * even while it is comparing with another node.
        */
       readonly takes?: boolean;
-      /** Whether the sender is serving watches, which may later resume on the receiver. */
+      /**
+       * True if clients are watching keys on the sender. Those watches may later resume on the
+       * receiver, so the response must include `changes`.
+       */
       readonly watched?: boolean;
     };
     readonly response: {
@@ -194,8 +198,7 @@ export interface Rpcs extends MemberRpcs {
   readonly finalize: {
     readonly request: FinalizedFeatures;
     /**
-     * `isNew` means that the node has never served from another data folder or with another
-     * release.
+     * `isNew` is true if the node has only ever served from this data folder, with this release.
      */
     readonly response: {
       readonly kind: 'reply';
@@ -212,7 +215,8 @@ export interface Rpcs extends MemberRpcs {
     readonly response: Done;
   };
   /**
-   * Releases a snapshot, and reports whether a backup was completed from it, with or without roles.
+   * Releases a snapshot. `isBackedUp` tells the receiver that a backup was completed from the
+   * snapshot, and `lacksRoles` that this backup omits the access control roles.
    */
   readonly 'release-snapshot': {
     readonly request: {
@@ -261,8 +265,8 @@ interface RpcRule<Request> {
    */
   readonly beforeIntroduction: boolean;
   /**
-   * Whether a replica that is not serving responds. Nodes need some RPCs to decide whether they may
-   * serve.
+   * Whether the replica handles the RPC even while it is not serving. Nodes need some RPCs to
+   * decide whether they may serve.
    */
   readonly whileNotServing: boolean;
   /** Whether a node that is not in the member list gets a response. */
@@ -380,22 +384,21 @@ export interface Introduction extends IntroductionInfo {
   /** The sender's advertised address. Releases before 0.5.0 send neither this nor `starts`. */
   readonly address?: string;
   /**
-   * The most recent times that a node was started on the sender's data folder. Each shows a range
-   * of commit numbers that the folder does not contain.
+   * The latest starts of a node on the sender's data folder. They reveal a folder that is an old
+   * copy: the receiver remembers a commit number that one of the starts has skipped.
    */
   readonly starts?: readonly NodeStartRecord[];
 }
 
 /**
- * One start of a node on a data folder that already had commits. For example, `found` 70 and
- * `commitCounter` 100 mean that the folder has no commits numbered 71 to 99.
+ * One start of a node on a data folder that already had commits. A start may skip commit numbers.
+ * For example, `found` 70 and `commitCounter` 100 mean that the folder has no commits numbered 71
+ * to 99.
  */
 export interface NodeStartRecord {
   /** The number of the last commit in the folder before the start. */
   readonly found: number;
-  /**
-   * The number of the start's own commit. The folder has no commit between `found` and this one.
-   */
+  /** The number of the first commit after the start. */
   readonly commitCounter: number;
 }
 

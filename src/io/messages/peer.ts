@@ -141,9 +141,11 @@ export interface ApplyCall extends KeyCall {
   /** For a copy: the committed horizon of the source replica (16 bytes), or empty. */
   readonly horizon: Uint8Array;
   /**
-   * Set if the coordinator sends an accept while one vote of a majority is still missing. The
-   * replica may store the record only if it can cast that vote itself, and the guard says which
-   * vote is needed. Code that forwards a call must never drop the guard.
+   * Set if a Paxos accept is sent while one vote of a majority is still missing, which saves a
+   * round trip. For example, only n1 has promised the ballot, and it sends n2 an accept with a
+   * guard. The guard tells n2 to store the record only if n2 can promise that ballot too.
+   *
+   * Code that forwards a call must never drop the guard.
    */
   readonly guard?: AcceptGuard | undefined;
   onApplied(slot: number, response: ApplyResponse): void;
@@ -151,8 +153,8 @@ export interface ApplyCall extends KeyCall {
 
 export type ApplyResponse =
   /**
-   * The record is synced to disk. For a lock, its last change has been there for at least
-   * `lockAgeMs`.
+   * The record is synced to disk. If the record is a lock, `lockAgeMs` is a lower bound on how long
+   * this replica has held the lock's last change.
    */
   | { readonly kind: 'applied'; readonly lockAgeMs?: number }
   /** The replica kept an equal or newer record, which is synced to disk and has this header. */
@@ -167,9 +169,9 @@ export interface PrepareCall extends KeyCall {
   /** 16 bytes: the version of the record that the round will propose. */
   readonly ballot: Uint8Array;
   /**
-   * If a replica refused an earlier ballot of this request: the version that it said the next
-   * ballot must exceed ({@link ReplicaFailure.promised}, 16 bytes). Otherwise empty. It shows the
-   * receiver why `ballot` may be far ahead of its clock.
+   * The version that a replica told this request to exceed when it refused an earlier ballot
+   * ({@link ReplicaFailure.promised}, 16 bytes). It justifies a `ballot` that is far ahead of the
+   * receiver's clock. Empty if no ballot was refused.
    */
   readonly above: Uint8Array;
   /**
@@ -308,9 +310,11 @@ export interface ReplicaPage {
    */
   readonly scannedTo?: Uint8Array;
   /**
-   * The keys in the range whose records cannot be trusted. They are either damaged, or *in doubt*:
-   * stored by a repair below a promised ballot, and not yet settled by a Paxos round. Keys in doubt
-   * also appear in `entries`.
+   * The keys in the range whose records cannot be trusted, for one of two reasons:
+   *
+   * - The record is damaged.
+   * - The record is *in doubt*. A repair stored it although the replica had promised a higher Paxos
+   *   ballot, and no round has settled the key since. Such keys also appear in `entries`.
    */
   readonly corrupt: readonly Uint8Array[];
   /** The timestamp of the snapshot that was read, if any. */

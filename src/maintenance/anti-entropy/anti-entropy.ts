@@ -37,9 +37,9 @@ export interface AntiEntropyOptions
   /** Whether hints are being delivered to that member. If so, comparing with it is postponed. */
   readonly isCatchingUp: (nodeId: string) => boolean;
   /**
-   * The replica's list of recently changed keys, which feeds watches. While there are watches, it
-   * is told of each comparison that left no difference, so that a watch can fail over between the
-   * two replicas.
+   * The replica's buffer of recently changed keys, which feeds watches. A watch can fail over
+   * between two replicas only from a point at which they had the same data. So while there are
+   * watches, each comparison that leaves no difference is reported to the buffer.
    */
   readonly changes?: ChangeBuffer;
 }
@@ -79,8 +79,9 @@ const NEVER_COMPARED: Omit<PeerComparison, 'nodeId'> = {
 
 /**
  * Continuously compares this node with its peers, one at a time, and repairs the differences
- * (push-pull anti-entropy, Demers et al. 1987). Each interval it picks the next connected peer in
- * round-robin order. A peer that has just connected or was busy is compared sooner.
+ * (push-pull anti-entropy, Demers et al. 1987). The base class `Loop` waits for `pauseMs`, calls
+ * `work`, and repeats. Each `work` compares with one peer, in round-robin order. A peer that has
+ * just connected or was busy is *urgent*, and is compared sooner.
  */
 export class AntiEntropy extends Loop<AntiEntropyOptions> {
   protected readonly name = 'comparing with the other replicas';
@@ -191,7 +192,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
       (peer) => peer.connected && countPartitions(sharedWith(peer.nodeId)) > 0,
     );
     for (const nodeId of this.#urgentPeerIds) {
-      // A peer becomes urgent again when it reconnects.
+      // Forget urgent peers that have disconnected. `onConnected` adds them again.
       if (connectedPeers.every((peer) => peer.nodeId !== nodeId))
         this.#urgentPeerIds.delete(nodeId);
     }
@@ -223,15 +224,16 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
     const { nodeId } = peer;
     this.#urgentPeerIds.delete(nodeId);
     const before = this.#lastComparisonWith(nodeId);
-    // An epoch is an uninterrupted period of the change buffer. It is undefined unless this node
-    // serves watches.
+    // This is set only while the node serves watches. The epoch identifies the change buffer's
+    // current period of uninterrupted recording.
     const epoch = options.changes?.watchedEpoch;
     const startedAtMs = clock.monotonicMs();
     let peerPosition: BufferPosition | undefined;
     const peers = options.peers();
     const result = await exchangeQueue.exchange(peer, options.sharedWith(nodeId), {
-      // Watches rely on this comparison, so it must not use truncated digests, which can hide a
-      // difference until a later one.
+      // Truncated digests can hide a difference until a later comparison. Watches rely on this
+      // comparison, so `exact` requests full digests. `onPosition` receives the peer's position in
+      // its own change buffer, where a watch could resume.
       ...(epoch && {
         exact: true,
         onPosition: (position: BufferPosition) => void (peerPosition = position),
@@ -280,6 +282,7 @@ export class AntiEntropy extends Loop<AntiEntropyOptions> {
       reason,
       differing,
       bytes: bytesSent + bytesReceived,
+      // A comparison that ended early has not seen all partitions, so it cannot lower the count.
       partitionsDiffering:
         end === 'complete' ? partitionsLeft : Math.max(partitionsLeft, before.partitionsDiffering),
     });

@@ -1,7 +1,11 @@
-// Finds the keys on which two replicas differ, for anti-entropy and `kvctl verify`. It first
-// compares the replicas' hash (Merkle) trees, whose levels are partitions, groups and segments (the
-// leaves). It then lists the keys of the differing segments on both sides. It copies nothing
-// itself.
+// Finds the keys on which two replicas differ, for anti-entropy and `kvctl verify`. It copies
+// nothing itself. Each replica has a hash (Merkle) tree, whose levels are partitions, groups and
+// segments (the leaves). `compareReplicas` takes four steps:
+//
+// 1. `findDifferingPartitions` compares the partitions' root digests.
+// 2. `findSegmentsByPartition` descends to the segments that differ.
+// 3. `dropSettledSegments` waits and compares again, to ignore writes that were in flight.
+// 4. `compareSegments` lists the remaining segments' keys on both sides, and reports differences.
 
 import { hash32 } from '../../core/records/hash.js';
 import { segmentOf } from '../../core/hash-tree.js';
@@ -78,9 +82,8 @@ export interface ComparisonOptions extends ComparisonSettings {
 }
 
 /**
- * Finds the keys on which two replicas differ. Starts with one digest of everything, and follows
- * differences down through partitions, groups and segments. Resolves when it has finished, or when
- * the session ends early.
+ * Runs one comparison. `session` calls both replicas, and its `pace` tells the current load and
+ * latency. Resolves when the comparison has finished, or when the session ends early.
  */
 export async function compareReplicas(
   session: ComparisonSession,
@@ -140,11 +143,11 @@ async function findSegmentsByPartition(
 }
 
 /**
- * Waits, and then removes from `segments` whatever no longer differs, so that an in-flight write
- * costs only an in-memory tree comparison.
+ * Waits, and then removes from `segments` those that no longer differ. A write that had reached
+ * only one replica then causes no listing of keys.
  *
- * `first` maps each partition to the XOR of its two root digests before the wait. If that value is
- * unchanged, nothing was written to the partition, and its tree is not compared again.
+ * `digestsBefore` maps each partition to the XOR of its two root digests before the wait. If the
+ * XOR is unchanged, the replicas still differ in the same way, so the trees are not compared again.
  */
 async function recheck(
   session: ComparisonSession,
@@ -157,15 +160,17 @@ async function recheck(
   if (second === undefined) return;
   const changedPartitions: number[] = [];
   for (const partition of segments.keys()) {
-    const now = second.get(partition);
-    if (now === undefined) segments.delete(partition);
-    else if (compareKeys(now, first.get(partition) as Uint8Array) !== 0)
+    const digest = second.get(partition);
+    if (digest === undefined) segments.delete(partition);
+    else if (compareKeys(digest, first.get(partition) as Uint8Array) !== 0)
       changedPartitions.push(partition);
   }
   const rechecked = await findSegmentsByPartition(session, changedPartitions, options);
   for (const partition of changedPartitions) {
-    const now = new Set(rechecked.get(partition));
-    const stillDiffering = (segments.get(partition) ?? []).filter((segment) => now.has(segment));
+    const differingNow = new Set(rechecked.get(partition));
+    const stillDiffering = (segments.get(partition) ?? []).filter((segment) =>
+      differingNow.has(segment),
+    );
     if (stillDiffering.length > 0) segments.set(partition, stillDiffering);
     else segments.delete(partition);
   }
@@ -180,6 +185,7 @@ async function compareSegments(
   segments: readonly number[],
   { onDifferences, onUnreadable }: ComparisonOptions,
 ): Promise<void> {
+  // `from` is the id of the node that sends the requests.
   const { from, pace } = session;
   for (let offset = 0; offset < segments.length;) {
     const requested = segments.slice(

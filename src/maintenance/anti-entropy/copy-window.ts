@@ -1,6 +1,10 @@
-// The repair half of an anti-entropy exchange between two replicas (exchange.ts). It queues the
-// keys that the comparison found to differ, and copies each from the replica with the newer record
-// to the other. `CopyFlow` limits the number of copies in flight, which is called the window.
+// The repair half of an anti-entropy exchange between two replicas. exchange.ts finds the keys that
+// differ, and this file copies each key from the replica with the newer record to the other:
+//
+// 1. `copy` queues the keys as one batch.
+// 2. `CopyFlow` takes keys from the queue, reads each record from its source, and sends it to the
+//    receiver. It limits the number of copies in flight, which is called the window.
+// 3. `#onEnd` counts each result. After the last key of a batch, it resolves the `copy` call.
 
 import type { ReplicaFailure } from '../../io/messages/peer.js';
 import { sleep } from '../../io/ports/timers.js';
@@ -25,8 +29,8 @@ export interface CopyCounts {
   /** Records that the peer stored, or for which it already had a newer one. */
   pushed: number;
   /**
-   * Records that the receiver refused. For example, they lie below its tombstone GC horizon (the
-   * version up to which it has dropped tombstones), which the sender has not committed yet.
+   * Records that the receiver refused. For example, the receiver has dropped its tombstones up to
+   * some version and the sender has not. An older record could then undo a delete.
    */
   rejected: number;
   /** Keys that one of the replicas cannot read. An unreadable key list counts as one. */
@@ -54,7 +58,7 @@ export class CopyWindow {
       maxWindow: MAX_WINDOW,
       busyWindow: BUSY_WINDOW,
       next: () => this.#queue.pop(),
-      onEnd: (copy, end) => this.#onEnd(copy, end),
+      onEnd: (copy, result) => this.#onEnd(copy, result),
     });
   }
 
@@ -83,26 +87,28 @@ export class CopyWindow {
     this.#batches.clear();
   }
 
-  #onEnd(copy: RecordCopy<CopyBatch>, end: CopyResult): void {
+  #onEnd(copy: RecordCopy<CopyBatch>, result: CopyResult): void {
     if (this.#isStopped) return;
     const isPull = copy.from === this.session.peer;
     this.#countTraffic(copy, isPull);
-    const { counts } = copy.context;
-    // `taken` means that the receiver now has this record or a newer one.
-    if (end === 'taken') {
-      if (isPull) counts.pulled += 1;
-      else counts.pushed += 1;
+    const batch = copy.context;
+    if (result === 'taken') {
+      // The receiver now has this record or a newer one.
+      if (isPull) batch.counts.pulled += 1;
+      else batch.counts.pushed += 1;
       this.session.traffic.recordBytes += copy.record.length;
-    } else if (end !== 'absent') {
-      if (this.#handleFailure(copy, end)) return;
+    } else if (result !== 'absent') {
+      const wasRequeued = this.#handleFailure(copy, result);
+      if (wasRequeued) return;
     }
-    // An `absent` result also finishes the key: its record was deleted while the key was queued.
-    copy.context.remaining -= 1;
-    if (copy.context.remaining > 0) return;
-    this.#batches.delete(copy.context);
-    copy.context.resolve();
+    // The key is finished: it was copied, has failed for good, or is 'absent' from the source.
+    batch.remaining -= 1;
+    if (batch.remaining > 0) return;
+    this.#batches.delete(batch);
+    batch.resolve();
   }
 
+  /** A push without a record is not counted, because nothing was sent to the peer. */
   #countTraffic({ key, record }: RecordCopy<CopyBatch>, isPull: boolean): void {
     const { traffic } = this.session;
     if (isPull) {
@@ -114,7 +120,7 @@ export class CopyWindow {
     }
   }
 
-  /** Handles a failed copy. Returns true if the key will be tried again. */
+  /** Returns true if the key was queued again, because a replica was overloaded. */
   #handleFailure(copy: RecordCopy<CopyBatch>, failure: ReplicaFailure): boolean {
     const { counts } = copy.context;
     const { kind, code } = failure;

@@ -29,9 +29,11 @@ export interface ExchangePorts extends Pick<SystemPorts, 'clock' | 'timers'> {
 }
 
 /**
- * Two settings are inherited. `recheckMs` is how long a difference must persist before it is
- * copied, so that in-flight writes are not (default: 50). `exact` compares full rather than
- * half-length digests (default: only if `horizon` is set).
+ * Two settings are inherited:
+ *
+ * - `recheckMs` is how long a difference must persist before it is copied, which leaves out writes
+ *   that are still in flight. Default: 50.
+ * - `exact` compares full rather than half-length digests. Default: only if `horizon` is set.
  */
 export interface ExchangeOptions extends Partial<ComparisonSettings> {
   /** The time, on the monotonic clock, at which the exchange ends even if it is unfinished. */
@@ -106,15 +108,17 @@ export async function runExchange(
   const { self, clock, timers } = ports;
   const startedMs = clock.monotonicMs();
   const pace = new Pacer(clock, timers, options.busy ?? (() => false), PAUSE_RATIO);
-  const { deadlineMs, signal, onlyPulls: takes = false } = options;
+  const { deadlineMs, signal, onlyPulls = false } = options;
   const shared = { self, peer, clock, timers, pace, placementVersion: ports.placementVersion() };
+  // The session makes the calls to both replicas. It ends on a failure, an abort or the deadline.
   const session = new ComparisonSession({
     ...shared,
     from: self.nodeId,
-    takes,
+    takes: onlyPulls,
     deadlineMs,
     signal,
   });
+  // Copies the differing records while the comparison continues.
   const copies = new CopyWindow(session);
   void session.whenEnded().then(() => copies.stop());
   const tally = new ExchangeTally(session.traffic, options);
@@ -122,7 +126,7 @@ export async function runExchange(
     exact: options.exact ?? options.horizon !== undefined,
     recheckMs: options.recheckMs ?? RECHECK_MS,
     onPosition: options.onPosition,
-    onPartitions: (count) => (tally.partitions = count),
+    onPartitions: (count) => (tally.differingPartitions = count),
     onDifferences(partition, { keys, corrupt }) {
       const counts = tally.getOrCreate(partition);
       counts.corrupt += corrupt.length;
@@ -131,6 +135,7 @@ export async function runExchange(
     onUnreadable: (partition, _, reason) => tally.recordUnreadable(partition, reason),
     onDone: (partition) => tally.recordDone(partition),
   });
+  // If the session has already ended early, `finish` returns that outcome instead of 'complete'.
   const { end, reason } = session.finish({ end: 'complete' });
   return {
     end,
@@ -149,8 +154,7 @@ class ExchangeTally {
   readonly #countsByPartition = new Map<number, PartitionCounts>();
   /** Why part of a partition could not be read. Only the first reason is kept. */
   unreadableReason: string | undefined;
-  /** How many partitions differ. */
-  partitions = 0;
+  differingPartitions = 0;
   #done = 0;
   /** The number of finished partitions in which no difference remains. */
   #inSync = 0;
@@ -167,7 +171,7 @@ class ExchangeTally {
   }
 
   get partitionsLeft(): number {
-    return this.partitions - this.#inSync;
+    return this.differingPartitions - this.#inSync;
   }
 
   getOrCreate(partition: number): PartitionCounts {
@@ -210,6 +214,11 @@ class ExchangeTally {
     let copied = 0;
     for (const { pulled, pushed } of this.#countsByPartition.values()) copied += pulled + pushed;
     const bytes = this.traffic.bytesSent + this.traffic.bytesReceived;
-    this.options.onProgress?.({ partitions: this.partitions, done: this.#done, copied, bytes });
+    this.options.onProgress?.({
+      partitions: this.differingPartitions,
+      done: this.#done,
+      copied,
+      bytes,
+    });
   }
 }

@@ -1,7 +1,8 @@
 // The last step of an anti-entropy comparison: given two replicas' key lists for the same segments
-// (hash tree leaves), it finds the keys that differ and which side is newer. Each list also carries
-// `committed`, the replica's tombstone GC horizon, which is the version up to which it has dropped
-// tombstones.
+// (hash tree leaves), it finds the keys that differ and which side is newer.
+//
+// A replica's *horizon* is the version up to which it has dropped tombstones. Each key list carries
+// its replica's horizon in the field `committed`.
 
 import { toLatin1 } from '../../core/bytes.js';
 import { compareHorizons, isAtOrBelow } from '../../core/records/horizon.js';
@@ -25,9 +26,10 @@ export interface KeyDifference {
   /** The header of the older record, or undefined if that replica has no record. */
   readonly olderHeader: Uint8Array | undefined;
   /**
-   * Whether a copy would be rejected: the newer record is at or below the receiver's horizon, and
-   * the sender has not committed that horizon yet. To the receiver, it may be a deleted record
-   * whose tombstone is gone.
+   * Whether the other replica would reject the newer record, because it may be a deleted value. For
+   * example, n1 has a record with version 5 and a horizon of 3. n2 has a horizon of 8, so n2 may
+   * have dropped a tombstone with version 6. n2 rejects the record until n1's horizon has reached 8
+   * too.
    */
   readonly wouldBeRejected: boolean;
 }
@@ -39,9 +41,8 @@ export interface KeyDifferences {
 }
 
 /**
- * Compares two key lists for the same segments. If one replica has a tombstone and the other has no
- * record, they agree if the tombstone is at or below the other's horizon, since it was dropped
- * there.
+ * Compares two key lists for the same segments. A tombstone on one replica is not a difference if
+ * the other replica has already dropped it.
  */
 export function findKeyDifferences(own: ListedKeys, theirs: ListedKeys): KeyDifferences {
   const unreadable = new Map<string, Uint8Array>();

@@ -1,9 +1,14 @@
-// Walks down the hash (Merkle) trees of two replicas to locate their differences, for
-// comparison.ts. A partition's tree has two levels below its root: groups, and segments, which are
-// the leaves.
+// Walks down the hash (Merkle) trees of two replicas to locate their differences. Each partition
+// has a tree of three levels: the root, groups, and segments (the leaves). comparison.ts calls:
 //
-// To save bandwidth, groups and segments can be compared by half-length digests. `wide` requests
-// full digests instead.
+// 1. `findDifferingPartitions`, which compares the roots.
+// 2. `findDifferingSegments` for each such partition, which compares groups and then segments.
+//
+// A *session* sends the requests to the local replica and the peer. After a failure or timeout, the
+// session ends, and these functions return undefined.
+//
+// To save bandwidth, groups and segments can be compared by half-length digests. The request field
+// `wide` asks for full digests instead.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import {
@@ -38,8 +43,8 @@ export async function findDifferingPartitions(
   partitions: PartitionSet,
   onPosition?: (theirs: BufferPosition) => void,
 ): Promise<DifferingPartitions | undefined> {
-  // `from` is this node's id. `takes` tells the peer that this node only pulls records, so that it
-  // responds even while it is comparing with another node.
+  // `from` is this node's id. `takes` is true if this node only pulls records and pushes none. The
+  // peer then responds even while it is comparing with another node.
   const { from, takes } = session;
   // An all-zero digest never matches, so the replica returns all its digests.
   const own = await session.callSelf('digests', { from, partitions, combined: ZERO_DIGEST, takes });
@@ -53,6 +58,7 @@ export async function findDifferingPartitions(
   if (theirs.changes !== undefined) onPosition?.(theirs.changes);
   const differing = new Map<number, Uint8Array>();
   if (theirs.equal) return differing;
+  // `expectBytes` ends the session if either response has the wrong length.
   if (!session.expectBytes(own.digests, theirs.digests, own.digests.length)) return undefined;
   for (const [i, partition] of listPartitions(partitions).entries()) {
     const offset = i * TREE_DIGEST_BYTES;
@@ -78,7 +84,7 @@ function continueIfAvailable(
 
 /**
  * Returns the differing segments of a partition in order, or undefined if the session has ended. If
- * `exact` is false, half-length digests are compared first.
+ * `wide` is false, half-length digests are compared first.
  */
 export async function findDifferingSegments(
   session: ComparisonSession,

@@ -35,6 +35,7 @@ const MAX_SUSPECTS = 100_000;
 export interface VerifyPorts extends PickDeps<'clock' | 'timers' | 'placement' | 'peerOf'> {
   /** The node that runs the check. It need not be a replica. */
   readonly nodeId: string;
+  /** The queue in which this node's anti-entropy comparisons wait for their turn. */
   readonly exchangeQueue: ExchangeQueue;
 }
 
@@ -215,14 +216,14 @@ class Verification {
   }
 
   /**
-   * Compares one pair, retrying a busy replica until the deadline. Returns the reason if that
-   * failed.
+   * Compares one pair, and retries a busy replica until the deadline. Returns undefined on success,
+   * and otherwise the reason. Adds a replica that fails to `#failedNodes`.
    */
   async #compare({ base, other, partitions }: Pair): Promise<string | undefined> {
     const { clock, timers, nodeId } = this.ports;
     const deadlineMs = this.#compareUntilMs;
-    // A pacer that never pauses, so the check is not throttled.
-    const pace = new Pacer(clock, timers, () => false, 0);
+    // A pacer throttles a comparison. This one never pauses.
+    const pace = new Pacer(clock, timers, /* isBusy */ () => false, /* pauseRatio */ 0);
     for (;;) {
       const session = new ComparisonSession({
         placementVersion: this.#placement.version,
@@ -237,7 +238,9 @@ class Verification {
         timeoutMs: this.#timeoutMs,
       });
       await compareReplicas(session, toPartitionSet(partitions), {
+        // Compare full digests, so that no difference is missed.
         exact: true,
+        // Skip the second comparison of the trees. `#recheckSuspects` does the recheck instead.
         recheckMs: 0,
         onDifferences: async (_, { keys, corrupt }) => {
           for (const { key } of keys) this.#addSuspect(key);

@@ -65,10 +65,7 @@ export interface BootstrapOptions extends OmitDeps<'peerOf' | 'busy'> {
   /** The node's partitions, grouped by the other replicas that they have. */
   readonly replicaGroups: () => readonly ReplicaGroup[];
   readonly peerOf: (nodeId: string) => BootstrapPeer | undefined;
-  /**
-   * Starts a rebuild. `from` copies a source's data, `ahead` only prefetches its records, and
-   * `finish` completes the rebuild after the last source.
-   */
+  /** Starts a rebuild, which copies this node's data back from other members (the sources). */
   readonly newRebuild: (signal: AbortSignal) => Pick<Rebuild, 'ahead' | 'from' | 'finish'>;
   /**
    * If the node has started at a new address and no member has accepted it there, returns why it
@@ -117,6 +114,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     this.#memberStates.set(nodeId, response.state);
     this.#clusterIdentities.set(nodeId, response.clusterIdentity ?? '');
     this.#nameClashes.delete(nodeId);
+    // A member sends a list version only if it knows of a membership change.
     this.#changeReported ||= response.listVersion !== undefined;
     // Switches to state 'refilling' if the member remembers commits that this folder lacks.
     this.options.replica.servingState.detectDataLoss(nodeId, response.remembers);
@@ -150,8 +148,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /**
-   * The refusal that currently applies, if any. A STALE refusal (for an outdated folder) applies
-   * only to the incarnation that received it, because a new incarnation is rebuilt anyway.
+   * The refusal that currently applies, if any. A STALE refusal means that the folder is outdated.
+   * It lapses once the node has a new incarnation, because the node is then rebuilt anyway.
    */
   get #nameClash(): NameClash | undefined {
     const { replica } = this.options;
@@ -197,17 +195,17 @@ export class Bootstrap extends Task<BootstrapOptions> {
     // A different incarnation means that the node lost data again during the attempt.
     if (servingState.incarnation !== incarnation) return;
     if (blockedReason === undefined) return this.#serve();
-    // If too few other voters have kept their data to confirm the list, only an operator can help.
-    // Confirming takes `blockingCount` of them, enough to overlap every majority (2 of 3, or 3 of
-    // 5).
+    // Confirming the list takes enough other voters to overlap every majority (`blockingCount`: 2
+    // of 3, or 3 of 5). If too few voters have kept their data, only an operator can help.
     const { nodeId, memberList } = this.options.replica;
     const { voters } = memberList.layout;
     const lostData = voters.filter((id) => this.#memberStates.get(id) === 'refilling');
+    const otherVotersWithData = voters.length - 1 - lostData.length;
     const isStuck =
       servingState.state === 'refilling' &&
       voters.includes(nodeId) &&
       lostData.length > 0 &&
-      voters.length - 1 - lostData.length < blockingCount(voters.length);
+      otherVotersWithData < blockingCount(voters.length);
     servingState.explain(
       isStuck
         ? `${servingState.cause}; ${this.#describeBlockedRebuild(lostData)}`
@@ -252,10 +250,11 @@ export class Bootstrap extends Task<BootstrapOptions> {
     const reported = [...this.#clusterIdentities].filter(([, identity]) => identity !== '');
     const [first] = reported;
     if (clusterIdentity.id !== '' || first === undefined) return true;
-    const other = reported.find(([, identity]) => identity !== first[1]);
-    if (other !== undefined) {
+    const [firstNodeId, firstIdentity] = first;
+    const [dissenterId] = reported.find(([, identity]) => identity !== firstIdentity) ?? [];
+    if (dissenterId !== undefined) {
       servingState.explain(
-        `${first[0]} and ${other[0]} belong to different clusters: one of their addresses is wrong in the member list`,
+        `${firstNodeId} and ${dissenterId} belong to different clusters: one of their addresses is wrong in the member list`,
       );
       return false;
     }
@@ -270,7 +269,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       this.#explainMissing(listMissingMembers(shortGroups, responded));
       return false;
     }
-    clusterIdentity.learn(first[1]);
+    clusterIdentity.learn(firstIdentity);
     return true;
   }
 
@@ -395,8 +394,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
    */
   #describeBlockedRebuild(missing: readonly string[], source?: string): string {
     const lostData = missing.filter((id) => this.#memberStates.get(id) === 'refilling');
+    const isLossRecorded = false;
     return source === undefined
-      ? describeBlockedRebuild(this.options.replica.nodeId, missing, lostData, false)
+      ? describeBlockedRebuild(this.options.replica.nodeId, missing, lostData, isLossRecorded)
       : describeCopyAhead(source, missing, lostData);
   }
 
@@ -423,7 +423,12 @@ export class Bootstrap extends Task<BootstrapOptions> {
 
   /**
    * Copies data from one member after another, until every write that this node acknowledged is
-   * restored.
+   * restored. Each pass of the loop does one of the following:
+   *
+   * - If enough members have been copied, it finishes the rebuild and serves.
+   * - If enough members are connected, the next one records this node's new incarnation, and is
+   *   then copied.
+   * - Otherwise it prefetches from a connected member, or waits.
    */
   async #rebuild(): Promise<void> {
     const { peerOf, sharedWith, replica, clock, log } = this.options;
@@ -436,9 +441,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
       servingState.incarnation === incarnation;
     if (!(await this.#saveIncarnation())) return;
     const rebuild = this.options.newRebuild(this.signal);
-    // `sources` are the members whose data has been copied, and counts toward the rebuild.
-    // `copiedAhead` are those whose records were only prefetched.
+    // The members whose data has been copied in a way that counts toward the rebuild.
     const sources = new Set<string>();
+    // The members whose records were only prefetched, which does not count.
     const copiedAhead = new Set<string>();
     const startedAtMs = clock.monotonicMs();
     let lastLogged = '';
@@ -460,9 +465,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
         ...new Set([...sameZone, ...incompleteGroups.flatMap(({ others }) => others)]),
       ];
       const available = candidates.filter((id) => sources.has(id) || peerOf(id)?.connected);
-      // Whether the available members are enough to complete the rebuild. If not, no member is
-      // asked to record the new incarnation. That would mark the previous folder as outdated,
-      // although it may simply be on a volume that is not mounted yet.
+      // No member is asked to record the new incarnation until the rebuild can finish. Recording it
+      // marks the previous folder as outdated, yet its volume may just not be mounted.
       const canFinish = incompleteGroups.every((group) =>
         canRebuildFrom(group, new Set(available)),
       );
@@ -477,7 +481,8 @@ export class Bootstrap extends Task<BootstrapOptions> {
         );
         servingState.explain(`${servingState.cause}; ${blockedReason}`);
       }
-      if (next === undefined || !(canFinish || mayCopyAhead)) {
+      const mustWait = !canFinish && !mayCopyAhead;
+      if (next === undefined || mustWait) {
         await this.wake.wait(POLL_MS);
         continue;
       }
@@ -488,8 +493,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
       if (!isCurrent()) return;
       if (canFinish && mayCopy)
         servingState.explain(`${servingState.cause}; it is being rebuilt from ${next}`);
-      // `from` makes a copy that counts toward the rebuild, whereas `ahead` only prefetches
-      // records.
+      // `from` makes a copy that counts toward the rebuild. `ahead` only prefetches records.
       const copyMethod = canFinish ? 'from' : 'ahead';
       const problem = mayCopy
         ? await rebuild[copyMethod](peerOf(next) as Peer, sharedWith(next))
@@ -513,6 +517,7 @@ export class Bootstrap extends Task<BootstrapOptions> {
     try {
       const { incarnation } = this.options.replica;
       await this.options.replica.features.persist();
+      // A different incarnation means that a data loss was detected in the meantime.
       if (this.options.replica.incarnation !== incarnation) return;
       await this.options.replica.servingState.serve();
     } catch (error) {
@@ -521,8 +526,9 @@ export class Bootstrap extends Task<BootstrapOptions> {
   }
 
   /**
-   * Saves the new incarnation locally before others record it, since a crash could otherwise undo
-   * it here.
+   * Saves the new incarnation on this node's disk, and returns whether that succeeded. This must
+   * precede recording it at other members, or a crash could leave this node with an older
+   * incarnation than they remember.
    */
   async #saveIncarnation(): Promise<boolean> {
     try {
@@ -560,8 +566,7 @@ class MemberStateSaver extends Loop<BootstrapOptions> {
     try {
       await clusterIdentity.persist();
       await features.persist();
-      // `memory` is how far each member is known to have progressed, and is saved by
-      // `introductions`.
+      // `peerMemory` is how far each member is known to have progressed. `introductions` saves it.
       if (peerMemory.dirty) await introductions.persist();
     } catch (error) {
       if (!(error instanceof KvError)) throw error;
@@ -577,7 +582,7 @@ function countContained(ids: readonly string[], set: ReadonlySet<string>): numbe
   return ids.filter((id) => set.has(id)).length;
 }
 
-/** Returns the sorted ids of the groups' members that are not in `without`. */
+/** Returns the sorted ids of the groups' members that are not in `present`. */
 function listMissingMembers(
   groups: readonly ReplicaGroup[],
   without: ReadonlySet<string>,

@@ -14,21 +14,25 @@ const TIMEOUT_MS = 10_000;
 
 interface IntentPorts {
   readonly self: Peer;
-  /** `open.intents` lists the intents that the local replica currently stores. */
+  /** The local replica. `openRecords.intents` lists the intents that it currently stores. */
   readonly promises: Pick<LocalReplica, 'openRecords'>;
   readonly clock: Clock;
   readonly placementVersion: () => number;
 }
 
 /**
- * Keeps a rebuild (rebuild.ts) from losing transaction intents, which are a transaction's
- * provisional writes. A rebuild copies data from other replicas, its sources, and keeps only the
+ * Keeps a rebuild from losing transaction intents, which are a transaction's provisional writes. A
+ * rebuild restores this replica by copying from other replicas, its *sources*, and keeps only the
  * newest record of each key.
  *
- * For example, this replica and source A accepted an intent, and source B missed it but has a newer
- * plain (non-linearizable) write. That write "covers" the intent: the rebuild would keep only the
- * write. The intent would then be on A alone, and a majority could miss it although its transaction
- * committed. The replica therefore stores both in one record, which a later Paxos round resolves.
+ * For example, this replica and n1 accepted an intent. n2 missed it, but has a newer plain
+ * (non-linearizable) write. That write *covers* the intent: the rebuild would keep only the write.
+ * The intent would then be on n1 alone, and a majority could miss it although its transaction
+ * committed. To prevent that, the rebuild (rebuild.ts) takes these steps:
+ *
+ * 1. While it copies, it calls `trackKey` and `recordSourceCopied` to note the keys with intents.
+ * 2. After the last source, `buildMergedRecords` attaches each covered intent to its plain write.
+ * 3. The rebuild stores those records. A later Paxos round decides which of the two writes counts.
  */
 export class CoveredIntents {
   /** The keys on which an intent was seen, indexed by their Latin-1 string. */
@@ -60,8 +64,8 @@ export class CoveredIntents {
   }
 
   /**
-   * Merges the key's newest record with any intent that it covers. Returns undefined unless the
-   * local record is a plain write.
+   * Merges the key's newest record with any intent that it covers. Returns undefined if there is
+   * nothing to merge: only a plain write can cover an intent.
    */
   async #mergeKey(
     key: Uint8Array,
@@ -81,6 +85,8 @@ export class CoveredIntents {
     // If `newest` is a plain write, this attaches the latest intent that is found in `copies`.
     const merged = withCoveredIntent(key, newest, copies) as Uint8Array;
     if (compareRecords(merged, localRecord) >= 0) return new KeyRecord(key, merged);
+    // The local record already has another intent attached, and wins the tie between equal
+    // versions. The replica would ignore the merged record, so the rebuild must wait.
     throw new KvError('UNAVAILABLE', 'other replicas must first settle a transaction');
   }
 

@@ -33,17 +33,20 @@ type Votes = RpcResponse<'vote-identity'>;
 
 /**
  * Runs single-decree Paxos (core/cluster/votes.ts) to choose the cluster identity, a random id that
- * distinguishes this cluster from others with the same name. It runs from startup until this node
- * knows the identity. In this file, '' stands for "no identity" and "no ballot".
+ * distinguishes this cluster from others with the same name. In this file, '' stands for "no
+ * identity" and "no ballot". From startup until this node knows the identity, `run` repeats:
  *
- * A member that has lost its data has also lost its votes, and could help to choose a second
- * identity. Before it votes again, enough other members must record its new incarnation (the id
- * that changes with each data loss), and then report their votes. "Enough" is one from every
- * majority that it can have been part of: 2 others in a cluster of 3, or 3 in a cluster of 5. For
- * that overlapping member, there are two cases:
+ * 1. Wait until a majority of the members is connected.
+ * 2. If this node may have lost votes that it cast, `#recoverVotes` fetches them from the others.
+ * 3. `#runBallot` runs the prepare and accept phases.
  *
- * - It has already voted. The recovering member adopts its vote.
- * - It votes later. The proposer then learns of the new incarnation first, and starts again.
+ * Without step 2, n1 could vote for one identity, lose its disk, and then help to choose another.
+ * So n1 first has other members record its new incarnation (an id that changes with each data loss)
+ * and report their votes. It needs one member from every majority that it can have been part of: 2
+ * others in a cluster of 3, or 3 in a cluster of 5. Say that member is n2:
+ *
+ * - If n2 has already voted, n1 adopts n2's vote.
+ * - If n2 votes later, the proposer learns of n1's new incarnation from n2, and starts again.
  */
 export class IdentityAgreement extends Task<AgreementOptions> {
   readonly #members: readonly Peer[] = [this.options.replica, ...this.options.others];
@@ -66,9 +69,9 @@ export class IdentityAgreement extends Task<AgreementOptions> {
         await this.wake.wait(RETRY_BACKOFF.maxMs);
         continue;
       }
-      // `mayVote` is false if this node may have lost votes that it cast.
-      if ((clusterIdentity.mayVote || (await this.#recoverVotes())) && (await this.#runBallot()))
-        return;
+      const mayVote = clusterIdentity.mayVote || (await this.#recoverVotes());
+      const isDecided = mayVote && (await this.#runBallot());
+      if (isDecided) return;
       await this.wake.wait(backoffMs(RETRY_BACKOFF, retry++, 0.5 + random.fraction()));
     }
   }
@@ -85,8 +88,9 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     const { replica, others, clock } = this.options;
     const { incarnation } = replica;
     const request = { nodeId: replica.nodeId, incarnation };
-    // A node that is waiting for its rebuild only reads the votes. Recording its new incarnation
-    // would mark its previous folder as outdated, and that folder may still come back.
+    // A 'refilling' node has lost data and is waiting for its rebuild. Its previous folder may
+    // still come back, and recording a new incarnation would mark that folder as outdated. So such
+    // a node only reads the votes, to learn an identity that is already decided.
     const onlyReadsVotes = replica.servingState.state === 'refilling';
     const results = await this.#awaitAll(
       others.map(async (peer) => {
@@ -97,13 +101,15 @@ export class IdentityAgreement extends Task<AgreementOptions> {
       }),
     );
     const votes = results.filter((response) => response.kind === 'reply');
-    if (this.#adoptDecidedIdentity(votes) || onlyReadsVotes) return false;
+    const wasAlreadyDecided = this.#adoptDecidedIdentity(votes);
+    if (wasAlreadyDecided || onlyReadsVotes) return false;
     // Members on an earlier release do not vote, so they have no votes to report.
     const unsupported = results.filter(
       (response) => isReplicaFailure(response) && isUnknownRpc(response),
     );
-    const group = { others: others.map(({ nodeId }) => nodeId) };
-    if (votes.length + unsupported.length < witnessesNeeded(group)) return false;
+    const reportsNeeded = witnessesNeeded({ others: others.map(({ nodeId }) => nodeId) });
+    if (votes.length + unsupported.length < reportsNeeded) return false;
+    // The members have recorded an incarnation that this node has since replaced.
     if (replica.incarnation !== incarnation) return false;
     replica.clusterIdentity.adoptVotes(votes);
     return true;
@@ -115,8 +121,8 @@ export class IdentityAgreement extends Task<AgreementOptions> {
    */
   async #runBallot(): Promise<boolean> {
     const { replica, random } = this.options;
-    // This counter grows whenever any member is found to have lost its data.
-    const { version } = replica.peerMemory;
+    // `peerMemory.version` grows whenever any member is found to have lost its data.
+    const dataLossesBefore = replica.peerMemory.version;
     const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
     const promises = await this.#collectVotes({ ballot, identity: '' });
     if (promises === undefined) return false;
@@ -126,7 +132,7 @@ export class IdentityAgreement extends Task<AgreementOptions> {
     if ((await this.#collectVotes({ ballot, identity })) === undefined) return false;
     // If a member has lost data in the meantime, a vote that it has forgotten may have been
     // counted.
-    if (replica.peerMemory.version !== version) return false;
+    if (replica.peerMemory.version !== dataLossesBefore) return false;
     replica.clusterIdentity.learn(identity);
     return true;
   }

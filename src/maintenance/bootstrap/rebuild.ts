@@ -6,9 +6,12 @@
 // versions up to which tombstones have been dropped). Both are suspended during the rebuild, so
 // that the replica accepts every copy, and are adopted from the sources at the end.
 //
-// A record is "in doubt" if it lies below a ballot that its replica has promised. It cannot be read
-// normally until a Paxos round settles its key. A ballot lease is a mark in a record that reserves
-// the key's next ballots for one coordinator, and so acts as a promise.
+// Two Paxos terms are used below:
+//
+// - A record is *in doubt* if its version is below a ballot that its replica has promised. It
+//   cannot be read normally until a Paxos round settles its key.
+// - A *ballot lease* is a mark in a record that reserves the key's next ballots for one
+//   coordinator. It acts as a promise.
 
 import { NO_BYTES, toLatin1 } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -119,10 +122,15 @@ interface LocalRecord {
 }
 
 /**
- * One rebuild. The caller calls {@link from} for each source, and then {@link finish}.
+ * One rebuild:
  *
- * Empty partitions are first bulk-copied in scan pages. A hash tree comparison then finds and
- * copies whatever still differs.
+ * 1. The constructor suspends the local horizons and promises.
+ * 2. The caller calls {@link copyFrom} for each source. It reads the source's promises, then its
+ *    records, then its horizons.
+ * 3. Records are copied in two passes. `#copyPages` bulk-copies the empty partitions in scan pages.
+ *    `#compare` then uses hash trees to find and copy whatever still differs.
+ * 4. {@link finish} deletes the local records that were deleted elsewhere, and adopts the sources'
+ *    horizons and promises.
  */
 export class Rebuild {
   /**
@@ -159,7 +167,8 @@ export class Rebuild {
     private readonly signal: AbortSignal,
   ) {
     this.#coveredIntents = new CoveredIntents(ports);
-    // The default pacer never pauses.
+    // A pacer pauses the copying while the node is busy with requests. The default one is never
+    // busy, so it only estimates the round-trip time.
     this.#pace = ports.part?.pace ?? new Pacer(ports.clock, ports.timers, () => false, 0);
     this.#skipBulkCopy = ports.part?.begun;
     ports.horizons.suspend(ports.part?.partitions);
@@ -213,11 +222,10 @@ export class Rebuild {
       horizons: this.#horizons[partition] ?? NO_HORIZONS,
     }));
     const deleted = partitionHorizons.flatMap(({ partition, horizons }) =>
-      [...(this.#localOnlyRecords[partition]?.values() ?? [])].filter(
-        (local) =>
-          local.missingFrom.size >= (this.#sourceCounts[partition] ?? 0) &&
-          isAtOrBelow(local.header, horizons.committed),
-      ),
+      [...(this.#localOnlyRecords[partition]?.values() ?? [])].filter((local) => {
+        const isMissingFromAll = local.missingFrom.size >= (this.#sourceCounts[partition] ?? 0);
+        return isMissingFromAll && isAtOrBelow(local.header, horizons.committed);
+      }),
     );
     // Each deleted record is overwritten by a tombstone of the same version. A tombstone wins that
     // tie, and the horizon later removes it from disk. The exception is a record with a transaction
@@ -237,8 +245,8 @@ export class Rebuild {
       );
       // A record below a promised ballot is normally marked as in doubt. That is unnecessary if the
       // partition has only one other replica: every round needs both replicas, so the source has
-      // seen every round. This argument fails once the replicas have changed, so a partial rebuild
-      // (`part`) never relies on it.
+      // seen every round. After a membership change, earlier rounds may have had other replicas, so
+      // a partial rebuild (`part`) always marks such records.
       const mayBeInDoubt = (partition: number): boolean =>
         this.ports.part !== undefined || this.#sourceCounts[partition] !== 1;
       await this.ports.promises.adopt(this.#promises, mayBeInDoubt, partitions);
@@ -250,15 +258,18 @@ export class Rebuild {
   }
 
   async #copyRecords(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
-    const begun = (this.#skipBulkCopy ??= await this.#findPartitionsWithData());
-    if (begun === undefined) return { blocked: 'the data folder of this node cannot be read' };
-    const emptyPartitions = difference(partitions, begun);
+    this.#skipBulkCopy ??= await this.#findPartitionsWithData();
+    const withData = this.#skipBulkCopy;
+    if (withData === undefined) return { blocked: 'the data folder of this node cannot be read' };
+    const emptyPartitions = difference(partitions, withData);
+    // Without a bulk copy, the comparison does all the work, so it stays throttled for longer.
     if (countPartitions(emptyPartitions) === 0)
       return this.#compare(source, partitions, COMPARE_TIMEOUT_MS);
     const startedAtMs = this.ports.clock.monotonicMs();
     const blockedReason = await this.#copyPages(source, emptyPartitions);
     if (blockedReason !== undefined) return blockedReason;
-    for (const partition of listPartitions(emptyPartitions)) addPartition(begun, partition);
+    for (const partition of listPartitions(emptyPartitions)) addPartition(withData, partition);
+    // Throttle the comparison for as long as the bulk copy took.
     return this.#compare(source, partitions, this.ports.clock.monotonicMs() - startedAtMs);
   }
 
@@ -358,12 +369,14 @@ export class Rebuild {
           };
         return this.#copyInDoubtRecords(source, result.differences);
       }
-      // Retry here, because the caller would retry with throttling, which is slower still.
+      // A throttled comparison missed its deadline. Retry here, unthrottled by now. A retry by the
+      // caller would be throttled again.
       if (result.end === 'late' && pace !== undefined) continue;
       // The reason of a failure names the node that has failed, which may be this one.
       if (result.end === 'failed') return { blocked: result.reason ?? result.end };
       if (result.end !== 'busy' && result.end !== 'not-ready')
         return blockedBy(source, result.reason ?? result.end);
+      // The source is comparing with another node, or is still building its hash trees.
       await sleep(timers, BUSY_PAUSE_MS);
     }
   }
@@ -417,14 +430,18 @@ export class Rebuild {
 
   /** Bulk-copies partitions in key order. Each page is applied while the next ones are fetched. */
   async #copyPages(source: Peer, partitions: PartitionSet): Promise<BlockedReason | undefined> {
+    // Resume an interrupted copy only if it was for the same partitions. A partition set is a byte
+    // array, so `compareKeys` can compare two sets.
     if (
       this.#bulkCopyProgress === undefined ||
       compareKeys(this.#bulkCopyProgress.partitions, partitions) !== 0
     ) {
       this.#bulkCopyProgress = { partitions, next: NO_BYTES };
     }
-    const copying = this.#bulkCopyProgress;
+    const progress = this.#bulkCopyProgress;
     const fetchPage = (gte: Uint8Array) => this.#fetchPage(source, gte, partitions, PAGE_ENTRIES);
+    // The pages that are being applied, oldest first. `next` is where to resume once a page is
+    // stored.
     const inFlight: {
       readonly applied: Promise<ReplicaFailure | undefined>;
       readonly next: Uint8Array;
@@ -432,10 +449,10 @@ export class Rebuild {
     const awaitOldest = async (): Promise<BlockedReason | undefined> => {
       const first = inFlight.shift();
       const failure = await first?.applied;
-      if (failure === undefined && first !== undefined) copying.next = first.next;
+      if (failure === undefined && first !== undefined) progress.next = first.next;
       return failure && blockedBy(this.ports.self, failure.message);
     };
-    let nextPage: ReturnType<typeof fetchPage> | undefined = fetchPage(copying.next);
+    let nextPage: ReturnType<typeof fetchPage> | undefined = fetchPage(progress.next);
     while (nextPage !== undefined) {
       const page: ScanResponse = await nextPage;
       if (isReplicaFailure(page)) return blockedBy(source, page.message);
@@ -444,11 +461,12 @@ export class Rebuild {
       const scannedTo: Uint8Array | undefined = page.scannedTo;
       const pause = this.#pace.pauseIfDue();
       if (pause !== undefined) await pause;
-      const next: Uint8Array = scannedTo === undefined ? copying.next : keyAfter(scannedTo);
+      const next: Uint8Array = scannedTo === undefined ? progress.next : keyAfter(scannedTo);
       nextPage = scannedTo === undefined || this.signal.aborted ? undefined : fetchPage(next);
       // Yield so that the next request is sent first, and the source reads while this page is
       // checked.
       await nextTurn(this.ports.timers);
+      // `latencyScale` is the factor by which pages are enlarged for a distant source.
       const isFull = inFlight.length >= MAX_CONCURRENT_PAGES / this.#pace.latencyScale;
       const failure = isFull ? await awaitOldest() : undefined;
       if (failure !== undefined) return failure;
@@ -463,7 +481,7 @@ export class Rebuild {
   }
 
   async #fetchPage(
-    from: Peer,
+    peer: Peer,
     gte: Uint8Array,
     partitions: PartitionSet,
     limit: number,
@@ -471,13 +489,13 @@ export class Rebuild {
     const { clock, placementVersion } = this.ports;
     // The pacer keeps the fastest ping, so that a slow first one does not permanently inflate the
     // round-trip time.
-    this.#pace.recordRoundTrip(from.roundTripMs);
+    this.#pace.recordRoundTrip(peer.roundTripMs);
     const sizeFactor = (this.#pace.busy ? BUSY_PAGE_FRACTION : 1) * this.#pace.latencyScale;
     const maxBytes = Math.min(PAGE_BYTES * sizeFactor, MAX_PAGE_BYTES);
     const atOnce = this.ports.part?.atOnce ?? 1;
     // An empty `lt` means no upper bound. `whole` selects the partitions for which full records are
     // returned, including their values.
-    return from.scan(
+    return peer.scan(
       {
         gte,
         lt: NO_BYTES,

@@ -1,6 +1,13 @@
-// Detects clock skew. Responses to gossip pings carry the peer's wall time, from which this node
-// estimates each peer's offset. If its own clock is too far from the median, the node enters
-// quarantine, in which it coordinates no writes.
+// Detects clock skew.
+//
+// 1. The response to a gossip ping carries the peer's wall time. `recordReading` keeps it as a
+//    sample.
+// 2. `evaluate` estimates each peer's offset from its samples.
+// 3. If this node's clock is too far from the median, the node enters *quarantine*, in which it
+//    coordinates no writes.
+//
+// A clock's *base* is its wall time minus this node's monotonic time. The base stays constant
+// unless the clock drifts or is set. A peer's offset is the peer's base minus this node's base.
 
 import {
   computeClockHealth,
@@ -18,8 +25,8 @@ const MAX_SAMPLES = 8;
 /** Readings older than this are dropped: either clock may have changed since. */
 const MAX_SAMPLE_AGE_MS = 10_000;
 /**
- * How long a peer's reported time counts as evidence that this time has passed. In the largest
- * cluster, gossip can take half of this to ping the same member again.
+ * How long `confirmedWallMs` uses a peer's reported time. In the largest cluster, gossip can take
+ * half of this time to ping the same member again.
  */
 const MAX_CONFIRMATION_AGE_MS = 60_000;
 /**
@@ -53,9 +60,8 @@ export interface WatchedPeer {
 export type ClockReading = Pick<PingResponse, 'wallMs' | 'quarantined'>;
 
 /**
- * One reading of a peer's wall clock. A clock's "base" is its wall time minus this node's monotonic
- * time, so a peer's offset is its base minus this node's base. Storing the base, rather than the
- * offset, makes all offsets change at once if this node's wall clock is set.
+ * One reading of a peer's wall clock. It stores the base rather than the offset, so that all
+ * offsets change at once if this node's wall clock is set.
  */
 interface Sample {
   /** The peer's wall time minus the local monotonic time, accurate to half of the round trip. */
@@ -113,8 +119,8 @@ export class ClockWatch {
     const health = computeClockHealth(offsets, maxDriftMs);
     this.#health = health;
     if (before.quarantined === health.quarantined) return;
-    // The sign is flipped to that of the node status: positive if this node's clock is ahead. `0 -
-    // x` avoids a negative zero.
+    // Log the offset as the node status shows it: positive if this node's clock is ahead.
+    // Subtracting from 0 avoids a negative zero.
     const fields = { offsetMs: Math.round(0 - health.offsetMs), maxDriftMs };
     if (health.quarantined) {
       log.warn(
@@ -129,10 +135,11 @@ export class ClockWatch {
     }
   }
 
-  /** Whether this node's clock is too far from the median, so that it must coordinate no writes. */
+  /**
+   * Whether this node's clock is too far from the median. Reevaluates first if the clock jumped.
+   */
   quarantined(): boolean {
-    // If the wall clock was set since the last evaluation, reevaluate it before it timestamps a
-    // write.
+    // A clock that was just set to a wrong time must not timestamp a write.
     const jumpMs = Math.abs(this.#ownBaseMs - this.#evaluatedBaseMs);
     if (jumpMs > this.options.maxDriftMs / JUMP_DIVISOR) this.evaluate();
     return this.#health.quarantined;
@@ -144,8 +151,9 @@ export class ClockWatch {
   }
 
   /**
-   * Returns a wall time that has passed even if some clocks are wrong, based on each peer's last
-   * report. See {@link findConfirmedTime}.
+   * Returns a wall time that has passed even if a minority of the clocks is wrong: the latest time
+   * that half of the members, and at least two, have reached. Returns -Infinity if too few peers
+   * have responded recently.
    */
   confirmedWallMs(): number {
     const { peers, clock } = this.options;

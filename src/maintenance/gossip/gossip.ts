@@ -77,10 +77,7 @@ export interface GossipOptions extends SystemPorts {
    * are alive.
    */
   readonly onStatus?: (nodeId: string, gossipStatus: MemberStatus) => void;
-  /**
-   * Called when a member has a new address, and this node has no recognized connection to it at the
-   * old one.
-   */
+  /** Called when this node should reconnect to a member at its new address. */
   readonly onMoved?: (nodeId: string, address: string) => void;
   /**
    * Whether the peer is connected and, as far as is known, belongs to this cluster. Other peers
@@ -100,12 +97,15 @@ export type AskSeed = (
 ) => Promise<RpcResponse<'members'> | ReplicaFailure>;
 
 /**
- * Implements SWIM (Das, Gupta and Motivala 2002). The status rules are in
- * core/cluster/membership.ts.
+ * Implements SWIM (Das, Gupta and Motivala 2002). `Membership` holds the gossiped statuses and
+ * their rules. Each other member has a `Probe`, which pings it and remembers its responses.
  *
- * Each round pings a bounded number of members. A pass covers all members once, in a new random
- * order. If a member does not respond in its usual time, three others are asked to ping it too. If
- * nobody gets a response by the end of the round, it becomes a suspect.
+ * 1. `#runRound` pings a bounded number of members, which `#pickTargets` selects.
+ * 2. If a member does not respond in its usual time, three others ping it too (`#pickRelays`).
+ * 3. If nobody gets a response by the end of the round, `#onMissed` makes the member a suspect.
+ * 4. Pings and responses spread the suspicion (`#applyUpdates`). A suspect that hears of it refutes
+ *    it by announcing that it is alive. Otherwise a later round declares the suspect dead.
+ * 5. `#reportStatus` passes each change on to the code that routes requests.
  *
  * A clock jump or a paused process must not cause others to be declared dead, so time is counted in
  * rounds during which this node was running.
@@ -123,7 +123,9 @@ export class Gossip implements BackgroundComponent {
   readonly #reportedNonAlive = new Map<string, MemberStatus>();
   /** The new addresses of members that are still connected at their old ones. */
   readonly #pendingMoves = new Map<string, string>();
-  /** The order of members in this pass, and the position in it. */
+  /**
+   * A pass probes all members once, in random order, over several rounds. This is the current one.
+   */
   #pass: readonly Probe[] = [];
   #passIndex = 0;
   #rounds = 0;
@@ -142,8 +144,9 @@ export class Gossip implements BackgroundComponent {
   constructor(private readonly options: GossipOptions) {
     const { nodeId, members, clock, timers, intervalMs } = options;
     this.#roundAtMs = clock.monotonicMs();
-    // The update with the higher generation wins, so using the wall time lets a restarted node
-    // override what was said about it before. It is at least 1, because 0 means "never heard from".
+    // Each update about a member carries that member's generation, which grows with each restart.
+    // The higher generation wins, so using the wall time lets a restarted node override what was
+    // said about it before. The minimum is 1, because 0 means "never heard from".
     const generation = Math.max(1, clock.wallMs());
     this.#membership = new Membership(nodeId, generation, members, this.#roundAtMs);
     this.#waits = new CancelableWaits(clock, timers);
@@ -183,12 +186,9 @@ export class Gossip implements BackgroundComponent {
   handlePing({ from, rumours: updates }: PingRequest): readonly GossipUpdate[] {
     if (!this.#probesById.has(from)) return [];
     this.#applyUpdates(updates.slice(0, MAX_GOSSIP_UPDATES));
-    // The second argument is what the sender said about itself. If that is outdated, the response
-    // corrects it.
-    return this.#membership.selectUpdates(
-      from,
-      updates.find(({ nodeId }) => nodeId === from),
-    );
+    // If what the sender says about itself is outdated, the response corrects it.
+    const senderSelfReport = updates.find(({ nodeId }) => nodeId === from);
+    return this.#membership.selectUpdates(from, senderSelfReport);
   }
 
   /**
@@ -382,7 +382,6 @@ export class Gossip implements BackgroundComponent {
     void probe.ping(this.options.clock.monotonicMs() + this.options.intervalMs);
   }
 
-  /** Whether the member has responded to this node since its status last changed. */
   #hasResponded(nodeId: string): boolean {
     const lastResponseAtMs = this.#probesById.get(nodeId)?.lastResponseAtMs ?? -Infinity;
     return lastResponseAtMs >= this.#membership.sinceMs(nodeId);
@@ -400,11 +399,11 @@ export class Gossip implements BackgroundComponent {
   }
 
   /**
-   * Returns the status that requests should assume, in which direct observation overrides gossip:
+   * Returns the status that requests should assume. Direct observation overrides gossip:
    *
    * - A member that has responded to this node since its status changed is alive.
-   * - A member that gossip calls dead is only a suspect while its connection is open, and no probe
-   *   from this node has failed since then.
+   * - A member that gossip calls dead counts as dead only if this node has evidence too: a closed
+   *   connection, or a probe that has failed since then. Otherwise it is a suspect.
    */
   #computeStatus({ nodeId, peer, missedAtMs }: Probe): MemberStatus {
     const status = this.#membership.get(nodeId)?.status ?? 'alive';

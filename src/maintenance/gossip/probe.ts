@@ -1,6 +1,9 @@
-// Probes one member for the SWIM failure detector (gossip.ts): first with a direct ping, and then,
-// if the response is late, indirectly through other members, called relays. A round is one gossip
-// interval.
+// Probes one member for the SWIM failure detector. gossip.ts calls `Probe.run` in its *rounds*, one
+// per gossip interval:
+//
+// 1. `ping` pings the member directly.
+// 2. If the response is late, `#probeIndirectly` asks other members, the *relays*, to ping it.
+// 3. If nobody gets a response before the probe ends, `onMissed` tells gossip.ts.
 
 import { FailureDetector } from '../../core/cluster/failure-detector.js';
 import { MAX_GOSSIP_UPDATES, type GossipUpdate } from '../../core/cluster/membership.js';
@@ -43,8 +46,11 @@ export interface ProbePorts {
   readonly updatesToSend: (nodeId: string) => readonly GossipUpdate[];
   /** Applies the gossip updates in the member's response. Their number is bounded. */
   readonly applyUpdates: (from: string, updates: readonly GossipUpdate[]) => void;
+  /** Called with the member's response to a direct ping. */
   readonly onPong: (nodeId: string, pong: PingResponse, sentAtMs: number) => void;
+  /** Called when a direct ping has ended. `roundTripMs` is undefined if it got no response. */
   readonly onPing: (nodeId: string, roundTripMs: number | undefined) => void;
+  /** Called when the member has responded to a ping or to any other call. */
   readonly onResponded: (probe: Probe) => void;
   /** Called when neither this node nor any relay got a response. */
   readonly onMissed: (probe: Probe) => void;
@@ -118,18 +124,19 @@ export class Probe {
       startedAtMs +
       Math.max(PROBE_ROUND_FRACTION * intervalMs, (1 + RELAY_TIMEOUT_FACTOR) * timeoutMs);
     const direct = this.ping(endAtMs);
-    // Each wait resolves to true if the member responded, and otherwise to false by the given time.
+    // `within` resolves to the promise's result, or to false at the given time.
     const reached =
       (await waits.within(direct, startedAtMs + timeoutMs)) ||
       (await waits.within(this.#probeIndirectly(relays(), direct, endAtMs), endAtMs)) ||
-      // This only sleeps until the end of the probe. The member may still respond to another call
-      // by then, which `lastResponseAtMs` reveals below.
+      // `until` only sleeps, and resolves to false. The member gets the rest of the probe's time to
+      // respond to any other call.
       (await waits.until(endAtMs));
     const wasPaused = wasPausedSince(endAtMs, clock.monotonicMs(), intervalMs);
-    // If the connection was opened in the meantime, another ping is in flight.
+    // Another ping may be in flight, for example on a connection that has just opened. Wait for it.
     const responded = reached || (await (this.#ping ?? UNREACHED));
     this.#probing = false;
-    if (responded || wasPaused || waits.stopped || this.lastResponseAtMs >= startedAtMs) return;
+    const respondedToAnyCall = this.lastResponseAtMs >= startedAtMs;
+    if (responded || respondedToAnyCall || wasPaused || waits.stopped) return;
     this.missedAtMs = clock.monotonicMs();
     onMissed(this);
   }

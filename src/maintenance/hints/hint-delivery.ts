@@ -15,11 +15,9 @@ import { Pacer } from '../pace.js';
 
 /** How often undelivered hints are retried. */
 const POLL_MS = 500;
-/**
- * The maximum number of records in flight to a nearby target. `BUSY_WINDOW` applies while serving
- * requests.
- */
+/** The maximum number of records in flight to a nearby target. */
 const MAX_WINDOW = 512;
+/** Replaces `MAX_WINDOW` while this node is serving requests. */
 const BUSY_WINDOW = 256;
 /**
  * While serving requests, delivery pauses only a quarter as long as it works, because a returning
@@ -48,17 +46,20 @@ export interface HintDeliveryOptions extends PickDeps<
 > {
   readonly holder: HintHolder;
   readonly placementVersion: () => number;
-  /** Whether both this node and that one are replicas of the partition. Default: they are. */
+  /** Whether this node and `nodeId` are both replicas of the partition. Default: always true. */
   readonly shares?: (nodeId: string, partition: number) => boolean;
 }
 
 /**
- * Delivers hints as soon as their target is reachable. The node that keeps them, this one, is
- * called the holder.
+ * Delivers hints as soon as their target is reachable. This node keeps them, and is their holder.
  *
- * `CopyFlow` does the copying. It adapts the number of records in flight (the window) to the
- * target's response times, so that a target that is slow or has just restarted is not overloaded.
- * While this node is serving requests, delivery pauses periodically.
+ * 1. Each poll (`work`) or reconnection (`onConnected`) starts the target's `TargetDelivery`.
+ * 2. Its `CopyFlow` calls `#takeNextKey` for each hinted key, reads the record, and sends it.
+ * 3. `#onCopyEnded` confirms the hint, drops it, or requeues it for the next poll.
+ *
+ * `CopyFlow` adapts the number of records in flight (the window) to the target's response times, so
+ * that a target that is slow or has just restarted is not overloaded. While this node is serving
+ * requests, delivery pauses periodically.
  */
 export class HintDelivery extends Loop<HintDeliveryOptions> {
   protected readonly name = 'the delivery of hints';
@@ -69,12 +70,15 @@ export class HintDelivery extends Loop<HintDeliveryOptions> {
   }
 
   protected async work(): Promise<void> {
-    for (const nodeId of this.options.holder.hints.targets()) this.#deliver(nodeId, false);
+    const isNewConnection = false;
+    for (const nodeId of this.options.holder.hints.targets())
+      this.#deliver(nodeId, isNewConnection);
   }
 
   /** Starts delivering to a node that has just reconnected. */
   onConnected(nodeId: string): void {
-    this.#deliver(nodeId, true);
+    const isNewConnection = true;
+    this.#deliver(nodeId, isNewConnection);
   }
 
   /** Stops all deliveries. Responses to records in flight may still arrive. */
@@ -119,7 +123,7 @@ class TargetDelivery {
       maxWindow: MAX_WINDOW,
       busyWindow: BUSY_WINDOW,
       next: () => this.#nextKey(),
-      onEnd: (copy, end) => this.#onEnd(copy, end),
+      onEnd: (copy, result) => this.#onEnd(copy, result),
     });
   }
 
@@ -142,25 +146,26 @@ class TargetDelivery {
     const { peer, options } = this;
     const { holder } = options;
     if (this.#awaitsRetry || !peer.connected || holder.problem !== undefined) return undefined;
-    // `#onEnd` must later confirm, drop or requeue each hint that is taken.
+    // `#onCopyEnded` must later confirm, drop or requeue each hint that is taken.
     const mark = holder.hints.take(peer.nodeId);
     if (mark === undefined) return undefined;
     const key = decodeHintMark(mark);
     return { context: mark, key, keyHash: hash32(key), from: holder, to: peer };
   }
 
-  #onEnd(copy: RecordCopy<HintMark>, end: CopyResult): void {
+  #onEnd(copy: RecordCopy<HintMark>, result: CopyResult): void {
+    const mark = copy.context;
     const { hints } = this.options.holder;
     const { nodeId } = this.peer;
-    // `taken` means that the target now has this record or a newer one.
-    if (end === 'taken') {
-      hints.confirm(nodeId, copy.context);
+    if (result === 'taken') {
+      // The target now has this record or a newer one.
+      hints.confirm(nodeId, mark);
       if (this.#deliveredKeys !== undefined) this.#deliveredKeys += 1;
-    } else if (end === 'absent' || this.#isPermanentFailure(copy, end)) {
+    } else if (result === 'absent' || this.#isPermanentFailure(copy, result)) {
       // The record was deleted or is damaged, or the target would refuse it again.
-      hints.drop(nodeId, copy.context);
+      hints.drop(nodeId, mark);
     } else {
-      hints.requeue(nodeId, copy.context);
+      hints.requeue(nodeId, mark);
       this.#awaitsRetry = true;
     }
     if (hints.pendingCount(nodeId) === 0) this.#logCaughtUp();
@@ -180,13 +185,13 @@ class TargetDelivery {
 
   #isPermanentFailure(copy: RecordCopy<HintMark>, { kind, code }: ReplicaFailure): boolean {
     const { holder } = this.options;
-    // The holder or the target has left the partition. The membership change synchronizes the
-    // replicas before it ends.
+    // If the holder or the target has left the partition, the hint is not needed. The membership
+    // change synchronizes the replicas before it ends.
     if (this.options.shares?.(this.peer.nodeId, partitionOf(copy.keyHash)) === false) return true;
-    // The record was read, and the failure came from the target.
-    if (copy.lastResponder !== holder) return kind === 'refused' && !TRANSIENT_ERRORS.has(code);
-    // The local read failed. STORE_FAILED on a disk that still accepts writes means that only this
-    // record's block may be damaged, so it counts as permanent.
-    return !TRANSIENT_ERRORS.has(code) || (code === 'STORE_FAILED' && holder.problem === undefined);
+    const hasFailedAtTarget = copy.lastResponder !== holder;
+    if (hasFailedAtTarget) return kind === 'refused' && !TRANSIENT_ERRORS.has(code);
+    // The local read failed. If the disk still accepts writes, the fault is in this record's block.
+    const isRecordDamaged = code === 'STORE_FAILED' && holder.problem === undefined;
+    return isRecordDamaged || !TRANSIENT_ERRORS.has(code);
   }
 }

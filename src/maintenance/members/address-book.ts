@@ -1,11 +1,14 @@
 // Stores the members' addresses in the data folder, because gossip forgets them when all nodes
-// stop. It also keeps a clone, which is a node that was started on a copy of another node's folder,
-// from joining the original's cluster.
+// stop. It also keeps a clone (a node started on a copy of another node's folder) from joining the
+// original's cluster.
 //
-// Addresses come from three places: the agreed member list ("listed"), this node's settings
-// ("given"), and gossip. A seed is an address that is only asked where the members are. A member
-// "accepts" this node by responding to its handshake without refusing it. `NO_ADDRESS` is a
-// placeholder at which nothing can listen.
+// 1. At startup, `load` merges the stored addresses with those in this node's settings.
+// 2. `PeerConnections` connects to each member at `addressOf`.
+// 3. Gossip looks for missing members by querying seeds (addresses that are only asked where the
+//    members are). `whyDistrusted` screens each seed's response, and `recordMove` saves a new
+//    address.
+// 4. A member "accepts" this node by responding to its handshake without a refusal.
+//    `recordAcceptance` saves that. Until then, `whyCutOff` may keep a moved node from serving.
 
 import type { GossipUpdate } from '../../core/cluster/membership.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -27,9 +30,9 @@ type AddressBookSettings = Pick<
  * entry for the node itself.
  */
 interface Entry {
-  /** The address in the member list. */
+  /** The address in the member list on which the cluster has agreed. */
   readonly listed: string;
-  /** The address that is in use. */
+  /** The address that is in use, or `NO_ADDRESS`, a placeholder at which nothing can listen. */
   readonly address: string;
   /** The address in this node's settings at its last start. */
   readonly given?: string | undefined;
@@ -48,7 +51,8 @@ interface Entry {
   readonly listensAt?: string | undefined;
   /**
    * Only for the node itself: the settings gave all the other members new addresses at the same
-   * time as this node, as in a cloned cluster.
+   * time as this node. The node may then belong to a clone of the whole cluster, apart from the
+   * original.
    */
   readonly isApart?: boolean | undefined;
 }
@@ -56,19 +60,19 @@ interface Entry {
 /**
  * Decides at which addresses a node looks for the members, and which seeds it trusts.
  *
- * A node that starts at a new address has either moved or is a clone. It cannot tell which, and for
- * a clone, every address in the folder leads to the original cluster. Hence these rules:
+ * Suppose that n1 starts at a new address. Either n1 has moved, or it is a clone and the real n1 is
+ * still running. It cannot tell which. If it is a clone, the stored address of n2 leads to the
+ * original cluster. Hence these rules:
  *
- * - An address that has changed in the settings overrides the one in the folder.
- * - At a new address, the node does not connect to members that its settings do not name.
- * - If its own address is the only new one in its settings, it queries those members as seeds,
- *   which has no effect on them. It trusts one that has seen it go down. It does not serve until a
- *   member accepts it.
- * - A node whose folder is damaged or was started with --trust-folder never queries those members.
- *   It has a new incarnation (the id that changes with a data loss), so they could not tell that it
- *   is older than the node it was copied from. They would accept it whenever that node restarts.
- * - It passes on a member's address only after that member has accepted it.
- * - If all addresses have changed at once, it ignores seeds that know none of the new ones.
+ * - An address that has changed in the settings overrides the stored address.
+ * - If the settings do not name n2, n1 does not connect to n2.
+ * - If only n1's own address is new in its settings, n1 queries n2 as a seed, which has no effect
+ *   on n2. If n2 has seen n1 go down, n1 trusts n2. n1 serves only once a member has accepted it.
+ * - If n1's folder is damaged, or n1 was started with --trust-folder, n1 skips that query. It has a
+ *   new incarnation (the id that changes with a data loss), so n2 could not tell that it is an old
+ *   copy. n2 would accept the clone whenever the real n1 restarts.
+ * - n1 passes on n2's address only after n2 has accepted n1.
+ * - If all addresses have changed at once, n1 ignores seeds that know none of the new addresses.
  */
 export class AddressBook {
   /**
@@ -108,10 +112,11 @@ export class AddressBook {
   get fallbackSeeds(): string[] {
     const entries = [...this.#entries.values()];
     const former = entries.flatMap(({ formerAddress }) => formerAddress ?? []);
-    // Listed addresses do not count: until the first member change, they come from the settings.
-    const known = new Set([this.#self.address, ...former, ...(this.#self.contacts ?? [])]);
+    // The addresses in the member list do not count as familiar, because until the first membership
+    // change, that list itself comes from the settings.
+    const familiar = new Set([this.#self.address, ...former, ...(this.#self.contacts ?? [])]);
     const contacts = this.#configuredAddresses;
-    if (contacts.some((address) => !known.has(address))) return [];
+    if (contacts.some((address) => !familiar.has(address))) return [];
     return former.filter((address) => !contacts.includes(address));
   }
 
@@ -225,41 +230,42 @@ export class AddressBook {
     const hasMoved = advertisesNewAddress || listensAtNewAddress;
     const hasNewIncarnation =
       this.settings.trustFolder === true || this.replica.servingState.state === 'refilling';
+    // Release 0.4.0 stored neither an entry for the node itself nor the previous settings.
+    const hasOwnEntry = self !== undefined;
     const entries = new Map<string, Entry>();
-    // Whether the settings name other members, all at new addresses. It is false for a node that
-    // has only seeds, which must trust them.
-    let isAllNew = members.some(({ id }) => id !== node);
+    // Stays true if the settings name other members, all at new addresses. It is false for a node
+    // that has only seeds, because such a node must trust its seeds.
+    let areAllAddressesNew = members.some(({ id }) => id !== node);
     for (const { id, address: listed } of nodes.filter((member) => member.id !== node)) {
       const entry = stored.get(id);
-      // Without an entry for the node itself (release 0.4.0), a stored address counts only if the
-      // listed one has not changed since.
-      const lastKnown = entry && (self || entry.listed === listed) ? entry.address : listed;
+      // In a folder from 0.4.0, a stored address is outdated if the listed address has changed.
+      const lastKnown = entry && (hasOwnEntry || entry.listed === listed) ? entry.address : listed;
       const given = findAddress(members, id);
       const hasSettingChanged = given !== undefined && given !== entry?.given;
-      // A folder from release 0.4.0 has no entry for the node itself, and does not record the
-      // previous settings.
-      const settingOverrides = hasSettingChanged && (hasMoved || self !== undefined);
-      // Prefer a changed setting. After a move, forget members that the settings do not name.
-      const address = settingOverrides
-        ? given
-        : hasMoved && given === undefined
-          ? NO_ADDRESS
-          : lastKnown;
+      // In a folder from 0.4.0, every setting looks changed. It then wins only after a move.
+      const settingOverrides = hasSettingChanged && (hasMoved || hasOwnEntry);
+      let address = lastKnown;
+      if (settingOverrides) address = given;
+      // After a move, the stored address may lead a clone to the original cluster.
+      else if (hasMoved && given === undefined) address = NO_ADDRESS;
       const wasUnconfirmed = hasMoved || entry?.isUnconfirmed === true;
       // Undefined rather than false, so that the field is left out of the JSON.
       const isUnconfirmed = wasUnconfirmed || address === NO_ADDRESS || undefined;
       if (address !== lastKnown && !wasUnconfirmed) this.replacedAddresses.push(lastKnown);
-      if (given !== undefined && !hasSettingChanged) isAllNew = false;
+      if (given !== undefined && !hasSettingChanged) areAllAddressesNew = false;
+      // The former address becomes a fallback seed, which a new incarnation must not query.
       const beforeMove = hasMoved && !entry?.isUnconfirmed ? lastKnown : entry?.formerAddress;
       const formerAddress = hasNewIncarnation ? undefined : beforeMove;
       entries.set(id, { listed, address, given, isUnconfirmed, formerAddress });
     }
-    // True if this is the first start with an address book, or no member has accepted the node
-    // since it moved.
+    // Either this is the first start with an address book, or no member has accepted the node since
+    // it moved.
     const isNewAtAddress = !self || [...entries.values()].every((entry) => entry.isUnconfirmed);
-    const isApart = (isNewAtAddress && isAllNew) || (!hasMoved && self?.isApart);
+    const staysApart = !hasMoved && self?.isApart;
+    const isApart = (isNewAtAddress && areAllAddressesNew) || staysApart;
+    const advertisesOldAddress = formerOwnAddress === ownAddress;
     const isUnconfirmed =
-      entries.size > 0 && formerOwnAddress === ownAddress && (hasMoved || self?.isUnconfirmed);
+      entries.size > 0 && advertisesOldAddress && (hasMoved || self?.isUnconfirmed);
     // Older folders have no contacts, but the node's former address is often among its seeds.
     const contacts = self?.contacts ?? (formerOwnAddress ? [formerOwnAddress] : []);
     return entries.set(node, {
@@ -280,10 +286,11 @@ export class AddressBook {
   #newEntry({ id, address: listed }: Member, { list, nodes }: Layout): Entry {
     const { node, given: members = [] } = this.settings;
     const given = findAddress(members, id);
+    // While a membership change copies data, `list.before` holds the previous members.
     const isJoining = !idsOf((list.before ?? list).members).includes(id);
-    const own = this.addressOf(node);
-    if (isJoining || (findAddress(nodes, node) ?? own) === own)
-      return { listed, address: listed, given };
+    const ownAddress = this.addressOf(node);
+    const isSelfAtListedAddress = (findAddress(nodes, node) ?? ownAddress) === ownAddress;
+    if (isJoining || isSelfAtListedAddress) return { listed, address: listed, given };
     return { listed, address: given ?? NO_ADDRESS, given, isUnconfirmed: true };
   }
 
@@ -298,7 +305,8 @@ export class AddressBook {
    */
   #save(): void {
     const text = JSON.stringify([...this.#entries]);
-    if (text === this.stored || this.settings.given === undefined) return;
+    const storesAddresses = this.settings.given !== undefined;
+    if (text === this.stored || !storesAddresses) return;
     this.stored = text;
     this.replica.saveMeta(ADDRESSES_KEY, Buffer.from(text)).catch(messageOrRethrow);
   }

@@ -1,12 +1,10 @@
 // Computes the progress of a membership change from the nodes' status reports. The result is shown
-// to operators, and decides when the change may advance to its next member list.
+// to operators, and decides when the change may advance to its next phase.
 //
-// In a report, `obstacle` is the reason why the node is not ready ('' if it is), and `places` is
-// the state of each partition on that node (empty if it is not serving).
+// A `Layout` is a member list with its partition placement. A change has two phases:
 //
-// A `Layout` is a member list with its partition placement. The list has `next` while joining
-// replicas copy data, and `before` once requests have switched to them. `layout.mustWaitFor(id)` is
-// true unless an operator has declared that node dead.
+// 1. Copying (`list.next` is set): the new replicas copy their data.
+// 2. Switched (`list.before` is set): requests go to the new replicas.
 
 import type { Layout } from '../../core/members/layout.js';
 import { describeChange } from '../../core/members/member-change.js';
@@ -23,22 +21,23 @@ const NEEDED_FOR_MAJORITY_REASON =
 /** Returns the nodes that the change is still waiting for, each with the reason. */
 export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgress['waits'] {
   if (!layout.isChanging) return [];
+  // `obstacle` is the reason why a node is not ready, or '' if it is ready.
   const isReady = (id: string): boolean => reports.get(id)?.obstacle === '';
-  // After the switch to the new replicas, a node that was declared dead is waited for again once it
-  // is back. That spares it a rebuild.
-  const isBack = (id: string): boolean =>
-    layout.list.before !== undefined && Boolean(reports.get(id)?.places.length);
-  const awaited = new Set(idsOf(layout.nodes).filter((id) => layout.mustWaitFor(id) || isBack(id)));
-  // A majority of each moving partition's replicas must have all the data, whichever nodes were
-  // declared dead. If the ready and the awaited replicas are too few for that, wait for the dead
-  // ones too.
+  const hasSwitched = layout.list.before !== undefined;
+  // A node that is not serving reports no partition states (`places`).
+  const isServing = (id: string): boolean => Boolean(reports.get(id)?.places.length);
+  // `mustWaitFor` is true unless an operator has declared the node dead.
+  // After the switch, also wait for a node that was declared dead but is serving again. That spares
+  // the node a rebuild.
+  const awaited = new Set(
+    idsOf(layout.nodes).filter((id) => layout.mustWaitFor(id) || (hasSwitched && isServing(id))),
+  );
+  // A majority of each moving partition's replicas must have all the data. If that is impossible
+  // without the nodes that were declared dead, wait for those nodes too.
   for (const partition of EVERY_PARTITION.filter((candidate) => layout.isMoving(candidate))) {
     const replicas = idsOf(layout.replicasOf(partition));
-    if (
-      replicas.filter((id) => layout.mustWaitFor(id) || isReady(id)).length >=
-      majority(replicas.length)
-    )
-      continue;
+    const usableReplicas = replicas.filter((id) => layout.mustWaitFor(id) || isReady(id));
+    if (usableReplicas.length >= majority(replicas.length)) continue;
     for (const id of replicas) if (layout.has(id)) awaited.add(id);
   }
   return [...awaited]
@@ -48,6 +47,7 @@ export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgre
       reason:
         reports.get(node)?.obstacle ??
         (layout.mustWaitFor(node) ? NO_RESPONSE_REASON : NEEDED_FOR_MAJORITY_REASON),
+      // The node has not responded, and has not been declared dead.
       silent: !reports.has(node) && layout.mustWaitFor(node),
     }));
 }
@@ -58,15 +58,16 @@ export function findPendingNodes(layout: Layout, reports: Reports): ChangeProgre
 export function buildChangeProgress(layout: Layout, reports: Reports): ChangeProgress {
   const { list } = layout;
   const allReports = [...reports.values()];
+  // `places` has the state of each partition on the reporting node.
   const partitionStates = allReports.flatMap((report) => report.places);
   const copied = allReports.reduce((sum, report) => sum + report.copied, 0);
-  // Keys are spread by hash, so all partitions have about the same size. The average is taken from
-  // the partitions in state 'held' (served), whose records `report.held` counts. The divisor is at
-  // least 1, in case there are none.
+  // Estimate the total from the average size of a partition, since keys are spread evenly by hash.
+  // A partition in state 'held' is complete on that node, and `report.held` counts the records in
+  // such partitions.
   const servedPartitions = partitionStates.filter((state) => state === 'held').length;
   const recordsPerPartition =
     allReports.reduce((sum, report) => sum + report.held, 0) / Math.max(servedPartitions, 1);
-  // The partitions that are still being copied, either before the switch ('ahead') or after it.
+  // The partitions that nodes gain and must copy: 'ahead' before the switch, and unfilled after it.
   const gainedPartitions = partitionStates.filter(
     (state) => state === 'ahead' || isUnfilled(state),
   ).length;

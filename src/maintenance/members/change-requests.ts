@@ -1,11 +1,15 @@
 // Handles operators' requests to change the membership (the `kvctl cluster` commands), and reports
-// their progress. It validates a change and gets the members to agree on it by Paxos.
-// `Reconfiguration` then carries it out.
+// their progress. A request goes through these steps:
 //
-// A change can declare nodes dead (its `absent` list), so that it does not wait for them.
-// `layout.mustWaitFor(id)` is false for those. A rescue is a forced change without a majority,
-// which gives up the `lost` nodes and can lose data. A `Layout` is a member list with its partition
-// placement, and is a new object whenever the list changes.
+// 1. `request` checks that the nodes which the change declares dead (`absent`) really are down. The
+//    change will not wait for them.
+// 2. `begin` validates the change, checks that enough members can vote, and contacts any new nodes.
+// 3. `begin` proposes the new member list by Paxos, until the current list includes the change.
+// 4. `Reconfiguration` moves the data in the background, while kvctl polls `progress`.
+//
+// A *rescue* is a forced change without a majority. It gives up the `lost` nodes, and can lose
+// data. A `Layout` is a member list with its partition placement. It is a new object whenever the
+// list changes, so `!==` detects a change.
 
 import { featuresForReplication, listMissing } from '../../core/cluster/features.js';
 import type { Member } from '../../core/cluster/placement.js';
@@ -44,6 +48,8 @@ import type { Reconfiguration } from './reconfiguration.js';
 import { messageOrRethrow } from './member-ports.js';
 
 const PAUSE_MS = 100;
+/** As the peer's assumed list version, this keeps `sync` from sending this node's list up front. */
+const PEER_HAS_NEWEST_LIST = Infinity;
 /** A node that has just been started gets this long to announce itself. */
 const ANNOUNCE_WAIT_MS = 2_000;
 /**
@@ -70,16 +76,17 @@ export class ChangeRequests {
     const { ports, exchange } = this.reconfiguration;
     const { nodeId, memberList } = ports.replica;
     const newlyDeclaredDead = requested.absent.filter((id) => memberList.layout.mustWaitFor(id));
-    const responses = await Promise.all(
+    const isRunning = await Promise.all(
       newlyDeclaredDead.map(async (id) => {
         const peer = ports.peerOf(id);
+        // Without a connection, only this node itself is known to be running.
         if (peer?.reachable !== true) return id === nodeId;
-        // Exchanging list versions serves as a ping. `Infinity` means that no list is sent up
-        // front.
-        return !isReplicaFailure(await exchange.sync(peer.raw, Infinity, LIVENESS_TIMEOUT_MS));
+        // Exchanging list versions serves as a ping.
+        const response = await exchange.sync(peer.raw, PEER_HAS_NEWEST_LIST, LIVENESS_TIMEOUT_MS);
+        return !isReplicaFailure(response);
       }),
     );
-    const alive = newlyDeclaredDead.find((_, index) => responses[index]);
+    const alive = newlyDeclaredDead.find((_, index) => isRunning[index]);
     if (alive === undefined) return this.begin(requested, deadlineMs, dryRun);
     throw createRefusedChangeError(
       `${alive} is not down: it is responding`,
@@ -100,15 +107,15 @@ export class ChangeRequests {
     const { replica, clock, timers, random } = ports;
     const unresponsive = await this.#findUnresponsiveNodes(requested);
     this.#validate(requested);
+    // A rescue always needs all survivors, even if it turns out below that no vote is needed.
     if (requested.kind === 'rescue')
       checkVoters(replica.memberList.layout, requested, unresponsive);
     // The nonce distinguishes this rescue from any other, if the change is one.
     const nonce = toHex(random.bytes(8));
-    // `planMemberChange` throws if the change is not allowed, so it is refused before any new node
-    // is contacted. It returns the list to propose, or undefined if the current list already has
-    // the change.
-    if (planMemberChange(replica.memberList.layout, requested, nonce) !== undefined)
-      checkVoters(replica.memberList.layout, requested, unresponsive);
+    // `planMemberChange` returns the list to propose, or undefined if the current list already has
+    // the change. It throws if the change is not allowed, before any new node is contacted.
+    const needsVote = planMemberChange(replica.memberList.layout, requested, nonce) !== undefined;
+    if (needsVote) checkVoters(replica.memberList.layout, requested, unresponsive);
     const change = await this.#resolveNewNodes(requested);
     const lost =
       change.kind === 'rescue' ? [...replica.memberList.layout.list.lost, ...change.lost] : [];
@@ -124,16 +131,16 @@ export class ChangeRequests {
     // Propose until the current list includes the change. Whenever the list changes, plan again.
     for (;;) {
       const { layout } = replica.memberList;
-      const wanted = planMemberChange(layout, change, nonce);
-      const missingFeatures = this.#findMissingFeatures(layout.list, wanted);
+      const nextList = planMemberChange(layout, change, nonce);
+      const missingFeatures = this.#findMissingFeatures(layout.list, nextList);
       if (missingFeatures.length > 0) {
         await this.finalizer.enable(missingFeatures, change.absent, deadlineMs, dryRun);
         if (replica.memberList.layout !== layout) continue;
       }
-      if (wanted === undefined || dryRun) {
-        const list = wanted ?? layout.list;
-        // `again` means that this request only declared a node dead in another change, and must be
-        // repeated when that change is over.
+      if (nextList === undefined || dryRun) {
+        const list = nextList ?? layout.list;
+        // While another change is in progress, this request can only add its dead nodes to that
+        // change. `again` tells kvctl to repeat the request once the other change is over.
         const again = change.kind !== 'rescue' && !includesChange(list, change);
         const result = { listVersion: list.version, change: describeChange(list), again, ...loss };
         if (!dryRun) return result;
@@ -142,7 +149,7 @@ export class ChangeRequests {
         return { ...result, planned: { members: staying, replication } };
       }
       // An expected disk or peer error is ignored here, and the loop retries.
-      await ballots.propose(layout, this.#withAddresses(wanted)).catch(messageOrRethrow);
+      await ballots.propose(layout, this.#withAddresses(nextList)).catch(messageOrRethrow);
       if (replica.memberList.layout !== layout) continue;
       if (clock.monotonicMs() + 2 * PAUSE_MS >= deadlineMs) throw noQuorumError(layout);
       await sleep(timers, PAUSE_MS * (0.5 + random.fraction()));
@@ -188,6 +195,7 @@ export class ChangeRequests {
    */
   async #findUnresponsiveNodes({ absent }: MemberChange): Promise<string[]> {
     const { replica, peerOf } = this.reconfiguration.ports;
+    // Until the upgrade is finalized, `#validate` refuses every change, so no node need be queried.
     if (!replica.features.report.final.includes(MEMBER_LIST_FEATURE)) return [];
     const { layout } = replica.memberList;
     const ids = idsOf(layout.nodes);
@@ -195,7 +203,9 @@ export class ChangeRequests {
       layout,
       ids.filter((id) => !absent.includes(id)),
     );
-    return ids.filter((id) => !reports.has(id) && !(absent.includes(id) && peerOf(id)?.reachable));
+    // A node that is declared dead was not queried, so its connection decides instead.
+    const isUnqueriedButConnected = (id: string) => absent.includes(id) && peerOf(id)?.reachable;
+    return ids.filter((id) => !reports.has(id) && !isUnqueriedButConnected(id));
   }
 
   /** Throws unless this node can start the change, and the nodes that it names are valid. */
@@ -251,12 +261,12 @@ export class ChangeRequests {
     );
   }
 
-  /** The features that must become final before any node is sent the `wanted` list. */
-  #findMissingFeatures(current: MemberList, wanted: MemberList | undefined): string[] {
-    if (wanted?.next === undefined) return [];
+  /** The data formats (features) that all members must enable before `nextList` is proposed. */
+  #findMissingFeatures(current: MemberList, nextList: MemberList | undefined): string[] {
+    if (nextList?.next === undefined) return [];
     const { final } = this.reconfiguration.ports.replica.features.report;
     const inUse = featuresForReplication((current.next ?? current).replication);
-    return listMissing([...final, ...inUse], featuresForReplication(wanted.next.replication));
+    return listMissing([...final, ...inUse], featuresForReplication(nextList.next.replication));
   }
 
   async #resolveNewNodes(change: MemberChange): Promise<MemberChange> {

@@ -19,16 +19,20 @@ import { AdaptiveTimeout } from './adaptive-timeout.js';
 const COMPARE_TIMEOUT_MS = 10 * 60_000;
 const KEY_TIMEOUT_MS = 2_000;
 /**
- * The maximum number of keys that are tracked for which the source has the newer record. If there
- * are more, a partition with rejected copies cannot be checked, and is left for the next attempt.
+ * The maximum number of keys that `#pull` remembers as newer on the source. Beyond that, it cannot
+ * verify a partition in which a copy was rejected, and leaves it for the next attempt.
  */
 const MAX_NEWER_KEYS = 4_096;
 
 /**
  * The last step of a membership change, which runs after requests have switched to the new
  * replicas. A write may be on only a minority of the new replicas, and the next change could remove
- * exactly those. Before the change ends, each new replica therefore pulls whatever is newer on any
- * former replica.
+ * exactly those. So each new replica pulls whatever is newer on the former replicas, its *sources*:
+ *
+ * 1. `run` asks the sources which partitions they have (`collectReports`).
+ * 2. `#pull` runs a one-way anti-entropy exchange with each source.
+ * 3. If a copy was rejected, `#settleIfMissing` has a Paxos round decide the key.
+ * 4. `run` checks that every partition was copied from enough sources (`isSynced`).
  */
 export class FinalSync {
   /** The signal of the last attempt. A different one means that the work was restarted. */
@@ -52,6 +56,7 @@ export class FinalSync {
   async run(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
+    // `list.before`, the previous member list, is set once requests have switched.
     invariant(layout.list.before !== undefined, 'the final sync would run before the switch');
     if (signal !== this.#signal) this.#copiedBySource.clear();
     this.#signal = signal;
@@ -83,8 +88,9 @@ export class FinalSync {
       if (done.length < pending.length) unfinished.push(id);
     };
     await untilAborted(forEachConcurrently(sources, layout.list.replication, copyFrom), signal);
-    // `isSynced` requires copies from enough former replicas to overlap every majority of them, and
-    // from each one that has data and was not declared dead.
+    // `isSynced` has two conditions. Every majority of the former replicas must include a copied
+    // source. And every source that has the data must have been copied, unless it was declared
+    // dead.
     const isDone = moving.every((partition) =>
       isSynced({
         layout,
@@ -127,21 +133,23 @@ export class FinalSync {
     const done = new Set(partitions);
     for (const { partition, corrupt, rejected } of result.differences) {
       if (corrupt + rejected === 0) continue;
-      // The result only counts the copies that failed, so each newer key is checked.
+      // The result counts the failed copies, but does not name their keys. So check every key that
+      // was newer on the source.
       const keys = newerOnSource.filter(({ keyHash }) => partitionOf(keyHash) === partition);
       const arePresent = await Promise.all(keys.map((key) => this.#settleIfMissing(layout, key)));
-      if (corrupt > 0 || newerOnSource.length === MAX_NEWER_KEYS || arePresent.includes(false))
-        done.delete(partition);
+      const mayHaveUncheckedKeys = newerOnSource.length === MAX_NEWER_KEYS;
+      const wasAnyMissing = arePresent.includes(false);
+      if (corrupt > 0 || mayHaveUncheckedKeys || wasAnyMissing) done.delete(partition);
     }
     return [...done];
   }
 
   /**
-   * Returns whether this replica has the source's record. If not, also runs a Paxos round on the
-   * key (`settle`), whose result the next comparison sees.
+   * Returns true if this replica already has the source's record. Otherwise it runs a Paxos round
+   * on the key and returns false. The next attempt then compares the round's result.
    *
-   * The record can be missing because a Paxos promise here rejected the copy, or because the source
-   * withholds it due to a promise of its own. Only a Paxos round can decide such a key.
+   * A Paxos promise can block the copy: either this replica rejects the record, or the source
+   * withholds it. Only a Paxos round can decide such a key.
    */
   async #settleIfMissing(layout: Layout, difference: KeyDifference): Promise<boolean> {
     const deadlineMs = this.ports.clock.monotonicMs() + KEY_TIMEOUT_MS;

@@ -9,27 +9,25 @@ import type { MemberPorts } from './member-ports.js';
 import { buildCopyCall } from '../bootstrap/rebuild.js';
 
 /**
- * The limit on bytes in flight, above which records are not forwarded. Each call counts as its
- * record plus `CALL_BYTES`. Forwarding thus takes at most a quarter of a connection's limits on
- * bytes and calls, and requests get the rest.
+ * No record is forwarded while this many bytes are in flight. That is a quarter of what a
+ * connection allows, so that requests get the rest.
  */
 const MAX_IN_FLIGHT_BYTES = 16 * 1024 * 1024;
+/** Each call counts as this many extra bytes, so the limit also bounds the number of calls. */
 const CALL_BYTES = 4 * 1024;
 const TIMEOUT_MS = 5_000;
 
 /**
- * Chooses the replica from which a joining one copies a partition, preferring one that is leaving.
- * `layout.replicasOf` gives a partition's current replicas, and `plannedReplicasOf` those after the
- * change.
+ * Chooses which of a partition's current `replicas` a joining replica copies from. It prefers a
+ * replica that the membership change takes the partition away from.
  */
 export function chooseCopySource(
   replicas: readonly string[],
   layout: Layout,
   partition: number,
 ): string | undefined {
-  return (
-    replicas.find((id) => !idsOf(layout.plannedReplicasOf(partition)).includes(id)) ?? replicas[0]
-  );
+  const isLeaving = (id: string) => !idsOf(layout.plannedReplicasOf(partition)).includes(id);
+  return replicas.find(isLeaving) ?? replicas[0];
 }
 
 /**
@@ -54,7 +52,6 @@ export class Forwarding {
     const { nodeId, changes } = this.ports.replica;
     this.#joiningByPartition = EVERY_PARTITION.map((partition) => {
       const replicas = idsOf(layout.replicasOf(partition));
-      // Nodes that were declared dead are not chosen as sources.
       const awaited = replicas.filter((id) => layout.mustWaitFor(id));
       if (chooseCopySource(awaited, layout, partition) !== nodeId) return [];
       return idsOf(layout.plannedReplicasOf(partition)).filter((id) => !replicas.includes(id));
@@ -79,7 +76,7 @@ export class Forwarding {
         const record = winner as Uint8Array;
         const call = buildCopyCall(key, keyHash, record, shared);
         this.#inFlightBytes += record.length + CALL_BYTES;
-        // The second argument is an arbitrary number that is passed back to `#onApplied`.
+        // `apply` passes its second argument back to `#onApplied`, so it can carry the byte count.
         peer.apply(call, record.length + CALL_BYTES);
       }
     }

@@ -33,8 +33,8 @@ export class ListBallots {
 
   /**
    * Runs one ballot to choose the successor of `layout`'s list, and stores the result if one is
-   * chosen. The proposal is `wanted`, unless a member has already accepted another. Rejects with a
-   * KvError if the disk fails.
+   * chosen. The proposal is `wanted`, unless a voter has already accepted another list. Without
+   * `wanted`, the ballot only completes an earlier one. Rejects with a KvError if the disk fails.
    */
   async propose(layout: Layout, wanted?: MemberList): Promise<void> {
     const { replica, random } = this.ports;
@@ -47,7 +47,7 @@ export class ListBallots {
     const isRescue = wanted !== undefined && wanted.rescues.length > list.rescues.length;
     const voters = layout.voters.filter((id) => !isRescue || !wanted.lost.includes(id));
     const needed = isRescue ? voters.length : majority(voters.length);
-    // This version changes whenever a member is found to have lost its data.
+    // This counter changes whenever a member is found to have lost its data.
     const incarnationsVersion = replica.peerMemory.version;
     const ballot = ballotAbove(this.#highestBallot, random.bytes(BALLOT_NONCE_BYTES));
     const runPhase = async (proposal?: MemberList): Promise<ListVotes[] | undefined> => {
@@ -55,20 +55,28 @@ export class ListBallots {
       // A member that has lost its data meanwhile may have forgotten a vote that was counted.
       return replica.peerMemory.version === incarnationsVersion ? granted : undefined;
     };
-    // The prepare phase has no proposal. The accept phase follows.
+    // Prepare phase: collect promises, which also report any list that a voter has accepted.
     const promises = await runPhase();
-    const proposal = promises && (mergeVotes(NO_LIST_VOTES, promises).proposal ?? wanted);
-    if (proposal === undefined || (await runPhase(proposal)) === undefined) return;
+    if (promises === undefined) return;
+    const proposal = mergeVotes(NO_LIST_VOTES, promises).proposal ?? wanted;
+    if (proposal === undefined) return;
+    // Accept phase.
+    const accepts = await runPhase(proposal);
+    if (accepts === undefined) return;
     await replica.memberList.learn(proposal);
   }
 
   /**
-   * Makes one attempt to find the newest list, for a node without data. On success, all its
-   * partitions are marked as `lacking`, to be copied back.
+   * Makes one attempt to find the newest list, for a node that has lost its data. Returns undefined
+   * on success, or else what the node is waiting for.
    *
-   * The node may have voted on lists that it has forgotten. At least one member of every majority
-   * must therefore record its new incarnation (the id that changes with each data loss), and then
-   * report its votes. If none of them has accepted a next list, none was chosen.
+   * The node may have voted on a later list and forgotten it. So it consults *witnesses*, the nodes
+   * that would know of such a list:
+   *
+   * 1. The witnesses record this node's new incarnation, the id that changes with each data loss.
+   * 2. They report their votes on the next list.
+   * 3. This node adopts those votes, and marks its partitions as `lacking`, to be copied back.
+   * 4. If no witness has accepted a next list, none was chosen, and this list is the newest.
    */
   async findNewest(): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
@@ -77,21 +85,23 @@ export class ListBallots {
     const { list, voters } = layout;
     await replica.servingState.persist();
     const others = voters.filter((id) => id !== nodeId);
-    // The witnesses are the nodes that are asked for their votes: normally enough other voters to
-    // overlap every majority (`blockingCount`). If this node was the only voter, any one of the
-    // other nodes may alone know what it chose, so all that were not declared dead must respond.
-    const witnesses =
-      others.length > 0
-        ? others
-        : idsOf(layout.nodes).filter((id) => id !== nodeId && layout.mustWaitFor(id));
-    const needed = others.length > 0 ? blockingCount(voters.length) : witnesses.length;
+    const hasOtherVoters = others.length > 0;
+    // Normally, the witnesses are the other voters, and enough of them must respond to overlap
+    // every majority (`blockingCount`). If this node was the only voter, it may have told its
+    // choice to just one other node. So all nodes that were not declared dead must respond.
+    const witnesses = hasOtherVoters
+      ? others
+      : idsOf(layout.nodes).filter((id) => id !== nodeId && layout.mustWaitFor(id));
+    const needed = hasOtherVoters ? blockingCount(voters.length) : witnesses.length;
     const waiting = {
       blocked: `it needs ${needed} of ${witnesses.join(', ')} to confirm member list ${list.version}`,
     };
-    // Do not record the new incarnation unless this attempt can succeed. The node's previous folder
-    // may come back, and would then count as outdated.
-    if (others.length > 0 && witnesses.filter((id) => peerOf(id)?.connected).length < needed) {
-      // If an operator decides to trust this folder, the next start must find the list in it.
+    // Do not announce the new incarnation unless this attempt can succeed. The data may only seem
+    // lost, as with a disk that is not mounted. After the announcement, the other nodes would treat
+    // that data folder as outdated.
+    if (hasOtherVoters && witnesses.filter((id) => peerOf(id)?.connected).length < needed) {
+      // An operator may restart the node and declare its current folder trustworthy. That start
+      // needs the list on disk.
       await replica.memberList.persist();
       return waiting;
     }
@@ -102,8 +112,8 @@ export class ListBallots {
     );
     const reportedVotes = responses.filter((votes) => votes !== undefined);
     if (reportedVotes.length < needed || replica.incarnation !== incarnation) return waiting;
-    // `recover` adopts the votes and marks the partitions as lacking. It returns false if the list
-    // has changed, or data was lost again, in the meantime.
+    // `recover` is step 3. It returns false if the list has changed, or data was lost again, in the
+    // meantime.
     if (!(await replica.memberList.recover(layout, reportedVotes))) return waiting;
     if (mergeVotes(NO_LIST_VOTES, reportedVotes).proposal === undefined) return undefined;
     // A witness has accepted a next list, so complete that ballot before trying again.

@@ -1,6 +1,10 @@
-// Both sides of the RPCs that carry member lists. Every message states the sender's list version,
-// and includes the list itself if the receiver may be behind. The same RPCs carry Paxos votes on
-// the next list, and each node's report on its progress in a membership change.
+// Both sides of the RPCs that carry member lists. The same RPCs carry Paxos votes on the next list,
+// and each node's report on its progress in a membership change. When n1 calls `sync` with n2:
+//
+// 1. n1 sends its list version.
+// 2. n2's handler responds with its own version and report, and with its list if n1 is behind.
+// 3. n1 stores a newer list in `#learnAndCheckCluster`.
+// 4. If n2 is behind instead, n1 calls again and includes its list.
 //
 // A `Layout` is a member list with its partition placement. The cluster identity is a random id
 // that tells clusters apart, and is '' until a node has learned it.
@@ -26,6 +30,8 @@ const TIMEOUT_MS = 2_000;
 const ABSENT_TIMEOUT_MS = 200;
 /** How long the address of a node that waits to be added is remembered. */
 const JOIN_REQUEST_TTL_MS = 10_000;
+/** Assuming that a peer has this list version leaves the list out of the message. */
+const ASSUME_PEER_CURRENT = Infinity;
 const BEHIND_REASON = 'it has not recorded the member list yet';
 
 /**
@@ -77,26 +83,30 @@ export class ListExchange {
 
   /**
    * Brings both nodes to the newer of their two lists. `peerVersion` is the version that the peer
-   * is assumed to have, and the list is included if it is newer than that. With the default,
-   * Infinity, the list is sent only in a second call, if the response shows that the peer is
-   * behind.
+   * is assumed to have. The first call already includes this node's list if the list is newer than
+   * that.
    */
   async sync(
     peer: Peer,
-    peerVersion = Infinity,
+    peerVersion = ASSUME_PEER_CURRENT,
     timeoutMs = TIMEOUT_MS,
   ): Promise<RpcResponse<'member-list'> | ReplicaFailure> {
     const { replica, clock, addressOf, certified, isConfirmedInOwnCluster } = this.ports;
     const from = replica.nodeId;
-    // A node that is not a member sends its address, to ask to be added. `certified` holds the
-    // address in its identity file.
+    // A node that is not a member asks to be added, by sending its address as `knock`. `certified`
+    // holds the address in its identity file.
     const knock = replica.memberList.layout.has(from)
       ? undefined
       : addressOf(from) || certified?.address;
-    // This node may be running on a copied data folder. Its list must not reach the original
-    // cluster, so it is sent only to peers that are confirmed to be in this one.
+    // This node may be running on a copy of another cluster's data folder. Its list must not reach
+    // that original cluster, so the list goes only to peers that are confirmed to be in this node's
+    // cluster.
     const maySendList = isConfirmedInOwnCluster(peer.nodeId);
-    const request = { ...this.#buildMessage(maySendList ? peerVersion : Infinity), from, knock };
+    const request = {
+      ...this.#buildMessage(maySendList ? peerVersion : ASSUME_PEER_CURRENT),
+      from,
+      knock,
+    };
     const response = await peer.callRpc('member-list', request, clock.monotonicMs() + timeoutMs);
     if (isReplicaFailure(response)) return response;
     await this.#receive(response);
@@ -113,7 +123,7 @@ export class ListExchange {
   async collectReports(
     layout: Layout,
     ids: readonly string[] = idsOf(layout.nodes),
-    peerVersion = Infinity,
+    peerVersion = ASSUME_PEER_CURRENT,
   ): Promise<Reports> {
     const { replica, peerOf } = this.ports;
     const reports = new Map<string, MemberReport>();
@@ -122,17 +132,17 @@ export class ListExchange {
     await Promise.all(
       ids.map(async (id) => {
         const peer = peerOf(id);
-        // `raw` is the underlying connection, which works before the handshake (the introduction).
+        // `raw` is the underlying connection, which works before the handshake.
         if (peer?.raw.connected !== true || !layout.has(id)) return;
-        // `peer.connected` means that the handshake is complete. Before that, a node may not know
-        // that its folder is an old copy, so the partition states that it reports cannot be
-        // trusted.
+        // `peer.connected` means that the handshake is complete. Only the handshake tells a node
+        // that its folder is an old copy. Until then, it may report partitions whose data it lacks.
         const wasIntroduced = peer.connected;
         const absentMs = Math.min(ABSENT_TIMEOUT_MS + 2 * (peer.roundTripMs ?? 0), TIMEOUT_MS);
         // `mustWaitFor` is false for a node that was declared dead.
         const timeoutMs = layout.mustWaitFor(id) ? TIMEOUT_MS : absentMs;
         const response = await this.sync(peer.raw, peerVersion, timeoutMs);
         if (isReplicaFailure(response)) return;
+        // Trust partition states only if the handshake was complete both before and after the call.
         const isReliable = (wasIntroduced && peer.connected) || response.report.places.length === 0;
         addReport(id, response.report, isReliable && response.version === layout.list.version);
       }),

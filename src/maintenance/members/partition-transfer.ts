@@ -7,11 +7,10 @@
 // - 'held': The node serves the partition.
 //
 // A 'lacking' partition, whose data the node has lost or missed, is filled in the same way. The
-// records of a partition in state 'none' are deleted (`purge`). Other nodes report their partition
-// states as `places`.
+// records of a partition in state 'none' are deleted (`purge`).
 //
-// A source is a node that data is copied from. A `Layout` is a member list with its partition
-// placement, and `layout.mustWaitFor(id)` is true unless an operator has declared that node dead.
+// A *source* is a node that data is copied from. Its *report* lists its own state of each
+// partition, in the field `places`. A `Layout` is a member list with its partition placement.
 
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf } from '../../core/cluster/placement.js';
@@ -30,9 +29,7 @@ import type { ListExchange, Reports } from './list-exchange.js';
 import type { MemberPorts } from './member-ports.js';
 import { AdaptiveTimeout } from './adaptive-timeout.js';
 
-/**
- * While either side is serving requests, copying ahead pauses this many times as long as it works.
- */
+/** While either side is serving requests, copying ahead pauses for 6 ms per 1 ms of work. */
 const PAUSE_RATIO = 6;
 /** How often a source is asked whether it serves requests. */
 const BUSY_CHECK_MS = 1_000;
@@ -44,19 +41,27 @@ export class PartitionTransfer {
 
   constructor(
     private readonly ports: MemberPorts,
+    /** Queries the other members, for example for their reports. */
     private readonly exchange: ListExchange,
   ) {
     this.#timeout = new AdaptiveTimeout(ports.clock);
   }
 
-  /** Whether enough sources of a partition have been read to have every acknowledged write. */
+  /**
+   * Whether enough sources of a partition have been read to have every acknowledged write. This
+   * is a method only so that a test can replace it.
+   */
   isFilled(progress: SourceProgress): boolean {
     return isFilled(progress);
   }
 
   /**
-   * Fills the partitions for which enough sources are available, and starts serving them. Returns
-   * why any others must wait.
+   * Copies the 'arriving' and 'lacking' partitions for which enough sources are available, and
+   * starts serving them. Returns why any other partitions must wait.
+   *
+   * 1. Ask all sources for their reports, to find the partitions that can be filled now.
+   * 2. Copy from one source after another, until each of those partitions has had enough sources.
+   * 3. Mark the filled partitions as 'held'.
    */
   async fill(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { replica, peerOf } = this.ports;
@@ -72,8 +77,9 @@ export class PartitionTransfer {
     const zones = new Map(layout.nodes.map(({ id, zone }) => [id, zone]));
     const zoneRank = (id: string): number => Number(zones.get(id) !== zones.get(nodeId));
     allSources.sort((a, b) => zoneRank(a) - zoneRank(b));
-    // After a data loss, sources must first record this node's new incarnation (the id that changes
-    // with each loss). Coordinators then stop counting the acknowledgments that it gave before.
+    // After a data loss, the sources must first record this node's new incarnation (the id that
+    // changes with each loss). Coordinators then stop counting the acknowledgments that this node
+    // gave before. Only the sources that have recorded it may be read.
     const candidates = isLacking
       ? await untilAborted(this.exchange.recordIncarnationAt(allSources), signal)
       : allSources;
@@ -99,12 +105,14 @@ export class PartitionTransfer {
       blocked: `it needs ${unavailable.join(', ') || 'more replicas'} to fill its partitions`,
     };
     if (fillable.length === 0) {
+      // If the sources have lost their data too, waiting will not help, and an operator must act.
       const lacks = (id: string) =>
         unfilled.some((candidate) => reports.get(id)?.places[candidate] === 'lacking');
       const lostData = unavailable.filter(lacks);
       const isStuck = isLacking && lostData.length > 0 && !layout.isChanging;
+      const isLossRecorded = true;
       return isStuck
-        ? { blocked: describeBlockedRebuild(nodeId, unavailable, lostData, true) }
+        ? { blocked: describeBlockedRebuild(nodeId, unavailable, lostData, isLossRecorded) }
         : problem;
     }
 
@@ -157,6 +165,7 @@ export class PartitionTransfer {
     const reports = await untilAborted(this.exchange.collectReports(layout), signal);
     const bySource = new Map<string, number[]>();
     for (const partition of gained) {
+      // `mustWaitFor` is false for a node that an operator has declared dead.
       const replicas = idsOf(layout.replicasOf(partition)).filter((id) => layout.mustWaitFor(id));
       if (replicas.length === 0) continue;
       const servingReplicas = replicas.filter(
@@ -181,13 +190,21 @@ export class PartitionTransfer {
     const copying = forEachConcurrently([...bySource], atOnce, async ([id, partitions]) => {
       if (problem !== undefined) return;
       const isBusy = this.#createBusyCheck(layout, id, reports);
-      // An empty partition is bulk-copied, for which the source scans all its records, so that is
-      // throttled in any pass. `trees.counts` returns the local record count.
+      // To bulk-copy a partition that is empty here, the source scans all its records. That is
+      // costly, so it is throttled in any pass.
       const isThrottled =
         isFirstPass ||
         partitions.some((candidate) => replica.trees.counts(candidate).records === 0);
       const pace = isThrottled ? new Pacer(clock, timers, isBusy, PAUSE_RATIO * atOnce) : undefined;
-      const rebuild = this.#createRebuild(layout, partitions, true, signal, pace, atOnce);
+      const bulkCopyIfEmpty = true;
+      const rebuild = this.#createRebuild(
+        layout,
+        partitions,
+        bulkCopyIfEmpty,
+        signal,
+        pace,
+        atOnce,
+      );
       problem = (await rebuild.ahead(peerOf(id) as Peer, toPartitionSet(partitions))) ?? problem;
     });
     await untilAborted(copying, signal);
@@ -237,14 +254,14 @@ export class PartitionTransfer {
   }
 
   /**
-   * Creates a rebuild of some partitions. If `byPages` is set, the empty ones are bulk-copied in
-   * pages, for which a source scans all its records. The rest (`begun`) are copied by hash tree
-   * comparison. `atOnce` is the number of sources that are read in parallel.
+   * Creates a `Rebuild`, the object that copies partitions from sources. It normally compares hash
+   * trees and copies the differences. With `bulkCopyIfEmpty`, it copies empty partitions in pages
+   * instead. `atOnce` is the number of sources that are read in parallel.
    */
   #createRebuild(
     layout: Layout,
     partitions: readonly number[],
-    byPages: boolean,
+    bulkCopyIfEmpty: boolean,
     signal: AbortSignal,
     pace?: Pacer,
     atOnce = 1,
@@ -252,12 +269,12 @@ export class PartitionTransfer {
     signal.throwIfAborted();
     const { replica, clock, timers } = this.ports;
     const placementVersion = (): number => layout.placement.version;
-    const begun = partitions.filter(
-      (partition) => !byPages || replica.trees.counts(partition).records > 0,
+    const comparedOnly = partitions.filter(
+      (partition) => !bulkCopyIfEmpty || replica.trees.counts(partition).records > 0,
     );
     const part = {
       partitions: toPartitionSet(partitions),
-      begun: toPartitionSet(begun),
+      begun: toPartitionSet(comparedOnly),
       pace,
       atOnce,
     };

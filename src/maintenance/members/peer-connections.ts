@@ -1,11 +1,13 @@
 // Manages this node's connections to the other members, and the gossip that runs over them.
 //
-// Every connection starts with a handshake, called the introduction, which checks the peer's
-// cluster, features and claim to its name. That keeps out clones, which are processes that run on a
-// copy of a member's data folder. An `IntroducedPeer` wraps a `raw` connection with this handshake.
-//
-// An incarnation is an id that a node changes when it loses data. `replica.memory` holds the last
-// known incarnation of each member.
+// 1. For each new member list, the node calls `syncWithMemberList`, which opens and closes
+//    connections.
+// 2. `#open` wraps each `raw` connection in an `IntroducedPeer`, which sends a handshake called the
+//    introduction. `announce` repeats the introduction.
+// 3. The receiver's `introduce` handler checks the sender's cluster, features and claim to its
+//    name. That keeps out clones, which are processes that run on a copy of a member's data folder.
+// 4. The response leads to `onRefused` or `onIntroductionResponse`, and to `onPeerServing` once the
+//    member is serving.
 
 import {
   emptyPartitionSet,
@@ -50,9 +52,7 @@ export interface ConnectionOptions {
 
 /** Opens and closes connections as the member list changes, and handles incoming introductions. */
 export class PeerConnections implements BackgroundComponent {
-  /**
-   * The other nodes. `others`, `ids` and `groups` are replaced by new arrays for each member list.
-   */
+  /** The connections to the other members, and their ids. Each member list gets new arrays. */
   others: readonly IntroducedPeer[] = [];
   ids: readonly string[] = [];
   /** This node's partitions, grouped by their other replicas. */
@@ -82,6 +82,7 @@ export class PeerConnections implements BackgroundComponent {
     const { nodeId, peerMemory, introductions, clusterIdentity, features } = replica;
     const peers = this.#peers;
     this.#classifier = new PeerClassifier(clusterIdentity, peerMemory);
+    // A peer takes a later incarnation (an id of its data) when it has lost data.
     peerMemory.onLaterIncarnation = (id) => peers.get(id)?.onLaterIncarnation();
     // When this node's features change, refuse the peers that are no longer compatible, and repeat
     // the introduction (`announce`) to the others.
@@ -125,14 +126,16 @@ export class PeerConnections implements BackgroundComponent {
     });
   }
 
+  /** The connections to the other members, by node id. */
   get introduced(): ReadonlyMap<string, IntroducedPeer> {
     return this.#peers;
   }
 
   /**
-   * Members that have not yet found this node serving, and so send it no requests. Pings do not
-   * count, because they also arrive on temporary connections to seeds. Refused members are left
-   * out, because waiting for them would not help.
+   * Members that have not yet found this node serving, and so send it no requests. Only an
+   * introduction tells them. A ping proves nothing, because it may come over a temporary connection
+   * to a seed. Members whose refusal needs an operator are left out, because waiting would not
+   * help.
    */
   get unnotifiedMembers(): string[] {
     return this.others
@@ -200,18 +203,18 @@ export class PeerConnections implements BackgroundComponent {
     this.options.addresses.applyLayout(layout);
     const nodes = this.#resolveNodes(layout);
     this.#layout = layout;
-    const hasChanged = this.#updateConnections(nodes.filter(({ id }) => id !== nodeId));
+    const haveMembersChanged = this.#updateConnections(nodes.filter(({ id }) => id !== nodeId));
     this.others = [...this.introduced.values()];
     this.ids = [...this.introduced.keys()];
     this.groups = buildReplicaGroups(layout.placement, nodeId);
     this.#sharedPartitions.clear();
     for (const id of this.ids)
       this.#sharedPartitions.set(id, sharedPartitions(layout.placement, nodeId, id));
-    if (
-      hasChanged ||
+    const needsNewGossip =
+      haveMembersChanged ||
       this.#gossip === undefined ||
-      nodes.some(({ id, address }) => address !== this.addressOf(id))
-    ) {
+      nodes.some(({ id, address }) => address !== this.addressOf(id));
+    if (needsNewGossip) {
       void this.#gossip?.stop();
       this.#gossip = this.options.newGossip(
         nodes,
@@ -283,7 +286,8 @@ export class PeerConnections implements BackgroundComponent {
           `refusing to work with ${id}: ${reason}`,
         );
         // LOCKED means that the member knows another process under this node's name.
-        if (refusal.code !== 'LOCKED' || !this.#mayIgnoreRefusal(id)) onRefused(id, refusal);
+        if (refusal.code === 'LOCKED' && this.#mayIgnoreRefusal(id)) return;
+        onRefused(id, refusal);
       },
       onIntroductionResponse(response) {
         addresses.recordAcceptance(id);
@@ -294,9 +298,11 @@ export class PeerConnections implements BackgroundComponent {
   }
 
   /**
-   * Whether this node may ignore a member's refusal. A wrong address can make a member mistake a
-   * clone for this node, and refuse the real one. That must not stop a node that is serving with a
-   * majority, unless it has moved and that member has never accepted it.
+   * Whether this node may ignore a member's claim that another process has its name.
+   *
+   * Given a wrong address, n2 can mistake a clone for n1, and refuse the real n1. So n1 carries on
+   * if it is serving and reaches a majority. The exception is an n1 that has moved and that n2 has
+   * never accepted, because n1 may then be the clone.
    */
   #mayIgnoreRefusal(nodeId: string): boolean {
     const accepting = this.others.filter(({ reachable }) => reachable).length;

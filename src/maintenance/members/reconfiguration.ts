@@ -7,9 +7,9 @@
 //    ones.
 // 3. Final: Departing replicas delete their records.
 //
-// A `Layout` is a member list together with the partition placement that follows from it.
-// `layout.mustWaitFor(id)` is true unless an operator has declared that node dead. List version 1
-// is the initial list, and version 0 is a placeholder that only names the nodes to contact.
+// A `Layout` is a member list together with the partition placement that follows from it. List
+// version 1 is the initial list, and version 0 is a placeholder that only names the nodes to
+// contact.
 
 import { isFilled, listSources } from '../../core/members/sources.js';
 import type { Layout } from '../../core/members/layout.js';
@@ -34,11 +34,14 @@ import { messageOrRethrow, type MemberPorts } from './member-ports.js';
 const MIN_PAUSE_MS = 10;
 const MAX_PAUSE_MS = 250;
 const POLL_MS = 1_000;
+/** Assuming that a peer has this list version makes the first message include the list. */
+const ASSUME_PEER_BEHIND = 0;
 /** Nothing is left to do until the node is woken. */
 const IDLE_MS = 3_600_000;
 /**
- * A pass of copying ahead that is shorter than this counts as caught up. At the switch, requests
- * may wait about as long as the last pass took.
+ * Before the switch, a joining replica copies its partitions in repeated passes. It counts as
+ * caught up once a pass is shorter than this. At the switch, requests may wait about as long as the
+ * last pass took.
  */
 const SHORT_PASS_MS = 500;
 const DAMAGED: BlockedReason = { blocked: `it has damaged records; ${PERSISTENT_DAMAGE_ADVICE}` };
@@ -49,14 +52,23 @@ const DISK_FULL: BlockedReason = {
 };
 
 /**
- * Runs two loops. The work loop does this node's part of the current stage. It needs no stored
- * tasks, because the member list determines the work. In the vote loop, the connected voter with
- * the lowest id proposes the next list once all nodes are ready for it.
+ * Runs two loops, which take a change from one list to the next:
+ *
+ * 1. The node stores a new list, and calls {@link changed}, which restarts both loops.
+ * 2. `#runWorkLoopOnce` does this node's part of the stage, such as copying partitions. The list
+ *    alone determines that work, so no tasks are stored.
+ * 3. {@link report} tells other nodes whether that work is done.
+ * 4. In `#runVoteLoopOnce`, one node collects the reports. Once all nodes are ready, it proposes
+ *    the next list.
  */
 export class Reconfiguration implements BackgroundComponent {
+  /** Sends and receives member lists and progress reports. */
   readonly exchange: ListExchange;
+  /** Runs the Paxos ballots that choose the next list. */
   readonly ballots: ListBallots;
+  /** Copies the partitions that this node gains, and deletes those that it gives up. */
   readonly transfer: PartitionTransfer;
+  /** After the switch, catches up with the former replicas. */
   readonly finalSync: FinalSync;
   readonly forwarding: Forwarding;
   readonly #soleReplicaCheck: SoleReplicaCheck;
@@ -117,9 +129,9 @@ export class Reconfiguration implements BackgroundComponent {
     this.forwarding.applyLayout(layout);
     this.#logList();
     this.restart();
-    // Assuming that every node has version 0 sends the list to all of them at once. Asking first
-    // whether they have it would cost a round trip.
-    void this.exchange.collectReports(layout, idsOf(layout.nodes), 0);
+    // Send the list to all nodes at once. Asking first whether they have it would cost a round
+    // trip.
+    void this.exchange.collectReports(layout, idsOf(layout.nodes), ASSUME_PEER_BEHIND);
   }
 
   #logList(): void {
@@ -161,6 +173,7 @@ export class Reconfiguration implements BackgroundComponent {
     if (this.#layout.has(nodeId)) return undefined;
     if (memberList.isLost)
       return `a rescue declared ${nodeId} lost, so it serves no requests. Stop it. ${REUSE_AFTER_RESCUE_ADVICE}. Then run \`kvctl cluster add ${nodeId}\``;
+    // `connected` is true while the local replica serves requests.
     return connected
       ? `removed from the cluster by member list ${this.#layout.list.version} or earlier. Stop it; its data folder can be deleted`
       : `it is not a member. If it is new, run \`kvctl cluster add ${nodeId}\`; if it was removed, stop it`;
@@ -190,8 +203,8 @@ export class Reconfiguration implements BackgroundComponent {
   }
 
   /**
-   * Whether responses from these replicas are enough to repair a damaged record in a partition that
-   * is moving.
+   * Whether a damaged record in a moving partition may be repaired from the responses of
+   * `responders`. They must be enough replicas to fill the whole partition from.
    */
   async mayRepair(
     layout: Layout,
@@ -214,13 +227,15 @@ export class Reconfiguration implements BackgroundComponent {
   }
 
   /**
-   * Returns this node's progress report. `places` is the state of each partition, `obstacle` is why
-   * the node is not ready, and `held` and `copied` count the records in served and incoming
-   * partitions.
+   * Returns this node's progress report. `places` is the state of each partition, and `obstacle` is
+   * why the node is not ready.
    */
   report(): MemberReport {
     const { replica, isQuarantined, busy, needsSeeds, certified } = this.ports;
     const { memberList, trees } = replica;
+    // Count the records of the partitions that this node serves (`held`), and of those that it is
+    // still copying (`copied`). The state 'ahead' means copying before the switch, and `isUnfilled`
+    // means that the node is a replica already but lacks the data.
     let held = 0;
     let copied = 0;
     memberList.states.forEach((state, partition) => {
@@ -255,6 +270,7 @@ export class Reconfiguration implements BackgroundComponent {
     if (this.#layout.list.next === undefined) return undefined;
     if (isStuck && replica.isFull && replica.memberList.states.includes('ahead')) return DISK_FULL;
     if (replica.corruptKeys.length > 0) return DAMAGED;
+    // A node is quarantined while its clock is wrong.
     if (isQuarantined() && replica.memberList.states.includes('ahead'))
       return { blocked: 'its clock is wrong' };
     if (replica.problem !== undefined) return { blocked: replica.problem };
@@ -316,18 +332,16 @@ export class Reconfiguration implements BackgroundComponent {
   async #prepareNext(layout: Layout, signal: AbortSignal): Promise<BlockedReason | undefined> {
     const { clock, replica } = this.ports;
     signal.throwIfAborted();
-    if (layout.list.before !== undefined) return this.finalSync.run(layout, signal);
+    const isSwitched = layout.list.before !== undefined;
+    if (isSwitched) return this.finalSync.run(layout, signal);
     await this.transfer.purge(signal);
     if (!replica.trees.ready) return WORKING;
     // If this node will be a partition's only replica, it first verifies its records on disk.
     const soleReplicaProblem = await this.#soleReplicaCheck.check(layout, signal);
     if (soleReplicaProblem !== undefined) return soleReplicaProblem;
     const startedAtMs = clock.monotonicMs();
-    const blockedReason = await this.transfer.copyAhead(
-      layout,
-      signal,
-      this.#lastPassMs === Infinity,
-    );
+    const isFirstPass = this.#lastPassMs === Infinity;
+    const blockedReason = await this.transfer.copyAhead(layout, signal, isFirstPass);
     if (blockedReason !== undefined) return blockedReason;
     const passMs = clock.monotonicMs() - startedAtMs;
     // Under heavy writes or high latency, passes never get short, so also stop once a pass is less
@@ -341,11 +355,13 @@ export class Reconfiguration implements BackgroundComponent {
   async #runVoteLoopOnce(layout: Layout): Promise<number> {
     const { replica, peerOf } = this.ports;
     const { nodeId } = replica;
-    // Proposing without a list of its own completes the ballot that was abandoned.
+    // Finish an abandoned ballot. Without a list to propose, `propose` uses the accepted one.
     if (this.#hasAbandonedProposal()) await this.ballots.propose(layout);
     // Collecting reports also fetches any newer list, which may have added this node.
     if (!layout.has(nodeId)) await this.exchange.collectReports(layout);
     if (!layout.has(nodeId) || !layout.isChanging) return POLL_MS;
+    // The voters are the members that choose the next list. The proposer is the connected voter
+    // with the lowest id. `mustWaitFor` excludes nodes that an operator has declared dead.
     const proposer = layout.voters.find(
       (id) => layout.mustWaitFor(id) && (id === nodeId ? replica : peerOf(id))?.connected === true,
     );
@@ -353,15 +369,18 @@ export class Reconfiguration implements BackgroundComponent {
       // Nobody sends the final list to a node that it no longer names, so a departing node must
       // poll.
       if (!layout.voters.includes(nodeId)) await this.exchange.collectReports(layout, [proposer]);
-    } else if (findPendingNodes(layout, await this.exchange.collectReports(layout)).length === 0) {
-      await this.ballots.propose(layout, advanceChange(layout.list));
+      return this.#pauseMs;
     }
+    // This node is the proposer, or it stands in because no voter is connected.
+    const reports = await this.exchange.collectReports(layout);
+    const areAllReady = findPendingNodes(layout, reports).length === 0;
+    if (areAllReady) await this.ballots.propose(layout, advanceChange(layout.list));
     return this.#pauseMs;
   }
 
   /**
-   * Whether this node has accepted a list whose proposer seems to have died, because its votes have
-   * not changed for `POLL_MS`. It also updates `#lastVotes`, which tracks that time.
+   * Notes when this node's votes last changed. Returns true if the node has accepted a list, and no
+   * vote has changed for `POLL_MS`. The proposer of that list has then probably died.
    */
   #hasAbandonedProposal(): boolean {
     const { votes } = this.ports.replica.memberList;

@@ -12,16 +12,15 @@ import type { PickDeps } from '../maintenance-deps.js';
 
 /**
  * A horizon can also stall with all replicas connected, for example because one is too full to
- * catch up. Every fifth run of this pass therefore covers all partitions, and replaces the values
- * that the horizon should have passed five rounds ago. This must be rare, because replacing a value
- * forces a horizon vote in progress to compare the replicas again.
+ * catch up. A horizon counts as stalled once it is this many runs of the pass behind.
  */
 const STALLED_ROUNDS = 5;
 const APPLY_TIMEOUT_MS = 10_000;
 /**
- * The feature that identifies release 0.6.0 or later. Earlier releases drop an expiry tombstone too
- * soon, so their Merkle trees would differ for as long as the horizon is stalled. These tombstones
- * have no feature of their own, so an unrelated one from the same release is used.
+ * A feature that only release 0.6.0 and later have. The pass runs only if all members have it.
+ * Earlier releases drop an expiry tombstone too soon, so their Merkle trees would differ for as
+ * long as the horizon is stalled. Expiry tombstones have no feature of their own, so an unrelated
+ * feature stands in.
  */
 const KEEPS_EXPIRY_TOMBSTONES = 'watch-groups';
 
@@ -56,9 +55,11 @@ export class ExpiryPass {
     if (!allMembersHave(KEEPS_EXPIRY_TOMBSTONES)) return;
     const { expired } = replica.horizons;
     this.#rounds += 1;
+    // Partitions with all replicas connected are checked rarely. Their replicas may be voting on a
+    // new horizon, and replacing a value forces that vote to compare the replicas again.
     const checksAllPartitions = this.#rounds % STALLED_ROUNDS === 0;
-    // Normally the horizon, which trails the clock by `horizonLagMs`, would have dropped the values
-    // that expired before `dueMs`.
+    // A horizon normally trails the clock by `horizonLagMs`. It would thus have dropped the values
+    // that expired before `dueMs`. If it has not even reached `overdueMs`, it has stalled.
     const dueMs = Math.min(replica.horizons.wallMs, confirmedWallMs()) - timing.horizonLagMs;
     const overdueMs = dueMs - STALLED_ROUNDS * timing.horizonEveryMs;
     const { members, preference } = placement();
@@ -71,9 +72,10 @@ export class ExpiryPass {
       const lacksReplica = memberIndexes.some((index) => absent.has(members[index]?.id ?? ''));
       if (!lacksReplica && !checksAllPartitions) continue;
       const untilMs = lacksReplica ? dueMs : overdueMs;
-      // One unreadable partition must not prevent the later ones from being freed.
+      // `replace` turns the values that expired before `untilMs` into tombstones.
       await expired
         .replace({ partition, untilMs, apply: this.#storeTombstone, signal })
+        // One unreadable partition must not prevent the later ones from being freed.
         .catch((error: unknown) => failures.push(error));
       signal.throwIfAborted();
     }

@@ -1,12 +1,13 @@
 // The background task that drives tombstone GC. Each partition has a horizon, the version up to
-// which all its replicas have agreed to drop tombstones. Each periodic round picks a new horizon,
-// and runs a vote on it for every partition that needs one:
+// which all its replicas have agreed to drop tombstones. `HorizonRounds` periodically picks a new
+// horizon, and a `HorizonRound` puts it to a vote:
 //
-// 1. All replicas promise the horizon, and reject new writes at or below it.
-// 2. This node compares itself with each replica, and repairs the differences.
-// 3. If nothing differed at or below the horizon, all replicas seal it (they also reject repair
-//    copies there) and then commit it (they drop the tombstones). Otherwise the vote repeats from
-//    step 1.
+// 1. `#planVotes` selects the partitions that need a vote.
+// 2. `vote.promise`: all replicas reject new writes at or below the horizon.
+// 3. `#compare`: this node compares itself with each replica, and repairs the differences. If any
+//    were at or below the horizon, the vote goes back to step 2.
+// 4. `vote.seal`: all replicas also reject repair copies at or below the horizon.
+// 5. `vote.commit`: all replicas drop the tombstones.
 
 import { toPartitionSet } from '../../core/cluster/partition-set.js';
 import {
@@ -41,7 +42,10 @@ const RPC_TIMEOUT_MS = 5_000;
  * the second one takes over, and so on.
  */
 const TAKEOVER_ROUNDS = 10;
+/** A replica's rank is its index in the partition's preference list. */
+const FIRST_RANK = 0;
 
+/** The dependencies of all maintenance tasks, except two that a round does not use. */
 export interface HorizonRoundsOptions extends OmitDeps<'sharedWith' | 'settle'>, ExpiryPassOptions {
   /** Runs this node's comparisons one at a time. */
   readonly exchangeQueue: ExchangeQueue;
@@ -87,13 +91,13 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
     const { log } = this.options;
     const waiting = 'no tombstones can be dropped yet: deleted keys still take up disk space';
     // Each reason is logged once, however long it lasts.
-    const isNew = obstacles.some((reason) => !this.#lastReport.obstacles.includes(reason));
+    const hasNewReason = obstacles.some((reason) => !this.#lastReport.obstacles.includes(reason));
     if (moved > 0)
       log.info(
         { event: 'horizon.moved', ...report },
         `tombstones can be dropped in ${moved} partitions`,
       );
-    else if (voted > 0 && isNew) log.info({ event: 'horizon.waiting', ...report }, waiting);
+    else if (voted > 0 && hasNewReason) log.info({ event: 'horizon.waiting', ...report }, waiting);
     else if (voted > 0) log.debug({ ...report }, waiting);
     this.#lastReport = report;
     await this.#expiry.run(signal);
@@ -102,12 +106,14 @@ export class HorizonRounds extends Loop<HorizonRoundsOptions> {
 
   async #runRound(signal: AbortSignal): Promise<HorizonRoundReport> {
     const { replica, timing, isQuarantined } = this.options;
-    // A node whose clock is wrong must not choose horizons.
+    // A quarantined node has a wrong clock, and must not choose horizons. The Merkle trees are
+    // needed to compare replicas.
     if (isQuarantined() || !replica.trees.ready) return EMPTY_REPORT;
-    // First delete the records that earlier horizons have already made obsolete.
+    // First delete the `hidden` records: tombstones and expired values that are below an earlier
+    // horizon, but still on disk.
     await untilAborted(replica.horizons.hidden.dropAll(), signal);
     const wallMs = replica.horizons.wallMs - timing.horizonLagMs;
-    // No horizon may be used twice.
+    // If a horizon were used twice, a late message of the first vote could count for the second.
     if (wallMs <= this.#lastHorizonMs) return EMPTY_REPORT;
     this.#lastHorizonMs = wallMs;
     // A version is a wall time, a counter and a writer id. This node's writer id makes the horizon
@@ -158,11 +164,13 @@ class HorizonRound {
     const votes: HorizonVote[] = [];
     for (const [partition, memberIndexes] of preference.entries()) {
       const ids = memberIndexes.map((index) => members[index]?.id ?? '');
-      // Skip partitions that this node does not serve, or whose replicas are being changed.
+      // Skip partitions that this node does not serve, or whose replicas are being changed. `check`
+      // returns a rejection for those.
       if (replica.placementGate.check(partition, version, 'horizon') !== undefined) continue;
-      // The first replica (rank 0) runs the vote. A later one does so only to take over.
       const rank = ids.indexOf(replica.nodeId);
-      if (rank < 0 || (rank > 0 && !this.#isOverdue(partition, rank))) continue;
+      if (rank < 0) continue;
+      // The first replica runs the vote. A later one does so only to take over.
+      if (rank > FIRST_RANK && !this.#isOverdue(partition, rank)) continue;
       const replicas = ids.map(peerOf).filter((peer) => peer?.connected === true) as Peer[];
       if (replicas.length === ids.length) {
         votes.push(new HorizonVote(partition, this.horizon, replicas, clock, version));
@@ -170,14 +178,14 @@ class HorizonRound {
     }
     const unfinished = await this.#findUnfinished(votes);
     return votes.filter(
-      ({ partition }) => unfinished.has(partition) || this.#isOverdue(partition, 0),
+      ({ partition }) => unfinished.has(partition) || this.#isOverdue(partition, FIRST_RANK),
     );
   }
 
   /**
-   * Whether the partition has something to drop that has waited long enough for the replica at
-   * index `rank` of the preference list to run the vote. Rank 0 waits only for `horizonLagMs`, and
-   * each further rank waits `TAKEOVER_ROUNDS` rounds longer.
+   * Whether the partition has something to drop, and the replica at index `rank` of the preference
+   * list has waited long enough to run the vote. Rank 0 waits only for `horizonLagMs`. Each further
+   * rank waits `TAKEOVER_ROUNDS` rounds longer.
    */
   #isOverdue(partition: number, rank: number): boolean {
     const { replica, timing } = this.options;
@@ -234,8 +242,9 @@ class HorizonRound {
       if (remaining.length === 0) continue;
       const result = await this.#exchange(peer, remaining);
       for (const found of result.differences) {
-        if (found.belowHorizon + found.rejected + found.corrupt > 0)
-          differingPartitions.add(found.partition);
+        // A key whose copy was rejected, or that cannot be read, may also differ below the horizon.
+        const blockingKeys = found.belowHorizon + found.rejected + found.corrupt;
+        if (blockingKeys > 0) differingPartitions.add(found.partition);
       }
       if (result.reason !== undefined) this.#blockedReasons.add(result.reason);
       if (result.end === 'complete') continue;
@@ -248,6 +257,7 @@ class HorizonRound {
     };
   }
 
+  /** Runs one anti-entropy exchange with `peer`, and retries while the peer is busy. */
   async #exchange(peer: Peer, partitions: readonly number[]): Promise<ExchangeResult> {
     const { exchangeQueue, clock, timers, random, timing, busy } = this.options;
     for (let tries = 1; ; tries++) {

@@ -30,8 +30,9 @@ const RPC_TIMEOUT_MS = 5_000;
  */
 export class HorizonVote {
   /**
-   * Each replica's "mark": its count of changes below the horizon at the time of its promise. It
-   * seals only if that count is unchanged.
+   * Each replica's *mark* at the time of its promise. The mark counts the replica's changes at or
+   * below the horizon. A change after the promise may have escaped the comparison, so a replica
+   * seals only if its mark is still the same.
    */
   #marks: readonly number[] = [];
   #isSealed = false;
@@ -46,9 +47,9 @@ export class HorizonVote {
   ) {}
 
   /**
-   * Makes all replicas promise the horizon, and finishes an earlier vote that was left undecided.
-   * Call it again before each further comparison: the seal covers only what was compared after the
-   * last promise.
+   * Makes all replicas promise the horizon, and finishes any earlier vote that was interrupted.
+   * Call this before every comparison, because the seal relies only on a comparison that began
+   * after the last promise.
    */
   async promise(): Promise<void> {
     const { partition, horizon } = this;
@@ -78,6 +79,8 @@ export class HorizonVote {
       this.#isSealed = true;
     } catch (error) {
       // A replica that misses this release is notified in the next vote.
+      // `promised` identifies this vote, here and in a commit. A replica refuses the call if it has
+      // since promised a later vote's horizon.
       await this.#callAll(() => [
         'release-horizon',
         { partition, horizon, promised: horizon },
@@ -97,24 +100,20 @@ export class HorizonVote {
   }
 
   /**
-   * Resolves horizons that an earlier vote left sealed. Each is committed if any replica has
-   * committed it, and otherwise released.
+   * Finishes an earlier vote that stopped after its seal, for example because its node crashed. If
+   * any replica has committed that vote's horizon, the others commit it too. Otherwise they release
+   * it.
    */
   async #finishEarlierVote(promises: readonly HorizonPromise[]): Promise<void> {
     const committed = promises.map((one) => one.committed);
     const { partition } = this;
     await Promise.all(
       promises.map(async (one, replicaIndex) => {
-        // A replica is undecided if it has sealed a horizon, and does not know whether it was
-        // committed.
+        // Skip a replica unless it has sealed a horizon and still awaits the commit or release.
         if (!isUndecided(one)) return;
         const request = { partition, horizon: one.sealed, promised: this.horizon };
-        // `decideSealedHorizon` returns 'commit' or 'release', which selects the RPC.
-        await this.#call(
-          replicaIndex,
-          `${decideSealedHorizon(one.sealed, committed)}-horizon`,
-          request,
-        );
+        const commitOrRelease = decideSealedHorizon(one.sealed, committed);
+        await this.#call(replicaIndex, `${commitOrRelease}-horizon`, request);
       }),
     );
   }

@@ -53,11 +53,16 @@ export interface SpaceReclaimerOptions extends Omit<SystemPorts, 'random'> {
 
 /**
  * Compacts the store after many keys or bytes were deleted. LevelDB compacts by itself only where
- * new writes arrive, so without writes the disk would stay full. The task waits until the deletes
- * have stopped, so that one compaction is enough. On a full disk, it frees what it can right away.
+ * new writes arrive, so without writes the disk would stay full. `Loop` calls `work` repeatedly:
+ *
+ * 1. `work` takes the current counts of deleted records and released bytes.
+ * 2. `#shouldCompact` waits until the deletes have stopped, so that one compaction is enough. On a
+ *    full disk, `#shouldCompactFullDisk` decides instead, and frees what it can right away.
+ * 3. `#compact` compacts the store in small steps, with pauses between them.
  */
 export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
   protected readonly name = 'freeing the disk space of deleted keys';
+  /** The counts at the previous check. If they have not grown since, the deletes have stopped. */
   #lastCheck: DeletedCounts = { records: 0, bytes: 0 };
   /** The counts when the last compaction began. `bytes` is reset to 0 once it has finished. */
   #lastCompaction: DeletedCounts | undefined;
@@ -107,9 +112,13 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
    */
   #shouldCompactFullDisk(deleted: DeletedCounts): boolean {
     const hasNewDeletes = deleted.bytes > (this.#lastCompaction?.bytes ?? 0);
-    // This zero-byte admission succeeds if some of the reserved space is left.
-    if (this.options.replica.space?.admit(0, 'repair')) return hasNewDeletes || !this.#wasFull;
-    return hasNewDeletes && deleted.bytes === this.#lastCheck.bytes;
+    // The reserve is open to 'repair' writes, so this empty write fits if any of the reserve is
+    // left.
+    const hasReserveLeft = this.options.replica.space?.admit(0, 'repair');
+    const hasJustFilledUp = !this.#wasFull;
+    if (hasReserveLeft) return hasNewDeletes || hasJustFilledUp;
+    const haveDeletesStopped = deleted.bytes === this.#lastCheck.bytes;
+    return hasNewDeletes && haveDeletesStopped;
   }
 
   /**
@@ -119,16 +128,14 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
   async #isWorthwhile(deleted: DeletedCounts): Promise<boolean> {
     const { records, storeBytes = 0, liveBytes = Infinity } = await this.options.replica.status();
     const haveDeletesStopped = deleted.bytes - this.#lastCheck.bytes < MIN_RELEASED_BYTES;
-    if (
-      haveDeletesStopped &&
-      deleted.bytes >= Math.max(MIN_RELEASED_BYTES, MIN_DELETED_FRACTION * storeBytes)
-    )
-      return true;
-    if (deleted.records !== this.#lastCheck.records) return false;
+    const minBytes = Math.max(MIN_RELEASED_BYTES, MIN_DELETED_FRACTION * storeBytes);
+    if (haveDeletesStopped && deleted.bytes >= minBytes) return true;
+    const isStillRemovingRecords = deleted.records !== this.#lastCheck.records;
+    if (isStillRemovingRecords) return false;
     const removed = deleted.records - (this.#lastCompaction?.records ?? 0);
     if (removed > 0 && removed >= MIN_DELETED_FRACTION * records) return true;
-    // Earlier releases did not save the count, so the store's size also decides until the first
-    // compaction after startup.
+    // Earlier releases did not save the count of released bytes. Until the first compaction after
+    // startup, therefore, also compact a store that is much larger than its live data.
     return (
       this.#lastCompaction === undefined && storeBytes > 2 * liveBytes + BASELINE_OVERHEAD_BYTES
     );
@@ -139,9 +146,9 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
     this.#lastCompaction = deleted;
     const { storeBytes: before } = await replica.status();
     if (deleted.bytes >= MIN_RELEASED_BYTES) {
-      // Values that were recently written and deleted are still in LevelDB's memory, and this first
-      // step flushes them into one table together with their deletes. LevelDB compacts a table only
-      // with another one, so the count is then saved to create that second table.
+      // Recently written values and their deletes may still be in LevelDB's memory. This first step
+      // flushes both into one table. LevelDB drops the values only when it merges that table with a
+      // second one. Saving the count is a write that creates the second table.
       await replica.compact();
       await this.#saveReleasedBytes();
     }
@@ -152,7 +159,8 @@ export class SpaceReclaimer extends Loop<SpaceReclaimerOptions> {
       const startedAtMs = clock.monotonicMs();
       const next = await replica.compact(from);
       if (next === undefined) break;
-      // The step made no progress. Only a write reveals that a compaction has failed, so make one.
+      // A step without progress may have failed. LevelDB reports a failed compaction only on the
+      // next write, so save the count to get that error.
       if (from !== undefined && compareKeys(next, from) === 0) await this.#saveReleasedBytes();
       from = next;
       const pauseMs = replica.space?.isFull ? 0 : PAUSE_RATIO * (clock.monotonicMs() - startedAtMs);

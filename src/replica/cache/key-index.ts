@@ -105,10 +105,11 @@ export class KeyIndex {
   }
 
   /**
-   * Returns the record's rounded size if it is known to exceed `SMALL_BYTES` (1 KiB), and otherwise
-   * 0. Memory budgets use this, and do not count small records.
+   * Returns the size that memory budgets charge for the key's record. That is the rounded size if
+   * it is known to exceed `SMALL_BYTES` (1 KiB), and otherwise 0.
    */
   sizeOf(key: Uint8Array): number {
+    // Skip the lookup if every record is small.
     const bytes = this.maxEntryBytes <= SMALL_BYTES ? 0 : (this.recordSize(key) ?? 0);
     return bytes <= SMALL_BYTES ? 0 : bytes;
   }
@@ -144,6 +145,7 @@ export class KeyIndex {
     this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + recordBytes);
     const slot = this.#findSlot(key);
     const previousSize = slot === NONE ? undefined : this.#sizeAt(slot);
+    // A key that is too long has no fingerprint of its own, so it cannot be indexed.
     if (key.length > MAX_KEY_BYTES) this.#addToFilter();
     else this.#writeHeader(slot === NONE ? this.#insert() : slot, record, recordBytes);
     return previousSize && previousSize - this.#sizeAt(slot);
@@ -151,7 +153,7 @@ export class KeyIndex {
 
   /**
    * Like {@link set}, for a record that may be outdated. Does nothing if the key may have been
-   * added already, and never evicts another key.
+   * added already, because the index may then have seen a newer record. Never evicts another key.
    */
   setIfUnknown(key: Uint8Array, record: Uint8Array): void {
     this.maxEntryBytes = Math.max(this.maxEntryBytes, key.length + record.length);
@@ -162,7 +164,7 @@ export class KeyIndex {
 
   /** Drops the key's entry and adds the key to the filter: it may now have any record, or none. */
   markUnindexed(key: Uint8Array): void {
-    // `remove` also computes the key's fingerprint, which `#addToFilter` needs.
+    // `remove` also computes the key's fingerprint, which `#addLastKeyToFilter` needs.
     this.remove(key);
     this.#addToFilter();
   }
@@ -172,6 +174,7 @@ export class KeyIndex {
     const slot = this.#findSlot(key);
     if (slot === NONE) return undefined;
     this.#release(slot);
+    // Releasing a slot leaves its size byte intact.
     return this.#sizeAt(slot);
   }
 
@@ -184,7 +187,7 @@ export class KeyIndex {
 
   /**
    * Returns the key's slot, or NONE. As a side effect, it leaves the key's fingerprint in
-   * `#fingerprint`, on which `#insert`, `#mayBeUnindexed` and `#addToFilter` then operate.
+   * `#fingerprint`, for the methods that have `LastKey` in their names.
    */
   #findSlot(key: Uint8Array): number {
     this.#fingerprint.compute(key);
@@ -195,6 +198,7 @@ export class KeyIndex {
       slot !== NONE &&
       (this.#readField(slot, FINGERPRINT_0_AT) !== parts[0] ||
         this.#readField(slot, FINGERPRINT_1_AT) !== parts[1] ||
+        // `#readField` reads four bytes. The shift drops the used bit and the size byte.
         this.#readField(slot, FINGERPRINT_2_AT) >>> FINGERPRINT_2_SHIFT !== parts[2])
     ) {
       slot = this.#readField(slot, NEXT_AT);
@@ -273,8 +277,10 @@ export class KeyIndex {
     // Find the pointer to `slot`: the bucket's head, or the next pointer of the previous entry.
     let before = this.#bucketOf(this.#readField(slot, FINGERPRINT_0_AT));
     let field = BUCKET_AT;
-    for (; this.#readField(before, field) !== slot; field = NEXT_AT)
+    while (this.#readField(before, field) !== slot) {
       before = this.#readField(before, field);
+      field = NEXT_AT;
+    }
     this.#writeField(before, field, this.#readField(slot, NEXT_AT));
     this.#writeField(slot, NEXT_AT, this.#firstFreeSlot);
     this.#firstFreeSlot = slot;

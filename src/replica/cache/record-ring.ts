@@ -40,8 +40,8 @@ export class RecordRing {
   #positions = new Float64Array(0);
   /**
    * The position of the next record. A position is a byte offset that does not wrap: it keeps
-   * growing from one *lap* (pass through the ring) to the next. Records at positions below `#end -
-   * #ring.length` have been overwritten.
+   * growing from one *lap* (pass through the ring) to the next. A record has been overwritten once
+   * its position is more than the ring's length below this one.
    */
   #end = NOT_CACHED + 1;
   /** The number of records added during the current lap. */
@@ -100,7 +100,10 @@ export class RecordRing {
     return new Uint8Array(this.#buffer, offset + LENGTH_BYTES, readU16(slab, offset));
   }
 
-  /** Writes the record at `position`, and replaces the oldest position in its set with it. */
+  /**
+   * Writes the record at `position`. In the record's set, it takes the way with the oldest
+   * position.
+   */
   #put(position: number, record: Uint8Array): void {
     const offset = this.#offsetOf(position);
     writeU16(this.#ring, offset, record.length);
@@ -137,6 +140,7 @@ export class RecordRing {
 
   /** Returns the lookup table index at which the header's set starts. */
   #setStart(header: Uint8Array): number {
+    // A header begins with the record's digest, which serves as the hash.
     return ((readI32(header, 0) >>> 2) % (this.#positions.length / WAYS)) * WAYS;
   }
 
@@ -152,14 +156,13 @@ export class RecordRing {
     this.#addedInLap = 0;
   }
 
-  /**
-   * Reallocates the ring and drops all records. Skipping a whole lap invalidates all old positions.
-   */
+  /** Reallocates the ring and drops all records. */
   #resize(wantedBytes: number): void {
     const bytes = Math.min(wantedBytes, this.#maxBytes);
     this.#buffer = new ArrayBuffer(bytes);
     this.#ring = new Uint8Array(this.#buffer);
     this.#positions = new Float64Array(Math.ceil(bytes / RING_BYTES_PER_SET) * WAYS);
+    // Callers may still hold old positions. Skip a whole lap, so that those count as overwritten.
     this.#end = (Math.ceil(this.#end / bytes) + 1) * bytes;
   }
 }

@@ -37,8 +37,13 @@ export interface LoadedKeys {
  * Holds keys in sorted, non-overlapping blocks. A block lists every key of its range that is on
  * disk or is being written. It may also list keys that no longer exist.
  *
- * Only scans load blocks, so writes to other ranges cost almost nothing. For the same reason, a
- * block that overflows is dropped unless a scan has read it recently.
+ * 1. A scan calls `read`. On a miss, it can call `load`, which fills a *gap* (a range between
+ *    blocks) from the store.
+ * 2. `add` and `remove` keep the blocks current. Keys in gaps are ignored, so writes to ranges that
+ *    nobody scans cost almost nothing.
+ * 3. A block that overflows is reallocated or split if a scan has read it recently, and is dropped
+ *    otherwise.
+ * 4. `#evict` drops unread blocks when the cache exceeds its memory limit.
  */
 export class SortedKeys {
   /** The total memory used by the blocks. */
@@ -77,9 +82,7 @@ export class SortedKeys {
     // the block, unless the block covers the range up to its end.
     if (length < to - from) return { keys, rest: rangeAfter(range, keys.at(-1) as Uint8Array) };
     const rest = reverse ? { gte, lt: block.gte, reverse } : { gte: block.lt, lt, reverse };
-    const isLastBlock = reverse
-      ? compareKeys(block.gte, gte) <= 0
-      : block.lt.length === 0 || !isBelow(block.lt, lt);
+    const isLastBlock = reverse ? compareKeys(block.gte, gte) <= 0 : extendsTo(block, lt);
     return { keys, rest: isLastBlock ? undefined : rest };
   }
 
@@ -93,6 +96,8 @@ export class SortedKeys {
   ): Promise<void> {
     const gap = this.#findGap(range);
     if (gap === undefined) return;
+    // The store's cursor may miss keys that are written while it is open, including the batch that
+    // is being written now. Collect those keys, to add them to the new block.
     const keysAddedDuringLoad = this.#keysBeingWritten.map(copyBytes);
     this.#addedKeysByLoad.add(keysAddedDuringLoad);
     try {
@@ -125,7 +130,9 @@ export class SortedKeys {
     for (const keysAddedDuringLoad of this.#addedKeysByLoad)
       keysAddedDuringLoad.push(copyBytes(key));
     const index = this.#indexOf(key);
-    if (index >= 0 && !(this.#blocks[index] as KeyBlock).add(key)) this.#handleOverflow(index, key);
+    if (index < 0) return;
+    const didFit = (this.#blocks[index] as KeyBlock).add(key);
+    if (!didFit) this.#handleOverflow(index, key);
   }
 
   /** Records that the key is no longer on disk. */
@@ -168,8 +175,11 @@ export class SortedKeys {
     const keysInBlock = keys.filter(isWithin);
     if (requested.reverse) keysInBlock.reverse();
     const block = new KeyBlock(gte, lt, keysInBlock);
-    // If the keys that were added during the load do not fit, discard the block.
-    if (!keysAddedDuringLoad.filter(isWithin).every((key) => block.add(key))) return;
+    for (const key of keysAddedDuringLoad.filter(isWithin)) {
+      const didFit = block.add(key);
+      // A block must list every key of its range, so discard it if a key does not fit.
+      if (!didFit) return;
+    }
 
     const index = this.#countBlocksUpTo(gte);
     this.#addBlock(index, block);
@@ -250,7 +260,7 @@ export class SortedKeys {
   #indexOfStart({ gte, lt, reverse }: KeyRange): number {
     if (!reverse) return this.#countBlocksUpTo(gte) - 1;
     if (lt.length === 0) return this.#blocks.length - 1;
-    // `lt` is exclusive, so a block that begins exactly at `lt` has no key of the range.
+    // A reverse range starts just below `lt`, so a block that begins at `lt` has none of its keys.
     const index = this.#countBlocksUpTo(lt) - 1;
     const block = this.#blocks[index];
     return block !== undefined && compareKeys(block.gte, lt) === 0 ? index - 1 : index;
@@ -279,6 +289,11 @@ export class SortedKeys {
  */
 function containsStart(block: KeyBlock, { gte, lt, reverse }: KeyRange): boolean {
   if (!reverse) return isBelow(gte, block.lt);
+  return extendsTo(block, lt);
+}
+
+/** Whether the block's upper bound is at or above `lt`. An empty bound is above all keys. */
+function extendsTo(block: KeyBlock, lt: Uint8Array): boolean {
   return block.lt.length === 0 || !isBelow(block.lt, lt);
 }
 

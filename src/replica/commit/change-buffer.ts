@@ -1,9 +1,11 @@
-// The replica's source of events for watches. After each sync, the group commit reports the stored
-// records here, and their keys are appended to an in-memory buffer that watches read.
+// The replica's source of events for watches: an in-memory buffer of recently changed keys.
 //
-// An *epoch* is one uninterrupted recording: a buffer position is valid only within its epoch. An
-// epoch starts when a watch needs it, and ends if a change may have been missed or no watch has
-// needed it for an hour.
+// 1. A watch calls `recordForWatch`, which starts an *epoch*: one uninterrupted recording. A buffer
+//    position is valid only within its epoch.
+// 2. After each disk sync, the group commit calls `onWritten`, which appends the changed keys.
+// 3. `onChange` wakes the watches, which read the new entries from the epoch.
+// 4. `endEpoch` ends the recording if a change may have been missed, or if no watch has needed the
+//    recording for an hour.
 
 import { partitionOf } from '../../core/cluster/placement.js';
 import {
@@ -99,11 +101,12 @@ export class ChangeBuffer {
     return this.#epoch;
   }
 
-  /** Like {@link keepRecording}, for a watch that this node serves. */
+  /** Like {@link keepRecording}, for a watch that this node serves. Marks the node as watched. */
   watch(): Epoch | undefined {
     const previousEpoch = this.watchedEpoch;
     const epoch = this.keepRecording();
     this.#watchedUntilMs = this.options.clock.monotonicMs() + WATCHED_MS;
+    // The epochs differ if the node had no watchers, or if a new epoch has started.
     if (epoch !== previousEpoch) this.onWatched();
     return epoch;
   }
@@ -129,17 +132,18 @@ export class ChangeBuffer {
   }
 
   /**
-   * Returns whether `record` is a tombstone that a Paxos round has stored for a key that was
-   * already absent, for example to attach a transaction's provisional write to it. Watchers need no
-   * event for that.
-   *
-   * Such a tombstone gives as the version of its last change that of an absent key: zero, or
-   * exactly the GC horizon. Other tombstones below the horizon do need an event. They may be
-   * deletes that this replica missed, of a value that a watcher received from another replica.
+   * Returns whether the key was absent and still is, so that watchers need no event. A Paxos round
+   * may store a tombstone for an absent key, for example to attach a transaction's provisional
+   * write.
    */
   #staysAbsent(keyHash: number, record: Uint8Array, before: Uint8Array | undefined): boolean {
-    if (isPlainRecord(record) || !isTombstone(record) || !isTombstone(before ?? record))
-      return false;
+    // A plain record is one that was written without Paxos.
+    if (isPlainRecord(record) || !isTombstone(record)) return false;
+    const hadValue = before !== undefined && !isTombstone(before);
+    if (hadValue) return false;
+    // The record says when its value last changed. For a key that was absent all along, that is
+    // zero or exactly the GC horizon. Any other tombstone needs an event: it may be a delete that
+    // this replica missed, of a value that a watcher received from another replica.
     const changedVersion = changedVersionOf(record);
     const horizon = horizonVersion(this.source.horizonOf(partitionOf(keyHash)));
     return changedVersion.wallMs === 0 || compareVersions(changedVersion, horizon) === 0;
@@ -158,10 +162,11 @@ export class ChangeBuffer {
   }
 
   /**
-   * Records a successful anti-entropy comparison with `nodeId` that began in `epoch`. It proves
-   * that this replica now has everything that the other node had at `startedAtMs`, and at
-   * `peerPosition` in its own change buffer. Watches use this to tell up to what time they have
-   * seen every write, and where they can resume on the other node.
+   * Records a successful anti-entropy comparison with `nodeId` that began in `epoch`.
+   *
+   * This replica now has every write that the other node had at `startedAtMs`. From that, watches
+   * learn up to what time they have seen every write. `peerPosition` is the matching position in
+   * the other node's change buffer, from which a watch can resume there.
    */
   async recordComparison(
     epoch: Epoch,
@@ -188,8 +193,10 @@ function isInvisibleChange(record: Uint8Array, previousRecord: Uint8Array | unde
   if (previousRecord === undefined) return false;
   if (isExpiryTombstone(record))
     return compareVersions(versionOf(record), versionOf(previousRecord)) === 0;
-  // The version of the last change is compared below. Only records of Paxos rounds store one, and
-  // it is unavailable if `previousRecord` is just a header that ends before that field.
-  if (isPlainRecord(record) || !isHead(previousRecord)) return false;
+  // A write without Paxos is always a change.
+  if (isPlainRecord(record)) return false;
+  // `previousRecord` may be cut off before the field that says when its value last changed.
+  const hasAllMetadata = isHead(previousRecord);
+  if (!hasAllMetadata) return false;
   return compareVersions(changedVersionOf(record), changedVersionOf(previousRecord)) === 0;
 }

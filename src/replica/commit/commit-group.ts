@@ -1,6 +1,10 @@
-// The state of one batch of writes while group-commit.ts processes it. The group commit calls `add`
-// for each write, looks up the keys' current records, calls `decide`, syncs the winning records
-// (the newest of each key), and finally calls `respond` or `respondWithFailure`.
+// One batch of writes that share a disk sync. group-commit.ts takes the batch through these steps:
+//
+// 1. `add` collects the writes ("calls"), and groups them by key.
+// 2. group-commit.ts looks up the stored record of each key.
+// 3. `decide` chooses each key's *winner*: the newest record, if it is newer than the stored one.
+// 4. group-commit.ts writes the winners and syncs the disk.
+// 5. `respond` or `respondWithFailure` completes every call.
 
 import type { ApplyCall, PrepareCall, ReplicaFailure } from '../../io/messages/peer.js';
 import type { StoreSpace } from '../../io/ports/store.js';
@@ -34,15 +38,15 @@ export class CommitGroup implements CommittingKeys {
   /** The rejections from {@link decide}, by call index. There are almost never any. */
   #refusalsByIndex: Map<number, ReplicaFailure> | undefined;
 
-  /** `calls` is the expected number of calls, and only sizes the hash table. */
+  /** The number of calls only sizes the hash table. More calls may be added. */
   constructor(calls: number) {
     const chainCount = ceilPowerOfTwo(calls);
     for (let i = 0; i < chainCount; i++) this.#chains.push(undefined);
   }
 
   /**
-   * Adds a call. If its key is new to the group, returns the key's state, for which the caller must
-   * look up the stored record.
+   * Adds a call. For the first call on a key, returns the key's new state, and the caller must then
+   * look up the key's stored record. For further calls on that key, returns undefined.
    */
   add(call: ApplyCall, slot: number): GroupKeyState | undefined {
     const chainIndex = this.#chainIndexOf(call.keyHash);
@@ -77,10 +81,9 @@ export class CommitGroup implements CommittingKeys {
   }
 
   /**
-   * Applies the calls in order, in memory, and returns the keys that have a new record to write.
-   * `applyRecord` checks each call against the tombstone GC horizons, the Paxos promises, the free
-   * disk space and, for a conditional Paxos accept, `checkGuard`. It yields 'taken' if the call's
-   * record becomes the key's winner, 'kept' if the current record stays, or a rejection.
+   * Applies the calls in order, in memory, and returns the keys that have a winner to write. A call
+   * can be rejected because of the tombstone GC `horizons`, the Paxos `promises` or the free disk
+   * `space`. `checkGuard` checks the condition of a conditional Paxos accept.
    */
   decide(
     horizons: HorizonTable,
@@ -95,6 +98,8 @@ export class CommitGroup implements CommittingKeys {
       const isFirstWinOfKey = keyState.winner === undefined;
       const call = this.#calls[i] as ApplyCall;
       const outcome = applyRecord(keyState, call, horizons, promises, space, checkGuard);
+      // 'taken': the call's record is the key's new winner. 'kept': the current record stays. Any
+      // other outcome is a rejection.
       if (outcome === 'taken') {
         if (isFirstWinOfKey) winners.push(keyState);
       } else if (outcome !== 'kept') {
@@ -141,7 +146,8 @@ export class CommitGroup implements CommittingKeys {
   }
 
   /**
-   * Returns the call's rejection, if it has one that applies whether or not the commit succeeds.
+   * Returns the call's rejection, if any: either its key could not be looked up, or `decide`
+   * rejected the call. A rejection stands even if the disk write fails later.
    */
   #refusalOf(index: number): ReplicaFailure | undefined {
     return (this.#keyStates[index] as GroupKeyState).failure ?? this.#refusalsByIndex?.get(index);

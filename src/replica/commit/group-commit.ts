@@ -35,14 +35,19 @@ export interface GroupCommitOptions extends CommitDeps, Omit<SystemPorts, 'rando
 
 /**
  * The only writer of a replica's LevelDB store. A write is acknowledged only after a disk sync,
- * which takes milliseconds, so concurrent writes share one sync. A single loop takes the waiting
- * calls, looks up their keys together, decides in memory which records win, writes one synced
- * batch, and responds. Calls that arrive in the meantime form the next group.
+ * which takes milliseconds, so concurrent writes share one sync:
  *
- * Besides record writes, the loop handles Paxos prepares ({@link prepare}), metadata updates
- * ({@link change}) and tasks that must run between batches ({@link runExclusive}).
+ * 1. The replica queues a write with `apply`, and `#wake` starts the loop, `#run`.
+ * 2. The loop takes the waiting writes as one *group*. Later writes form the next group.
+ * 3. `#collectWrites` looks up the current record of each key.
+ * 4. `#commit` decides in memory which writes are newer than those records: the *winners*.
+ * 5. `#write` stores the winners in one synced batch, and `#commit` responds to every call.
+ * 6. If the sync fails, `#recover` refuses all calls until the store has been reopened.
  *
- * A key is not read from disk if the in-memory key index has its header or knows that the key is
+ * The loop also handles Paxos prepares ({@link prepare}), metadata updates ({@link addToNextBatch})
+ * and tasks that must run between batches ({@link runExclusive}).
+ *
+ * A key is not read from disk if the in-memory key index has its version or knows that the key is
  * new. The index matches the disk, because there is no other writer and only one batch is written
  * at a time.
  */
@@ -56,8 +61,9 @@ export class GroupCommit {
   /** How often a stored record failed its checksum when it was looked up. */
   corrupt = 0;
   /**
-   * Checks *guards*: conditions on Paxos accepts that lack one vote of a majority. The replica
-   * stores such a record only if it can cast the missing vote itself.
+   * Checks *guards*. To save a round trip, a coordinator may send a Paxos accept while it is one
+   * vote short of a majority. The accept then carries a guard, which describes the missing vote.
+   * This replica stores the record only if it can cast that vote itself.
    */
   readonly guards: Guards;
 
@@ -101,10 +107,12 @@ export class GroupCommit {
   }
 
   /**
-   * Queues a write whose record has been validated. `call.onApplied` is called exactly once, and
-   * never synchronously. It receives `slot`, a number by which the caller matches the response. If
-   * a failure is returned instead, the call was not queued and will have no effect, and the caller
-   * must respond to it.
+   * Queues a write whose record has been validated, and returns undefined. `call.onApplied` is then
+   * called exactly once, and never synchronously. It receives `slot`, a number by which the caller
+   * matches the response.
+   *
+   * Returns a failure if the write cannot be queued. The write then has no effect, and `onApplied`
+   * is not called.
    */
   apply(call: ApplyCall, slot: number): ReplicaFailure | undefined {
     const refusal = this.#currentRefusal();
@@ -128,7 +136,7 @@ export class GroupCommit {
     return undefined;
   }
 
-  /** Like {@link change}, for a single metadata entry. */
+  /** Like {@link addToNextBatch}, for a single metadata entry. */
   putMeta(key: Uint8Array, value: Uint8Array): Promise<void> {
     return this.change((batch) => void batch.put(key, value));
   }
@@ -162,6 +170,7 @@ export class GroupCommit {
    */
   remove(batch: StoreBatch, key: Uint8Array, keyHash: number, header: Uint8Array): () => void {
     batch.del(recordKey(key)).del(segmentEntryKey(keyHash, key));
+    // Tells readers that records may vanish before memory is updated. `#runTask` clears the flag.
     this.#knownRecords.isRemoving = true;
     return () => this.#knownRecords.onRemoved(key, keyHash, header);
   }
@@ -275,7 +284,8 @@ export class GroupCommit {
     const keysReadFromDisk = group === undefined ? [] : await this.#collectWrites(writes, group);
     await prepares?.lookUp(this.#store, this.#knownRecords);
     meter?.onLookupDone();
-    // `winners` are the keys for which a write in this group is newer than the record on disk.
+    // Select the winners. The decision also respects each partition's tombstone GC horizon, the
+    // ballots that this replica has promised, and the free disk space.
     const winners = writes.decide(
       horizons,
       promises,
@@ -285,7 +295,7 @@ export class GroupCommit {
     // Backup snapshots must see the writes before they change the disk.
     this.#knownRecords.snapshots?.beforeBatch(writes);
     prepares?.decide(clock.monotonicMs(), writes, this.options);
-    // `hasUnwritten` means that there are new Paxos promises, which must be synced before the response.
+    // New Paxos promises must be synced before the response, even if no record has changed.
     if (winners.length > 0 || changes.length > 0 || promises.entries.hasUnwritten) {
       this.#knownRecords.beforeCommit(writes, winners);
       const failure = await this.#write(winners, changes);
@@ -298,24 +308,27 @@ export class GroupCommit {
         return;
       }
       promises.entries.onSynced();
-    } else meter?.onCommitEnded(false);
-    // The records of all accepts whose guards have passed are now on disk.
+    } else meter?.onCommitEnded(/* hasSynced */ false);
+    // Every record whose guard has passed is now on disk, so nobody needs to wait for a sync.
     this.guards.isAnyUnsynced = false;
     this.#knownRecords.onSynced(winners);
     // A Paxos promise ends once the key's record on disk has reached the promised ballot.
     for (const keyState of winners) promises.endIfReached(keyState, keyState.winner as Uint8Array);
-    const { applied, kept } = writes.respond();
-    this.applied += applied;
-    this.kept += kept;
+    const counts = writes.respond();
+    this.applied += counts.applied;
+    this.kept += counts.kept;
     prepares?.respond();
-    for (const change of changes) change.resolve();
+    for (const pending of changes) pending.resolve();
     this.#knownRecords.finishCommit(keysReadFromDisk, winners);
   }
 
   /**
-   * Creates the guard check for a group. A guard may require a transaction's decision to commit or
-   * abort, which is looked up first in this batch, and then among the unresolved ones on disk.
-   * Using the same batch is safe, because the decision and the accept reach the disk together.
+   * Creates the guard check for a group.
+   *
+   * Some guards require that this replica has stored a transaction's *decision*, the record that
+   * commits or aborts it. The check looks for the decision in this group first, and then among the
+   * unfinished transactions on disk. A decision in this group counts, because it reaches the disk
+   * in the same batch as the guarded record.
    */
   #createGuardCheck(writes: CommitGroup): CheckGuard {
     const findDecision: FindDecision = (key, keyHash) =>
@@ -342,6 +355,7 @@ export class GroupCommit {
         continue;
       }
       const keyState = writes.add(call, slot);
+      // Undefined if an earlier write of the group has the same key, which is looked up only once.
       if (keyState === undefined) continue;
       if (!this.#knownRecords.lookUpInMemory(keyState)) uncached.push(keyState);
     }
@@ -350,7 +364,10 @@ export class GroupCommit {
     return uncached;
   }
 
-  /** Writes and syncs one batch. A failure's kind is 'failed' if the batch may still be on disk. */
+  /**
+   * Writes and syncs one batch. Returns undefined on success. A failure of kind 'failed' means that
+   * the batch may be on disk. Any other failure means that nothing was written.
+   */
   async #write(
     winners: readonly GroupKeyState[],
     changes: readonly PendingChange[],
@@ -360,7 +377,7 @@ export class GroupCommit {
       batch = this.#store.batch();
       for (const keyState of winners) writeApplied(batch, keyState, keyState.winner as Uint8Array);
       this.options.promises.entries.write(batch);
-      for (const change of changes) change.fill(batch);
+      for (const pending of changes) pending.fill(batch);
     } catch (error) {
       await batch?.discard();
       if (error instanceof KvError) return refused(error.code, error.message);
@@ -452,7 +469,7 @@ interface Caller {
   readonly reject: (error: unknown) => void;
 }
 
-/** A change that waits for the next batch: see `GroupCommit.change`. */
+/** A change that waits for the next batch: see `GroupCommit.addToNextBatch`. */
 interface PendingChange extends Caller {
   readonly fill: (batch: StoreBatch) => void;
 }

@@ -42,17 +42,21 @@ export interface CommittingKeys {
 /**
  * Owns a replica's in-memory view of its records on disk: the index of record headers (digest,
  * flags and version), the record cache, the sorted keys for scans, the Merkle trees, and the set of
- * corrupt keys. Reads, scans and the group commit consult it before they go to the disk. A key that
- * is marked *unindexed* has no header in the index, and must be read from disk.
+ * corrupt keys. Reads, scans and writes consult it before they go to the disk. A key that is marked
+ * *unindexed* has no header in the index, and must be read from disk.
  *
- * This view must match the disk exactly, because it decides which writes win. Two rules ensure that
- * (../README.md has the full argument):
+ * This view must match the disk exactly, because it decides which writes win (../README.md has the
+ * full argument). The store's only writer is the group commit, which writes a *group* of requests
+ * as one batch. For each batch it calls:
  *
- * - The group commit, the store's only writer, reports each batch here: {@link beforeCommit}, then
- *   {@link onSynced} and {@link finishCommit}, or {@link onCommitFailed}. The batch's `winners` are
- *   the keys that get a new record. For each, `winner` is the new record and `stored` the old one.
- * - The result of a read is cached only if no batch has changed the key since the read began.
- *   Readers capture {@link changeSeq} beforehand for that check.
+ * 1. {@link loadStoredFromIndex}, to set each key's `stored` to its current header. It then picks
+ *    the `winners`: the keys that get a new record, which is their `winner`.
+ * 2. {@link beforeCommit}, before it writes. Reads of the group's keys now bypass this view.
+ * 3. {@link onSynced}, once the batch is on disk, and then {@link finishCommit}. If the write
+ *    fails, it calls {@link onCommitFailed} instead.
+ *
+ * A reader captures {@link changeSeq}, reads the disk, and calls {@link verifyRead} and
+ * {@link cacheRead}. The result is cached only if no batch has changed the key in the meantime.
  */
 export class KnownRecords {
   /** The point-in-time snapshots that backups read. */
@@ -64,8 +68,8 @@ export class KnownRecords {
   isRemoving = false;
   /**
    * The approximate net number of bytes by which records have shrunk or been removed. The store
-   * frees that space only when it compacts, so the code that starts a compaction subtracts from
-   * this.
+   * frees that space only when it compacts. space-reclaimer.ts starts compactions, and subtracts
+   * the bytes that they cover.
    */
   releasedBytes = 0;
 
@@ -81,6 +85,7 @@ export class KnownRecords {
   /** Loads the key index in the background, and reports whether it is complete. */
   readonly indexLoader: KeyIndexLoader;
   readonly #recordCache: RecordRing;
+  /** Tells whether a key has changed since a given {@link changeSeq}. */
   readonly #changeTimes = new ChangeTimes();
   /** The group that is being committed. A read may see its keys before or after the change. */
   #committingKeys: CommittingKeys | undefined;
@@ -91,6 +96,7 @@ export class KnownRecords {
     private readonly memoryPlan: MemoryPlan,
     readonly trees: Trees,
     readonly corrupt: CorruptKeys,
+    /** The recent changes, from which watches read. */
     readonly changeBuffer?: ChangeBuffer,
   ) {
     this.lockAges = new LockAges(clock);
@@ -112,8 +118,7 @@ export class KnownRecords {
   /**
    * Decides how many of `items[start..limit)` one store read should fetch, and returns the
    * exclusive end index. The read takes at least one key, and stops once the records may fill a
-   * sixteenth of the node's memory. LevelDB reveals a record's size only by reading it, so a record
-   * of unknown size is assumed to be the largest possible.
+   * sixteenth of the node's memory.
    */
   findReadEnd(
     items: readonly { readonly key: Uint8Array }[],
@@ -121,6 +126,8 @@ export class KnownRecords {
     limit: number,
   ): number {
     const { index, indexLoader } = this;
+    // LevelDB reveals a record's size only by reading it. So a record of unknown size is assumed to
+    // be the largest possible.
     const maxRecordBytes = Math.max(
       index.maxEntryBytes,
       indexLoader.isComplete ? 0 : DEFAULT_LIMITS.maxValueBytes,
@@ -136,7 +143,8 @@ export class KnownRecords {
   }
 
   /**
-   * Returns whether the key's state on disk is known without a read. If so, sets `keyState.stored`.
+   * Sets `keyState.stored` to the key's header in the index. Returns true if that settles the key's
+   * state, and false if the key must be read from disk.
    */
   lookUpInMemory(keyState: GroupKeyState): boolean {
     invariant(this.#committingKeys === undefined, DURING_BATCH);
@@ -150,9 +158,10 @@ export class KnownRecords {
   }
 
   /**
-   * Returns the header of the key's synced record. Returns undefined if it is unknown, or if the
-   * batch in flight may have changed it: once one reader has seen the new record, no reader may see
-   * the old one.
+   * Returns the header of the key's record on disk, or undefined if it is unknown.
+   *
+   * It also returns undefined while a batch with the key is being written. One reader may already
+   * have found the new record on disk, and no later reader may then get the old one.
    */
   header(key: Uint8Array, keyHash: number): Uint8Array | undefined {
     if (this.#committingKeys?.hasKeyHash(keyHash) === true) return undefined;
@@ -160,8 +169,8 @@ export class KnownRecords {
   }
 
   /**
-   * Like {@link header}, but copies the header into `target`, and returns the record's rounded
-   * size.
+   * Like {@link header}, but copies the header into `target`. Returns the record's approximate
+   * size, or undefined if the header is unknown.
    */
   copyHeader(key: Uint8Array, keyHash: number, target: Uint8Array): number | undefined {
     if (this.#committingKeys?.hasKeyHash(keyHash) === true) return undefined;
@@ -209,10 +218,7 @@ export class KnownRecords {
     return this.#changeTimes.now;
   }
 
-  /**
-   * Returns whether the key is unchanged since `changeSeq`, so that no read can have seen another
-   * record.
-   */
+  /** Whether the key has not changed since `changeSeq`, and is not being written now. */
   isUnchanged(keyHash: number, changeSeq: number): boolean {
     return (
       this.#changeTimes.isUnchanged(keyHash, changeSeq) &&
@@ -221,10 +227,12 @@ export class KnownRecords {
   }
 
   /**
-   * Checks the result of a read that began at `changeSeq`: the record must pass its checksum, and
-   * it or its absence must agree with the index. Otherwise marks the key as corrupt and returns
-   * false. The index check is needed because damage to a key or to LevelDB's own fields breaks no
-   * checksum. Such damage hides the record, and exposes an older one or none.
+   * Checks the result of a read that began at `changeSeq`, and returns true if it can be trusted.
+   * Otherwise marks the key as corrupt.
+   *
+   * The record must pass its checksum. The result must also agree with the index, because damage to
+   * a key or to LevelDB's own fields breaks no checksum. Such damage *hides* the record: the read
+   * finds an older record, or none.
    */
   verifyRead(
     key: Uint8Array,
@@ -260,9 +268,10 @@ export class KnownRecords {
   }
 
   /**
-   * Returns whether the record with this header is known to be on disk. It is always false for
-   * expiring records: once tombstone GC has passed them they count as absent, and a header lacks
-   * the expiry time that would show this. No batch may be in flight.
+   * Returns whether the record with this header is known to be on disk. No batch may be in flight.
+   *
+   * It is always false for a record that expires. Tombstone GC may have passed the expiry time, and
+   * the record then counts as absent. A header does not include that time, so it cannot tell.
    */
   isOnDisk(key: Uint8Array, header: Uint8Array): boolean {
     invariant(this.#committingKeys === undefined, DURING_BATCH);
@@ -291,7 +300,8 @@ export class KnownRecords {
   }
 
   /**
-   * Reports that the new records are on disk. Call this before responding and {@link finishCommit}.
+   * Reports that the new records are on disk. Call this before responding to the requests, and
+   * before {@link finishCommit}.
    */
   onSynced(winners: readonly GroupKeyState[]): void {
     for (const keyState of winners) {
@@ -313,12 +323,11 @@ export class KnownRecords {
     }
     for (const { key, keyHash, stored, storedBytes = stored?.length, winner } of winners) {
       const record = winner as Uint8Array;
-      // Count by how much the record has shrunk. `index.set` returns that if the key was indexed.
-      // Otherwise the old record, if there was one, was read from disk, and `storedBytes` is its
-      // size.
-      this.#addReleasedBytes(
-        this.index.set(key, record) ?? (storedBytes ?? record.length) - record.length,
-      );
+      // If the key was indexed, `index.set` returns by how much its record has shrunk. Otherwise
+      // `storedBytes` is the size of the old record, or undefined if there was none.
+      const indexedShrinkBytes = this.index.set(key, record);
+      const oldBytes = storedBytes ?? record.length;
+      this.#addReleasedBytes(indexedShrinkBytes ?? oldBytes - record.length);
       // If the old record was cached, cache the new one, so that a frequently read key stays in
       // memory.
       const keyCount = this.index.size;
@@ -334,7 +343,8 @@ export class KnownRecords {
   onRemoved(key: Uint8Array, keyHash: number, header: Uint8Array): void {
     this.#addReleasedBytes(this.index.remove(key) ?? header.length);
     this.sortedKeys.remove(key);
-    // An index load in flight may still come across the record, but it skips unindexed keys.
+    // A load of the index reads from an earlier snapshot, and could add the deleted record back.
+    // Marking the key prevents that, because the load skips unindexed keys.
     if (!this.indexLoader.isComplete) this.index.markUnindexed(key);
     this.#changeTimes.recordChange(keyHash);
     this.trees.replace(keyHash, header, undefined);
@@ -390,6 +400,7 @@ export class KnownRecords {
   /** Invalidates the key's cached state, and stops reads in flight from caching an older record. */
   invalidate(key: Uint8Array, keyHash: number): void {
     this.index.markUnindexed(key);
+    // The key may or may not exist on disk now, so scans must look at it.
     this.sortedKeys.add(key);
     this.#changeTimes.recordChange(keyHash);
   }

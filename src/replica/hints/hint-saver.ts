@@ -1,5 +1,9 @@
 // Persists the hints that `Hints` (hints.ts) holds in memory for hinted handoff. A hint says that a
 // target node has missed a write to a key. A *mark* is such a key, encoded as a string.
+//
+// 1. `Hints` adds or removes a hint, flags it as unsaved, and calls `saveSoon`.
+// 2. After a short delay, `#saveBatch` adds the unsaved hints to the replica's next disk batch.
+// 3. If that batch fails, the hints are flagged as unsaved again, and retried after `RETRY_MS`.
 
 import type { StoreBatch } from '../../io/ports/store.js';
 import type { CancelTimer, Timers } from '../../io/ports/timers.js';
@@ -11,9 +15,7 @@ import { decodeHintMark, type HintMark, type HintedKeys } from './hinted-keys.js
  * batch.
  */
 const BATCH_DELAY_MS = 10;
-/**
- * The maximum hints per batch. Writes share the batch, and each hint delays them by microseconds.
- */
+/** Client writes share the disk batch, and each hint delays them, so the hints are limited. */
 const MAX_HINTS_PER_BATCH = 256;
 const RETRY_MS = 1_000;
 
@@ -71,8 +73,7 @@ export class HintSaver {
       await this.#saveBatches(MAX_HINTS_PER_BATCH);
       this.#isFailing = false;
     } catch {
-      // The failure has been logged by `change`. The hints remain flagged as unsaved, and are
-      // retried.
+      // The replica has already logged a disk failure. The hints remain flagged as unsaved.
       this.#isFailing = true;
     }
     this.#saving = undefined;
@@ -110,8 +111,8 @@ export class HintSaver {
   }
 
   /**
-   * Puts or deletes each hint according to its in-memory state at the time the batch is filled. A
-   * later batch therefore never restores an earlier state.
+   * Adds a put to the batch for each hint that is still in memory, and a delete for every other
+   * hint. The state is read only now, so a later batch never restores an earlier state.
    */
   write(batch: StoreBatch, nodeId: string, marks: readonly HintMark[]): void {
     const target = Buffer.from(nodeId, 'latin1');

@@ -1,6 +1,10 @@
 // A replica's storage for hinted handoff: it records which keys other replicas (the *targets*) have
-// missed writes to. maintenance/hints takes the keys from here and delivers their current records.
-// A *mark* is a hinted key, encoded as a string.
+// missed writes to.
+//
+// 1. `mark` or `markDurably` adds a hint for a key, and `HintSaver` writes it to disk.
+// 2. The delivery code (maintenance/hints) calls `take`, and sends the key's current record. It
+//    gets the key as a `HintMark`, a string with one character per byte.
+// 3. It then calls `confirm`, `drop` or `requeue`. `HintSaver` deletes a removed hint from disk.
 
 import { invariant } from '../../core/invariant.js';
 import { readCursorPages, type Store } from '../../io/ports/store.js';
@@ -211,6 +215,7 @@ export class Hints {
     return true;
   }
 
+  /** Has the saver update the disk soon: it writes the hint if it exists, and else deletes it. */
   #markUnsaved(nodeId: string, mark: HintMark): void {
     this.#getOrCreateQueue(nodeId).markUnsaved(mark);
     this.#saver.saveSoon();
@@ -250,10 +255,10 @@ export class Hints {
     if (parsed === undefined) return;
     const nodeId = toLatin1(parsed.target);
     const mark = toLatin1(parsed.userKey);
-    // A hint that was neither added nor already present exceeds the current limits. Flagging it as
-    // unsaved makes the saver delete it from the disk.
-    if (!this.#add(nodeId, mark) && !this.#getOrCreateQueue(nodeId).has(mark))
-      this.#markUnsaved(nodeId, mark);
+    const wasAdded = this.#add(nodeId, mark);
+    if (wasAdded || this.#getOrCreateQueue(nodeId).has(mark)) return;
+    // The hint exceeds the current limits, so have it deleted from the disk.
+    this.#markUnsaved(nodeId, mark);
   }
 }
 

@@ -1,6 +1,12 @@
-// Stores the random id that distinguishes this node's cluster from others, and acts as a Paxos
-// acceptor while the members agree on that id. An *incarnation* is an id that a node changes
-// whenever it loses data, which may include its earlier votes.
+// Stores the cluster identity, a random id that distinguishes this node's cluster from others. The
+// members agree on it once, with Paxos, and this file is the acceptor:
+//
+// 1. At startup, `buildStartupIdentity` determines whether the stored votes are complete.
+// 2. A node that may have lost votes must not vote until `adoptVotes` has replaced them.
+// 3. `vote` handles the prepares and accepts of proposers.
+// 4. `learn` records the agreed identity, which never changes again.
+//
+// An *incarnation* is an id that a node changes whenever it loses data.
 
 import { toHex } from '../../core/bytes.js';
 import {
@@ -18,8 +24,8 @@ import type { GroupCommit } from '../commit/group-commit.js';
 import { CLUSTER_KEY, sealJson } from '../store/meta.js';
 
 /**
- * The maximum number of stored incarnations. A folder goes through fewer than this while its
- * cluster is upgraded to a release that has identities.
+ * The maximum length of `StoredIdentity.incarnations`. The list grows only while the identity is
+ * unknown, as during the upgrade from a release without identities, so this is ample.
  */
 const MAX_INCARNATIONS = 32;
 const MAY_HAVE_VOTED = refused(
@@ -34,12 +40,13 @@ export interface StoredIdentity {
   /** This node's Paxos state: the ballots that it has promised and accepted, and the value. */
   readonly votes: IdentityVotes;
   /**
-   * The incarnation in which the node cast `votes`, or empty after a data loss. If the node is in
-   * any other incarnation, it may have lost votes.
+   * The incarnation in which the node cast `votes`, or empty if startup found a data loss. If this
+   * differs from the current incarnation, the node has lost data since it voted.
    */
   readonly votesOf: string;
   /**
-   * Whether `votes` is complete. False if the node may have voted from a folder that it has lost.
+   * Whether `votes` is complete. It is false in a new folder, for example: the node may have voted
+   * before, from a folder that it has lost.
    */
   readonly votesAreAll: boolean;
   /**
@@ -76,9 +83,10 @@ export function buildStartupIdentity(
   const commonFields = { identity, votes, incarnations: allIncarnations.slice(-MAX_INCARNATIONS) };
   if (history === 'trusted') return { ...commonFields, votesOf: incarnation, votesAreAll: true };
   if (history === 'forgot') return { ...commonFields, votesOf: '', votesAreAll: false };
-  // Keep what the previous entry says about the votes. Without an entry, the folder is either
-  // empty, so that votes may have been lost with an earlier one, or comes from a release that never
-  // voted, so that no vote is missing if the folder is intact.
+  // A previous entry keeps what it says about the votes. Without an entry, there are two cases:
+  //
+  // - 'whole': the folder comes from a release that never voted, so no vote is missing.
+  // - 'new': the folder may replace a lost one, whose votes are missing.
   const { votesOf = incarnation, votesAreAll = history === 'whole' } = previous ?? {};
   return { ...commonFields, votesOf, votesAreAll };
 }
@@ -140,9 +148,11 @@ export class ClusterIdentity {
     const { ballot, identity } = request;
     const before = this.#stored.votes;
     if (this.id !== '') return { kind: 'reply', ...before, decided: this.id };
-    // A node whose votes may be incomplete can report them, but not vote. After a data loss, it can
-    // do neither.
-    if (this.#hasLostData || (ballot !== '' && !this.mayVote)) return MAY_HAVE_VOTED;
+    // After a data loss, the node may not even report its votes.
+    if (this.#hasLostData) return MAY_HAVE_VOTED;
+    // A node whose votes may be incomplete can report them, but must not vote.
+    const isQuery = ballot === '';
+    if (!isQuery && !this.mayVote) return MAY_HAVE_VOTED;
     // `voteOn` applies the Paxos acceptor rules, and returns the same object if nothing changes.
     const votes = voteOn(before, ballot, identity === '' ? undefined : { identity });
     if (votes !== before) {
@@ -154,9 +164,9 @@ export class ClusterIdentity {
   }
 
   /**
-   * Replaces the votes that this node may have lost by merging in those of other members, after
-   * which it may vote again. The members must have recorded this node's current incarnation before
-   * they reported their votes.
+   * Makes up for votes that this node may have lost, by merging in the votes that other members
+   * have reported. The node may then vote again. Each member must have recorded this node's current
+   * incarnation before it reported its votes.
    */
   adoptVotes(reported: readonly IdentityVotes[]): void {
     const { promised, accepted, identity } = mergeVotes(this.#stored.votes, reported);

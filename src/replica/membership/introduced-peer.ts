@@ -1,6 +1,12 @@
 // Wraps the connection to another member, and rejects calls until the two nodes have completed a
-// handshake (an *introduction*). Before that, the transport exchanges a *greeting* on each new
-// connection, which has the peer's cluster id, incarnations and commit counter.
+// handshake:
+//
+// 1. On each new connection, the transport exchanges a *greeting*. It reports the peer's cluster id
+//    (`#onGreeted`), incarnations (`#onIncarnations`) and commit counter.
+// 2. `#onConnected` starts the loop `#keepIntroducing`.
+// 3. `#introduce` sends an *introduction*: this node's state, and what it remembers of the peer.
+// 4. Once the peer responds that it is serving, `#servingIncarnation` is set and calls pass.
+// 5. A reconnect or a new incarnation of the peer starts over with `#startIntroducing`.
 //
 // An *incarnation* is an id that a node replaces with a later one whenever it loses data. A *commit
 // counter* numbers the batches that a node has written to its disk. Together, they are a node's
@@ -85,12 +91,10 @@ export interface IntroductionPorts extends Pick<SystemPorts, 'clock' | 'timers'>
 }
 
 /**
- * A node that has lost its data may not know it, but other nodes remember how far it had
- * progressed. If it served requests before learning that, a coordinator could combine responses
- * from before and after the loss in one quorum. Both nodes therefore first exchange who they are
- * and what they remember of each other. Requests are sent only if both belong to the same cluster
- * and neither has lost data. The introduction is retried until then, and repeated after each
- * reconnect or change of the peer's incarnation.
+ * The handshake reveals data loss. Suppose that n2 restarts from an old copy of its disk, without
+ * knowing it. If n2 served requests, a coordinator could combine responses from before and after
+ * the loss in one quorum. But n1 remembers how far n2 had progressed, and its introduction tells
+ * n2. Requests are sent only if both nodes belong to the same cluster and neither has lost data.
  */
 export class IntroducedPeer extends ForwardingPeer {
   readonly nodeId: string;
@@ -111,10 +115,12 @@ export class IntroducedPeer extends ForwardingPeer {
   /** The incarnations that the peer sent last: its own, and those it knows of other nodes. */
   #reportedIncarnations: Incarnations | undefined;
   /**
-   * The peer's latest commit counter. It is copied to `PeerMemory` only when the next one arrives.
-   * The reason is that the latest counter may come from the greeting of a peer that has restarted
-   * and lost data. `PeerMemory` must then keep the earlier counter, because the introduction sends
-   * it to the peer to reveal the loss.
+   * The peer's latest commit counter. `PeerMemory` gets each counter only when the next one
+   * arrives.
+   *
+   * Suppose that n2 loses data, restarts, and sends its new counter in the greeting. `PeerMemory`
+   * must still hold n2's counter from before the restart, because the introduction sends that
+   * counter to n2 to reveal the loss.
    */
   #commitCounter: number | undefined;
   /** Incremented by each new connection or incarnation, which invalidates earlier introductions. */
@@ -198,7 +204,10 @@ export class IntroducedPeer extends ForwardingPeer {
     return this.inner.callRpc(kind, request, deadlineMs);
   }
 
-  /** Handles the peer's own introduction. If its state has changed, retries this node's at once. */
+  /**
+   * Called when this node has handled an introduction from the peer. A new commit counter shows
+   * that the peer's state has changed, so this node retries its own introduction at once.
+   */
   onPeerIntroduction({ commitCounter }: Introduction): void {
     // LOCKED means that the peer had mistaken another process for this node. It has now reached
     // this process, so start over.
@@ -234,19 +243,17 @@ export class IntroducedPeer extends ForwardingPeer {
   }
 
   /**
-   * Handles the incarnations that the peer sends with its messages. Those of other nodes are
-   * recorded. The peer's own is recorded only after an introduction, which needs the earlier one to
-   * reveal a data loss. If the peer's own has changed, the handshake is repeated.
+   * Handles the incarnations that the peer sends with its messages. The incarnations of other nodes
+   * are recorded at once. The peer's own incarnation is recorded only after an introduction,
+   * because the introduction needs the earlier incarnation to reveal a data loss.
    */
   #onIncarnations(incarnations: Incarnations): void {
     const { incarnation, known } = incarnations;
     this.#reportedIncarnations = incarnations;
     if (this.#isInSameCluster) this.ports.memory.learnAll(known);
-    if (
-      !this.#servingIncarnation ||
-      compareIncarnations(incarnation, this.#servingIncarnation) === 0
-    )
-      return;
+    if (this.#servingIncarnation === undefined) return;
+    if (compareIncarnations(incarnation, this.#servingIncarnation) === 0) return;
+    // The peer has lost data since the handshake, so repeat the handshake.
     this.#servingIncarnation = undefined;
     if (this.inner.connected) this.#startIntroducing();
   }
@@ -294,8 +301,8 @@ export class IntroducedPeer extends ForwardingPeer {
         this.ports.onHandshakeComplete();
         return;
       }
-      // Another process serves under this node's name. If this one kept retrying, it would take
-      // that process's place at its next restart.
+      // LOCKED means that another process serves under this node's name. Stop retrying, or this
+      // process would take the name over as soon as the other process restarts.
       if (this.#refusal?.code === 'LOCKED') return;
       const isForeign = this.#refusal?.code === 'WRONG_CLUSTER';
       // The 1 selects the full backoff, without jitter.
@@ -317,12 +324,13 @@ export class IntroducedPeer extends ForwardingPeer {
     const response = await this.inner.callRpc('introduce', sent, clock.monotonicMs() + TIMEOUT_MS);
     if (this.#closed || generation !== this.#generation) return undefined;
     if (isReplicaFailure(response)) {
-      // STALE may only be due to commits that this node has made since it sent the introduction.
-      return response.code === 'STALE' && isAhead(buildIntroduction(), sent)
-        ? undefined
-        : this.refuse(response);
+      // STALE says that the peer remembers more of this node than `sent` stated. That is harmless
+      // if this node has made further commits since it built `sent`, so just retry.
+      if (response.code === 'STALE' && isAhead(buildIntroduction(), sent)) return undefined;
+      return this.refuse(response);
     }
     const { incarnation } = response;
+    // The affiliation is 'member', 'foreign' (of another cluster), or 'unsure'.
     const affiliation = this.#classify({ ...response, remembers: response.remembers?.incarnation });
     if (affiliation === 'foreign') return this.refuse(this.#buildWrongClusterFailure());
     const tooOld = this.ports.checkFeatures(response);
@@ -374,11 +382,11 @@ export class IntroducedPeer extends ForwardingPeer {
 
   /**
    * Records why the nodes cannot work together. A reason that needs an operator also stops further
-   * requests. Returns undefined, which is also the result of a failed introduction.
+   * requests. Always returns undefined, so that `#introduce` can fail with `return this.refuse(…)`.
    */
   refuse(failure: ReplicaFailure): undefined {
-    // Ignore a transient failure after the handshake, which comes from `announce`. The nodes still
-    // work together, and nothing would ever clear the recorded reason.
+    // After the handshake, a transient failure can only come from `announce`. Ignore it: the nodes
+    // still work together, and nothing would ever clear the recorded reason.
     if (this.#servingIncarnation !== undefined && !needsOperator(failure)) return undefined;
     const isNewReason = this.#refusal?.message !== failure.message;
     this.#refusal = failure;

@@ -38,7 +38,7 @@ export interface IntroducedReplica extends RpcServer {
   /** The features of this node's release, by which nodes check that they are compatible. */
   readonly features: NodeFeatures;
   readonly memberList: MemberListStore;
-  /** A random id of this process. It is named for its other use, in the versions of writes. */
+  /** A random id of this process. It is also the writer id in the versions that it issues. */
   readonly writer: string;
 }
 
@@ -73,9 +73,10 @@ export class Introductions {
     const { writer: processId, servingState } = this.replica;
     return {
       nodeId: selfId,
-      // Tells apart two processes that claim the same node id.
+      // `start` identifies this process, to tell apart two processes that claim the same node id.
       start: processId,
-      // The commit counters at this node's recent restarts, which show the commits that it lacks.
+      // The recent starts on this data folder. Each shows a range of commit numbers that the folder
+      // does not contain.
       starts: servingState.starts,
       ...this.#buildCommonFields(peerId),
     };
@@ -83,8 +84,9 @@ export class Introductions {
 
   /** Handles another node's introduction, and returns this node's side of the handshake. */
   handleIntroduction(request: RpcRequest<'introduce'>): RpcResponse<'introduce'> {
-    // If the sender remembers more progress than this node has, this call stops it from serving.
-    // The sender's own progress is not recorded here: only serving nodes have data to lose, and the
+    // If the sender remembers more progress than this node has, this node stops serving.
+    //
+    // The sender's own progress is not recorded here. Only serving nodes have data to lose, and the
     // request does not say whether the sender is serving.
     this.replica.servingState.detectDataLoss(request.nodeId, request.remembers);
     const { memberList, servingState } = this.replica;
@@ -109,9 +111,11 @@ export class Introductions {
   }
 
   /**
-   * Records the new incarnation of a node that has lost data. From now on, even before it is on
-   * disk, every response from this node carries it. A coordinator thus learns of the loss, and does
-   * not count a response that the other node gave before the loss towards the same quorum.
+   * Records the new incarnation of a node that has lost data. From now on, even before the
+   * incarnation is on disk, every response from this node carries it.
+   *
+   * For example, n2 acknowledges a write and then loses its disk. This node's response to the same
+   * write names n2's new incarnation, so the coordinator stops counting n2's acknowledgement.
    */
   async recordIncarnation(
     request: RpcRequest<'record-incarnation'>,

@@ -1,10 +1,14 @@
-// Guards against two processes that use the same node id. When a process introduces itself as a
-// member in the handshake (a *claim*), this node checks the claim here before it trusts the
-// process.
+// Guards against two processes that use the same node id. In the handshake, a process *claims* to
+// be a member. `MemberClaims.check` runs before this node trusts that process:
 //
-// An *incarnation* is an id that a node changes whenever it loses data, and a *commit* is a batch
-// that it has written to disk. The field `start` is a random id of one process. The *incumbent* is
-// the process that responds at the member's known address.
+// 1. It refuses a process of another cluster.
+// 2. It pings the member's known address. A process that responds there is the *incumbent*.
+// 3. If there is an incumbent, the claimant must be that process, or prove to be the real member.
+// 4. If there is none, the member may have moved. The claimant is accepted after a wait, unless its
+//    data folder is an outdated *copy*, which lacks commits (disk writes) that the member has made.
+//
+// An *incarnation* is an id that a node changes whenever it loses data. The field `start` is a
+// random id of one process.
 
 import { toHex } from '../../core/bytes.js';
 import { compareIncarnations } from '../../core/cluster/incarnation.js';
@@ -52,12 +56,11 @@ export interface ClaimPorts {
 /**
  * A member may legitimately move to another address, or lose its disk. But a second process may
  * also have its name by mistake, through a copied unit file or data folder. If other nodes accepted
- * that process, they would conclude that the real member has lost its data. A claim is therefore
- * accepted only if no other process responds under that name at the known address.
+ * that process, they would conclude that the real member has lost its data. The ping prevents this
+ * while the real member is up.
  *
- * That is not enough while the member is briefly down. A folder that lacks commits which the member
- * has made is a copy, or comes from a machine that was replaced. Its process is therefore accepted
- * only at the known address.
+ * The ping does not help while the member is briefly down. A process on an outdated folder is
+ * therefore accepted only at the member's known address.
  */
 export class MemberClaims {
   readonly #startedMs: number;
@@ -102,9 +105,9 @@ export class MemberClaims {
         const where = `${nodeId} was last at ${addressOf(nodeId)}`;
         return this.#refuseCopy(claim, `${where}, with newer data than this folder has`);
       }
-      return isSelfNew() || !this.#trackClaimUntilGone(claim)
-        ? this.#refuseAsNotReached(nodeId)
-        : undefined;
+      if (isSelfNew()) return this.#refuseAsNotReached(nodeId);
+      const hasWaitedEnough = this.#trackClaimUntilGone(claim);
+      return hasWaitedEnough ? undefined : this.#refuseAsNotReached(nodeId);
     }
     this.#newcomers.delete(nodeId);
     // A process responds at the known address. Usually, it is the claimant itself.
@@ -148,10 +151,12 @@ export class MemberClaims {
   }
 
   /**
-   * Returns whether the member, which does not respond at its known address, can be considered
-   * gone. It may just have restarted and not reconnected yet. A newcomer that was accepted then
-   * would receive the member's data and take its place. A process without the member's folder must
-   * therefore keep repeating its claim for RECONNECT_MS, and its first claim is recorded here.
+   * Records a claim for a member that is silent at its known address. Returns true once the
+   * claimant has waited long enough for the member to count as gone.
+   *
+   * Suppose that n2 has just restarted and not reconnected yet, and a process with an empty folder
+   * claims to be n2. If accepted, it would receive n2's data and take its place. A process without
+   * the member's folder must therefore keep repeating its claim for RECONNECT_MS.
    */
   #trackClaimUntilGone({ nodeId, incarnation, start = toHex(incarnation) }: Introduction): boolean {
     const { clock, memory } = this.ports;

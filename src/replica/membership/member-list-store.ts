@@ -2,8 +2,9 @@
 // next list, and its state for each partition (hash range of keys). The states used here are 'held'
 // (it serves the partition), 'lacking' (it should, but has lost the data) and 'none'.
 //
-// A *rescue* is a forced membership change without a majority. An *incarnation* is an id that a
-// node changes whenever it loses data. A *group commit* is one batch of writes to disk.
+// Each version of the list is chosen by Paxos. A proposer calls `vote` on the members, and nodes
+// then `learn` the chosen list. A node that has lost its data calls `recover` before it votes
+// again.
 
 import { mergeVotes, voteOn } from '../../core/cluster/votes.js';
 import { KvError } from '../../core/errors.js';
@@ -34,20 +35,20 @@ import type { ClusterIdentity } from './cluster-identity.js';
 /** The membership state is stored as a single entry, so that its fields change atomically. */
 export interface StoredList {
   readonly list: MemberList;
-  /** The state of each partition on this node. */
+  /** The state of each partition on this node. The field's name is part of the disk format. */
   readonly places: readonly PartitionState[];
   /** This node's votes on the list that will follow `list`. */
   readonly votes: ListVotes;
   /**
-   * Set if a rescue has continued the cluster without this node: that cluster's latest list. The
-   * other fields then no longer change.
+   * Set if a *rescue*, a forced membership change without a majority, has continued the cluster
+   * without this node. It is that cluster's latest list. The other fields then no longer change.
    */
   readonly rescuedList?: MemberList;
 }
 
 interface OwnReplica {
   readonly nodeId: string;
-  /** Whether the node is serving, and its incarnation. */
+  /** Whether the node is serving, and its *incarnation*: an id that changes when it loses data. */
   readonly servingState: ServingState;
   readonly clusterIdentity: ClusterIdentity;
   /** The recently changed keys, which watches read. */
@@ -55,9 +56,9 @@ interface OwnReplica {
 }
 
 /**
- * The state changes between two group commits, and takes effect only once it is on disk. When a
- * node reports that it has a list, it has therefore finished storing every write that it accepted
- * under the previous list.
+ * Every change runs between two group commits (batches of writes to disk), and takes effect only
+ * once it is on disk. So when a node reports that it has a list, it has finished storing every
+ * write that it accepted under the previous list.
  */
 export class MemberListStore {
   /** Called when the list, the partition states or the votes have changed. */
@@ -85,15 +86,13 @@ export class MemberListStore {
     const stored = memberList && (JSON.parse(String(memberList)) as StoredList);
     const singleNode = { members: [{ id: replica.nodeId, address: '', zone: '' }], replication: 1 };
     const list = stored?.list ?? options.firstList ?? createInitialList(singleNode);
-    this.#layout = this.#buildLayout({ list, ...stored });
-    // A list with version 0 only names the nodes from which to request the real list.
+    this.#layout = this.#buildLayout(stored ?? { list });
+    // A list with version 0 only names the nodes from which to request the real list, so a node
+    // with that list holds no partitions.
+    const initialState = list.version === 0 ? 'none' : 'held';
     this.#stored = stored ?? {
       list,
-      places: buildPartitionStates(
-        this.#layout,
-        replica.nodeId,
-        list.version === 0 ? 'none' : 'held',
-      ),
+      places: buildPartitionStates(this.#layout, replica.nodeId, initialState),
       votes: NO_LIST_VOTES,
     };
     this.#states = toEffectiveStates(this.#stored);
@@ -159,8 +158,8 @@ export class MemberListStore {
     const { nodeId, servingState } = this.replica;
     await this.#update((current) => {
       if (list.version <= this.#layout.list.version) return current;
-      // A node without data can adopt any list. A node with data must check the list's rescues: it
-      // has to include all that this node knows, and a newer one may have excluded this node.
+      // A node without data can adopt any list. A node with data must check the list's history of
+      // rescues. If that lacks a rescue that this node knows, the cluster has split in two.
       const hasData = this.isLost || (!servingState.isNew && servingState.state !== 'refilling');
       if (hasData && !descendsFrom(list, current.list)) {
         throw new KvError(
@@ -168,6 +167,7 @@ export class MemberListStore {
           `${nodeId} and the other node went through different rescues, and are now separate clusters; stop one of them`,
         );
       }
+      // A new rescue has excluded this node.
       if (hasData && isLostSince(current.list, list, nodeId))
         return { ...current, rescuedList: list };
       return {
@@ -179,10 +179,11 @@ export class MemberListStore {
   }
 
   /**
-   * Saves a list that was learned before the node knew its cluster identity. Rejects with a
-   * KvError.
+   * Writes the state to disk if it is only in memory. That happens when a list is learned before
+   * the node knows its cluster identity: see `#update`. Rejects with a KvError.
    */
   async persist(): Promise<void> {
+    // Returning a copy makes `#update` treat the state as changed.
     if (!this.#isOnDisk) await this.#update((current) => ({ ...current }));
   }
 
@@ -276,8 +277,9 @@ export class MemberListStore {
 
   /** Makes `stored` the current state, and updates the change buffer that watches read. */
   #adopt(stored: StoredList): void {
-    // `epoch` is the change buffer's current recording, if any. It has no entries for records that
-    // were copied in, so it must know which partitions this node has only now begun to serve.
+    // The change buffer records recent writes for watches, and `epoch` is its current recording, if
+    // any. Records that were copied to this node are not in it. So tell it which partitions this
+    // node has only now begun to serve.
     const { epoch } = this.replica.changes;
     const places = toEffectiveStates(stored);
     epoch?.recordGainedPartitions(
@@ -285,7 +287,8 @@ export class MemberListStore {
     );
     if ((stored.rescuedList ?? stored.list) !== this.#layout.list) {
       this.#layout = this.#buildLayout(stored);
-      // Watches rely on earlier anti-entropy comparisons, which were made under the old list.
+      // Watches rely on comparisons between replicas to know that they have missed no write. Those
+      // comparisons were made with the replicas of the old list.
       epoch?.comparisons.clear();
     }
     this.#stored = stored;

@@ -24,14 +24,16 @@ interface OwnReplica extends RpcServer {
 
 /**
  * Tracks release features for rolling upgrades, and rejects peers whose release is too old. When
- * all nodes have been upgraded, the upgrade is *finalized* in two steps, after which nodes may
- * store data that the old release cannot read. Each node reports three lists of feature names:
+ * all nodes have been upgraded, the upgrade is *finalized*, after which nodes may store data that
+ * the old release cannot read. Each node reports three lists of feature names:
  *
- * - `knows`: the features that its release supports.
- * - `needs`: those that every member must support. The first step adds to this list.
- * - `final`: those that may be used. The second step adds to this list.
+ * 1. `knows` lists the features that the node's release supports.
+ * 2. The first step of finalizing adds features to `needs`. Every member must now support them, so
+ *    nodes of the old release are rejected.
+ * 3. The second step adds the same features to `final`. They may now be used.
  *
- * maintenance/finalize.ts sends each step as a `finalize` RPC, which this class handles.
+ * maintenance/finalize.ts sends each step as an RPC to `#handleFinalize`. A node that has missed a
+ * step catches up at its next handshake, in {@link checkPeerAndAdopt}.
  */
 export class NodeFeatures {
   /** Called when features were added to `needs` or `final`, once that is on disk. */
@@ -40,7 +42,7 @@ export class NodeFeatures {
   /** The features that each other member reported in its last handshake. */
   readonly #peerFeatures = new Map<string, readonly string[]>();
   /**
-   * If this process started with an empty folder, the incarnation that it began with. An
+   * The node's incarnation at startup, if its data folder was empty then. Otherwise undefined. An
    * incarnation is an id that a node changes when it finds that it has lost data.
    */
   readonly #freshIncarnation: Uint8Array | undefined;
@@ -79,7 +81,10 @@ export class NodeFeatures {
     return { knows: this.knows, needs: this.needs, final: this.#onDisk.final };
   }
 
-  /** Whether the node has never served from another folder, or with another release. */
+  /**
+   * Whether this process started with an empty folder, and has not found since that the node lost
+   * data. The node has then never served from another folder, or with another release.
+   */
   get isNew(): boolean {
     return this.#freshIncarnation === this.replica.servingState.incarnation;
   }
@@ -103,10 +108,11 @@ export class NodeFeatures {
     // Adopt features only from a node with the same cluster id. A node of another cluster, reached
     // through a wrong address, must not finalize this cluster's upgrade.
     const { id } = this.replica.clusterIdentity;
-    if (id !== '' && clusterIdentity === id && this.#merge(features)) {
-      // If this fails, maintenance/bootstrap/bootstrap.ts calls it again.
-      this.persist().catch(() => {});
-    }
+    const isSameCluster = id !== '' && clusterIdentity === id;
+    if (!isSameCluster) return undefined;
+    const hasAddedFeatures = this.#merge(features);
+    // If `persist` fails, maintenance/bootstrap/bootstrap.ts calls it again.
+    if (hasAddedFeatures) this.persist().catch(() => {});
     return undefined;
   }
 
@@ -124,8 +130,8 @@ export class NodeFeatures {
     // first.
     await this.replica.clusterIdentity.persist();
     await this.commit.change((batch) => void writeFormat(batch, this.#latest));
-    // If more features were added during the write, leave the two different, so that the next call
-    // writes again.
+    // More features may have been added during the write. `#onDisk` must then differ from
+    // `#latest`, so that the next call writes again.
     this.#onDisk = latest === this.#latest ? latest : mergeFinalized(this.#onDisk, latest);
     this.onChange();
   }

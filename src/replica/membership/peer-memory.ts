@@ -9,27 +9,31 @@ const NO_NODES: Incarnations['known'] = Object.freeze([]);
 const NO_COMMIT_SEEN = 0;
 
 /**
- * Remembers each other node's *progress*: its last known incarnation (an id that the node replaces
- * with a later one whenever it loses data), and its commit counter (the number of its last disk
- * write) in that incarnation. A node that comes back with less progress has lost data, which the
- * handshake between nodes detects. Entries only move forward, and are persisted through
- * {@link encode}.
+ * Remembers how far each other node has progressed. A node's *progress* has two parts:
+ *
+ * - its incarnation, an id that the node replaces with a later one whenever it loses data
+ * - its commit counter, the number of its last disk write in that incarnation
+ *
+ * If a node comes back with less progress than is remembered here, it has lost data. The handshake
+ * between nodes checks for that. Entries only move forward.
  */
 export class PeerMemory {
   /** Called when a later incarnation of a node has been learned. */
   onLaterIncarnation: (nodeId: string) => void = () => {};
   readonly #nodes = new Map<string, CommitProgress>();
+  /** By node id: the value of `version` just after that node's incarnation last changed. */
   readonly #changedAt = new Map<string, number>();
-  /** Incremented each time a later incarnation of any node is learned. */
+  /**
+   * Counts the incarnation changes of all nodes. A caller notes it before sending requests. If
+   * `changedAt(node)` is higher afterward, that node has lost data in the meantime.
+   */
   version = 0;
   /** The cached result of {@link known}, or undefined if it must be recomputed. */
   #known: Incarnations['known'] | undefined = NO_NODES;
-  /** Whether anything has changed since the last {@link encode}. */
+  /** Whether anything has changed since the last {@link encodeAndMarkClean}. */
   dirty = false;
 
-  /**
-   * `self` is this node's id. It is excluded from {@link known}, but tracked by {@link changedAt}.
-   */
+  /** `selfId` is this node's id. `encoded` is what an earlier process saved, if anything. */
   constructor(
     private readonly selfId: string,
     encoded?: Uint8Array,
@@ -46,8 +50,7 @@ export class PeerMemory {
 
   /**
    * Returns the {@link version} at which the node's incarnation last changed, or 0 if it has not
-   * changed since this process started. Comparing it with an earlier `version` tells whether the
-   * node has lost data since then.
+   * changed since this process started. This works for this node's own id too.
    */
   changedAt(nodeId: string): number {
     return this.#changedAt.get(nodeId) ?? 0;
@@ -71,20 +74,26 @@ export class PeerMemory {
    */
   learn(nodeId: string, incarnation: Uint8Array, commitCounter: number): void {
     const before = this.#nodes.get(nodeId);
-    // Positive for a later incarnation or an unknown node, and 0 for the same incarnation.
-    const order = before === undefined ? 1 : compareIncarnations(incarnation, before.incarnation);
-    if (order < 0 || (order === 0 && commitCounter <= (before?.commitCounter ?? 0))) return;
-    this.dirty = true;
-    if (order === 0 && before !== undefined) {
-      this.#nodes.set(nodeId, { incarnation: before.incarnation, commitCounter });
-      return;
+    if (before !== undefined) {
+      const order = compareIncarnations(incarnation, before.incarnation);
+      if (order < 0) return;
+      if (order === 0) {
+        // In the same incarnation, only the counter can advance.
+        if (commitCounter <= before.commitCounter) return;
+        this.dirty = true;
+        this.#nodes.set(nodeId, { incarnation: before.incarnation, commitCounter });
+        return;
+      }
     }
+    // The node was unknown, or has a later incarnation.
+    this.dirty = true;
     this.#nodes.set(nodeId, { incarnation: Uint8Array.from(incarnation), commitCounter });
     this.#known = undefined;
-    // The first incarnation that is learned of a node is not a change: no response from an earlier
-    // one can have been counted here.
+    // A node's first known incarnation is not a change, because this node cannot have counted any
+    // response from an earlier incarnation.
     if (before === undefined) return;
-    this.#changedAt.set(nodeId, ++this.version);
+    this.version += 1;
+    this.#changedAt.set(nodeId, this.version);
     this.onLaterIncarnation(nodeId);
   }
 
@@ -104,7 +113,7 @@ export class PeerMemory {
     return Buffer.from(JSON.stringify(entries), 'utf8');
   }
 
-  /** Call this if the result of {@link encode} did not reach the disk. */
+  /** Call this if the result of {@link encodeAndMarkClean} did not reach the disk. */
   markDirty(): void {
     this.dirty = true;
   }
@@ -117,9 +126,11 @@ export function isAhead(remembered: CommitProgress, actual: CommitProgress): boo
 }
 
 /**
- * Like {@link isAhead}, but also detects lost commits after the node's counter has passed them
- * again. The counter jumps ahead at each start, and `starts` lists these jumps. If it jumped from
- * 700 to 5000, for example, a remembered commit 900 was lost.
+ * Like {@link isAhead}, but also detects a lost commit that is below the node's current counter.
+ * The counter jumps ahead at each start of the node, and `starts` lists these jumps.
+ *
+ * For example, n1 remembers commit 900 of n2. But n2 restarted with only 700 commits on disk, and
+ * jumped to 5000. Its counter is now above 900, and yet commit 900 is lost.
  */
 export function hasLostCommits(
   remembered: CommitProgress,

@@ -24,21 +24,22 @@ const MOVING = refused(
 );
 
 /**
- * How a request uses a partition (a hash range of keys). `horizon` advances the version up to which
- * the partition's tombstones are garbage-collected. `fill` copies records to a replica, which is
- * allowed before that replica serves the partition.
+ * How a request uses a partition (a hash range of keys):
+ *
+ * - `read` and `write` need a replica that serves the partition.
+ * - `horizon` advances the version up to which the partition's tombstones are garbage-collected.
+ * - `fill` copies records to a replica, which need not serve the partition yet.
  */
 export type PartitionUse = 'read' | 'write' | 'horizon' | 'fill';
 
 /**
  * Rejects replica calls that were routed with the wrong member list. A coordinator with an outdated
- * list would count replicas that no longer form a quorum, so every request carries the version of
- * the list that routed it. The replica accepts it only if it knows that list, the partition has not
- * moved since, and it serves the partition (state 'held').
+ * list would count replicas that no longer form a quorum. Every request therefore carries
+ * `placementVersion`, the version of the list that routed it. The replica accepts a request if:
  *
- * A replica that has given a partition up (state 'left') still serves reads, so that the new
- * replicas can copy its records. Coordinators send it none, because the new list does not include
- * it.
+ * 1. The partition's replicas have not changed since that version.
+ * 2. The replica has recorded that version of the list.
+ * 3. The replica serves the partition (state 'held').
  */
 export class PlacementGate {
   constructor(private readonly list: MemberListStore) {}
@@ -53,8 +54,10 @@ export class PlacementGate {
     // tombstone GC must not advance past that record.
     if (use === 'horizon' && layout.isMoving(partition)) return MOVING;
     const state = states[partition];
-    if (state === 'held' || use === 'fill' || (state === 'left' && use === 'read'))
-      return undefined;
+    if (state === 'held' || use === 'fill') return undefined;
+    // A replica that has given the partition up still serves reads, so that the new replicas can
+    // copy its records. Coordinators send it no reads, because the new list does not include it.
+    if (state === 'left' && use === 'read') return undefined;
     return NOT_HELD;
   }
 
@@ -66,10 +69,11 @@ export class PlacementGate {
   }
 
   /**
-   * Checks the list version again, since a new list may have arrived while the call was queued.
-   * Passing 'fill' skips the check of the partition's state.
+   * Checks only the list version again, since a new list may have arrived while the call was
+   * queued.
    */
   recheck(call: ApplyCall | PrepareCall): ReplicaFailure | undefined {
+    // The 'fill' use is allowed in every state of the partition.
     return this.checkCall(call, 'fill');
   }
 
@@ -78,7 +82,7 @@ export class PlacementGate {
     version: number,
     use: PartitionUse,
   ): ReplicaFailure | undefined {
-    // Until the first membership change, there is only one list.
+    // Skip the loop while the cluster still has its first list, which every request matches.
     if (version === 1 && !this.list.mayHaveChanged) return undefined;
     for (let partition = 0; partition < PARTITIONS; partition++) {
       const refusal = hasPartition(partitions, partition) && this.check(partition, version, use);
@@ -97,8 +101,9 @@ export class PlacementGate {
       'partitions' in partitionRequest
         ? partitionRequest.partitions
         : toPartitionSet([partitionRequest.partition]);
-    // `watched` marks an anti-entropy comparison on which watches rely. They assume that it covered
-    // all partitions that the two nodes share, so refuse any list from before the last move.
+    // Watches rely on some anti-entropy comparisons, which are marked `watched`. A watch assumes
+    // that such a comparison covered every partition that the two nodes share. The request must
+    // therefore know of the latest move of any partition, not only of the partitions that it names.
     if (partitionRequest.watched === true && version < this.list.layout.placement.version)
       return OUTDATED_LIST;
     return this.checkPartitions(partitions, version, use);

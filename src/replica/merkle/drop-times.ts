@@ -3,20 +3,25 @@ import { hasExpiry, HEADER_BYTES, isTombstone, VERSION_OFFSET } from '../../core
 import { readWallMs } from '../../core/records/version.js';
 
 /**
- * Tells tombstone garbage collection where to look in a partition. GC drops the tombstones and
- * expired values that are older than its *horizon*, an advancing timestamp. A record's *drop time*
- * is the wall time, in ms, that the horizon must reach to drop it. This class stores the earliest
- * drop time of the partition, and of each of its segments (Merkle tree leaves). A segment is *due*
- * when the horizon has reached its time. Without these times, a single delete would make a node
- * read all keys of the partition to find its tombstone.
+ * Tells tombstone garbage collection (GC) where to look in a partition. Without it, a single delete
+ * would make a node read all keys of the partition to find the tombstone.
  *
- * A time may be too low, which costs a needless read, but never too high. Only a corrupt record may
- * be missed, until the partition is counted again after its repair.
+ * GC drops the tombstones and expired values that are older than its *horizon*, an advancing
+ * timestamp. A record's *drop time* is the wall time, in ms, that the horizon must reach to drop
+ * it. This class stores the earliest drop time of the partition, and of each segment (Merkle tree
+ * leaf).
+ *
+ * 1. Each write calls `track`, which can only lower the times.
+ * 2. GC calls `findDueSegments` for the segments whose time the horizon has reached.
+ * 3. GC cleans those segments inside `recompute`, and then calls `raiseToEarliestSegment`.
+ *
+ * A time may be too low, which costs a needless read, but never too high. The exception is a
+ * corrupt record, which may be missed until the partition is counted again after the repair.
  */
 export class DropTimes {
   /** The time of each segment. Undefined as long as they all equal `earliestMs`. */
   #segmentTimes: Float64Array | undefined;
-  /** See {@link trackValues}. */
+  /** See {@link getOrCreateExpiringValueTimes}. */
   #expiringValueTimes: DropTimes | undefined;
 
   /** `earliestMs` is the partition's drop time, or Infinity if no record can be dropped. */
@@ -37,10 +42,12 @@ export class DropTimes {
   }
 
   /**
-   * Returns a second set of drop times, which covers only expiring values and no tombstones. While
-   * a replica is down, the horizon cannot advance, and old tombstones would make the search for
-   * expired values read their segments again and again. The second set starts as a copy of this
-   * one, and is discarded when the horizon has advanced.
+   * Returns a second set of drop times, for the search for expired values. While a replica is down,
+   * the horizon cannot advance, so old tombstones keep their segments due. The search would read
+   * those segments again and again.
+   *
+   * The second set starts as a copy of this set, but tracks no tombstones from then on. It is
+   * discarded when the horizon has advanced.
    */
   trackValues(): DropTimes {
     if (this.#expiringValueTimes === undefined) {

@@ -53,7 +53,10 @@ export interface TreeRpcHandlerOptions {
  * lease while it does. Two concurrent comparisons would both send the replica the same records.
  */
 export class TreeRpcHandler {
-  /** Returns whether hinted handoff is bringing that node up to date. If so, it gets `busy`. */
+  /**
+   * Returns whether hinted handoff is bringing that node up to date. If so, the node gets `busy`.
+   * The default is a placeholder, which is replaced after construction.
+   */
   isCatchingUp: (nodeId: string) => boolean = () => false;
   /** The id of the node that holds the lease until `#leaseEndsMs`. */
   #leasedTo = '';
@@ -82,17 +85,17 @@ export class TreeRpcHandler {
   }
 
   /**
-   * Compares the combined digest of the requested partitions. Equality is always reported. On a
-   * mismatch, the response has each partition's digest, or is `busy` if another node is comparing.
-   * A caller that sets `takes` only pulls records, so it need not wait. This node also sends this
-   * request to its own replica.
+   * Compares the caller's combined digest of the requested partitions with this replica's. If they
+   * differ, the response has each partition's digest, or is `busy` if another node is comparing.
+   * The caller may be this node itself.
    */
   async digests(request: RpcBody<'digests'>): Promise<RpcResponse<'digests'> | ReplicaFailure> {
-    const { from, partitions, combined, takes = false } = request;
+    const { from, partitions, combined, takes: onlyPulls = false } = request;
     if (partitions.length !== PARTITION_SET_BYTES) return outOfBounds('partitions');
     const { trees } = this.options.known;
-    // `watched` means that the caller serves watches, which may fail over to this node. Keep
-    // recording changed keys for them, and report the current position in that recording (`epoch`).
+    // `watched` means that the caller serves watches, which may fail over to this node. They would
+    // resume from this node's list of recently changed keys. So keep recording that list, and
+    // report the id of the current recording (its epoch) and the position that it has reached.
     const epoch =
       request.watched === true ? this.options.known.changeBuffer?.keepRecording() : undefined;
     const watchFields = epoch && { changes: { epoch: epoch.id, position: epoch.position } };
@@ -107,7 +110,9 @@ export class TreeRpcHandler {
     if (Buffer.compare(trees.combinedDigest(partitions), combined) === 0) {
       return { ...baseResponse, equal: true, digests: NO_BYTES };
     }
-    if (!takes && this.#isBusyFor(from)) return { ...baseResponse, busy: true, digests: NO_BYTES };
+    // A caller that only pulls sends no records, so it need not wait for another comparison.
+    if (!onlyPulls && this.#isBusyFor(from))
+      return { ...baseResponse, busy: true, digests: NO_BYTES };
     return { ...baseResponse, digests: trees.digests(partitions) };
   }
 
@@ -156,7 +161,7 @@ export class TreeRpcHandler {
   async #listKeys(partition: number, segments: readonly number[]): Promise<KeysResponse> {
     const { committed } = this.options.horizons.of(partition);
     const keysPerSegment = this.options.known.trees.counts(partition).records / SEGMENTS;
-    const listed: Uint8Array[] = [];
+    const entryKeys: Uint8Array[] = [];
     let bytes = 0;
     let segmentsListed = 0;
     // The store has an index of keys by segment. Each iteration yields one segment's index entries.
@@ -167,12 +172,12 @@ export class TreeRpcHandler {
       keysPerSegment,
     )) {
       bytes = entries.reduce((sum, entryKey) => sum + entryKey.length, bytes);
-      const isFull = listed.length + entries.length > MAX_KEYS || bytes > MAX_KEY_BYTES;
+      const isFull = entryKeys.length + entries.length > MAX_KEYS || bytes > MAX_KEY_BYTES;
       if (segmentsListed > 0 && isFull) break;
-      for (const entryKey of entries) listed.push(entryKey);
+      for (const entryKey of entries) entryKeys.push(entryKey);
       segmentsListed += 1;
     }
-    const { firstUnreadSegment, ...found } = await this.#readHeaders(listed, committed);
+    const { firstUnreadSegment, ...found } = await this.#readHeaders(entryKeys, committed);
     if (firstUnreadSegment !== undefined) segmentsListed = segments.indexOf(firstUnreadSegment);
     return { kind: 'reply', ...found, listed: segmentsListed, committed };
   }

@@ -1,14 +1,15 @@
-// The acceptor's side of *guarded accepts*, which save a Paxos round trip. The coordinator collects
-// one vote less than a majority, and then sends its record with a *guard* that describes the
-// missing vote. This replica stores the record only if it can cast that vote itself. The vote is
-// either:
+// The acceptor's side of *guarded accepts*, which save a Paxos round trip. With three replicas:
 //
-// - a promise for the record's ballot, or
-// - if the guard has a `decisionKey`, the accept of the record that commits a transaction (its
-//   *decision*).
+// 1. The coordinator gets a promise from n1 only, which is one vote less than a majority.
+// 2. It sends its record to n2 with a *guard*, which describes the missing vote. `guard.base` is
+//    the header of the record on which the proposal builds.
+// 3. n2 calls `Guards.check`, and stores the record only if it can cast the missing vote itself.
 //
-// A guard also has `seenCommit`: this replica's commit counter (the number of its last disk batch)
-// as the coordinator last saw it. That dates the guard, so that old guards can be rejected.
+// A guard with a `decisionKey` asks for a different vote. The replica must have accepted the record
+// that commits a transaction (its *decision*). `guard.base` is then the header of that decision.
+//
+// Guards can expire. `guard.seenCommit` shows a guard's age: it is this replica's commit counter
+// (the number of its last disk batch) as the coordinator last saw it.
 
 import { listPartitions, type PartitionSet } from '../../core/cluster/partition-set.js';
 import { partitionOf, PARTITIONS } from '../../core/cluster/placement.js';
@@ -39,13 +40,17 @@ export interface GuardDeps {
 
 /** Checks the guard of each accept while the batch of writes that contains it is being prepared. */
 export class Guards {
-  /** Whether a guard has passed for a record that is not yet known to be on disk. */
+  /**
+   * Whether a guard has passed for a record that is not yet known to be on disk. The group commit
+   * clears this after each sync. While it is set, the caller of `expire` waits for that sync.
+   */
   isAnyUnsynced = false;
   /** For each partition, the lowest `seenCommit` that a guard may have. Lower ones have expired. */
   readonly #minSeenCommit: Float64Array;
 
   /**
-   * `commitCounter` is the counter at startup, which is above any that the data folder had before.
+   * `commitCounter` is the counter at startup. It is above all counters of earlier runs, so guards
+   * from before the restart count as expired.
    */
   constructor(
     private readonly deps: GuardDeps,
@@ -55,8 +60,9 @@ export class Guards {
   }
 
   /**
-   * Invalidates all guards for these partitions that coordinators may have sent so far. This is
-   * needed when another replica has lost data, because a guard may count one of its lost votes.
+   * Invalidates all guards for these partitions that coordinators may have sent so far. Called when
+   * another replica recovers from data loss. If n1 has promised and then lost its disk, a guard
+   * that is still on its way to n2 would count a promise that no longer exists.
    */
   expire(partitions: PartitionSet, commitCounter: number): void {
     for (const partition of listPartitions(partitions))
@@ -65,8 +71,7 @@ export class Guards {
 
   /**
    * Returns a rejection unless the guard is met. `current` is the key's current record or header.
-   * The rejection carries the ballot of a competing round, or the call's own ballot if there is
-   * none. The caller must still check promises and tombstone GC horizons.
+   * The caller must still check promises and tombstone GC horizons.
    */
   check(
     call: ApplyCall,
@@ -80,14 +85,18 @@ export class Guards {
         : this.#hasAcceptedDecision(call, guard, guard.decisionKey, findDecision);
     this.isAnyUnsynced ||= isMet;
     if (isMet) return undefined;
+    // A rejection names the ballot that the coordinator must exceed. Prefer the ballot of a
+    // competing promise. Otherwise use the version of the newer record, which may be the call's
+    // own.
     const { record } = call;
     const newest = current !== undefined && compareRecords(current, record) > 0 ? current : record;
     return this.deps.promises.checkWrite(call, current) ?? preempted(copyOfVersion(newest));
   }
 
   /**
-   * Returns whether this replica's promise would have left the coordinator's proposal unchanged,
-   * had the coordinator waited for it and seen this replica's record.
+   * Returns whether this replica can supply the missing promise. A real promise would have shown
+   * `current` to the coordinator. So the guard is met only if the coordinator would still have
+   * proposed the same record after seeing `current`.
    */
   #canCastPromise(call: ApplyCall, guard: AcceptGuard, current: Uint8Array | undefined): boolean {
     const { committed } = this.deps.horizons.of(partitionOf(call.keyHash));
@@ -95,9 +104,9 @@ export class Guards {
   }
 
   /**
-   * Returns whether this replica has accepted the decision whose header is `guard.base`. As for a
-   * read of the decision's key, the replica must serve that key, and the record must not be *in
-   * doubt* (stored by a repair rather than by Paxos).
+   * Returns whether this replica has accepted the decision whose header is `guard.base`. The usual
+   * conditions for a read apply to the decision's key: the replica must serve that key, and the
+   * record must not be *in doubt* (stored by a repair rather than by Paxos).
    */
   #hasAcceptedDecision(
     { placementVersion }: ApplyCall,

@@ -17,26 +17,27 @@ interface TrackedLock {
 }
 
 /**
- * Tracks how long ago each client lock (a key with a lock value) last changed on this replica. The
- * age is sent with the responses to Paxos accepts.
+ * Tracks the age of each client lock (a key with a lock value): how long ago it last changed on
+ * this replica. The age is sent with the responses to Paxos accepts.
  *
- * A lock's holder renews it by changing its record. If the record has not changed for the lock's
- * time to live, another client may take the lock over (client/locks/lease.ts). A client that has
- * just started cannot know how long that has been, but the replicas remember when the last change
- * arrived.
+ * A lock's holder renews it by changing its record. Once the age exceeds the lock's time to live,
+ * another client may take the lock over (client/locks/lease.ts). A client that has just started
+ * cannot measure the age itself, so it asks the replicas.
  *
  * An age must never be too high, or a lock could have two holders. If it is too low, a client only
  * waits longer than necessary. The age therefore counts from when this replica stored the change,
  * not from when others did. A LINEARIZABLE read may store the same lock under a new version, which
  * does not count as a change.
  *
- * An untracked lock has been on disk since {@link #untrackedSinceMs} at the latest. That is the
- * start of this process, or the time of the newest evicted lock. For this to hold, every lock that
- * a Paxos round stores must be reported here.
+ * Every lock that a Paxos round stores must be reported to `onStored`.
  */
 export class LockAges {
   /** By key. */
   readonly #locks = new Map<string, TrackedLock>();
+  /**
+   * No lock that is missing from `#locks` has changed after this time. It begins as the start of
+   * this process, and advances when locks are evicted or cleared.
+   */
   #untrackedSinceMs: number;
 
   constructor(
@@ -62,21 +63,22 @@ export class LockAges {
     const name = toLatin1(key);
     const tracked = this.#locks.get(name);
     if (tracked !== undefined && compareVersions(tracked.changeVersion, changeVersion) === 0)
+      // An age of 0 is reported as undefined.
       return this.#ageOf(tracked) || undefined;
     this.#track(name, { changeVersion, sinceMs: this.clock.monotonicMs() });
     return undefined;
   }
 
   /**
-   * Like {@link onStored} for a record that is only proposed: it changes nothing, and returns 0
-   * instead of undefined.
+   * Returns the age that `record` would have if it were stored, without tracking anything. Returns
+   * 0 unless `record` repeats the last change of a tracked lock.
    */
   peek(key: Uint8Array, record: Uint8Array): number {
     const tracked = this.#locks.size === 0 ? undefined : this.#locks.get(toLatin1(key));
-    const changed = tracked && decodeLockChange(record);
-    return tracked && changed && compareVersions(tracked.changeVersion, changed) === 0
-      ? this.#ageOf(tracked)
-      : 0;
+    if (tracked === undefined) return 0;
+    const changeVersion = decodeLockChange(record);
+    if (changeVersion === undefined) return 0;
+    return compareVersions(tracked.changeVersion, changeVersion) === 0 ? this.#ageOf(tracked) : 0;
   }
 
   /**
@@ -116,5 +118,6 @@ export class LockAges {
 function decodeLockChange(record: Uint8Array): Version | undefined {
   const fields = decodeRecord(record);
   if (fields === undefined || fields.tombstone || !isLockValue(fields.value)) return undefined;
+  // `changed` is set only if a round has rewritten the same value under a newer version.
   return fields.changed ?? fields.version;
 }

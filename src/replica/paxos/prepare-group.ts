@@ -17,8 +17,8 @@ const DAMAGED = new Uint8Array(0);
  * ../commit/group-commit.ts calls `lookUp` and `decide`, syncs the batch, and then calls `respond`
  * or `respondWithFailure`.
  *
- * Prepares are decided after the batch's writes. A promise is therefore returned with the record
- * that will be on disk along with it, and all later writes are checked against the promise.
+ * Prepares are decided after the batch's writes. The response to a prepare therefore has the record
+ * that is on disk after the batch. All later writes are checked against the new promise.
  *
  * A call's `known` field is the header (checksum, version and flags) of a record that the
  * coordinator already has. If that record is still current, it is neither read nor sent.
@@ -45,7 +45,10 @@ export class PrepareGroup {
     this.#slots.push(slot);
   }
 
-  /** Looks up each key's current record, in memory if possible. No batch may be in flight. */
+  /**
+   * Looks up each key's current record. It asks `knownRecords`, the in-memory key index and record
+   * cache, and reads the remaining keys from disk. No batch may be in flight.
+   */
   async lookUp(store: Store, knownRecords: KnownRecords): Promise<void> {
     const keysToRead: Uint8Array[] = [];
     const callIndexes: number[] = [];
@@ -65,7 +68,8 @@ export class PrepareGroup {
       }
     }
     if (keysToRead.length === 0) return;
-    for (const [position, found] of (await lookUp(store, keysToRead)).entries()) {
+    const diskResults = await lookUp(store, keysToRead);
+    for (const [position, found] of diskResults.entries()) {
       const index = callIndexes[position] as number;
       const { key, keyHash } = this.#calls[index] as PrepareCall;
       // `verifyRead` checks the checksum, and that the result agrees with the in-memory key index.
@@ -78,7 +82,7 @@ export class PrepareGroup {
 
   /** Promises or rejects each ballot. Call this after the writes of the batch have been decided. */
   decide(nowMs: number, writes: CommitGroup, deps: CommitDeps): void {
-    const { known, recheck } = deps;
+    const { known: knownRecords, recheck } = deps;
     for (let i = 0; i < this.#calls.length; i++) {
       const call = this.#calls[i] as PrepareCall;
       // `recheck` rejects a call if the member list has changed while it was queued.
@@ -86,7 +90,7 @@ export class PrepareGroup {
         call.deadlineMs <= nowMs
           ? DEADLINE_PASSED
           : (recheck(call) ?? this.#decideCall(call, this.#found[i], writes, deps));
-      if (response.kind === 'promised') this.#trackLock(call, this.#found[i], known);
+      if (response.kind === 'promised') this.#trackLock(call, this.#found[i], knownRecords);
       this.#responses.push(response);
     }
   }
@@ -109,12 +113,13 @@ export class PrepareGroup {
   }
 
   /**
-   * If the key is a client's lock, tracks its age. The round may store the same lock again, which
-   * must not make it look renewed.
+   * Shows a record that was read to `lockAges`, which tracks how long each client's lock has been
+   * unchanged. This Paxos round may store the same lock again, which must not count as a renewal.
    */
-  #trackLock({ key, known }: PrepareCall, found: Lookup, { lockAges }: KnownRecords): void {
-    if (found !== undefined && found !== known && !(found instanceof StoreError)) {
-      lockAges.onRead(key, found);
+  #trackLock(call: PrepareCall, found: Lookup, { lockAges }: KnownRecords): void {
+    const isOnlyHeader = found === call.known;
+    if (found !== undefined && !isOnlyHeader && !(found instanceof StoreError)) {
+      lockAges.onRead(call.key, found);
     }
   }
 
@@ -130,8 +135,9 @@ export class PrepareGroup {
     const current = batchWrite?.winner ?? found;
     if (current instanceof StoreError) return refused('STORE_FAILED', describeStoreError(current));
     if (current === DAMAGED) return CORRUPT;
-    // The partition's tombstone GC horizon is a version. Ballots must be above the `promised` one,
-    // and tombstones below the `committed` one (empty if there is none) count as absent.
+    // A GC horizon is a version below which a partition's tombstones are dropped. The replicas
+    // agree on it in two phases. Once it is `promised`, ballots must be above it. Once it is
+    // `committed`, tombstones below it count as absent (`isHidden`). Empty means no horizon.
     const { promised, committed } = horizons.of(partitionOf(call.keyHash));
     // Unless it returns a rejection, this call makes the promise.
     const refusal = promises.prepare(call, current, promised);

@@ -1,6 +1,13 @@
-// Persists the Paxos promises that promised-ballots.ts holds in memory. An *entry* is one LevelDB
-// value that contains many promises. The replica calls `write` for each batch that it writes to
-// disk (a *group commit*), and `onSynced` once the batch is synced.
+// Persists the Paxos promises that promised-ballots.ts holds in memory. Deleting each promise from
+// the disk when it ends would double the number of writes. So many promises share one LevelDB
+// value, called an *entry*:
+//
+// 1. `scheduleWrite` queues a new or changed promise.
+// 2. The replica calls `write` for each batch that it writes to disk (a *group commit*). The queued
+//    promises become a new entry.
+// 3. It calls `onSynced` once the batch is on disk. The promises are now *live* in that entry.
+// 4. A promise stops being live there when it ends (`markEnded`) or moves to a later entry.
+// 5. A later batch deletes the entry once it has no live promises.
 
 import type { StoreBatch } from '../../io/ports/store.js';
 import { promisesKey } from '../store/layout.js';
@@ -12,19 +19,21 @@ const MAX_PER_ENTRY = 1_024;
 
 /** A promise in memory, with its location on disk. */
 export interface TrackedPromise extends StoredPromise {
+  /** Whether a repair may have copied in a record despite this promise. Only stored here. */
   readonly isInDoubt: boolean;
   /** The entry that is known to hold the promise on disk, perhaps with an earlier ballot. */
   entry: PromiseEntry | undefined;
   /** Whether the promise must be written with the next batch. */
   needsWrite: boolean;
   /**
-   * Whether the promise is no longer needed, because a stored record or tombstone GC has reached
-   * its ballot, and rejects lower ballots in its place.
+   * Whether the promise is no longer needed. That is so once the key's stored record, or the
+   * tombstone GC horizon, has reached its ballot, because they too reject lower ballots.
    */
   hasEnded: boolean;
 }
 
 interface PromiseEntry {
+  /** The entry's sequence number, which is part of its LevelDB key. */
   readonly number: number;
   /** How many promises it had when it was written. */
   readonly size: number;
@@ -40,13 +49,10 @@ interface PromiseEntry {
 }
 
 /**
- * Deleting each promise when it ends would double the number of writes. All promises of one group
- * commit therefore share an entry, which is deleted when none of them is *live*: each has either
- * ended or moved to a later entry.
- *
  * One live promise could keep a large entry forever. So when fewer than half of an entry's promises
- * are live, the next batch rewrites them, unless the entry is among the newest. The disk thus holds
- * at most twice the live promises, plus the entries of a few commits.
+ * are live, the entry is *compacted*: the next batch rewrites those promises. The newest entries
+ * are exempt. The disk thus holds at most twice the live promises, plus the entries of a few
+ * commits.
  *
  * Nothing counts as written or deleted until {@link onSynced} is called. Without that call, the
  * batch may or may not be on disk. The next batch then rewrites its promises and deletes its
@@ -60,6 +66,7 @@ export class PromiseEntries {
   /** What the last batch writes and deletes, until it is known to be on disk. */
   #writing: PromiseEntry[] = [];
   #deleting: PromiseEntry[] = [];
+  /** The newest entries on disk, oldest first. */
   readonly #recent: PromiseEntry[] = [];
 
   /** Whether a new or changed promise must be written before its coordinator gets a response. */

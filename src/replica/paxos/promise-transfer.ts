@@ -22,10 +22,15 @@ const MAX_PAGE_KEYS = 2_048;
 const MAX_PAGE_BYTES = 192 * 1024;
 
 /**
- * Copies Paxos promises between replicas. A replica that has lost data, or has a corrupt record,
- * must recover the promises that it may have made before it votes again. This class serves the
- * `promises` RPC, which lists this replica's promises, and installs the promises that were fetched
- * from others.
+ * Copies Paxos promises between replicas. A replica that has lost data must recover the promises
+ * that it may have made before it votes again. When n1 is rebuilt from n2, rebuild.ts drives these
+ * steps:
+ *
+ * 1. n1 calls {@link suspend}, so that no promise makes it reject a copied record.
+ * 2. n1 sends the `promises` RPC to n2. There, `#expireGuards` runs and `#listPage` responds.
+ * 3. Once it has the records too, n1 calls {@link adopt} with the fetched promises.
+ *
+ * The repair of a corrupt record uses the same RPC, and then calls {@link install}.
  */
 export class PromiseTransfer {
   readonly #promises: PromisedBallots;
@@ -37,26 +42,28 @@ export class PromiseTransfer {
     readonly openRecords: OpenRecords,
   ) {
     this.#promises = replica.promises;
-    replica.registerHandler(
-      'promises',
-      async (request) => (await this.#expireGuards(request.partitions)) ?? this.#listPage(request),
-    );
+    replica.registerHandler('promises', async (request) => {
+      const failure = await this.#expireGuards(request.partitions);
+      return failure ?? this.#listPage(request);
+    });
   }
 
   /**
-   * Invalidates the *guarded accepts* in flight. Such an accept is sent before a majority has
-   * voted, and its receiver completes the majority by counting other replicas' votes unseen. The
-   * requesting replica may have lost one of those votes. After this call, every guarded accept sent
-   * so far is either on disk, where the requester will find it, or will be rejected. Returns a
-   * failure if a failed sync leaves that uncertain.
+   * Invalidates the *guarded accepts* in flight. Such an accept says "n1 has already voted for
+   * this", and its receiver n2 adds its own vote to form a majority. If n1 loses its disk before
+   * the accept arrives, n2 would count a vote that no longer exists.
+   *
+   * So n2 calls this before it lists its promises for n1. Afterwards, every guarded accept sent so
+   * far is either on n2's disk, where n1 will find it, or will be rejected. Returns a failure if a
+   * failed sync leaves that uncertain.
    */
   async #expireGuards(partitions: PartitionSet): Promise<ReplicaFailure | undefined> {
     const { commit } = this;
     commit.guards.expire(partitions, commit.commitCounter);
-    // An empty exclusive task resolves once the batch in flight is on disk.
-    return commit.guards.isAnyUnsynced
-      ? catchWriteFailure(commit.runExclusive(async () => undefined))
-      : undefined;
+    if (!commit.guards.isAnyUnsynced) return undefined;
+    // A guarded accept has passed its check, but is not on disk yet. An empty exclusive task
+    // resolves once the batch in flight is on disk.
+    return catchWriteFailure(commit.runExclusive(async () => undefined));
   }
 
   /** Returns one page of the promises for the keys after `after`. */
@@ -90,9 +97,10 @@ export class PromiseTransfer {
    * Each promise is compared with the key's record on disk:
    *
    * - If the record has reached the ballot, the promise is no longer needed.
-   * - If the record is lower, it may have been copied in despite the promise. It is marked as *in
-   *   doubt* (unreadable until a new Paxos round), unless `mayMarkInDoubt` is false for its
-   *   partition.
+   * - If the record is lower, it may have been copied in while the promise was suspended. It is
+   *   marked as *in doubt*: this replica does not count as holding it until a new Paxos round
+   *   stores a record. `mayMarkInDoubt` returns false for partitions in which that precaution is
+   *   unnecessary.
    */
   async adopt(
     fetched: readonly StoredPromise[],

@@ -1,13 +1,11 @@
-// The replica's state as a Paxos acceptor: the highest ballot that it has promised for each key.
-// Every prepare and every write is checked against it before it goes to disk.
+// The replica's state as a Paxos acceptor: the highest ballot that it has promised for each key. A
+// record's version is also its ballot.
 //
-// - A record's version is also its ballot.
-// - A *plain* write is one that does not use Paxos. A *copy* is a record replicated by a hint,
-//   repair or rebuild.
-// - A *ballot lease* in a record reserves the key's next ballots for one coordinator.
-// - An *intent* in a record is a transaction's provisional write.
-// - The tombstone GC *horizon* is the version up to which a partition drops its tombstones. It
-//   rejects all ballots up to that version.
+// 1. `prepare` promises a ballot, at the start of a Paxos round.
+// 2. `checkWrite` rejects every record below that ballot.
+// 3. `endIfReached` ends the promise once a record at or above the ballot is on disk.
+// 4. If the round is abandoned, `collectUnsettled` reports the key, and
+//    maintenance/settle-rounds.ts runs a new round.
 
 import { invariant } from '../../core/invariant.js';
 import { toLatin1, NO_BYTES } from '../../core/bytes.js';
@@ -57,8 +55,8 @@ interface Promised extends Chained<Promised>, TrackedPromise {
   /** 16 bytes. */
   ballot: Uint8Array;
   /**
-   * Whether the round seems abandoned, so that the next {@link PromisedBallots.collectUnsettled}
-   * reports the key. Each such call sets this, and a new ballot clears it.
+   * Whether the next {@link PromisedBallots.collectUnsettled} reports the key. That method sets the
+   * flag on every promise, and a new ballot clears it.
    */
   seemsAbandoned: boolean;
   /** Whether the record on disk may have been copied in despite the promise: see `markInDoubt`. */
@@ -70,16 +68,20 @@ interface Promised extends Chained<Promised>, TrackedPromise {
  *
  * A forgotten promise could let two rounds succeed without knowing of each other. Each promise is
  * therefore enforced in memory at once, and is on disk before the coordinator gets its response
- * (promise-entries.ts). A promise ends when a record at or above its ballot is on disk, or when the
- * tombstone GC horizon has passed it.
+ * (promise-entries.ts).
  *
- * An ended promise may stay on disk for a while. A restart drops it if the record on disk proves
- * that it has ended, and keeps it if that record is corrupt. This is safe, because a promise can
- * only cause rejections, and the key's next round ends it.
+ * A promise can end because two other things reject old ballots too:
  *
- * Each record on disk also acts as a promise of its own version, or of all ballots in its lease
- * (core/paxos/ballot-lease.ts). The map is therefore usually empty, and costs a plain write one
- * lookup.
+ * - The key's record on disk rejects ballots up to its version. A record may also carry a *ballot
+ *   lease*, which reserves the key's next ballots for one coordinator.
+ * - The tombstone GC *horizon* (the version up to which a partition drops its tombstones) rejects
+ *   all ballots up to that version.
+ *
+ * The table is therefore usually empty, and costs a write outside of Paxos only one lookup.
+ *
+ * An ended promise may stay on disk for a while. A restart drops it, unless the key's record is
+ * corrupt. Keeping it is safe: a promise can only cause rejections, and the key's next round ends
+ * it.
  */
 export class PromisedBallots {
   /** A hash table by key. Promises in the same bucket are linked through `next`. */
@@ -87,7 +89,10 @@ export class PromisedBallots {
   readonly #inDoubt = new Set<Promised>();
   /** Writes the promises to disk. */
   readonly entries = new PromiseEntries();
-  /** The keys for which a ballot lease has caused a copy to be rejected, by the key as a string. */
+  /**
+   * The keys for which a ballot lease has rejected a *copy*: a record sent by a hint, repair or
+   * rebuild. Indexed by the key as a string.
+   */
   readonly #refusedCopies = new Map<string, UnsettledKey>();
 
   /** The partitions whose promises are enforced. */
@@ -147,11 +152,12 @@ export class PromisedBallots {
   }
 
   /**
-   * Marks the key's record as *in doubt*. During a rebuild or repair, a replica accepts copies
-   * below ballots that it has promised. It never accepted those records through Paxos, so a round
-   * that relied on the promise may have missed them. The replica must therefore not count as
-   * holding the record. This lasts, even across restarts, until a round stores a record at or above
-   * the promise.
+   * Marks the key's record as *in doubt*, so that this replica does not count as holding it. The
+   * mark survives restarts, and lasts until a round stores a record at or above the promise.
+   *
+   * For example, n1 promises ballot 5 to a round. A repair then copies a record with ballot 3 to
+   * n1, despite the promise. The round may never have seen that record, so n1 must not vouch for
+   * it.
    */
   markInDoubt(key: Uint8Array, keyHash: number): void {
     const promised = this.#find(key, keyHash);
@@ -176,7 +182,8 @@ export class PromisedBallots {
 
   /**
    * Checks a record that is newer than `current`, the record or header on disk. Returns a rejection
-   * if a promise, a transaction's intent or a ballot lease forbids storing it.
+   * if a promise, a ballot lease or an *intent* (a transaction's provisional write) forbids storing
+   * it.
    */
   checkWrite(call: ApplyCall, current: Uint8Array | undefined): ReplicaFailure | undefined {
     if (!hasPartition(this.#enforcedPartitions, partitionOf(call.keyHash))) return undefined;
@@ -184,11 +191,13 @@ export class PromisedBallots {
     const ballot = this.of(call.key, call.keyHash);
     if (ballot !== undefined && isBelow(record, ballot)) return preempted(ballot);
     if (current === undefined) return undefined;
-    // A plain write would change what a transaction has checked. The rejection makes the
-    // coordinator retry it as a Paxos round, which waits for the transaction.
+    // A plain write (one that does not use Paxos) would change what the transaction has checked.
+    // The rejection makes the coordinator retry the write as a Paxos round, which waits for the
+    // transaction.
     if (hasIntent(current) && isPlainRecord(record)) return preempted(copyOfVersion(record));
     if (!leaseRefuses(current, record)) return undefined;
     const lastLeasedBallot = encodeLastLeasedBallot(current);
+    // A copy is not retried as a Paxos round. Remember its key for `collectUnsettled`.
     if (call.source === 'copy' && this.#refusedCopies.size < MAX_REFUSED_COPIES) {
       const key = Uint8Array.from(call.key);
       this.#refusedCopies.set(toLatin1(key), { key, above: lastLeasedBallot });
@@ -197,9 +206,11 @@ export class PromisedBallots {
   }
 
   /**
-   * Returns up to `limit` keys whose replicas can only converge through a new round: those with a
-   * rejected copy, and those whose round seems abandoned because their promise has not changed
-   * since the last call. A key may be returned repeatedly until a round has run.
+   * Returns up to `limit` keys whose replicas can only converge through a new round:
+   *
+   * - Keys with a rejected copy. Each rejection is reported once.
+   * - Keys whose promise has not changed since the previous call, so that their round seems
+   *   abandoned. They are reported again until a round has run.
    */
   collectUnsettled(limit: number): readonly UnsettledKey[] {
     const keys: UnsettledKey[] = [];
@@ -243,6 +254,8 @@ export class PromisedBallots {
       if (leaseRefusesBallot(current, ballot)) return preempted(encodeLastLeasedBallot(current));
     }
     if (compareHorizons(ballot, promisedHorizon) <= 0) return preempted(promisedHorizon);
+    // Reject a ballot from a clock that is too far ahead. The check needs the key's highest known
+    // time.
     const highestKnownMs = Math.max(
       wallMsOf(promisedBallot),
       reservedUntilMs(current),
@@ -334,6 +347,7 @@ export class PromisedBallots {
   }
 
   #setBallot(promised: Promised, ballot: Uint8Array): void {
+    // `compareHorizons` orders any encoded versions, including the empty ballot of a new promise.
     invariant(compareHorizons(ballot, promised.ballot) > 0, 'a promise would be lowered');
     promised.ballot = new Uint8Array(ballot);
     promised.seemsAbandoned = false;

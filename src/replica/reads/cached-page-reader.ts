@@ -13,8 +13,9 @@ import type { PageFiller } from './page-filler.js';
 /** The maximum number of uncached records in one batch of point reads. This bounds their memory. */
 const MAX_POINT_READS = 32;
 /**
- * A point read costs twice as much as an iterator step. The scan therefore falls back to an
- * iterator if more than this many records are missing, and they are more than one key in four.
+ * A point read (a lookup of one key) costs twice as much as an iterator step. The scan therefore
+ * falls back to an iterator if both limits are exceeded: more than 8 records are missing from
+ * memory, and more than one key in 4 is missing.
  */
 const POINT_READ_THRESHOLD = 8;
 const KEYS_PER_POINT_READ = 4;
@@ -27,12 +28,14 @@ type ReadRecords = ReadonlyMap<number, Uint8Array | undefined>;
  * cached record. A few missing records are fetched with point reads.
  */
 export class CachedPageReader {
-  /** The header and the rounded size of the record that `#findInMemory` found last. */
+  /** A buffer that `#findInMemory` reuses for each header, to avoid an allocation per key. */
   readonly #header = new Uint8Array(HEADER_BYTES);
+  /** The second result of `#findInMemory`: the record's size, rounded as in the key index. */
   #recordSize: number | undefined;
 
   constructor(
     private readonly store: Store,
+    /** What the replica has in memory: the key index, the record cache and sorted key lists. */
     private readonly knownRecords: KnownRecords,
   ) {}
 
@@ -63,7 +66,10 @@ export class CachedPageReader {
         continue;
       }
       const cached = this.#findInMemory(page, key, keyHash);
+      // Save the size now, because `#readMissing` overwrites it. Without a size, `page.add`
+      // measures the record itself.
       const size = cached && this.#recordSize;
+      // The record is neither in memory nor in the last batch of point reads, so read a new batch.
       if (cached === undefined && pointReads?.has(position) !== true) {
         // Many point reads make LevelDB compact its files, which is too high a price for values
         // that are read only once.
@@ -72,15 +78,22 @@ export class CachedPageReader {
         if (pointReads === undefined) return 'missing';
       }
       const record = cached ?? pointReads?.get(position);
-      if (record === undefined) page.skip(key);
-      else if (!page.add(key, keyHash, record, cached !== undefined, size)) return 'full';
+      if (record === undefined) {
+        page.skip(key);
+        continue;
+      }
+      // A cached record points into memory that will be reused, so the page must copy it.
+      const mustCopy = cached !== undefined;
+      const wasAdded = page.add(key, keyHash, record, mustCopy, size);
+      if (!wasAdded) return 'full';
     }
     // A page may examine only a limited number of keys, even if it skips them.
     return page.examineBudget === 0 ? 'full' : 'exhausted';
   }
 
   /**
-   * Returns the header if that is all the page needs, or else the cached record. Both are views.
+   * Returns the header if that is all the page needs, or else the cached record, if any. The result
+   * points into memory that will be reused. Also sets `#lastRecordSize`.
    */
   #findInMemory(page: PageFiller, key: Uint8Array, keyHash: number): Uint8Array | undefined {
     const header = this.#header;
@@ -125,12 +138,12 @@ export class CachedPageReader {
     for (const [i, keyIndex] of missingPositions.entries()) {
       const key = keys[keyIndex] as Uint8Array;
       const [keyHash, record] = [hash32(key), records[i]];
-      // The iterator that takes over will report the corrupt key.
+      // The record is corrupt. The iterator that takes over will report the key.
       if (!knownRecords.verifyRead(key, keyHash, record, changeSeq)) return undefined;
       pointReads.set(keyIndex, record);
       if (record === undefined) {
-        // A key that is being added or removed may have no record. If the key is unchanged, the
-        // cached key list is wrong, so its block is dropped.
+        // The key is listed but has no record. That is normal if a write is adding or removing the
+        // key. Otherwise the cached key list is wrong, so the part of it with this key is dropped.
         if (!knownRecords.isUnchanged(keyHash, changeSeq)) continue;
         knownRecords.sortedKeys.invalidate(key);
         return undefined;

@@ -1,14 +1,16 @@
-// Builds one page of a replica's response to a range scan. A stored record begins with two nested
-// prefixes:
+// Builds one page of a replica's response to a range scan. range-scan.ts passes each key to `add`,
+// `skip` or `addCorrupt`, and then calls `buildFinalPage` or `buildPartialPage`.
 //
-// - Its *header* is its digest, flags and version. The in-memory key index has only this.
-// - Its *head* is the header, plus the expiry time and the version of the last change if the record
-//   has them.
+// The coordinator needs a key's value from only one replica, and just compares versions with the
+// others. So for each record, a page has one of these:
 //
-// A page holds whole records for the partitions in the bitmap `request.whole`, and heads for the
-// other requested partitions. With `request.asDigest`, it holds only one digest of all its records.
-// Tombstones and expired records below the *tombstone GC horizon*, the version up to which they may
-// be dropped, are *hidden*: the page omits them.
+// - The whole record, if its partition is in the bitmap `request.whole`.
+// - Otherwise its *head*: the *header* (digest, flags and version), plus the expiry time and the
+//   version of the last change if the record has them. The in-memory key index has only headers.
+// - Nothing, with `request.asDigest`. The page then holds one digest of all its records.
+//
+// The page omits *hidden* records: tombstones and expired values that garbage collection may drop,
+// because their version is below the partition's *horizon*.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { invariant } from '../../core/invariant.js';
@@ -99,7 +101,7 @@ export class PageFiller {
     return hasPartition(this.request.partitions, partitionOf(keyHash));
   }
 
-  /** Counts the key as examined, without adding anything to the page. */
+  /** Moves past the key: counts it as examined, and resumes after it. */
   skip(key: Uint8Array): void {
     this.#lastKey = key;
     this.#examinedCount += 1;
@@ -122,7 +124,8 @@ export class PageFiller {
   }
 
   /**
-   * Returns whether this header can substitute for its record, given that the value is not needed.
+   * Whether the caller may pass this header to {@link add} instead of reading the record. Call this
+   * only if {@link needsValue} is false.
    */
   acceptsHeader(keyHash: number, header: Uint8Array): boolean {
     // A header is a complete head if the record has neither of the optional fields.
@@ -153,22 +156,21 @@ export class PageFiller {
   ): boolean {
     if (!this.horizons.hides(keyHash, record)) {
       const isWhole = hasPartition(this.request.whole, partitionOf(keyHash));
-      // A scan of a backup snapshot (`momentMs` is set) counts the full size even for heads. The
-      // coordinator's merged page ends where the pages of whole records end, so heads beyond that
-      // point would be read in vain.
+      // Normally a head counts only with its own size. In a scan of a backup snapshot (`momentMs`
+      // is set), it counts as a whole record. All replicas then end their pages at about the same
+      // key, and none reads heads that the coordinator would discard.
       const countedBytes =
         isWhole || this.request.momentMs !== undefined ? size : headBytes(record);
       const bytes = this.#pageBytes + key.length + countedBytes;
       if (this.#entryCount > 0 && bytes > this.request.maxBytes) return false;
       if (this.#digest === undefined) {
         const returnedPart = isWhole ? record : headOf(record);
-        this.#entries.push(
-          new KeyRecord(
-            key,
-            isView || returnedPart !== record ? this.#copyOf(returnedPart) : returnedPart,
-          ),
-        );
-      } else this.#digest.add(record);
+        const mustCopy = isView || returnedPart !== record;
+        const entryRecord = mustCopy ? this.#copyOf(returnedPart) : returnedPart;
+        this.#entries.push(new KeyRecord(key, entryRecord));
+      } else {
+        this.#digest.add(record);
+      }
       this.#entryCount += 1;
       this.#pageBytes = bytes;
     }

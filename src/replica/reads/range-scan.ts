@@ -1,10 +1,10 @@
-// Serves range scans on a replica, one page per call. A page is filled from the cheapest source
-// that has its data, and each source continues where the previous one stopped:
+// Serves range scans on a replica, one page per call. `#fill` tries the cheapest source first, and
+// each source continues where the previous one stopped:
 //
-// 1. Cached sorted keys. The rest comes from the record cache, or from the in-memory key index,
-//    which has each record's header (digest, flags and version).
-// 2. A keys-only LevelDB iterator, with the rest from memory.
-// 3. A LevelDB iterator over whole records.
+// 1. `#fromSortedKeys` takes the keys from a cache. Their records come from the record cache, or
+//    from the in-memory key index, which has each record's header (digest, flags and version).
+// 2. `#fromStoreKeys` reads only the keys from LevelDB, and finds their records as in step 1.
+// 3. `#fromStoreRecords` reads whole records from LevelDB.
 //
 // A page is *repeated* if a recent page began at the same key, as when a client polls a range.
 // Repeated pages get more caching.
@@ -132,9 +132,12 @@ export class RangeScans {
       const keysResult = await this.#fromStoreKeys(page, isRepeated, deadlineMs);
       if (keysResult !== 'no records') return keysResult;
     }
-    // Cache the records of a repeated page, and of a short page whose keys were in memory.
-    // Otherwise cache none: if the range's keys did not fit in memory, its records are unlikely to.
-    const maxCached = isRepeated ? ENTRIES_PER_READ : end === 'no records' ? SHORT_PAGE_RECORDS : 0;
+    // Decide how many records to cache. The default is none: if the range's keys did not fit in
+    // memory, its records are unlikely to.
+    const wereKeysInMemory = end === 'no records';
+    let maxCached = 0;
+    if (isRepeated) maxCached = ENTRIES_PER_READ;
+    else if (wereKeysInMemory) maxCached = SHORT_PAGE_RECORDS;
     return this.#fromStoreRecords(page, maxCached, deadlineMs);
   }
 
@@ -169,14 +172,16 @@ export class RangeScans {
         await nextTurn(this.timers);
       }
       if (this.clock.monotonicMs() >= deadlineMs) return 'late';
+      // A *run* is the next cached keys of the range. `run.rest` is the range after them, if any.
       let run: KeyRun | undefined = sortedKeys.read(range, page.keysWanted);
       if (run === undefined) {
         const isLoadWorthwhile = this.#hasAllHeaders && sortedKeys.hasCapacity;
-        // Even if loading is not worthwhile, a repeated page loads one block per request, so that a
-        // polled range ends up in memory.
-        if (!isLoadWorthwhile && (!isRepeated || hasLoaded)) return 'no keys';
-        // With 0, only the minimum read-ahead is loaded. That suits a page of values, which will
-        // have to iterate over the records anyway.
+        // Even if loading is not worthwhile, a repeated page loads one block of keys per request,
+        // so that a polled range ends up in memory.
+        const isFirstLoadOfRepeat = isRepeated && !hasLoaded;
+        if (!isLoadWorthwhile && !isFirstLoadOfRepeat) return 'no keys';
+        // With 0, `loadKeys` loads only its minimum. That suits a page of values, which will have
+        // to iterate over the records anyway.
         const wantedKeys = isLoadWorthwhile && !page.hasValues ? page.keysWanted : 0;
         await loadKeys(this.store, this.knownRecords, range, wantedKeys);
         hasLoaded = true;
@@ -246,9 +251,9 @@ export class RangeScans {
   }
 
   /**
-   * Adds records to the page, and returns false if it is full. Also collects the cacheable ones in
-   * `recordsToCache`, until there is one more than `maxCached`, which tells the caller to cache
-   * none.
+   * Adds records to the page, and returns false if the page is full. Also collects the records that
+   * are small enough to cache in `recordsToCache`. It collects up to `maxCached + 1`, so that the
+   * caller can tell that there were too many.
    */
   #addRecords(
     page: PageFiller,
@@ -261,10 +266,17 @@ export class RangeScans {
       if (page.isFull) return false;
       const key = userKeyOf(storeKey);
       const keyHash = hash32(key);
-      if (!page.covers(keyHash)) page.skip(key);
-      else if (!this.knownRecords.verifyRead(key, keyHash, record, changeSeq)) page.addCorrupt(key);
-      else if (!page.add(key, keyHash, record)) return false;
-      else if (recordsToCache.length <= maxCached && record.length <= MAX_RECORD_BYTES)
+      if (!page.covers(keyHash)) {
+        page.skip(key);
+        continue;
+      }
+      if (!this.knownRecords.verifyRead(key, keyHash, record, changeSeq)) {
+        page.addCorrupt(key);
+        continue;
+      }
+      const wasAdded = page.add(key, keyHash, record);
+      if (!wasAdded) return false;
+      if (recordsToCache.length <= maxCached && record.length <= MAX_RECORD_BYTES)
         recordsToCache.push([key, keyHash, record]);
     }
     return page.examineBudget > 0;

@@ -45,9 +45,16 @@ interface ReadGroup {
 }
 
 /**
- * All reads that arrive in one turn of the event loop share one store read, and those that can be
- * served from memory need none. Reads see only synced records, because the store exposes a batch
- * only after its sync.
+ * Lets all reads that arrive in one turn of the event loop share one store read:
+ *
+ * 1. `read` queues a call, and schedules a group for the next turn.
+ * 2. `#takeGroup` takes as many queued calls as one store read can fetch.
+ * 3. `#respondFromMemory` serves the calls that `knownRecords` (the replica's record cache and key
+ *    index) can answer.
+ * 4. `#lookUp` reads the other keys from the store. Each record is verified, cached and passed to
+ *    its call's `onRead`.
+ *
+ * Reads see only synced records, because the store exposes a batch only after its sync.
  */
 export class ReadBatching {
   #pending: ReadGroup = newGroup();
@@ -130,7 +137,8 @@ export class ReadBatching {
     const storeKeys = this.#respondFromMemory(group);
     this.#groupsInFlight += 1;
     if (this.#pending.calls.length > 0) this.#scheduleGroup();
-    // The change counter lets the verification below detect writes that overlap this read.
+    // `changeSeq` counts changes to records. With its value from before the read, `knownRecords`
+    // can tell whether a write overlapped the read.
     const { changeSeq } = this.knownRecords;
     const found = storeKeys.length > 0 ? await this.#lookUp(group, storeKeys) : NO_LOOKUPS;
     this.#groupsInFlight -= 1;
@@ -151,11 +159,11 @@ export class ReadBatching {
    */
   async #lookUp(group: ReadGroup, storeKeys: readonly Buffer[]): Promise<Lookup[]> {
     // `commits` counts the horizons that have been committed, in all partitions.
-    let { commits } = this.horizons;
+    let checkedCommits = this.horizons.commits;
     const found = await lookUp(this.store, storeKeys);
-    while (this.horizons.commits !== commits) {
-      const previousCommits = commits;
-      ({ commits } = this.horizons);
+    while (this.horizons.commits !== checkedCommits) {
+      const previousCommits = checkedCommits;
+      checkedCommits = this.horizons.commits;
       for (const [i, call] of group.calls.entries()) {
         if (!this.horizons.isCommittedSince(partitionOf(call.keyHash), previousCommits)) continue;
         [found[i]] = await lookUp(this.store, [storeKeys[i] as Buffer]);
@@ -185,7 +193,8 @@ export class ReadBatching {
         continue;
       }
       // Move the call forward, over those that already have their responses.
-      const position = storeKeys.push(recordKey(call.key)) - 1;
+      const position = storeKeys.length;
+      storeKeys.push(recordKey(call.key));
       calls[position] = call;
       slots[position] = slot;
       parts[position] = part;
@@ -201,7 +210,8 @@ export class ReadBatching {
     if (part === 'header') {
       const header = this.knownRecords.header(key, keyHash);
       if (header === undefined || !hasExpiry(header)) return header;
-      // The horizon may hide an expiring record, and the header lacks the expiry time.
+      // A record is hidden if it expired at or below the horizon, but the header lacks the expiry
+      // time. So if the record was written at or below the horizon, read the whole record.
       const { committed } = this.horizons.of(partitionOf(keyHash));
       return isAtOrBelow(header, committed) ? undefined : header;
     }

@@ -25,29 +25,31 @@ const LATE_OVERHEAD_BYTES = 300;
 /** The entries per read. This is small, because writes wait while the entries are checked. */
 const ENTRIES_PER_READ = 256;
 /**
- * An empty table of tombstone GC horizons (the times up to which tombstones and expired values
- * count as absent). The real ones could hide values that expired only after the moment.
+ * Pages are built without tombstone GC horizons (the times up to which tombstones and expired
+ * values count as absent). The current horizons could hide values that expired only after the
+ * moment.
  */
 const NO_HORIZONS = new HorizonTable();
 
 /**
  * One replica's part of a backup snapshot: its records as of the wall time `momentMs`, called the
- * *moment*. snapshots.ts manages these objects, and README.md explains why the result is
- * consistent.
+ * *moment*. README.md explains why the result is consistent. snapshots.ts calls these methods:
  *
- * A view (a LevelDB snapshot) is taken before the first change after the moment is written. But
- * writes with versions from before the moment may still arrive after that. These *late* records are
- * kept in memory, and each page merges them with the view. An *intent* is a transaction's
- * provisional write, which becomes the key's value if the transaction commits.
- *
- * The lifecycle is {@link beforeBatch} for every batch written to disk, then {@link close},
- * {@link complete}, and any number of {@link page} calls.
+ * 1. {@link beforeBatch}, for every batch of writes. It takes a *view* (a LevelDB snapshot) just
+ *    before the first change after the moment. Writes with versions from before the moment may
+ *    still arrive afterwards, and the view lacks them. These *late* records are kept in memory.
+ * 2. {@link stopCollecting}, after which no more late records are kept.
+ * 3. {@link complete}, which resolves *intents*, the provisional writes of transactions.
+ * 4. {@link page}, any number of times. Each page merges the view with the late records.
  */
 export class ReplicaSnapshot {
   #view: StoreView | undefined;
   /** The newest late record of each key, until the snapshot is complete. */
   readonly #lateByKey = new Map<string, KeyRecord>();
-  /** Writes from before the moment that this replica knows of only through later records. */
+  /**
+   * Writes from before the moment that this replica never stored, but that a later record lists in
+   * its history. Pages flag those keys as untrusted, so that other replicas supply them.
+   */
   readonly #knownChanges = new KnownChanges();
   #lateBytes = 0;
   /** The records with transaction intents that may have committed at or before the moment. */
@@ -75,6 +77,7 @@ export class ReplicaSnapshot {
   beforeBatch(calls: readonly ApplyCall[], wallMs: number): void {
     const { momentMs } = this;
     if (this.#view === undefined) {
+      // No view is needed yet if the moment has not passed, and no write is from after it.
       if (wallMs <= momentMs && !calls.some(({ record }) => isChangedAfter(record, momentMs)))
         return;
       this.#view = this.takeView();
@@ -111,16 +114,16 @@ export class ReplicaSnapshot {
     return new KeyRecord(new Uint8Array(key), new Uint8Array(record));
   }
 
-  /** Stops collecting late records. No batch may be in flight. */
+  /** Ends step 1, and takes the view if there is none yet. No batch may be in flight. */
   close(): void {
     this.#view ??= this.takeView();
     this.isClosed = true;
   }
 
   /**
-   * Makes the closed snapshot readable. A transaction that committed at or before the moment may
-   * have left intents in place of its values, so each such intent is turned into a late record with
-   * its value. `intentKeys` are the keys that have intents in the view.
+   * Makes the snapshot readable. A transaction that committed at or before the moment may have left
+   * intents in place of its values. Each such intent is turned into a late record with its value.
+   * `intentKeys` are the keys that have intents in the view.
    */
   async complete(
     intentKeys: readonly Uint8Array[],
@@ -139,8 +142,8 @@ export class ReplicaSnapshot {
       // If the key's last change is not this transaction's, then the transaction only read the key,
       // or a newer write supersedes its value.
       if (fields.changed !== outcome.version) return;
-      // The value must win over the record with the intent, whose version may be higher than the
-      // transaction's if a LINEARIZABLE read has stored it again.
+      // The value must win over the record with the intent. That record's version is higher than
+      // the transaction's if a LINEARIZABLE read has stored the record again.
       const version = higherVersion(outcome.version, successorOf(fields.version));
       this.#collectLate(key, encodeRecord(key, { ...fields, version }));
     });
@@ -157,13 +160,13 @@ export class ReplicaSnapshot {
     const from = indexOf(request.gte);
     // An empty `lt` means no upper bound.
     const to = request.lt.length === 0 ? sortedLate.length : indexOf(request.lt);
-    // Take one more than the page may examine, so that a page that cannot hold all is not final.
+    // A page examines at most `examineBudget` keys. Take one more, or a page that used up its
+    // budget would seem to have reached the end of the range.
     const late = sortedLate.slice(from, Math.min(to, from + page.examineBudget + 1));
     const cursor = (this.#view as StoreView).cursor(recordRange(request.gte, request.lt));
     try {
-      const filled = (await fillPage(page, cursor, late))
-        ? page.buildFinalPage()
-        : page.buildPartialPage();
+      const hasReachedEnd = await fillPage(page, cursor, late);
+      const filled = hasReachedEnd ? page.buildFinalPage() : page.buildPartialPage();
       return this.#knownChanges.flagMissingChanges(filled, request);
     } finally {
       await cursor.close();
@@ -175,7 +178,10 @@ export class ReplicaSnapshot {
   }
 }
 
-/** Merges stored and late records into the page. Returns whether all of them fit. */
+/**
+ * Merges stored and late records into the page. Returns true if all of them fit, and false if the
+ * page filled up first.
+ */
 async function fillPage(
   page: PageFiller,
   cursor: StoreCursor,

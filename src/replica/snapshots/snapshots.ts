@@ -1,13 +1,17 @@
-// Manages the point-in-time snapshots that a replica holds for backups. Each is identified by its
-// *moment*, a wall time that is still slightly in the future when the `hold-snapshot` RPC requests
-// it. A snapshot goes through these steps:
+// Manages the point-in-time snapshots that a replica holds for backups. A snapshot has the
+// replica's records as of its *moment*, a wall time that also serves as its id. The normal flow:
 //
-// 1. When the moment passes, it takes a *view* of the store (a LevelDB snapshot).
-// 2. It collects delayed writes from before the moment, until a margin after it. It is then
-//    *closed*.
-// 3. For each *intent* (a transaction's provisional write), it looks up the *decision*: whether
-//    that transaction committed. It can then be scanned.
-// 4. It ends on `release-snapshot`, on an error, or when it is idle for too long.
+// 1. The `hold-snapshot` RPC names a moment in the near future, and `#begin` creates the snapshot.
+// 2. The replica calls `beforeBatch` before each batch of writes. At the first batch after the
+//    moment, the snapshot takes a *view* of the store (a LevelDB snapshot). From then on it
+//    collects delayed writes from before the moment.
+// 3. `#hold` waits out a *margin* after the moment, which allows for clock drift. It then *closes*
+//    the snapshot, which stops collecting writes.
+// 4. For each *intent* (a transaction's provisional write) in the snapshot, `#fetchOutcome` finds
+//    out whether the transaction committed. The RPC then responds.
+// 5. The backup reads the snapshot with `page`.
+// 6. `#release` ends the snapshot: on `release-snapshot`, on an error, or when it has been idle for
+//    too long.
 
 import { hasPartition } from '../../core/cluster/partition-set.js';
 import { PARTITIONS } from '../../core/cluster/placement.js';
@@ -39,11 +43,13 @@ const WRONG_CLOCK = refused('QUARANTINED', 'has a wrong clock');
 
 interface SnapshotsOptions extends Pick<SystemPorts, 'clock' | 'timers' | 'log'> {
   readonly maxDriftMs: number;
+  /** Whether this node's clock is known to be wrong. */
   readonly quarantined: () => boolean;
 }
 
 export interface SnapshotPorts {
   readonly store: Store;
+  /** The keys whose records are corrupt. Its `repaired` counts the repairs so far. */
   readonly corrupt: CorruptKeys;
   /**
    * Returns the highest wall time of any version seen, unless the clock has been set back since.
@@ -83,7 +89,9 @@ interface ActiveSnapshot {
 
 export class Snapshots {
   /**
-   * Waits for a transaction's decision. The node injects this, because it requires a coordinator.
+   * Returns whether the intent's transaction committed. If the transaction is still undecided after
+   * a short wait, this aborts it. It needs the coordinator, so create-node.ts replaces this
+   * default.
    */
   forceDecision: (intent: Intent) => Promise<Decision> = () =>
     Promise.reject(new Error('it has an intent'));
@@ -130,7 +138,10 @@ export class Snapshots {
     }
   }
 
-  /** Reads one page. Refuses unless the snapshot has all the requested partitions. */
+  /**
+   * Reads one page. Fails if the replica did not serve a requested partition when the snapshot
+   * began.
+   */
   async page(momentMs: number, request: ReplicaScan): Promise<ScanResponse> {
     const snapshot = this.#getAndRenew(momentMs);
     if (snapshot === undefined) return NOT_HELD;
@@ -174,7 +185,8 @@ export class Snapshots {
     const { clock, maxDriftMs, quarantined } = this.options;
     const aheadMs = momentMs - clock.wallMs();
     if (quarantined()) return WRONG_CLOCK;
-    // The moment was set one margin ahead of the coordinator's clock. Allow another for drift.
+    // The coordinator sets the moment one margin ahead of its own clock. This node's clock may be
+    // behind the coordinator's, so a second margin is allowed.
     if (aheadMs > 2 * momentMarginMs(maxDriftMs)) {
       return refused('CLOCK_DRIFT', `has a clock that is ${aheadMs} ms behind the snapshot time`);
     }
@@ -216,9 +228,13 @@ export class Snapshots {
 
   async #fetchOutcome(intent: Intent, momentMs: number): Promise<AttemptOutcome> {
     const decision = await this.forceDecision(intent);
-    // 'forgotten' means that the decision may have been garbage-collected, along with everything up
-    // to the time `horizon`. If that is not after the moment, a majority has the transaction's
-    // values in the snapshot anyway. Otherwise, the outcome is unknown.
+    // 'forgotten' means that garbage collection may have dropped the decision. A transaction that
+    // committed had then written all its values before `decision.horizon`.
+    //
+    // - If the horizon is at or before the moment, a majority has those values in the snapshot, so
+    //   the intent can be ignored.
+    // - If the horizon is after the moment, the commit could be on either side of the moment, so
+    //   the snapshot fails.
     if (decision.kind === 'forgotten' && decision.horizon.wallMs > momentMs) {
       throw new Error('the decision of a transaction is no longer known');
     }
@@ -227,13 +243,13 @@ export class Snapshots {
 
   #begin(momentMs: number): ActiveSnapshot {
     const { store, corrupt, serves } = this.ports;
-    const { repaired } = corrupt;
+    const repairsAtStart = corrupt.repaired;
     const served = Array.from({ length: PARTITIONS }, (_, partition) => serves(partition));
     const intentKeys: Uint8Array[] = [];
     // The snapshot calls this function when it takes its view.
     const snapshot = new ReplicaSnapshot(momentMs, served, () => {
       // A repair bypasses `beforeBatch`, and may have stored a record from after the moment.
-      if (corrupt.repaired !== repaired) throw new Error('a damaged record was replaced');
+      if (corrupt.repaired !== repairsAtStart) throw new Error('a damaged record was replaced');
       if (!this.replica.trees.ready) throw new Error('it has not read its records since its start');
       for (const { key } of this.replica.openRecords.intents) intentKeys.push(key);
       return store.view();
@@ -251,14 +267,15 @@ export class Snapshots {
   }
 
   /**
-   * Returns the snapshot, and restarts its idle timer. Returns undefined unless it is readable and
-   * may still count towards a majority, which it may not once this replica has lost data or
-   * partitions have moved.
+   * Returns the snapshot and restarts its idle timer, or returns undefined if the snapshot is not
+   * usable.
    */
   #getAndRenew(momentMs: number): ReplicaSnapshot | undefined {
     const active = this.#active.get(momentMs);
-    if (!active?.snapshot.isReadable || active.incarnation !== this.replica.incarnation)
-      return undefined;
+    if (!active?.snapshot.isReadable) return undefined;
+    // A backup needs each partition from a majority of its replicas. This replica no longer counts
+    // if it has lost data, or if partitions have moved, since the snapshot began.
+    if (active.incarnation !== this.replica.incarnation) return undefined;
     if (active.placementVersion !== this.ports.placementVersion()) return undefined;
     this.#resetIdleTimer(active);
     return active.snapshot;

@@ -30,10 +30,11 @@ export interface BlockRemains {
  * from just after b through d, and another from just after e to `lt`.
  */
 export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
-  // A span proves that the block has no key from `from` up to the key of `entry`, exclusive.
+  // A span is a range in which the block provably had only one key, that of `entry`. The range
+  // begins at `from`, and ends with that key.
   const spans: { from: Uint8Array; entry: StoreEntry }[] = [];
   for (const { startsBlock, entries } of runs) {
-    // `from` is undefined unless the entry follows an intact one or begins the block.
+    // Where the next span would begin. Undefined after garbage, which may hide any key.
     let from = startsBlock ? gte : undefined;
     for (const entry of entries) {
       const isValid = rangeContains({ gte, lt }, entry[0]) && passesChecksum(entry);
@@ -45,7 +46,7 @@ export function examineBlock({ gte, lt, runs }: LostBlock): BlockRemains {
   // Walk through the spans in key order. Whatever they leave uncovered is a gap.
   let coveredUntil = gte;
   for (const { from, entry } of spans.sort((a, b) => compareKeys(a.from, b.from))) {
-    // Runs overlap, so a span can occur several times.
+    // The runs may overlap, so skip a span that is covered already.
     if (compareKeys(from, coveredUntil) < 0) continue;
     if (compareKeys(coveredUntil, from) < 0) remains.gaps.push({ gte: coveredUntil, lt: from });
     remains.proven.push(entry);

@@ -8,10 +8,9 @@ import { CORRUPT } from '../failure.js';
 
 const MAX_KEYS = 10_000;
 /**
- * A margin that is added to deadlines, because a coordinator may wait longer than the deadline that
- * this replica sees. There are two causes: a node shortens the deadline of each call that it
- * receives, to leave time for the response, and clocks run at slightly different rates. The margin
- * exceeds 1% of the maximum request duration, which covers both.
+ * Is added to deadlines, because a coordinator may wait a little longer than the deadline that this
+ * replica sees. Nodes shorten each deadline to leave time for the response, and clocks run at
+ * slightly different rates. One second covers both: it exceeds 1% of the maximum request duration.
  */
 const DEADLINE_MARGIN_MS = 1_000;
 
@@ -20,11 +19,11 @@ export interface CorruptKey {
   readonly key: Uint8Array;
   readonly keyHash: number;
   /**
-   * The monotonic time after which no coordinator can still count toward a quorum a response that
-   * this replica sent about the key before the damage was found.
+   * The monotonic time by which every request that this replica responded to before it found the
+   * damage has passed its deadline. See {@link CorruptKeys}.
    */
   readonly responsesExpireAtMs: number;
-  /** Whether the damage hides the record, so that the disk shows an intact older one or none. */
+  /** Whether the damage masks the record, so that a read finds an intact older one, or none. */
   readonly isHidden: boolean;
 }
 
@@ -32,11 +31,10 @@ export interface CorruptKey {
  * The replica neither serves nor stores these keys until they are repaired. The set is bounded.
  * Keys that do not fit are detected again after some have been repaired.
  *
- * Before the damage, the replica may have acknowledged a write that it has now lost, and a
- * coordinator may still count that response toward a quorum. A repair may have to wait until that
- * is impossible, which is at the request's deadline. The set therefore tracks the latest deadline
- * of all calls. For calls from before this process started, it assumes the maximum request
- * duration.
+ * A repair may have to wait. Suppose that n1 acknowledges a write, loses it to corruption,
+ * and repairs the key from n2, which the write has not reached yet. The coordinator would still
+ * count n1 toward its quorum, until the write's deadline. So this class tracks the latest deadline
+ * of all calls, and tells the repair to wait until then (`responsesExpireAtMs`).
  */
 export class CorruptKeys {
   readonly #keys = new Map<string, CorruptKey>();
@@ -48,6 +46,7 @@ export class CorruptKeys {
     private readonly clock: Clock,
     private readonly maxRequestMs: number,
   ) {
+    // The deadlines of calls from before this process started are unknown, so assume the worst.
     this.#latestDeadlineMs = clock.monotonicMs() + maxRequestMs;
   }
 

@@ -35,9 +35,10 @@ const NO_COPIES_ADVICE =
   'If not, start the node once with --trust-folder: it keeps all that can still be read, and the rest is lost.';
 
 /**
- * Opens the folder like {@link openDataFolder}, even if its store is damaged. If no other node has
- * copies of the data, damage that cannot be limited to known keys is an error, until the operator
- * accepts the loss with `trustFolder`.
+ * Opens the folder like {@link openDataFolder}, even if its store is damaged.
+ *
+ * Remedy 3 would lose data if no other node has copies. In that case, this throws instead, until
+ * the operator accepts the loss with `trustFolder`.
  */
 export async function openOrReplaceFolder(
   opener: StoreOpener,
@@ -47,11 +48,12 @@ export async function openOrReplaceFolder(
   const { nodeId } = identity;
   const needsOperator = !hasCopies && !trustFolder;
   try {
+    // Damage that is found in this block is thrown as a 'corrupt' error, for the `catch` to handle.
     if (needsOperator && (await opener.verify()) === 'damaged') {
       throw new StoreError('corrupt', 'its write-ahead log has lost writes');
     }
-    // If an earlier start moved the files aside and no node has rebuilt this one since, those files
-    // are all that is left. Put them back, and throw so that the `catch` below salvages them.
+    // An earlier start may have moved the files aside (remedy 3). If the new store is still waiting
+    // for its first record, those files are all that is left. Put them back, and salvage them.
     if (
       trustFolder &&
       opener.restoreSetAside &&
@@ -59,6 +61,7 @@ export async function openOrReplaceFolder(
       (await opener.restoreSetAside())
     )
       throw new StoreError('corrupt', 'the files that were set aside have been put back');
+    // `trustFolder` skips remedies 1 and 2, because any damage leads to `salvage`.
     if (trustFolder) return await openDataFolder(opener, options);
     return await openOrDropBadBlocks(opener, options);
   } catch (error) {
@@ -99,6 +102,7 @@ async function openOrDropBadBlocks(
   } catch (error) {
     const reason = describeDamage(toStoreKvError(error, options.identity.nodeId));
     if (reason === undefined) throw error;
+    // `planReplacements` decides what to store in place of the entries that the bad blocks held.
     const isRepaired = await opener.repairBlocks?.((damage) => planReplacements(damage, options));
     if (!isRepaired) throw error;
     options.log.warn(
@@ -117,6 +121,7 @@ async function openOrCorrect(opener: StoreOpener, options: DamageOptions): Promi
     return await openDataFolder(opener, options);
   } catch (error) {
     if (describeDamage(toStoreKvError(error, options.identity.nodeId)) === undefined) throw error;
+    // `isPlausibleEntry` confirms a correction: a node could have written the resulting entry.
     const tables = (await opener.correctBlocks?.(isPlausibleEntry)) ?? [];
     if (tables.length === 0) throw error;
     for (const table of tables)

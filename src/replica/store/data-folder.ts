@@ -1,6 +1,13 @@
-// Opens and closes a node's data folder. Opening initializes an empty folder, or checks that an
-// existing one belongs to this node and has a supported format, and loads its metadata. An
-// *incarnation* is an id that the node changes whenever it may have lost data.
+// Opens and closes a node's data folder. `openDataFolder` works in three steps:
+//
+// 1. It checks the write-ahead log for damage, and opens the store.
+// 2. If the store is empty, `initialize` writes new metadata.
+// 3. Otherwise `loadExisting` checks the format and the owner, loads the metadata, and records this
+//    start.
+//
+// An *incarnation* is an id that the node changes whenever it may have lost data. The *commit
+// counter* numbers the batches that the node writes. Other nodes remember both, and so notice when
+// this node comes back with an old copy of its folder.
 
 import { NO_BYTES } from '../../core/bytes.js';
 import { KvError } from '../../core/errors.js';
@@ -149,7 +156,7 @@ export async function openDataFolder(
 
 /**
  * Writes the clean shutdown marker, and closes the store. If `isStoreHealthy` is false, the store
- * has failed, and nothing is written. `fill` adds entries to the marker's batch.
+ * has failed, and nothing is written.
  */
 export async function closeDataFolder(
   folder: DataFolder,
@@ -196,7 +203,8 @@ export async function restoreSalvagedMetadata(
   const entries = [FORMAT_KEY, IDENTITY_KEY, INCARNATION_KEY, SERVING_STATE_KEY].map((key) =>
     readMeta(store, key).catch(() => undefined),
   );
-  if ((await Promise.all(entries)).includes(undefined)) await initialize(store, options, false);
+  const isAnyMissing = (await Promise.all(entries)).includes(undefined);
+  if (isAnyMissing) await initialize(store, options, /* isLogDamaged */ false);
 }
 
 /**
@@ -210,8 +218,9 @@ async function initialize(
 ): Promise<DataFolder> {
   const { clusterId, clusterName, nodeId } = options.identity;
   const incarnation = newIncarnation(undefined, options);
-  const servingState = options.trustFolder ? SERVING : isLogDamaged ? LOG_DAMAGED : FOUND_EMPTY;
-  const history = options.trustFolder ? 'trusted' : isLogDamaged ? 'forgot' : 'new';
+  const foundState = isLogDamaged ? LOG_DAMAGED : FOUND_EMPTY;
+  const servingState = options.trustFolder ? SERVING : foundState;
+  const history = options.trustFolder ? 'trusted' : HISTORY_BY_STATE[foundState.state];
   const clusterIdentity = buildStartupIdentity(undefined, history, incarnation);
   await writeFormat(store.batch(), NOT_FINALIZED)
     .put(IDENTITY_KEY, sealJson(IDENTITY_KEY, { clusterId, clusterName, nodeId }))
@@ -243,13 +252,14 @@ async function loadExisting(
   options: FolderOptions,
   isLogDamaged: boolean,
 ): Promise<DataFolder> {
-  const { knows = KNOWN_FEATURES } = options;
-  const features = { ...(await readFormat(store, knows)), knows };
+  const { knows: supportedFeatures = KNOWN_FEATURES } = options;
+  const features = { ...(await readFormat(store, supportedFeatures)), knows: supportedFeatures };
   await requireFolderOwner(store, options.identity);
   const previousIncarnation = await readMeta(store, INCARNATION_KEY);
   if (previousIncarnation?.length !== INCARNATION_BYTES) throw missingEntryError('incarnation');
   const storedServingState = isLogDamaged ? LOG_DAMAGED : await readServingState(store);
   const servingState = options.trustFolder ? SERVING : storedServingState;
+  // A folder that is being rebuilt, or that the operator had to vouch for, may be an old copy.
   const keepsIncarnation = !options.trustFolder && storedServingState.state !== 'refilling';
   const incarnation = keepsIncarnation
     ? previousIncarnation
@@ -307,9 +317,14 @@ const LOG_DAMAGED: StoredServingState = {
   reason: 'its data folder was damaged',
 };
 /**
- * What each serving state says about the folder's past: it is intact ('whole'), was empty ('new'),
- * or has lost data ('forgot'). That determines whether the node's stored votes on the cluster
- * identity are complete. A fourth value, 'trusted', means that the operator vouches for the folder.
+ * The folder's history for each serving state. The history tells `buildStartupIdentity` whether the
+ * node may have lost votes that it cast on the cluster identity:
+ *
+ * - 'whole': the folder is intact.
+ * - 'new': the folder was empty.
+ * - 'forgot': the folder has lost data.
+ *
+ * A fourth history, 'trusted', has no serving state: the operator vouches for the folder.
  */
 const HISTORY_BY_STATE = { serving: 'whole', waiting: 'new', refilling: 'forgot' } as const;
 

@@ -1,11 +1,18 @@
-// Plans the recovery from corrupt LevelDB blocks at startup (see damaged-folder.ts). Entries whose
-// own checksums show them to be intact and current (*proven*) are kept. In the remaining key ranges
-// (*gaps*), each record that may have been lost is replaced by a placeholder that reads as corrupt,
-// so that it is later repaired from other replicas.
+// Plans the recovery from corrupt LevelDB blocks at startup. damaged-folder.ts passes
+// `planReplacements` to the store, which writes the result. The steps:
+//
+// 1. `examineBlocks` salvages the *proven* entries, whose own checksums show them to be intact. The
+//    remaining key ranges of the blocks are *gaps*.
+// 2. `planReplacements` gives up if a gap may have held something that cannot be recreated.
+// 3. `buildFreshMetadata` supplies the metadata that can be recreated.
+// 4. `replaceRecords` puts a placeholder in place of each record that may be lost. A placeholder
+//    reads as corrupt, so the record is later repaired from other replicas.
 //
 // The lost keys can be named because each key is stored twice: with its record, and in the *segment
-// index*, which lists the keys in each Merkle tree leaf. `damage.get(key)` reads the damaged store,
-// and returns 'lost' if the key's newest entry may be in a corrupt block.
+// index*, which lists the keys in each Merkle tree leaf.
+//
+// `damage.get(key)` reads the damaged store. It returns the value, undefined if the key is absent,
+// or 'lost' if the key's newest entry may be in a corrupt block.
 
 import { SMALL_BYTES } from '../../core/byte-budget.js';
 import { toLatin1 } from '../../core/bytes.js';
@@ -45,9 +52,9 @@ const CLUSTER_STATE_KEYS = [
   ...Array.from({ length: PARTITIONS }, (_, partition) => layout.horizonKey(partition)),
 ];
 /**
- * The key range of the Paxos promises. It starts at the first real key, not at the bare prefix
- * byte. LevelDB may use that byte as the boundary between two blocks, and a gap that merely
- * includes it has lost no promise.
+ * The key range of the Paxos promises. All their keys begin with one prefix byte, and LevelDB may
+ * use that byte alone as the boundary between two blocks. A gap that ends at that boundary has lost
+ * no promise. So this range starts at the first real key instead.
  */
 const PROMISE_RANGE = { ...layout.ALL_PROMISES, gte: layout.promisesKey(0) };
 
@@ -60,12 +67,15 @@ export interface LossOptions extends FolderOptions {
 }
 
 /**
- * Returns the entries to write in place of the corrupt blocks. A replacement without a value is a
- * deletion. Rejects with a `corrupt` StoreError if the loss cannot be limited to individual keys.
+ * Returns the entries to write in place of the corrupt blocks: `[key, value]` is a put, and `[key]`
+ * is a deletion. Rejects with a `corrupt` StoreError if the loss cannot be limited to individual
+ * keys.
  *
- * Two kinds of entries need no replacement: hints, because anti-entropy delivers the same writes,
- * and the stored limit of the node's clock, which a node that is rebuilt from scratch lacks as
- * well.
+ * Two kinds of entries need no replacement:
+ *
+ * - Hints, because anti-entropy delivers the same writes.
+ * - The stored upper bound of the node's clock. A node that is rebuilt from scratch also starts
+ *   without it.
  */
 export async function planReplacements(
   damage: StoreDamage,
@@ -77,10 +87,10 @@ export async function planReplacements(
   // A stored member list shows that other nodes have joined a node that began alone.
   const hasPeers = !options.isAlone || (await damage.get(meta.MEMBER_LIST_KEY)) !== undefined;
   if (hasPeers) {
-    if (
+    const hasLostClusterState =
       overlaps(gaps, PROMISE_RANGE) ||
-      (await Promise.all(CLUSTER_STATE_KEYS.map(isLost))).includes(true)
-    )
+      (await Promise.all(CLUSTER_STATE_KEYS.map(isLost))).includes(true);
+    if (hasLostClusterState)
       throw unboundedLossError('the cluster metadata or Paxos promises of the node');
   }
   if (overlaps(gaps, ALL_RECORDS) && overlaps(gaps, ALL_SEGMENT_ENTRIES))
@@ -139,8 +149,8 @@ function buildFreshMetadata(options: LossOptions): Replacement[] {
 
 /**
  * Builds the replacements for lost records and segment index entries. A key's record and its index
- * entry are written and deleted together. Either one therefore names the keys that the other has
- * lost, and shows whether they exist.
+ * entry are always written and deleted together. So if a record is lost, its index entry shows that
+ * the key exists, and vice versa.
  */
 async function replaceRecords(
   damage: StoreDamage,
@@ -168,9 +178,9 @@ async function replaceRecords(
     const userKey = isRecord ? layout.userKeyOf(key) : layout.userKeyOfEntry(key);
     const [recordKey, indexEntryKey] = [layout.recordKey(userKey), toSegmentEntryKey(userKey)];
     if ((await isLostIn(damage, gaps, recordKey)) && !replacementsByKey.has(toLatin1(recordKey))) {
-      // The placeholder wraps the newest intact record that the corrupt blocks still have. With
-      // 'prepend', the store appends the key's older value from other tables. Both may help the
-      // repair.
+      // The placeholder keeps two things that may help the repair. `survivor` is the key's newest
+      // intact record in the corrupt blocks, if there is one. 'prepend' puts the placeholder in
+      // front of any older value that other tables have for the key, instead of overwriting it.
       const survivor = findSurvivor(hash32(userKey), findCandidateValues(damage, recordKey));
       await planReplacement([recordKey, encodePlaceholder(survivor), 'prepend'], indexEntryKey);
     }
@@ -178,21 +188,25 @@ async function replaceRecords(
       await planReplacement([indexEntryKey, layout.PRESENT], recordKey);
   };
   const replaceAllIfLost = (keys: Uint8Array[]) => Promise.all(keys.map(replaceIfLost));
+  // Find the lost keys through whatever still names them: first the salvaged entries, then the
+  // index for lost records, and the records for lost index entries.
   await replaceAllIfLost(proven.map(([key]) => key));
   if (overlaps(gaps, ALL_RECORDS)) await damage.visitKeys(ALL_SEGMENT_ENTRIES, replaceAllIfLost);
   if (overlaps(gaps, ALL_SEGMENT_ENTRIES)) await damage.visitKeys(ALL_RECORDS, replaceAllIfLost);
-  // If a deletion was lost, the key may survive only in the older entry that it masked.
+  // A corrupt block may have held a key's deletion. An older table may still have the deleted
+  // entry, which would come back to life. So visit the keys in each block's own range too.
   for (const block of damage.blocks) await damage.visitKeys(block, replaceAllIfLost);
   return [...replacementsByKey.values()];
 }
 
 /**
  * Returns the values in the corrupt blocks that may belong to `key`. LevelDB compresses shared key
- * prefixes, so damage to one key garbles the keys after it. A record's checksum still identifies
- * its true key. All small values, which are cheap to verify, are therefore included, and large ones
- * only if their parsed key matches.
+ * prefixes, so damage to one key garbles the keys after it. A value under a different key may
+ * therefore belong to `key`, and the caller finds out by the record's checksum. Small values are
+ * cheap to check, so all are returned. A large value is returned only if its key matches.
  */
 function findCandidateValues({ blocks }: StoreDamage, key: Uint8Array): Uint8Array[] {
+  // A run is a sequence of adjacent entries that could still be parsed. They may be garbage.
   const runs = blocks.filter((block) => rangeContains(block, key)).flatMap((block) => block.runs);
   return runs
     .flatMap(({ entries }) => entries)

@@ -66,7 +66,10 @@ export class Sweeper {
   #lastQueuedWork: Promise<unknown> = Promise.resolve();
   /** How many sweeps have been completed. */
   swept = 0;
-  /** How many segments differed from the disk without a known reason. */
+  /**
+   * How many segments had a digest that differed from the disk, without a corrupt record to explain
+   * it.
+   */
   differed = 0;
   /** The result of the last sweep of each partition. */
   readonly #lastResults: (SweepResult | undefined)[] = [];
@@ -153,8 +156,9 @@ export class Sweeper {
   }
 
   /**
-   * Reads the intact but possibly stale record of `key`, if any, that survived a corrupt block
-   * (lost-record.ts). Rejects with a StoreError.
+   * Reads the key's *survivor*, if any. When a corrupt block loses a key's record, a placeholder
+   * takes its place (lost-record.ts). The placeholder may contain an intact but possibly stale
+   * record, the survivor. Rejects with a StoreError.
    */
   async readSurvivor(key: Uint8Array, keyHash: number): Promise<Uint8Array | undefined> {
     const stored = await this.store.get(recordKey(key));
@@ -162,8 +166,8 @@ export class Sweeper {
   }
 
   /**
-   * Starts another background scan of all records, which fills the key index and any unfinished
-   * trees.
+   * Starts another background scan of all records. It fills the in-memory key index, which has each
+   * key's version, and any unfinished Merkle trees.
    */
   reloadIndex(): Promise<void> {
     return this.commit.runExclusive(async () => this.knownRecords.reloadIndex());
@@ -180,6 +184,7 @@ export class Sweeper {
 
   async #sweep(partition: number, options: SweepOptions): Promise<SweepResult | undefined> {
     if (!this.knownRecords.trees.ready) return undefined;
+    // `PartitionSweep` collects the digests and counts of the records that the steps read.
     const sweep = new PartitionSweep(
       partition,
       this.knownRecords.trees,
@@ -206,11 +211,12 @@ export class Sweeper {
   }
 
   /**
-   * Checks whole segments, from `sweep.nextSegment` on. Returns the function to call after the
-   * sync.
+   * Checks the next few segments, and adds any removals to `batch`. Returns the function that
+   * updates the in-memory state once the batch is synced.
    */
   async #step(sweep: PartitionSweep, batch: StoreBatch): Promise<() => void> {
     const { partition, nextSegment } = sweep;
+    // `entries` lists the keys of the segments from `nextSegment` up to `until` (exclusive).
     const { entries, until } = await readPage(
       this.store,
       partition,
@@ -235,24 +241,26 @@ export class Sweeper {
       if (record instanceof StoreError) throw record;
       segment = segmentOfEntry(entryKey);
       bytes += record?.length ?? 0;
-      // Each record is corrupt, missing (its index entry is then deleted), to be dropped
-      // (`sweep.add` returns true), or to be kept.
+      // `verifyRead` checks the record against its checksum and the in-memory key index.
       if (!this.knownRecords.verifyRead(key, keyHash, record, this.knownRecords.changeSeq)) {
         sweep.addCorrupt(segment);
       } else if (record === undefined) {
+        // The record is gone, so delete its leftover index entry.
         batch.del(entryKey);
         // The trees may still include the missing record. Its segment then counts as differing,
         // which a rebuild of the trees fixes.
         this.knownRecords.invalidate(key, keyHash);
       } else if (sweep.add(segment, key, record)) {
+        // `sweep.add` counts the record, and returns true if the `drop` option selects it.
         removalCallbacks.push(this.commit.remove(batch, key, keyHash, record));
       } else {
-        // Corruption may have hidden the key when the sorted key cache was loaded, and a later
-        // write may have made it visible again.
+        // The record stays. Make sure that scans find its key: corruption may have hidden the key
+        // when the cache of sorted keys was loaded.
         this.knownRecords.sortedKeys.add(key);
       }
     }
     return () => {
+      // Compare the Merkle tree with the disk first, while both still include the dropped records.
       sweep.reconcileTree(endSegment);
       for (const onRemoved of removalCallbacks) onRemoved();
       sweep.advance(endSegment);

@@ -1,7 +1,10 @@
-// Frees the space of expired values while a replica is down, which stalls ordinary tombstone GC.
-// Each value is replaced locally with an *expiry tombstone*: the same record and version without
-// the value. maintenance/tombstones/expiry-pass.ts schedules this, and README.md explains why it is
-// safe.
+// Frees the space of expired values while tombstone garbage collection (GC) is stalled. GC drops a
+// partition's tombstones and expired values up to a version called the *horizon*, which cannot
+// advance while any replica is down.
+//
+// Meanwhile, each replica replaces its expired values with *expiry tombstones*: the same record and
+// version, without the value. maintenance/tombstones/expiry-pass.ts schedules this, and README.md
+// explains why it is safe.
 
 import { SEGMENTS } from '../../core/hash-tree.js';
 import { buildExpiryTombstone, isExpired } from '../../core/records/expiry.js';
@@ -18,8 +21,8 @@ import type { HiddenRecordsOptions } from './hidden-records.js';
 const STEP_KEYS = 256;
 
 /**
- * A tombstone, in the form in which records are copied between replicas. `horizon` is the version
- * up to which the partition had dropped its tombstones when the record was read.
+ * A tombstone, in the form in which records are copied between replicas. `horizon` is the
+ * partition's horizon when the record was read.
  */
 export type TombstoneCopy = Pick<ApplyCall, 'key' | 'keyHash' | 'record' | 'horizon'>;
 
@@ -45,10 +48,13 @@ export class ExpiredValues {
    */
   async replace(pass: ExpiryPassOptions): Promise<void> {
     const { partition, untilMs, signal } = pass;
+    // `known` is the replica's in-memory knowledge of its records. Its Merkle trees also count each
+    // partition's records, and keep the *drop times*: when a record can first be dropped.
     const { trees } = this.options.known;
     const { records, expiring } = trees.counts(partition);
     if (!trees.ready || expiring <= 0 || trees.dropTimes(partition).earliestMs > untilMs) return;
-    // For each segment, the earliest time at which one of its values expires.
+    // For each segment, the earliest time at which one of its values expires. Unlike the drop
+    // times, these ignore tombstones. The first call starts tracking them.
     const expiryTimes = trees.dropTimes(partition).trackValues();
     const keysPerSegment = Math.max(records, 0) / SEGMENTS;
     const dueSegments = expiryTimes.findDueSegments(untilMs);
@@ -56,8 +62,8 @@ export class ExpiredValues {
       signal.throwIfAborted();
       // Take enough segments for about STEP_KEYS keys. Adding 1 avoids a division by zero.
       const segments = dueSegments.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
-      // `recompute` resets the times of these segments, and the callback tracks the remaining
-      // values.
+      // `recompute` clears the times of these segments. `#replaceAmong` then sets them again, by
+      // calling `track` for each expiring value that remains.
       await expiryTimes.recompute(segments, async () => {
         const entries = await this.#findCandidates(partition, segments, keysPerSegment);
         await this.#replaceAmong(entries, expiryTimes, pass);
@@ -66,9 +72,8 @@ export class ExpiredValues {
   }
 
   /**
-   * Lists the keys of these segments, as entries of the store's index by segment. Omits a key if
-   * its record's header (version and flags) is in memory and shows that it is not an expiring
-   * value.
+   * Lists the keys of these segments that may hold an expiring value. Each result is an *entry
+   * key*, from the on-disk index that lists the keys of each segment.
    */
   async #findCandidates(
     partition: number,
@@ -79,6 +84,7 @@ export class ExpiredValues {
     const candidates: Uint8Array[] = [];
     for await (const entries of readScattered(store, partition, segments, keysPerSegment)) {
       for (const entryKey of entries) {
+        // The in-memory key index has the flags of many records, which saves reading them.
         const header = known.index.get(userKeyOfEntry(entryKey));
         if (header === undefined || isExpiringValue(header)) candidates.push(entryKey);
       }
@@ -96,8 +102,8 @@ export class ExpiredValues {
     { partition, untilMs, apply }: ExpiryPassOptions,
   ): Promise<void> {
     const { store, known, table } = this.options;
-    // Read the horizon before the records. With a later horizon, an old record could bring back a
-    // value whose tombstone has been dropped.
+    // Read the horizon before the records. Otherwise a key could be deleted, and its tombstone
+    // dropped, in between. The later horizon would then let the key's old record come back.
     const horizon = table.of(partition).committed;
     const copies: (TombstoneCopy & { readonly segment: number })[] = [];
     for await (const { entryKey, key, keyHash, record } of readIndexedRecords(store, entries)) {

@@ -1,7 +1,11 @@
-// The last step of tombstone garbage collection: deleting records from the disk. Once a partition's
-// *horizon* (a version that all its replicas agree on) is committed, it *hides* the tombstones and
-// expired values below it, which then count as absent. horizons.ts calls this afterwards to free
-// their space.
+// The last step of tombstone garbage collection: deleting records from the disk. A partition's
+// *horizon* is a version that all its replicas agree on. Once committed, it *hides* the tombstones
+// and expired values below it, which then count as absent.
+//
+// 1. horizons.ts calls `scheduleDrop` when a partition's horizon is committed.
+// 2. `#dropFrom` picks the segments (Merkle tree leaves) that may contain hidden records.
+// 3. `#processSegments` reads those segments, while writes continue, and collects hidden records.
+// 4. `#removeSome` blocks writes, and deletes the collected records that are still unchanged.
 
 import { KvError } from '../../core/errors.js';
 import { SEGMENTS } from '../../core/hash-tree.js';
@@ -48,11 +52,11 @@ interface Pass {
    * of its records. A segment is *due* when the horizon has reached that time.
    */
   readonly dropTimes: DropTimes;
-  /** The estimated average. */
+  /** The estimated average number of keys in a segment. */
   readonly keysPerSegment: number;
 }
 
-/** Record headers, by the record's entry in the store's index of keys by segment. */
+/** Record headers by *entry key*: the record's key in the store's index of keys by segment. */
 type HeaderByEntry = Map<Uint8Array, Uint8Array>;
 
 /**
@@ -91,13 +95,15 @@ export class HiddenRecords {
   }
 
   /**
-   * Returns whether the partition has a committed horizon (not empty) that has reached its drop
-   * time, and removal can run now.
+   * Whether the partition's committed horizon has reached the partition's earliest drop time.
+   * Returns false while the Merkle trees, which hold the drop times, are not ready, and once
+   * stopping.
    */
   #mayHaveHiddenRecords(partition: number): boolean {
     const { table, known } = this.options;
     const { committed } = table.of(partition);
-    if (committed.length === 0 || !known.trees.ready || this.#stopping) return false;
+    const hasHorizon = committed.length > 0;
+    if (!hasHorizon || !known.trees.ready || this.#stopping) return false;
     return known.trees.dropTimes(partition).earliestMs <= readWallMs(committed, 0);
   }
 
@@ -110,12 +116,14 @@ export class HiddenRecords {
         await this.#dropFrom(partition);
         this.#unreadable.delete(partition);
       } catch (error) {
-        // A StoreError comes from a read, so other partitions may still work. Any other error comes
-        // from a write, which would fail for all partitions.
-        if (!(error instanceof StoreError)) this.#waitingPartitions.clear();
+        const isReadError = error instanceof StoreError;
+        // A failed write would fail for all partitions, so give them all up. After a failed read,
+        // other partitions may still work.
+        if (!isReadError) this.#waitingPartitions.clear();
         if (this.#stopping) break;
+        // Log a read error only once per partition.
         if (this.#unreadable.has(partition)) continue;
-        if (error instanceof StoreError) this.#unreadable.add(partition);
+        if (isReadError) this.#unreadable.add(partition);
         const message =
           'deleted records could not be removed from the disk yet; the removal will be retried';
         this.options.log.warn({ event: 'task.failed', err: error, partition }, message);
@@ -134,13 +142,12 @@ export class HiddenRecords {
       if (!this.#mayHaveHiddenRecords(partition)) return;
       // Take enough segments for about STEP_KEYS keys. Adding 1 avoids a division by zero.
       const segments = due.splice(0, Math.ceil(STEP_KEYS / (keysPerSegment + 1)));
-      // `recompute` resets the drop times of these segments, and the step tracks the remaining
-      // records.
+      // `recompute` resets the drop times of these segments. `#processSegments` then sets them
+      // again from the records that remain.
       await dropTimes.recompute(segments, () =>
         this.#processSegments({ partition, horizon, dropTimes, keysPerSegment }, segments),
       );
     }
-    // Raise the partition's own drop time to the earliest of its segments.
     dropTimes.raise();
   }
 
@@ -166,7 +173,8 @@ export class HiddenRecords {
     )) {
       for (const entryKey of entries) {
         const header = known.index.get(userKeyOfEntry(entryKey));
-        // A header does not say when its record expires.
+        // The cached header saves a read, unless the record expires: the expiry time is not in the
+        // header.
         if (header === undefined || hasExpiry(header)) toRead.push(entryKey);
         else classify(entryKey, header);
       }
@@ -181,9 +189,9 @@ export class HiddenRecords {
   }
 
   /**
-   * Takes some entries out of `hidden`, and deletes their records unless they have been overwritten
-   * since they were read. `changeSeq` is the value that the replica's change counter had before
-   * that read. If memory cannot tell whether a record has changed since, the record is read again.
+   * Takes a batch of entries out of `hidden`, and deletes their records. A record may have been
+   * overwritten since it was collected, so it is deleted only if its header is still the same.
+   * `changeSeq` is the replica's change counter from before the records were collected.
    */
   #remove(hidden: HeaderByEntry, changeSeq: number): Promise<void> {
     const { commit, known } = this.options;
@@ -199,6 +207,7 @@ export class HiddenRecords {
       const toRead: Uint8Array[] = [];
       for (const [entryKey, header] of hidden) {
         const key = userKeyOfEntry(entryKey);
+        // Get the current header from memory if possible. Otherwise the record is read again.
         const current = known.isUnchanged(hash32(key), changeSeq) ? header : known.index.get(key);
         if (current === undefined) toRead.push(entryKey);
         else removeIfSame(entryKey, current);

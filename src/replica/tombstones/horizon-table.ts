@@ -37,19 +37,21 @@ const COPY_BELOW_HORIZON = refused(
   'the copy is below a tombstone GC horizon that its sender has not committed',
 );
 
-/**
- * Holds the horizons of all partitions. They are enforced from here, before they reach the disk.
- *
- * Each partition also has a *mark*: a counter of the changes to its records at or below the
- * promised horizon. The replicas are compared between steps 1 and 2, and that comparison is valid
- * only if the mark has not changed since step 1.
- */
+/** Holds the horizons of all partitions. A horizon is enforced even before it is on disk. */
 export class HorizonTable {
   readonly #states: HorizonState[];
+  /**
+   * Each partition's *mark*: a counter of the changes to its records at or below the promised
+   * horizon. The replicas are compared between steps 1 and 2. That comparison is valid only if the
+   * mark has not changed since step 1.
+   */
   readonly #marks: number[];
-  /** For each partition, the value of `commits` after its last commit. */
-  readonly #committedAt = new Float64Array(PARTITIONS);
-  /** How many horizons have been committed since the start. */
+  /** For each partition, the value that `commits` had when its horizon was last committed. */
+  readonly #lastCommitNumbers = new Float64Array(PARTITIONS);
+  /**
+   * How many horizons have been committed since the start, in all partitions. A read notes this
+   * number, and later asks {@link isCommittedSince} whether a horizon has moved in the meantime.
+   */
   commits = 0;
 
   /**
@@ -73,7 +75,7 @@ export class HorizonTable {
 
   /** Returns whether the partition has committed a horizon since {@link commits} had this value. */
   isCommittedSince(partition: number, commits: number): boolean {
-    return (this.#committedAt[partition] as number) > commits;
+    return (this.#lastCommitNumbers[partition] as number) > commits;
   }
 
   set(partition: number, state: HorizonState): void {
@@ -87,7 +89,7 @@ export class HorizonTable {
     );
     if (this.of(partition).committed !== state.committed) {
       this.commits += 1;
-      this.#committedAt[partition] = this.commits;
+      this.#lastCommitNumbers[partition] = this.commits;
     }
     this.#states[partition] = state;
   }
@@ -110,9 +112,10 @@ export class HorizonTable {
       return refusesCopy(state, call.record, call.horizon) ? COPY_BELOW_HORIZON : undefined;
     }
     if (!isAtOrBelow(call.record, state.promised)) return undefined;
-    // The write is rejected. Adding `promised` tells the coordinator to retry it as a Paxos round
-    // with a ballot above the horizon. That suits a Paxos accept. An ordinary write simply came too
-    // late, unless the horizon is ahead of all correct clocks, so only then may it retry this way.
+    // The write is rejected. Including `promised` tells the coordinator to retry it as a Paxos
+    // round with a ballot above the horizon. That is right in two cases:
+    // - The write is a Paxos accept, which only needs a higher ballot.
+    // - A wrong clock has pushed the horizon into the future, so the write is not really late.
     const mayRetryWithPaxos =
       call.source === 'accept' || readWallMs(state.promised, 0) > this.maxPlausibleWallMs();
     return mayRetryWithPaxos

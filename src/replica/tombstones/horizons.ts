@@ -1,13 +1,16 @@
 // The replica's side of tombstone garbage collection. A partition's *horizon* is the version up to
-// which all its replicas drop tombstones. One node advances it by sending three RPCs to all
-// replicas:
+// which all its replicas drop tombstones. That is safe only if they all have the same records up to
+// that version. One node advances the horizon by sending three RPCs to all replicas:
 //
-// 1. `promise`: reject new writes at or below the horizon. Return a *mark*: a counter of the
-//    changes to records at or below it, which repairs can still make.
-// 2. `seal`: sent once the replicas were compared and found equal. If the mark is unchanged, the
-//    comparison still holds, so reject records copied by repair too.
-// 3. `commit`: all replicas have sealed it. Tombstones below it are now *hidden* (they count as
-//    absent), and are deleted. `release` abandons the seal instead.
+// 1. `promise`: the replica rejects new writes at or below the horizon. It still accepts *copies*,
+//    the records that repair brings from other replicas. It counts them, and returns the count so
+//    far, called the *mark*.
+// 2. `seal`: the node has compared the replicas and found them equal. If the mark is unchanged, no
+//    copy has arrived during the comparison. The replica now rejects such copies too.
+// 3. `commit`: all replicas have sealed the horizon. Tombstones below it are now *hidden* (they
+//    count as absent), and are deleted.
+//
+// Instead of step 3, the node can send `release` to undo the seal.
 
 import {
   commitHorizon,
@@ -70,15 +73,16 @@ const MARK_CHANGED = refused(
  * sent. The records that a committed horizon hides are then removed from the disk.
  */
 export class Horizons {
+  /** The horizons that are being enforced, and the marks. */
   readonly #table: HorizonTable;
   readonly #cautiousClock: CautiousClock;
   /** Deletes the hidden records from the disk. */
   readonly hidden: HiddenRecords;
   /** Frees the space of expired values while the horizon cannot advance. */
   readonly expired: ExpiredValues;
-  /** By partition, the horizons that are not enforced while the replica is being rebuilt. */
+  /** By partition, the horizons that {@link suspend} took out of the table. They stay on disk. */
   readonly #suspended: (HorizonState | undefined)[] = [];
-  /** The horizons on disk. Each is the same object as in the table if nothing has to be written. */
+  /** By partition, the state that was last written. A state that is `===` to it needs no write. */
   readonly #onDisk: HorizonState[];
 
   constructor(private readonly options: HorizonsOptions) {
@@ -98,9 +102,11 @@ export class Horizons {
   }
 
   /**
-   * Returns the partition's horizons. To send a record to another replica, get the committed
-   * horizon first, and then read the record. In the other order, the record could be deleted and
-   * its tombstone dropped in between, and the receiver would bring the deleted value back.
+   * Returns the partition's promised, sealed and committed horizons.
+   *
+   * To send a record to another replica, call this first, and then read the record. In the other
+   * order, the key could be deleted and its tombstone dropped in between. The receiver would then
+   * bring the deleted value back.
    */
   of(partition: number): HorizonState {
     return this.#table.of(partition);
@@ -128,8 +134,8 @@ export class Horizons {
     this.#table.set(partition, promiseHorizon(this.#table.of(partition), horizon));
     // Take the mark before the write, so that copies that arrive during the write count as changes.
     const mark = this.#mark(partition);
-    // Write even if nothing has changed. Once this write is synced, so are all copies that the mark
-    // has counted, and they are in the Merkle trees that will be compared.
+    // Write even if nothing has changed, as a barrier. Once this write is synced, so are all copies
+    // that the mark has counted. They are then in the Merkle trees that will be compared.
     const failure = await this.#write(partition);
     if (failure !== undefined) return failure;
     return { kind: 'reply', ...this.#table.of(partition), mark };
@@ -142,7 +148,8 @@ export class Horizons {
     const state = this.#table.of(partition);
     const sealed = sealHorizon(state, horizon);
     if (sealed === undefined) return OTHER_PROMISE;
-    // If the state is unchanged, this is a repeated request, and the mark no longer matters.
+    // `sealHorizon` returns the same object for a repeated request. The mark then no longer
+    // matters.
     if (sealed !== state && mark !== this.#mark(partition)) return MARK_CHANGED;
     return this.#setAndPersist(partition, sealed);
   }
@@ -186,9 +193,10 @@ export class Horizons {
   }
 
   /**
-   * Adopts the highest horizons of the replicas that rebuild this one, unless its own are higher.
-   * They are on disk when this resolves. By then, this replica must hold the same records as the
-   * others at or below the committed horizon. Rejects with a KvError.
+   * Ends {@link suspend} after a rebuild. `state` has the highest horizons of the replicas that
+   * were copied from. This replica enforces the higher of those and its own, and persists them. It
+   * must already hold the same records as the others up to the committed horizon. Rejects with a
+   * KvError.
    */
   async adopt(partition: number, state: HorizonState): Promise<void> {
     const own = mergeHorizons(this.#suspended[partition] ?? NO_HORIZONS, this.#table.of(partition));
@@ -197,6 +205,7 @@ export class Horizons {
     if (merged.promised.length === 0) return;
     this.#table.set(partition, merged);
     this.#suspended[partition] = undefined;
+    // The rebuild has changed records, so earlier comparisons no longer hold.
     this.#table.incrementMark(partition);
     const failure = await this.#write(partition);
     if (failure !== undefined) throw new KvError(failure.code, failure.message);
@@ -204,8 +213,8 @@ export class Horizons {
   }
 
   /**
-   * Returns the mark to report: the table's count, plus the number of corrupt records that were
-   * repaired, which also changes records.
+   * Returns the mark to report. Repairing a corrupt record also invalidates a comparison, so those
+   * repairs count along with the copies.
    */
   #mark(partition: number): number {
     return this.#table.mark(partition) + this.options.known.corrupt.repaired;
@@ -218,7 +227,10 @@ export class Horizons {
     return (await this.#write(partition)) ?? DONE;
   }
 
-  /** Persists the partition's horizons as they are in memory when the batch is filled. */
+  /**
+   * Persists the partition's horizons with the next batch of writes. The batch calls `fill` later,
+   * so it stores the state as of then.
+   */
   async #write(partition: number): Promise<ReplicaFailure | undefined> {
     let written: HorizonState | undefined;
     const fill = (batch: StoreBatch): void => {

@@ -42,15 +42,19 @@ export class GuardedBackend implements KvBackend {
     const { kind, key } = operation;
     // Querying a request's outcome counts as a write, because it prevents the request from taking
     // effect later.
-    const refusal =
-      (kind === 'commit'
+    const permissionError =
+      kind === 'commit'
         ? this.#checkCommit(operation)
-        : guard.checkKey(operationName(kind), key, kind === 'get' ? 'read' : 'write')) ??
-      guard.checkRate();
-    // The guard allows only two kinds of reserved (internal) keys: the test keys of `kvctl doctor
-    // --probe`, and the access record. So the second branch below is a put of the access record.
-    if (refusal !== undefined) operation.onResponse(toErrorResponse(refusal));
-    else if (kind === 'put' && isReserved(key) && !isProbeKey(key)) this.#changeAccess(operation);
+        : guard.checkKey(operationName(kind), key, kind === 'get' ? 'read' : 'write');
+    const refusal = permissionError ?? guard.checkRate();
+    if (refusal !== undefined) {
+      operation.onResponse(toErrorResponse(refusal));
+      return;
+    }
+    // Reserved keys are internal. `checkKey` allows only two kinds: the test keys of `kvctl doctor
+    // --probe`, and the access record, which holds the roles.
+    const writesAccessRecord = kind === 'put' && isReserved(key) && !isProbeKey(key);
+    if (writesAccessRecord) this.#changeAccess(operation);
     else this.backend.execute(operation);
   }
 
@@ -115,8 +119,8 @@ export class GuardedBackend implements KvBackend {
 
   /** Checks every key of a transaction. One missing permission rejects the whole transaction. */
   #checkCommit({ key: firstKey, record }: KvOperation): KvError | undefined {
-    // An undecodable transaction is checked as a write of its first key. The coordinator then
-    // rejects it.
+    // A transaction that cannot be decoded is checked as a write of its first key. If that is
+    // allowed, the coordinator rejects the transaction as malformed.
     const items = decodeTransaction(firstKey, record)?.items ?? [{ key: firstKey, write: {} }];
     let refusal: KvError | undefined;
     for (const { key, write } of items)

@@ -1,7 +1,12 @@
 // The client side of a channel: a long-lived gRPC stream to one node that multiplexes many calls
 // and batches them into messages called frames. The SDK uses it to call nodes, and nodes use it to
-// call each other. Each stream starts with a handshake: the client sends a hello, and the server
-// returns a welcome.
+// call each other.
+//
+// 1. A `ConnectionManager` connects, and calls `onConnected`, which sends a hello.
+// 2. The server's first frame holds a welcome. `#handleWelcome` checks it and opens the channel.
+// 3. `send` queues a call, and `#flush` writes the queued calls as frames.
+// 4. `onFrame` passes each response to its call.
+// 5. If the connection ends, `onDown` fails all calls, and the manager starts again at step 1.
 
 import { KvError, isConnectionRejected, type ErrorCode } from '../../core/errors.js';
 import { TRANSFER_GAP_MS } from '../../core/load/tuning.js';
@@ -41,6 +46,8 @@ const MAX_RESPONSES_PER_FRAME = 65_536;
  * when they outnumber the calls in flight by this many.
  */
 const MAX_FINISHED_IN_QUEUE = 1_024;
+/** `CallTable` resets the id of a call to this value when the call finishes. */
+const FINISHED_ID = 0;
 
 export interface ChannelClientOptions extends Omit<ConnectionManagerOptions, 'redials'> {
   /** The gRPC path of the channel. */
@@ -90,9 +97,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
    */
   #lastProgressAtMs = -Infinity;
 
-  /**
-   * Calls that have not been written yet. A call that finishes while queued stays here with id 0.
-   */
+  /** Calls that have not been written yet. A call that finishes while queued stays here. */
   #queue: OutgoingCall[] = [];
   /** The ids of cancelled calls, which the next frame reports to the server. */
   #cancelledIds: number[] = [];
@@ -154,7 +159,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     this.#queue.push(call);
     // If the server is not reading, timed-out calls accumulate in the queue.
     if (this.#queue.length > 2 * this.#calls.size + MAX_FINISHED_IN_QUEUE) {
-      this.#queue = this.#queue.filter(({ id }) => id !== 0);
+      this.#queue = this.#queue.filter(({ id }) => id !== FINISHED_ID);
     }
     this.#scheduleFlush();
   }
@@ -169,8 +174,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
 
   /** Cancels a call in flight and notifies the server. The call then fails with CANCELLED. */
   cancel(call: OutgoingCall): void {
-    // Id 0 means that the call has already finished.
-    if (call.id === 0) return;
+    if (call.id === FINISHED_ID) return;
     if (call.written) {
       this.#cancelledIds.push(call.id);
       this.#scheduleFlush();
@@ -192,14 +196,13 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   async close(graceMs: number): Promise<void> {
     this.#closed = true;
     const message = `the channel to ${this.options.endpoint} was closed`;
-    this.#state = closedState('UNAVAILABLE', message, true);
+    this.#state = closedState('UNAVAILABLE', message, { willReconnect: false });
     this.#connections.stop();
     await this.#calls.waitUntilIdle(graceMs);
     this.#connections.close(new KvError('UNAVAILABLE', message));
   }
 
-  // `ConnectionManager` calls the next three methods, and `ClientStream` calls the three after
-  // them.
+  /** Called by `ConnectionManager`, as are `onConnected` and `onDown`. */
   hasCallsInFlight(): boolean {
     return this.#calls.size > 0;
   }
@@ -221,11 +224,11 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     // Keep the error's code if the node is foreign, or if the node or a proxy rejected this client.
     const code =
       isForeign(reason) || isConnectionRejected(reason.code) ? reason.code : 'UNAVAILABLE';
-    this.#setState(
-      closedState(code, reason.message, isForeign(reason) && !this.options.retryRefused),
-    );
+    const willReconnect = !isForeign(reason) || this.options.retryRefused;
+    this.#setState(closedState(code, reason.message, { willReconnect }));
   }
 
+  /** Called by `ClientStream`, as are `onFrame` and `onWritable`. */
   onPartialFrame(): void {
     this.#lastProgressAtMs = this.options.clock.monotonicMs();
   }
@@ -315,10 +318,10 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
   #onClosing(): void {
     const message = `${this.options.endpoint} is stopping`;
     for (const call of this.#queue) {
-      if (call.id !== 0) this.#calls.fail(call, 'UNAVAILABLE', message);
+      if (call.id !== FINISHED_ID) this.#calls.fail(call, 'UNAVAILABLE', message);
     }
     this.#queue = [];
-    this.#setState(closedState('UNAVAILABLE', message, false));
+    this.#setState(closedState('UNAVAILABLE', message, { willReconnect: true }));
   }
 
   #setState(state: LinkState): void {
@@ -369,7 +372,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
     for (; nextIndex < queue.length; nextIndex++) {
       const call = queue[nextIndex] as OutgoingCall;
       // Skip a call that was cancelled or timed out while it was queued.
-      if (call.id === 0) continue;
+      if (call.id === FINISHED_ID) continue;
       if (call.deadlineMs <= nowMs) {
         const message = `not sent to ${this.options.endpoint}: the deadline passed in this process`;
         this.#calls.fail(call, 'TIMED_OUT', message);
@@ -391,7 +394,7 @@ export class ChannelClient implements ClientStreamListener, ConnectionUser {
       if (tail !== undefined) {
         message.body = tail;
         frameBytes += tail.frameBytes;
-        // Mark the calls of the tail as written, and advance `next` past them.
+        // Mark the calls of the tail as written, and advance `nextIndex` past them.
         const last = nextIndex + tail.callCount;
         while (nextIndex < last) (queue[++nextIndex] as OutgoingCall).written = true;
       }
@@ -427,7 +430,10 @@ function timeoutToSend(remainingMs: number): number {
   return Math.max(1, Math.floor(remainingMs - Math.min(remainingMs / 10, MAX_TIMEOUT_MARGIN_MS)));
 }
 
-/** `fatal` means that the channel will not reconnect. */
-function closedState(code: ErrorCode, message: string, fatal: boolean): LinkState {
-  return { kind: 'closed', code, message, fatal };
+function closedState(
+  code: ErrorCode,
+  message: string,
+  { willReconnect }: { readonly willReconnect: boolean },
+): LinkState {
+  return { kind: 'closed', code, message, fatal: !willReconnect };
 }

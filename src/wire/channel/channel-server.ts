@@ -102,7 +102,7 @@ interface RunningCall {
   readonly bytes: number;
   /** When the call's timeout started to run. */
   timeoutStartMs: number;
-  /** The request, if it is a read that may still be run a second time. See `#retryIfNoMemory`. */
+  /** The request, if it is a read that may still be run a second time for lack of memory. */
   repeatableRequest: v1.Call | undefined;
   /** The bytes that are charged to `#account` while the call executes. */
   workBytes: number;
@@ -115,19 +115,22 @@ export type ChannelStream = ServerDuplexStream<Buffer, Buffer>;
 /**
  * Receives the calls of one channel, and batches their responses into frames.
  *
- * A call passes from `#onFrame` to `#admit`, waits for memory if necessary
- * (`#dispatchWhenMemoryFree`), and is handed to the host (`#dispatch`). Its response is queued
- * until the next `#flush`.
+ * 1. `#onFrame` decodes a frame, and passes each call to `#admit`.
+ * 2. If memory is short, the call waits in `#dispatchWhenMemoryFree`. Meanwhile, its bytes are
+ *    charged to `#incomingAccount`.
+ * 3. `#dispatch` charges the call to `#account`, and hands it to the host.
+ * 4. The host calls `respond`, which queues the response.
+ * 5. `#flush` writes the queued responses, and releases the calls' memory.
  *
- * All connections of a node share one memory budget, and a `ByteAccount` is one share of it.
- * `charge` adds *work* bytes, which a call holds while it executes. `chargeBuffer` adds *buffer*
- * bytes, which wait to be sent or started. A negative amount releases bytes. Calls wait when work
- * bytes run out. When buffer bytes run out, the budget evicts the connection that has stalled
- * longest. Calls and responses of up to `SMALL_BYTES` (1 KiB) never wait.
+ * `#updateFlowControl` stops reading a channel that has too many calls or too much unwritten data.
  *
- * A call is charged to `#incomingAccount` until it is dispatched, and then to `#account` until its
- * response has been written. In addition, `#updateFlowControl` stops reading a channel that has too
- * many calls in flight or too much unwritten data.
+ * All connections of a node share one memory budget. A `ByteAccount` charges two kinds of bytes to
+ * that budget, and a negative amount releases them:
+ *
+ * - *Work* bytes (`charge`) are held by a call while it executes. When they run out, calls wait.
+ *   Calls and responses of up to `SMALL_BYTES` (1 KiB) never wait.
+ * - *Buffer* bytes (`chargeBuffer`) are data that waits to be sent or started. When they run out,
+ *   the budget evicts the connection that has stalled longest.
  */
 export class ServerChannel {
   /** The id of the node at the other end, or empty for an SDK. */
@@ -223,9 +226,9 @@ export class ServerChannel {
   }
 
   /**
-   * The size of a read may be known only once its response is ready. If there is no memory for that
-   * response, this discards it and runs the read again when memory is free. Returns whether it did
-   * so.
+   * The size of a read may be known only once its response is ready. If there is no memory for the
+   * response, this schedules the read to run again when memory is free, and returns true. The
+   * caller must then discard the response.
    */
   #retryIfNoMemory(id: number, bytes: number): boolean {
     const running = this.#runningCalls.get(id);
@@ -288,7 +291,7 @@ export class ServerChannel {
     if (this.#closing || this.#ended) return;
     if (this.#isHandshakeDone) {
       // Send no new incarnation here, because the queued responses belong to the earlier one.
-      const frame = this.#newFrame(undefined);
+      const frame = this.#newFrame(/* incarnations */ undefined);
       frame.addClosing();
       this.#write(frame);
     }
@@ -309,7 +312,7 @@ export class ServerChannel {
       this.#isProgressReportScheduled = false;
       const isSameFrame = this.#receivedFrames === framesBefore;
       if (isSameFrame && !this.#ended && this.#unwrittenBytes === 0)
-        this.#write(this.#newFrame(undefined));
+        this.#write(this.#newFrame(/* incarnations */ undefined));
     });
   }
 
@@ -357,6 +360,7 @@ export class ServerChannel {
     this.#updateFlowControl();
   }
 
+  /** Sends the welcome and returns true, or aborts the channel and returns false. */
   #handleHello(hello: v1.Hello): boolean {
     const welcome = this.host.greet(hello);
     if (welcome instanceof Error) {
@@ -414,15 +418,19 @@ export class ServerChannel {
       this.respond(this.#errorResponse(id, 'OVERLOADED', reason));
     } else {
       const { budget, sizes } = this.ports;
-      // Start the call now if it fits. A large write is rejected if buffers are over half full and
-      // the whole budget is in use. Any other call waits, as a copy, because `call` may be reused.
       const workBytes = call.record.length + estimateReadBytes(call, sizes);
-      if (this.#account.hasCapacityFor(workBytes)) this.#dispatch(running, call, workBytes);
-      else if (call.record.length > SMALL_BYTES && budget.isUnderPressure && !budget.hasCapacity)
+      const isLargeWrite = call.record.length > SMALL_BYTES;
+      if (this.#account.hasCapacityFor(workBytes)) {
+        this.#dispatch(running, call, workBytes);
+      } else if (isLargeWrite && budget.isUnderPressure && !budget.hasCapacity) {
+        // The buffers are over half full and the whole budget is in use, so the write cannot wait.
         this.respond(
           this.#errorResponse(id, 'OVERLOADED', 'too many large writes are waiting for memory'),
         );
-      else this.#dispatchWhenMemoryFree(running, Object.assign(new v1.Call(), call), workBytes);
+      } else {
+        // Wait with a copy, because the message object `call` may be reused.
+        this.#dispatchWhenMemoryFree(running, Object.assign(new v1.Call(), call), workBytes);
+      }
     }
   }
 
@@ -432,8 +440,8 @@ export class ServerChannel {
       this.#account.charge(workBytes);
     }
     const handle = this.#startSafely(call);
-    // The host may have responded synchronously, and `#retryIfNoMemory` may have made the read
-    // wait. `handle` then cancels that wait, and must not be overwritten.
+    // Do not overwrite a handle that was set during `start`. That happens if the host responded at
+    // once, and the read now waits for memory to run again. The existing handle cancels that wait.
     running.handle ??= handle;
   }
 
@@ -441,7 +449,7 @@ export class ServerChannel {
   #dispatchWhenMemoryFree(running: RunningCall, call: v1.Call, workBytes: number): void {
     const refuse = (code: ErrorCode, reason: string) =>
       this.respond(this.#errorResponse(call.id, code, reason));
-    // This call's contribution to `#waitingWrites`.
+    // 1 if this call counts toward `#waitingWrites`, and otherwise 0.
     const largeWriteCount = call.record.length > SMALL_BYTES ? 1 : 0;
     const endWait = (): void => {
       running.handle = undefined;
@@ -514,8 +522,8 @@ export class ServerChannel {
   }
 
   /**
-   * Creates a frame. Between nodes, it starts with the sender state that the client needs to
-   * interpret the responses.
+   * Creates a frame. Between nodes, a frame starts with this node's commit counter. It also states
+   * `incarnations`, unless they are undefined or the client already has them.
    */
   #newFrame(incarnations: Incarnations | undefined): FrameWriter {
     const frame = new FrameWriter();
@@ -559,9 +567,10 @@ export class ServerChannel {
       this.#unwrittenBytes / PAUSE_AT_UNWRITTEN_BYTES,
       this.#waitingWrites,
     );
-    // Pause at full, and resume at half. In between, keep the current state.
-    if (this.#paused ? fullness > 0.5 : fullness < 1) return;
-    this.#paused = !this.#paused;
+    // Pause when full, and stay paused until usage has fallen to half.
+    const shouldBePaused = this.#paused ? fullness > 0.5 : fullness >= 1;
+    if (shouldBePaused === this.#paused) return;
+    this.#paused = shouldBePaused;
     if (this.#paused) this.#frames.pause();
     else this.#frames.resume();
     // The client may still send one flow-control window of data to a paused stream, so charge for

@@ -54,10 +54,14 @@ export function fillFrame(
     if (next > first && bytes > FRAME_CUT_BYTES) break;
     next++;
     if (typeof response === 'number') {
-      // Advance past the queued ids that continue this one: `response + 1`, `response + 2`, ...
+      // Advance past the queued ids that continue this one, up to the limit for one message.
       const runStart = next;
       const runLimit = runStart + MAX_BATCH_CALLS - 1;
-      while (next < runLimit && responses[next] === response + 1 + next - runStart) next++;
+      let expectedId = response + 1;
+      while (next < runLimit && responses[next] === expectedId) {
+        next++;
+        expectedId++;
+      }
       frame.addResponse({ id: response, more: next - runStart });
     } else frame.addResponse(response);
   }

@@ -1,5 +1,11 @@
 // The transport under `UnaryClient`, the client that operator tools such as `kvctl` use. It makes
 // unary and server-streaming gRPC calls to one node, directly over HTTP/2.
+//
+// 1. `call` or `callStreaming` encodes the request, and passes it to `UnaryCaller.run`.
+// 2. `run` starts the timeout, and asks the `ConnectionManager` for a connection.
+// 3. `RunningCall.send` opens an HTTP/2 stream, either at once or later from `onConnected`.
+// 4. Each response message goes to `Request.onMessage`.
+// 5. `settle` ends the call, when the stream ends, the timeout fires or the connection is lost.
 
 import { constants, type ClientHttp2Stream, type OutgoingHttpHeaders } from 'node:http2';
 import { KvError, type ErrorCode, type Outcome } from '../../core/errors.js';
@@ -88,7 +94,10 @@ export class UnaryCaller implements ConnectionUser {
     return this.#calls.size > 0;
   }
 
-  /** A call that may have an effect is not safe to retry, so its connection should be kept. */
+  /**
+   * Whether a call in flight may have an effect. It is not safe to retry, so the manager should
+   * keep its connection.
+   */
   hasNonRetryableCall(): boolean {
     return [...this.#calls].some(({ outcome }) => outcome === 'unknown');
   }
@@ -129,7 +138,7 @@ export class UnaryCaller implements ConnectionUser {
     return new Promise((resolve, reject) => {
       let stream: ClientHttp2Stream | undefined;
       let sentOn: NodeConnection | undefined;
-      // Settles the promise. Only the first call of `end` finds the call in the set.
+      // Only the first call of `settle` has an effect, because it removes the call from the set.
       const end = (failure: KvError | undefined): void => {
         if (!this.#calls.delete(running)) return;
         cancelTimer();
@@ -167,18 +176,21 @@ export class UnaryCaller implements ConnectionUser {
             : buildHeaders(deadlineMs - clock.monotonicMs(), traceparent);
           const sentBytes = () => body.length;
           stream = beginCall(connection, { path, headers, outcome, sentBytes, onEnd: end });
-          // Split the raw HTTP/2 data of the response into gRPC messages.
+          // Split the response into gRPC messages. `bypass` reads them directly from the HTTP/2
+          // stream.
           new FrameStream(stream, maxMessageBytes(DEFAULT_LIMITS), {
             onFrame,
             onTooLarge: (problem) => fail('OVERLOADED', `${node} sent ${problem}`),
           }).bypass(stream);
           stream.end(addGrpcPrefix(body));
+          // Lets the manager detect a connection on which nothing arrives.
           this.#connections.expectResponse();
         },
         onConnectionLost: (reason) => {
-          if (sentOn !== undefined && sentOn.failure === undefined) return;
-          // A node that refuses the connection has received no call, so report its error unchanged,
-          // without this call's `outcome`.
+          const isOnOpenConnection = sentOn !== undefined && sentOn.failure === undefined;
+          if (isOnOpenConnection) return;
+          // These codes mean that the node refused the connection, and so received no call. Report
+          // the error unchanged, without this call's `outcome`.
           if (reason.code === 'UNAUTHENTICATED' || reason.code === 'OVERLOADED') end(reason);
           else fail(reason.code, reason.message, reason.socketError);
         },
@@ -208,7 +220,8 @@ export class UnaryCaller implements ConnectionUser {
 
   #formatTimeoutMessage(wasSent: boolean, timeoutMs: number): string {
     // `step` is what the connection attempt is waiting for: the DNS `lookup`, the TCP `dial` or the
-    // node's `greeting`. The message names the first two.
+    // node's `greeting`. A timeout in the first two reads "no answer to the lookup" or "… to the
+    // dial".
     const { step } = this.#connections;
     const stepSuffix = wasSent || step === 'greeting' ? '' : ` to the ${step}`;
     return `${this.target.endpoint}: no answer${stepSuffix} within ${Math.round(timeoutMs) / 1_000} s`;

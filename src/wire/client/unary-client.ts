@@ -88,8 +88,6 @@ export interface UnaryClientOptions extends Partial<Pick<SystemPorts, 'clock' | 
 export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
   const { timeoutMs, identity, traceparent, clock, timers } = { ...systemPorts, ...options };
   const [address = '', member] = endpoint.split('/');
-  // In the calls below, the last argument `'unknown'` marks a call that may have taken effect even
-  // if it fails. A failure of any other unary call is reported as having had no effect.
   const tls = identity && { identity };
   const target = { ...systemPorts, clock, timers, endpoint: address, tls };
   const caller = new UnaryCaller(target, timeoutMs, traceparent, member);
@@ -103,6 +101,9 @@ export function openUnaryClient(endpoint: string, options: UnaryClientOptions) {
     close: (): void => caller.close(),
   };
 }
+
+// In the three builders below, a last argument `'unknown'` is the outcome that `call` reports if it
+// fails: the call may have taken effect. Other unary calls report that they had no effect.
 
 function buildInspectionCalls(caller: UnaryCaller, timeoutMs: number) {
   const { describe, status, explain, trace, slow, events } = CLUSTER_SERVICE;

@@ -82,16 +82,19 @@ export interface ConnectionUser {
  * Maintains the connection to one endpoint: it dials, reconnects with backoff, and replaces a
  * connection that has gone silent. The SDK, peers and operator tools all use it.
  *
- * ```
- * backoff ──► connecting ──accepted──► open ──no response to a ping──► silent, dialing a second
- *    ▲            │ failed              │ ▲                              │
- *    └────────────┴───────── ended ─────┘ └── the first to respond wins ─┘
- * ```
+ * 1. The user calls `connect`, and `#dial` opens a connection, called the *attempt*.
+ * 2. The user completes the handshake and calls `accept`. The attempt is now the *active*
+ *    connection.
+ * 3. After each write, the user calls `expectResponse`, which starts the `#checkSilence` timer.
+ * 4. If no data arrives, `#checkSilence` sends a ping, and later dials a second connection. The
+ *    connection that responds first is kept.
+ * 5. When a connection ends, `#onEnd` schedules the next attempt after a backoff.
  *
- * Silence may mean a busy, distant or frozen node, or a connection that a NAT has dropped. No
- * timeout can distinguish these cases, but a second connection can: only in the last case does it
- * complete its handshake while the old one stays silent. There is at most one attempt at a time,
- * and none after `stop`.
+ * Silence may mean a busy, distant or frozen node, or a connection that a NAT has dropped. A
+ * timeout cannot tell these apart. But only after a drop does a second connection complete its
+ * handshake while the old connection stays silent.
+ *
+ * There is at most one attempt at a time, and none after `stop`.
  */
 export class ConnectionManager {
   /** The step that the latest connection attempt has reached. */
@@ -166,13 +169,8 @@ export class ConnectionManager {
    * the active one.
    */
   accept(connection: NodeConnection, roundTripMs: number): boolean {
-    // If a connection is already active, the new one was dialed to replace it. The old one wins if
-    // it has transferred data since (`#updateProgress` then ends the new one), or if it must be
-    // kept for its calls. Otherwise, it is ended. If the new one lost, it is no longer `#attempt`.
-    if (this.#active !== undefined && !this.#updateProgress()) {
-      if (!this.#isReplaceable) this.#endAttempt();
-      else this.#active.end('stopped responding on one connection, but responded on a new one');
-    }
+    if (this.#active !== undefined) this.#endSilentOrNewConnection(this.#active);
+    // The new connection has lost if it was ended, above or earlier.
     if (connection !== this.#attempt) return false;
     const { clock, timers } = this.options;
     this.#endWait();
@@ -210,8 +208,17 @@ export class ConnectionManager {
     for (const connection of this.#openConnections) connection.end(reason);
   }
 
+  /** Ends either the silent connection, or the attempt that was dialed to replace it. */
+  #endSilentOrNewConnection(silent: NodeConnection): void {
+    // If the silent connection has recovered, this call ends the attempt.
+    if (this.#updateProgress()) return;
+    if (this.#isReplaceable)
+      silent.end('stopped responding on one connection, but responded on a new one');
+    else this.#endAttempt();
+  }
+
   #dial(): void {
-    // A pending wait means that an attempt or a backoff is already in progress.
+    // A pending timer means that an attempt or a backoff is already in progress.
     if (this.#isStopped || this.#cancelWait !== undefined) return;
     const connection: NodeConnection = new NodeConnection(this.options, {
       onStep: (step) => this.#startStep(connection, step),
@@ -279,10 +286,14 @@ export class ConnectionManager {
   readonly #checkSilence = (): void => {
     const connection = this.#active as NodeConnection;
     this.#cancelSilenceCheck = undefined;
-    // The last calls on a closed session have their own deadlines, and the next call dials anyway.
+    // The server has sent GOAWAY, so an on-demand connection needs no more checks. Its last calls
+    // have their own deadlines, and the next call dials a new connection.
     if (connection.session.closed && this.options.redials === 'on-demand')
       return this.#releaseActive();
-    if (!this.#updateProgress()) {
+    const hasProgressed = this.#updateProgress();
+    // No response is expected any more. `expectResponse` starts the checks again.
+    if (hasProgressed && !this.user.hasCallsInFlight()) return;
+    if (!hasProgressed) {
       const checks = ++this.#silentChecks;
       if (checks * this.#checkIntervalMs >= MAX_SILENT_MS)
         return connection.end(`has been silent for ${MAX_SILENT_MS} ms`);
@@ -290,23 +301,22 @@ export class ConnectionManager {
       const checksBeforeRedial =
         this.#lastBlockedBytes > 0 ? SILENT_CHECKS_IF_BLOCKED : SILENT_CHECKS;
       if (checks >= checksBeforeRedial && this.#isReplaceable) this.#dial();
-    } else if (!this.user.hasCallsInFlight()) return;
+    }
     this.#cancelSilenceCheck = this.options.timers.after(this.#checkIntervalMs, this.#checkSilence);
   };
 
-  /**
-   * Whether a silent connection may be replaced. After a GOAWAY, Node.js sends no pings, so silence
-   * is no evidence that the calls in flight are lost.
-   */
+  /** Whether the active connection may be replaced if it is silent. */
   get #isReplaceable(): boolean {
+    // The session is closed after a GOAWAY. Node.js then sends no pings, so silence is no evidence
+    // that the calls in flight are lost.
     if (this.#active?.session.closed === true) return !this.user.hasCallsInFlight();
     return this.user.hasNonRetryableCall?.() !== true;
   }
 
   /**
-   * Samples the active connection's byte counters, and returns whether it has received or sent data
-   * since the last sample. If so, it resets the silence count and abandons any attempt to replace
-   * that connection.
+   * Samples the active connection's byte counters. Returns true if the connection has received or
+   * sent data since the last sample. In that case, also resets the silence count and ends any
+   * attempt to replace the connection.
    */
   #updateProgress(): boolean {
     const { receivedBytes, blockedBytes } = this.#active as NodeConnection;
@@ -333,11 +343,8 @@ export class ConnectionManager {
    * long one may be a stall.
    */
   #recordRoundTrip(roundTripMs: number): void {
-    const latencyMs = Math.min(
-      roundTripMs,
-      this.#roundTripMs || roundTripMs,
-      CHECK_INTERVAL_MS.max,
-    );
+    const previousMs = this.#roundTripMs || roundTripMs;
+    const latencyMs = Math.min(roundTripMs, previousMs, CHECK_INTERVAL_MS.max);
     this.#checkIntervalMs = Math.max(latencyMs, CHECK_INTERVAL_MS.min);
     this.#roundTripMs = roundTripMs;
   }

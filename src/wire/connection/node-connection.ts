@@ -42,9 +42,13 @@ export interface ConnectionEvents {
 }
 
 /**
- * One HTTP/2 client connection to a node: DNS lookup, TCP, optional TLS, and HTTP/2 setup. It
- * starts connecting when it is constructed and never reconnects. `ConnectionManager` creates a new
- * one for each attempt.
+ * One HTTP/2 client connection to a node. It starts connecting when it is constructed, and never
+ * reconnects. `ConnectionManager` creates a new one for each attempt.
+ *
+ * 1. `#connect` resolves the host name, and dials its addresses with staggered starts.
+ * 2. `#dial` opens TCP, optional TLS, and HTTP/2 to one address.
+ * 3. `#adoptSession` keeps the first dial that succeeds, and cancels the others.
+ * 4. `end` is called when all dials have failed, or when the connection closes.
  */
 export class NodeConnection {
   /** Set before `onConnected`. */
@@ -109,6 +113,7 @@ export class NodeConnection {
     if (this.failure !== undefined) return;
     this.events.onStep('dial');
     let refusal: KvError | undefined;
+    // Runs at the start, after each `NEXT_ADDRESS_DELAY_MS`, and whenever a dial fails.
     const dialNext = (): void => {
       const address = addresses.shift();
       if (address === undefined) return;
@@ -118,13 +123,16 @@ export class NodeConnection {
       const sockets: Socket[] = [];
       this.#dials.add(sockets);
       this.#dial(address, Number(port), sockets)
+        // A dial that is no longer in `#dials` was cancelled, so its result is ignored.
         .then((session) => this.#dials.has(sockets) && this.#adoptSession(session, sockets))
         .catch((error: unknown) => {
-          if (!this.#dials.delete(sockets)) return;
+          if (!this.#dials.has(sockets)) return;
+          this.#dials.delete(sockets);
           destroySockets(sockets);
           // A refusal by a node is more informative than the socket error of another address.
           if (error instanceof KvError) refusal = error;
-          if (addresses.length + this.#dials.size > 0) dialNext();
+          const mayStillConnect = addresses.length > 0 || this.#dials.size > 0;
+          if (mayStillConnect) dialNext();
           else this.end(this.#toConnectionError(refusal ?? error));
         });
     };
@@ -156,10 +164,12 @@ export class NodeConnection {
     try {
       return await beginHttp2(socket);
     } catch (error) {
-      if (tls !== undefined || tcp.bytesRead === 0 || !this.#dials.has(sockets)) throw error;
-      // A node refuses a client with a line of plain text, which the HTTP/2 client has discarded.
-      // To read that line, connect again and send the HTTP/2 preface, because without TLS the
-      // client speaks first.
+      const hasReceivedPlainData = tls === undefined && tcp.bytesRead > 0;
+      const isCancelled = !this.#dials.has(sockets);
+      if (!hasReceivedPlainData || isCancelled) throw error;
+      // The node may have refused this client with a line of plain text, which the HTTP/2 client
+      // has discarded. Connect again to read that line. Without TLS the client must speak first, so
+      // send the HTTP/2 preface.
       const probeSocket = await openTcp();
       probeSocket.write(HTTP2_PREFACE);
       throw parseRefusal(await peek(probeSocket), endpoint) ?? error;
@@ -192,7 +202,8 @@ export class NodeConnection {
     const { code = '', syscall } = error as NodeJS.ErrnoException;
     if (syscall === 'getaddrinfo') return this.#unavailableError(': its name cannot be resolved');
     // Only the error of a system call has a code that is worth reporting as `socketError`.
-    return this.#unavailableError(`: ${SOCKET_ERRORS[code] ?? messageOf(error)}`, syscall && code);
+    const socketError = syscall === undefined ? undefined : code;
+    return this.#unavailableError(`: ${SOCKET_ERRORS[code] ?? messageOf(error)}`, socketError);
   }
 
   #unavailableError(what: string, socketError?: string): KvError {

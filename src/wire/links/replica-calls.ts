@@ -1,11 +1,14 @@
-// The calls that a node sends to another node's replica through a `PeerLink`. Each class builds the
-// protobuf message for one kind of call, and validates and delivers its response. Terms:
+// The calls that a node sends to another node's replica through a `PeerLink`, with one class for
+// each kind of call. The link's channel drives a call:
 //
-// - A `slot` is a number that the caller uses to match a response with its call.
-// - A `header` is the fixed-size start of a record: its checksum, flags and version.
-// - The `horizon` is the version up to which a partition's tombstones may have been dropped. On the
-//   wire, it is called `fence`.
-// - `placementVersion` is the version of the member list by which the caller chose the replicas.
+// 1. It calls `message` to build the protobuf request, and sends the request.
+// 2. It passes the response to `onResponse`. If no response will come, it calls `onFailure`.
+// 3. `onSuccess` validates the response and hands it to the caller's callback. Every error reaches
+//    the same callback through `deliverFailure`.
+//
+// A `slot` is the number by which the caller matches a response with its call. A `header` is the
+// start of a record: its checksum, flags and version. The `horizon` (`fence` on the wire) is the
+// version up to which a partition's tombstones may have been dropped.
 
 import { INCARNATION_BYTES } from '../../core/cluster/incarnation.js';
 import type { ErrorCode } from '../../core/errors.js';
@@ -86,9 +89,11 @@ abstract class OutgoingReplicaCall extends OutgoingCall {
 }
 
 /**
- * The fields that all replica calls have. The `Exhaustive` types below stop compiling when a call
- * gains a field. Send the new field in `message`, and for `ApplyCall` also compare it in
- * `tryBatch`.
+ * The fields that all replica calls have. `placementVersion` is the version of the member list by
+ * which the caller chose the replicas.
+ *
+ * `Exhaustive<Call, Fields>` below stops compiling when `Call` gains a field that is not listed.
+ * Send the new field in `message`. For an `ApplyCall`, also compare it in `tryBatch`.
  */
 type CommonField = 'key' | 'keyHash' | 'deadlineMs' | 'placementVersion' | 'traceparent';
 
@@ -115,11 +120,8 @@ export class OutgoingApply extends OutgoingReplicaCall {
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
     const { key, record, source, horizon, guard, placementVersion, traceparent } = this.call;
-    // A guard makes a Paxos accept conditional: the receiver stores the record only if it can
-    // itself cast the last vote of a majority. `base` is the header of the record that the proposal
-    // builds on. If `decisionKey` is set, `base` describes that transaction decision instead.
-    // `seenCommit` is the receiver's count of disk commits as the caller last saw it, which dates
-    // the guard.
+    // A guard makes a Paxos accept conditional. The caller is one vote short of a majority, and the
+    // receiver stores the record only if it can cast that vote itself.
     if (guard !== undefined) {
       return {
         id,
@@ -130,8 +132,12 @@ export class OutgoingApply extends OutgoingReplicaCall {
         fence: guard.horizon,
         placementVersion,
         traceparent,
+        // The header of the record that the proposal builds on. If `decisionKey` is set, this is
+        // the header of the transaction decision that is stored under that key.
         expect: guard.base,
         body: guard.decisionKey ?? null,
+        // The receiver's count of disk commits, as the caller last saw it. The count tells the
+        // receiver how old the guard is, so that it can reject an outdated guard.
         seenCommit: guard.seenCommit,
       };
     }
@@ -156,9 +162,8 @@ export class OutgoingApply extends OutgoingReplicaCall {
   }
 
   protected onSuccess({ header, lockAgeMs }: v1.Answer): void {
-    // A header in the response means that the replica kept its existing record, which has that
-    // header.
-    // `lockAgeMs` is set only for a lock's record, and says how long it has been unchanged.
+    // The response has a header only if the replica kept its existing record. `lockAgeMs` is set
+    // only for the record of a distributed lock, and says how long the record has been unchanged.
     if (header.length === 0) {
       this.call.onApplied(this.slot, lockAgeMs === 0 ? APPLIED : { kind: 'applied', lockAgeMs });
     } else if (header.length === HEADER_BYTES) {
@@ -228,9 +233,10 @@ export class OutgoingPrepare extends OutgoingReplicaCall {
   }
 
   message(id: number, timeoutMs: number): v1.Call.$Properties {
-    // `known` is the header of a record that the caller already has. If the replica holds that
-    // record, it returns only the header. `above` is the version with which an earlier ballot was
-    // refused.
+    // `known` is the header of a record that the caller already has. A replica that holds the same
+    // record returns only its header.
+    // `above` is the version that a replica told the caller to exceed when it refused an earlier
+    // ballot. That version justifies a ballot far ahead of the receiver's clock.
     const { key, known: record, ballot: version, above, placementVersion, traceparent } = this.call;
     const kind = v1.CallKind.CALL_PREPARE;
     return { id, kind, timeoutMs, key, record, version, above, placementVersion, traceparent };

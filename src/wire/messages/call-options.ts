@@ -2,11 +2,12 @@
 // every request, so the options are listed by hand, and types verify that none is missed.
 //
 // Rare options are those that most requests leave at their defaults (0 or false):
-// - `add`, `addWithTtl`: the amount of an atomic addition to a counter.
-// - `inTurn`: the client has no other such write in flight for this key.
+// - `add`: the amount of an atomic addition to a counter.
+// - `addWithTtl`: like `add`, but a counter without an expiry also gets the put's TTL.
+// - `inTurn`: the client sends its LINEARIZABLE puts for this key one at a time.
 // - `lockAge`: asks how long a lock's record has been unchanged.
 // - `maxLagMs`: how far the write's timestamp may be behind the node's clock.
-// - `openMs`: how much older the client's oldest unfinished request for this key is.
+// - `openMs`: the time from the client's oldest unfinished request for this key to this request.
 // - `probe`: marks a get with which the SDK tests the node.
 
 import { NO_BYTES } from '../../core/bytes.js';

@@ -2,9 +2,9 @@
 // `Hello`, and the node responds with a `Welcome`. This file builds the hello, and checks that both
 // sides belong to the same cluster and are compatible.
 //
-// `knows` lists the features that a node's release supports, and `needs` lists those that it
-// requires of other nodes. `clusterIdentity` is a random id that is chosen when the cluster first
-// starts.
+// A hello identifies its cluster in two ways. `clusterId` is derived from the configuration
+// (`ClusterFacts`), so two separate clusters can share it. `clusterIdentity` is a random id that is
+// chosen at the cluster's first start, and tells such clusters apart.
 
 import { toHex } from '../../core/bytes.js';
 import { KvError, type ErrorCode } from '../../core/errors.js';
@@ -28,6 +28,8 @@ export function buildNodeHello(
       return hexToWire(clusterIdentity());
     },
     ...PROTOCOLS,
+    // `knows` lists the features that this release supports. `needs` lists the features that it
+    // requires of other nodes.
     knows: [...(facts.knows ?? [])],
     get needs() {
       return [...(facts.needs ?? [])];
@@ -63,8 +65,7 @@ export function checkHello(
     const reason = `${receiver} speaks protocol ${formatProtocolRange(PROTOCOLS)}, ${sender} speaks ${formatProtocolRange(hello)}`;
     return refuse('INCOMPATIBLE', reason);
   }
-  // `clusterId` comes from the cluster's configuration, so two separate clusters can share it. The
-  // random `clusterIdentity` tells those apart. An empty value is unknown, and is not compared.
+  // An empty `clusterId` or `clusterIdentity` is unknown, and is not compared.
   if (hello.clusterId !== '' && hello.clusterId !== facts.clusterId) {
     const reason = `${receiver} belongs to cluster "${facts.clusterName}", ${sender} to "${hello.clusterName || hello.clusterId}"`;
     return refuse('WRONG_CLUSTER', `${reason}: ${describeDifferences(hello, facts)}`);

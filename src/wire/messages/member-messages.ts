@@ -29,10 +29,12 @@ const roster = {
   replication: v.pipe(count, v.minValue(1), v.maxValue(MAX_REPLICATION)),
 };
 /**
- * A member list:
+ * A member list: the current membership, and the state of any change to it.
  *
+ * - `version`: increases with each new list.
  * - `absent`: the nodes that the operator has declared dead for the current change.
- * - `lost`: the nodes that were given up by a rescue (a forced change without a majority).
+ * - `rescues`: all rescues so far. A rescue is a forced change without a majority.
+ * - `lost`: the nodes that were given up by a rescue.
  * - `next`: the planned membership, until the cluster switches to it.
  * - `before`: the previous membership, from the switch until the change is complete. Its `standIns`
  *   are the nodes to copy a partition from if all its former replicas are lost.
@@ -51,18 +53,23 @@ const list = v.optional(
     ),
   }),
 );
-/** The fields that every request and response has. */
+/**
+ * The fields of every request and response: the cluster's random id, and the version of the
+ * sender's member list. The list itself is included if the receiver may have an older one.
+ */
 const commonFields = { clusterIdentity: text, version: count, list };
 /** The tag of a successful response. */
 const kind = v.literal('reply');
 /**
  * A node's progress in a membership change:
  *
- * - `places`: the state of each partition.
+ * - `places`: the state of each partition on this node.
  * - `obstacle`: why the change is waiting for this node, or empty.
- * - `isQuarantined`, `isBusy`: whether its clock is wrong, and whether it is serving clients.
- * - `needsSeeds`: whether it has no seeds, and so would start a new cluster if it lost its data.
- * - `held`, `copied`: its records in the partitions that it serves, and in those that it gains.
+ * - `isQuarantined`: whether the node's clock is wrong.
+ * - `isBusy`: whether the node is serving clients.
+ * - `needsSeeds`: whether the node has no seeds. If it lost its data, it would start a new cluster.
+ * - `held`: the number of records in the partitions that the node serves.
+ * - `copied`: the number of records in the partitions that the node gains.
  */
 const report = v.object({
   places: v.array(v.picklist(PARTITION_STATES)),
@@ -84,7 +91,11 @@ const decodeListRequest = createJsonReader<RpcRequest<'member-list'>>({
 });
 const toWire = (message: object) => ({ json: JSON.stringify(message) });
 
-/** The entries for these RPCs in the codec table of rpc-codecs.ts. Both are sent as JSON. */
+/**
+ * The entries for these RPCs in the codec table of rpc-codecs.ts. `field` names the protobuf field
+ * that carries the JSON. `toWire` and `fromWire` convert the request, and `from` is the sender's
+ * id.
+ */
 export const MEMBER_CODECS = {
   'member-list': {
     field: 'memberList',

@@ -93,6 +93,8 @@ export function decodePageRequest(call: v1.Call): PageRequest {
       step,
       momentMs,
       valuesAfterMs,
+      // These two matter only when the snapshot is released. They say that a backup of all keys was
+      // completed from the snapshot, and that this backup omits the access roles.
       isBackedUp: request.isBackedUp,
       lacksRoles: request.lacksRoles,
     };
@@ -149,9 +151,9 @@ export function encodeReplicaScan(scan: ReplicaScan): Uint8Array {
 /** Throws INVALID_ARGUMENT, naming the invalid field. */
 export function decodeReplicaScan(body: Uint8Array, placementVersion: number): ReplicaScan {
   const request = decodeBody(() => v1.RangeRequest.decode(body), 'RangeRequest');
+  // Both fields are bitmaps of partitions. `partitions` selects the partitions to scan, and `whole`
+  // selects those whose records are returned with their values.
   requirePartitions(request.partitions);
-  // `partitions` is a bitmap of the partitions to scan, and `whole` of those whose values are
-  // wanted.
   requirePartitions(request.whole, 'whole');
   const { gte, lt, reverse, maxBytes, partitions, whole, asDigest, momentMs } = request;
   // An unset limit decodes as 0. Every page may have at least one record.
@@ -162,12 +164,18 @@ export function decodeReplicaScan(body: Uint8Array, placementVersion: number): R
 
 export function buildNodePageBody(page: NodePage): FrameBody {
   const { entries, token, reset = false, resolvedMs = 0, omitted = 0, group = null } = page;
-  // A page has either the fields of a watch or count, or those of a snapshot, or none of them.
+  // A watch sets `reset` (all keys are sent again), `resolvedMs` (writes up to this time were
+  // delivered) or `group`. A count sets `omitted`, the number of keys that it does not list.
+  // Neither kind of page has snapshot fields.
   const extraFields =
     reset || resolvedMs > 0 || omitted > 0 || group
       ? v1.RangePage.encode({ reset, resolvedMs, omitted, group }).finish()
       : encodeSnapshotFields(page);
-  return new PageBody(entries, NO_BYTES, NO_KEYS, token, NO_BYTES, extraFields);
+  // Only a replica page has these three fields.
+  const scannedTo = NO_BYTES;
+  const corrupt = NO_KEYS;
+  const digest = NO_BYTES;
+  return new PageBody(entries, scannedTo, corrupt, token, digest, extraFields);
 }
 
 /** Throws INVALID_ARGUMENT if the page is malformed. The returned bytes are views into `body`. */
@@ -187,7 +195,9 @@ export function decodeNodePage(body: Uint8Array): NodePage {
 
 export function buildReplicaPageBody(page: ReplicaPage): FrameBody {
   const { entries, scannedTo = NO_BYTES, corrupt, digest = NO_BYTES } = page;
-  return new PageBody(entries, scannedTo, corrupt, NO_BYTES, digest, encodeSnapshotFields(page));
+  // Only a node page has a token.
+  const token = NO_BYTES;
+  return new PageBody(entries, scannedTo, corrupt, token, digest, encodeSnapshotFields(page));
 }
 
 /** `holders` are the nodes that hold the snapshot. Returns no bytes for any other kind of page. */

@@ -1,12 +1,11 @@
-// Encodes and validates the background RPCs between nodes, with one entry in `CODECS` for each
-// kind. On the wire, a request is an `Ask` message, and its response is an `AskReply`. Each
-// `require*` function returns the valid value, or throws INVALID_ARGUMENT.
+// Encodes and validates the background RPCs between nodes. `CODECS` has one entry for each kind.
 //
-// - A horizon (`fence` in the proto file) is the version up to which a partition's replicas agree
-//   to drop tombstones. They agree in three steps: promise, seal and commit.
-// - An incarnation (`life` in the proto file) is an id that a node changes when it loses writes.
-// - Anti-entropy compares hash trees from the top down: partitions, groups, segments and keys.
-// - The placement version is the version of the member list by which a request was routed.
+// 1. The caller's `encodeRpc` turns a request into an `Ask` message, using the entry's `toWire`.
+// 2. The receiver's `decodeRpc` validates the request, using `fromWire`.
+// 3. The receiver's `encodeRpcResponse` builds an `AskReply` message, using `responseToWire`.
+// 4. The caller's `decodeRpcResponse` validates the response, using `responseFromWire`.
+//
+// Each `require*` function returns the valid value, or throws INVALID_ARGUMENT.
 
 import { toHex } from '../../core/bytes.js';
 import { CLUSTER_IDENTITY_BYTES, IDENTITY_BALLOT_BYTES } from '../../core/cluster/votes.js';
@@ -119,6 +118,7 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       state: REPLICA_STATES[response.state] ?? 'refilling',
     }),
   },
+  // Asks the receiver to store a node's incarnation, an id that changes when the node loses writes.
   'record-incarnation': {
     field: 'recordLife',
     fromWire: ({ nodeId, incarnation }: v1.RecordLife) => ({
@@ -127,6 +127,9 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     ...EMPTY_RESPONSE,
   },
+  // A horizon (`fence` in the proto file) is the version up to which a partition's replicas drop
+  // tombstones. The replicas agree on it in three steps: promise, seal and commit. This RPC reads
+  // the current horizons, and the next four change them.
   horizons: {
     field: 'fences',
     fromWire: ({ partitions }: v1.FencesRequest) => ({ partitions: requirePartitions(partitions) }),
@@ -146,7 +149,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       promised: requireBytesCopy(promised, HORIZON_BYTES, 'promised'),
       sealed: requireHorizon(sealed, 'sealed'),
       committed: requireHorizon(committed, 'committed'),
-      // `mark` changes when a record arrives below the promised horizon, which prevents the seal.
+      // `mark` changes when a record arrives below the promised horizon. The seal request repeats
+      // the mark, and is refused if the mark has changed.
       mark: requireCount(mark, 'mark'),
     }),
   },
@@ -171,8 +175,11 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     fromWire: settleHorizonFromWire,
     ...EMPTY_RESPONSE,
   },
-  // Compares the digests of partitions. `combined` is the sender's digest of them all. `takes`
-  // means that the sender only pulls records, and `watched` that it serves watches.
+  // Anti-entropy compares hash trees from the top down, with `digests` (partitions), `segments`
+  // (groups, and then their leaves) and `keys`.
+  //
+  // `combined` is the sender's digest of all the partitions. `takes` means that the sender only
+  // pulls records. `watched` means that the sender serves watches.
   digests: {
     field: 'digests',
     fromWire: ({ partitions, combined, takes, watched }: v1.DigestsRequest, from) => ({
@@ -248,11 +255,14 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     ...EMPTY_RESPONSE,
   },
+  // Asks a replica to keep the data as of the time `momentMs`, until the snapshot is released.
   'hold-snapshot': {
     field: 'hold',
     fromWire: ({ momentMs, isNew }: v1.HoldAsk) => ({ momentMs, isNew }),
     ...EMPTY_RESPONSE,
   },
+  // `isBackedUp` means that a backup was completed from the snapshot. `lacksRoles` means that this
+  // backup omits the access roles.
   'release-snapshot': {
     field: 'letGo',
     fromWire: ({ momentMs, isBackedUp, lacksRoles }: v1.HoldAsk) => ({
@@ -262,16 +272,19 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
     }),
     ...EMPTY_RESPONSE,
   },
+  // Lists the hashes of the keys whose transactions the receiver is committing.
   'running-commits': {
     field: 'runningCommits',
     fromWire: () => ({}),
     responseFromWire: ({ keyHashes }: v1.RunningCommitsReply) => ({ kind: 'reply', keyHashes }),
   },
+  // Asks the receiver whether it can reach `target`.
   probe: {
     field: 'probe',
     fromWire: ({ target }: v1.ProbeRequest) => ({ target: requireName(target, 'target') }),
     responseFromWire: ({ reached }: v1.ProbeReply) => ({ kind: 'reply', reached }),
   },
+  // Fetches the receiver's gossip state of the members.
   members: {
     field: 'members',
     fromWire: (_: v1.MembersRequest, from) => ({ from }),
@@ -308,7 +321,8 @@ const CODECS: { readonly [K in RpcKind]: Codec<K> } = {
       decided: hexFromWire(decided, CLUSTER_IDENTITY_BYTES, 'decided'),
     }),
   },
-  // Completes an upgrade, by recording which features nodes must support and may use.
+  // Completes an upgrade. `needs` lists the features that every node must support, and `final`
+  // lists those that may now be used.
   finalize: {
     field: 'finalize',
     fromWire(step: v1.Features) {
@@ -347,8 +361,9 @@ const KIND_BY_FIELD = new Map<string | undefined, RpcKind>(
 export function encodeRpc<K extends RpcKind>(kind: K, request: RpcRequest<K>): Uint8Array {
   const { field, toWire } = CODECS[kind];
   const { placementVersion = 1 } = request as Partial<PartitionRpc>;
-  // Placement version 1 is omitted, as in release 0.1.0, which has no other version and never sends
-  // the field.
+  // The placement version is the version of the member list by which the request was routed.
+  // Version 1 is omitted, as in release 0.1.0, which has no other version and never sends the
+  // field.
   const placementField = placementVersion !== 1 && { placementVersion };
   return v1.Ask.encode({ [field]: toWire?.(request) ?? request, ...placementField }).finish();
 }
@@ -395,8 +410,9 @@ export function decodeRpcResponse<K extends RpcKind>(
 }
 
 /**
- * Encodes the fields that the `introduce` request and its response share. `remembers` is what the
- * sender last knew of the receiver.
+ * Encodes the fields that the `introduce` request and its response share. `self` is the sender's
+ * incarnation and last disk commit. `remembers` is the same pair for the receiver, as the sender
+ * last knew it.
  */
 function introducedToWire(node: IntroductionInfo) {
   return {
@@ -408,7 +424,8 @@ function introducedToWire(node: IntroductionInfo) {
 }
 
 /**
- * Decodes one start of a node: the last commit that it `found` on disk, and the number of its own.
+ * Decodes the record of one node start. `found` is the number of the last commit that was on disk,
+ * and `commitCounter` is the number of the commit that the start wrote.
  */
 function startFromWire({ found, commitCounter }: v1.FolderStart.$Properties): NodeStartRecord {
   return {

@@ -56,8 +56,9 @@ export class Forwarder {
   constructor(private readonly options: ForwarderOptions) {}
 
   /**
-   * Relays the call and streams its responses back. `isStream` says whether the wrapped method
-   * responds with a stream. Throws a KvError if the call could not be sent.
+   * Relays the call and streams its responses back. `principal` is the role and name in the
+   * caller's TLS certificate, if it has one. `isStream` says whether the wrapped method responds
+   * with a stream. Throws a KvError if the call could not be sent.
    */
   forward(
     call: ForwardCall,
@@ -66,7 +67,8 @@ export class Forwarder {
     isStream: boolean,
   ): void {
     const { node, method } = request;
-    const connection = this.#getConnection(node, principal !== undefined);
+    const hasCertificate = principal !== undefined;
+    const connection = this.#getConnection(node, hasCertificate);
     // The account tracks the memory that the caller's connection holds on this node.
     const account = accountOf(call);
     const largeCalls = this.#largeCalls.get(account) ?? new Set();
@@ -82,7 +84,9 @@ export class Forwarder {
     const remainingMs = Number(call.getDeadline()) - systemClock.wallMs();
     let unreadBytes = 0;
     const callerAbort = new AbortController();
-    // Counts the responses that the caller has not read yet. A negative number releases bytes.
+    // Charges the account for responses that the caller has not read yet. A negative number
+    // releases bytes. When the call ends, all its bytes are released at once, so later changes are
+    // ignored.
     const chargeBuffer = (bytes: number): void => {
       if (callerAbort.signal.aborted) return;
       unreadBytes += bytes;
@@ -99,7 +103,8 @@ export class Forwarder {
       bytes: v1.ForwardRequest.encode(forwarded).finish(),
       // If the connection fails, the member may or may not have executed the call.
       outcome: 'unknown',
-      // A call without a deadline is sent like a stream, for which no deadline is passed on.
+      // An infinite deadline cannot be sent. Streams are sent without a deadline, so a call that
+      // has none is sent as a stream.
       isStream: isStream || remainingMs === Infinity,
       timeoutMs: Math.min(remainingMs, MAX_TIMEOUT_MS),
       traceparent: call.metadata.get('traceparent')[0]?.toString(),
@@ -112,7 +117,8 @@ export class Forwarder {
     completion.then(
       () => call.end(),
       (error: KvError) => {
-        // An error from the member names its node id. One from the connection names the endpoint.
+        // `error.node` says where the error arose. It is the member's node id if the member
+        // responded with the error, and the endpoint (HOST:PORT) if the connection failed.
         const isTransportFailure = error.node === connection.target.endpoint;
         call.emit(
           'error',
@@ -141,7 +147,7 @@ export class Forwarder {
    * Returns the connection to the member, and opens it if necessary. A caller without a TLS
    * certificate must not borrow this node's, so its calls are relayed without TLS.
    */
-  #getConnection(member: string, hasIdentity: boolean): UnaryCaller {
+  #getConnection(member: string, hasCertificate: boolean): UnaryCaller {
     const { nodeId, links, mayForwardTo, security } = this.options;
     const link = links?.find((each) => each.nodeId === member);
     if (link?.state.kind !== 'connected' || mayForwardTo?.(member) === false) {
@@ -150,7 +156,7 @@ export class Forwarder {
         : 'it is not a member';
       throw new KvError('UNAVAILABLE', `${nodeId} cannot reach ${member.slice(0, 64)}: ${reason}`);
     }
-    const connectionKey = `${member} ${hasIdentity}`;
+    const connectionKey = `${member} ${hasCertificate}`;
     const existing = this.#connections.get(connectionKey);
     // Prefer the IP address, because a link can outlive its DNS name, for example while a
     // Kubernetes namespace is being deleted.
@@ -158,7 +164,9 @@ export class Forwarder {
     if (existing?.target.endpoint === endpoint) return existing;
     existing?.close();
     const tls =
-      hasIdentity && security ? { ...security.dialOptions(member), allowPlain: false } : undefined;
+      hasCertificate && security
+        ? { ...security.dialOptions(member), allowPlain: false }
+        : undefined;
     const target = { ...systemPorts, endpoint, tls };
     const created = new UnaryCaller(target, DEFAULT_TIMEOUT_MS);
     this.#connections.set(connectionKey, created);

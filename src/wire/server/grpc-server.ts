@@ -1,6 +1,10 @@
-// Assembles a node's gRPC server: the listening port, TLS, authorization, memory budgets, the Kv,
-// Peer, Cluster and Admin services, health checks and reflection. A channel is a long-lived stream
-// on which an SDK or another node multiplexes its calls.
+// Assembles a node's gRPC server. A call passes through these layers:
+//
+// 1. `openPort` accepts the TCP connection. With TLS, `TlsListener` authenticates it.
+// 2. The connection is injected into grpc-js, whose interceptor charges calls to a memory budget.
+// 3. `Gate` checks the caller's permission, and calls the handler in that caller's `Services`.
+// 4. If the method is `channel`, a `ServerChannel` takes over the stream. A channel is a long-lived
+//    stream on which an SDK or another node multiplexes its calls.
 
 import {
   logVerbosity,
@@ -78,10 +82,13 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   const { listen, security, limits, clock, timers, log, sizes, memory = SMALL_MEMORY } = options;
   // Logs refused clients, without repeating the same refusal.
   const refusals = new RefusalLog(log, timers);
+  // The dependencies that the interceptor and the channels share.
   const ports = { clock, timers, log, refusals, sizes, maxMessageBytes: maxMessageBytes(limits) };
   const clientBudget = new ByteBudget(memory);
-  // Client calls wait for calls between nodes, so the latter need their own budget to avoid
-  // deadlock. A peer acts for many clients, so its connection is never evicted.
+  // Client calls wait for calls between nodes. With a shared budget, client calls could take all
+  // the memory and deadlock, so peers have their own budget.
+  // When all buffers together exceed `bufferBytes`, a connection is evicted. A peer acts for many
+  // clients and must never be evicted, so peers have no such limit.
   const { callBytes } = memory;
   const peerBudget = new ByteBudget({
     callBytes,
@@ -97,8 +104,8 @@ export async function startGrpcServer(options: GrpcServerOptions) {
   });
   /** The open channels, each with the remote `ADDRESS:PORT` of its connection. */
   const channels = new Map<ServerChannel, string>();
-  // With TLS, the listener authenticates each connection. It calls back when a connection is to be
-  // closed gracefully. Its channels are then drained: they end once their calls have completed.
+  // The listener calls back when it wants to close a connection gracefully. The channels of that
+  // connection are then drained: they end once their calls have completed.
   const tlsListener =
     security &&
     new TlsListener(security, server, (drainedAddress) => {
@@ -115,9 +122,9 @@ export async function startGrpcServer(options: GrpcServerOptions) {
         stream.getPeer(),
       );
     };
+  // Relays an operator's calls to members that the operator cannot reach directly.
   const forwarder = new Forwarder(options);
   const callerOf = (from: string) => (tlsListener ? tlsListener.callerOf(from) : ANONYMOUS_CALLER);
-  // The gate identifies the caller of each method, and checks its permission.
   const gate = new Gate({ ...options, callerOf }, forwarder);
   const addService = <S extends ServiceDefinition>(
     service: S,

@@ -100,8 +100,8 @@ interface OperationSpec extends Pick<KvOperation, 'kind' | 'key'> {
   /** The options that the request sets. The others take their defaults from {@link DEFAULT_CALL_OPTIONS}. */
   readonly options: Pick<CallOptions, 'level'> & Partial<CallOptions>;
   /**
-   * Whether the caller supplied the version. The write may then be a retry of one that took effect,
-   * so every failure has the outcome `unknown`.
+   * True if the caller supplied the version or request id. The write may then be a retry of one
+   * that took effect, so every failure has the outcome `unknown`.
    */
   readonly mayBeRetry?: boolean;
 }
@@ -248,9 +248,9 @@ class KvService {
   }
 
   /**
-   * Checks the TTL's limit. A TTL counts from the write's version, so if the caller supplied an old
-   * version, the value may already have expired. Such a write is rejected too. Its outcome is
-   * `unknown`, because it may be a retry of a write that took effect.
+   * Throws if the TTL is too long, or if the value has already expired. A TTL counts from the
+   * write's version, so a value can be expired on arrival if the caller supplied an old version.
+   * That error has the outcome `unknown`, because the write may be a retry of one that took effect.
    */
   #checkTtl(ttlMs: number, version: Version, isCallerVersion: boolean): void {
     requireAtMost(ttlMs, MAX_TTL_MS, 'ttl_ms');
@@ -269,15 +269,17 @@ class KvService {
     const { sizes } = this.options;
     const { kind, key, record = NO_BYTES, options } = spec;
     const execute = () => this.#executeNow(spec, context);
+    // `account` is the connection's memory budget.
     const { account, signal } = context;
     const storedBytes =
       kind === 'commit' ? estimateCommitReadBytes(key, record, sizes) : sizes.sizeOf(key);
-    // A size of 0 means small or unknown. `account.read` then reads first. If the result does not
-    // fit the budget, it waits for memory and reads again.
+    // The estimate is 0 if the record is small or its size is unknown. Such a get reserves nothing
+    // in advance. If its result does not fit the budget, `account.read` waits for memory and reads
+    // again.
     if (kind === 'get' && storedBytes === 0)
       return account.read(signal, execute, (response) => response.record?.length ?? 0);
-    // Otherwise, reserve the memory first. Only a non-LINEARIZABLE put does not read the stored
-    // record.
+    // Reserve memory for the request's record and for the stored record. A plain write does not
+    // read the stored record.
     const isPlainWrite = kind === 'put' && options.level !== 'LINEARIZABLE';
     return account.runWithBytes(record.length + (isPlainWrite ? 0 : storedBytes), signal, execute);
   }
@@ -298,6 +300,7 @@ class KvService {
         fresh: record.length > 0 && !mayBeRetry,
         deadlineMs,
         onResponse(result) {
+          // A backend that records metrics has set `meter` on the operation.
           operation.meter?.recordResponse(operation, result);
           signal.removeEventListener('abort', onAbort);
           resolve(result);

@@ -1,6 +1,11 @@
-// The server side of calls between nodes. It checks the handshake of each peer's channel (a gRPC
-// stream that multiplexes calls), validates each call, passes it to this node's replica, and
-// encodes the response.
+// The server side of calls between nodes. Each peer opens a channel: a gRPC stream that multiplexes
+// calls.
+//
+// 1. `greet` checks the peer's handshake.
+// 2. For each call, the channel calls `start`, which checks that the peer may make the call.
+// 3. `#serve` validates the call, and passes it to this node's replica.
+// 4. The replica responds through a callback of an `Incoming…` object, or through a promise. The
+//    response is then encoded and sent on the channel.
 //
 // All kinds of call share the protobuf message `Call`, so its fields mean different things for
 // different kinds. A record's header is its checksum, flags and version. A horizon (`fence` on the
@@ -50,8 +55,8 @@ import { idsOf, MEMBER_LIST_FEATURE } from '../../core/members/member-list.js';
 import type { SystemPorts } from '../../io/ports/system-ports.js';
 
 /**
- * The replica passes a call's slot number back with the response, so that one object can make
- * several calls. Here every call has its own object.
+ * A replica echoes a call's slot number in its response, so that a caller can tell several calls
+ * apart. Here every call has its own object, so the number is not needed.
  */
 const UNUSED_SLOT = 0;
 
@@ -166,8 +171,8 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /**
-   * Checks that the peer is a member, or a node that may ask to join. Also records its features
-   * (`hello.knows`) if it lacks some that this node supports.
+   * Checks that the peer is a member, or a node that may ask to join, and updates
+   * `#olderPeerFeatures`. In a handshake, `knows` lists the features that the sender supports.
    */
   #admitPeer(hello: v1.Hello, welcome: Welcome): KvError | undefined {
     const { nodeId } = hello;
@@ -175,13 +180,12 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
       const clash = `another node also uses the id ${nodeId}, or this node dialed its own address`;
       return new KvError('WRONG_CLUSTER', clash, { node: this.nodeId });
     }
-    const mayJoin =
-      this.options.isListed !== undefined &&
-      nodeId !== '' &&
-      hello.knows.includes(MEMBER_LIST_FEATURE);
-    if (hello.clusterId !== '' && (mayJoin || idsOf(welcome.members).includes(nodeId))) {
-      if (listMissing(hello.knows, welcome.knows ?? []).length === 0)
-        this.#olderPeerFeatures.delete(nodeId);
+    const admitsNonMembers = this.options.isListed !== undefined;
+    const mayJoin = admitsNonMembers && nodeId !== '' && hello.knows.includes(MEMBER_LIST_FEATURE);
+    const namesCluster = hello.clusterId !== '';
+    if (namesCluster && (mayJoin || idsOf(welcome.members).includes(nodeId))) {
+      const hasAllOurFeatures = listMissing(hello.knows, welcome.knows ?? []).length === 0;
+      if (hasAllOurFeatures) this.#olderPeerFeatures.delete(nodeId);
       else this.#olderPeerFeatures.set(nodeId, hello.knows);
       return undefined;
     }
@@ -191,13 +195,13 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /**
-   * Explains why the peer's release is too old, or returns undefined. The handshake checks this
-   * too, but the required features can grow later: an upgrade may be finalized without a member
-   * that was declared dead, while that member still has an open channel.
+   * Explains why the peer's release is too old, or returns undefined. The handshake check is not
+   * enough: while n2 is declared dead, the others may finalize an upgrade. The old channel of n2
+   * may still be open, although n2 lacks features that are now required.
    */
   #tooOldReason({ peerNodeId }: ServerChannel): string | undefined {
-    const knows = this.#olderPeerFeatures.get(peerNodeId);
-    return knows && explainTooOld(peerNodeId, knows, this.options.needs());
+    const peerFeatures = this.#olderPeerFeatures.get(peerNodeId);
+    return peerFeatures && explainTooOld(peerNodeId, peerFeatures, this.options.needs());
   }
 
   /** Stores a record that comes from another replica. `fence` is that replica's horizon. */
@@ -208,16 +212,18 @@ export class PeerChannelHost extends ChannelResponder implements ChannelHost {
   }
 
   /**
-   * Handles a conditional ("guarded") Paxos accept. To save a round trip, the coordinator sends it
-   * while it still lacks one vote of a majority. The replica stores the record only if it can cast
-   * that vote itself. The condition describes the missing vote:
+   * Handles a conditional ("guarded") Paxos accept, which saves a round trip. Suppose that
+   * coordinator n1 lacks one vote of a majority. Instead of waiting, n1 sends the accept to n2 at
+   * once. n2 stores the record only if n2 can cast the missing vote itself.
    *
-   * - `decisionKey`: if undefined, the vote is a Paxos promise. Otherwise it is the acceptance of a
-   *   transaction's commit decision, which is stored under this key.
-   * - `base`: the header of the record on which the proposal builds, or of that decision.
+   * The condition describes the missing vote:
+   *
+   * - `decisionKey`: if undefined, the vote is a Paxos promise. Otherwise the vote is the
+   *   acceptance of a transaction's commit decision, which is stored under this key.
+   * - `base`: the header of the record on which the proposal builds, or the header of the decision.
    * - `horizon`: for a promise, the highest horizon among the replicas that have already voted.
-   * - `seenCommit`: this replica's count of disk commits, as the coordinator last saw it. It dates
-   *   the condition, so that the replica can reject one that is out of date.
+   * - `seenCommit`: this replica's count of disk commits, as the coordinator last saw it. The
+   *   replica uses the count to reject a condition that is out of date.
    */
   #guardedAccept(call: v1.Call, channel: ServerChannel): void {
     const { expect: base, fence: horizon, body, seenCommit } = call;
@@ -365,7 +371,10 @@ class IncomingApply extends IncomingCall implements ApplyCall {
 
 class IncomingPrepare extends IncomingCall implements PrepareCall {
   readonly ballot: Uint8Array;
-  /** If an earlier ballot was refused: the version that this one had to exceed. Otherwise empty. */
+  /**
+   * After a refused ballot: the version that the next ballot had to exceed. It explains why
+   * `ballot` may be far ahead of this node's clock. Otherwise empty.
+   */
   readonly above: Uint8Array;
   /**
    * The header of a record that the coordinator already has, or empty. If the replica stores that
@@ -416,8 +425,9 @@ function buildRecordResponse(
 }
 
 /**
- * Only `failed` has an unknown outcome. `refused` and `unreachable` mean that nothing was applied.
- * `promised` is set if a ballot was too low, and is the version that the next one must exceed.
+ * Encodes a replica's failure. The kind `failed` has an unknown outcome, and the other kinds mean
+ * that nothing was applied. If a ballot was too low, `promised` is the version that the next ballot
+ * must exceed.
  */
 function buildReplicaFailureResponse(
   id: number,

@@ -1,6 +1,12 @@
-// Memory accounting for unary gRPC calls. Each connection gets accounts in the node's shared memory
-// budget, so that one client's large requests or unread responses cannot exhaust the node's memory.
-// `chargeBuffer` adds bytes to an account, or releases them if the number is negative.
+// Memory accounting for unary gRPC calls. Each connection gets accounts (byte counters) in the
+// node's shared memory budget, so that one client's large requests or unread responses cannot
+// exhaust the node's memory.
+//
+// 1. The interceptor links each new call to the accounts of its connection.
+// 2. The first chunk of the request reveals the request's size.
+// 3. For a large request, `chargeUntilClosed` counts the bytes that the client may send at once.
+// 4. `readWhenMemoryFree` pauses the stream until the budget has memory for the remaining bytes.
+// 5. The handler uses `accountOf` to count the memory of its own work.
 
 import type { Http2Session, Http2Stream } from 'node:http2';
 import { ServerInterceptingCall, type ServerInterceptor } from '@grpc/grpc-js';
@@ -21,8 +27,8 @@ interface Accounts {
    */
   readonly windows: ByteAccount;
   /**
-   * The remainder of large requests. It is separate from `calls` to avoid a deadlock: only
-   * executing a call frees these bytes, so execution must never wait for them.
+   * The remainder of large requests. These bytes are freed only by executing the call. If they were
+   * counted in `calls`, a call could wait forever for memory that its own request holds.
    */
   readonly uploads: ByteAccount;
 }
@@ -37,14 +43,12 @@ export function accountOf(call: ServerCall): ByteAccount {
 }
 
 /**
- * Creates the interceptor that links each unary or server-streaming call to its connection's
- * accounts, before the request is read. grpc-js buffers a whole request, so a large one is paused
- * until the budget has memory for it.
+ * Creates the interceptor that accounts for each unary or server-streaming call. grpc-js buffers a
+ * whole request before it calls the handler, so large requests must be limited here.
  *
- * The interceptor also ensures that every handler receives `cancelled` when its call ends, and can
- * release its memory then. By itself, grpc-js would start the handler of a call whose deadline
- * passed while its request was arriving, and never emit that event. The ServerInterceptingCall
- * wrapper drops such a call.
+ * The interceptor also prevents a leak. A handler releases its memory on the event `cancelled`. If
+ * a call's deadline passes while its request is arriving, grpc-js would start the handler but never
+ * emit that event. The `ServerInterceptingCall` wrapper drops such a call.
  */
 export function createAccountingInterceptor(
   budget: ByteBudget,
@@ -69,10 +73,10 @@ export function createAccountingInterceptor(
     // The call's underlying HTTP/2 stream. Its session is the connection.
     const stream = streamOf({ call });
     const { session } = stream;
+    // Calls that stream their requests are not accounted for here.
     if (requestStream || session === undefined) return call;
     const accounts = accountsBySession.get(session) ?? openAccounts(session, call.getPeer());
     accountsByStream.set(stream, accounts);
-    const { windows: initialWindows, uploads } = accounts;
     stream.prependOnceListener('data', (chunk: Buffer) => {
       // Read the request's length from the gRPC message prefix: one flag byte, then four bytes of
       // length. Small requests need no accounting, and grpc-js rejects oversized ones.
@@ -84,15 +88,14 @@ export function createAccountingInterceptor(
       // Limit this connection's share, so that it cannot fill the buffers by itself. It may have a
       // quarter of all buffer memory, or only the per-connection limit while memory is scarce.
       const { connectionBytes, bufferBytes } = budget.limits;
-      if (
-        initialWindows.bufferBytes > (budget.isUnderPressure ? connectionBytes : bufferBytes / 4)
-      ) {
+      const maxShareBytes = budget.isUnderPressure ? connectionBytes : bufferBytes / 4;
+      if (accounts.windows.bufferBytes > maxShareBytes) {
         const reason = 'this connection has too many large requests in progress';
         return call.sendStatus(toGrpcStatus(new KvError('OVERLOADED', reason), nodeId));
       }
       const windowBytes = Math.min(bytes, session.localSettings.initialWindowSize ?? bytes);
-      chargeUntilClosed(stream, initialWindows, windowBytes);
-      if (bytes > windowBytes) readWhenMemoryFree(stream, uploads, bytes - windowBytes);
+      chargeUntilClosed(stream, accounts.windows, windowBytes);
+      if (bytes > windowBytes) readWhenMemoryFree(stream, accounts.uploads, bytes - windowBytes);
     });
     return call;
   };
@@ -106,6 +109,7 @@ function chargeUntilClosed(stream: Http2Stream, account: ByteAccount, bytes: num
 function readWhenMemoryFree(stream: Http2Stream, account: ByteAccount, bytes: number): void {
   const chargeAndResume = (): void => chargeUntilClosed(stream.resume(), account, bytes);
   if (account.hasCapacityFor(bytes)) return chargeAndResume();
+  // Queue for memory, and leave the queue if the stream closes first.
   stream.pause().once('close', () => account.withdraw(chargeAndResume));
   account.wait(chargeAndResume);
 }

@@ -42,8 +42,8 @@ interface ConnectionState {
 export class ConnectionRegistry {
   readonly #openConnections = new Map<OpenConnection, ConnectionState>();
   /**
-   * The latest certificate that each node has presented. Its older connections may have used
-   * another.
+   * The latest certificate that each node has presented, by node id. After a renewal, the node's
+   * older connections still carry its previous certificate.
    */
   readonly #nodeCertificates = new Map<string, CertificateHolder>();
   /** The IP address at which each node was last seen, by node id. */
@@ -129,13 +129,15 @@ export class ConnectionRegistry {
     const nowMs = clock.wallMs();
     this.#retire((holder, _, { openedAtMs }) => {
       if (holder.role === NODE_ROLE || !expiresSoon(holder, nowMs)) return false;
+      // A client presents a renewed certificate only when it connects. Until the certificate
+      // expires, make the client reconnect once every `recheckMs`.
       return nowMs >= holder.notAfterMs || clock.monotonicMs() - openedAtMs >= limits.recheckMs;
     });
   }
 
   /**
-   * Makes other nodes reconnect, so that they see this node's new certificate. A node stays
-   * connected if its own certificate expires too soon for another handshake.
+   * Makes other nodes reconnect, so that they see this node's new certificate. Skips a peer whose
+   * certificate would expire before it has reconnected, because its handshake would then fail.
    */
   retireNodes(): void {
     const { clock, limits } = this.ports;
@@ -173,7 +175,8 @@ export class ConnectionRegistry {
     for (const [connection, state] of this.#openConnections) {
       if (connection.principal === undefined || !isDue(connection.principal, connection, state))
         continue;
-      state.cancelRetiring ??= timers.after(random.fraction() * limits.retireWithinMs, () => {
+      if (state.cancelRetiring !== undefined) continue;
+      state.cancelRetiring = timers.after(random.fraction() * limits.retireWithinMs, () => {
         state.cancelRetiring = timers.after(limits.retireGraceMs, () => connection.destroy());
         connection.drain();
       });

@@ -45,9 +45,12 @@ interface IncomingConnection extends UnauthenticatedConnection {
 }
 
 /**
- * Authenticates the incoming connections of a node that uses TLS. It detects TLS from the first
- * byte, rate-limits handshakes, and verifies the client's certificate. Only accepted connections
- * are passed to grpc-js.
+ * Authenticates the incoming connections of a node that uses TLS.
+ *
+ * 1. `onConnection` registers a TCP connection as unauthenticated, and waits for its first byte.
+ * 2. `#onFirstByte` detects TLS from that byte, and queues the handshake, which is rate-limited.
+ * 3. `#onHandshake` verifies the client's certificate.
+ * 4. `#accept` passes the connection to grpc-js, or `#refuse` sends the reason and closes it.
  */
 export class TlsListener {
   readonly #unauthenticated: UnauthenticatedConnections;
@@ -132,7 +135,7 @@ export class TlsListener {
         if (!tcp.destroyed) this.#tlsServer().emit('connection', tcp);
       });
     } else if (this.security.allowPlain) {
-      this.#accept(incoming, tcp, undefined);
+      this.#accept(incoming, tcp, /* principal */ undefined);
     } else {
       this.#refuse(incoming, tcp, { kind: 'refused', reason: NEEDS_IDENTITY });
     }
@@ -198,12 +201,8 @@ export class TlsListener {
     const { identity, ports } = this.security;
     ports.audit.record({ audit: 'refused', principal, from, message: refusal.reason });
     socket.end(formatRefusal(identity.holder.name, refusal));
-    // `timers.after` returns the function that cancels the timer, which runs if the socket closes
-    // first.
-    socket.once(
-      'close',
-      ports.timers.after(LINGER_MS, () => socket.destroy()),
-    );
+    const cancelLinger = ports.timers.after(LINGER_MS, () => socket.destroy());
+    socket.once('close', cancelLinger);
   }
 
   #accept(

@@ -22,7 +22,10 @@ beforeEach(() => at.store.kill('n2'));
 test('the page shows exactly the files that are run here', () => {
   const shown = readFileSync('src/client/docs/recipes.md', 'utf8').matchAll(/```ts\n(.*?)```/gs);
   const files = readdirSync('src/client/examples/recipes').filter((name) => name !== 'demo.ts');
-  const texts = files.map((name) => readFileSync(`src/client/examples/recipes/${name}`, 'utf8'));
+  // The page explains each recipe in its text, so it leaves out the opening comment.
+  const texts = files.map((name) =>
+    readFileSync(`src/client/examples/recipes/${name}`, 'utf8').replace(/^(\/\/.*\n)+\n/, ''),
+  );
   expect(new Set([...shown].map(([, code]) => code))).toEqual(new Set(texts));
 });
 

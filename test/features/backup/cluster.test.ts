@@ -212,7 +212,9 @@ test('a restore refuses, keeps or replaces other data, and only under the prefix
     await backups.take(kv, { origin: { cluster: 'c', identity: '', prefix: 'u/' } });
     const { chain } = backups;
     await Promise.all([kv.delete('u/a'), kv.put('u/b', 'new'), kv.put('u/d', 'new')]);
-    await expect(restoreInto(kv, chain)).rejects.toThrow('has 2 keys that the backup lacks');
+    await expect(restoreInto(kv, chain)).rejects.toThrow(
+      'has 2 keys that the backup does not contain',
+    );
     await expect(
       restoreInto(kv, chain, selectPrefix(chain, 'u/', 'x'.repeat(4_093))),
     ).rejects.toThrow('1 to 4096 bytes');

@@ -66,11 +66,11 @@ describe('a request for a change', () => {
 
   test.each([
     ['', 'only once the cluster is finalized', 'changed. Run'],
-    ['n2', 'the release on n2 cannot', 'Upgrade n2 first'],
+    ['n2', 'the release on n2 does not support', 'Upgrade n2 first'],
   ])('before finalization names the outdated nodes: "%s"', (old, message, advice) =>
     withChangingCluster(THREE, async (sim) => {
       const { features } = sim.node('n1').replica;
-      Object.defineProperty(features, 'own', { value: { ...features.report, final: [] } });
+      Object.defineProperty(features, 'report', { value: { ...features.report, final: [] } });
       features.featuresSupportedBy = (id) => (id === old ? [] : undefined);
       await expect(sim.begin(removing('n3'))).rejects.toMatchObject({
         code: 'NOT_SUPPORTED',

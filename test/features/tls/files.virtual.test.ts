@@ -69,7 +69,7 @@ describe('the folder of a CA', () => {
     await expect(CaFolder.init(prod, 'prod', MEMBERS)).rejects.toThrow('already exists');
     for (const name of ['ca', 'admin'])
       await expect(CaFolder.open(prod).add(name, 'reader')).rejects.toThrow('already exists');
-    await expect(CaFolder.open(prod).renew(['ca'])).rejects.toThrow('not a complete CA file');
+    await expect(CaFolder.open(prod).renew(['ca'])).rejects.toThrow('not an identity');
     await expect(
       CaFolder.init(join(home, 'b'), 'b', [{ id: 'CA', address: 'localhost:1', zone: 'a' }]),
     ).rejects.toThrow('ca.pem');

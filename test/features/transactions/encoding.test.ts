@@ -88,15 +88,15 @@ test.each<[string, (excess: number) => TransactionItem[]]>([
     (excess) => [put('k', { value: Buffer.alloc(DEFAULT_LIMITS.maxValueBytes + excess) })],
   ],
   ['key 2 of', (excess) => [read('1'), read(`${excess}`)]],
-  ['store itself', (excess) => [{ ...read('k'), key: excess ? reservedKey('x') : KEY }]],
+  ['internal use', (excess) => [{ ...read('k'), key: excess ? reservedKey('x') : KEY }]],
   ['ttlMs', (excess) => [put('k', { ttlMs: 1 - excess })]],
   ['ttlMs', (excess) => [put('k', { ttlMs: MAX_TTL_MS + excess })]],
   ['ttlMs', (excess) => [put('k', { expiresAtMs: 7 + MAX_TTL_MS + excess })]],
   [
-    'in all',
+    'in total',
     (excess) => [put('a'), put('b', { value: Buffer.alloc(MAX_TRANSACTION_BYTES - 1 + excess) })],
   ],
-  ['in all', (excess) => [put('a'), check('b', excess), check('c', MAX_TRANSACTION_BYTES)]],
+  ['in total', (excess) => [put('a'), check('b', excess), check('c', MAX_TRANSACTION_BYTES)]],
 ])('parts are accepted at a limit, and refused beyond it with "%s"', (message, createParts) => {
   expect(checkItems(createParts(0), 7, DEFAULT_LIMITS)).toBeUndefined();
   expect(checkItems(createParts(1), 7, DEFAULT_LIMITS)?.message).toContain(message);

@@ -33,7 +33,7 @@ describe('a built transaction', () => {
     onOneNode(async (kv) => {
       const expiresAtMs = Math.floor(connectionOf(kv).wallMs());
       const transaction = kv.transaction().check('a', 'absent').check('a', undefined);
-      expect(() => transaction.check('a', { value: 'x' })).toThrow('already has a check');
+      expect(() => transaction.check('a', { value: 'x' })).toThrow('already has a different check');
       expect(() => transaction.put('a', '', { expiresAtMs })).toThrow('is 0 ms in the past');
       for (const bad of [undefined, {}])
         expect(() => transaction.check(bad as never)).toThrow('takes an entry');
@@ -195,7 +195,7 @@ describe('a request that is blocked by an intent', () => {
         obstacle: '',
       });
       vi.spyOn(transactions.decisions, 'read').mockRejectedValue(new KvError('NO_QUORUM', 'down'));
-      await expect(transactions.forceDecision(intent)).rejects.toThrow('of a transaction: down');
+      await expect(transactions.forceDecision(intent)).rejects.toThrow('to commit or abort: down');
       expect([intents, []].map((some) => transactions.status(some).obstacle)).toEqual(['down', '']);
     }));
 });

@@ -85,7 +85,7 @@ describe('a transaction', () => {
     scene(async (kv, sim) => {
       const { features } = sim.node('n1').replica;
       const own = { ...features.report, final: [] as string[] };
-      Object.defineProperty(features, 'own', { value: own });
+      Object.defineProperty(features, 'report', { value: own });
       const committing = kv.transaction().put('a', '1').commit();
       await sim.sleep(100);
       own.final.push('transactions');
@@ -213,7 +213,7 @@ describe('a transaction', () => {
     scene(async (kv, sim) => {
       const { features } = sim.node('n1').replica;
       Object.defineProperty(features, 'isNew', { value: false });
-      Object.defineProperty(features, 'own', { value: { ...features.report, final: [] } });
+      Object.defineProperty(features, 'report', { value: { ...features.report, final: [] } });
       await expect(kv.transaction().put('a', '1').commit()).rejects.toMatchObject({
         code: 'NOT_SUPPORTED',
         outcome: 'none',

@@ -214,8 +214,9 @@ export function serveNodeCall(node: ServingNode, process: SimProcess, call: Inco
   }
 }
 
+const copy = (bytes: Uint8Array) => Uint8Array.from(bytes);
+
 function copyOfRequest(request: PageRequest): PageRequest {
-  const copy = (bytes: Uint8Array) => Uint8Array.from(bytes);
   if (request.kind === 'group-poll') return { ...request };
   if (request.kind === 'lock-wait')
     return { ...request, lockKey: copy(request.lockKey), ticket: copy(request.ticket) };

@@ -293,7 +293,7 @@ test.each([
   const script = `
     kubectl() {
       case "$*" in
-        *status*) printf '%s\\n' 'NODE ADDRESS ZONE' 'p0 p0:7101 a' 'p1 p1:7101 b' 'p2 p2:7101 a';;
+        *status*) printf '%s\\n' 'p0\tp0:7101\ta' 'p1\tp1:7101\tb' 'p2\tp2:7101\ta';;
         *'get pod'*) echo "machine-$5";;
         *machine-p0*) echo east;;
         *machine-p1*) echo west;;

@@ -128,7 +128,7 @@ describe('the status of nine Kubernetes nodes fits 100 columns', () => {
 });
 
 test('the raw status keeps its cells and their order', () => {
-  expect(RAW_STATUS_COLUMNS.map(({ cell }) => cell(member('quorate-0', 0))).join('|')).toBe(
+  expect(RAW_STATUS_COLUMNS.map((column) => column.cell(member('quorate-0', 0))).join('|')).toBe(
     'quorate-0|quorate-0.quorate.default.svc:7101|eu-central-1a|serving|47 h 50 min|10.0 ms|-12.5 ms|2|1,000,000,000|2,000,000,000|3,000,000,000|4,000,000,000|1,000|900.0 GiB|10.0 GiB|8/8',
   );
 });

@@ -33,7 +33,7 @@ describe('a file in UTF-16', () => {
 
   test('that ends inside a character is refused', async () => {
     const cut = utf16(CSV, 'LE', '\ufeff').subarray(0, -1);
-    await expect(readInput(cut, { key })).rejects.toThrow('not utf-16le, from about line 3 on');
+    await expect(readInput(cut, { key })).rejects.toThrow('not utf-16le, starting near line 3');
   });
 });
 

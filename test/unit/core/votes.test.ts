@@ -81,7 +81,7 @@ function play(members: number, steps: readonly Step[]): ReadonlySet<string> {
       Object.assign(voter, {
         votes: NO_VOTES,
         incarnation: voter.incarnation + 1,
-        hasStartableClaim: false,
+        isReady: false,
         known: nobody(),
       });
     } else if (what === 'take over') {

@@ -33,7 +33,7 @@ function folder(
   const layout = new Layout(createInitialList({ members: membersAt(OLD), replication: 3 }));
   let stored: Uint8Array | undefined;
   const replica = {
-    list: { layout },
+    memberList: { layout },
     loadMeta: async () => stored,
     async saveMeta(_key: Uint8Array, value: Uint8Array) {
       stored = value;

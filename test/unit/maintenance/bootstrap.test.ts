@@ -51,7 +51,7 @@ describe('the first start', () => {
     await cluster.start('n2');
     await cluster.advance(MINUTE);
     expect(cluster.servingState('n1')).toMatch(
-      /^waiting: it needs n3, .*\. If the cluster is new, start n3, .*stuck rollout.*\. If this node has had data, first .*volume is mounted.*--trust-folder.*empty cluster/,
+      /^waiting: it needs n3 to .*\. If the cluster is new, start n3, .*stuck rollout.*\. If this node has had data, first .*volume is mounted.*--trust-folder.*empty cluster/,
     );
     expect(await cluster.put('n1', 'k', 'v')).toBe('NO_QUORUM');
     await cluster.start('n3');
@@ -72,7 +72,7 @@ describe('the first start', () => {
     const cluster = new ScriptedCluster(3);
     for (const id of ['n1', 'n2']) await cluster.start(id);
     await cluster.advance(10 * MINUTE);
-    expect(cluster.servingState('n1')).toContain('it needs n3, ');
+    expect(cluster.servingState('n1')).toContain('it needs n3 to ');
     for (const id of ['n1', 'n2']) {
       await cluster.stop(id);
       await cluster.start(id, true);

@@ -139,6 +139,6 @@ describe.each(['self', 'peer'] as const)('if the replica "%s"', (side) => {
     const dialogue = createWith(() => REPLY);
     const digests = { self: new Uint8Array(8), peer: new Uint8Array(8), [side]: new Uint8Array(3) };
     expect(dialogue.expectBytes(digests.self, digests.peer, 8)).toBe(false);
-    expect(dialogue.finish({ end: 'complete' }).reason).toContain('bad: answered 3 bytes');
+    expect(dialogue.finish({ end: 'complete' }).reason).toContain('bad: returned 3 bytes');
   });
 });

@@ -11,7 +11,7 @@ function createPass() {
   const replace = vi.fn<ExpiredValues['replace']>(async () => void (expired.replaced += 1));
   const expired = { replaced: 10, replace };
   const list = { serves: (partition: number) => partition < 3 };
-  const replica = { connected: true, list, horizons: { wallMs: 9_000, expired } };
+  const replica = { connected: true, memberList: list, horizons: { wallMs: 9_000, expired } };
   const ids = ['alive', 'dead', 'disconnected'];
   const log = recordLog();
   const pass = new ExpiryPass({

@@ -177,7 +177,7 @@ describe('two clusters of the same name and ids', () => {
     for (const id of ['n1', 'n2']) await a.start(id);
     for (const id of b.ids) await b.start(id);
     await a.advance(MINUTE);
-    expect(b.servingState('n3')).toMatch(/^waiting: it needs n2, /);
+    expect(b.servingState('n3')).toMatch(/^waiting: it needs n2 to /);
     await a.start('n3');
     await a.untilServing(a.ids, 2 * SECOND);
     await b.stop('n3');

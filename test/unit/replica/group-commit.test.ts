@@ -320,7 +320,7 @@ describe('a commit that fails', () => {
     await node.time.advance(10_000);
     expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('refused STORE_FAILED');
     expect(await readOne(node, KEY)).toMatchObject({ kind: 'found' });
-    expect(node.replica.problem).toMatch(/Input\/output error; no write is taken/);
+    expect(node.replica.problem).toMatch(/Input\/output error; writes are refused/);
     disk.room = true;
     await node.time.advance(1_000);
     expect(say(await applyOne(node, KEY, recordOf(KEY, 3)))).toBe('applied');

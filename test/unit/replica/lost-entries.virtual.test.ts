@@ -160,7 +160,9 @@ test('a node that began alone and was joined by others does not forget its promi
   await write((batch) => batch.put(MEMBER_LIST_KEY, sealJson(MEMBER_LIST_KEY, {})));
   const promises = sealPromises(7, [{ key: KEY, ballot: Buffer.alloc(16) }]);
   await write((batch) => batch.put(layout.promisesKey(7), promises));
-  await expect(openWithout([layout.promisesKey(7)], { isAlone: true })).rejects.toThrow('promised');
+  await expect(openWithout([layout.promisesKey(7)], { isAlone: true })).rejects.toThrow(
+    'Paxos promises',
+  );
 });
 
 describe.each([

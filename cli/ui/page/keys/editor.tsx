@@ -67,9 +67,9 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
   // A save that would break JSON waits for "Save it anyway". This remembers which version that save
   // was to replace: the initial one, or the current one if the user chose to overwrite.
   const [versionToReplaceOnConfirm, setVersionToReplaceOnConfirm] = useState(initial.seen);
-  // The new-key form passes a new empty array on every render. As an effect dependency, that would
-  // erase what the user has typed, so all empty arrays are mapped to the same value, `false`.
-  const initialBytesUnlessEmpty = initial.bytes.length > 0 && initial.bytes;
+  // The effect below must not rerun for the new-key form, which passes a new empty array on every
+  // render. That would erase what the user has typed. So an empty array counts as undefined.
+  const initialBytesUnlessEmpty = initial.bytes.length > 0 ? initial.bytes : undefined;
   // Resets the draft and focuses the form whenever editing starts from another value.
   useLayoutEffect(() => {
     setDraft(toDraft(initial.bytes));
@@ -92,7 +92,7 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
     if (converted.format !== format) showError('these bytes cannot be edited as text');
     setDraft(converted);
   };
-  const save = async (versionToReplace: SeenValue, allowBrokenJson = false) => {
+  const save = async (versionToReplace: SeenValue, { allowBrokenJson = false } = {}) => {
     const bytes = parseDraft();
     if (bytes === undefined || isBusy) return;
     if (!allowBrokenJson && breaksJson(initial.bytes, bytes)) {
@@ -130,7 +130,10 @@ export function Editor({ target, initial, currentVersion, onOutcome, onCancel, c
           </button>
         )}
         {failure?.code === 'NOT_JSON' && (
-          <button type="button" onClick={() => void save(versionToReplaceOnConfirm, true)}>
+          <button
+            type="button"
+            onClick={() => void save(versionToReplaceOnConfirm, { allowBrokenJson: true })}
+          >
             Save it anyway
           </button>
         )}

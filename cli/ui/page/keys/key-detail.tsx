@@ -58,8 +58,8 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
   // whenever a replica's data changes. The first response tells which partition that is.
   const [partition, setPartition] = useState(UNKNOWN_PARTITION);
   const fingerprint = cluster.partitions[partition]?.fingerprint;
-  const live = useLiveQuery('copies', { key }, { fingerprint, everyMs: refreshDelayMs });
-  useEffect(() => setPartition(live.data?.partition ?? UNKNOWN_PARTITION), [live.data]);
+  const query = useLiveQuery('copies', { key }, { fingerprint, everyMs: refreshDelayMs });
+  useEffect(() => setPartition(query.data?.partition ?? UNKNOWN_PARTITION), [query.data]);
   const { act, isBusy, failure } = useAction();
   // The newest value, once `WinningValue` has fetched it.
   const [loadedValue, setLoadedValue] = useState<LoadedValue>();
@@ -69,13 +69,15 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
   const [versionToDelete, setVersionToDelete] = useState<SeenValue>();
   const target = { key, ...parseRequestOptions(params) };
   // The copy with the highest version, which may be a tombstone or an expired value.
-  const winner = live.data?.copies.find(({ wins }) => wins);
+  const winner = query.data?.copies.find(({ wins }) => wins);
   const hasValue = winner?.holds === 'value';
   const absentValue = {
     seen: { found: false, version: winner?.version?.text },
     bytes: new Uint8Array(),
   };
-  const displayed = hasValue ? loadedValue : live.data && absentValue;
+  // What Edit and Delete act on, or undefined while loading. Its `seen` version is sent with the
+  // write, which is rejected if a replica has a newer version.
+  const displayed = hasValue ? loadedValue : query.data && absentValue;
   const showResult = ({ data }: { data?: RequestResult | undefined }) => onOutcome(data);
   const startEditing = (from: LoadedValue) => {
     setValueBeingEdited(from);
@@ -135,14 +137,14 @@ export function KeyDetail({ name: key, cluster, params, outcome, onOutcome }: Pr
         )}
       </section>
       {outcome && <Receipt outcome={outcome} />}
-      <Card title="Replicas" note={live.data && `partition ${live.data.partition}`}>
-        <QueryResult live={live}>{(copies) => <Replicas name={key} {...copies} />}</QueryResult>
+      <Card title="Replicas" note={query.data && `partition ${query.data.partition}`}>
+        <QueryResult live={query}>{(copies) => <Replicas name={key} {...copies} />}</QueryResult>
       </Card>
       {hasValue && <WinningValue name={key} copy={winner} onLoaded={setLoadedValue} />}
-      {live.data && !hasValue && !valueBeingEdited && (
+      {query.data && !hasValue && !valueBeingEdited && (
         <div class="card">
           <EmptyState
-            title={ABSENCE_TITLES[winner?.holds ?? ''] ?? describeMissingRecord(live.data.copies)}
+            title={ABSENCE_TITLES[winner?.holds ?? ''] ?? describeMissingRecord(query.data.copies)}
           />
         </div>
       )}
@@ -188,8 +190,7 @@ function WinningValue(props: {
   // Runs before the value is painted, so that a click always acts on the version that is shown.
   useLayoutEffect(() => {
     onLoaded(data && { seen, bytes });
-    // As the cleanup function, `onLoaded` is called without an argument, which clears the value.
-    return onLoaded;
+    return () => onLoaded(undefined);
   }, [data]);
   if (data && !failure) return <Value bytes={bytes} copy={copy} />;
   return <Card title="Value">{failure ? <FailureState failure={failure} /> : <Loading />}</Card>;

@@ -11,15 +11,20 @@ import { QueryResult, EmptyState, Card, KeyInput, handleSubmit } from '../compon
 
 /** A key is highlighted for this long after it was written. */
 const JUST_WRITTEN_MS = 2_000;
-const everyMs = ({ rows }: KeyPage) => msUntilExpiry(rows);
+const msUntilRefresh = ({ rows }: KeyPage) => msUntilExpiry(rows);
 
 export function KeyList({ cluster, params }: ViewProps) {
-  // From the URL: the folder, the first key of this page, and the node that lists the keys. An
-  // empty `from` is the first page, and an empty `via` is any node.
+  // From the URL: `prefix` is the folder, `from` the first key of this page, and `via` the node
+  // that lists the keys. An empty `from` is the first page, and an empty `via` is any node.
+  // `params.key` is the selected key, and `new` and `draft` belong to the form for a new key.
   const { prefix = '', from = '', via = '' } = params;
   // A partition's fingerprint changes with its data, so any write reloads the list.
   const fingerprint = cluster.partitions.map((each) => each.fingerprint).join();
-  const live = useLiveQuery('keys', { prefix, from, via }, { fingerprint, everyMs });
+  const live = useLiveQuery(
+    'keys',
+    { prefix, from, via },
+    { fingerprint, everyMs: msUntilRefresh },
+  );
   /** The start keys of the previous pages, for the Previous button. */
   const [previousPages, setPreviousPages] = useState<readonly KeyText[]>([]);
   useEffect(() => setPreviousPages([]), [prefix]);
@@ -27,24 +32,28 @@ export function KeyList({ cluster, params }: ViewProps) {
     setPreviousPages(earlierPages);
     replaceParams({ from: to });
   };
-  // A row without a version is a folder.
-  const renderRow = ({ key, version }: KeyRow) => (
-    // The `key` includes the version, so that a write re-creates the row and replays its highlight.
-    // The selected row is exempt.
-    <li key={`${key} ${key === params.key || version?.text}`}>
-      <a
-        class={version && Date.now() - version.wallMs < JUST_WRITTEN_MS ? 'just-written' : ''}
-        href={urlWithParams(version ? { key, new: '', draft: '' } : { prefix: key, from: '' })}
-        aria-current={version && key === params.key}
-        title={toDisplayKey(key)}
-      >
-        <bdi class="mono grow clipped">
-          {formatLastSegment(key, !version) || '(the folder itself)'}
-        </bdi>
-        <span class="muted">{version ? formatShortTime(version.wallMs) : '›'}</span>
-      </a>
-    </li>
-  );
+  const renderRow = ({ key, version }: KeyRow) => {
+    const isFolder = !version;
+    const isSelected = key === params.key;
+    // A new version changes the element's key, which re-creates the row and replays its highlight.
+    // The selected row keeps its element.
+    const elementKey = `${key} ${isSelected ? 'true' : version?.text}`;
+    return (
+      <li key={elementKey}>
+        <a
+          class={version && Date.now() - version.wallMs < JUST_WRITTEN_MS ? 'just-written' : ''}
+          href={urlWithParams(isFolder ? { prefix: key, from: '' } : { key, new: '', draft: '' })}
+          aria-current={version && isSelected}
+          title={toDisplayKey(key)}
+        >
+          <bdi class="mono grow clipped">
+            {formatLastSegment(key, isFolder) || '(the folder itself)'}
+          </bdi>
+          <span class="muted">{version ? formatShortTime(version.wallMs) : '›'}</span>
+        </a>
+      </li>
+    );
+  };
   const next = live.failure ? undefined : live.data?.next;
   return (
     <Card
@@ -93,7 +102,9 @@ export function KeyList({ cluster, params }: ViewProps) {
         </button>
         <button
           disabled={next === undefined}
-          onClick={() => live.isLoading || goToPage(next, [...previousPages, from])}
+          onClick={() => {
+            if (!live.isLoading) goToPage(next, [...previousPages, from]);
+          }}
         >
           Next
         </button>
@@ -104,12 +115,14 @@ export function KeyList({ cluster, params }: ViewProps) {
 
 /** Formats a time of today without its milliseconds, and any other time as only its date. */
 function formatShortTime(wallMs: number): string {
+  // `displayTime` gives a time for today, and "date, time" for any other day.
   return displayTime(wallMs).replace(/,.*|\.\d+$/, '');
 }
 
 /** Returns the last path segment of a key, or of a folder including its slash. */
 function formatLastSegment(key: KeyText, isFolder: boolean): string {
-  return toDisplayKey(key.slice((isFolder ? key.slice(0, -1) : key).lastIndexOf('/') + 1));
+  const withoutFolderSlash = isFolder ? key.slice(0, -1) : key;
+  return toDisplayKey(key.slice(withoutFolderSlash.lastIndexOf('/') + 1));
 }
 
 /**

@@ -1,3 +1,6 @@
+// Event sourcing: an account's balance is computed from its events. `book` appends an event only if
+// no other was appended since the balance was read. A snapshot every 100 events keeps reads short.
+
 import type { Kv } from 'quorate';
 
 export function account(kv: Kv<string>, name: string) {

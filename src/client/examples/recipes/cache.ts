@@ -1,3 +1,6 @@
+// A cache without stampedes. A hit reads from a single replica. On a miss, the process that gets
+// the lock computes the value, and the others find it once they get the lock in turn.
+
 import type { Kv } from 'quorate';
 
 export async function remember(kv: Kv<string>, key: string, compute: () => Promise<string>) {

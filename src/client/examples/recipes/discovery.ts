@@ -1,3 +1,6 @@
+// Service discovery. Each instance registers its URL with a TTL, and keeps renewing it. Consumers
+// read a local copy. With `serveStale`, a disconnected consumer keeps the instances that it knows.
+
 import type { Kv } from 'quorate';
 
 export function discovery(kv: Kv<string>, log: (line: string) => void, ttlMs = 15_000) {

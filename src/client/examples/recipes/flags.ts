@@ -1,3 +1,6 @@
+// Feature flags. Each process keeps a local copy that updates automatically, so checking a flag
+// sends no request and works during an outage.
+
 import { json, type Kv } from 'quorate';
 
 export async function featureFlags(kv: Kv<string>, log: (line: string) => void) {

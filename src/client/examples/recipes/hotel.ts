@@ -1,3 +1,7 @@
+// A saga that reserves a room, takes payment and books a flight. If a step fails, the earlier ones
+// are undone. Changes made through `tx` commit with their step, or not at all. A call to a partner
+// can fail and still take effect, so `undoOnFailure` undoes the failed step as well.
+
 import { json, SagaAbort, type Kv } from 'quorate';
 
 /** Another company's service. It books an id at most once, and never after it was cancelled. */

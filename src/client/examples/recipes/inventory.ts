@@ -1,3 +1,6 @@
+// An inventory that never oversells. The stock count and the reservations share one key, so they
+// change atomically. Reserving again for the same order changes nothing, which makes retries safe.
+
 import { json, type Kv } from 'quorate';
 
 export function inventory(kv: Kv<string>) {

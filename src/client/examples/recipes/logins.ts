@@ -1,3 +1,6 @@
+// Login sessions with sliding expiration. `touch` extends the TTL, and cannot restore a session
+// that was deleted. `LINEARIZABLE` keeps clock skew from letting a logout lose to an earlier write.
+
 import { randomUUID } from 'node:crypto';
 import type { Kv } from 'quorate';
 

@@ -1,3 +1,6 @@
+// A job queue for mail. A job can run more than once, so its id is passed to the mail service,
+// which can then discard duplicates.
+
 import type { Kv } from 'quorate';
 
 export function mailer(kv: Kv<string>) {

@@ -1,3 +1,5 @@
+// A fixed-window rate limiter. A user's first request creates a counter that expires in a minute.
+
 import type { Kv } from 'quorate';
 
 export async function isAllowed(kv: Kv<string>, user: string, perMinute: number) {

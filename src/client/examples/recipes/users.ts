@@ -1,3 +1,6 @@
+// A unique secondary index. Each transaction updates the user and the index by email address
+// together, which keeps them consistent and makes addresses unique.
+
 import { json, textCodec, type Kv } from 'quorate';
 
 export function users(kv: Kv<string>) {

@@ -1,7 +1,14 @@
 // `kv.transaction(callback)` is optimistic, so it may run its callback several times. A
-// `CallbackRun` is one such run: it records the values that the callback reads and buffers its
-// writes, for the commit to check and apply. Keys are identified by *names*, which are their bytes
-// as Latin-1 strings.
+// `CallbackRun` is one such run:
+//
+// 1. The constructor starts the callback.
+// 2. The callback's `tx` (a `CallbackContext`) calls `reserveKeys` and `read`, and buffers its
+//    writes in `writes` and `inserts`.
+// 3. `ended` resolves. Unless `failure` is set, the commit then checks `reads` and applies the
+//    writes.
+// 4. The transaction returns the `result()` of its last run.
+//
+// Keys are identified by *names*, which are their bytes as Latin-1 strings.
 
 import { KvError } from '../../../core/errors.js';
 import {
@@ -21,7 +28,7 @@ type StoredValue = ValueWithExpiry | undefined;
 export class CallbackRun<T> implements CallbackEffects {
   readonly reads = new Map<string, StoredValue>();
   readonly writes = new Map<string, ItemWrite>();
-  /** The queue jobs and stream appends. */
+  /** The queue jobs and stream appends. The commit expands them into writes of keys. */
   readonly inserts: PatternInsert[] = [];
   /** The number of keys that `inserts` will use. */
   insertKeyCount = 0;
@@ -44,12 +51,12 @@ export class CallbackRun<T> implements CallbackEffects {
   constructor(
     /** The deadline, abort signal and conflict count of the whole transaction. */
     private readonly retry: RetryContext,
-    /** Serves the reads, including the writes of earlier transactions that share the commit. */
+    /** Serves the reads. They see the writes of earlier transactions that share this commit. */
     private readonly source: PendingCommit,
     callback: (run: CallbackRun<T>) => T | PromiseLike<T>,
   ) {
     this.ended = new Promise((resolve) => (this.#resolveEnded = resolve));
-    // A read in flight fails at the same deadline, with a more informative error.
+    // If a read is in flight at the deadline, leave it to end the run. Its error says more.
     this.#cancelTimer = retry.connection.deadlines.after(retry.remainingMs, () => {
       if (this.#readsInFlight === 0) this.abort();
     });
@@ -72,6 +79,8 @@ export class CallbackRun<T> implements CallbackEffects {
   /** Ends the run on timeout or cancellation. The callback may continue, but cannot use `tx`. */
   abort(): void {
     const { retry } = this;
+    // After a conflict or a cancellation, the general error applies. Otherwise the callback was
+    // slow.
     if (retry.conflicts > 0 || retry.signal?.aborted === true) return this.#end(retry.buildError());
     const message = `the callback had not returned after ${retry.plan.timeoutMs} ms; nothing was written`;
     const advice =
@@ -107,6 +116,7 @@ export class CallbackRun<T> implements CallbackEffects {
     this.#readsInFlight++;
     try {
       const value = await this.source.read(this.retry, name);
+      // A read that completes after the callback has ended cannot have influenced its result.
       if (this.#outcome === undefined) this.reads.set(name, value);
       return value;
     } catch (error) {
@@ -128,11 +138,13 @@ export class CallbackRun<T> implements CallbackEffects {
       // validated.
       this.#outcome = { status: 'rejected', reason };
       this.writes.clear();
-      this.inserts.length = this.insertKeyCount = 0;
+      this.inserts.length = 0;
+      this.insertKeyCount = 0;
       return this.#end();
     }
-    // Code that the callback did not await, as in `forEach(async ...)`, would write after its read
-    // completes. Waiting for that to happen turns a partial commit into an error.
+    // The callback has returned, but code that it did not await, as in `forEach(async ...)`, may
+    // still be reading. Committing now would lose that code's writes. So wait for the reads: if the
+    // code then uses `tx`, `reserveKeys` fails the transaction.
     if (this.#readsInFlight > 0) {
       await Promise.allSettled(this.#startedReads.values());
       await nextTurn(this.retry.connection.timers);
@@ -140,6 +152,9 @@ export class CallbackRun<T> implements CallbackEffects {
     this.#end();
   }
 
+  /**
+   * Fails the run because `tx` was used too late, and returns the error for the caller to throw.
+   */
   #failUseAfterEnd(): KvError {
     const error = new KvError('INVALID_ARGUMENT', 'tx: was used after its callback had ended', {
       advice: 'Await every use of tx inside the callback, and do not keep tx for later.',

@@ -1,7 +1,15 @@
-// Implements the `tx` object that `kv.transaction(callback)` passes to its callback. It encodes and
-// decodes keys and values, and records every read and write in the current `CallbackRun`. Nothing
-// is written until the commit. The methods are documented on the public `TransactionContext`
-// interface.
+// Implements the `tx` object that `kv.transaction(callback)` passes to its callback. The methods
+// are documented on the public `TransactionContext` interface.
+//
+// 1. Every method calls `reserveKeys` on the `CallbackRun`, the state of one run of the callback.
+//    That call throws if the transaction has too many keys, or if the callback has ended.
+// 2. `get` reads through the run, sees the transaction's own writes, and remembers what it
+//    returned.
+// 3. `put` compares its value with what `get` returned, and records a write if they differ.
+// 4. Nothing is written until the callback ends and the run is committed.
+//
+// A key's `name` is its stored form (with the namespace prefix) as a Latin-1 string, for use in
+// maps.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { invalidArgument } from '../../../core/errors.js';
@@ -79,11 +87,12 @@ export class CallbackContext<V> implements TransactionContext<V> {
     if (value === undefined)
       throw invalidArgument('value', 'is undefined. To delete, call tx.delete');
     const returned = this.#findReturned(name, value);
-    // Without an earlier `get`, there is nothing to merge with, so the key is treated as absent.
+    // Without an earlier `get`, there is nothing to compare with, so the key is treated as absent.
     const original =
       (returned?.original as OriginalValue<V>) ?? this.#editor.read(codec, stored, undefined);
     const write = this.#editor.write(original, value, this.#resolveLifetime(name, options ?? {}));
-    // No write is needed if the value is unchanged. Keep the write that it came from, if any.
+    // `write` is undefined if the value is the same as `get` returned. If that value came from an
+    // earlier `put` in this transaction, the earlier write must stay.
     this.#setWrite(name, write ?? returned?.write);
   }
 
@@ -93,6 +102,7 @@ export class CallbackContext<V> implements TransactionContext<V> {
     const { reads } = this.#run;
     this.#run.reserveKeys([name]);
     this.#returnedValues.delete(name);
+    // A key that was read and found absent needs no delete. Any earlier put is just discarded.
     const isAbsent = reads.has(name) && reads.get(name) === undefined;
     this.#setWrite(name, isAbsent ? undefined : { kind: 'delete' });
   }
@@ -133,9 +143,8 @@ export class CallbackContext<V> implements TransactionContext<V> {
   }
 
   /**
-   * Finds the earlier `get` result that `value` is an update of: the same object if possible, and
-   * otherwise the latest. Results from another codec do not count, so such a put replaces the
-   * value.
+   * Finds the earlier `get` result that `value` is an update of: the very same object, or else the
+   * latest result. Results that another codec decoded are ignored.
    */
   #findReturned(name: string, value: V): ReturnedValue | undefined {
     const { codec } = this.#transactor.parts;
@@ -158,7 +167,8 @@ export class CallbackContext<V> implements TransactionContext<V> {
       throw invalidArgument('keepTtl', 'needs the current expiry. Read the key with tx.get first');
     const current = writes.has(name) ? asPut(writes.get(name)) : reads.get(name);
     if (!isExpiring(current)) return lifetime;
-    // After an earlier write, the expiry to keep is no longer that of the value that was read.
+    // `keepTtl` tells the editor to keep the expiry of the value that `get` returned. An earlier
+    // write may have changed the expiry since, so then only the explicit times apply.
     return { keepTtl: !writes.has(name), ttlMs: current?.ttlMs, expiresAtMs: current?.expiresAtMs };
   }
 

@@ -1,6 +1,14 @@
 // Several `kv.transaction(callback)` calls of one connection can share a single commit.
 // `PendingCommit` accumulates that commit: the versions that it must check, and the writes that it
-// applies. Keys are identified by *names*, which are their bytes as Latin-1 strings.
+// applies. shared-commit.ts uses it in this order:
+//
+// 1. `read` or `loadSnapshot` fetches the keys that the callbacks have read.
+// 2. `matchesReads` tells whether a callback's earlier result is still valid. If not, it runs
+//    again.
+// 3. `add` includes the callback's effects, if `canFit` allows it.
+// 4. `buildItems` produces the commit. If nothing was written, `validateReads` replaces the commit.
+//
+// Keys are identified by *names*, which are their bytes as Latin-1 strings.
 
 import { NO_BYTES } from '../../../core/bytes.js';
 import type { RecordFields } from '../../../core/records/record.js';
@@ -52,9 +60,14 @@ export class PendingCommit {
     return this.#writes.size > 0 || this.inserts.length > 0;
   }
 
+  /**
+   * Returns a key's buffered or cached value, or else fetches it. `retry` supplies the connection
+   * and the request options.
+   */
   async read(retry: RetryContext, name: string): Promise<ValueWithExpiry | undefined> {
     if (!this.#hasKey(name)) {
       const record = await readRecord(retry.connection, toKeyBytes(name), retry.nextPlan());
+      // A concurrent read may have cached the key meanwhile. Keep that first record.
       if (!this.#records.has(name)) this.#records.set(name, record);
     }
     return this.#valueOf(name);
@@ -85,8 +98,8 @@ export class PendingCommit {
   }
 
   /**
-   * Whether the commit stays within its size limits with these effects. An empty commit accepts
-   * any.
+   * Whether the commit stays within its size limits with these effects. Always true for an empty
+   * commit, so that an oversized transaction is not postponed forever.
    */
   canFit({ reads, writes, insertKeyCount }: CallbackEffects): boolean {
     if (!this.hasWrites && this.#namesToCheck.size === 0) return true;
@@ -102,6 +115,8 @@ export class PendingCommit {
 
   /** Adds a run's effects. The caller must have checked {@link matchesReads}. */
   add({ reads, writes, inserts, insertKeyCount }: CallbackEffects): void {
+    // A read of an earlier callback's buffered write does not depend on the stored record, so it
+    // needs no check.
     for (const name of reads.keys()) if (!this.#writes.has(name)) this.#namesToCheck.add(name);
     for (const [name, write] of writes) this.#writes.set(name, write);
     this.inserts.push(...inserts);
@@ -121,8 +136,9 @@ export class PendingCommit {
   }
 
   /**
-   * Reads the keys again, and returns whether none has changed. If so, they all had these values at
-   * a moment between the two reads, which validates a read-only transaction without a commit.
+   * Reads the keys again, and returns true if none has changed. All keys then had their values at
+   * the same moment, between the two reads. That validates a read-only transaction without a
+   * commit.
    */
   async validateReads(
     retry: RetryContext,

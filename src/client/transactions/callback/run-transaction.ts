@@ -1,10 +1,12 @@
 // Implements `kv.transaction(callback)` with optimistic concurrency control:
 //
-// 1. The callback runs immediately, with buffered writes, which reveals the keys that it uses.
-// 2. If it wrote nothing and its reads were consistent, the call is done.
-// 3. Otherwise the transaction waits in this connection's queues for those keys. At the front, the
-//    callback runs again if its reads are outdated, and it commits (shared-commit.ts).
-// 4. After a conflict, step 3 repeats until the timeout.
+// 1. `runTransaction` runs the callback at once, with buffered writes, to learn which keys it uses.
+// 2. If the callback wrote nothing and its reads were consistent, the call is done.
+// 3. Otherwise `tryCommit` waits behind this connection's earlier calls on those keys.
+// 4. `SHARED_COMMITS` (shared-commit.ts) then takes over. It reruns the callback if the reads are
+//    outdated, replaces `transaction.run`, and commits. After a conflict, it tries again until the
+//    timeout.
+// 5. If the commit's outcome is unknown, `queryWhetherApplied` asks the cluster.
 
 import { KvError } from '../../../core/errors.js';
 import { LONG_SILENCE_MS } from '../../../core/load/tuning.js';
@@ -33,16 +35,18 @@ export async function runTransaction<V, T>(
   checkOptions(kv.parts.connection, 'transaction', KNOWN_OPTIONS.deadline, options);
   // `retry` holds the deadline, abort signal and conflict count that all attempts share.
   return kv.call(options, async (retry) => {
+    // A `CallbackRun` is one execution of the callback, with its reads and buffered writes. It
+    // reads through a `PendingCommit`, which caches the records and their versions.
     const startRun = (source: PendingCommit) =>
       new CallbackRun<T>(retry, source, (run) => callback(new CallbackContext(kv, run)));
-    // A `PendingCommit` caches the records that a run reads, with their versions.
     const firstReads = new PendingCommit();
     const run = startRun(firstReads);
     await run.ended;
     if (run.failure) throw run.failure;
     if (!run.hasWrites) {
       const { reads } = run;
-      // A single read is consistent by itself. Several are if reading them again finds no change.
+      // A single read is consistent by itself. Several reads are consistent if reading the keys
+      // again finds no change.
       if (reads.size <= 1 || (await firstReads.validateReads(retry, reads.keys())))
         return run.result();
       retry.conflicts++;
@@ -59,7 +63,7 @@ export async function runTransaction<V, T>(
 
 /**
  * Waits in the key queues, and tries to commit or validate the transaction's latest run. Returns
- * false if that had no effect and the transaction must try again.
+ * true if the transaction is done, and false if nothing was written and it must try again.
  */
 async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): Promise<boolean> {
   const { reads, writes, inserts } = transaction.run;
@@ -71,8 +75,8 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
   if (names.length === 0) names.push(retry.connection.randomId());
   const clusterIdentity = retry.connection.map.identity;
   try {
-    // The other result, 'requeue', means that a rerun used new keys, so the names must be
-    // recomputed.
+    // The result is 'done' or 'requeue'. 'requeue' means that a rerun of the callback used new
+    // keys, so the transaction must wait in other queues.
     return (await enqueue(retry, names, SHARED_COMMITS, transaction)) === 'done';
   } catch (error) {
     if (!(error instanceof KvError)) throw error;
@@ -83,9 +87,10 @@ async function tryCommit(retry: RetryContext, transaction: QueuedTransaction): P
 }
 
 /**
- * Finds out whether a commit with an unknown outcome has taken effect, and returns true if so. The
- * query also blocks a commit that has not, so it is then safe to try again. Throws `error` if the
- * cluster cannot tell. `clusterIdentity` identifies the cluster that the commit was sent to.
+ * Asks the cluster about a commit whose outcome is unknown. Returns true if it was applied. If it
+ * was not, the query ensures that it never will be, so this backs off and returns false for a
+ * retry. Throws `error` if the cluster cannot tell. `clusterIdentity` identifies the cluster that
+ * the commit was sent to.
  */
 async function resolveUnknown(
   retry: RetryContext,
@@ -106,8 +111,9 @@ async function resolveUnknown(
 
 async function queryOutcome(retry: RetryContext, requestId: string): Promise<RequestOutcome> {
   const { connection, plan, remainingMs } = retry;
-  // `true` lets this running call continue while the connection is closing.
-  connection.checkOpen(true);
+  // This query is a step of a running call, so it may continue while the connection is closing.
+  const isStep = true;
+  connection.checkOpen(isStep);
   throwIfCancelled(plan.signal);
   // Most outcomes become unknown at the deadline, so the query is allowed to run past it.
   const timeoutMs = Math.max(remainingMs, Math.min(plan.timeoutMs, LONG_SILENCE_MS));

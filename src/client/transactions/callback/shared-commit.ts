@@ -1,10 +1,16 @@
 // The commit stage of `kv.transaction(callback)`. After its callback's first run, a transaction
 // waits in its connection's queue for each key that it used. The transactions at the front of those
-// queues are executed as a group, which shares one commit.
+// queues form a group, which shares one commit:
+//
+// 1. `readKeys` reads the current values of their keys into a `PendingCommit`, which accumulates
+//    the group's reads and writes.
+// 2. `addCalls` adds each transaction's writes. If a transaction read outdated values, its callback
+//    runs again first.
+// 3. `commit` sends all the writes, on the condition that no key that was read has changed.
 //
 // A call leaves the queues only through `call.done` or `call.fail`. Any call that this code leaves
-// unfinished is retried in the next group. A `PendingCommit` accumulates the group's reads and
-// writes, and keys are identified by *names*, which are their bytes as Latin-1 strings.
+// unfinished is retried in the next group. Keys are identified by *names*, which are their bytes as
+// Latin-1 strings.
 
 import { toLatin1 } from '../../../core/bytes.js';
 import { MAX_TRANSACTION_KEYS } from '../../../core/transactions/transaction.js';
@@ -34,11 +40,7 @@ export type SharedCommitResult = 'done' | 'requeue';
 type TransactionCall = QueuedCall<QueuedTransaction, SharedCommitResult>;
 type TransactionGroup = CallGroup<QueuedTransaction, SharedCommitResult>;
 
-/**
- * Executes a group of transactions. Each one's reads are compared with the current values,
- * including the writes of those before it, and its callback runs again if they differ. Then all
- * share one commit, which checks the version of every key that they read.
- */
+/** The strategy with which the key queues group and execute transactions. */
 export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult> = {
   isCommit: true,
   // Returns the test of whether one more transaction may join the group. It keeps a running count
@@ -48,13 +50,14 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult
     let unsharedKeyCount = 0;
     const fits = ({ run }: QueuedTransaction): boolean => {
       for (const name of run.reads.keys()) reads.add(name);
-      // Count a write-only key again for every call. It is often computed from a read, such as a
-      // sequence number, and so will differ once the callbacks run again.
+      // Count a write-only key once for each transaction, even if they name the same key. Such a
+      // key is often computed from a read, such as a sequence number, and so will differ after a
+      // rerun.
       for (const name of run.writes.keys()) if (!run.reads.has(name)) unsharedKeyCount++;
       unsharedKeyCount += run.insertKeyCount;
       return reads.size + unsharedKeyCount <= MAX_TRANSACTION_KEYS;
     };
-    // The first transaction always joins. This call only counts its keys.
+    // The first transaction always joins, so the result is ignored.
     fits(first);
     return fits;
   },
@@ -72,12 +75,13 @@ export const SHARED_COMMITS: GroupStrategy<QueuedTransaction, SharedCommitResult
 /** Reads, in parallel, the current values of all keys that the latest runs have read. */
 async function readKeys({ first, calls, retry }: TransactionGroup): Promise<PendingCommit> {
   const { run, firstReads } = first.task;
-  // The records of a first run can be reused only now. They will be outdated on any later attempt.
+  // Use `firstReads` at most once, because the records will be outdated on any later attempt.
   for (const { task } of calls) task.firstReads = undefined;
   await run.ended;
   const names = [...new Set(calls.flatMap(({ task }) => [...task.run.reads.keys()]))];
   const pending = firstReads ?? new PendingCommit();
-  // A snapshot succeeds even on keys that keep changing, so a read-only call cannot starve.
+  // Separate reads of busy keys might never pass validation. A snapshot needs no validation, so a
+  // read-only call cannot starve.
   const needsSnapshot = !firstReads && !run.hasWrites && names.length <= MAX_TRANSACTION_KEYS;
   if (needsSnapshot) await pending.loadSnapshot(retry, names);
   else await Promise.all(names.map((name) => pending.read(retry, name)));
@@ -96,8 +100,8 @@ async function addCalls(
   const { connection } = group.retry;
   const added: TransactionCall[] = [];
   const untilMs = connection.nowMs() + Math.min(CALLBACK_SLICE_MS, group.first.maxCallbackMs);
-  // Only the first call is awaited without a limit, so that a slow callback cannot delay the commit
-  // of those before it.
+  // Once a call has been added, wait only until `untilMs`, so that a slow callback cannot delay
+  // that call's commit.
   const waitForRun = ({ ended }: CallbackRun<unknown>): Promise<void> =>
     added.length === 0
       ? ended
@@ -117,12 +121,15 @@ async function addCalls(
       await waitForRun(task.run);
     }
     const { run } = task;
-    // Fail the call, leave it and the rest for the next group, complete it at once because it only
-    // read from a consistent snapshot, or add it to the commit.
-    if (run.failure) call.fail(run.failure);
-    else if (!run.hasEnded || !pending.canFit(run)) break;
-    else if (!run.hasWrites && pending.isFromSnapshot(run)) call.done('done');
-    else {
+    if (run.failure) {
+      call.fail(run.failure);
+    } else if (!run.hasEnded || !pending.canFit(run)) {
+      // Leave this call and the rest for the next group.
+      break;
+    } else if (!run.hasWrites && pending.isFromSnapshot(run)) {
+      // The call only read from a consistent snapshot, so there is nothing to check or commit.
+      call.done('done');
+    } else {
       pending.add(run);
       added.push(call);
     }
@@ -163,9 +170,11 @@ async function commit(
   group.recordConflict();
   await group.pause(contention.pauseAfterConflict(names, group.first.retry.conflicts));
 
-  // A rerun may have read a key whose queue the call is not in. Other calls of this connection
-  // could then change that key before every commit, so the call must queue again with its new keys.
-  const failedKey = outcome.kind === 'check-failed' && outcome.item && toLatin1(outcome.item.key);
+  // A rerun may have read a new key, whose queue the call is not in. Other calls of this connection
+  // could then change that key before every commit. So if such a key failed the commit, the calls
+  // that read it must queue again.
+  if (outcome.kind !== 'check-failed' || !outcome.item) return;
+  const failedKey = toLatin1(outcome.item.key);
   if (!failedKey || names.includes(failedKey)) return;
   for (const call of calls) if (call.task.run.reads.has(failedKey)) call.done('requeue');
 }
